@@ -103,7 +103,7 @@ def export_graph(task: Task, samples: SampleSource, folder: Path) -> GradientGra
         The exported graph.
 
     Raises:
-        UnsupportedModelError: The job uses bf16 or DiLoCo, or its model is too large or cannot be traced.
+        UnsupportedModelError: The job uses DiLoCo, or its model is too large or cannot be traced.
     """
     _check_supported(task.spec)
     folder.mkdir(parents=True, exist_ok=True)
@@ -126,8 +126,8 @@ def export_graph(task: Task, samples: SampleSource, folder: Path) -> GradientGra
 
 
 def _check_supported(spec: TrainingSpec) -> None:
-    if spec.precision != "fp32" or spec.local:
-        raise UnsupportedModelError("browsers compute only fp32 jobs without local steps", remedy=_REMEDY)
+    if spec.local:
+        raise UnsupportedModelError("browsers compute only jobs without local steps", remedy=_REMEDY)
     if (size := 4 * (parameter_count(spec) + getattr(spec.model, "frozen", 0))) > MAX_MODEL_BYTES:
         raise UnsupportedModelError(
             f"the model has {size:,} bytes", expected=f"at most {MAX_MODEL_BYTES:,} for browsers", remedy=_REMEDY

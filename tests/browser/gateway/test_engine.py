@@ -104,11 +104,10 @@ def test_model_that_branches_on_values_is_refused(tmp_path):
         export_graph(task, samples, tmp_path / "graph")
 
 
-@pytest.mark.parametrize("change", [{"precision": "bf16"}, {"local": LocalSteps()}], ids=["bf16", "diloco"])
-def test_only_synchronous_fp32_jobs_are_exported(tmp_path, change):
+def test_only_synchronous_jobs_are_exported(tmp_path):
     task, samples = builtin_job((4,), 2, 4, family="mlp")
-    with pytest.raises(UnsupportedModelError, match="only fp32 jobs without local steps"):
-        export_graph(load_task(task.spec.model_copy(update=change)), samples, tmp_path)
+    with pytest.raises(UnsupportedModelError, match="only jobs without local steps"):
+        export_graph(load_task(task.spec.model_copy(update={"local": LocalSteps()})), samples, tmp_path)
 
 
 def test_dropout_needs_rng_keys(mlp):

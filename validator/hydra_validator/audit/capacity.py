@@ -18,7 +18,7 @@ from hydra_node.training.engine.randomness import forbid_randomness
 from hydra_node.training.engine.verification import PERTURBATION, REJECT_MARGIN, probe
 
 BLOCK_ROWS, SKETCH_COLUMNS = 32, 48
-MAX_NOISE = 0.04  # at the reject threshold of bf16, the capacity of honest models would fluctuate too much
+MAX_NOISE = 0.04  # with more noise, the capacity of honest models would fluctuate too much
 OVERHEAD = 4096  # the fixed cost of a gradient, in parameters, which exempts tiny models
 MAX_PROBES = 6  # on small batches, probes of one state can differ by a factor of three
 
@@ -67,7 +67,7 @@ def is_ill_conditioned(model: FlatModel, samples: SampleSource, seed: bytes, siz
         if (batch := _probe_batch(model, samples, each, size)) is None:
             continue
         with contextlib.suppress(ModelFailedError), model_errors(), forbid_randomness():  # as in `margin`
-            changes = probe(model, batch, model.gradient(batch).vector, each, PERTURBATION[spec.precision])
+            changes = probe(model, batch, model.gradient(batch).vector, each, PERTURBATION)
             if spec.tolerance.reject + REJECT_MARGIN * max(next(changes), next(changes)) <= MAX_TOLERANCE:
                 return False
     return True

@@ -32,7 +32,7 @@ from hydra_validator.committee.judge import WITNESS_TOLERANCE
 
 KEPT_STATES = 3  # a later audit resumes from one of these instead of the checkpoint
 FEATURES = 16
-WITNESS_DRIFT = {"fp32": 2e-3, "bf16": 0.1}  # the relative change of activations that equals WITNESS_TOLERANCE
+WITNESS_DRIFT = 2e-3  # the relative change of activations that equals WITNESS_TOLERANCE
 
 
 class Recomputed(NamedTuple):
@@ -198,7 +198,7 @@ class Auditor:
         """Project the losses and activations of recomputed contributions onto a direction that `vote_id` seeds."""
         values = np.nan_to_num([value for each in recomputed for value in each.features], posinf=0, neginf=0)
         projection = values @ _signs(b"witness %d" % vote_id, len(values)) / math.sqrt(max(1, len(values)))
-        return round(float(projection) * WITNESS_TOLERANCE / WITNESS_DRIFT[self._spec.precision])
+        return round(float(projection) * WITNESS_TOLERANCE / WITNESS_DRIFT)
 
     def _margin(self, after: bytes) -> float:
         """Probe the loaded state. The preceding record's digest depends on that state, so it serves as the seed."""

@@ -88,8 +88,8 @@ class Tolerance(FrozenConfig):
         return self
 
 
-# The default by precision, and also the minimum, so that a sponsor cannot have honest trainers slashed.
-MIN_TOLERANCE = {"fp32": Tolerance(accept=1e-4, reject=1e-3), "bf16": Tolerance(accept=0.04, reject=0.16)}
+# The default, and also the minimum, so that a sponsor cannot have honest trainers slashed.
+MIN_TOLERANCE = Tolerance(accept=1e-4, reject=1e-3)
 MIN_LOCAL_TOLERANCE = Tolerance(accept=2e-3, reject=1e-2)  # local steps accumulate and amplify rounding errors
 
 
@@ -130,7 +130,6 @@ class TrainingSpec(FrozenConfig):
         min_link_speed: Slowest supported uplink in bytes per second, shared by the all-reduce and all validators.
             Deadlines for evidence follow from it.
         shares: Policy that sizes the local batches.
-        precision: "bf16" enables autocast; parameters, reductions and optimizer state stay float32.
         gradient_sketch: Random projections of the sponsor's first gradient. Trainers and auditors whose
             libraries build a different model cannot reproduce them, and decline the job.
         tolerance: Audit thresholds; defaults to `min_tolerance`.
@@ -163,8 +162,7 @@ class TrainingSpec(FrozenConfig):
     audit_rate: float = Field(ge=0.0, le=1.0, allow_inf_nan=False)
     min_link_speed: int = Field(default=625_000, ge=10_000, le=10**11)
     shares: Literal["equal", "throughput", "waterfill", "rl"] = "rl"
-    precision: Literal["fp32", "bf16"] = "fp32"
-    tolerance: Tolerance = MIN_TOLERANCE["fp32"]
+    tolerance: Tolerance = MIN_TOLERANCE
     gradient_sketch: tuple[FiniteFloat, ...] = Field(default=(), max_length=64)
     validation_split: Fraction = 0.0
     codec: CodecName = "fp32"
@@ -176,13 +174,11 @@ class TrainingSpec(FrozenConfig):
     @model_validator(mode="after")
     def _check_consistency(self) -> Self:
         self.model.check_shape(self.shape)
-        if self.local is not None and self.audit_rate > 0:
-            if self.precision != "fp32":
-                raise ValueError("audits cannot tell bf16 local steps from skipped ones: set precision to fp32")
-            if not isinstance(self.optimizer, SgdSpec) and self.optimizer.eps < MIN_LOCAL_EPS:
-                raise ValueError(f"audited local steps need an optimizer.eps of at least {MIN_LOCAL_EPS:g}")
-        if self.browser_wait and (self.local is not None or self.precision != "fp32"):
-            raise ValueError("browsers compute single fp32 gradients: remove local steps and bf16, or browser_wait")
+        audited_local_steps = self.local is not None and self.audit_rate > 0
+        if audited_local_steps and not isinstance(self.optimizer, SgdSpec) and self.optimizer.eps < MIN_LOCAL_EPS:
+            raise ValueError(f"audited local steps need an optimizer.eps of at least {MIN_LOCAL_EPS:g}")
+        if self.browser_wait and self.local is not None:
+            raise ValueError("browsers compute single fp32 gradients: remove local steps or browser_wait")
         if self.local is None and isinstance(self.optimizer, MuonSpec):
             raise ValueError("muon is not bitwise reproducible across processors: use it with local steps")
         return self
@@ -190,8 +186,6 @@ class TrainingSpec(FrozenConfig):
     @model_validator(mode="before")
     @classmethod
     def _default_tolerance(cls, fields: object) -> object:
-        if isinstance(fields, dict) and fields.get("precision") == "bf16":
-            return {"tolerance": MIN_TOLERANCE["bf16"], **fields}
         if isinstance(fields, dict) and fields.get("local"):
             return {"tolerance": MIN_LOCAL_TOLERANCE, **fields}
         return fields
@@ -206,7 +200,7 @@ class TrainingSpec(FrozenConfig):
     @property
     def min_tolerance(self) -> Tolerance:
         """The lowest audit thresholds that honest trainers can be held to."""
-        return MIN_LOCAL_TOLERANCE if self.local and self.precision == "fp32" else MIN_TOLERANCE[self.precision]
+        return MIN_LOCAL_TOLERANCE if self.local else MIN_TOLERANCE
 
     @property
     def inner_steps(self) -> int:

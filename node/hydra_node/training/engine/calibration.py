@@ -71,7 +71,7 @@ def calibrate(model: FlatModel, samples: SampleSource) -> Tolerance:
     raise UnauditableJobError(
         f"the model is so sensitive to rounding that a gradient error of {undetected:.0%} would not prove cheating",
         expected=f"at most {MAX_TOLERANCE:.0%}",
-        remedy="use fp32 precision, normalize the inputs, or train only the head",
+        remedy="normalize the inputs or train only the head",
     )
 
 
@@ -92,10 +92,10 @@ def check_local_steps(model: FlatModel, samples: SampleSource, limit: float = MA
     spec = model.task.spec
     if not (spec.local and spec.audit_rate):
         return 0.0
-    step, size = min(spec.steps - 1, spec.optimizer.warmup // spec.inner_steps), PERTURBATION[spec.precision]
+    step = min(spec.steps - 1, spec.optimizer.warmup // spec.inner_steps)
     batch = samples.select(Sampler(spec.seed, len(samples)), [(0, typical_share(spec))])
     delta = contribution(model, batch, step).vector
-    if not (change := next(probe(model, batch, delta, b"calibration", size, step=step))) <= limit:
+    if not (change := next(probe(model, batch, delta, b"calibration", PERTURBATION, step=step))) <= limit:
         raise UnauditableJobError(
             f"{spec.inner_steps} local steps amplify rounding errors to {change:.1%}, so audits could not verify them",
             expected=f"at most {limit:.0%}",

@@ -126,13 +126,7 @@ class FlatModel:
             features = features.to(self._parameters.dtype)
         for layer in self._dropouts:
             layer.keys = batch.keys
-        with self._autocast():
-            return self.task.loss(self.module, features, torch.from_numpy(batch.labels).to(self.device))
-
-    def _autocast(self) -> contextlib.AbstractContextManager[object]:
-        if self.task.spec.precision == "fp32" or self._parameters.dtype == torch.float64:
-            return contextlib.nullcontext()
-        return torch.autocast(self.device.type, torch.bfloat16)
+        return self.task.loss(self.module, features, torch.from_numpy(batch.labels).to(self.device))
 
 
 def gradient(model: FlatModel, parameters: Vector, samples: Samples) -> Gradient:

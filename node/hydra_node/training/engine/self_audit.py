@@ -51,7 +51,7 @@ class SelfAudit:
         if not (spec.audit_rate and len(batch)):
             return gradient
         self._gradients += 1
-        probes = perturbed_gradients(self._model, batch, secrets.token_bytes(16), PERTURBATION[spec.precision], step)
+        probes = perturbed_gradients(self._model, batch, secrets.token_bytes(16), PERTURBATION, step)
         with within_range(self._model):  # an overflow would survive the perturbation
             first = next(probes)
         error = relative_error(gradient, first)

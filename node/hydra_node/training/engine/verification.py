@@ -31,8 +31,8 @@ from hydra_node.training.engine.diloco import contribution
 from hydra_node.training.engine.profiler import check_reference_memory
 from hydra_node.training.optim.optimizers import Vector
 
-# Largest relative change of a weight in a probe. In fp32 its effect is about 40 times that of rounding.
-PERTURBATION = {"fp32": 2.0**-16, "bf16": 2.0**-7}
+# Largest relative change of a weight in a probe. Its effect is about 40 times that of rounding.
+PERTURBATION = 2.0**-16
 PROBES = 8  # a pair misses a ReLU flip with a probability of a few percent, so four pairs almost never do
 ACCEPT_MARGIN, REJECT_MARGIN = 2, 4  # multiples of the sensitivity that are added to the thresholds
 GROSS_ERROR = 0.25  # larger relative errors are first tested with fewer, larger perturbations
@@ -83,7 +83,7 @@ def verify(
     *,
     step: int = 0,
 ) -> Comparison:
-    """Judge a contribution. Clear cases are decided in the job's precision, all others in float64.
+    """Judge a contribution. Clear cases are decided in float32, all others in float64.
 
     Args:
         model: The job's model, holding the parameters that the contribution was computed from. Left unchanged.
@@ -101,14 +101,15 @@ def verify(
     error = submitted.error(replayed)
     if error <= min(spec.tolerance.accept / 2, _max_error(spec)):
         return Comparison("verified", error)
-    size = PERTURBATION[spec.precision]
-    changes = probe(model, batch, replayed, seed, GROSS_SCALE * size, step=step)
+    changes = probe(model, batch, replayed, seed, GROSS_SCALE * PERTURBATION, step=step)
     bounds = (spec.tolerance.reject + REJECT_MARGIN * change for change in itertools.islice(changes, GROSS_PROBES))
     if error > GROSS_ERROR and all(error > 2 * bound for bound in bounds):
         found = Comparison("contradicted", error)
     else:
         found = Reference(model, batch, seed, step).compare(submitted, replayed, spec.tolerance)
-    probes = itertools.islice(perturbed_gradients(model, batch, seed + b"confirm", size, step), CONFIRMING_PROBES)
+    probes = itertools.islice(
+        perturbed_gradients(model, batch, seed + b"confirm", PERTURBATION, step), CONFIRMING_PROBES
+    )
     # Quantized like the submission, because a sponsor could place a gradient exactly on the rounding boundaries.
     changes = (submitted.like(each).error(replayed) for each in probes)
     if found.verdict == "contradicted" and not all(2 * change < error for change in changes):
@@ -133,7 +134,7 @@ class Reference:
         double.micro_batch_size = model.micro_batch_size
         self.gradient = _gradient(double, batch, 0, step)
         self._max_error = _max_error(spec)
-        self._probe = partial(probe, double, batch, seed=seed, size=PERTURBATION[spec.precision], step=step)
+        self._probe = partial(probe, double, batch, seed=seed, size=PERTURBATION, step=step)
         self._probes: Iterator[float] | None = None
         self._changes: list[float] = []
 
@@ -152,7 +153,7 @@ class Reference:
         return error <= self._max_error and any(error <= bound < math.inf for bound in bounds)
 
     def compare(self, submitted: Submission, replayed: Vector, tolerance: Tolerance) -> Comparison:
-        """Judge `submitted`; `replayed` is this machine's gradient in the job's precision."""
+        """Judge `submitted`; `replayed` is this machine's gradient in float32."""
         error, own_error = submitted.error(self.gradient), relative_error(replayed, self.gradient)
         if self.accepts(error, tolerance):
             return Comparison("verified", error)

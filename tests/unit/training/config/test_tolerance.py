@@ -6,15 +6,11 @@ from hydra_node.training.config.spec import MIN_TOLERANCE, InvalidSpecError, par
 from tests.support.validator.training_round import spec
 
 
-@pytest.mark.parametrize("precision", MIN_TOLERANCE)
-def test_the_default_follows_the_precision_and_is_published(precision: str) -> None:
-    assert parse(spec(precision=precision).canonical_bytes()).tolerance == MIN_TOLERANCE[precision]
+def test_the_default_is_the_minimum_and_is_published() -> None:
+    assert parse(spec().canonical_bytes()).tolerance == MIN_TOLERANCE
 
 
-@pytest.mark.parametrize(
-    ("precision", "accept", "reject"),
-    [("fp32", 1e-9, 1e-3), ("fp32", 1e-4, 5e-4), ("fp32", 1e-2, 1e-2), ("fp32", 1e-2, 2.0), ("bf16", 1e-4, 1e-3)],
-)
-def test_unsafe_tolerances_are_rejected(precision: str, accept: float, reject: float) -> None:
+@pytest.mark.parametrize(("accept", "reject"), [(1e-9, 1e-3), (1e-4, 5e-4), (1e-2, 1e-2), (1e-2, 2.0)])
+def test_unsafe_tolerances_are_rejected(accept: float, reject: float) -> None:
     with pytest.raises(InvalidSpecError, match="tolerance"):
-        spec(precision=precision, tolerance={"accept": accept, "reject": reject})
+        spec(tolerance={"accept": accept, "reject": reject})

@@ -26,12 +26,11 @@ def around(layer: nn.Module) -> tuple[nn.Module, ...]:
     return nn.Linear(6, 32), layer, nn.Linear(32, 3)
 
 
-@pytest.mark.parametrize("precision", MIN_TOLERANCE)
-def test_a_well_conditioned_model_gets_the_minimum_and_is_left_unchanged(precision: str) -> None:
-    model = model_of(*around(nn.GELU()), precision=precision)
+def test_a_well_conditioned_model_gets_the_minimum_and_is_left_unchanged() -> None:
+    model = model_of(*around(nn.GELU()))
     model.trainable["2.weight"].data.zero_()
     before = model.vector()
-    assert calibrate(model, DATA) == MIN_TOLERANCE[precision]
+    assert calibrate(model, DATA) == MIN_TOLERANCE
     check_calibration(model, DATA)
     assert np.array_equal(model.vector(), before)
 
@@ -56,6 +55,6 @@ def test_irreproducible_gradients_are_refused(check: Callable[..., object], laye
 
 def test_the_tolerance_grows_with_the_noise_until_cheating_could_hide_in_it() -> None:
     noisy = calibrate(model_of(*around(Apply(lambda values: torch.sin(1e3 * values)))), DATA)
-    assert noisy.accept > MIN_TOLERANCE["fp32"].accept
+    assert noisy.accept > MIN_TOLERANCE.accept
     with pytest.raises(UnauditableJobError, match="sensitive to rounding"):
         calibrate(model_of(*around(Apply(lambda values: torch.sin(1e6 * values)))), DATA)

@@ -56,10 +56,9 @@ def test_single_member_with_identity_outer_step_matches_the_inner_optimizer() ->
     assert np.linalg.norm(together - plain) <= 1e-6 * np.linalg.norm(plain)
 
 
-@pytest.mark.parametrize(("change", "fault"), [({}, "eps of at least"), ({"precision": "bf16"}, "precision to fp32")])
-def test_local_steps_that_cannot_be_audited_are_refused(change: dict[str, str], fault: str) -> None:
-    with pytest.raises(InvalidSpecError, match=fault):
-        make(**(SPEC.model_dump(exclude={"tolerance"}) | {"audit_rate": 0.1} | change))
+def test_local_steps_that_cannot_be_audited_are_refused() -> None:
+    with pytest.raises(InvalidSpecError, match="eps of at least"):
+        make(**(SPEC.model_dump(exclude={"tolerance"}) | {"audit_rate": 0.1}))
 
 
 def test_max_grad_norm_spares_honest_pseudo_gradients_and_bounds_false_ones() -> None:

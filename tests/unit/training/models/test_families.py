@@ -97,17 +97,6 @@ def test_local_gradients_average_to_the_global_gradient_with_dropout(family: str
             gradient(model, start, data)
 
 
-def test_bf16_is_close_and_its_parameters_stay_float32() -> None:
-    spec = spec_of(*FAMILIES["resnet"])
-    data, model = random_samples(spec), FlatModel.of(load_task(spec))
-    exact = gradient(model, model.vector(), data).vector
-    rough = gradient(
-        FlatModel.of(load_task(spec.model_copy(update={"precision": "bf16"}))), model.vector(), data
-    ).vector
-    assert rough.dtype == np.float32
-    assert 0 < np.linalg.norm(rough - exact) < 5e-2 * np.linalg.norm(exact)
-
-
 def test_training_and_validation_splits_are_disjoint() -> None:
     spec = spec_of(*FAMILIES["mlp"], validation_split=0.25)
     data = for_spec(spec, 6 * np.repeat(np.arange(40.0)[:, None], 12, 1), np.zeros(40, int))
