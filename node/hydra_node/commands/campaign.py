@@ -36,7 +36,6 @@ from hydra_node.console.jobs import (
     appeal_round,
     cancel_job,
     list_jobs,
-    refund_job,
     require_job,
     resume_opening,
     serve_until_accepted,
@@ -267,17 +266,10 @@ def wait(number: NumberArgument, node: NodeOptions, output: Output) -> None:
 
 
 @app.command()
-def refund(number: NumberArgument, signer: SignerOptions, output: Output) -> None:
-    """Refund the unspent escrow of a finished campaign.
-
-    Example: hydra-node campaign refund 1
-    """
-    refund_job(signer.client(), number, Kind.CAMPAIGN, output)
-
-
-@app.command()
 def cancel(number: NumberArgument, signer: SignerOptions, output: InteractiveOutput) -> None:
     """Cancel a campaign. Submissions that were already committed are still scored and paid.
+
+    Also ends and refunds an overdue campaign, which validators normally do.
 
     Example: hydra-node campaign cancel 1
     """

@@ -21,7 +21,6 @@ from hydra_node.console.jobs import (
     SettledTimeout,
     cancel_job,
     list_jobs,
-    refund_job,
     require_job,
     serve_until_settled,
 )
@@ -62,17 +61,10 @@ def wait(number: NumberArgument, timeout: SettledTimeout = None, *, node: NodeOp
 
 
 @app.command()
-def refund(number: NumberArgument, signer: SignerOptions, output: Output) -> None:
-    """End an overdue job, which refunds its unspent escrow. Validators normally do this.
-
-    Example: hydra-node job refund 2
-    """
-    refund_job(signer.client(), number, Kind.TRAINING, output)
-
-
-@app.command()
 def cancel(number: NumberArgument, signer: SignerOptions, output: InteractiveOutput) -> None:
     """Cancel your job. It ends at once if training has not begun, and otherwise after a paid notice period.
+
+    Also ends and refunds an overdue job, which validators normally do.
 
     Example: hydra-node job cancel 2
     """

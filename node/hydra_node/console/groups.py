@@ -4,7 +4,7 @@ An option group is a dataclass. Each field that is annotated with a `typer.Optio
 other field keeps its default. A command offers all options of a group by taking a parameter of the group's type:
 
     @app.command()
-    def refund(number: int, *, signer: SignerOptions, output: Output) -> None: ...
+    def cancel(number: int, *, signer: SignerOptions, output: Output) -> None: ...
 """
 
 from __future__ import annotations

@@ -11,7 +11,7 @@ from hydra_node.chain.amounts import format_hydra
 from hydra_node.chain.bindings.events import Declined
 from hydra_node.chain.enums import Kind, Role
 from hydra_node.chain.rpc.clock import chain_time, format_timestamp
-from hydra_node.console import background, session
+from hydra_node.console import background
 from hydra_node.console.node_options import NodeOptions
 from hydra_node.console.options import positive_amount, require_tokens
 from hydra_node.console.output import InteractiveOutput, Labeled, Output
@@ -135,22 +135,21 @@ def resume_opening(client: ChainClient, key: str, output: Output) -> int | None:
     return number
 
 
-def refund_job(client: ChainClient, number: int, kind: Kind, output: Output) -> None:
-    """Refund a job's unspent escrow. Raises NoSuchJobError, NotRefundableError."""
-    from hydra_node.campaigns.refund import format_refund, refund
-
-    require_job(client, number, kind)
-    amount = session.run(refund(client, number))
-    output.event("refunded", format_refund(kind, number, amount), job=number, amount_wei=amount)
-
-
 def cancel_job(client: ChainClient, number: int, kind: Kind, output: InteractiveOutput) -> None:
-    """Cancel a job as its sponsor, after confirmation. Raises NoSuchJobError, RevertedError."""
+    """End a job that is overdue, or else cancel it as its sponsor. Raises NoSuchJobError, RevertedError."""
+    from hydra_node.campaigns.refund import format_refund
+    from hydra_node.chain.contracts.lifecycle import advance
+
     require_job(client, number, kind)
     output.confirm(f"Cancel {NOUN[kind.name]} {number}? Work that has begun is still paid.")
-    client.settlements.cancel(number)
-    if (job := client.escrow.job(number)).ended_at:
-        refund_job(client, number, kind, output)
+    advance(client, number)
+    job = client.escrow.job(number)
+    if not job.ended_at and not job.cancelled_at:
+        client.settlements.cancel(number)
+        job = client.escrow.job(number)
+    if job.ended_at:
+        amount = client.escrow.ledger(number).refunded
+        output.event("refunded", format_refund(kind, number, amount), job=number, amount_wei=amount)
     else:
         text = f"canceled; work shown by {format_timestamp(job.work_end)} is paid, and then the rest is refunded"
         output.event("canceled", text, job=number, work_end_at=job.work_end)

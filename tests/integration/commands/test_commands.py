@@ -385,8 +385,7 @@ def test_campaign_show_list_wait_and_early_refund(home: Path, hydra: Command, tm
     refundable = format_timestamp(fields["refundable_at"])
     assert "deposited: 50 HYDRA" in shown and refundable in shown and "validator fee: 2.5 HYDRA" in shown
     assert "state: forming" not in shown
-    assert_error(hydra("campaign", "refund", number), f"campaign {number} has not ended yet", refundable)
-    assert_error(hydra("job", "refund", number), "job list")
+    assert_error(hydra("job", "cancel", number, "--yes"), "job list")
     listed = last_line(hydra("campaign", "list", "--json").stdout)["items"]
     known = {"campaign": int(number), "title": "unavailable (no provider)", "deposited_wei": 50 * 10**18}
     assert known.items() <= listed[-1].items()
@@ -394,7 +393,7 @@ def test_campaign_show_list_wait_and_early_refund(home: Path, hydra: Command, tm
     waited = hydra("campaign", "wait", number)
     assert waited.returncode == 2 and f"hydra-node campaign show {number}" in waited.stdout
     assert "too few validators accepted it" in waited.stderr
-    assert "50 HYDRA refunded" in hydra("campaign", "refund", number).stdout
+    assert "50 HYDRA refunded" in hydra("campaign", "cancel", number, "--yes").stdout
 
 
 @pytest.mark.slow

@@ -18,7 +18,7 @@ from hydra_node.chain.enums import Kind
 from hydra_node.console.jobs import cancel_job, require_job
 from hydra_node.console.output import InteractiveOutput
 from hydra_node.storage.blockstore.store import BlockStore
-from tests.support.chain.committee import CAMPAIGN, JOB, form_committee
+from tests.support.chain.committee import CAMPAIGN, JOB, form_committee, skip_time
 from tests.support.chain.crashing_sender import CRASH_POINTS, CrashingOutbox
 from tests.support.commands import PASSWORD, Command, client_of, save, stored_digits
 from tests.support.paths import ROOT
@@ -85,6 +85,15 @@ def test_canceling_an_unused_job_refunds_it_at_once(world: World, kind: Kind, ac
     assert client.token.balance_of(client.address) - before == JOB.reward - waiting_fee
     shown = require_job(client, number, kind)
     assert (shown["refundable_at"], shown["canceled_at"], shown["ended_at"]) == (None, job.ended_at, job.ended_at)
+
+
+def test_cancel_lets_anyone_end_an_overdue_job(world: World) -> None:
+    sponsor = world.client("sponsor")
+    number = actions.open_job(sponsor, JOB, TRAINING)
+    before = sponsor.token.balance_of(sponsor.address)
+    skip_time(sponsor, 8 * JOB.window)
+    cancel_job(world.client("member"), number, Kind.TRAINING, InteractiveOutput(as_json=True, yes=True))
+    assert sponsor.token.balance_of(sponsor.address) - before == JOB.reward
 
 
 @pytest.mark.slow
