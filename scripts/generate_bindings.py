@@ -34,7 +34,7 @@ FUNCTIONS = {
     "Settlements": "advance appeal appeal_fee cancel is_due round",
     "StakeManager": "account_of maturity_seconds request_withdraw stake stake_of take_seat validators_at withdraw",
     "SubmissionRegistry": (
-        "check_terms commit commit_for deadlines nonces open_campaign reveal revoke settle_bond submission "
+        "check_terms commit deadlines nonces open_campaign reveal revoke settle_bond submission "
         "submission_count submission_fee terms"
     ),
     "TrainingRegistry": (
@@ -49,7 +49,6 @@ FUNCTIONS = {
 }
 KEYED = {
     "commit",
-    "commit_for",
     "open_campaign",
     "open_training",
     "permit",

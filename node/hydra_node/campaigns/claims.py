@@ -42,10 +42,10 @@ async def reward_tree(client: ChainClient, ipfs: IpfsClient, job_id: int) -> Rew
     return RewardTree.from_document(job_id, document, result.root)
 
 
-async def claim_job(client: ChainClient, ipfs: IpfsClient, job_id: int, account: str = "") -> int:
-    """Claim the reward of `account`, by default the client's, and return the wei paid to it."""
+async def claim_job(client: ChainClient, ipfs: IpfsClient, job_id: int) -> int:
+    """Claim the client's reward and return the wei paid to it."""
     tree = await reward_tree(client, ipfs, job_id)
-    return 0 if tree is None else await asyncio.to_thread(claim, client, tree, account or client.address)
+    return 0 if tree is None else await asyncio.to_thread(claim, client, tree, client.address)
 
 
 def settle_bonds(client: ChainClient, **filters: int) -> None:

@@ -22,7 +22,6 @@ from hydra_node.campaigns.keyring import KeyRecord, KeyRing
 from hydra_node.campaigns.keys import KeyExchange
 from hydra_node.campaigns.policy import MAX_POLICY_BYTES, MIN_ITEMS, CampaignPolicy
 from hydra_node.campaigns.scores import InvalidScoresError, read_scores, submission_bit
-from hydra_node.chain.abi.reverts import RevertedError
 from hydra_node.chain.amounts import format_hydra
 from hydra_node.chain.bindings import events
 from hydra_node.chain.bindings.structs import Job, Result
@@ -148,24 +147,6 @@ def commit_authorization(client: ChainClient, campaign: int, contributor: str, c
     }
 
 
-def commit_for(client: ChainClient, campaign: int, contributor: str, commitment: bytes, signature: bytes) -> int:
-    """Pay the fee and bond for a signed `commit_authorization` and return the submission ID. Raises RevertedError."""
-    registry, key = client.submissions, f"commit-{campaign}-{commitment.hex()}"
-    fee, deadline = actions.max_submission_fee(client, campaign), registry.deadlines(campaign).commit_end
-    with actions.ensure_allowance(client, registry.address, registry.terms(campaign).bond + fee):
-        try:
-            receipt = registry.commit_for(campaign, contributor, commitment, fee, deadline, signature, key=key)
-        except RevertedError:
-            # Anyone who sees the signature can send it first, which creates the same submission.
-            client.history.refresh()
-            if found := client.history.find(
-                events.Committed, job_id=campaign, contributor=contributor, commitment=commitment
-            ):
-                return found[0].submission_id
-            raise
-    return receipt.event(events.Committed).submission_id
-
-
 def reveal_due(client: ChainClient, secrets: SecretStore, campaign: int) -> None:
     """Reveal the stored commitments that this account paid for, if the reveal window is open. Blocking."""
     history = client.history
@@ -256,17 +237,12 @@ async def repair_content(host: Host, served: Mapping[Cid, bytes]) -> None:
 class Submitter:
     """A client that submits data to a campaign using commit-reveal.
 
-    To relay for a wallet without tokens or ether, name it as `contributor`, have it sign `authorization`, and pass the
-    signature to `submit`. The client then pays the gas, fee and bond, and gets the bond back. The reward goes to the
-    contributor.
-
     Args:
         host: Running node that provides the data to validators.
         client: Chain client with the wallet that pays.
         secrets: Durable store for the commitment salt.
         campaign: Campaign ID.
         report: Progress callback, called with the event name, a message and the event's fields.
-        contributor: Checksummed address of the data's owner, by default the client's.
         keys: The host's key exchange, if it already has one.
     """
 
@@ -278,7 +254,6 @@ class Submitter:
         campaign: int,
         report: Reporter,
         *,
-        contributor: str = "",
         keys: KeyExchange | None = None,
     ) -> None:
         self._host = host
@@ -286,7 +261,6 @@ class Submitter:
         self._secrets = secrets
         self._campaign = campaign
         self._report = report
-        self._contributor = contributor or client.address
         self._keys = keys
         self._history = client.history
         self._served: dict[Cid, bytes] = {}
@@ -300,19 +274,11 @@ class Submitter:
         known = await asyncio.to_thread(self._secrets.get, self._key(prepared))
         return known is not None and await self._find_submission(known["commitment"]) is not None
 
-    async def authorization(self, prepared: PreparedSubmission) -> dict[str, Any]:
-        """Store the data and return the EIP-712 message that a relayed contributor signs."""
-        _, _, commitment = await self._store(prepared)
-        return await asyncio.to_thread(
-            commit_authorization, self._client, self._campaign, self._contributor, commitment
-        )
-
-    async def submit(self, prepared: PreparedSubmission, signature: bytes = b"") -> int:
+    async def submit(self, prepared: PreparedSubmission) -> int:
         """Wait for the committee, commit, reveal when the commit window closes, and return the submission ID.
 
         Args:
             prepared: Result of `prepare`. If sealed, it is stored encrypted and the host starts serving key requests.
-            signature: When relaying, the contributor's signature of `authorization`. Not needed to resume.
 
         Raises:
             JobEndedError: No committee accepted the campaign.
@@ -320,7 +286,8 @@ class Submitter:
         """
         cid, salt, commitment = await self._store(prepared)
         if (submission := await self._find_submission(commitment)) is None:
-            kind, submission = "committed", await asyncio.to_thread(self._commit, commitment, signature)
+            kind = "committed"
+            submission = await asyncio.to_thread(actions.commit_submission, self._client, self._campaign, commitment)
         else:
             kind = "resumed"
             await self._require_revealable(submission)
@@ -356,7 +323,7 @@ class Submitter:
 
     async def claim(self) -> int:
         """Claim the contributor's campaign reward and return the wei paid to it."""
-        return await claim_job(self._client, self._host.ipfs, self._campaign, self._contributor)
+        return await claim_job(self._client, self._host.ipfs, self._campaign)
 
     async def _follow_round(self, submission: int) -> None:
         """Wait for the campaign's end, reporting when the data is replicated and when a result can be appealed."""
@@ -421,7 +388,7 @@ class Submitter:
         salt = known["salt"] if known else SecretStore.new_salt()
         assert isinstance(salt, bytes)
         commitment = commitment_of(
-            self._client, self._campaign, self._contributor, prepared.reveal_args(str(cid)), salt
+            self._client, self._campaign, self._client.address, prepared.reveal_args(str(cid)), salt
         )
         if not known:
             known = {"salt": salt, "cid": str(cid), "commitment": commitment}
@@ -431,21 +398,16 @@ class Submitter:
         return str(cid), salt, commitment
 
     def _key(self, prepared: PreparedSubmission) -> str:
-        content = keccak(prepared.items_root + prepared.licence_hash + self._contributor.encode())
+        content = keccak(prepared.items_root + prepared.licence_hash + self._client.address.encode())
         return f"job-{self._campaign}-{content.hex()[:32]}"
 
     async def _find_submission(self, commitment: object) -> int | None:
         """Return the ID of the contributor's submission with this commitment. Others may have copied the commitment."""
         await asyncio.to_thread(self._history.refresh)
         commits = self._history.find(
-            events.Committed, job_id=self._campaign, contributor=self._contributor, commitment=commitment
+            events.Committed, job_id=self._campaign, contributor=self._client.address, commitment=commitment
         )
         return commits[0].submission_id if commits else None
-
-    def _commit(self, commitment: bytes, signature: bytes) -> int:
-        if self._contributor == self._client.address:
-            return actions.commit_submission(self._client, self._campaign, commitment)
-        return commit_for(self._client, self._campaign, self._contributor, commitment, signature)
 
     async def _reveal(self, submission: int, prepared: PreparedSubmission, cid: str, salt: bytes) -> None:
         registry, rpc = self._client.submissions, self._client.rpc

@@ -11,7 +11,9 @@ from pathlib import Path
 import numpy as np
 import pytest
 
+from hydra_node.campaigns.claims import claim, reward_tree, settle_bonds
 from hydra_node.campaigns.sponsor import Sponsor
+from hydra_node.campaigns.submit import commit_authorization, commitment_of
 from hydra_node.chain.bindings.events import RoundOpened
 from hydra_node.chain.contracts import lifecycle
 from hydra_node.chain.events.base import Event
@@ -28,9 +30,9 @@ from hydra_validator.committee.judge import Check, Inputs, Proposal, Services, U
 from hydra_validator.scoring.report import verify
 from tests.support.chain.committee import decide, form_committee, skip_time
 from tests.support.training.pretrained import save_model
-from tests.support.validator.campaigns import BUDGET, open_campaign
+from tests.support.validator.campaigns import BUDGET, SALT, commit_for, open_campaign
 from tests.support.validator.tiny_models import TEXTS, random_items
-from tests.support.validator.validators import HYDRA, OFFER, TERMS, WINDOW, World, eventually, quiet, running_world
+from tests.support.validator.validators import HYDRA, OFFER, TERMS, WINDOW, World, quiet, running_world
 
 CHALLENGER = "0x" + "c" * 40
 NEVER = 2**40
@@ -126,11 +128,12 @@ async def test_wallet_without_funds_is_paid_and_cannot_be_censored(world: World)
         campaign = await open_campaign(world, host)
         form_committee(client, campaign.id)
         dead, data = await campaign.commit(client, campaign.dead(1)), campaign.data()
-        relayer = campaign.submitter(host, "sponsor", contributor=phone.address)
-        submitting = asyncio.create_task(relayer.submit(data, phone.sign_typed_data(await relayer.authorization(data))))
-        await eventually(lambda: submitting.done() or client.submissions.submission_count(campaign.id) == 2, "a commit")
+        revealed = data.reveal_args(str(await asyncio.to_thread(host.ipfs.add, data.payload)))
+        commitment = commitment_of(sponsor, campaign.id, phone.address, revealed, SALT)
+        signature = phone.sign_typed_data(commit_authorization(sponsor, campaign.id, phone.address, commitment))
+        submission = commit_for(sponsor, campaign.id, phone.address, commitment, signature)
         skip_time(client, WINDOW)
-        submission, _ = await asyncio.gather(submitting, campaign.reveal(client, dead))
+        await asyncio.gather(campaign.reveal(sponsor, {submission: revealed}), campaign.reveal(client, dead))
         skip_time(client, WINDOW)
         lifecycle.advance(client, campaign.id)
         client.history.refresh()
@@ -161,7 +164,11 @@ async def test_wallet_without_funds_is_paid_and_cannot_be_censored(world: World)
             assert (jury.fault, paid.get(CHALLENGER, 0)) == (fault, reimbursed)
 
         decide(client, campaign.id, ballot.result)
-        assert (await relayer.outcome(submission)).amount == await relayer.claim() == BUDGET
+        sponsor.history.refresh()
+        settle_bonds(sponsor, submission_id=submission)
+        tree = await reward_tree(sponsor, host.ipfs, campaign.id)
+        assert tree is not None
+        assert claim(sponsor, tree, phone.address) == BUDGET
     assert client.token.balance_of(phone.address) == BUDGET
     costs = OFFER.reward + client.escrow.opening_fee(OFFER.reward) + client.submissions.submission_fee(campaign.id, 2)
     assert sponsor.token.balance_of(sponsor.address) == 10_000 * HYDRA - costs, "the bond came back"

@@ -9,7 +9,6 @@ from pathlib import Path
 
 import pytest
 
-from hydra_node.campaigns.submit import commit_for
 from hydra_node.chain.bindings.events import Committed, Revealed
 from hydra_node.chain.contracts import actions, lifecycle
 from hydra_node.chain.contracts.client import ChainClient
@@ -21,6 +20,7 @@ from hydra_node.host import Host
 from hydra_node.storage.ipld.cid import Cid
 from tests.support.browser import sponsored
 from tests.support.chain.committee import form_committee, skip_time
+from tests.support.validator.campaigns import commit_for
 from tests.support.validator.validators import HYDRA, WINDOW, World, eventually, running_world
 
 pytestmark = pytest.mark.slow

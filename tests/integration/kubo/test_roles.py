@@ -33,11 +33,16 @@ async def test_campaign_publishes_only_unsealed_data(world: World, sealed: bool)
             await world.validator("validator", peers[0], *(("--ipfs-api", kubo.api) * sealed)).wait_for("staked")
             campaign = await open_campaign(world, host, sealed=sealed)
             async with Host.start(world.folder / "honest" / "node", bootstrap=peers, ipfs_api=kubo.api) as own:
-                submitter = campaign.submitter(own, "honest")
-                await submitter.authorization(campaign.data())
+                public_at: dict[str, bool] = {}
+
+                def report(event: str, *_: object) -> None:
+                    public_at[event] = bool(own.store.public())
+
+                submitter = campaign.submitter(own, "honest", report)
+                submission = await submitter.submit(campaign.data())
                 (payload,) = own.store.pins()
-                assert not own.store.public(), "published before the reveal"
-                assert (await submitter.outcome(await submitter.submit(campaign.data()))).accepted >= 100
+                assert not public_at["reveal_due"], "published before the reveal"
+                assert (await submitter.outcome(submission)).accepted >= 100
             dataset = await campaign.sponsor.build_dataset(campaign.id)
         held = {Cid.parse(text).digest for text in kubo.run("refs", "local").split()}
     assert [cid.digest in held for cid in (payload, dataset)] == [not sealed] * 2

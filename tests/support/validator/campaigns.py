@@ -10,6 +10,7 @@ from hydra_node.campaigns.policy import CampaignPolicy
 from hydra_node.campaigns.reading import read_items
 from hydra_node.campaigns.sponsor import Sponsor
 from hydra_node.campaigns.submit import PreparedSubmission, RevealArgs, Submitter, commitment_of, prepare
+from hydra_node.chain.bindings.events import Committed
 from hydra_node.chain.contracts import actions
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.rpc.clock import wait_until
@@ -57,6 +58,15 @@ class Campaign:
         await asyncio.gather(
             *(asyncio.to_thread(client.submissions.reveal, n, *args, SALT) for n, args in committed.items())
         )
+
+
+def commit_for(client: ChainClient, campaign: int, contributor: str, commitment: bytes, signature: bytes) -> int:
+    """Pay the fee and bond for a signed `commit_authorization` and return the submission ID."""
+    registry = client.submissions
+    fee, deadline = actions.max_submission_fee(client, campaign), registry.deadlines(campaign).commit_end
+    with actions.ensure_allowance(client, registry.address, registry.terms(campaign).bond + fee):
+        receipt = registry.send("commitFor", campaign, contributor, commitment, fee, deadline, signature)
+    return receipt.event(Committed).submission_id
 
 
 async def open_campaign(world: World, host: Host, name: str = "sponsor", **changes: Any) -> Campaign:

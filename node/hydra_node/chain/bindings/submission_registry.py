@@ -22,19 +22,6 @@ class SubmissionRegistry(Contract):
     def commit(self, job_id: int, commitment: bytes, max_fee: int, *, key: str | None = None) -> Receipt:
         return self.send("commit", job_id, commitment, max_fee, key=key)
 
-    def commit_for(
-        self,
-        job_id: int,
-        contributor: str,
-        commitment: bytes,
-        max_fee: int,
-        deadline: int,
-        signature: bytes,
-        *,
-        key: str | None = None,
-    ) -> Receipt:
-        return self.send("commitFor", job_id, contributor, commitment, max_fee, deadline, signature, key=key)
-
     def deadlines(self, job_id: int) -> SubmissionRegistryDeadlines:
         return SubmissionRegistryDeadlines(*self.view("deadlines", job_id))
 
