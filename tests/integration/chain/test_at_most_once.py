@@ -99,7 +99,8 @@ class World:
         return Sender(rpc or self.provider, self.wallet, self.folder / folder, **options)
 
     def mine(self, blocks: int) -> None:
-        self.rpc.request("evm_mine", {"blocks": blocks})
+        for _ in range(blocks):
+            self.rpc.request("evm_mine")
 
     def gifts(self) -> int:
         return int(self.rpc.request("eth_getBalance", self.gift.address, "latest"), 16) // self.gift.value
