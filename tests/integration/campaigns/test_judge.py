@@ -11,12 +11,13 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from hydra_node.campaigns.claims import claim, reward_tree, settle_bonds
+from hydra_node.campaigns.claims import reward_tree, settle_bonds
 from hydra_node.campaigns.sponsor import Sponsor
 from hydra_node.campaigns.submit import commit_authorization, commitment_of
 from hydra_node.chain.bindings.events import RoundOpened
 from hydra_node.chain.contracts import lifecycle
 from hydra_node.chain.events.base import Event
+from hydra_node.chain.rewards.tree import claim
 from hydra_node.chain.wallet.keystore import Wallet
 from hydra_node.datasets.items import pack
 from hydra_node.host import Host
