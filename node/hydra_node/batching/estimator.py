@@ -25,6 +25,7 @@ _RECENT_STEPS = 4
 _OUTDATED = 2.0  # times the largest recent value
 _NOISE_PER_ERROR = 2.6
 _MIN_GROWTH = 0.3  # of a batch, to show how the time depends on it
+_MAX_NOISE = 0.26  # above it, a few growing batches show nothing
 _MAX_WARM_UP = 0.3  # of a log cost
 _MAX_SAVING = 0.5  # of the log cost per sample, relative to the log growth
 
@@ -81,11 +82,11 @@ class CostEstimator(WorkerIndexed):
         growth = np.log(np.maximum(samples, 1) / np.maximum(self._samples, 1))
         grew = learns & (self._samples > 0) & unprecedented
         saved = self.measured - measured
-        # What the other workers saved too, as after their warm-up, is not due to the growth.
+        # In the second step, what the other workers saved too is due to their warm-up and not to the growth.
         shared = np.fmin.reduce(np.where(learns & (growth <= 0), saved, np.nan), axis=-1, keepdims=True)
-        np.divide(
-            saved - np.nan_to_num(shared).clip(0.0, _MAX_WARM_UP), growth, out=self._savings[..., row, :], where=grew
-        )
+        if self._steps == 1:
+            saved -= np.nan_to_num(shared).clip(0.0, _MAX_WARM_UP)
+        np.divide(saved, growth, out=self._savings[..., row, :], where=grew)
         self.measured = np.where(learns, measured, self.measured)
         self._samples = np.where(learns, samples, 0.0)
         self._overheads[..., row, :], self._sends[..., row, :] = overhead, send
@@ -114,7 +115,8 @@ class CostEstimator(WorkerIndexed):
     @property
     def is_proportional(self) -> BoolArray:
         """Whether growing batches have shown that the compute time is proportional to the batch size (..., 1)."""
-        return _quantile(self._savings.reshape(*self.shape[:-1], -1, 1), 0.5)[..., 0] < _MAX_SAVING
+        saving = _quantile(self._savings.reshape(*self.shape[:-1], -1, 1), 0.5)[..., 0]
+        return (saving < _MAX_SAVING) & (self.noise < _MAX_NOISE)
 
     def least_overhead(self) -> FloatArray:
         """Return each worker's least recent overhead plus its least recent send time, which no short pause affects.

@@ -49,11 +49,9 @@ class Fairness(WorkerIndexed):
     def observe(self, samples: IntArray, compute: FloatArray, costs: CostEstimator) -> None:
         """Weigh the evidence of one step's batch sizes and compute times, which `costs` has already observed."""
         self._steps += 1
-        measured_noise = costs.noise[..., None]
-        noise = np.maximum(measured_noise, max(_PRIOR_NOISE / self._steps, _MIN_NOISE))
-        proportional = costs.is_proportional[..., None] & (measured_noise < _HEAVY_NOISE[1])
+        noise = np.maximum(costs.noise, max(_PRIOR_NOISE / self._steps, _MIN_NOISE))[..., None]
         # A newcomer's small batches are compared cautiously in any case.
-        proportional = proportional & (2 * costs.fitted >= samples.mean(axis=-1, keepdims=True))[..., None]
+        proportional = (costs.is_proportional & (2 * costs.fitted >= samples.mean(axis=-1, keepdims=True)))[..., None]
         lateness, computing = _lateness(samples, compute, costs, proportional)
         evidence = _evidence(samples, lateness, noise * computing)
 
