@@ -54,6 +54,7 @@ KEYED = {
     "permit",
     "post_record",
     "reveal",
+    "stake",
     "transfer",
     "transfer_from",
 }

@@ -103,6 +103,7 @@ class Validator:
 
     def _top_up(self) -> None:
         client = self.services.watch.client
+        key = actions.prepare_top_up(client, Role.VALIDATOR)
         present = client.stakes.stake_of(Role.VALIDATOR, client.address)
         try:
             resources.check_machine(client.deployment.chain_id, self.services.host.store)
@@ -117,7 +118,7 @@ class Validator:
                     expected=f"{format_hydra(missing, 'up')} to stake",
                     remedy="lower --stake or fund the wallet",
                 )
-            staked = actions.stake(client, Role.VALIDATOR, missing).event(Staked)
+            staked = actions.stake(client, Role.VALIDATOR, missing, key).event(Staked)
             text = f"total stake: {format_hydra(self.stake)}"
             if maturity := client.stakes.maturity_seconds():
                 text += f"; the new stake counts from {format_timestamp(staked.timestamp + maturity)}"

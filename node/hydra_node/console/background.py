@@ -53,6 +53,8 @@ def start(options: NodeOptions, arguments: list[str], *, unlock: bool = True) ->
     command = python_command("-m", "hydra_node", "node", "start", "--foreground", *_arguments(options), *arguments)
     command += ["--password-file", "-"] if unlock else ["--locked"]
     environment = {"HYDRA_LOG": "info", **os.environ}
+    if options.rpc:
+        environment["HYDRA_RPC"] = options.rpc  # not an argument, since the URL may hold an API key
     with open(log, "ab", opener=lambda path, flags: os.open(path, flags, 0o600)) as output:
         process = subprocess.Popen(  # noqa: S603  this package's own command, no shell
             command,
@@ -99,7 +101,6 @@ def hand_over(options: NodeOptions, output: Output, **fields: object) -> None:
 def _arguments(options: NodeOptions) -> list[str]:
     given = {
         "--wallet": options.wallet,
-        "--rpc": options.rpc,
         "--deployment": options.deployment,
         "--keystore": options.keystore,
         "--data-dir": options.folder,

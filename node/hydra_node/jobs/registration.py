@@ -32,6 +32,7 @@ def unallocated_stake(client: ChainClient) -> int:
 
 def stake_up_to(client: ChainClient, amount: int) -> int:
     """Top up the unallocated trainer stake to `amount` wei and return the amount added. Raises RegistrationError."""
+    key = actions.prepare_top_up(client, Role.TRAINER)
     missing = amount - unallocated_stake(client)
     if missing <= 0:
         return 0
@@ -42,7 +43,7 @@ def stake_up_to(client: ChainClient, amount: int) -> int:
             expected=f"{format_hydra(missing, 'up')} to stake",
             remedy="lower --stake or fund the wallet",
         )
-    actions.stake(client, Role.TRAINER, missing)
+    actions.stake(client, Role.TRAINER, missing, key)
     return missing
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import random
 from collections.abc import Iterator
 from dataclasses import replace
@@ -223,11 +224,30 @@ def test_revert_is_reported_only_when_final(world: World) -> None:
     submit(sender, REVERTS)
     world.await_mining()
     with pytest.raises(TransactionStatusUnknownError, match=r"reverted in block.*not final"):
-        sender.send(REVERTS, timeout=0)
+        sender.send(REVERTS, timeout=math.inf)  # the caller does not wait for finality
     world.mine(FINALITY)
     with pytest.raises(RevertedError):
         sender.send(REVERTS)
     assert world.count() == 1
+
+
+def test_receipt_from_a_dead_fork_is_not_final(world: World) -> None:
+    class StoppedOnTheFork(InterceptedRpc):
+        def request(self, method: str, *params: Any) -> Any:
+            if method not in ("eth_getTransactionReceipt", "eth_getBlockByHash"):
+                return super().request(method, *params)
+            question = repr((method, params))
+            answers[question] = answers.get(question) or super().request(method, *params)
+            return answers[question]
+
+    answers: dict[str, Any] = {}
+    snapshot = world.rpc.request("evm_snapshot")
+    world.sender(StoppedOnTheFork(world.url)).send(world.gift)
+    world.rpc.request("evm_revert", snapshot)
+    world.mine(2 * FINALITY)
+    world.sender(StoppedOnTheFork(world.url)).refresh()
+    world.sender().send(world.gift, timeout=10)
+    assert (world.gifts(), world.count()) == (2, 2)
 
 
 def test_call_is_not_sent_again_while_its_cancellation_can_lose(world: World) -> None:

@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 
 from hydra_node.chain.contracts import actions
+from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.enums import Role
 from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.rpc.errors import RpcUnavailableError, WrongChainError
@@ -21,6 +22,7 @@ from hydra_node.chain.tx.transactions import (
 )
 from hydra_node.chain.wallet.keystore import Wallet
 from hydra_node.devnet.chains import ChainSpec, launch
+from hydra_node.jobs.registration import stake_up_to
 from tests.support.chain.network import Network, balance, gift, mining_stopped, submit
 from tests.support.chain.outbox import add_entry
 from tests.support.chain.rpc import InterceptedRpc
@@ -151,6 +153,22 @@ def test_concurrent_stakes_do_not_race_on_the_allowance(anvil_network: Network) 
     with ThreadPoolExecutor(4) as pool:
         list(pool.map(lambda part: actions.stake(client, Role.TRAINER, part * HYDRA), (101, 102, 90, 107)))
     assert client.stakes.stake_of(Role.TRAINER, client.address) == 400 * HYDRA
+
+
+def test_an_interrupted_top_up_is_neither_repeated_nor_mistaken_for_a_later_one(
+    anvil_network: Network, tmp_path: Path
+) -> None:
+    account = anvil_network.account(tokens=1000 * HYDRA)
+    account.client.token.approve(account.client.stakes.address, 300 * HYDRA)
+
+    def restarted(rpc: Rpc) -> ChainClient:
+        return ChainClient(rpc, anvil_network.deployment, Sender(rpc, account.wallet, tmp_path))
+
+    with pytest.raises(TransactionStatusUnknownError):
+        stake_up_to(restarted(OutageBeforeSend(anvil_network.url)), 300 * HYDRA)
+    for target in (300 * HYDRA, 600 * HYDRA):
+        stake_up_to(restarted(anvil_network.rpc), target)
+        assert account.client.stakes.stake_of(Role.TRAINER, account.wallet.address) == target
 
 
 def test_full_disk_is_not_reported_as_corruption(anvil_network: Network, tmp_path: Path) -> None:

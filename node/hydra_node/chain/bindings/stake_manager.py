@@ -26,8 +26,8 @@ class StakeManager(Contract):
     def request_withdraw(self, role: Role, amount: int) -> Receipt:
         return self.send("requestWithdraw", role, amount)
 
-    def stake(self, role: Role, amount: int) -> Receipt:
-        return self.send("stake", role, amount)
+    def stake(self, role: Role, amount: int, *, key: str | None = None) -> Receipt:
+        return self.send("stake", role, amount, key=key)
 
     def stake_of(self, role: Role, operator: str) -> int:
         return cast(int, self.view("stakeOf", role, operator))

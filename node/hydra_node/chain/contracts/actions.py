@@ -28,10 +28,15 @@ def ensure_allowance(client: ChainClient, spender: str, amount: int) -> Iterator
         yield
 
 
-def stake(client: ChainClient, role: Role, amount: int) -> Receipt:
-    """Add `amount` wei to the account's stake. Raises `RevertedError`."""
+def stake(client: ChainClient, role: Role, amount: int, key: str | None = None) -> Receipt:
+    """Add `amount` wei to the account's stake, at most once for an idempotency `key`. Raises `RevertedError`."""
     with ensure_allowance(client, client.stakes.address, amount):
-        return client.stakes.stake(role, amount)
+        return client.stakes.stake(role, amount, key=key)
+
+
+def prepare_top_up(client: ChainClient, role: Role) -> str:
+    """Wait for earlier top-ups of the stake, and return the key for the next. Call this before reading the stake."""
+    return client.stakes.next_key(f"top-up-{role.name.lower()}")
 
 
 def open_job(client: ChainClient, job: JobTerms, terms: CampaignTerms | TrainingTerms, key: str | None = None) -> int:

@@ -53,6 +53,12 @@ class Contract:
         """Wait for the transaction that was sent to this contract with an idempotency key, if any."""
         return self._sender.resume(self._scoped(key)) if self._sender else None
 
+    def next_key(self, series: str) -> str:
+        """Wait for the earlier calls of a series, and return the key for the next one. See `Sender.next_key`."""
+        if self._sender is None:
+            raise NoWalletError(f"{self.NAME} needs a wallet", remedy="select one with --wallet")
+        return self._sender.next_key(self._scoped(series)).removeprefix(self._scoped(""))
+
     def _scoped(self, key: str) -> str:
         # IDs restart in every deployment, and an account may use several.
         return f"{self.address}/{key}"

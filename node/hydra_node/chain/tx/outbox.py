@@ -31,6 +31,7 @@ from hydra_node.chain.tx.transactions import ContractCall
 from hydra_node.errors import HydraError
 
 BUSY_SECONDS = 30.0
+SCHEMA_VERSION = 2
 _SCHEMA = """
 CREATE TABLE IF NOT EXISTS entries (
     number INTEGER PRIMARY KEY AUTOINCREMENT,

@@ -29,7 +29,7 @@ from hydra_node.chain.rpc.clock import format_timestamp
 from hydra_node.chain.rpc.errors import RpcError, RpcUnavailableError, UnknownEndpointError, WrongChainError
 from hydra_node.chain.tx.fees import Fees, market_fees
 from hydra_node.chain.tx.nonces import AccountBusyError, NonceManager, lock_account
-from hydra_node.chain.tx.outbox import Entry, Outbox, TxAttempt, TxState
+from hydra_node.chain.tx.outbox import SCHEMA_VERSION, Entry, Outbox, TxAttempt, TxState
 from hydra_node.chain.tx.simulation import Simulation
 from hydra_node.chain.tx.tracking import Tracker
 from hydra_node.chain.tx.transactions import (
@@ -170,6 +170,22 @@ class Sender:
         with self.batch() as batch:
             batch.entries.append(entry)
             return self.wait(batch)[0]
+
+    def next_key(self, series: str) -> str:
+        """Wait for the earlier calls of a series, and return the idempotency key for the next one.
+
+        Use it for a call whose arguments are computed from the chain's state, such as topping up a balance, and read
+        that state afterwards. A retry then neither overlooks a pending call nor is mistaken for an old, equal one.
+        """
+        number = 1
+        while True:
+            key = f"{series}-{number}"
+            entry = self.outbox.by_key(key)
+            if entry is None:
+                return key
+            if entry.state is not TxState.FINAL:
+                self.resume(key)
+            number += 1
 
     @contextmanager
     def batch(self) -> Iterator[Batch]:
@@ -388,4 +404,4 @@ class Sender:
 
 def outbox_path(chain: str, address: str, state_dir: Path) -> Path:
     """Return an account's outbox file. `chain` is from `chain_name`, so a reset devnet gets a new outbox."""
-    return state_dir / "outbox" / f"{chain}-{address.lower()}.sqlite"
+    return state_dir / "outbox" / f"{chain}-{address.lower()}-v{SCHEMA_VERSION}.sqlite"

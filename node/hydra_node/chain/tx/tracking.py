@@ -20,7 +20,7 @@ from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.rpc.errors import RpcError
 from hydra_node.chain.tx.outbox import Entry, Outbox, TxAttempt, TxState
 from hydra_node.chain.tx.simulation import Simulation
-from hydra_node.chain.tx.transactions import Receipt, TransactionReplacedError
+from hydra_node.chain.tx.transactions import Receipt, TransactionReplacedError, TransactionStatusUnknownError
 
 if TYPE_CHECKING:
     from web3.types import BlockIdentifier, TxReceipt
@@ -54,6 +54,7 @@ class Tracker:
         Raises:
             RevertedError: It reverted in a final block.
             TransactionReplacedError: A cancellation or another transaction has its nonce in a final block.
+            TransactionStatusUnknownError: It reverted in a block that is not final.
         """
         entry = self._outbox.entry(number)
         if entry.state is TxState.REPLACED:
@@ -70,13 +71,14 @@ class Tracker:
         """Update a transaction's status from its receipt, or else from the block that used its nonce."""
         mined = self._find_receipt(entry)
         if mined is not None:
-            with contextlib.suppress(RevertedError, TransactionReplacedError):  # the outbox has recorded it
+            recorded = (RevertedError, TransactionReplacedError, TransactionStatusUnknownError)  # in the outbox
+            with contextlib.suppress(*recorded):
                 self._record(entry, mined)
             return
         try:
             self._inspect_nonce(entry)
         except RpcError as error:  # a node that lags, or has pruned the state of old blocks
-            self._outbox.set_reason(entry.number, f"the block that used its nonce cannot be found ({error.what})")
+            self._outbox.set_reason(entry.number, f"only an archive node may know who used its nonce ({error.what})")
 
     def _find_receipt(self, entry: Entry) -> TxReceipt | None:
         """Return the receipt of whichever attempt was mined, or None."""
@@ -98,7 +100,10 @@ class Tracker:
             what = "was canceled" if is_canceled else "reverted"
             reason = f"it {what} in block {block}, which is not final"
             self._outbox.set_state(entry.number, TxState.MINED, block, reason)
-            return None
+            if is_canceled:
+                return None
+            # Finality can take a quarter of an hour, and whoever lost a race has other things to send meanwhile.
+            raise TransactionStatusUnknownError(entry.call.title, reason)
         if is_canceled:
             reason = f"{entry.call.title} was canceled"
             self._outbox.set_state(entry.number, TxState.REPLACED, block, reason)
@@ -121,7 +126,7 @@ class Tracker:
             )
         except BlockReplacedError:
             return None  # a reorg removed the block, or this node does not have it yet
-        is_final = self._finality == 0 or self._rpc.w3.eth.block_number - receipt.block >= self._finality
+        is_final = self._finality == 0 or self._is_final(receipt.block, receipt.block_hash)
         self._outbox.set_state(entry.number, TxState.FINAL if is_final else TxState.MINED, receipt.block)
         return receipt
 

@@ -30,6 +30,7 @@ from hydra_node.devnet.embedded.store import BlockStore, DatabaseUnusableError
 from hydra_node.errors import HydraError
 
 ETHER = 10**18
+TEST_MNEMONIC = "test test test test test test test test test test test junk"
 DATABASE = "chain.sqlite"
 _SHUTDOWN_SECONDS = 2.0
 
@@ -72,7 +73,7 @@ def _parse(argv: list[str] | None) -> Options:
     parser.add_argument("--data", type=Path, help="data directory (default: in memory)")
     parser.add_argument("--block-time", type=_bounded_int(0, 3600), default=1, help="in seconds; 0 mines instantly")
     parser.add_argument("--chain-id", type=_bounded_int(1, 2**53 - 1), default=1337)
-    parser.add_argument("--mnemonic", required=True, help="mnemonic of the developer accounts; never pass a secret one")
+    parser.add_argument("--mnemonic", default=TEST_MNEMONIC, help="of the developer accounts; never a secret one")
     parser.add_argument("--accounts", type=_bounded_int(1, 100), default=10, help="number of prefunded accounts")
     parser.add_argument("--balance", type=_bounded_int(0, 10**9), default=1_000_000, help="initial ether per account")
     parser.add_argument("--gas-limit", type=_bounded_int(5_000, 10**9), default=GAS_LIMIT, help="block gas limit")
