@@ -14,12 +14,6 @@ const OUT = process.argv[2] ?? path.join(ROOT, "node/hydra_node");
 const DASHBOARD = {
   "uplot.js": 'export { default } from "uplot";',
   "uplot.css": '@import "uplot/dist/uPlot.min.css";',
-  "viem.js": `
-    export { createClient, custom, formatEther, isAddressEqual } from "viem";
-    export {
-      getAddresses, getChainId, requestAddresses, sendTransaction, switchChain, waitForTransactionReceipt,
-    } from "viem/actions";
-    export { createStore } from "mipd";`,
 };
 
 const GATEWAY = {

@@ -22,7 +22,7 @@ from hydra_node.campaigns.reading import read_items
 from hydra_node.campaigns.sponsor import Sponsor
 from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.rpc.errors import RpcError
-from hydra_node.chain.wallet.keystore import Wallet, WalletStore
+from hydra_node.chain.wallet.keystore import Wallet
 from hydra_node.datasets.items import pack
 from hydra_node.devnet import network_file
 from hydra_node.host import Host
@@ -58,7 +58,7 @@ announce();
 
 @dataclass
 class BrowserWallet:
-    """A fake wallet extension that approves every transaction and records it in `signed`."""
+    """A fake wallet extension that signs every message and records it in `signed`."""
 
     rpc: Rpc
     wallet: Wallet
@@ -74,34 +74,10 @@ class BrowserWallet:
     def _do(self, method: str, params: list[Any]) -> Any:
         if method in {"eth_requestAccounts", "eth_accounts"}:
             return [self.wallet.address.lower()]
-        if method == "eth_sendTransaction":
-            return self._send(params[0])
         if method == "eth_signTypedData_v4":
             self.signed.append(json.loads(params[1]))
             return f"0x{self.wallet.sign_typed_data(self.signed[-1]).hex()}"
         return self.rpc.request(method, *params)
-
-    def _send(self, asked: dict[str, str]) -> str:
-        self.signed.append(asked)
-        assert asked["from"].lower() == self.wallet.address.lower()
-        nonce = int(self.rpc.request("eth_getTransactionCount", self.wallet.address, "pending"), 16)
-        signed = self.wallet.sign_transaction(
-            {
-                "to": asked["to"],
-                "data": asked["data"],
-                "gas": int(asked["gas"], 16),
-                "gasPrice": int(self.rpc.request("eth_gasPrice"), 16),
-                "value": 0,
-                "nonce": nonce,
-                "chainId": self.rpc.chain_id,
-            }
-        )
-        return str(self.rpc.request("eth_sendRawTransaction", f"0x{signed.raw.hex()}"))
-
-
-def browser_wallet(world: World, name: str) -> BrowserWallet:
-    """Wrap a funded wallet as a browser extension."""
-    return BrowserWallet(world.rpc, WalletStore(world.folder / name / "keystore").load(name, PASSWORD))
 
 
 class Background:

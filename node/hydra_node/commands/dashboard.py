@@ -54,7 +54,7 @@ def dashboard(
 ) -> None:
     """Serve the web dashboard.
 
-    Shows every job and campaign on the chain, and lets you download models, cancel jobs and claim rewards.
+    Shows every job and campaign on the chain, and lets you download models.
     Do not share the printed URL: it contains an access token.
 
     Example: hydra-node dashboard

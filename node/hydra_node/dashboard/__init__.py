@@ -1,1 +1,1 @@
-"""The web dashboard: live network status, and data submission with a browser wallet."""
+"""The web dashboard: a read-only view of every job and campaign."""

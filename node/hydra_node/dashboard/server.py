@@ -1,4 +1,4 @@
-"""The dashboard's HTTP server: static files, server-sent events and browser wallet endpoints."""
+"""The dashboard's HTTP server: static files, server-sent events and downloads."""
 
 from __future__ import annotations
 
@@ -15,7 +15,6 @@ import msgspec
 from aiohttp import hdrs, web
 
 from hydra_node.campaigns.documents import read_document
-from hydra_node.dashboard import proposals
 from hydra_node.dashboard.access_control import AccessControl, add_headers
 from hydra_node.dashboard.exports import Exporter
 from hydra_node.dashboard.pages import PAGES, examples, job
@@ -32,10 +31,6 @@ _TYPES: Final = {".html": "text/html", ".css": "text/css", ".js": "text/javascri
 
 class PageUnavailableError(HydraError):
     """The dashboard cannot bind its listen address."""
-
-
-class InvalidRequestError(HydraError):
-    """A request has missing or invalid parameters."""
 
 
 class Dashboard:
@@ -75,7 +70,6 @@ class Dashboard:
                 web.post("/login", self._login),
                 web.get("/static/{name:.+}", self._static),
                 web.get("/events", self._events),
-                web.post("/jobs/{job:[0-9]{1,18}}/{action:cancel|refund|claim}", self._propose_for_job),
                 web.post("/jobs/{job:[0-9]{1,18}}/model", self._export),
                 web.get("/jobs/{job:[0-9]{1,18}}/model.zip", self._download),
                 web.get("/examples/{submission:[0-9]{1,30}}/{item:[0-9]{1,6}}.png", self._thumbnail),
@@ -109,7 +103,7 @@ class Dashboard:
 
     async def _events(self, request: web.Request) -> web.StreamResponse:
         """Stream each page's data whenever it changes, as a server-sent event named after the page."""
-        account, viewed = _account(request), (_number(request, "job"), _number(request, "submission"))
+        number, submission = _number(request, "job"), _number(request, "submission")
         if self._streams >= MAX_STREAMS:
             raise web.HTTPServiceUnavailable(text="Too many pages are open.")
         response = web.StreamResponse(headers={hdrs.CONTENT_TYPE: "text/event-stream"})
@@ -118,7 +112,7 @@ class Dashboard:
         self._streams += 1
         try:
             while True:
-                shown = await self._render(account, *viewed)
+                shown = await self._render(number, submission)
                 for name, data in shown.items():
                     if sent.get(name) != data:
                         await response.write(b"event: %s\ndata: %s\n\n" % (name.encode(), data))
@@ -131,9 +125,9 @@ class Dashboard:
         finally:
             self._streams -= 1
 
-    async def _render(self, account: str, number: int, submission: int) -> Mapping[str, bytes]:
+    async def _render(self, number: int, submission: int) -> Mapping[str, bytes]:
         try:
-            snapshot = await self._watcher.poll(account)
+            snapshot = await self._watcher.poll()
             return await asyncio.to_thread(self._encode, snapshot, number, submission)
         except HydraError as error:
             return {"trouble": msgspec.json.encode({"text": str(error)})}
@@ -166,42 +160,11 @@ class Dashboard:
             raise web.HTTPNotFound(text="Image not found.")
         return web.Response(body=example.image, content_type="image/png")
 
-    # Browser wallet endpoints
-
-    async def _propose_for_job(self, request: web.Request) -> web.StreamResponse:
-        """Return a job's transaction and its description, for a browser wallet to sign."""
-        number, action = int(request.match_info["job"]), request.match_info["action"]
-        client, account = self._watcher.client, _account(request, required=True)
-        if action == "claim":
-            proposal = await self._claim(number, account)
-        else:
-            propose = proposals.cancel if action == "cancel" else proposals.refund
-            proposal = await asyncio.to_thread(propose, client, account, number)
-        return web.json_response(await asyncio.to_thread(proposals.simulate, client, proposal))
-
-    async def _claim(self, job: int, account: str) -> proposals.Proposal:
-        client, tree = self._watcher.client, self._watcher.rewards(job)
-        if tree is None:
-            raise proposals.NothingToDoError(f"the rewards of job {job} are not available yet", remedy="try again soon")
-        return await asyncio.to_thread(proposals.claim, client, account, tree)
-
 
 def _number(request: web.Request, name: str) -> int:
     """Return a query parameter that is an ID, or 0."""
     given = request.query.get(name, "")
     return int(given) if re.fullmatch("[0-9]{1,30}", given) else 0
-
-
-def _account(request: web.Request, *, required: bool = False) -> str:
-    """Return the checksummed `account` parameter, or "" if absent. Raises InvalidRequestError, InvalidAccountError."""
-    from hydra_node.chain.addresses import parse_address
-
-    given = request.query.get("account", "")
-    if not given and not required:
-        return ""
-    if not given:
-        raise InvalidRequestError("missing account", remedy="connect a wallet")
-    return parse_address(given)
 
 
 @web.middleware

@@ -25,8 +25,8 @@ class Balances:
 class Snapshot:
     """The chain's state at chain time `now`.
 
-    `wallets` maps local addresses to wallet names; `account` is the browser wallet's address. On a cache miss,
-    `document` and `rewards` return None and start a background fetch; `load` is `DocumentCache.load`.
+    `wallets` maps local addresses to wallet names. On a cache miss, `document` and `rewards` return None and start a
+    background fetch; `load` is `DocumentCache.load`.
     """
 
     chain_id: int
@@ -37,7 +37,6 @@ class Snapshot:
     rewards: Callable[[int], RewardTree | None]
     load: Callable[..., Loaded[Any]]
     wallets: Mapping[str, str] = field(default_factory=dict)
-    account: str = ""
     balances: Mapping[str, Balances] = field(default_factory=dict)
 
     def name(self, account: str) -> str:
@@ -45,7 +44,4 @@ class Snapshot:
         return self.wallets.get(account) or f"{account[:6]}…{account[-4:]}"
 
     def is_mine(self, account: str) -> bool:
-        return account == self.account or account in self.wallets
-
-    def can_sign(self, account: str) -> bool:
-        return account == self.account
+        return account in self.wallets

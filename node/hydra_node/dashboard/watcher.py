@@ -39,12 +39,12 @@ class Watcher:
         self._documents.close()
         self._details.close()
 
-    async def poll(self, account: str = "") -> Snapshot:
-        """Return the current state for the browser wallet `account`. Chain client errors propagate."""
+    async def poll(self) -> Snapshot:
+        """Return the current state. Chain client errors propagate."""
         async with self._lock:
             await asyncio.to_thread(self._refresh)
             wallets = await asyncio.to_thread(self._wallets)
-            accounts = [*wallets][:MAX_ACCOUNTS] + ([account] if account else [])
+            accounts = [*wallets][:MAX_ACCOUNTS]
             return Snapshot(
                 chain_id=self.client.rpc.chain_id,
                 now=await asyncio.to_thread(chain_time, self.client.rpc),
@@ -54,7 +54,6 @@ class Watcher:
                 rewards=self.rewards,
                 load=self._details.load,
                 wallets=wallets,
-                account=account,
                 balances={each: await asyncio.to_thread(self._get_balances, each) for each in accounts},
             )
 

@@ -1,4 +1,4 @@
-"""Browser tests: a claim with a browser wallet, a campaign's examples, and accessibility."""
+"""Browser tests: a contributor's reward, a campaign's examples, and accessibility."""
 
 from __future__ import annotations
 
@@ -13,15 +13,12 @@ from hydra_node.campaigns.submit import Submitter, prepare
 from hydra_node.chain.wallet.secrets import SecretStore
 from hydra_node.host import Host
 from tests.support.browser import (
-    ANNOUNCE,
     AXE,
     FLAGS,
     SCREENSHOTS,
     TITLE,
     Background,
-    BrowserWallet,
     accessibility_issues,
-    browser_wallet,
     dashboard,
     require_browser,
     sponsored,
@@ -69,27 +66,6 @@ def scene(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Scene]:
     background.close()
 
 
-def sign(page: Page, title: str) -> None:
-    """Wait for the transaction dialog, then sign with the wallet."""
-    expect(page.locator("#dialog-title")).to_have_text(title, timeout=TIMEOUT_MS)
-    page.get_by_role("button", name="Open the wallet", exact=True).click()
-
-
-def connect(page: Page, wallet: BrowserWallet) -> None:
-    """Install `wallet` in the page and connect it to the dashboard."""
-    page.on("dialog", lambda _: pytest.fail("a script in a name was run"))
-    page.expose_function("askTheTest", wallet.answer)
-    page.add_init_script(ANNOUNCE)
-    page.reload()
-    page.get_by_role("button", name="Connect wallet").click()
-
-
-def finish(page: Page, title: str) -> None:
-    sign(page, title)
-    expect(page.locator("#dialog-title")).to_have_text("Done", timeout=TIMEOUT_MS)
-    page.get_by_role("button", name="Close").click()
-
-
 async def contribute(scene: Scene) -> int:
     """Submit digits from the sponsor's node as the visitor, and return the unclaimed reward."""
     world = scene.world
@@ -101,16 +77,12 @@ async def contribute(scene: Scene) -> int:
 
 
 @pytest.mark.smoke
-def test_claim_with_a_browser_wallet_and_see_examples(scene: Scene) -> None:
-    client, wallet = scene.world.client("visitor"), browser_wallet(scene.world, "visitor")
-    reward = scene.background.run(contribute(scene), 300)
+def test_see_a_reward_and_examples(scene: Scene) -> None:
+    assert scene.background.run(contribute(scene), 300) > 900 * HYDRA
     page = scene.open()
-    connect(page, wallet)
+    page.on("dialog", lambda _: pytest.fail("a script in a name was run"))
     page.get_by_role("link", name="Money", exact=True).click()
-    page.get_by_role("button", name="Claim").click()
-    finish(page, "Claim your reward")
-    assert client.escrow.claimed(scene.campaign, client.address) == reward > 900 * HYDRA
-    assert len(wallet.signed) == 1
+    expect(page.locator("#accounts")).to_contain_text("hydra-node claim --wallet visitor", timeout=TIMEOUT_MS)
 
     page.get_by_role("link", name="Data", exact=True).click()
     page.locator("#campaigns").get_by_role("link", name=TITLE).click()

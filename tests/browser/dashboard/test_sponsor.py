@@ -1,4 +1,4 @@
-"""A sponsor's path on a machine without a trainer: follow a job, download its model, and cancel another."""
+"""A sponsor's path on a machine without a trainer: follow a job, download its model, and see another one canceled."""
 
 from __future__ import annotations
 
@@ -17,14 +17,13 @@ from hydra_node.chain.contracts import actions
 from hydra_node.host import Host
 from hydra_node.training.config.presets import digits_spec
 from hydra_node.training.engine.evaluate import load_exported
-from tests.browser.dashboard.test_dashboard import TIMEOUT_MS, connect, finish
+from tests.browser.dashboard.test_dashboard import TIMEOUT_MS
 from tests.support.browser import (
     AXE,
     FLAGS,
     SCREENSHOTS,
     Background,
     accessibility_issues,
-    browser_wallet,
     dashboard,
     require_browser,
 )
@@ -118,16 +117,14 @@ def test_follow_a_job_and_download_its_model(scene: Scene, width: int, tmp_path:
 
 
 @pytest.mark.parametrize("width", [1200, 360])
-def test_cancel_a_job_that_nobody_joined(scene: Scene, width: int) -> None:
+def test_see_a_canceled_job(scene: Scene, width: int) -> None:
     scene.world.validators[0].stop()  # it would decline the invalid spec, which ends the job
     client = scene.world.client("sponsor")
     terms = TrainingTerms(1, trainers.STAKE, 10, 10, 5, 2)
     job = actions.open_job(client, JobTerms(bytes(32), "<img src=x onerror=alert(1)>", *OFFER), terms)
     before, page = client.token.balance_of(client.address), scene.open(width, job)
-    connect(page, browser_wallet(scene.world, "sponsor"))
-    page.get_by_role("button", name="Cancel …").click()
-    expect(page.locator("#dialog-body")).to_contain_text("You get back 200 HYDRA", timeout=TIMEOUT_MS)
-    page.screenshot(path=SCREENSHOTS / f"cancel-{width}.png")
-    finish(page, f"Cancel job {job}")
+    page.on("dialog", lambda _: pytest.fail("a script in a name was run"))
+    expect(page.locator("#job-summary")).to_contain_text(f"hydra-node job cancel {job}", timeout=TIMEOUT_MS)
+    client.settlements.cancel(job)
     expect(page.locator("#job-transactions")).to_contain_text("The sponsor canceled", timeout=TIMEOUT_MS)
     assert client.token.balance_of(client.address) == before + 200 * HYDRA

@@ -22,7 +22,7 @@ Fetch = Callable[..., Any]
 class NoChain:
     """A stub watcher that rejected requests must never reach."""
 
-    async def poll(self, _account: str = "") -> None:
+    async def poll(self) -> None:
         raise HydraError("the chain was asked")
 
 
@@ -87,7 +87,7 @@ async def test_disconnecting_does_not_bypass_the_rate_limit(monkeypatch: pytest.
 @pytest.mark.parametrize("origin", ["http://evil.example", "null", "http://127.0.0.1:1"])
 async def test_cross_origin_request_is_rejected(fetch: Fetch, origin: str) -> None:
     cookie = await session(fetch)
-    status, headers, text = await fetch("POST", "/jobs/1/cancel?account=0x" + "1" * 40, cookie | {"Origin": origin})
+    status, headers, text = await fetch("POST", "/jobs/1/model", cookie | {"Origin": origin})
     assert (status, text) == (403, "Cross-origin request rejected.")
     assert "default-src 'none'" in headers["Content-Security-Policy"]
     assert "Access-Control-Allow-Origin" not in headers

@@ -11,14 +11,11 @@ from unittest.mock import AsyncMock, MagicMock
 import aiohttp
 import pytest
 
-from hydra_node.dashboard import proposals
 from hydra_node.dashboard.exports import Exporter
 from hydra_node.dashboard.server import Dashboard
 from hydra_node.jobs import export
 from hydra_node.jobs.final_checkpoint import NoModelError
 from tests.unit.dashboard.test_pages import snapshot
-
-OWNER = "0x" + "1" * 40
 
 
 @pytest.fixture
@@ -33,12 +30,6 @@ async def http(tmp_path: Path) -> AsyncIterator[aiohttp.ClientSession]:
         async with aiohttp.ClientSession(url, headers={"Origin": url}, cookie_jar=cookies) as session:
             await (await session.get("/login?secret=secret")).read()
             yield session
-
-
-async def test_only_known_actions_are_proposed(http: aiohttp.ClientSession, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(proposals, "simulate", lambda _client, proposal: {"title": proposal.title})
-    assert await (await http.post(f"/jobs/1/cancel?account={OWNER}")).json() == {"title": "Cancel job 1"}
-    assert not (await http.post(f"/jobs/1/transfer?account={OWNER}")).ok
 
 
 async def test_a_failed_export_is_explained_and_can_be_repeated(

@@ -5,7 +5,6 @@ from __future__ import annotations
 from typing import Any
 
 from hydra_node.chain.contracts.lifecycle import end_reason
-from hydra_node.chain.enums import State
 from hydra_node.dashboard.pages import activity, data, money, training
 from hydra_node.dashboard.pages.phases import phase_of
 from hydra_node.dashboard.snapshot import Snapshot
@@ -18,23 +17,14 @@ def page(snapshot: Snapshot, number: int) -> dict[str, Any] | None:
     if number not in projection.trainings and number not in projection.campaigns:
         return None
     job, details = projection.jobs[number], training.details if number in projection.trainings else data.details
-    deadline = job.form_by if job.state == State.FORMING else job.expiry if job.has_work else job.work_end
-    action = "refund" if snapshot.now >= deadline else "" if job.cancelled_at else "cancel"
     return {
         **details(snapshot, number),
         "number": number,
         "kind": job.kind.name.lower(),
         **phase_of(snapshot, number),
         "sponsor": {"name": snapshot.name(job.sponsor), "account": job.sponsor},
-        "can_sign": snapshot.can_sign(job.sponsor),
-        "action": "" if job.ended_at else action,
         "ended": printable(end_reason(snapshot.history, number)[:300]) if job.ended_at else "",
         "work_end": job.work_end,
-        "claims": [
-            {"name": snapshot.name(account), "account": account, "amount_wei": str(due)}
-            for account in snapshot.balances
-            if snapshot.can_sign(account) and (due := money.claimable(snapshot, number, account)) > 0
-        ],
         "escrow": money.escrow(snapshot, number),
         "transactions": activity.transactions(snapshot, number),
     }

@@ -54,9 +54,8 @@ def _account(snapshot: Snapshot, account: str, balances: Balances) -> dict[str, 
     stakes = {role.name.lower(): snapshot.projection.stake(role, account) for role in Role}
     claimed = {job: amount for (job, owner), amount in snapshot.projection.claimed.items() if owner == account}
     return {
-        "name": snapshot.wallets.get(account, "your browser's wallet"),
+        "name": snapshot.name(account),
         "account": account,
-        "can_sign": snapshot.can_sign(account),
         "tokens_wei": str(balances.tokens),
         "gas_wei": str(balances.gas),
         "stakes": {role: str(stake.active) for role, stake in stakes.items() if stake.active},

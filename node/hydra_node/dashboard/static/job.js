@@ -4,7 +4,6 @@ import { at, facts, h, show, table } from "./dom.js";
 import { account, amount, count, size, until, when } from "./format.js";
 import { campaignFacts, escrowBar, named, nothing, phase } from "./pages.js";
 import { plot, short } from "./plot.js";
-import { act, open, post } from "./signing.js";
 
 const VERDICTS = {
   verified: "recomputed and correct",
@@ -77,17 +76,12 @@ function summary(page) {
   const { number, sponsor, progress, escrow } = page;
   const tile = (name, value) => h("div", {}, h("dt", {}, name), h("dd", {}, value));
   const spent = tile(["awarded, of ", amount(escrow.deposited_wei)], amount(BigInt(escrow.paid_wei) + BigInt(escrow.reserved_wei)));
-  const actions = page.claims.map((due) => button(`claim-${due.account}`, ["Claim ", amount(due.amount_wei), ` for ${due.name} …`], () => act(number, "claim", due.account)));
-  if (page.action && page.can_sign) {
-    actions.push(button("end", page.action === "cancel" ? "Cancel …" : "End and refund …", () => act(number, page.action, sponsor.account), "plain"));
-  }
   const head = [
     h("p", { class: "lead" }, page.title ?? "No peer has provided the description yet."),
     facts(["sponsor", account(sponsor.name, sponsor.account)], page.ended ? ["ended because", page.phase === "settled" ? "" : page.ended] : ["deadline", when(page.work_end)]),
   ];
-  const hint = page.action && !page.can_sign && nothing(`To cancel as the sponsor, connect its wallet or run: hydra-node job cancel ${number}`);
-  const foot = [actions.length > 0 && h("p", { class: "buttons" }, actions), hint];
-  if (!progress) return [head, h("dl", { class: "numbers" }, tile("submissions", count(page.count)), spent), foot];
+  const hint = !page.ended && nothing(`To cancel as the sponsor, run: hydra-node job cancel ${number}`);
+  if (!progress) return [head, h("dl", { class: "numbers" }, tile("submissions", count(page.count)), spent), hint];
   const { steps, verified, posted } = progress;
   const [loss, accuracy] = [page.curves.loss.at(-1), page.curves.validation_accuracy.at(-1)];
   const bar = h("div", { class: "bar", "aria-hidden": "true" }, h("span", { class: "part-1" }), h("span", { class: "part-1 faint" }));
@@ -101,7 +95,7 @@ function summary(page) {
     spent,
   ];
   const counts = `Validators have replayed ${count(verified)} steps` + (posted > verified ? `; ${count(posted - verified)} more are posted and unverified.` : ".");
-  return [head, h("dl", { class: "numbers" }, tiles), bar, nothing(counts), foot];
+  return [head, h("dl", { class: "numbers" }, tiles), bar, nothing(counts), hint];
 }
 
 function curves({ curves: all, progress: { steps } }) {
@@ -124,8 +118,14 @@ function curves({ curves: all, progress: { steps } }) {
   );
 }
 
+/** POST to the server. Errors carry its user-facing message. */
+async function post(path) {
+  const response = await fetch(path, { method: "POST" });
+  if (!response.ok) throw new Error(await response.text());
+}
+
 function model({ number, model: cid, export: status }) {
-  const prepare = (query) => () => post(`/jobs/${number}/model${query}`).catch((error) => open("Cannot prepare the model", h("p", {}, error.message), ""));
+  const prepare = (query) => () => post(`/jobs/${number}/model${query}`).catch((error) => alert(`Cannot prepare the model: ${error.message}`));
   const measured = Object.entries(status.metrics ?? {});
   const columns = [
     ["Measured on this machine", ([stage]) => `${stage} training`],

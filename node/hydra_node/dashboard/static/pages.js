@@ -66,14 +66,14 @@ export function campaignFacts(each) {
   );
 }
 
-export function money(page, claim) {
+export function money(page) {
   const columns = [
     ["Account", (each) => [h("strong", {}, each.name), h("br"), h("code", { class: "quiet" }, each.account)]],
     ["Tokens", (each) => amount(each.tokens_wei), "number"],
     ["Gas balance", (each) => amount(each.gas_wei, "ETH"), "number"],
     ["Staked", (each) => stakes(each), "number"],
     ["Earned", (each) => amount(each.earned_wei), "number"],
-    ["Claimable", (each) => each.claims.map((due) => owed(each, due, claim))],
+    ["Claimable", (each) => each.claims.map((due) => owed(each, due))],
   ];
   const accounts = () => h("div", { class: "panel" }, table("Accounts", columns, page.accounts));
   show("accounts", page.accounts.length ? accounts() : nothing("No local wallets. Create one with: hydra-node wallet new me"));
@@ -92,10 +92,8 @@ function stakes(each) {
   return each.thawing_wei === "0" ? parts : [parts, h("div", { class: "quiet" }, amount(each.thawing_wei), " unbonding")];
 }
 
-function owed(each, due, claim) {
-  const way = each.can_sign
-    ? h("button", { id: `claim-${due.job}-${each.account}`, type: "button", click: () => claim(due.job, each.account) }, "Claim")
-    : h("code", { class: "quiet" }, `hydra-node claim --wallet ${each.name}`);
+function owed(each, due) {
+  const way = h("code", { class: "quiet" }, `hydra-node claim --wallet ${each.name}`);
   return h("div", {}, amount(due.amount_wei), ` from job ${due.job} `, way);
 }
 
