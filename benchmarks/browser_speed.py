@@ -35,7 +35,6 @@ from hydra_node.training.tasks.registry import load_task
 Job = tuple[Task, Samples]
 JOBS: dict[str, Callable[[Path], Job]] = {
     "cnn": lambda _: builtin_job((28, 28), 10, 256, family="cnn"),
-    "resnet": lambda _: builtin_job((3, 32, 32), 10, 32, family="resnet"),
     "gpt": lambda _: builtin_job((64,), 256, 32, family="gpt", dropout=0.1),
     "minilm": lambda folder: pretrained_job(
         "sentence-transformers/all-MiniLM-L6-v2", "text-classification", 32, folder, head_only=True

@@ -61,7 +61,7 @@ def _payment(name: str, text: str, **more: Any) -> Any:
 def create(
     context: typer.Context,
     model: Annotated[
-        str, typer.Option("--model", help="Hub name, folder, job:N, or mlp, cnn or resnet to train from scratch.")
+        str, typer.Option("--model", help="Hub name, folder, job:N, or mlp or cnn to train from scratch.")
     ] = "",
     data: Annotated[str, typer.Option("--data", help=f"CID of a dataset, file or folder, or {FORMATS}.")] = "",
     dry_run: Annotated[bool, typer.Option("--dry-run", help="Show the plan and its cost, then exit.")] = False,

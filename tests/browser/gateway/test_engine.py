@@ -29,9 +29,7 @@ pytestmark = pytest.mark.slow
 TRANSFORMER = {"layers": 1, "width": 16, "heads": 2}
 FAMILIES = {
     "cnn": ((3, 9, 7), {"channels": (4, 8)}),
-    "resnet": ((7, 6), {"channels": (16, 24), "depth": 1}),
     "gpt": ((12,), TRANSFORMER | {"dropout": 0.6}),
-    "text": ((12,), TRANSFORMER | {"vocabulary": 10}),
 }
 
 

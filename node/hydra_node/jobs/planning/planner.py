@@ -32,7 +32,7 @@ from hydra_node.training.engine import calibration, profiler
 from hydra_node.training.engine.compute import FlatModel, single_threaded
 from hydra_node.training.tasks.registry import load_task
 
-BUILTIN_MODELS = ("mlp", "cnn", "resnet")
+BUILTIN_MODELS = ("mlp", "cnn")
 BROWSER_STEP_SECONDS = 2.0  # shorter steps are dominated by the round trip to a phone
 
 

@@ -74,38 +74,10 @@ class CnnSpec(_ModelConfig):
         return result
 
 
-class ResNetSpec(_ModelConfig):
-    """Residual blocks of two 3x3 convolutions with group normalization (He et al. 2016, Wu and He 2018).
+class GptSpec(_ModelConfig):
+    """Causal language model (Radford et al. 2019). The spec's `classes` is the vocabulary size."""
 
-    Each entry of `channels` is a stage of `depth` blocks at half the resolution of the previous stage.
-    """
-
-    family: Literal["resnet"]
-    channels: tuple[Size, ...] = Field(default=(16, 32, 64), min_length=1, max_length=8)
-    depth: int = Field(default=2, ge=1, le=32)
-
-    def check_shape(self, shape: Shape) -> None:
-        _check_image_shape(self.family, shape, len(self.channels))
-
-    def parameter_count(self, shape: Shape, classes: int) -> int:
-        count = (9 * image_channels(shape) + 2) * self.channels[0]
-        for in_channels, out_channels, _ in self.blocks():
-            shortcut = in_channels * out_channels if in_channels != out_channels else 0
-            count += 9 * in_channels * out_channels + 9 * out_channels * out_channels + 4 * out_channels + shortcut
-        return count + _dense([self.channels[-1], classes])
-
-    def blocks(self) -> list[tuple[int, int, int]]:
-        """Return (in_channels, out_channels, stride) for each block."""
-        result = []
-        in_channels = self.channels[0]
-        for stage, out_channels in enumerate(self.channels):
-            for index in range(self.depth):
-                result.append((in_channels, out_channels, 2 if stage > 0 and index == 0 else 1))
-                in_channels = out_channels
-        return result
-
-
-class _Transformer(_ModelConfig):
+    family: Literal["gpt"]
     width: Size = 128
     layers: int = Field(default=4, ge=1, le=96)
     heads: int = Field(default=4, ge=1, le=128)
@@ -117,29 +89,10 @@ class _Transformer(_ModelConfig):
         if self.width % self.heads:
             raise ValueError(f"width {self.width} is not divisible by {self.heads} heads")
 
-    def _body(self, shape: Shape, vocabulary: int, classes: int) -> int:
+    def parameter_count(self, shape: Shape, classes: int) -> int:
         width = self.width
         block = 12 * width * width + 13 * width
-        return (vocabulary + shape[0]) * width + self.layers * block + 2 * width + _dense([width, classes])
-
-
-class GptSpec(_Transformer):
-    """Causal language model (Radford et al. 2019). The spec's `classes` is the vocabulary size."""
-
-    family: Literal["gpt"]
-
-    def parameter_count(self, shape: Shape, classes: int) -> int:
-        return self._body(shape, classes, classes)
-
-
-class TextSpec(_Transformer):
-    """Text classifier over sequences of token IDs below `vocabulary`, padded with token 0."""
-
-    family: Literal["text"]
-    vocabulary: int = Field(ge=2, le=1_048_576)
-
-    def parameter_count(self, shape: Shape, classes: int) -> int:
-        return self._body(shape, self.vocabulary, classes)
+        return (classes + shape[0]) * width + self.layers * block + 2 * width + _dense([width, classes])
 
 
 class PluginSpec(_ModelConfig):
@@ -195,15 +148,11 @@ class PretrainedSpec(_ModelConfig):
         return self.size
 
 
-ModelSpec = Annotated[
-    MlpSpec | CnnSpec | ResNetSpec | GptSpec | TextSpec | PluginSpec | PretrainedSpec, Field(discriminator="family")
-]
+ModelSpec = Annotated[MlpSpec | CnnSpec | GptSpec | PluginSpec | PretrainedSpec, Field(discriminator="family")]
 
 
 def vocabulary(model: ModelSpec, classes: int) -> int:
     """Return the vocabulary size, or 0 if the model does not take tokens."""
-    if isinstance(model, TextSpec):
-        return model.vocabulary
     return classes if isinstance(model, GptSpec) else 0
 
 

@@ -13,19 +13,10 @@ import torch
 from torch import nn
 
 from hydra_node.errors import HydraError
-from hydra_node.training.config.model_config import (
-    CnnSpec,
-    GptSpec,
-    MlpSpec,
-    PluginSpec,
-    ResNetSpec,
-    TextSpec,
-    image_channels,
-)
+from hydra_node.training.config.model_config import CnnSpec, GptSpec, MlpSpec, PluginSpec, image_channels
 from hydra_node.training.config.spec import TrainingSpec, parameter_count
 from hydra_node.training.models.dropout import Dropout
-from hydra_node.training.models.resnet import ResNet
-from hydra_node.training.models.transformer import Gpt, TextClassifier
+from hydra_node.training.models.transformer import Gpt
 
 PLUGINS = "hydra_node.models"
 _BLOCK = 65536
@@ -47,12 +38,8 @@ def build(spec: TrainingSpec) -> nn.Module:
             )
         case CnnSpec() as family:
             model = nn.Sequential(nn.Flatten(), *_convolutions(family, spec.shape), *_head(family, spec))
-        case ResNetSpec() as family:
-            model = ResNet(family, image_channels(spec.shape), spec.classes)
         case GptSpec() as family:
             model = Gpt(family, spec.shape[0], spec.classes)
-        case TextSpec() as family:
-            model = TextClassifier(family, spec.shape[0], spec.classes)
         case _:
             assert isinstance(spec.model, PluginSpec), "pretrained models are built by their task"
             model = _plugin(spec.model, spec)

@@ -1,4 +1,4 @@
-"""Pre-norm transformers for language modeling and classification (Vaswani et al. 2017, Radford et al. 2019)."""
+"""A pre-norm transformer for language modeling (Vaswani et al. 2017, Radford et al. 2019)."""
 
 import math
 
@@ -6,11 +6,10 @@ import torch
 from torch import nn
 from torch.nn import functional
 
-from hydra_node.training.config.model_config import GptSpec, TextSpec
+from hydra_node.training.config.model_config import GptSpec
 from hydra_node.training.models.dropout import Dropout
 
 EMBEDDING_SCALE = 0.1
-PADDING = 0
 
 
 class Gpt(nn.Module):
@@ -18,49 +17,31 @@ class Gpt(nn.Module):
 
     def __init__(self, spec: GptSpec, length: int, classes: int) -> None:
         super().__init__()
-        self.body = Backbone(spec, classes, length, causal=True)
+        self.body = Backbone(spec, classes, length)
         self.head = nn.Linear(spec.width, classes)
 
     def forward(self, tokens: torch.Tensor) -> torch.Tensor:
-        logits: torch.Tensor = self.head(self.body(tokens.long(), None))
-        return logits
-
-
-class TextClassifier(nn.Module):
-    """Classifier with mean pooling over non-padding tokens: (N, length) token IDs -> (N, classes) logits."""
-
-    def __init__(self, spec: TextSpec, length: int, classes: int) -> None:
-        super().__init__()
-        self.body = Backbone(spec, spec.vocabulary, length, causal=False)
-        self.head = nn.Linear(spec.width, classes)
-
-    def forward(self, tokens: torch.Tensor) -> torch.Tensor:
-        tokens = tokens.long()
-        mask = tokens != PADDING
-        # Always attend to the first token, so that an empty text is not fully masked.
-        mask[:, 0] = True
-        values = self.body(tokens, mask[:, None, None, :]) * mask[:, :, None]
-        logits: torch.Tensor = self.head(values.sum(1) / mask.sum(1, keepdim=True))
+        logits: torch.Tensor = self.head(self.body(tokens.long()))
         return logits
 
 
 class Backbone(nn.Module):
     """Token and position embeddings, transformer blocks and a final layer norm."""
 
-    def __init__(self, spec: GptSpec | TextSpec, vocabulary: int, length: int, *, causal: bool) -> None:
+    def __init__(self, spec: GptSpec, vocabulary: int, length: int) -> None:
         super().__init__()
         self.tokens = _embedding(vocabulary, spec.width)
         self.places = _embedding(length, spec.width)
         self.blocks = nn.ModuleList(
-            Block(spec.width, spec.heads, spec.layers, spec.dropout, causal=causal) for _ in range(spec.layers)
+            Block(spec.width, spec.heads, spec.layers, spec.dropout) for _ in range(spec.layers)
         )
         self.norm = nn.LayerNorm(spec.width)
 
-    def forward(self, tokens: torch.Tensor, mask: torch.Tensor | None) -> torch.Tensor:
-        """Map (N, length) to (N, length, width); `mask` is True for tokens that may be attended to."""
+    def forward(self, tokens: torch.Tensor) -> torch.Tensor:
+        """Map (N, length) to (N, length, width)."""
         values = self.tokens(tokens) + self.places.weight[: tokens.shape[1]]
         for block in self.blocks:
-            values = block(values, mask)
+            values = block(values)
         result: torch.Tensor = self.norm(values)
         return result
 
@@ -68,10 +49,9 @@ class Backbone(nn.Module):
 class Block(nn.Module):
     """Residual self-attention followed by a residual MLP with 4x expansion, on (N, length, width) inputs."""
 
-    def __init__(self, width: int, heads: int, layers: int, dropout: float, *, causal: bool) -> None:
+    def __init__(self, width: int, heads: int, layers: int, dropout: float) -> None:
         super().__init__()
         self.heads = heads
-        self.causal = causal
         self.norms = nn.ModuleList([nn.LayerNorm(width), nn.LayerNorm(width)])
         self.queries = nn.Linear(width, 3 * width)
         self.attended = _residual(nn.Linear(width, width), layers)
@@ -79,11 +59,11 @@ class Block(nn.Module):
         self.narrow = _residual(nn.Linear(4 * width, width), layers)
         self.dropout = nn.ModuleList([Dropout(dropout), Dropout(dropout)])
 
-    def forward(self, values: torch.Tensor, mask: torch.Tensor | None) -> torch.Tensor:
+    def forward(self, values: torch.Tensor) -> torch.Tensor:
         samples, length, width = values.shape
         qkv = self.queries(self.norms[0](values)).view(samples, length, 3, self.heads, width // self.heads)
         query, key, value = qkv.permute(2, 0, 3, 1, 4)
-        attention = functional.scaled_dot_product_attention(query, key, value, mask, is_causal=self.causal)
+        attention = functional.scaled_dot_product_attention(query, key, value, is_causal=True)
         values = values + self.dropout[0](self.attended(attention.transpose(1, 2).reshape(samples, length, width)))
         wide = functional.gelu(self.wide(self.norms[1](values)), approximate="tanh")
         result: torch.Tensor = values + self.dropout[1](self.narrow(wide))

@@ -20,9 +20,7 @@ SEED = b"seed"
 MODELS: dict[str, dict[str, Any]] = {
     "mlp": {"family": "mlp", "hidden": [9], "dropout": 0.2},
     "cnn": {"family": "cnn", "channels": [4, 6], "dropout": 0.2},
-    "resnet": {"family": "resnet", "channels": [8, 12], "depth": 1},
     "gpt": {"family": "gpt", "width": 16, "layers": 1, "heads": 2, "dropout": 0.2},
-    "text": {"family": "text", "width": 16, "layers": 1, "heads": 2, "vocabulary": 7, "dropout": 0.2},
 }
 
 
@@ -45,7 +43,7 @@ def reordered(first: nn.Linear, *rest: nn.Module, batch: Samples, order: int) ->
 
 @pytest.mark.parametrize("family", MODELS)
 def test_auditors_with_different_micro_batches_agree_on_the_thresholds(family: str) -> None:
-    shape = (10,) if family in {"gpt", "text"} else (8, 8)
+    shape = (10,) if family == "gpt" else (8, 8)
     job, random = spec(model=MODELS[family], shape=shape, classes=7), np.random.default_rng(1)
     batch = Samples(random.integers(0, 7, (8, *shape)).astype(np.float32), random.integers(0, 7, 8)).draw_first(job, 8)
     model = FlatModel(load_task(job))

@@ -25,9 +25,7 @@ from tests.support.data import require_data
 FAMILIES: dict[str, tuple[tuple[int, ...], dict[str, Any]]] = {
     "mlp": ((12,), {"family": "mlp", "hidden": [9, 7], "dropout": 0.2}),
     "cnn": ((2, 9, 8), {"family": "cnn", "channels": [4, 6], "hidden": [5], "dropout": 0.2}),
-    "resnet": ((9, 9), {"family": "resnet", "channels": [8, 12], "depth": 2}),
     "gpt": ((10,), {"family": "gpt", "width": 16, "layers": 2, "heads": 2, "dropout": 0.2}),
-    "text": ((10,), {"family": "text", "width": 16, "layers": 1, "heads": 2, "vocabulary": 30, "dropout": 0.2}),
 }
 
 
@@ -43,7 +41,7 @@ def spec_of(shape: tuple[int, ...], model: dict[str, Any], **more: Any) -> Train
         "seed": 5,
         "round_steps": 50,
         "audit_rate": 0.1,
-        "scale": 1.0 if model["family"] in {"gpt", "text"} else 1 / 6,
+        "scale": 1.0 if model["family"] == "gpt" else 1 / 6,
     }
     return make(**(fields | more))
 
@@ -106,21 +104,14 @@ def test_training_and_validation_splits_are_disjoint() -> None:
 
 
 def test_rejects_invalid_tokens_and_transformer_shapes() -> None:
-    spec = spec_of(*FAMILIES["text"])
-    for wrong in (-1.0, 0.5, 30.0):
+    spec = spec_of(*FAMILIES["gpt"])
+    for wrong in (-1.0, 0.5, spec.classes):
         with pytest.raises(InvalidSamplesError, match="not valid token IDs"):
-            for_spec(spec, np.full((3, 10), wrong), np.zeros(3, int))
+            for_spec(spec, np.full((3, *spec.shape), wrong), np.zeros(3, int))
     with pytest.raises(InvalidSpecError, match="heads"):
         spec_of((10,), {"family": "gpt", "width": 10, "heads": 4})
     with pytest.raises(InvalidSpecError, match="1-D token sequence"):
         spec_of((10, 2), {"family": "gpt"})
-
-
-def test_text_logits_are_independent_of_padding() -> None:
-    spec = spec_of((10,), {**FAMILIES["text"][1], "dropout": 0.0})
-    model = factory.build(spec)
-    short = torch.tensor([[4.0, 5, 6, 0, 0, 0, 0, 0, 0, 0]])
-    assert torch.allclose(model(short), model(short[:, :5]), atol=1e-6)
 
 
 class Plain(nn.Linear):
