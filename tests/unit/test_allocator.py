@@ -28,6 +28,7 @@ print(max(faults))
 """
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="requires glibc")
 def test_reallocating_large_buffers_avoids_page_faults() -> None:
     output = subprocess.run([sys.executable, "-c", PROGRAM], capture_output=True, text=True, check=True)

@@ -9,6 +9,8 @@ import pytest
 
 from benchmarks.networks import Link, NamespacesUnavailableError, SlowLinks
 
+pytestmark = pytest.mark.slow
+
 DELAY = 0.02
 MIN_RTT = 148
 """Offset of the minimum RTT (microseconds) in Linux's `struct tcp_info`."""

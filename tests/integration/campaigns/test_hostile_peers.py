@@ -40,6 +40,7 @@ def default_recursion_limit() -> Iterator[None]:
     sys.setrecursionlimit(before)
 
 
+@pytest.mark.slow
 def test_nodes_keep_a_recursion_limit_that_protects_the_c_stack() -> None:
     modules = "sys, web3, hydra_node.cli, hydra_validator.validator"
     subprocess.run([sys.executable, "-c", f"import {modules}; assert sys.getrecursionlimit() <= 3000"], check=True)

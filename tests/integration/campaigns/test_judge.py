@@ -35,6 +35,8 @@ from tests.support.validator.campaigns import BUDGET, SALT, commit_for, open_cam
 from tests.support.validator.tiny_models import TEXTS, random_items
 from tests.support.validator.validators import HYDRA, OFFER, TERMS, WINDOW, World, quiet, running_world
 
+pytestmark = pytest.mark.slow
+
 CHALLENGER = "0x" + "c" * 40
 NEVER = 2**40
 LONG_DIGEST_CID = "bafkreii" + "a" * 53

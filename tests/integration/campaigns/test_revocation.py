@@ -15,6 +15,8 @@ from tests.support.chain.committee import form_committee
 from tests.support.validator.campaigns import open_campaign
 from tests.support.validator.validators import World, eventually, running_world
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def world(tmp_path: Path) -> Iterator[World]:

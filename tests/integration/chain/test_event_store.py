@@ -15,6 +15,8 @@ from hydra_node.chain.events.store import EventStore
 from hydra_node.chain.wallet.keystore import Wallet
 from tests.support.chain.network import Network
 
+pytestmark = pytest.mark.slow
+
 READER = multiprocessing.get_context("spawn")
 
 

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from hydra_node.chain.bindings.events import (
     Accepted,
     Allocated,
@@ -18,6 +20,8 @@ from hydra_node.chain.events.logs import EventLog
 from hydra_node.chain.wallet.keystore import Wallet
 from tests.support.chain.committee import CAMPAIGN, JOB, form_committee
 from tests.support.chain.network import Network
+
+pytestmark = pytest.mark.slow
 
 HYDRA = 10**18
 

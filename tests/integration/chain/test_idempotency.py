@@ -133,6 +133,7 @@ def test_running_sender_recovers_from_a_reorg(anvil_network: Network, tmp_path: 
     assert balance(network, receiver) == 7
 
 
+@pytest.mark.slow
 def test_transactions_are_not_replayed_on_a_reset_chain(anvil_network: Network, tmp_path: Path) -> None:
     """The chain IDs are equal, so the new chain would accept the transaction."""
     network = anvil_network

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from hydra_node.chain.bindings.structs import Result, TrainingTerms
 from hydra_node.chain.contracts.actions import commit_submission, open_job, stake
 from hydra_node.chain.contracts.lifecycle import advance
@@ -10,6 +12,8 @@ from hydra_node.chain.enums import Role
 from tests.support.chain.committee import CAMPAIGN, JOB, decide, form_committee, skip_time
 from tests.support.chain.network import Network
 from tests.support.chain.projection_check import assert_projection_matches_contracts
+
+pytestmark = pytest.mark.slow
 
 HYDRA = 10**18
 

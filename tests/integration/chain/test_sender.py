@@ -70,6 +70,7 @@ def send_from_two_processes(network: Network, directory: Path, count: int, how: 
     assert int(network.rpc.request("eth_getTransactionCount", account.wallet.address, "latest"), 16) == 2 * count
 
 
+@pytest.mark.slow
 def test_two_processes_never_share_a_nonce(network: Network, tmp_path: Path) -> None:
     send_from_two_processes(network, tmp_path, 50, "one by one")
 
@@ -80,10 +81,12 @@ def test_two_processes_never_share_a_nonce_under_load(network: Network, tmp_path
     send_from_two_processes(network, tmp_path, 200, "one by one")
 
 
+@pytest.mark.slow
 def test_two_processes_never_share_a_nonce_with_interval_mining(paced_network: Network, tmp_path: Path) -> None:
     send_from_two_processes(paced_network, tmp_path, 25, "all at once")
 
 
+@pytest.mark.slow
 def test_threads_share_a_sender(network: Network) -> None:
     client = network.client(tokens=20)
     receiver = Wallet.create().address

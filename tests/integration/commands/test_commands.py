@@ -21,6 +21,8 @@ from hydra_node.training.config.presets import digits_spec
 from tests.support.chain.committee import JOB, skip_time
 from tests.support.commands import Command, client_of, run_in, save, stored_digits
 
+pytestmark = pytest.mark.slow
+
 Balances = Callable[[], tuple[int, int]]
 DATASET = "bafyreiepcdjchzpfvsajpm4jiw5f6arhth52ojpxj2onzyzsqttzbqu5t4"
 
@@ -49,7 +51,6 @@ def test_status_lists_every_contract(hydra: Command) -> None:
     assert set(status["contracts"]) == set(names())
 
 
-@pytest.mark.slow
 def test_devnet_up_is_idempotent(hydra: Command) -> None:
     first = last_line(hydra("devnet", "status", "--json").stdout)
     again = hydra("devnet", "up", "--port", "0", "--json")
@@ -120,7 +121,6 @@ BAD_FILES: dict[str, Any] = {
 
 
 @pytest.mark.parametrize("kind", BAD_FILES)
-@pytest.mark.slow
 def test_invalid_data_is_rejected_before_sending(hydra: Command, balances: Balances, tmp_path: Path, kind: str) -> None:
     path = tmp_path / "data.npz"
     BAD_FILES[kind](path)
@@ -133,7 +133,6 @@ def test_invalid_data_is_rejected_before_sending(hydra: Command, balances: Balan
     assert balances() == before
 
 
-@pytest.mark.slow
 def test_unknown_ids_are_reported(hydra: Command, tmp_path: Path) -> None:
     assert_error(hydra("campaign", "show", "99"), "99", "campaign list")
     assert_error(hydra("job", "show", "99"), "99", "job list")
@@ -184,7 +183,6 @@ def test_a_private_key_is_imported_from_a_file_and_never_shown(hydra: Command, t
     assert "1111" not in done.stdout + done.stderr
 
 
-@pytest.mark.slow
 def test_a_recovery_phrase_is_imported_from_a_file_and_never_shown(tmp_path: Path) -> None:
     (tmp_path / "words").write_text("Test test test test test test test test test test test junk\n")
     words = ("--mnemonic-file", str(tmp_path / "words"))
@@ -258,7 +256,6 @@ OVERSPENDING = {
 
 
 @pytest.mark.parametrize("kind", OVERSPENDING)
-@pytest.mark.slow
 def test_insufficient_balance_fails_before_prompt(hydra: Command, tmp_path: Path, kind: str) -> None:
     assert_error(
         hydra(*(reference(tmp_path) if part == "FILE" else part for part in OVERSPENDING[kind])), "999", "devnet fund"
@@ -266,7 +263,6 @@ def test_insufficient_balance_fails_before_prompt(hydra: Command, tmp_path: Path
 
 
 @pytest.mark.parametrize(("field", "value"), [("classes", 5), ("shape", [8, 9])])
-@pytest.mark.slow
 def test_spec_dataset_mismatch_fails_before_prompt(
     home: Path, hydra: Command, tmp_path: Path, field: str, value: object
 ) -> None:
@@ -277,7 +273,6 @@ def test_spec_dataset_mismatch_fails_before_prompt(
     )
 
 
-@pytest.mark.slow
 def test_a_window_that_validators_decline_is_reported_before_the_escrow(home: Path, hydra: Command) -> None:
     dataset = stored_digits(home / "nodes" / "me", scale=16)
     job = ("job", "create", "--dataset", dataset, "--steps", "100000", "--rate", "0.00001 HYDRA", "--dry-run")
@@ -298,7 +293,6 @@ BAD_CAMPAIGNS = {
 
 
 @pytest.mark.parametrize("case", BAD_CAMPAIGNS)
-@pytest.mark.slow
 def test_invalid_campaign_is_rejected_before_escrow(
     hydra: Command, balances: Balances, tmp_path: Path, case: str
 ) -> None:
@@ -308,7 +302,6 @@ def test_invalid_campaign_is_rejected_before_escrow(
     assert balances() == before
 
 
-@pytest.mark.slow
 def test_reference_that_validators_would_decline_costs_no_fee(
     hydra: Command, balances: Balances, tmp_path: Path
 ) -> None:
@@ -329,7 +322,6 @@ BAD_JOBS: dict[str, tuple[list[str], str]] = {
 
 
 @pytest.mark.parametrize("case", BAD_JOBS)
-@pytest.mark.slow
 def test_invalid_job_is_rejected_before_escrow(hydra: Command, balances: Balances, case: str) -> None:
     before = balances()
     options, named = BAD_JOBS[case]
@@ -341,7 +333,6 @@ def test_invalid_job_is_rejected_before_escrow(hydra: Command, balances: Balance
     ("options", "named"),
     [(["--job", "99"], "job 99 not found"), (["--device", "gpu"], "device 'gpu' is not available")],
 )
-@pytest.mark.slow
 def test_nothing_is_staked_if_training_cannot_start(
     hydra: Command, balances: Balances, options: list[str], named: str
 ) -> None:
@@ -350,7 +341,6 @@ def test_nothing_is_staked_if_training_cannot_start(
     assert balances() == before
 
 
-@pytest.mark.slow
 def test_job_with_unavailable_dataset_is_rejected(hydra: Command, balances: Balances) -> None:
     before = balances()
     done = hydra("job", "create", "--dataset", DATASET, "--reward", "800 HYDRA", "--yes")
@@ -359,14 +349,12 @@ def test_job_with_unavailable_dataset_is_rejected(hydra: Command, balances: Bala
     assert balances() == before
 
 
-@pytest.mark.slow
 def test_export_does_not_overwrite_a_file(home: Path, hydra: Command, tmp_path: Path) -> None:
     (tmp_path / "model").write_text("mine")
     number = open_job(client_of(home, "me"), JOB, TrainingTerms(1, 10**18, 1, 1, 1, 1))
     assert_error(hydra("job", "export", str(number), "--out", str(tmp_path / "model")), "model exists")
 
 
-@pytest.mark.slow
 def test_campaign_show_list_wait_and_early_refund(home: Path, hydra: Command, tmp_path: Path) -> None:
     windows = [part for name in ("commit", "reveal") for part in (f"--{name}-seconds", "1")]
     created = hydra(
@@ -396,7 +384,6 @@ def test_campaign_show_list_wait_and_early_refund(home: Path, hydra: Command, tm
     assert "50 HYDRA refunded" in hydra("campaign", "cancel", number, "--yes").stdout
 
 
-@pytest.mark.slow
 def test_pixel_scale_warning_precedes_payment(home: Path, hydra: Command, tmp_path: Path) -> None:
     dataset = stored_digits(home / "nodes" / "me", scale=1)
     created = hydra("job", "create", "--dataset", dataset, "--reward", "800 HYDRA", "--no-wait", "--yes")
@@ -422,7 +409,6 @@ UNUSABLE = {
 
 @pytest.mark.parametrize("kind", UNUSABLE)
 @pytest.mark.parametrize("where", ["below a file", "in /proc"])
-@pytest.mark.slow
 def test_unusable_directory_is_reported(tmp_path: Path, kind: str, where: str) -> None:
     (tmp_path / "file").write_text("")
     folder = tmp_path / "file" / "sub" if where == "below a file" else Path("/proc/hydra")
@@ -438,7 +424,6 @@ def test_corrupt_keystore_is_reported(tmp_path: Path) -> None:
     assert str(keystore) in listed.stderr
 
 
-@pytest.mark.slow
 def test_only_wallet_is_the_default(tmp_path: Path) -> None:
     assert run_in(tmp_path, "wallet", "new", "bob").returncode == 0
     assert_error(run_in(tmp_path, "balance"), "no RPC endpoint configured")
@@ -458,7 +443,6 @@ def test_wallet_list_shows_full_addresses(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("content", [b"\xff\xfe\x00binary", b"", b"not a key", b"0x" + b"1" * 500, b"x" * 5000])
 @pytest.mark.parametrize(("option", "kind"), [("--key-file", "private key"), ("--mnemonic-file", "recovery phrase")])
-@pytest.mark.slow
 def test_invalid_key_file_is_rejected(tmp_path: Path, content: bytes, option: str, kind: str) -> None:
     (tmp_path / "key").write_bytes(content)
     assert_error(run_in(tmp_path, "wallet", "import", "old", option, str(tmp_path / "key")), kind)
@@ -469,7 +453,6 @@ def test_duplicate_wallet_name_fails_before_password_prompt(hydra: Command) -> N
     assert_error(hydra("wallet", "new", "me", password=None), "exists")
 
 
-@pytest.mark.slow
 def test_second_machine_joins_through_config(home: Path, hydra: Command, tmp_path: Path) -> None:
     status = last_line(hydra("devnet", "status", "--json").stdout)
     deployment = str(home / "devnet" / "deployment.json")

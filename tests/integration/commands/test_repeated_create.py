@@ -24,6 +24,8 @@ from tests.support.commands import PASSWORD, Command, client_of, save, stored_di
 from tests.support.paths import ROOT
 from tests.support.validator.validators import HYDRA, World, running_world
 
+pytestmark = pytest.mark.slow
+
 TRAINING = TrainingTerms(1, HYDRA, 1, 1, 1, 1)
 CRASHING_CLI = """
 import runpy, sys
@@ -96,7 +98,6 @@ def test_cancel_lets_anyone_end_an_overdue_job(world: World) -> None:
     assert sponsor.token.balance_of(sponsor.address) - before == JOB.reward
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("noun", ["campaign", "job"])
 def test_a_killed_command_resumes_its_job(home: Path, hydra: Command, tmp_path: Path, noun: str) -> None:
     inputs: tuple[str, ...]

@@ -35,6 +35,8 @@ from hydra_node.devnet.lifecycle import contracts, down, running, up
 from tests.support.chain.backends import BACKENDS
 from tests.support.chain.rpc import InterceptedRpc
 
+pytestmark = pytest.mark.slow
+
 
 def started(kind: str, directory: Path, block_time: int = 0) -> LocalChain:
     chosen = parse_kind(kind)
@@ -62,7 +64,7 @@ def test_contracts_deploy_without_an_admin(kind: str, tmp_path: Path) -> None:
             client.training,
             client.voting,
         ):
-            assert contract._view("hasRole(bytes32,address)", ADMIN_ROLE, sender.address) is False
+            assert contract.view("hasRole", ADMIN_ROLE, sender.address) is False
         newcomers = [Wallet.create().address for _ in range(3)]
         receipts = fund(sender, deployment, {each: Funds(ether=10**18, tokens=5 * HYDRA) for each in newcomers})
         assert len(receipts) == 6

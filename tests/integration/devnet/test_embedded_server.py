@@ -26,6 +26,8 @@ from hydra_node.chain.abi.artifacts import ARTIFACTS
 from hydra_node.devnet.chains import DEV_MNEMONIC
 from hydra_node.devnet.embedded.accounts import dev_accounts
 
+pytestmark = pytest.mark.slow
+
 SERVER = (sys.executable, "-m", "hydra_node.devnet.embedded", "--port", "0", "--mnemonic", DEV_MNEMONIC)
 ETHER = 10**18
 DEVELOPERS = [Account.from_key(account.key) for account in dev_accounts(DEV_MNEMONIC, 6)]

@@ -10,6 +10,8 @@ import pytest
 
 from hydra_node.devnet.supervisor import ParticipantFailedError, Supervisor
 
+pytestmark = pytest.mark.slow
+
 SAYS = 'import json, sys; print(json.dumps({"event": "hello", "n": 7}), flush=True); sys.stdin.read()\n'
 STUBBORN = (
     "import signal, time, json\n"

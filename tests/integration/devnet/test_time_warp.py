@@ -20,6 +20,7 @@ FAR = 100
 """Seconds: less than a window, more than the test takes."""
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", BACKENDS)
 async def test_completed_window_is_skipped(kind: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     try:
@@ -38,6 +39,7 @@ async def test_completed_window_is_skipped(kind: str, tmp_path: Path, monkeypatc
         assert end <= reached <= later < end + FAR
 
 
+@pytest.mark.slow
 async def test_advance_is_repeated_after_a_reorg(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(time_warp, "CONFIRM_SECONDS", 2.0)
     with launch(ChainSpec("embedded", block_time=1), tmp_path / "log") as chain:

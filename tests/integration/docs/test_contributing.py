@@ -10,6 +10,8 @@ import pytest
 
 from tests.support.paths import ROOT
 
+pytestmark = pytest.mark.slow
+
 PAGE = (ROOT / "CONTRIBUTING.md").read_text(encoding="utf-8")
 EXAMPLES = dict(re.findall(r"### (.+?)\n(?:(?!###).)*?```python\n(.*?)```", PAGE, re.DOTALL))
 INSTALLED = "[hydra_node.models]\nmixer = example:mixer\n"

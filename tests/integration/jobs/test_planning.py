@@ -37,6 +37,8 @@ from hydra_node.training.tasks.registry import load_task
 from tests.support.storage.server import serving
 from tests.support.training.pretrained import save_model
 
+pytestmark = pytest.mark.slow
+
 LABEL = Column("label", "category", "label", names=("negative", "positive"))
 TEXTS = (
     [Column("text", "text"), LABEL],

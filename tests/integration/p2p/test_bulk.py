@@ -276,6 +276,7 @@ async def test_disconnect_between_ticket_and_dial_is_reported(
             await bulk.send(target.peer_id, b"", b"abc")
 
 
+@pytest.mark.slow
 async def test_fallback_chunks_do_not_mix_across_connections() -> None:
     inbox = Inbox()
     async with firewalled_pair(inbox) as (bulk, target):

@@ -153,6 +153,7 @@ async def test_all_finish_when_the_seeder_dies_as_soon_as_the_swarm_has_every_bl
             assert b"".join(unixfs.export_file(file, leecher.store().get)) == data
 
 
+@pytest.mark.slow
 async def test_killed_leecher_resumes(tmp_path: Path) -> None:
     data = data_of(8 * MB, 2)
     async with served(tmp_path / "seeder", cap=2) as seeder:
@@ -216,6 +217,7 @@ def corrupting_handler(store: BlockStore) -> Handler:
     return serve
 
 
+@pytest.mark.slow
 async def test_no_corrupt_block_is_stored_with_a_fifth_of_peers_malicious(tmp_path: Path) -> None:
     data = data_of(6 * MB, 3)
     async with contextlib.AsyncExitStack() as stack:

@@ -18,6 +18,8 @@ from hydra_node.p2p.node.peer import NodeOptions, PeerNode
 from hydra_node.p2p.transport.manager import TransportOptions
 from tests.support.p2p.peers import TIMEOUT, address_of, peer, until
 
+pytestmark = pytest.mark.slow
+
 T = TypeVar("T")
 
 RELAY, PUBLIC, HOME, OTHER_HOME = range(4)

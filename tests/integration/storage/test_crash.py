@@ -128,6 +128,7 @@ def test_opening_the_store_preserves_active_batches(tmp_path):
     assert store.get(cid) == data
 
 
+@pytest.mark.slow
 def test_processes_import_while_another_collects_garbage(tmp_path):
     store = BlockStore(tmp_path)
     loose = 0

@@ -28,6 +28,8 @@ from hydra_node.training.engine.planner import Planner
 from tests.support.training import loops
 from tests.support.training.loops import BATCH, IMAGES, JOB, LABELS, STEPS, Loop, distance, make_model, train_together
 
+pytestmark = pytest.mark.slow
+
 MASKED = TensorDataset(IMAGES, torch.where(IMAGES[:, 0, 0, 0] > 0, -100, LABELS))
 ALONE = replace(JOB, min_trainers=1)
 
@@ -159,7 +161,6 @@ def test_habit_matches_one_plain_process(habit: str) -> None:
     assert distance(found, plain.train_alone(global_batches(plain.data)), start) < 1e-5
 
 
-@pytest.mark.slow
 @pytest.mark.usefixtures("unequal_shares")
 @pytest.mark.parametrize("habit", [*HABITS, *LIKE_DDP])
 def test_habit_survives_a_crash(habit: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -307,7 +308,6 @@ def test_local_steps_match_diloco() -> None:
     assert distance(train_together([Loop(), Loop()], job), values, start) < 1e-5
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("codec", "local_steps", "error"), [("int8", 1, 0.05), ("int4", 5, 0.4)])
 def test_compression_stays_near_the_exact_result(codec: Any, local_steps: int, error: float) -> None:
     job, start = replace(JOB, local_steps=local_steps), Loop(make_model(nn.BatchNorm2d(4))).values()

@@ -39,6 +39,8 @@ from tests.support.training.loops import (
     start_member,
 )
 
+pytestmark = pytest.mark.slow
+
 ENDLESS = replace(JOB, steps=10**6, min_trainers=1)
 PROGRAM = """
 import sys
@@ -106,7 +108,6 @@ async def test_only_holders_of_the_secret_are_found() -> None:
     assert "x" * 16 not in repr(private := replace(JOB, invitation="x" * 16)) + str(private.describe())
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("comes_back", [True, False])
 def test_training_matches_one_process_when_a_member_is_killed(tmp_path: Path, comes_back: bool) -> None:
     """One of two members is no majority, so the other must either come back or be given up."""
@@ -139,7 +140,6 @@ def test_training_matches_one_process_when_a_member_is_killed(tmp_path: Path, co
     assert distance(found, plain.train_alone(batches), slow_loop().values()) < 1e-5
 
 
-@pytest.mark.slow
 def test_one_side_yields_if_both_sides_of_a_partition_take_over(monkeypatch: pytest.MonkeyPatch) -> None:
     cut, founders, seen, feed = set[str](), set[str](), dict[str, int](), Collective._feed
     job = replace(ENDLESS, min_trainers=2)

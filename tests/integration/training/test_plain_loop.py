@@ -79,6 +79,7 @@ def test_single_member_matches_plain_torch(make_optimizer: Optimizer) -> None:
     assert torch.allclose(values(model), values(plain), rtol=0, atol=2e-5)
 
 
+@pytest.mark.slow
 def test_replicas_match_despite_different_initialization_and_late_join() -> None:
     ends: list[tuple[bytes, torch.Tensor]] = []
     arrived = threading.Event()
@@ -113,6 +114,7 @@ def test_replicas_match_despite_different_initialization_and_late_join() -> None
     assert all(torch.equal(model, ends[0][1]) for _, model in ends)
 
 
+@pytest.mark.slow
 def test_folder_is_locked_and_cleaned_up_after_the_last_step(tmp_path: Path) -> None:
     folders = [tmp_path / "first", tmp_path / "second"]
     job = hydra_node.SwarmJob("at home", steps=30, global_batch=30, min_trainers=2)

@@ -29,6 +29,8 @@ from hydra_node.training.tasks.registry import load_task
 from tests.support.paths import ROOT
 from tests.support.training.trainers import TrainerProcess, at, is_, launch, stop
 
+pytestmark = pytest.mark.slow
+
 PROGRAM = ROOT / "tests" / "support" / "training" / "training_process.py"
 COUNT = 400
 SPEC = digits_spec("none", seed=8, steps=40, scale=1 / 16).model_copy(update={"global_batch": 90})
@@ -101,7 +103,6 @@ async def test_three_processes_match_a_single_process_bitwise(tmp_path: Path, st
     assert slow < 0.5 * fastest, "the throttled machine did not get less"
 
 
-@pytest.mark.slow
 async def test_equal_trainers_earn_equally_after_a_restart_under_load(tmp_path: Path) -> None:
     spec = SPEC.model_copy(update={"steps": 100, "global_batch": 32})
     load = await asyncio.create_subprocess_exec(sys.executable, "-I", "-c", "while True: pass")

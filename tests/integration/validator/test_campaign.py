@@ -33,6 +33,8 @@ from tests.support.validator.validators import (
     running_world,
 )
 
+pytestmark = pytest.mark.slow
+
 NAMES = ("sponsor", "honest", "noise", "validator-a", "validator-b", "validator-c")
 
 

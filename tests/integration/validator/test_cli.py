@@ -9,6 +9,8 @@ import pytest
 from hydra_node.host import Host
 from tests.support.validator.validators import World, running_world
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def world(tmp_path: Path) -> Iterator[World]:

@@ -172,6 +172,7 @@ async def test_a_member_votes_while_other_jobs_occupy_every_shared_thread(scenar
         await occupied
 
 
+@pytest.mark.slow
 async def test_a_validator_appeals_a_false_result_once_its_budget_allows(scenario: Scenario) -> None:
     liar, (watcher,) = scenario.propose_falsely(), scenario.stake("a")
     async with scenario.agent(watcher, appeal_budget=2 * FEE - 1):

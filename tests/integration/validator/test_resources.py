@@ -20,6 +20,8 @@ from tests.support.validator.audited_job import audited_job
 from tests.support.validator.campaigns import open_campaign
 from tests.support.validator.validators import HYDRA, World, quiet, running_world
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def world(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[World]:

@@ -25,6 +25,8 @@ from tests.support.validator.audited_job import AuditedJob, audited_job
 from tests.support.validator.campaigns import open_campaign
 from tests.support.validator.validators import HYDRA, World, eventually, quiet, running_world
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def world(tmp_path: Path) -> Iterator[World]:

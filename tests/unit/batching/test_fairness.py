@@ -65,6 +65,7 @@ def spread(sizes: IntArray) -> float:
     return float(pay.max() / pay.min() - 1)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("recording", RECORDINGS)
 @pytest.mark.parametrize("count", [2, 4])
 @pytest.mark.parametrize(
@@ -97,6 +98,7 @@ def test_identical_machines_among_others_are_paid_within_ten_percent(recording: 
     assert spread(sizes[:, :2]) <= 0.1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("step", [0, 1, 2, 7])
 @pytest.mark.parametrize("time", ["compute", "overhead", "send", "network"])
 @pytest.mark.parametrize("speeds", [(1, 1), (1, 1, 1, 1), (1, 2, 4, 8), (8, 4, 2, 1)], ids=str)
@@ -138,6 +140,7 @@ def inflates_wait(report: Telemetry) -> Telemetry:
     return replace(report, wait_seconds=1e3)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("honest", "liars"), [(1, 1), (3, 1), (2, 2)])
 @pytest.mark.parametrize("lie", [claims_speed, claims_speed_and_wait, claims_link, inflates_wait])
 def test_false_reports_do_not_starve_honest_machines(

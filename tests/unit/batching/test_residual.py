@@ -27,6 +27,7 @@ def mean_seconds(policy: BatchPolicy, scenario: str, seeds: range, steps: int) -
     return total
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("scenario", "bar"), [("periodic", 0.85), ("jitter", 0.95), ("mix", 0.96), ("static", 1.01)])
 def test_pretrained_policy_beats_water_filling_on_predictable_load(scenario: str, bar: float) -> None:
     seeds = range(500, 510)

@@ -26,6 +26,7 @@ def artifact(name: str) -> Any:
     return json.loads((ARTIFACTS / f"{name}.json").read_text())
 
 
+@pytest.mark.smoke
 @pytest.mark.skipif(node() is None, reason="there is no Node on this machine")
 def test_artifacts_match_the_compiled_sources(tmp_path: Path) -> None:
     command = [str(node()), str(ROOT / "scripts" / "compile.js"), "--out", str(tmp_path)]

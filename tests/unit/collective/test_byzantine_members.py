@@ -236,6 +236,7 @@ def test_false_behind_message_does_not_replace_local_state(state: bytes | None) 
     finish(sim)
 
 
+@pytest.mark.slow
 def test_malformed_snapshot_is_refetched_from_another_donor() -> None:
     """A member restarts after the entries it needs were compacted."""
     for seed in range(6):
@@ -267,6 +268,7 @@ SNAPSHOT_ATTACKS: dict[str, Callable[[msg.Message], msg.Message | None]] = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("tamper", SNAPSHOT_ATTACKS)
 def test_donor_that_fails_to_deliver_is_replaced(tamper: str) -> None:
     class Offering(Member):

@@ -73,6 +73,7 @@ def test_the_heartbeats_of_a_follower_do_not_grow_with_the_swarm() -> None:
     assert rates[1] == pytest.approx(rates[0], rel=0.2)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("lies", [False, True], ids=["a link slows down", "and its owner claims to be the fastest"])
 def test_a_slow_owner_loses_its_shard_within_one_step(lies: bool, monkeypatch: pytest.MonkeyPatch) -> None:
     swarm = swarm_of([10] * 5)

@@ -15,7 +15,7 @@ FIRST = 2000 + 100_000 * (SEED - 1)
 
 
 @pytest.mark.stress
-@pytest.mark.timeout(1200)
+@pytest.mark.timeout(7200)  # it runs at the lowest priority, and may wait for the slow tests to end
 @pytest.mark.usefixtures("infrequent_gc")
 @pytest.mark.parametrize("block", range(SCHEDULES // BLOCK))
 def test_invariants_hold_under_many_fault_schedules(block: int) -> None:

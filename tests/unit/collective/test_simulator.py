@@ -55,6 +55,7 @@ def test_swarm_progresses_if_all_contributions_are_non_finite(peers: int) -> Non
     assert report.steps == 3 and report.seconds < 5
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("peers", [2, 3, 4, 6])
 def test_evenly_diverged_swarm_converges(peers: int) -> None:
     """Each half needs the other's votes; the simulator checks convergence."""
@@ -65,6 +66,7 @@ def test_evenly_diverged_swarm_converges(peers: int) -> None:
         assert sim.run().seconds < 10
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("peers", [3, 4, 6])
 def test_contribution_from_an_abandoned_state_is_excluded(peers: int) -> None:
     """The invariant checker knows the state behind each gradient."""
@@ -87,6 +89,7 @@ def test_a_member_that_hears_of_a_new_epoch_from_a_learner_catches_up() -> None:
     assert not run(Schedule.draw(68303222, max_peers=5)).waits
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("victim", [0, 1, 3])
 def test_recovery_is_fast_after_a_crash_at_any_message(victim: int) -> None:
     for after in range(1, 120, 3):
@@ -158,6 +161,7 @@ def test_banned_member_is_removed_and_not_readmitted(peers: int, banned: int) ->
     assert sim.machines[name].member.role is Role.EJECTED
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("peers", [2, 4])
 @pytest.mark.parametrize("last_incarnation", [1000, 10**9], ids=["monotonic clock", "clock rollback"])
 def test_restarted_member_contributes_again(peers: int, last_incarnation: int) -> None:
@@ -177,6 +181,7 @@ def test_restarted_member_contributes_again(peers: int, last_incarnation: int) -
             ]
 
 
+@pytest.mark.slow
 def test_incarnations_stay_distinct_after_clock_rollbacks() -> None:
     """Otherwise the second would vote without knowing the votes of the first."""
 
@@ -227,6 +232,7 @@ def few_owners(monkeypatch: pytest.MonkeyPatch) -> Iterator[pytest.MonkeyPatch]:
     vectors.shards.cache_clear()
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("few_owners")
 def test_invariants_hold_if_most_members_own_no_shard() -> None:
     for seed in range(60):
@@ -243,6 +249,7 @@ def test_128_members_survive_a_crash(few_owners: pytest.MonkeyPatch) -> None:
     assert report.steps == 3 and report.views == 2 and report.seconds < 10
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("codec", ["int4", "int8"])
 def test_members_converge_with_every_codec(codec: Literal["int4", "int8"]) -> None:
     for seed in range(30, 36):
@@ -256,6 +263,7 @@ def test_late_joiner_is_admitted_without_a_stall() -> None:
     assert joined.views == 2 and joined.seconds < 1.5 * calm.seconds
 
 
+@pytest.mark.slow
 def test_late_joiner_is_not_evicted_while_its_admission_is_in_flight() -> None:
     class SlowAdmission(Simulator):
         def _deliver(self, source: str, target: str, message: msg.Message) -> None:

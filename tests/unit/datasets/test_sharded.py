@@ -105,6 +105,7 @@ def test_batches_are_bounded(ipfs, monkeypatch):
         sharded.open_dataset(ipfs, sharded.write(ipfs, COLUMNS, ROWS, license_name="")).take(range(300))
 
 
+@pytest.mark.slow
 def test_corrupt_shards_raise_no_other_error():
     valid = parquet.encode(COLUMNS, [[parquet.to_cell(c, row[c.name]) for c in COLUMNS] for row in ROWS[:3]])
     rng = random.Random(0)

@@ -87,6 +87,7 @@ def test_honest_browsers_are_paid_for_every_sample_and_rarely_checked(tmp_path: 
     assert posted and sum(each.released + each.held for each in posted.payees) == state.delegated > 200 * BATCH
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("factor", [0.0, -1.0, 1.1, 1e9, np.nan])
 def test_a_newcomer_that_lies_earns_nothing_and_changes_nothing(tmp_path: Path, factor: float) -> None:
     gateway = Gateway(tmp_path)
@@ -95,6 +96,7 @@ def test_a_newcomer_that_lies_earns_nothing_and_changes_nothing(tmp_path: Path, 
     assert gateway.phones[0].sizes and not gateway.phones[0].samples and gateway.phones[1].samples
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("factor", "noticed"), [(0.0, True), (100.0, True), (np.inf, True), (-1.0, False)])
 def test_a_trusted_liar_forfeits_its_pay_and_outliers_never_reach_the_swarm(
     tmp_path: Path, factor: float, noticed: bool
@@ -171,6 +173,7 @@ def test_errors_between_the_thresholds_end_in_a_ban(tmp_path: Path) -> None:
     assert liar.rejected and not liar.samples
 
 
+@pytest.mark.slow
 def test_silent_sockets_take_no_work_from_others(tmp_path: Path) -> None:
     gateway = Gateway(tmp_path, phones=1)
     gateway.train(2)

@@ -62,6 +62,7 @@ def test_result_is_close_to_that_of_ordinary_inference(kind: str) -> None:
     assert (run(model, inputs, 6) - expected).norm() < 0.02 * expected.norm()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("instruction_set", "threads", "batch"), [("sse4", 1, 1), ("avx2", 2, 4)])
 def test_instruction_set_threads_and_batch_size_change_no_bit(instruction_set: str, threads: int, batch: int) -> None:
     with start_machine(instruction_set) as machine:

@@ -51,6 +51,7 @@ def test_sponsors_learn_whether_the_reference_is_large_enough(tmp_path: Path) ->
     assert "too small" in small["advice"] and large["advice"] == "large enough"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("form", [conversation, lambda prompt, reply: {"prompt": prompt, "completion": reply}])
 def test_replies_must_fit_their_prompts(tmp_path: Path, form: Any) -> None:
     pairs = exchanges(300)

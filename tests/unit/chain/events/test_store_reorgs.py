@@ -118,6 +118,7 @@ move = st.one_of(
 )
 
 
+@pytest.mark.slow
 @given(moves=st.lists(move, max_size=30))
 @settings(max_examples=300, deadline=None)
 def test_two_processes_track_a_development_chain(

@@ -20,6 +20,7 @@ def views(sim: Simulator) -> set[tuple[int, int]]:
     return {(log.view.epoch, len(log.view.members)) for log in logs if log is not None}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("peers", "victims"), [(3, (0, 2)), (3, (1, 2)), (5, (0, 1, 3)), (4, (0, 1, 2))])
 def test_survivor_restores_the_restarted_majority(peers: int, victims: tuple[int, ...]) -> None:
     for seed in range(6):
@@ -35,6 +36,7 @@ class Checkpointing(SimultaneousCrashes):
     uses_checkpoints = True
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("peers", [1, 2, 3, 5])
 def test_total_outage_resumes_from_checkpoints(peers: int) -> None:
     for seed in range(6):
@@ -56,6 +58,7 @@ def test_recovery_waits_for_a_member_that_may_be_ahead() -> None:
     assert report.waits and views(sim) == {(0, 3)}
 
 
+@pytest.mark.slow
 def test_sole_member_crashes_before_admitting_the_second() -> None:
     """Both know a view without voters, and the second may have the longer log."""
 
@@ -85,6 +88,7 @@ class CheckpointingWaves(CrashWaves):
     uses_checkpoints = True
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(8))
 def test_swarm_survives_crash_waves(seed: int) -> None:
     """The invariant checker verifies that each epoch has one start and one result per step."""
@@ -126,6 +130,7 @@ class Plain(Simulator):
             super()._notify(target, event)
 
 
+@pytest.mark.slow
 def test_member_of_a_pair_restarts_one_step_ahead() -> None:
     """That step exists only in its checkpoint."""
 
@@ -144,6 +149,7 @@ def test_member_of_a_pair_restarts_one_step_ahead() -> None:
         assert sim.heals_at and report.steps == 60 and not report.waits
 
 
+@pytest.mark.slow
 def test_late_restart_does_not_start_a_competing_epoch() -> None:
     """The member checkpointed while alone and initially cannot reach the others."""
 

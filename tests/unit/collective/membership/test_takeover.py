@@ -39,6 +39,7 @@ def test_two_of_six_take_over_after_the_rest_crash() -> None:
         assert report.seconds > WINDOW
 
 
+@pytest.mark.slow
 def test_restarted_members_join_the_new_epoch() -> None:
     for seed in range(2):
         sim = SimultaneousCrashes(Schedule(seed, 6, 120, chain=True), SIX, (0, 2, 3, 5), restart_after=3.0)
@@ -47,6 +48,7 @@ def test_restarted_members_join_the_new_epoch() -> None:
         assert log is not None and len(log.view.members) == 6 and log.view.epoch == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("peers", [1, 2, 3, 6])
 def test_total_outage_resumes_from_checkpoints(peers: int) -> None:
     for seed in range(2):
@@ -88,6 +90,7 @@ def test_learner_resets_backoff_to_follow_the_founder() -> None:
     assert report.steps == 60 and 200.0 < report.seconds < 300.0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(8))
 def test_swarm_survives_crash_waves(seed: int) -> None:
     """The invariant checker verifies that each epoch has one start and one result per step."""
@@ -104,6 +107,7 @@ for seed in (0, 2):
 """
 
 
+@pytest.mark.slow
 def test_a_seed_replays_in_another_process() -> None:
     """A different hash seed changes the iteration order of sets."""
 
@@ -121,6 +125,7 @@ def test_crash_in_a_two_member_view_triggers_a_takeover(victim: int) -> None:
         assert sim.run().steps == 30 and epochs(sim) == {1}
 
 
+@pytest.mark.slow
 def test_one_half_of_an_even_split_takes_over_and_the_other_rejoins() -> None:
     for seed in range(2):
         sim = Simulator(Schedule(seed, 6, 120, partitions=partition({0, 2, 4}, 1.0, 25.0), chain=True), options=SIX)
@@ -128,6 +133,7 @@ def test_one_half_of_an_even_split_takes_over_and_the_other_rejoins() -> None:
         assert epochs(sim) == {1} and len(sim.chain.founders) == 1
 
 
+@pytest.mark.slow
 def test_minority_cannot_displace_a_majority_with_chain_access() -> None:
     for seed in range(2):
         sim = Simulator(Schedule(seed, 6, 120, partitions=partition({0, 1}, 1.0, 25.0), chain=True), options=SIX)
@@ -135,6 +141,7 @@ def test_minority_cannot_displace_a_majority_with_chain_access() -> None:
         assert sim.chain.objections > 0 and not sim.chain.founders and epochs(sim) == {0}
 
 
+@pytest.mark.slow
 def test_majority_lease_expires_before_a_minority_takes_over() -> None:
     """The invariant checker fails if a step of the old epoch is applied after one of the new epoch."""
     for seed in range(2):
@@ -145,6 +152,7 @@ def test_majority_lease_expires_before_a_minority_takes_over() -> None:
         assert epochs(sim) == {1} and sim.chain.founders[0] in {"peer00", "peer01"}
 
 
+@pytest.mark.slow
 def test_chain_outage_pauses_the_swarm_without_a_view_change() -> None:
     offline = tuple(Pause(peer, 1.0, 20.0) for peer in range(4))
     sim = Simulator(Schedule(3, 4, 120, offline=offline, chain=True), options=Options(min_members=4))

@@ -31,6 +31,7 @@ class Watched(Simulator):
         super()._transmit(source, action)
 
 
+@pytest.mark.slow
 def test_lagging_member_receives_each_entry_at_most_twice() -> None:
     sim = Watched(Schedule(seed=21, peers=4, steps=120, crashes=(Crash(2, 150, False, 15.0),)))
     report = sim.run()
@@ -63,6 +64,7 @@ def test_snapshot_is_sent_once_while_training_continues() -> None:
     assert sim.states == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("odd", [0, 2])
 def test_diverged_member_resyncs_while_training_continues(odd: int) -> None:
     """Covers the leader and a follower; the simulator checks convergence."""
@@ -84,6 +86,7 @@ def test_learner_is_admitted_after_a_disconnect_from_the_leader() -> None:
     assert Broken(Schedule(seed=9, peers=4, steps=60, late=1)).run().views == 2
 
 
+@pytest.mark.slow
 def test_new_member_does_not_suspect_peers_for_earlier_silence() -> None:
     records: list[StepRecord] = []
 
@@ -100,6 +103,7 @@ def test_new_member_does_not_suspect_peers_for_earlier_silence() -> None:
     assert all(set(record.contributors) == set(record.members) for record in together)
 
 
+@pytest.mark.slow
 def test_concurrent_learners_do_not_wait_for_each_other() -> None:
     class Founded(Simulator):
         """Only the first peer may bootstrap alone."""
@@ -112,6 +116,7 @@ def test_concurrent_learners_do_not_wait_for_each_other() -> None:
         assert Founded(Schedule(seed=seed, peers=1, steps=100, late=2, limit=60.0)).run().steps == 100
 
 
+@pytest.mark.slow
 def test_slow_donor_is_not_distrusted_for_a_late_chunk() -> None:
     class Late(Simulator):
         """The first chunk arrives after the receiver's timeout."""

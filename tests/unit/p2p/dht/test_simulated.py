@@ -102,6 +102,7 @@ def test_publish_survives_clock_rollback(tmp_path: Path) -> None:
     World(seed=6, loss=0).run(scenario)
 
 
+@pytest.mark.slow
 def test_fake_contacts_do_not_stall_lookups() -> None:
     async def scenario(world: World) -> None:
         await grow(world, 40)
@@ -133,6 +134,7 @@ def test_fake_contacts_do_not_stall_lookups() -> None:
     World(seed=3).run(scenario)
 
 
+@pytest.mark.slow
 def test_departed_nodes_cause_no_lasting_traffic() -> None:
     async def scenario(world: World) -> None:
         await grow(world, 40)

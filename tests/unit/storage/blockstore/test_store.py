@@ -331,6 +331,7 @@ def test_unusable_directory_raises(tmp_path):
         BlockStore(tmp_path / "file" / "store")
 
 
+@pytest.mark.slow
 def test_a_store_can_be_opened_while_another_thread_writes(store):
     done = threading.Event()
 

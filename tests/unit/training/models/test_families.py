@@ -64,6 +64,7 @@ def test_parameter_count_initialization_and_checkpoint_round_trip(family: str) -
     assert (read_checkpoint(load_task(spec), checkpoint(load_task(spec), model.vector(), 0)) == model.vector()).all()
 
 
+@pytest.mark.slow
 def test_building_a_model_does_not_import_sympy() -> None:
     """Some ways of creating a layer import sympy, which would slow down every trainer restart."""
     specs = [spec_of(*family).canonical_bytes() for family in FAMILIES.values()]

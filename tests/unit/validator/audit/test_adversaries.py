@@ -69,6 +69,7 @@ def draws(steps: int, cut: int, rate: float, trial: int = 0) -> set[int]:
     return {s for at, post in posts.items() for s in draw_post(b"%d %d" % (trial, at), "eve", at * SHARE, post, rate)}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", GRADIENT_CHEATS)
 def test_no_way_of_cheating_pays(kind: str) -> None:
     assert required_rate(RATE * SHARE, STAKE) < AUDIT_RATE
@@ -89,6 +90,7 @@ def test_cheats_are_caught_within_the_rounds_that_the_formula_gives() -> None:
     assert min(rounds) == 0
 
 
+@pytest.mark.slow
 def test_withholding_every_forgery_earns_nothing_and_is_not_slashed() -> None:
     assert all(season("sign-flip", seed, AUDIT_RATE, withhold=True) == ([0, 0], [ROUNDS] * 2) for seed in SEEDS)
 

@@ -103,6 +103,7 @@ def test_one_false_update_does_not_earn_the_remaining_reward(optimizer: str, ste
     assert result.rollback and not (result.last or result.penalties or audits.document.ejected)
 
 
+@pytest.mark.slow
 @pytest.mark.filterwarnings("ignore::RuntimeWarning")
 @pytest.mark.parametrize("edit", [narrow(0), narrow(32), tiny_gain, duplicated, constant_features, linear, overflow])
 def test_each_kind_of_degenerate_model_is_rolled_back(edit: Edit) -> None:
@@ -138,6 +139,7 @@ def narrowed_slowly() -> Saboteur:
     return trainer
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(2))
 def test_a_slow_attack_is_stopped_soon_after_the_floor(seed: int) -> None:
     trainer = narrowed_slowly()
@@ -217,6 +219,7 @@ def test_training_at_a_high_learning_rate_is_paid(optimizer: dict[str, Any]) -> 
     assert Audits.of(swarm).post_all(swarm).settle().total == STEPS * BATCH * RATE
 
 
+@pytest.mark.slow
 def test_an_unlucky_probe_does_not_roll_back_a_healthy_model() -> None:
     """One in ten probes of this model is below the floor, although their median is well above it."""
     model, optimizer = {"family": "mlp", "hidden": (512, 512)}, ADAMW | {"lr": 0.03}
@@ -230,6 +233,7 @@ def test_an_unlucky_probe_does_not_roll_back_a_healthy_model() -> None:
     assert min(capacity.margin(auditor.model, DATA, seed, floor) for seed in seeds) > 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["sign-flip", "scale", "random", "inflate"])
 @pytest.mark.parametrize("optimizer", [SGD, ADAMW], ids=["sgd", "adamw"])
 def test_a_clipped_minority_causes_no_rollback(kind: str, optimizer: dict[str, Any]) -> None:

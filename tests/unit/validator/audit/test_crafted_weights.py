@@ -114,6 +114,7 @@ def test_an_effect_that_a_self_audit_often_repeats_convicts_nobody(seed: int) ->
     assert verify(auditor, BATCH, Submission(submitted), bytes([seed])).verdict != "contradicted"
 
 
+@pytest.mark.slow
 def test_junk_is_not_paid_once_a_false_update_has_made_the_model_ill_conditioned() -> None:
     job = spec(optimizer={"name": "sgd", "lr": 0.5, "momentum": 0.0}, audit_rate=0.02, round_steps=8)
     shift = np.zeros(Swarm(job, DATA, identities(1)).model.size, np.float32)

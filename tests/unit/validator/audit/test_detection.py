@@ -102,6 +102,7 @@ def trained(tmp_path_factory: pytest.TempPathFactory) -> Callable[[str], Outcome
     return train
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", KINDS)
 def test_two_cheats_among_eight_spoil_nothing_and_are_caught_in_time(
     kind: str, trained: Callable[[str], Outcome]

@@ -32,6 +32,7 @@ def coalition(audits: Audits) -> int:
     return audits.pay(BEN) + audits.pay(EVE)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", KINDS)
 def test_attested_steps_are_paid_despite_a_copy(kind: str) -> None:
     honest = trained(6)
@@ -173,6 +174,7 @@ def test_later_posts_cannot_displace_attested_ones(budget: str, monkeypatch: pyt
     assert audits.settle(40 * DAY).total == audits.pay(ANN) == 8 * STEP
 
 
+@pytest.mark.slow
 def test_thousands_of_certificates_for_one_record_take_linear_time() -> None:
     audits, view = Audits.of(trained(0)).post_all(trained()), (taken := copy("takeover", 2)).views[1]
     audits.take_over(BEN)
@@ -246,6 +248,7 @@ def test_work_is_settled_after_a_halt_if_the_committee_does_not_attest() -> None
     assert audits.settle(11 * DAY).last and audits.pay(ANN) == 8 * STEP
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
 @pytest.mark.parametrize("displaced", [False, True])
 def test_a_withheld_step_costs_none_of_the_earlier_pay_period(

@@ -52,6 +52,7 @@ def forged(swarm: Swarm, entry: JournalEntry | JournalView, rng: random.Random) 
     return structs.replace(entry, record=record.encode(made), certificate=proof)
 
 
+@pytest.mark.slow
 @pytest.mark.filterwarnings("ignore::RuntimeWarning")
 @pytest.mark.parametrize("seed", range(SEEDS))
 def test_a_mutated_post_breaks_no_round(seed: int) -> None:

@@ -64,6 +64,7 @@ def trained(kind: str = "") -> Swarm:
     return swarm
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", sorted(set(ATTACKS) - {"slow", *PROTOCOL_ATTACKS, *WITHIN_TOLERANCE}))
 def test_a_drawn_cheat_is_slashed_and_the_others_are_paid(kind: str) -> None:
     audits = Audits.of(trained(kind)).post_all(trained(kind))
@@ -72,6 +73,7 @@ def test_a_drawn_cheat_is_slashed_and_the_others_are_paid(kind: str) -> None:
     assert [audits.pay(peer) for peer in PEERS] == [FULL_PAY, FULL_PAY, 0]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["", "false-sum", "skip-steps"])
 def test_real_members_post_packed_evidence_that_settles_the_job(kind: str, tmp_path: Path) -> None:
     audits = Audits(SPEC, DATA, PEERS)
@@ -140,6 +142,7 @@ def test_chaotic_local_steps_are_refused(check: Callable[..., object]) -> None:
         check(FlatModel(load_task(CHAOTIC)), DATA)
 
 
+@pytest.mark.slow
 def test_a_trainer_stops_when_its_local_steps_become_chaotic() -> None:
     model, batch = FlatModel(load_task(CHAOTIC)), DATA.take(np.arange(120))
     audit, delta = SelfAudit(model), contribution(model, batch, 0).vector
@@ -148,6 +151,7 @@ def test_a_trainer_stops_when_its_local_steps_become_chaotic() -> None:
             audit.confirm(batch, delta)
 
 
+@pytest.mark.slow
 def test_chaos_does_not_pay_for_zeros() -> None:
     swarm = Swarm(
         CHAOTIC.model_copy(update={"steps": 1, "global_batch": 120}), DATA, MEMBERS[2:], lambda *sent: 0 * sent[2]
@@ -157,6 +161,7 @@ def test_chaos_does_not_pay_for_zeros() -> None:
     assert not audits.settle().penalties and audits.verdicts() == {"diverged": 1} and not audits.pay(EVE)
 
 
+@pytest.mark.slow
 def test_a_chaotic_trajectory_proves_neither_honesty_nor_cheating() -> None:
     model, batch = FlatModel(load_task(CHAOTIC)), DATA.take(np.arange(120))
     elsewhere = contribution(FlatModel(model.task, micro_batch_size=1), batch, 0).vector

@@ -53,6 +53,7 @@ def test_a_false_gradient_convicts_only_its_sender(factor: float) -> None:
     assert audits.facts.banned == {EVE} and [audits.pay(peer) for peer in (ANN, EVE)] == [16 * RATE, 0]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("rate", [1.0, 0.5])
 def test_inconclusive_work_is_paid_up_to_a_cap_and_then_ejected_unslashed(rate: float) -> None:
     audits = settled(trained(24, 24, spoil=scaled(1.0009)), audit_rate=rate)
@@ -228,6 +229,7 @@ def test_witnesses_agree_between_machines_and_differ_between_votes() -> None:
     assert found[0].std() > 100 * WITNESS_TOLERANCE
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("size", [2, 3])
 @pytest.mark.parametrize("vote", ["second step", "second view", "false sum", "false state"])
 def test_a_vote_that_a_stand_in_may_have_cast_costs_neither_stake_nor_pay(vote: str, size: int) -> None:

@@ -29,6 +29,7 @@ def void(audits: Audits, swarm: Swarm, fork: int) -> Audits:
     return audits
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("fork", [0, 4], ids=["the whole post", "its tail"])
 def test_forging_and_voiding_when_drawn_earns_less_than_honest_work(fork: int) -> None:
     (gone, swarm), gains = branches(fork, 4), []

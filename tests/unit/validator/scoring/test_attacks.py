@@ -47,6 +47,7 @@ def forged(campaign: Cast, how: str, rng: np.random.Generator) -> tuple[Item, ..
     return items(known[chosen] * share + known[other] * (1 - share), labels[chosen])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("how", ["noisy reference", "noisy copies of another", "blends"])
 @pytest.mark.parametrize("seed", [1, pytest.param(2, marks=pytest.mark.slow), pytest.param(3, marks=pytest.mark.slow)])
 def test_what_is_made_from_others_data_earns_nothing(how: str, seed: int) -> None:
@@ -55,6 +56,7 @@ def test_what_is_made_from_others_data_earns_nothing(how: str, seed: int) -> Non
     assert theirs == 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("sources", "noise"), [(1, 0.15), (1, 0.25), (2, 0.15), (5, 0.05), pytest.param(3, 0.1, marks=pytest.mark.slow)]
 )
@@ -78,6 +80,7 @@ def test_too_few_items_are_refused_by_name() -> None:
     }  # fmt: skip
 
 
+@pytest.mark.slow
 def test_ten_wallets_earn_what_one_does() -> None:
     campaign = cast(1)
     whole = campaign.submissions[1]
@@ -88,6 +91,7 @@ def test_ten_wallets_earn_what_one_does() -> None:
     assert split[0] == alone[0]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("how", ["noisy reference", "blends", "own blends"])
 def test_padding_with_bad_items_adds_nothing(how: str) -> None:
     campaign = cast(1)
@@ -106,6 +110,7 @@ def test_no_item_is_accepted_twice() -> None:
     assert scored.score and not any(scored.accepted[1::2])
 
 
+@pytest.mark.slow
 def test_sending_the_same_data_twice_earns_nothing_more() -> None:
     campaign = cast(1)
     once, _ = earned(campaign)

@@ -28,6 +28,7 @@ def copies(scored: SubmissionScore) -> float:
     return float(np.mean([reason == "near-duplicate" for reason in reached]))
 
 
+@pytest.mark.slow
 def test_an_image_cut_out_of_another_is_a_copy() -> None:
     rng = np.random.default_rng(1)
     pixels, labels = digits()
@@ -69,6 +70,7 @@ def test_a_text_with_more_text_behind_it_is_a_copy() -> None:
     assert copies(owner) <= 0.02 and copies(other) <= 0.02
 
 
+@pytest.mark.slow
 def test_crops_of_color_photos_have_suspicious_colors() -> None:
     """They are too far off center for the perceptual hashes."""
     rng = np.random.default_rng(1)
@@ -80,6 +82,7 @@ def test_crops_of_color_photos_have_suspicious_colors() -> None:
     assert np.mean(scored.accepted[:60]) >= 0.9 and np.mean(scored.accepted[60:]) <= 0.1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("shift", [(2, 5), (-7, 4)])
 def test_a_shifted_image_is_a_copy(shift: tuple[int, int]) -> None:
     scenes = [enlarged(each) for each in np.random.default_rng(1).integers(256, size=(100, 8, 8), dtype="u1")]

@@ -83,6 +83,7 @@ def here() -> list[CampaignScore]:
     return scored()
 
 
+@pytest.mark.slow
 def test_threads_and_instruction_sets_change_nothing(here: list[CampaignScore]) -> None:
     for machine in MACHINES:
         done = subprocess.run(
@@ -126,6 +127,7 @@ def test_a_validator_with_another_matrix_is_outvoted(here: list[CampaignScore]) 
     assert root_of([replace(score, submissions=(other, *score.submissions[1:]))]) != root_of([score])
 
 
+@pytest.mark.slow
 def test_pieces_on_all_cores_change_nothing(here: list[CampaignScore], monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(pieces, "PIECE", 50)
     with pieces.using():

@@ -32,6 +32,7 @@ def test_honest_data_is_accepted_and_the_rest_is_not(seed: int) -> None:
     assert accepted(scores[FLIPPER]) <= 0.08
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", SEEDS)
 def test_partly_flipped_labels_lose_the_flipped_items_only(seed: int) -> None:
     campaign = cast(seed, flip_share=0.6, flipper_first=True)
@@ -43,6 +44,7 @@ def test_partly_flipped_labels_lose_the_flipped_items_only(seed: int) -> None:
         assert accepted(scores[honest]) >= 0.92
 
 
+@pytest.mark.slow
 def test_noise_with_the_right_pixel_statistics_is_rejected_too() -> None:
     rates = [accepted(score(cast(seed, noise="marginal"), seed)[NOISE]) for seed in SEEDS]
     assert np.mean(rates) <= 0.03
@@ -58,6 +60,7 @@ def test_copies_and_their_originals_are_told_apart_by_commit_order() -> None:
     assert accepted(scores[1]) <= 0.68, "the 150 items that were there before are not paid again"
 
 
+@pytest.mark.slow
 def test_a_rescoring_gives_the_same_integers() -> None:
     campaign = cast(2)
     first = score_campaign(campaign.reference, campaign.submissions, SCHEMA, seed=7)
@@ -84,6 +87,7 @@ def total(result: CampaignScore) -> int:
     return sum(entry.score for entry in result.submissions)
 
 
+@pytest.mark.slow
 def test_the_seed_moves_few_items() -> None:
     campaign = cast(4)
     first, second = (score_campaign(campaign.reference, campaign.submissions, SCHEMA, seed=seed) for seed in (1, 2))

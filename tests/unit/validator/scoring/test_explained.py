@@ -44,6 +44,7 @@ def saved(folder: Path, found: tuple[items.Item, ...]) -> Path:
     return folder / "mine.npz"
 
 
+@pytest.mark.slow
 def test_a_contributor_sees_what_was_measured(published: Published, campaign: Cast, tmp_path: Path) -> None:
     flipped = campaign.submissions[4]
     facts = verdict(published, flipped.submission_id, 0)

@@ -19,6 +19,7 @@ def test_most_wanted_classes_follow_the_reference_and_the_sponsors_weights() -> 
     assert [text.split()[0] for text in most_wanted(names, counts, {3: 10})] == ["fox"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", [1, 2])
 def test_every_honest_submission_of_one_class_is_paid(seed: int) -> None:
     campaign = cast(seed)
@@ -29,6 +30,7 @@ def test_every_honest_submission_of_one_class_is_paid(seed: int) -> None:
     assert np.mean([accepted for entry in scored for accepted in entry.accepted]) >= 0.9
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("attacker", [2, 4], ids=["noise", "wrong labels"])
 @pytest.mark.parametrize("count", [10, 100])
 def test_padding_earns_at_most_two_percent_more(attacker: int, count: int) -> None:

@@ -41,6 +41,7 @@ def attack(campaign: Cast, items: tuple[Item, ...], fault: str = "") -> Submissi
     return result.submissions[2]
 
 
+@pytest.mark.slow
 def test_empty(campaign: Cast) -> None:
     entry = attack(campaign, ())
     assert (entry.fault, entry.score, entry.reasons) == ("empty", 0, ())
@@ -51,6 +52,7 @@ def test_unavailable_payload_scores_zero_with_its_reason(campaign: Cast) -> None
     assert (entry.fault, entry.score) == ("payload-unavailable", 0)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("item", "reason"),
     [
@@ -68,6 +70,7 @@ def test_worthless_items(campaign: Cast, item: Item, reason: str) -> None:
     assert entry.buckets == (0, 0, 0)
 
 
+@pytest.mark.slow
 def test_all_identical_pays_at_most_one(campaign: Cast) -> None:
     entry = attack(campaign, (campaign.submissions[4].items[0],) * 40)
     assert sum(entry.accepted) <= 1
@@ -127,6 +130,7 @@ def test_a_reference_of_one_repeated_item_does_not_crash(campaign: Cast) -> None
     assert all(entry.fault == "" for entry in result.submissions)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "schema",
     [

@@ -17,6 +17,7 @@ from hydra_validator.scoring.score import Submission, score_campaign
 SEEDS = range(10)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("load", "share", "bar"),
     [(load, share, 0.97) for load in (load_digits, load_wine) for share in (0.1, 0.2, 0.4)]
@@ -42,6 +43,7 @@ def test_flipped_labels_are_doubted(load: object, share: float, bar: float) -> N
     assert np.mean(aurocs) >= bar
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", [1, 2, 3])
 def test_wrong_labels_earn_nothing_where_classes_overlap(seed: int) -> None:
     """A fifth of the honest items are nearer to the other class, so most wrong labels look plausible one by one."""

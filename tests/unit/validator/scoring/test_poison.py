@@ -12,6 +12,7 @@ TARGET = 0
 SHARE = 0.05
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", [1, 2, 3])
 def test_items_with_a_backdoor_patch_are_refused(seed: int) -> None:
     pixels, labels = digits()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import numpy as np
+import pytest
 
 from hydra_node.campaigns.policy import CampaignPolicy
 from hydra_validator.scoring import report
@@ -25,6 +26,7 @@ def test_the_policy_survives_the_store() -> None:
     assert CampaignPolicy.from_bytes(POLICY.to_bytes(), digest=POLICY.digest()) == POLICY
 
 
+@pytest.mark.slow
 def test_classes_are_worth_what_the_sponsor_says() -> None:
     plain, weighted = (
         np.array(scored(**wishes).submissions[0].buckets) for wishes in ({}, {"weights": POLICY.weights})

@@ -51,6 +51,7 @@ def test_text_with_more_tokens_than_the_capacity_allows_is_refused(contents: dic
     assert (PhraseModel(contents).scores(["." * 100, "." * 200], 200) > 0).tolist() == [False, True]
 
 
+@pytest.mark.slow
 def test_campaign_refuses_only_the_hateful_items(contents: dict[str, bytes], monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(pieces, "PIECE", 7)
     found = random_items(TEXTS, 100, np.random.default_rng(1))

@@ -30,6 +30,7 @@ def tweets() -> list[tuple[str, int]]:
     return [found[i] for i in np.random.default_rng(1).permutation(len(found))[:1200]]
 
 
+@pytest.mark.slow
 def test_honest_texts_pass_and_edited_copies_do_not(tweets: list[tuple[str, int]]) -> None:
     rng = np.random.default_rng(2)
     known, honest = tweets[:700], tweets[700:]
