@@ -1,11 +1,19 @@
 // Formatting of amounts, times, sizes and accounts.
 
 import { h } from "./dom.js";
-import { formatEther } from "./vendor/viem.js";
+
+const DECIMALS = 18;
+
+/** Write wei as a decimal number of tokens, without rounding. */
+function tokens(wei) {
+  const digits = BigInt(wei).toString().padStart(DECIMALS + 1, "0");
+  const fraction = digits.slice(-DECIMALS).replace(/0+$/, "");
+  return digits.slice(0, -DECIMALS) + (fraction && `.${fraction}`);
+}
 
 /** Format wei as the command line does: rounded down, to two decimals or four digits. The tooltip is exact. */
 export function amount(wei, unit = "HYDRA") {
-  const exact = formatEther(BigInt(wei));
+  const exact = tokens(wei);
   const value = Number(exact);
   const digits = value < 10 ? { maximumSignificantDigits: 4 } : { maximumFractionDigits: 2, notation: value < 1e12 ? "standard" : "scientific" };
   const text = value > 0 && value < 1e-6 ? "under 0.000001" : new Intl.NumberFormat(undefined, { ...digits, roundingMode: "trunc" }).format(exact);
