@@ -35,6 +35,7 @@ def split_photos(folder: Path) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.timeout(1600)
 def test_photos_become_a_dataset_and_a_model(tmp_path: Path) -> None:
     split_photos(tmp_path)
     require_model(IMAGE_ENCODER)
