@@ -24,6 +24,7 @@ from hydra_node.p2p.errors import PeerBusyError
 from hydra_node.storage.ipld.cid import Cid
 from hydra_node.storage.ipld.unixfs import cid_of
 from tests.support.chain.committee import skip_time
+from tests.support.chain.history import wait_for_event
 from tests.support.p2p.peers import peer as start_peer
 from tests.support.validator.campaigns import BUDGET, open_campaign
 from tests.support.validator.validators import (
@@ -190,7 +191,7 @@ async def test_small_stake_gets_no_keys_even_as_a_juror(world: World, outcome: O
         await asyncio.to_thread(actions.stake, spy, Role.VALIDATOR, HYDRA)
         honest = campaign.submitter(host, "honest")
         submission = await honest.submit(campaign.data())
-        await spy.history.wait_for(lambda history: history.find(ResultProposed), "a result", 120)
+        await wait_for_event(spy.history, lambda history: history.find(ResultProposed), "a result", 120)
         vote = (await asyncio.to_thread(actions.appeal, spy, campaign.id, 1)).event(VoteOpened).vote_id
         await asyncio.to_thread(spy.voting.send, "report", vote, b"")
         payload = Cid.parse(spy.history.find(Revealed)[0].cid)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
@@ -21,7 +20,7 @@ from hydra_node.console.campaign_models import (
     load_located,
     locate_models,
 )
-from hydra_node.console.data_options import FORMATS, ColumnOptions, SchemaOptions
+from hydra_node.console.data_options import FORMATS, SchemaOptions
 from hydra_node.console.jobs import appeal_round, confirm_stake
 from hydra_node.console.node_options import SwarmOptions, WorkerNodeOptions
 from hydra_node.console.options import positive_amount
@@ -147,67 +146,6 @@ def score(
         output.details("submission" if lots else "reference", result)
         if show_items and lots:
             output.table("rejected", ("item", "reason"), rejected, "no item was rejected")
-
-
-@app.command()
-def explain(
-    *,
-    campaign: Annotated[int, typer.Argument(min=1, help="Campaign ID.")],
-    submission: Annotated[int, typer.Argument(min=0, help="Submission ID.")],
-    item: Annotated[int, typer.Argument(min=0, help="Zero-based index of the item in the submission.")],
-    file: Annotated[
-        Path | None, typer.Option("--file", help="The submitted file, to recompute the item's p-values.")
-    ] = None,
-    columns: ColumnOptions,
-    chain: ChainOptions,
-    swarm: SwarmOptions,
-    output: Output,
-) -> None:
-    """Explain an item's score, once the campaign's scores are final.
-
-    Example: hydra-validator explain 1 4294967299 17 --file my-digits.npz
-    """
-    from hydra_validator.campaign import published
-    from hydra_validator.campaign.explanation import measures, verdict
-
-    client = chain.reader()
-
-    async def main() -> None:
-        async with swarm.ephemeral_host(client) as host:
-            found = await published.fetch(client, host, campaign)
-            facts = verdict(found, submission, item)
-            if file is not None:
-                reference = await published.fetch_reference(host, found.policy)
-                options = columns.read_options()
-                models = await published.fetch_models(host, found.policy, output.note)
-                facts |= measures(found, reference, submission, item, file, options=options, models=models)
-        output.details("item", facts)
-
-    session.run(main())
-
-
-@app.command()
-def report(
-    *,
-    campaign: Annotated[int, typer.Argument(min=1, help="Campaign ID.")],
-    chain: ChainOptions,
-    swarm: SwarmOptions,
-) -> None:
-    """Print accepted items and rejection reasons per submission and per class, as JSON.
-
-    Example: hydra-validator report 1
-    """
-    from hydra_validator.campaign import published
-    from hydra_validator.scoring.summary import summary
-
-    client = chain.reader()
-
-    async def main() -> None:
-        async with swarm.ephemeral_host(client) as host:
-            found = await published.fetch(client, host, campaign)
-        typer.echo(json.dumps(summary(found.report), indent=1))
-
-    session.run(main())
 
 
 @app.command()

@@ -23,7 +23,6 @@ from hydra_node.chain.contracts import actions, lifecycle
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.phases import current_phase, display_name
 from hydra_node.chain.enums import Kind
-from hydra_node.chain.events.store import NotSeenOnChainError
 from hydra_node.chain.rewards.tree import RewardTree
 from hydra_node.chain.rpc.clock import chain_time
 from hydra_node.datasets import dataset, items
@@ -39,6 +38,10 @@ KEY_TIMEOUT = 120.0
 
 class CampaignFailedError(HydraError):
     """A campaign ended without an accepted dataset."""
+
+
+class NotSeenOnChainError(HydraError):
+    """The wait for a job's settlement timed out."""
 
 
 class Sponsor:

@@ -13,6 +13,7 @@ from hydra_node.chain.bindings.events import Transfer
 from hydra_node.chain.contracts.client import ChainClient, connect
 from hydra_node.chain.events.store import EventStore
 from hydra_node.chain.wallet.keystore import Wallet
+from tests.support.chain.history import read_events
 from tests.support.chain.network import Network
 
 pytestmark = pytest.mark.slow
@@ -34,7 +35,7 @@ def test_each_event_is_stored_once(network: Network) -> None:
     assert transfers_to(client, receiver) == [first.tx_hash]
     second = client.token.transfer(receiver, 1)
     assert transfers_to(client, receiver) == [first.tx_hash, second.tx_hash]
-    assert client.history.all() == client.events.poll(0)
+    assert client.history.all() == read_events(client.events, 0)
 
 
 def test_reorg_removes_events(anvil_network: Network) -> None:
@@ -51,7 +52,7 @@ def test_reorg_removes_events(anvil_network: Network) -> None:
     instead = client.token.transfer(receiver, 3)
     assert (instead.block, instead.block_hash != lost.block_hash) == (lost.block, True)
     assert transfers_to(client, receiver) == [kept.tx_hash, instead.tx_hash]
-    assert client.history.all() == client.events.poll(0)
+    assert client.history.all() == read_events(client.events, 0)
 
 
 def test_three_block_reorg_is_followed(anvil_network: Network) -> None:
@@ -68,7 +69,7 @@ def test_three_block_reorg_is_followed(anvil_network: Network) -> None:
     store.refresh()
     after = [event.block_hash for event in store.find(Transfer, to=receiver)]
     assert not set(before) & set(after)
-    assert store.all() == client.events.poll(0)
+    assert store.all() == read_events(client.events, 0)
 
 
 def test_final_events_require_confirmations(anvil_network: Network) -> None:
@@ -105,7 +106,7 @@ def test_store_resumes_after_a_crash_during_sync(network: Network, tmp_path: Pat
         finally:
             os.kill(reader.pid or 0, signal.SIGKILL)
             reader.join()
-    assert heir.history.all() == client.events.poll(0)
+    assert heir.history.all() == read_events(client.events, 0)
     again = connect(network.url, deployment, state_dir=tmp_path / "state")
     assert transfers_to(again, receiver) == sent
 

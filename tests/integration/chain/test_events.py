@@ -19,6 +19,7 @@ from hydra_node.chain.enums import Role
 from hydra_node.chain.events.logs import EventLog
 from hydra_node.chain.wallet.keystore import Wallet
 from tests.support.chain.committee import CAMPAIGN, JOB, form_committee
+from tests.support.chain.history import read_events
 from tests.support.chain.network import Network
 
 pytestmark = pytest.mark.slow
@@ -28,13 +29,13 @@ HYDRA = 10**18
 
 def test_events_of_all_contracts_are_in_chain_order(network: Network) -> None:
     client = network.client(tokens=100 * HYDRA)
-    start = client.events.head() + 1
+    start = client.rpc.w3.eth.block_number + 1
     stake(client, Role.TRAINER, 30 * HYDRA)
     job_id = open_job(client, JOB, CAMPAIGN)
     form_committee(network.treasury, job_id)
     submission_id = commit_submission(client, job_id, b"\x07" * 32)
 
-    events = client.events.poll(start)
+    events = read_events(client.events, start)
     expected = [JobOpened, CampaignOpened, DrawRequested, CommitteeDrawn, Accepted, Allocated, Committed]
     assert [type(event) for event in events if type(event) in expected] == expected
     assert any(isinstance(event, Transfer) for event in events)
@@ -54,21 +55,21 @@ def test_an_event_without_a_binding_is_skipped(network: Network) -> None:
     receipt = client.token.approve(client.escrow.address, 1)
     client.history.refresh()
     assert receipt.events == ()
-    assert client.events.poll(receipt.block, receipt.block) == []
+    assert read_events(client.events, receipt.block, receipt.block) == []
     assert all(event.block != receipt.block for event in client.history.all())
 
 
 def test_pagination_has_no_gaps_or_duplicates(network: Network) -> None:
     client = network.client(tokens=10)
-    start = client.events.head() + 1
+    start = client.rpc.w3.eth.block_number + 1
     receiver = Wallet.create().address
     for _ in range(7):
         client.token.transfer(receiver, 1)
-    whole = EventLog(network.rpc, network.deployment).poll(start)
+    whole = read_events(EventLog(network.rpc, network.deployment), start)
     assert len(whole) == 7
-    assert EventLog(network.rpc, network.deployment, chunk=2).poll(start) == whole
-    assert EventLog(network.rpc, network.deployment).poll(start, start + 2) == whole[:3]
-    assert client.events.poll(client.events.head() + 5) == []
+    assert read_events(EventLog(network.rpc, network.deployment, chunk=2), start) == whole
+    assert read_events(EventLog(network.rpc, network.deployment), start, start + 2) == whole[:3]
+    assert read_events(client.events, client.rpc.w3.eth.block_number + 5) == []
 
 
 def test_invalid_utf8_does_not_break_log_reading(network: Network) -> None:
@@ -79,5 +80,7 @@ def test_invalid_utf8_does_not_break_log_reading(network: Network) -> None:
     assert client.sender is not None
     hostile = type(call)(call.title, call.address, call.data.replace(b"bafy", b"\xff\xfe\xfd\xfc"))
     receipt = client.sender.send(hostile)
-    (opened,) = [event for event in client.events.poll(receipt.block, receipt.block) if isinstance(event, JobOpened)]
+    (opened,) = [
+        event for event in read_events(client.events, receipt.block, receipt.block) if isinstance(event, JobOpened)
+    ]
     assert opened.sponsor == client.address

@@ -19,6 +19,7 @@ from hydra_node.chain.enums import Role
 from hydra_node.daemon.registry import processes
 from hydra_node.jobs.disk import usage
 from hydra_node.storage.blockstore.store import BlockStore
+from tests.support.chain.history import wait_for_event
 from tests.support.commands import PASSWORD, Command, client_of, run_in, started, stored_digits
 from tests.support.seeds import SEED
 
@@ -98,7 +99,7 @@ def test_killed_node_loses_and_doubles_nothing(home: Path, hydra: Command, creat
             assert any(json.loads(line)["event"] in awaited for line in trainer.stdout or ())
             time.sleep(rng.uniform(0, 5))  # the moment of the fault
     with started(home, *FOLLOW):
-        asyncio.run(client.history.wait_for(lambda it: it.find(JobEnded, job_id=job), "the job's end", 400))
+        asyncio.run(wait_for_event(client.history, lambda it: it.find(JobEnded, job_id=job), "the job's end", 400))
     command = [sys.executable, "-m", "hydra_node", "node", "start", "--foreground", "--wallet", "tom", "--until-idle"]
     environment = {**os.environ, "HYDRA_HOME": str(home), "HYDRA_PASSWORD": PASSWORD}
     subprocess.run(command, env=environment, timeout=120, check=True, stdout=subprocess.DEVNULL)

@@ -15,6 +15,7 @@ from hydra_node.chain.bindings.events import Revealed
 from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.rpc.clock import chain_time, format_timestamp, wait_until
 from hydra_node.devnet import network_file
+from tests.support.chain.history import wait_for_event
 from tests.support.commands import TITLE, Command, client_of, run_in, save, started, until
 
 pytestmark = pytest.mark.slow
@@ -73,7 +74,9 @@ def test_node_reveals_for_a_killed_command(home: Path, hydra: Command, campaign:
     assert hydra("node", "start").returncode == 0
     try:
         history = client_of(home, "me").history
-        asyncio.run(history.wait_for(lambda it: it.find(Revealed, submission_id=due["submission"]), "the reveal", 60))
+        asyncio.run(
+            wait_for_event(history, lambda it: it.find(Revealed, submission_id=due["submission"]), "the reveal", 60)
+        )
     finally:
         assert hydra("node", "stop").returncode == 0
 

@@ -19,6 +19,7 @@ from hydra_node.training.engine.evaluate import read_checkpoint
 from hydra_node.training.journal.journal import MAX_SEGMENT, SegmentDocument, read_segment
 from hydra_node.training.tasks.registry import load_task
 from tests.support.chain.committee import form_committee, skip_time
+from tests.support.chain.history import read_events
 from tests.support.training.trainers import (
     HYDRA,
     SPONSOR,
@@ -46,7 +47,7 @@ def posted(world: World, job: int) -> dict[str, list[SegmentDocument]]:
     """Fetch every posted segment through the sponsor's host, grouped by trainer."""
     client = world.client(0)
     found: dict[str, list[SegmentDocument]] = {}
-    for event in client.events.poll(0):
+    for event in read_events(client.events, 0):
         if isinstance(event, RecordPosted) and event.job_id == job:
             data = world.host.ipfs.cat(Cid.parse(event.cid), MAX_SEGMENT)
             found.setdefault(event.trainer, []).append(read_segment(data, event.digest))
@@ -69,7 +70,7 @@ async def test_trainers_agree_are_paid_and_match_single_process_training(tmp_pat
         for trainer in trainers:
             await trainer.wait_for(is_("awaiting_settlement"))
 
-        opened = next(e for e in world.client(0).events.poll(0) if isinstance(e, JobOpened) and e.job_id == job)
+        opened = next(e for e in read_events(world.client(0).events, 0) if isinstance(e, JobOpened) and e.job_id == job)
         for account in (A, B, C):
             kept = [tags.read(world.store(account), pin)[1] for pin in world.store(account).pins()]
             assert {Cid.parse(opened.terms.spec_cid), Cid.parse(spec.dataset)} <= set(kept), "only the sponsor has it"

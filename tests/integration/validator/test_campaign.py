@@ -13,14 +13,16 @@ from typing import Any
 
 import pytest
 
-from hydra_node.campaigns.claims import claim_job
+from hydra_node.campaigns.claims import claim_job, final_result
 from hydra_node.chain.bindings.events import BallotRevealed, FeePaid
 from hydra_node.chain.wallet.secrets import SecretStore
 from hydra_node.host import Host
-from hydra_validator.campaign.published import fetch
+from hydra_node.storage.ipld.cid import Cid
 from hydra_validator.committee.judge import Check, Services
+from hydra_validator.scoring.report import verify as verify_report
 from hydra_validator.validator import verify
 from tests.support.chain.committee import skip_time
+from tests.support.chain.history import wait_for_event
 from tests.support.chain.projection_check import assert_projection_matches_contracts
 from tests.support.validator.campaigns import open_campaign
 from tests.support.validator.validators import (
@@ -43,13 +45,11 @@ def world(tmp_path: Path) -> Iterator[World]:
     yield from running_world(tmp_path, grace_seconds=WINDOW)
 
 
-def run_explain(
-    world: World, validator: ValidatorProcess, campaign: int, submission: int, file: Path
-) -> dict[str, Any]:
-    """Run `hydra-validator explain` on item 7 of a submission, with a validator as the only peer."""
+def run_score(world: World, validator: ValidatorProcess, campaign: int, file: Path) -> dict[str, Any]:
+    """Run `hydra-validator score` on a file, with a validator as the only peer."""
     command = [
-        *(sys.executable, "-m", "hydra_validator", "explain", str(campaign), str(submission), "7", "--json"),
-        *("--file", str(file), "--bootstrap", str(validator.events("validator_started")[-1]["listen"])),
+        *(sys.executable, "-m", "hydra_validator", "score", "--campaign", str(campaign), str(file), "--json"),
+        *("--bootstrap", str(validator.events("validator_started")[-1]["listen"])),
         *("--rpc", world.chain.rpc_url, "--deployment", str(world.folder / "deployment.json")),
     ]
     environment = {**os.environ, "HYDRA_HOME": str(world.folder / "visitor")}
@@ -89,10 +89,14 @@ async def test_a_campaign_is_scored_and_paid(world: World) -> None:
 
         assert (await copier.wait_for("reveal_refused"))["error"] == "BallotMismatch"
         history = sponsor_client.history
-        await history.wait_for(lambda h: h.find(BallotRevealed)[1:], "the reveals", 300)
+        await wait_for_event(history, lambda h: h.find(BallotRevealed)[1:], "the reveals", 300)
         skip_time(sponsor_client, WINDOW)
         await honest[0].wait_for("round_settled")
-        report = (await fetch(sponsor_client, host, campaign)).report
+        await asyncio.to_thread(history.refresh)
+        result = final_result(history, campaign)
+        assert result is not None
+        document = await asyncio.to_thread(host.ipfs.get_node, Cid.parse(result.evidence_cid))
+        report = verify_report(document, result.root, result.total)
         scores = {entry.id: [bool(b) for b in entry.buckets] for entry in report.submissions}
         assert sum(scores[submissions[0]]) >= 0.9 * 120
         assert sum(scores[submissions[1]]) <= 0.05 * 40
@@ -107,9 +111,7 @@ async def test_a_campaign_is_scored_and_paid(world: World) -> None:
         await eventually(lambda: not secrets.pending("ballot-"), "the deletion of the stale ballot", monitor=honest[0])
         assert (await verify(Services.create(host, sponsor_client, quiet), campaign))[1] is Check.HOLDS
     # The sponsor and contributors are offline, so the validators must serve the data.
-    facts = await asyncio.to_thread(run_explain, world, honest[0], campaign, submissions[0], files["honest"])
-    (honest_one,) = (entry for entry in report.submissions if entry.id == submissions[0])
-    assert facts["score"] == f"{honest_one.buckets[7]} of 64"
-    assert all("% of the reference" in facts[signal] for signal in ("anomaly", "label", "copy"))
+    facts = await asyncio.to_thread(run_score, world, honest[0], campaign, files["honest"])
+    assert facts["accepted"] >= 0.9 * 120
     assert [validator.stop() for validator in honest] == [130, 130]
     await asyncio.to_thread(assert_projection_matches_contracts, sponsor_client)

@@ -31,6 +31,7 @@ from hydra_node.storage.blockstore.store import BlockStore
 from hydra_node.training.config.presets import digits_spec
 from hydra_node.training.config.spec import TrainingSpec
 from tests.support.chain.committee import decide, form_committee
+from tests.support.chain.history import wait_for_event
 from tests.support.chain.snapshots import deployed_chain
 
 HYDRA = 10**18
@@ -250,8 +251,8 @@ async def begin(world: World, steps: int, *accounts: int, **options: Any) -> tup
 
 async def seen(world: World, kind: type[E], /, **values: object) -> E:
     """Wait for a matching chain event, past or future."""
-    return await world.client(0).history.wait_for(
-        lambda history: history.find(kind, **values), kind.__name__, HUNG_SECONDS
+    return await wait_for_event(
+        world.client(0).history, lambda history: history.find(kind, **values), kind.__name__, HUNG_SECONDS
     )
 
 

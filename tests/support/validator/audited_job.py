@@ -30,6 +30,7 @@ from hydra_node.p2p.identity import Identity
 from hydra_node.trainer.arbitration import ArbiterRequest, build_typed_data
 from hydra_node.trainer.posting import JournalInfo, SegmentPoster
 from hydra_node.training.journal.journal import Journal
+from tests.support.chain.history import wait_for_event
 from tests.support.validator.training_round import Swarm, spec
 from tests.support.validator.validators import HUNG_SECONDS, HYDRA, World, digits_files, quiet
 
@@ -98,8 +99,8 @@ class AuditedJob:
         await asyncio.gather(*map(post, peers or swarm.peers))
 
     async def event(self, kind: type[E], /, **values: Any) -> E:
-        return await self.sponsor.history.wait_for(
-            lambda history: history.find(kind, **values), kind.__name__, HUNG_SECONDS
+        return await wait_for_event(
+            self.sponsor.history, lambda history: history.find(kind, **values), kind.__name__, HUNG_SECONDS
         )
 
     async def attested(self, peer: str) -> None:
@@ -109,7 +110,7 @@ class AuditedJob:
             return [] if Attestations(history.all()).unattested(self.clients[peer].address, 0) else history.all()
 
         await asyncio.to_thread(self.sponsor.history.refresh)
-        await self.sponsor.history.wait_for(done, "an attestation", HUNG_SECONDS)
+        await wait_for_event(self.sponsor.history, done, "an attestation", HUNG_SECONDS)
 
     async def settled(self, number: int) -> settlements.SettlementDocument:
         """Wait for a round's final result."""

@@ -1,18 +1,14 @@
-"""Fetch a campaign's published scoring report and its inputs."""
+"""Fetch the reference set and the models that a campaign's policy names."""
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass
 from types import MappingProxyType
 
-from hydra_node.campaigns.claims import final_result
 from hydra_node.campaigns.policy import CampaignPolicy
-from hydra_node.campaigns.submit import fetch_policy
-from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.datasets import items
-from hydra_node.errors import HydraError, UnsupportedModelError
+from hydra_node.errors import UnsupportedModelError
 from hydra_node.host import Host
 from hydra_node.inference.files import in_folder
 from hydra_node.inference.roles import Models
@@ -20,33 +16,6 @@ from hydra_node.inference.trust import DEFAULTS, require_trusted
 from hydra_node.storage.ipld.cid import Cid
 from hydra_node.storage.ipld.unixfs import cid_of
 from hydra_node.storage.kubo.client import IpfsClient
-from hydra_validator.scoring.report import Report, verify
-
-
-class NotFinalError(HydraError):
-    """The campaign's scores are not final yet."""
-
-
-@dataclass(frozen=True, slots=True)
-class Published:
-    """A campaign's policy and final scoring report."""
-
-    job: int
-    policy: CampaignPolicy
-    report: Report
-
-
-async def fetch(client: ChainClient, host: Host, job: int) -> Published:
-    """Fetch and check the report of campaign `job` and its policy.
-
-    Raises NotFinalError, InvalidReportError, NoSuchCampaignError, StorageError.
-    """
-    history = client.history
-    policy = await fetch_policy(client, host, history, job)
-    if (result := final_result(history, job)) is None:
-        raise NotFinalError(f"campaign {job} has no final result", remedy=f"see: hydra-node campaign show {job}")
-    document = await asyncio.to_thread(host.ipfs.get_node, Cid.parse(result.evidence_cid))
-    return Published(job, policy, verify(document, result.root, result.total))
 
 
 async def fetch_reference(host: Host, policy: CampaignPolicy) -> tuple[items.Item, ...]:

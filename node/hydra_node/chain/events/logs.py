@@ -127,10 +127,6 @@ class EventLog:
         self._decoder = LogDecoder(rpc, deployment)
         self._max_chunk = self._chunk = chunk
 
-    def head(self) -> int:
-        """Return the latest block number."""
-        return self._rpc.w3.eth.block_number
-
     def tip(self) -> tuple[int, str]:
         """Return the latest block's number and hex hash."""
         block = self._rpc.w3.eth.get_block("latest")
@@ -143,15 +139,6 @@ class EventLog:
 
     def event(self, record: LogRecord) -> Event | None:
         return self._decoder.event(record)
-
-    def poll(self, from_block: int, to_block: int | None = None) -> list[Event]:
-        """Return the events of an inclusive block range, by default up to the latest block.
-
-        Raises `RpcError`, `UndecodableLogError`, `ChainUnsettledError`.
-        """
-        last = self.head() if to_block is None else to_block
-        records = [record for batch in self.batches(from_block, last) for record in batch.records]
-        return list(filter(None, map(self.event, records)))
 
     def batches(self, from_block: int, to_block: int) -> Iterator[Batch]:
         """Yield the logs of an inclusive block range in batches. Raises `RpcError`, `ChainUnsettledError`."""

@@ -9,11 +9,10 @@ rereads the blocks above the anchor. If the anchor itself is replaced, the store
 
 from __future__ import annotations
 
-import asyncio
 import json
 import sqlite3
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, fields
 from pathlib import Path
@@ -27,7 +26,6 @@ from hydra_node.errors import HydraError
 
 DEPTH = 64
 BUSY_SECONDS = 30.0
-POLL_SECONDS = 0.3
 _STORED_FIELDS = (
     "address",
     "topics",
@@ -48,10 +46,6 @@ CREATE TABLE IF NOT EXISTS progress (
     anchor INTEGER NOT NULL, anchor_hash TEXT NOT NULL
 );
 """
-
-
-class NotSeenOnChainError(HydraError):
-    """The wait for an event timed out."""
 
 
 class EventStoreCorruptError(HydraError):
@@ -123,29 +117,6 @@ class EventStore:
             for event in index.get((kind, values.get("job_id")), ())
             if (not final or event.block <= last) and all(getattr(event, key) == value for key, value in values.items())
         ]
-
-    async def wait_for(self, seek: Callable[[EventStore], list[E]], what: str, timeout: float) -> E:
-        """Refresh until `seek` finds events, and return the first.
-
-        Args:
-            seek: Query to run after each refresh.
-            what: Description of the event for the error message.
-            timeout: Seconds to wait.
-
-        Raises:
-            NotSeenOnChainError: The wait timed out.
-        """
-        try:
-            async with asyncio.timeout(timeout):
-                while True:
-                    await asyncio.to_thread(self.refresh)
-                    if found := seek(self):
-                        return found[0]
-                    await asyncio.sleep(POLL_SECONDS)
-        except TimeoutError:
-            raise NotSeenOnChainError(
-                f"{what} was not seen on chain in {timeout:.0f} s", remedy="check that the chain is producing blocks"
-            ) from None
 
     def refresh(self) -> None:
         """Sync to the latest block. Errors of `EventLog.batches` propagate without losing or duplicating events."""

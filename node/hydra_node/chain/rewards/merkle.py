@@ -13,8 +13,6 @@ from eth_hash.auto import keccak
 
 from hydra_node.errors import HydraError
 
-MAX_PROOF = 64
-
 
 class InvalidLeafError(HydraError):
     """A leaf value is invalid, or the tree has no leaves."""
@@ -33,16 +31,6 @@ def leaf(job_id: int, account: str, cumulative: int, evidence: bytes) -> bytes:
 def hash_pair(a: bytes, b: bytes) -> bytes:
     """Return the commutative hash of two nodes."""
     return keccak(a + b if a < b else b + a)
-
-
-def verify(root: bytes, leaf_hash: bytes, proof: Sequence[bytes]) -> bool:
-    """Return whether `proof` links `leaf_hash` to `root`, like `MerkleProof.verify` on chain."""
-    if len(proof) > MAX_PROOF or any(len(node) != 32 for node in (leaf_hash, *proof)):
-        return False
-    node = leaf_hash
-    for sibling in proof:
-        node = hash_pair(node, sibling)
-    return node == root
 
 
 class MerkleTree:

@@ -3,7 +3,8 @@ from eth_hash.auto import keccak
 from hypothesis import given
 from hypothesis import strategies as st
 
-from hydra_node.chain.rewards.merkle import InvalidLeafError, MerkleTree, hash_pair, leaf, verify
+from hydra_node.chain.rewards.merkle import InvalidLeafError, MerkleTree, hash_pair, leaf
+from tests.support.chain.merkle import verify
 
 REWARDS = [
     (1, "0x1111111111111111111111111111111111111111", 1_500_000_000_000_000_000, 1),
@@ -108,13 +109,6 @@ def test_tampering_fails_verification(given_leaves: list[bytes], data: st.DataOb
 def test_the_root_does_not_depend_on_the_order_of_the_leaves(given_leaves: list[bytes], random) -> None:
     shuffled = random.sample(given_leaves, len(given_leaves))
     assert MerkleTree(given_leaves).root == MerkleTree(shuffled).root
-
-
-def test_malformed_proof_returns_false() -> None:
-    tree = MerkleTree(leaves())
-    assert not verify(tree.root, leaves()[0], [b"short"])
-    assert not verify(tree.root, b"short", [])
-    assert not verify(tree.root, leaves()[0], [bytes(32)] * 65)
 
 
 def test_values_outside_solidity_types_are_rejected() -> None:

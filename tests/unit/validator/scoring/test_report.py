@@ -15,6 +15,7 @@ from hydra_node.storage.ipld import dag
 from hydra_validator.rewards import split
 from hydra_validator.scoring.report import InvalidReportError, Payload, Round, build, verify
 from hydra_validator.scoring.score import CampaignScore, SubmissionScore
+from tests.support.chain.merkle import verify as verify_proof
 
 ALICE, BOB = "0x" + "aA" * 20, "0x" + "bb" * 20
 ABOUT = Round(chain_id=1337, job_id=3, round_id=1, budget=10**21, seed=bytes(32), reference="bafy")
@@ -55,7 +56,7 @@ def test_every_leaf_has_a_proof_that_the_chain_accepts() -> None:
     assert [reward.account for reward in tree.rewards] == [ALICE.lower(), BOB]
     for reward in tree.rewards:
         leaf = merkle.leaf(3, reward.account, reward.cumulative, reward.evidence)
-        assert merkle.verify(tree.root, leaf, tree.proof(reward.account))
+        assert verify_proof(tree.root, leaf, tree.proof(reward.account))
     with pytest.raises(KeyError):
         tree.proof("0x" + "cc" * 20)
 
