@@ -39,6 +39,7 @@ def conversation(prompt: str, reply: str, system: str = "Be brief.") -> dict[str
     return {"messages": [{"role": role, "content": content} for role, content in turns.items()]}
 
 
+@pytest.mark.slow
 def test_contributors_see_their_share_and_reasons(tmp_path: Path) -> None:
     reference, honest = save(tmp_path / "reference.npz", 0, 300), save(tmp_path / "honest.npz", 300, 400)
     first, _, second, listed = score("--reference", reference, honest, save(tmp_path / "copy.npz", 0, 50), "--items")
@@ -46,6 +47,7 @@ def test_contributors_see_their_share_and_reasons(tmp_path: Path) -> None:
     assert len(listed["items"]) == 50 and second["rejected"]["exact-duplicate"] >= 45
 
 
+@pytest.mark.slow
 def test_sponsors_learn_whether_the_reference_is_large_enough(tmp_path: Path) -> None:
     (small,), (large,) = (score("--reference", save(tmp_path / f"{size}.npz", 0, size)) for size in (60, 500))
     assert "too small" in small["advice"] and large["advice"] == "large enough"
@@ -67,6 +69,7 @@ def test_replies_must_fit_their_prompts(tmp_path: Path, form: Any) -> None:
     assert all(max(each["rejected"], key=each["rejected"].get) == "reply-mismatch" for each in others)
 
 
+@pytest.mark.slow
 def test_another_system_prompt_does_not_make_a_conversation_new(tmp_path: Path) -> None:
     pairs = exchanges(100)
     reference = write_lines(tmp_path / "reference.jsonl", [conversation(*pair) for pair in pairs])
@@ -77,6 +80,7 @@ def test_another_system_prompt_does_not_make_a_conversation_new(tmp_path: Path) 
     )
 
 
+@pytest.mark.slow
 def test_unlabeled_texts_are_scored(tmp_path: Path) -> None:
     texts = [{"text": prompt} for prompt, _ in exchanges(200)]
     lots = {"reference": texts[:150], "honest": texts[150:], "copies": texts[140:190]}
@@ -94,6 +98,7 @@ def test_a_table_row_has_only_one_encoding(tmp_path: Path, row: tuple[float, ...
     assert find_faults([*found.reference, forged], found.schema) == ["", "", "", "not-canonical"]
 
 
+@pytest.mark.slow
 def test_a_row_with_another_category_is_a_copy(tmp_path: Path) -> None:
     random = np.random.default_rng(1)
     numbers, colors = random.normal(size=(300, 4)), random.integers(3, size=300)

@@ -77,11 +77,13 @@ def test_no_way_of_cheating_pays(kind: str) -> None:
     assert mean(ends) < 0 < HONEST, "it does not even pay to cheat without working"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", GRADIENT_CHEATS)
 def test_without_audits_every_cheat_is_paid_like_honest_work(kind: str) -> None:
     assert season(kind, 0, 0.0) == ([HONEST] * 2, [ROUNDS] * 2)
 
 
+@pytest.mark.slow
 def test_cheats_are_caught_within_the_rounds_that_the_formula_gives() -> None:
     limit = rounds_until_caught(AUDIT_RATE, false_per_round=ROUND, certainty=0.99)
     assert 1 < limit < ROUNDS

@@ -92,6 +92,7 @@ def spiked(name: str) -> Saboteur:
     return trainer
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("optimizer", "step"), [("sgd", SEGMENT), ("adamw", 2 * SEGMENT)])
 def test_one_false_update_does_not_earn_the_remaining_reward(optimizer: str, step: int) -> None:
     trainer = spiked(optimizer)
@@ -114,6 +115,7 @@ def test_each_kind_of_degenerate_model_is_rolled_back(edit: Edit) -> None:
     assert trainer.post(Audits.of(trainer.swarm)).audit().found.cause == reason(SEGMENT)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("late", [False, True], ids=["claimed at once", "claimed after the attestation"])
 def test_restoring_the_model_before_the_end_of_each_segment_earns_nothing(late: bool) -> None:
     trainer = Saboteur(job(), DATA)
@@ -148,6 +150,7 @@ def test_a_slow_attack_is_stopped_soon_after_the_floor(seed: int) -> None:
     assert WIDTHS[audits.document.steps // 4] >= WIDTHS[0] / 4
 
 
+@pytest.mark.slow
 def test_a_state_that_correct_steps_destroy_is_rolled_back() -> None:
     def unstable(tensors: list[Vector]) -> None:
         tensors[2] *= 30
@@ -161,6 +164,7 @@ def test_a_state_that_correct_steps_destroy_is_rolled_back() -> None:
     assert trainer.post(Audits.of(trainer.swarm)).audit().found.cause
 
 
+@pytest.mark.slow
 def test_a_second_collapse_ends_the_job() -> None:
     trainer = spiked("sgd")
     audits = trainer.post(Audits.of(trainer.swarm))
@@ -175,6 +179,7 @@ def test_a_second_collapse_ends_the_job() -> None:
     assert audits.document.model and audits.document.ejected == (wallet_of(again.peer),)
 
 
+@pytest.mark.slow
 def test_a_long_post_is_probed_like_several(monkeypatch: pytest.MonkeyPatch) -> None:
     swarm = Swarm(job(), DATA, identities(1))
     swarm.train(STEPS)
@@ -184,6 +189,7 @@ def test_a_long_post_is_probed_like_several(monkeypatch: pytest.MonkeyPatch) -> 
     assert STEPS // SEGMENT <= len(probes) <= STEPS // SEGMENT + draws
 
 
+@pytest.mark.slow
 def test_a_false_state_does_not_exempt_the_steps_before_it() -> None:
     trainer = Saboteur(job(), DATA)
     trainer.train_until(12)
@@ -212,6 +218,7 @@ def test_attested_steps_are_neither_probed_again_nor_voided() -> None:
     assert audits.document.rollback == reason(13)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("optimizer", [SGD | {"lr": 0.1}, ADAMW | {"lr": 0.01}])
 def test_training_at_a_high_learning_rate_is_paid(optimizer: dict[str, Any]) -> None:
     swarm = Swarm(job(optimizer), DATA, identities(2))
@@ -256,6 +263,7 @@ def counting(monkeypatch: pytest.MonkeyPatch, owner: object, name: str) -> list[
     return calls
 
 
+@pytest.mark.slow
 def test_a_repeated_audit_computes_nothing_and_a_cold_one_agrees(monkeypatch: pytest.MonkeyPatch) -> None:
     trainer = spiked("adamw")
     audits = trainer.post(Audits.of(trainer.swarm))

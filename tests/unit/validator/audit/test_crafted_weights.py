@@ -145,6 +145,7 @@ def with_other_arithmetic(audits: Audits, effect: str) -> Audits:
     return audits
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("effect", ["gradient", "capacity"])
 async def test_validators_whose_arithmetic_differs_find_no_fault_in_each_other(
     effect: str, monkeypatch: pytest.MonkeyPatch
@@ -170,6 +171,7 @@ async def test_validators_whose_arithmetic_differs_find_no_fault_in_each_other(
     assert await judge._compare(own, replace(expected, total=expected.total + 1)) is Check.FALSE
 
 
+@pytest.mark.slow
 async def test_accusing_a_trainer_that_only_another_machine_drew_is_no_fault(monkeypatch: pytest.MonkeyPatch) -> None:
     swarm = trained()
     audits = Audits.of(swarm).post_all(swarm)
@@ -181,6 +183,7 @@ async def test_accusing_a_trainer_that_only_another_machine_drew_is_no_fault(mon
     assert await judge._compare(own, replace(expected, penalties=[int(wallet_of(EVE), 16)])) is Check.UNKNOWN
 
 
+@pytest.mark.slow
 async def test_the_last_resort_pays_attested_work_without_the_model_unless_voters_rejected_it(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

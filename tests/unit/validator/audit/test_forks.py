@@ -46,6 +46,7 @@ def test_attested_steps_are_paid_despite_a_copy(kind: str) -> None:
     assert (audits.document.steps, audits.pay(ANN), audits.pay(BEN)) == (6, 6 * STEP, 6 * STEP)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", [kind for kind in KINDS if kind != "takeover"])
 def test_unattested_steps_on_two_branches_are_paid_on_neither(kind: str) -> None:
     honest = trained(silent_voter=BEN)
@@ -63,6 +64,7 @@ def test_a_copy_is_not_paid_before_its_victim_had_the_time_to_post() -> None:
     assert audits.settle(1).total
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("gap", [False, True], ids=["connected", "after a withheld step"])
 def test_attesting_the_start_of_a_branch_does_not_pay_for_later_copies(gap: bool) -> None:
     honest, branch = trained(silent_voter=BEN), copy("view change")
@@ -71,6 +73,7 @@ def test_attesting_the_start_of_a_branch_does_not_pay_for_later_copies(gap: bool
     assert audits.settle().rollback and audits.document.steps == 4
 
 
+@pytest.mark.slow
 def test_a_takeover_cannot_void_steps_that_were_posted_before_it() -> None:
     honest = trained(6)
     audits = Audits.of(honest)
@@ -81,6 +84,7 @@ def test_a_takeover_cannot_void_steps_that_were_posted_before_it() -> None:
     assert (audits.document.steps, audits.pay(ANN), coalition(audits)) == (6, 6 * STEP, 0)
 
 
+@pytest.mark.slow
 def test_a_view_that_was_taken_over_cannot_copy_the_new_epoch() -> None:
     audits = Audits.of(trained(0)).post_all(trained(3), 0, 2)
     audits.take_over(BEN)
@@ -138,6 +142,7 @@ def test_a_rival_that_is_shown_only_during_a_vote_voids_no_step_that_was_atteste
     assert not audits.audit().found.was_halted
 
 
+@pytest.mark.slow
 def test_the_gradients_of_voided_steps_are_false_after_the_rollback() -> None:
     audits = Audits.of(trained(0)).post_all(trained()).post_all(copy("second genesis"))
     assert audits.settle().rollback
@@ -146,6 +151,7 @@ def test_the_gradients_of_voided_steps_are_false_after_the_rollback() -> None:
     assert audits.post_all(again).settle().total == 0 and len(audits.facts.banned) == 3
 
 
+@pytest.mark.slow
 def test_posts_with_void_steps_are_never_attested() -> None:
     audits = Audits.of(trained(0)).post_all(trained(1), 0, 0)
     audits.post(trained(1, swarm=b"the next log").segment(EVE, 0, 0))
@@ -163,6 +169,7 @@ def test_a_trainer_that_was_given_a_false_state_gets_no_more_attestations() -> N
     assert [post.steps for post in audits.audit().found.attestable if post.peer == ANN] == [range(2)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("budget", ["REPORT_BITS", "ROUND_BUDGET"])
 def test_later_posts_cannot_displace_attested_ones(budget: str, monkeypatch: pytest.MonkeyPatch) -> None:
     audits = Audits.of(trained(0))
@@ -185,6 +192,7 @@ def test_thousands_of_certificates_for_one_record_take_linear_time() -> None:
     assert audits.audit().found.steps == 8 and time.process_time() < started + 60  # quadratic: 20 minutes
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("flaw", ["state", "certificate", "result"])
 def test_a_post_that_depends_on_an_unattested_one_is_not_attested(flaw: str) -> None:
     swarm = trained(4)
@@ -210,6 +218,7 @@ def test_fresh_posts_do_not_prolong_a_halt() -> None:
     assert audits.settle(once=True).rollback
 
 
+@pytest.mark.slow
 def test_junk_posts_do_not_keep_void_steps_of_others_from_being_cleared() -> None:
     honest, junk = trained(6), trained(6, swarm=b"another log")
     audits = Audits.of(honest).post_all(honest, 0, 1).attest()
@@ -228,6 +237,7 @@ def test_a_post_whose_views_are_only_in_an_unattested_one_is_not_attested() -> N
     assert audits.audit().found.steps == 4 and not audits.attestable()
 
 
+@pytest.mark.slow
 def test_a_pending_round_cannot_settle_a_rival_of_steps_that_are_attested_meanwhile() -> None:
     honest = trained()
     entry, honest.attempt = honest.entries[EVE][2], 1
@@ -241,6 +251,7 @@ def test_a_pending_round_cannot_settle_a_rival_of_steps_that_are_attested_meanwh
     assert audits.post_all(honest, 2).attest().settle().total and audits.pay(ANN) == 8 * STEP
 
 
+@pytest.mark.slow
 def test_work_is_settled_after_a_halt_if_the_committee_does_not_attest() -> None:
     audits = Audits.of(trained(0)).post_all(trained())
     audits.attested_only = True

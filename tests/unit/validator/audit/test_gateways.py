@@ -3,6 +3,7 @@
 from dataclasses import replace
 from typing import Any
 
+import pytest
 from msgspec import structs
 
 from hydra_node.storage.ipld.cid import MAX_BLOCK_BYTES
@@ -36,6 +37,7 @@ def test_browsers_are_paid_less_the_commission_and_their_held_samples_at_the_end
     assert (rewards[PHONE], rewards[TABLET], audits.pay(EVE)) == (108, 72, 140)
 
 
+@pytest.mark.slow
 def test_a_false_result_costs_the_gateway_a_period_and_its_deposit_pays_the_honest_browser() -> None:
     swarm = trained(spoil=scaled(-1, 7))
     audits = Audits.of(swarm, browser_wait=5)
@@ -48,6 +50,7 @@ def test_a_false_result_costs_the_gateway_a_period_and_its_deposit_pays_the_hone
     assert (rewards[PHONE], rewards.get(TABLET), audits.pay(EVE)) == (72, None, 160 - 72)
 
 
+@pytest.mark.slow
 def test_a_payroll_has_no_effect_unless_the_job_admits_browsers() -> None:
     swarm = trained(spoil=scaled(-1, 7))
     audits = Audits.of(swarm)
@@ -57,6 +60,7 @@ def test_a_payroll_has_no_effect_unless_the_job_admits_browsers() -> None:
     assert audits.settle().penalties == [int(wallet_of(EVE), 16)] and PHONE not in audits.document.rewards()
 
 
+@pytest.mark.slow
 def test_invented_browsers_get_no_more_than_the_gateway_earned() -> None:
     swarm = trained()
     audits = Audits.of(swarm, browser_wait=5)
@@ -74,6 +78,7 @@ def test_an_invalid_address_cannot_break_the_rewards_tree() -> None:
     assert len(audits.document.leaves) == 2
 
 
+@pytest.mark.slow
 def test_paying_browsers_after_another_verdict_is_not_provably_false() -> None:
     swarm = trained(spoil=scaled(-1))
     audits = Audits.of(swarm, browser_wait=5)
@@ -96,6 +101,7 @@ def test_a_payee_without_a_slot_waits_for_one() -> None:
     assert +distribute(account, "0x", 0, RATE, last=True, work=10) == {PHONE: 4 * RATE}
 
 
+@pytest.mark.slow
 def test_slightly_wrong_results_cost_a_gateway_pay_periods_like_false_ones() -> None:
     swarm = trained(of=12, spoil=scaled(1.0006))
     audits = Audits.of(swarm, browser_wait=5)
@@ -104,6 +110,7 @@ def test_slightly_wrong_results_cost_a_gateway_pay_periods_like_false_ones() -> 
     assert audits[EVE].verdicts == {"inconclusive": 3, "forwarded": 5} and not audits.document.ejected
 
 
+@pytest.mark.slow
 def test_a_trainer_cannot_poison_a_job_for_long_by_posing_as_a_gateway() -> None:
     swarm = trained(9, 12, spoil=scaled(-1))
     audits = Audits.of(swarm, browser_wait=5)
@@ -112,6 +119,7 @@ def test_a_trainer_cannot_poison_a_job_for_long_by_posing_as_a_gateway() -> None
     assert audits.document.ejected == (wallet_of(EVE),) and audits.pay(EVE) == 0
 
 
+@pytest.mark.slow
 def test_another_division_of_a_gateways_pay_is_not_provably_false() -> None:
     swarm = trained()
     audits = Audits.of(swarm, browser_wait=5)
@@ -120,6 +128,7 @@ def test_another_division_of_a_gateways_pay_is_not_provably_false() -> None:
     assert settlement.rewards[PHONE] < RATE and settlement.upper_bounds()[1][PHONE] >= 32 * RATE
 
 
+@pytest.mark.slow
 def test_the_most_payees_of_a_job_fit_into_its_document() -> None:
     swarm = Swarm(spec(steps=2), DATA, identities(6))
     swarm.train(2)

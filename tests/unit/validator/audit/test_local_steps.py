@@ -98,6 +98,7 @@ class OffGridOwner(VirtualTimeAdversary):
         return type("OffGridMember", (Member,), {"slot_class": OffGridSlot})
 
 
+@pytest.mark.slow
 def test_an_owner_cannot_void_the_work_of_others_with_an_unpackable_sum(tmp_path: Path) -> None:
     audits = Audits(SPEC, DATA, PEERS)
     with VirtualSwarm(SPEC, DATA, SWARM, MEMBERS, tmp_path, {EVE: OffGridOwner("false-sum")}) as swarm:
@@ -108,6 +109,7 @@ def test_an_owner_cannot_void_the_work_of_others_with_an_unpackable_sum(tmp_path
     assert audits.pay(ANN) == audits.pay(BEN) == FULL_PAY
 
 
+@pytest.mark.slow
 def test_late_evidence_is_judged_from_the_retained_float32_parameters() -> None:
     wide = spec(**FIELDS | {"model": {"family": "mlp", "hidden": (4000,)}})  # its parameters exceed a file's limit
     swarm = Swarm(wide, DATA, MEMBERS)
@@ -131,11 +133,13 @@ def test_an_undecodable_file_is_missing_evidence() -> None:
     assert [audits.pay(peer) for peer in PEERS] == [FULL_PAY, FULL_PAY, 0]
 
 
+@pytest.mark.slow
 def test_relu_and_pooling_do_not_amplify_rounding_errors() -> None:
     fields = FIELDS | {"model": {"family": "cnn", "channels": (8, 16)}, "local": {"steps": 50}, "global_batch": 1600}
     assert calibrate(FlatModel(load_task(spec(**fields))), DATA) == SPEC.min_tolerance
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("check", [calibrate, check_local_steps], ids=["sponsor", "trainer and validator"])
 def test_chaotic_local_steps_are_refused(check: Callable[..., object]) -> None:
     with pytest.raises(UnauditableJobError, match="fewer --local-steps"):

@@ -114,6 +114,7 @@ def test_an_item_has_the_same_row_in_any_company() -> None:
     assert (rows[shuffled] == others).all()
 
 
+@pytest.mark.slow
 def test_a_validator_with_another_matrix_is_outvoted(here: list[CampaignScore]) -> None:
     """One entry that is off by two gives another root, even where no score changes."""
     score = here[0]

@@ -47,6 +47,7 @@ def test_empty(campaign: Cast) -> None:
     assert (entry.fault, entry.score, entry.reasons) == ("empty", 0, ())
 
 
+@pytest.mark.slow
 def test_unavailable_payload_scores_zero_with_its_reason(campaign: Cast) -> None:
     entry = attack(campaign, (), "payload-unavailable")
     assert (entry.fault, entry.score) == ("payload-unavailable", 0)
@@ -78,18 +79,21 @@ def test_all_identical_pays_at_most_one(campaign: Cast) -> None:
     assert entry.reasons == ("exact-duplicate",) * 40
 
 
+@pytest.mark.slow
 def test_items_of_the_reference_are_duplicates(campaign: Cast) -> None:
     entry = attack(campaign, campaign.reference[:50])
     assert sum(entry.accepted) == 0
     assert "exact-duplicate" in entry.reasons
 
 
+@pytest.mark.slow
 def test_giving_every_item_one_label_earns_nothing(campaign: Cast) -> None:
     sevens = tuple(Item(item.features, 7) for item in campaign.submissions[4].items)
     entry = attack(campaign, sevens)
     assert entry.score == 0 and entry.reasons.count("label-mismatch") > len(sevens) / 2
 
 
+@pytest.mark.slow
 def test_a_mislabelled_early_copy_takes_nothing_from_the_owner(campaign: Cast) -> None:
     victim = campaign.submissions[0]
     wrong = tuple(Item(item.features, (item.label + 1) % 10) for item in victim.items)
@@ -100,6 +104,7 @@ def test_a_mislabelled_early_copy_takes_nothing_from_the_owner(campaign: Cast) -
     assert sum(result.submissions[1].accepted) >= 0.98 * sum(undisturbed().submissions[0].accepted)
 
 
+@pytest.mark.slow
 def test_floats_that_are_not_numbers() -> None:
     schema = ItemSchema(dtype="f4", shape=(4,), scale=1.0, classes=2)
     rng = np.random.default_rng(0)
@@ -125,6 +130,7 @@ def test_a_malformed_reference_is_named(campaign: Cast) -> None:
         score_campaign((*campaign.reference[:30], Item(b"", 0)), campaign.submissions, SCHEMA, seed=1)
 
 
+@pytest.mark.slow
 def test_a_reference_of_one_repeated_item_does_not_crash(campaign: Cast) -> None:
     result = score_campaign((campaign.reference[0],) * 30, campaign.submissions, SCHEMA, seed=1)
     assert all(entry.fault == "" for entry in result.submissions)
