@@ -111,8 +111,7 @@ def run(schedule: Schedule, policy: str = "rl") -> tuple[IntArray, float]:
         duration = float((compute + overhead + send)[online].max())
         seconds += duration
         waited = np.where(online, duration - compute - overhead, 0.0)
-        # A member without samples sends nothing, and repeats its last send time.
-        sent = np.where(batch > 0, send, sent) * online
+        sent = np.where(batch > 0, send, 0.0)
     return sizes, seconds
 
 

@@ -2,12 +2,15 @@
 
 import numpy as np
 
+from hydra_node.batching.fixed_cost import FixedCost, log_cost_at
+from hydra_node.batching.quantile import quantile
 from hydra_node.batching.water_filling import BoolArray, FloatArray, IntArray
 from hydra_node.batching.worker_index import WorkerIndexed
 
 WINDOW = 60  # steps of history
 
-_MIN_COST = 1e-8
+_MIN_COST = 1e-8  # seconds per sample
+_ERROR_PER_DEVIATION = 0.4
 _MIN_GAIN = 0.3
 _MIN_CHANGE, _MAX_CHANGE = 0.08, 0.6
 _MAX_JUMP = np.log(3.5)
@@ -23,19 +26,20 @@ _PRECISION = 0.06
 _PROBE_FRACTION = 0.3
 _RECENT_STEPS = 4
 _OUTDATED = 2.0  # times the largest recent value
-_NOISE_PER_ERROR = 2.6
-_MIN_GROWTH = 0.3  # of a batch, to show how the time depends on it
-_MAX_NOISE = 0.26  # above it, a few growing batches show nothing
-_MAX_WARM_UP = 0.3  # of a log cost
-_MAX_SAVING = 0.5  # of the log cost per sample, relative to the log growth
 
 
 class CostEstimator(WorkerIndexed):
     """Per-worker cost estimates; NaN for a worker that has not been observed.
 
-    `log_cost` is the smoothed log of seconds per sample, `measured` its latest measurement, `innovation` the difference
-    between measurement and prediction, `fitted` the largest local batch that has run at that cost, and `limit` the
-    largest that appears to fit in memory.
+    Part of a compute time does not shrink with the batch, so a small batch looks slow per sample, and a wrong estimate
+    would confirm itself. Every time is therefore converted to the cost per sample at an equal share of the batch.
+
+    Attributes:
+        log_cost: The smoothed log of seconds per sample.
+        measured: Its latest measurement.
+        innovation: The difference between that measurement and its prediction.
+        limit: The largest local batch that appears to fit in memory.
+        steps: The number of observed steps.
     """
 
     def __init__(self, shape: tuple[int, ...]) -> None:
@@ -44,57 +48,49 @@ class CostEstimator(WorkerIndexed):
         self.measured = np.full(shape, np.nan)
         self.innovation = np.zeros(shape)
         self.limit = np.full(shape, np.inf)
-        self.fitted = np.zeros(shape)
+        self.steps = 0
+        self._fitted = np.zeros(shape)
         self._too_large = np.full(shape, np.inf)
         self._strikes = np.zeros(shape)
+        self._thrashed = np.zeros(shape, dtype=bool)
         self._limit_expiry = np.zeros(shape)
-        self._overheads, self._sends, self._deviations, self._savings = (
+        self._samples, self._computes, self._overheads, self._sends = (
             np.full((*shape[:-1], WINDOW, shape[-1]), np.nan) for _ in range(4)
         )
-        self._steps = 0
-        self._compute, self._samples = np.zeros(shape), np.zeros(shape)
+        self._log_costs = np.stack([self._computes] * 2)  # converted with the likely and the largest fixed cost
+        self._fixed_cost = FixedCost(shape)
+        self._unconverted = np.full(shape, np.nan)  # log seconds per sample of the latest batch that fit in memory
+        self._compute = np.zeros(shape)
         self._expected: tuple[FloatArray, FloatArray, FloatArray] | None = None
 
     def observe(self, samples: IntArray, compute: FloatArray, overhead: FloatArray, send: FloatArray) -> None:
         """Update the estimates from one step's times in seconds; NaN marks a missing measurement."""
         worked = (samples > 0) & (compute > 0)
-        per_sample = np.where(worked, compute, 1.0) / np.maximum(samples, 1)
-        measured = np.log(np.maximum(per_sample, _MIN_COST))
-        known = ~np.isnan(self.log_cost)
-        max_jump = np.where(self.innovation > _MAX_JUMP, np.inf, _MAX_JUMP)
-        self.innovation = innovation = np.where(worked & known, measured - self.log_cost, 0.0)
-        unprecedented = samples > (1 + _MIN_GROWTH) * self.fitted
-        thrashes = (innovation > _THRASHING) & (samples > self.fitted)
-        self._update_limit(samples, worked, thrashes, innovation < -_THRASHING)
+        compute = np.where(worked, np.maximum(compute, _MIN_COST * samples), np.nan)
+        self._fixed_cost.observe(samples, compute)
 
-        # Adaptive gain: smooth deviations within the noise, but track large ones immediately. A drastic slowdown counts
-        # in full only when it repeats, so that the worker keeps enough samples to be measured again.
+        unconverted = np.log(compute / np.maximum(samples, 1))
+        slowdown = unconverted - self._unconverted
+        thrashes = (slowdown > _THRASHING) & (samples > self._fitted)
         learns = worked & ~thrashes
-        change = np.clip(4 * self.error, _MIN_CHANGE, _MAX_CHANGE)
-        gain = np.maximum(_MIN_GAIN, innovation**2 / (innovation**2 + change**2))
-        updated = np.where(known, self.log_cost + np.minimum(gain * innovation, max_jump), measured)
-        # A batch that thrashed says nothing about the cost, which follows the others' instead, as after their warm-up.
-        common = _quantile(np.where(learns, updated - self.log_cost, np.nan)[..., None], 0.5)[..., 0]
-        self.log_cost = np.where(learns, updated, self.log_cost + thrashes * np.nan_to_num(common))
+        self._update_limit(samples, worked, thrashes, slowdown < -_THRASHING)
+        self._unconverted = np.where(learns, unconverted, self._unconverted)
 
-        row = self._steps % WINDOW
-        # Only a worker's largest batch yet is evidence. Other changes tend to follow its load, which distorts the cost.
-        growth = np.log(np.maximum(samples, 1) / np.maximum(self._samples, 1))
-        grew = learns & (self._samples > 0) & unprecedented
-        saved = self.measured - measured
-        # In the second step, what the other workers saved too is due to their warm-up and not to the growth.
-        shared = np.fmin.reduce(np.where(learns & (growth <= 0), saved, np.nan), axis=-1, keepdims=True)
-        if self._steps == 1:
-            saved -= np.nan_to_num(shared).clip(0.0, _MAX_WARM_UP)
-        np.divide(saved, growth, out=self._savings[..., row, :], where=grew)
-        self.measured = np.where(learns, measured, self.measured)
-        self._samples = np.where(learns, samples, 0.0)
+        row = self.steps % WINDOW
+        self._samples[..., row, :], self._computes[..., row, :] = samples, np.where(learns, compute, np.nan)
         self._overheads[..., row, :], self._sends[..., row, :] = overhead, send
-        # Subtracting a neighbor's innovation removes changes that affect all workers alike.
-        compared = np.where(worked & known, innovation, np.nan)
-        self._deviations[..., row, :] = np.abs(compared - np.roll(compared, 1, axis=-1))
-        self._compute = np.where(worked, compute, 0.0)
-        self._steps += 1
+        reporting = (worked | (overhead >= 0)).sum(axis=-1, keepdims=True).clip(min=1)
+        share = samples.sum(axis=-1, keepdims=True).clip(min=1) / reporting
+        likely, largest = self._fixed_cost.estimates()
+        fixed = np.stack([likely, largest])[..., None]
+        self._log_costs = log_cost_at(share[..., None], fixed, self._samples, self._computes)
+        with_likely, with_largest = self._log_costs[..., row, :]
+        # While the fixed cost may dominate, a measurement is an interval, and its most typical value is assumed.
+        typical = quantile(with_likely[..., None], 0.5)[..., 0]
+        closest = np.clip(typical, np.minimum(unconverted, with_largest), np.maximum(unconverted, with_largest))
+        self._update_cost(np.where(largest < share, with_likely, closest), learns, thrashes)
+        self._compute = np.nan_to_num(compute)
+        self.steps += 1
         self._expected = None
 
     @property
@@ -102,32 +98,47 @@ class CostEstimator(WorkerIndexed):
         """The standard error of the log costs (..., 1); zero until two workers have been measured twice.
 
         It follows from the median deviation of the whole swarm, which outliers and single workers barely move. For
-        Gaussian noise, that median is about one standard deviation, and smoothing halves the error.
+        Gaussian noise, that median is 1.35 standard deviations, and smoothing halves the error.
         """
-        deviations = self._deviations[..., : max(self._steps, 1), :].reshape(*self.shape[:-1], -1, 1)
-        return 0.5 * np.nan_to_num(_quantile(deviations, 0.5)[..., 0])
+        changes = np.diff(self._latest(self._log_costs[0], WINDOW), axis=-2)
+        # Subtracting a neighbor's change removes what affects all workers alike.
+        deviations = np.abs(changes - np.roll(changes, 1, axis=-1)).reshape(*self.shape[:-1], -1, 1)
+        return _ERROR_PER_DEVIATION * np.nan_to_num(quantile(deviations, 0.5)[..., 0])
 
     @property
-    def noise(self) -> FloatArray:
-        """The standard deviation of the log ratio of two equal workers' compute times in one step (..., 1)."""
-        return _NOISE_PER_ERROR * self.error
+    def measurements(self) -> IntArray:
+        """The number of each worker's compute times in the window."""
+        counts: IntArray = (~np.isnan(self._computes)).sum(axis=-2)
+        return counts
 
-    @property
-    def is_proportional(self) -> BoolArray:
-        """Whether growing batches have shown that the compute time is proportional to the batch size (..., 1)."""
-        saving = _quantile(self._savings.reshape(*self.shape[:-1], -1, 1), 0.5)[..., 0]
-        return (saving < _MAX_SAVING) & (self.noise < _MAX_NOISE)
+    def quantiles(self, fraction: float, steps: int) -> tuple[FloatArray, FloatArray]:
+        """Return a quantile of each worker's seconds per sample and of its overhead, over the latest `steps` steps.
 
-    def least_overhead(self) -> FloatArray:
-        """Return each worker's least recent overhead plus its least recent send time, which no short pause affects.
-
-        In a step without a report, a worker gets the median of the others.
+        Overheads include the send time. An unobserved worker gets the median of the others. The seconds per sample
+        have an additional first axis: for the likely and for the largest fixed cost.
         """
-        recent = np.stack([self._recent(self._overheads), self._recent(self._sends)])
-        typical = _quantile(recent[..., None], 0.5)[..., 0]
-        least = np.fmin.reduce(np.where(np.isnan(recent), typical, recent), axis=-2)
-        total: FloatArray = np.nan_to_num(least).sum(axis=0)
-        return total
+        log_cost, overhead, send = (
+            _impute(quantile(self._latest(history, steps), fraction)[..., 0, :])
+            for history in (self._log_costs, self._overheads, self._sends)
+        )
+        return np.exp(log_cost), overhead + send
+
+    def _latest(self, history: FloatArray, steps: int) -> FloatArray:
+        return history[..., (self.steps - 1 - np.arange(steps)) % WINDOW, :]
+
+    def _update_cost(self, measured: FloatArray, learns: BoolArray, thrashes: BoolArray) -> None:
+        """Smooth deviations within the noise, but track large ones immediately (an adaptive gain)."""
+        # A drastic slowdown counts in full only when it repeats, so that the worker keeps enough samples.
+        max_jump = np.where(self.innovation > _MAX_JUMP, np.inf, _MAX_JUMP)
+        self.innovation = np.nan_to_num(measured - self.log_cost)
+        change = np.clip(4 * self.error, _MIN_CHANGE, _MAX_CHANGE)
+        gain = np.maximum(_MIN_GAIN, self.innovation**2 / (self.innovation**2 + change**2))
+        smoothed = self.log_cost + np.minimum(gain * self.innovation, max_jump)
+        updated = np.where(np.isnan(self.log_cost), measured, smoothed)
+        # A batch that thrashed says nothing about the cost, which follows the others' instead, as after their warm-up.
+        common = quantile(np.where(learns, updated - self.log_cost, np.nan)[..., None], 0.5)[..., 0]
+        self.log_cost = np.where(learns, updated, self.log_cost + thrashes * np.nan_to_num(common))
+        self.measured = np.where(learns, measured, self.measured)
 
     def _update_limit(self, samples: IntArray, worked: BoolArray, thrashes: BoolArray, recovers: BoolArray) -> None:
         """Infer memory limits: a batch larger than any that fit, and several times slower per sample, thrashed.
@@ -138,17 +149,19 @@ class CostEstimator(WorkerIndexed):
         """
         fits = worked & ~thrashes
         self._too_large = np.minimum(self._too_large * _LIMIT_RELAXATION, np.where(thrashes, samples, np.inf))
-        self.fitted = np.where(fits, np.where(recovers, samples, np.maximum(self.fitted, samples)), self.fitted)
-        self._strikes = np.minimum(self._strikes + thrashes, _MAX_STRIKES)
+        self._fitted = np.where(fits, np.where(recovers, samples, np.maximum(self._fitted, samples)), self._fitted)
+        # One pause can last for several steps, so consecutive steps count as one strike.
+        self._strikes = np.minimum(self._strikes + (thrashes & ~self._thrashed), _MAX_STRIKES)
+        self._thrashed = thrashes
         ttl = np.where(self._strikes > 1, _LIMIT_TTL_STEPS * _LIMIT_TTL_GROWTH**self._strikes, _FIRST_LIMIT_TTL_STEPS)
-        self._limit_expiry = np.where(thrashes, self._steps + ttl, self._limit_expiry)
-        disproved = self._too_large <= self.fitted
+        self._limit_expiry = np.where(thrashes, self.steps + ttl, self._limit_expiry)
+        disproved = self._too_large <= self._fitted
         self._strikes = np.where(disproved, 0.0, self._strikes)
-        expired = disproved | (self._steps >= self._limit_expiry)
+        expired = disproved | (self.steps >= self._limit_expiry)
         self._too_large = np.where(expired, np.inf, self._too_large)
-        between = self._too_large - self.fitted
+        between = self._too_large - self._fitted
         self.limit = np.where(
-            between > _PRECISION * self.fitted + 1, self.fitted + between * _PROBE_FRACTION, self.fitted
+            between > _PRECISION * self._fitted + 1, self._fitted + between * _PROBE_FRACTION, self._fitted
         )
 
     def expected(self) -> tuple[FloatArray, FloatArray, FloatArray]:
@@ -165,30 +178,21 @@ class CostEstimator(WorkerIndexed):
         super()._reindex(indices, fresh)
         self._expected = None
 
-    def _recent(self, history: FloatArray) -> FloatArray:
-        return history[..., (self._steps - 1 - np.arange(_RECENT_STEPS)) % WINDOW, :]
-
     def _clean(self, history: FloatArray) -> FloatArray:
         """Return times (..., steps, workers) without outliers and gaps.
 
         A worker's largest times are lowered to its next ones (winsorized). A worker with only one is compared with the
-        other workers instead. Times far above all of its recent ones belong to a slow phase that has ended.
+        other workers instead.
         """
-        outdated = history > _OUTDATED * np.fmax.reduce(self._recent(history), axis=-2, keepdims=True)
-        history = np.where(outdated, np.nan, history)[..., : max(self._steps, 1), :]
+        outdated = history > _OUTDATED * np.fmax.reduce(self._latest(history, _RECENT_STEPS), axis=-2, keepdims=True)
+        history = np.where(outdated, np.nan, history)[..., : max(self.steps, 1), :]
         seen = ~np.isnan(history)
         counts = seen.sum(axis=-2, keepdims=True)
-        ceiling = _quantile(history, _OUTLIER_QUANTILE)
-        plausible = _quantile((ceiling + _MAX_FIRST_DELAY * self._compute[..., None, :]).swapaxes(-1, -2), 0.5)
+        ceiling = quantile(history, _OUTLIER_QUANTILE)
+        plausible = quantile((ceiling + _MAX_FIRST_DELAY * self._compute[..., None, :]).swapaxes(-1, -2), 0.5)
         history = np.minimum(history, np.where(counts > 1, ceiling, plausible))
         means = np.where(seen, history, 0.0).sum(axis=-2, keepdims=True) / np.where(counts, counts, np.nan)
         return np.where(seen, history, _impute(means))
-
-
-def _quantile(values: FloatArray, fraction: float) -> FloatArray:
-    """Return the lower quantile of the non-NaN values along the second last axis, which is kept."""
-    last = np.maximum((~np.isnan(values)).sum(axis=-2, keepdims=True) - 1, 0)
-    return np.take_along_axis(np.sort(values, axis=-2), (fraction * last).astype(np.int64), axis=-2)
 
 
 def _impute(values: FloatArray) -> FloatArray:

@@ -51,7 +51,11 @@ class Hedge(WorkerIndexed):
         free = np.where((sizes > 0) & (sizes < limit), speed, 0.0)
         total_speed = free.sum(axis=-1, keepdims=True)
         lateness = times.is_last - free / np.where(total_speed > 0, total_speed, 1.0)
-        self.margin = np.where(sizes > 0, self.margin + _STEP_SIZE * times.mean * lateness, self.margin)
+        # A step larger than the variation of the overheads would only make the sizes oscillate.
+        step = np.minimum(_STEP_SIZE * times.mean, overheads.std(axis=-2).max(axis=-1, keepdims=True))
+        self.margin = np.where(sizes > 0, self.margin + step * lateness, self.margin)
+        # Only differences matter. A common offset would hand all samples to a newcomer, whose margin is zero.
+        self.margin -= self.margin.mean(axis=-1, keepdims=True)
 
         first = times.gain_without(sizes, free)
         excluded = ~present | _best(first)

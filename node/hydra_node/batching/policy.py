@@ -28,7 +28,6 @@ class BatchPolicy(WorkerIndexed, ABC):
     def __init__(self, shape: tuple[int, ...]) -> None:
         super().__init__(shape)
         self.costs = CostEstimator(shape)
-        self._previous = np.zeros(shape, dtype=np.int64)
         self._idle_steps = np.zeros(shape, dtype=np.int64)
         self._surplus = np.zeros(shape)  # recent samples above an equal share
 
@@ -66,7 +65,6 @@ class BatchPolicy(WorkerIndexed, ABC):
         share = sizes.sum(axis=-1, keepdims=True) / present.sum(axis=-1, keepdims=True)
         self._surplus = _SURPLUS_DECAY * self._surplus + present * (sizes - share)
         self._idle_steps = np.where(sizes > 0, 0, self._idle_steps + present)
-        self._previous = sizes
         return sizes
 
 
@@ -110,15 +108,15 @@ class WaterFill(BatchPolicy):
         super().__init__(shape)
         self._fairness = Fairness(shape)
 
-    def observe(self, samples: IntArray, compute: FloatArray, overhead: FloatArray, send: FloatArray) -> None:
-        super().observe(samples, compute, overhead, send)
-        self._fairness.observe(samples, compute, self.costs)
+    def periodic(self) -> BoolArray:
+        """Return a mask of the workers that have slowed down at regular intervals."""
+        return np.zeros(self.shape, dtype=bool)
 
     def assign(self, proposed: IntArray, present: BoolArray) -> IntArray:
-        fair = self._fairness.equalize(
-            proposed, present, limit=self.costs.limit, previous=self._previous, surplus=self._surplus
-        )
-        return super().assign(fair, present)
+        fair = self._fairness.equalize(proposed, present, self.costs, self.periodic())
+        sizes = super().assign(fair, present)
+        self._fairness.record(sizes, present)
+        return sizes
 
     def propose(self, total: int, present: BoolArray) -> IntArray:
         log_cost, overhead, _ = self.costs.expected()

@@ -14,6 +14,10 @@ from hydra_node.batching.hedge import Hedge
 from hydra_node.batching.policy import WaterFill
 from hydra_node.batching.water_filling import BoolArray, FloatArray, IntArray, round_sizes, scale_sizes
 
+# Noise and pauses can look periodic for a few steps.
+_PERIODIC_TRUST = 0.9
+_PERIODIC_MEASUREMENTS = 30
+
 
 @functools.cache
 def pretrained_weights() -> policy_network.Weights:
@@ -40,6 +44,10 @@ class Residual(WaterFill):
         log_cost, mean, _ = self.costs.expected()
         per_sample = np.where(worked, compute / np.maximum(samples, 1), np.exp(log_cost))
         self.fallback.update(per_sample, np.where(overhead >= 0, overhead + np.nan_to_num(send), mean))
+
+    def periodic(self) -> BoolArray:
+        _, trust = self._forecast.next(self.costs.expected()[0])
+        return (trust > _PERIODIC_TRUST) & (self.costs.measurements >= _PERIODIC_MEASUREMENTS)
 
     def observation(self, total: int, present: BoolArray) -> Observation:
         """Return the network's input for the next step. This also updates the hedging margins."""

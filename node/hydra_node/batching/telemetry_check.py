@@ -41,7 +41,9 @@ class TelemetryCheck(WorkerIndexed):
         # Neither a majority that inflates its waits nor a pause of the leader alone may incriminate a worker.
         cycle = np.fmin(reported[0], median(reported))
         missing = cycle - reported
-        inconsistent = (missing > _UNEXPLAINED * cycle) & (self._compute > 0)
+        # A small batch hides little of the step, so a worker that has been caught is measured against its own factor.
+        unchanged = (self.factor > 1.0) & (missing > _UNEXPLAINED * (self.factor - 1.0) * self._compute)
+        inconsistent = ((missing > _UNEXPLAINED * cycle) | unchanged) & (self._compute > 0)
         flagged: BoolArray = inconsistent & (self.factor == 1.0)
         self.factor = np.where(inconsistent, 1.0 + missing / np.where(inconsistent, self._compute, 1.0), 1.0)
         self._compute = compute

@@ -7,6 +7,7 @@ from hydra_node.batching import policy_network
 from hydra_node.batching.estimator import CostEstimator
 from hydra_node.batching.features import FEATURES
 from hydra_node.batching.forecast import Forecast
+from hydra_node.batching.hedge import Hedge
 from hydra_node.batching.policy import BatchPolicy, WaterFill
 from hydra_node.batching.residual import Residual, pretrained_weights
 from hydra_node.testing.batching.cluster import SCENARIOS, Cluster
@@ -109,6 +110,28 @@ def test_memory_limit_from_a_transient_slowdown_expires() -> None:
         sizes.append(size)
     assert sizes[6] < 105
     assert sizes[-1] == 139
+
+
+def test_a_pause_of_several_steps_does_not_look_like_a_lasting_memory_limit() -> None:
+    costs = CostEstimator((1,))
+    for size, pause in [(1, 0), (2, 17), (2, 17), (1, 0), (1, 0)]:
+        costs.observe(np.array([size]), np.array([0.8 + pause]), np.array([0.01]), UNMEASURED)
+    assert costs.limit[0] == np.inf
+
+
+def test_hedging_margins_do_not_hand_the_batch_to_a_newcomer() -> None:
+    """Equal workers tie for the last place, which raises all of their margins."""
+    hedge = Hedge((2,))
+
+    def plan(workers: int) -> np.ndarray:
+        overheads = np.tile([[0.1], [0.9]], (1, workers))
+        ones = np.ones(workers)
+        return hedge.plan(90, ones > 0, overheads=overheads, mean=ones / 2, per_sample=ones / 45, limit=90 * ones).sizes
+
+    for _ in range(50):
+        plan(2)
+    hedge.reindex(np.array([0, 1, -1]))
+    assert plan(3) == pytest.approx([30, 30, 30], abs=3)
 
 
 def test_episode_depends_only_on_its_seed() -> None:

@@ -96,10 +96,7 @@ def test_a_very_slow_worker_is_still_measured(policy: str) -> None:
     assert np.lib.stride_tricks.sliding_window_view(shares, MAX_IDLE_STEPS + 1).any(axis=-1).all()
 
 
-UNMET = pytest.mark.xfail(reason="about 7% exceed it, most with times that hardly depend on the batch", strict=True)
-
-
-@pytest.mark.parametrize("seeds", [range(2), pytest.param(range(2, 200), marks=[pytest.mark.slow, UNMET])], ids=str)
+@pytest.mark.parametrize("seeds", [range(2), pytest.param(range(2, 200), marks=pytest.mark.slow)], ids=str)
 def test_equal_machines_earn_within_15_percent_despite_restarts_and_pauses(seeds: range) -> None:
     schedules = {seed: random_schedule(seed) for seed in seeds}
     spreads = {seed: pay_spread(schedule, run(schedule)[0]) for seed, schedule in schedules.items()}
