@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
-from statistics import mean
 from typing import Any
 
+from hydra_node.batching.turns import MAX_IDLE_STEPS
 from hydra_node.chain.amounts import format_hydra
 
 Report = Mapping[str, Any]
@@ -17,8 +17,6 @@ WORTHLESS_ACCEPTED = 0.05
 FLIPPED_ACCEPTED = 0.10
 MIN_ACCURACY = 0.93
 MAX_ACCURACY_LOSS = 0.03
-EVEN_SPLIT_TOLERANCE = 1
-"""The local batches of an even split differ by at most this many samples."""
 SLOW_MACHINE = 0.5
 
 
@@ -71,8 +69,8 @@ def _checks(report: Report) -> Sequence[NamedCheck]:
         ],
         *[
             (
-                f"trainer {name}: a throttled machine got a different local batch size",
-                partial(_local_batch_differs, name),
+                f"trainer {name}: a throttled machine kept getting work",
+                partial(_kept_working, name),
             )
             for name, participant in _of_kind(report, "trainer")
             if participant["cpu_limit"] < SLOW_MACHINE and not participant["adversary"]
@@ -195,22 +193,10 @@ def _rejoined(name: str, report: Report) -> Result:
     return passed, f"{facts['restarts']} restarts, {facts['steps_after_restart']} steps after the last"
 
 
-def _local_batch_differs(name: str, report: Report) -> Result:
-    """Check that the local batch differs, not that it is smaller: a throttled trainer sleeps in proportion to its CPU
-    time, so under CPU contention it is barely slower than the others, and has less variance."""
-    roles, trainers = report["cast"], report["trainers"]
-    unthrottled = [facts["shares"] for name, facts in trainers.items() if roles[name]["cpu_limit"] >= SLOW_MACHINE]
-    pairs = [
-        (share, mean(shares[step] for shares in unthrottled if step in shares))
-        for step, share in trainers[name]["shares"].items()
-        if any(step in shares for shares in unthrottled)
-    ]
-    difference = mean(abs(share - others) for share, others in pairs)
-    own, others = (mean(shares) for shares in zip(*pairs, strict=True))
-    return difference > EVEN_SPLIT_TOLERANCE, (
-        f"{own:.1f} samples per step, unthrottled {others:.1f}: mean difference {difference:.1f}, "
-        f"expected more than {EVEN_SPLIT_TOLERANCE}"
-    )
+def _kept_working(name: str, report: Report) -> Result:
+    worked, steps = report["trainers"][name]["steps"], report["model"]["steps"]
+    least = steps // (MAX_IDLE_STEPS + 1)
+    return worked >= least, f"samples in {worked} of {steps} steps, expected at least {least}"
 
 
 def _caught(name: str, report: Report) -> Result:

@@ -32,7 +32,6 @@ from hydra_node.training.journal.journal import MAX_SEGMENT, SegmentDocument, re
 
 ParticipantInfo = Mapping[str, Mapping[str, Any]]
 BUCKETS = 64
-SHARE_POINTS = 30
 ARCHIVE_TIMEOUT = 5.0
 
 
@@ -255,13 +254,11 @@ def _work_of(peer: str, steps: Mapping[int, StepRecord]) -> dict[str, Any]:
     present = [step for step, record in sorted(steps.items()) if peer in record.members]
     rejoins = [step for previous, step in itertools.pairwise(present) if step - 1 != previous and step - 1 in steps]
     worked = [step for step, count in samples.items() if count]
-    every = max(1, len(steps) // SHARE_POINTS)
     return {
         "steps": len(worked),
         "samples": sum(samples.values()),
         "restarts": len(rejoins),
         "steps_after_restart": sum(step >= rejoins[-1] for step in worked) if rejoins else 0,
-        "shares": {str(step): count for step, count in samples.items() if step % every == 0},
     }
 
 

@@ -21,7 +21,6 @@ def trainer(**facts: Any) -> dict[str, Any]:
         "steps": 10,
         "restarts": 0,
         "steps_after_restart": 0,
-        "shares": {"0": 40, "1": 40},
         "paid_wei": 200,
         "slashed_wei": 0,
         "banned": False,
@@ -66,7 +65,7 @@ def good_report() -> dict[str, Any]:
         "training": {"rate_per_sample_wei": 2, "spec": {"shares": "rl"}},
         "trainers": {
             "steady": trainer(),
-            "slow": trainer(shares={"0": 10, "1": 12}),
+            "slow": trainer(steps=3),
             "killed": trainer(restarts=1, steps_after_restart=4),
             "cheat": trainer(samples_verified=40, paid_wei=80, slashed_wei=9, banned=True),
         },
@@ -108,8 +107,7 @@ BROKEN: list[tuple[tuple[str, ...], Any, str]] = [
     (("model", "final_digests"), {"a": "x"}, "members ended bit-identical"),
     (("trainers", "killed", "restarts"), 0, "trainer killed"),
     (("trainers", "killed", "steps_after_restart"), 0, "trainer killed"),
-    (("trainers", "slow", "shares"), {"0": 40, "1": 40}, "trainer slow"),
-    (("trainers", "slow", "shares"), {"0": 39, "1": 41}, "trainer slow"),
+    (("trainers", "slow", "steps"), 1, "trainer slow"),
     (("trainers", "cheat", "banned"), False, "trainer cheat"),
     (("trainers", "cheat", "slashed_wei"), 0, "trainer cheat"),
     (("trainers", "steady", "slashed_wei"), 1, "no honest trainer was accused"),
@@ -131,15 +129,6 @@ def test_each_violation_fails_its_check(path: tuple[str, ...], value: Any, named
     place[path[-1]] = value
     failed = [check.name for check in evaluate(report) if not check.passed]
     assert any(name.startswith(named) for name in failed), failed
-
-
-def test_local_batches_are_compared_per_step_in_both_directions() -> None:
-    report = good_report()
-    report["trainers"]["killed"]["shares"] = {"1": 60, "2": 9}
-    report["trainers"]["slow"]["shares"] = {"0": 30, "1": 70, "3": 99}
-    [check] = [check for check in evaluate(report) if check.name.startswith("trainer slow")]
-    assert check.passed
-    assert check.detail == ("50.0 samples per step, unthrottled 43.3: mean difference 16.7, expected more than 1")
 
 
 @pytest.mark.parametrize("part", ["contributors", "scoring", "validators", "dataset", "trainers", "model", "books"])
