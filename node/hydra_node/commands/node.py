@@ -79,13 +79,13 @@ def start(
     background.stop(node.folder, background.START_SECONDS, only_on_demand=True)
     record = background.running(node.folder)
     if record:
-        text = f"the node already runs as process {record.pid}, with its own options; see: hydra-node node status"
+        text = f"the node already runs as process {record.pid}, with its own options; see: {node.status_command}"
     else:
         arguments = [f"--relay-limit={service.relay_limit}", f"--min-stake={service.min_stake}"]
         if service.until_idle:
             arguments.append("--until-idle")
         record = background.start(node, arguments, unlock=not service.locked)
-        text = f"the node runs as process {record.pid}; see: hydra-node node status"
+        text = f"the node runs as process {record.pid}; see: {node.status_command}"
     output.event("node_started", text, pid=record.pid)
 
 

@@ -87,10 +87,16 @@ class KeystoreOptions:
     def address_of(self, account: str) -> str:
         """Resolve an address or wallet name. Raises InvalidAccountError, WalletNotFoundError, InvalidWalletError."""
         from hydra_node.chain.addresses import parse_address
+        from hydra_node.chain.wallet.keystore import WalletNotFoundError
 
         if account.startswith("0x"):
             return parse_address(account)
-        return self.wallets().require(account).address
+        try:
+            return self.wallets().require(account).address
+        except WalletNotFoundError as error:
+            raise WalletNotFoundError(
+                error.what, expected="a local wallet's name or an address that starts with 0x", remedy=error.remedy
+            ) from None
 
 
 @dataclass(frozen=True, kw_only=True)

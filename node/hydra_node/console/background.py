@@ -94,7 +94,7 @@ def hand_over(options: NodeOptions, output: Output, **fields: object) -> None:
     """Leave the wallet's duties to a background node, which exits when none is left."""
     record = running(options.folder) or start(options, ["--until-idle"])
     does = "serves this wallet's jobs" + (" and claims its rewards" if record.unlocked else ", but cannot claim")
-    text = f"a background node {does}; see: hydra-node node status --wallet {options.wallet}"
+    text = f"a background node {does}; see: {options.status_command}"
     output.event("in_background", text, pid=record.pid, **fields)
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import math
+import shlex
 import tempfile
 from collections.abc import AsyncIterator, Callable
 from dataclasses import dataclass, field, replace
@@ -65,6 +66,12 @@ class StoreOptions:
     def folder(self) -> Path:
         """The data directory, which holds blocks, the peer key, secrets and journals."""
         return self.data_dir or home() / "nodes" / self.wallet
+
+    @property
+    def status_command(self) -> str:
+        """The command that shows the node in this data directory."""
+        folder = ["--data-dir", str(self.data_dir)] if self.data_dir else []
+        return shlex.join(["hydra-node", "node", "status", "--wallet", self.wallet, *folder])
 
     def block_store(self) -> BlockStore:
         from hydra_node.storage.blockstore.store import BlockStore

@@ -104,5 +104,5 @@ class Candidate:
     def _busy(self) -> DirectoryBusyError:
         return DirectoryBusyError(
             f"another process runs a node in {self._folder}",
-            remedy="see: hydra-node node status; stop it, or choose another --data-dir",
+            remedy=f"see: hydra-node node status --data-dir {self._folder}; stop it, or choose another --data-dir",
         )

@@ -71,8 +71,10 @@ def test_node_reveals_for_a_killed_command(home: Path, hydra: Command, campaign:
     with started(home, "data", "submit", "--campaign", campaign, "--file", data) as contributor:
         due = until(contributor.stdout, "reveal_due")[-1]
     advance_time(home, due["reveal_from_at"])
-    assert hydra("node", "start").returncode == 0
+    node = hydra("node", "start", "--wallet", "me")
+    assert node.returncode == 0
     try:
+        assert "see: hydra-node node status --wallet me" in node.stdout
         history = client_of(home, "me").history
         asyncio.run(
             wait_for_event(history, lambda it: it.find(Revealed, submission_id=due["submission"]), "the reveal", 60)

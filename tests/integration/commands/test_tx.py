@@ -88,3 +88,4 @@ def test_mistyped_address_is_rejected(hydra: Command) -> None:
         done = hydra(*command)
         assert done.returncode == 2
         assert "is not a valid address" in done.stderr
+    assert "or an address" in hydra("transfer", "1 HYDRA", "--yes", "--to", mistyped[2:]).stderr

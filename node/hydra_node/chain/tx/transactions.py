@@ -19,7 +19,10 @@ class InsufficientFundsError(TransactionRejectedError):
     """The account cannot pay for the gas (or the value) of the transaction."""
 
     def __init__(self, address: str, title: str) -> None:
-        super().__init__(f"{address} cannot pay for {title}", remedy="fund it with the native coin for gas")
+        super().__init__(
+            f"{address} cannot pay for {title}",
+            remedy=f"fund it with the native coin for gas; on a devnet, run: hydra-node devnet fund {address}",
+        )
 
 
 class TransactionStatusUnknownError(RpcUnavailableError):
