@@ -101,13 +101,13 @@ class BatchPlanner:
         compute, overhead, wait, send = np.where(
             (reported[:, 1:] >= 0) & (reported[:, 1:] <= MAX_SECONDS), reported[:, 1:], np.nan
         ).T
-        usable = (reported[:, 0] > 0) & (reported[:, 0] <= MAX_SAMPLES) & (compute > 0)
+        usable = (reported[:, 0] > 0) & (reported[:, 0] <= MAX_SAMPLES) & (compute >= _MIN_SECONDS)
         samples = np.where(usable, reported[:, 0], 0.0).astype(np.int64)
         flagged = self._check.check(np.where(usable, compute, 0.0), overhead, wait, send)
         if flagged.any():
             # Discard the estimates of workers caught misreporting.
             self._policy.costs.reindex(np.where(flagged, -1, np.arange(len(flagged))))
-        compute = _clamp_speed(samples, compute * self._check.factor)
+        compute = _clamp_speed(samples, np.minimum(compute * self._check.factor, MAX_SECONDS))
         # Where communication dominates, a false claim of a fast link would take all samples and barely delay the step.
         head_start = MAX_HEAD_START * np.nan_to_num(median(compute))
         overhead, send = (
@@ -118,6 +118,7 @@ class BatchPlanner:
 
 _FIELDS = operator.attrgetter("samples", "compute_seconds", "overhead_seconds", "wait_seconds", "send_seconds")
 _FIRST_SHARE = 0.125  # of an equal share, for a newcomer: the whole swarm would wait if it turned out to be slow
+_MIN_SECONDS = 1e-6
 _NO_REPORT = Telemetry(0, math.nan, math.nan, math.nan)
 
 

@@ -41,8 +41,8 @@ class TelemetryCheck(WorkerIndexed):
         # Neither a majority that inflates its waits nor a pause of the leader alone may incriminate a worker.
         cycle = np.fmin(reported[0], median(reported))
         missing = cycle - reported
-        # A small batch hides little of the step, so a worker that has been caught is measured against its own factor.
-        unchanged = (self.factor > 1.0) & (missing > _UNEXPLAINED * (self.factor - 1.0) * self._compute)
+        # A small batch hides little of the step, so a worker that has been caught is measured against its own report.
+        unchanged = (self.factor > 1.0) & (missing > self._compute)
         inconsistent = ((missing > _UNEXPLAINED * cycle) | unchanged) & (self._compute > 0)
         flagged: BoolArray = inconsistent & (self.factor == 1.0)
         self.factor = np.where(inconsistent, 1.0 + missing / np.where(inconsistent, self._compute, 1.0), 1.0)

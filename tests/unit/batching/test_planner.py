@@ -10,6 +10,7 @@ from hypothesis import strategies as st
 
 from hydra_node.batching.planner import POLICIES, BatchPlanner, UnknownPolicyError
 from hydra_node.batching.telemetry import Telemetry
+from hydra_node.batching.telemetry_check import TelemetryCheck
 from hydra_node.batching.water_filling import CostModel, water_fill
 
 BATCH = 256
@@ -135,3 +136,24 @@ def test_telemetry_msgpack_round_trip() -> None:
 def test_an_unknown_policy_names_the_known_ones() -> None:
     with pytest.raises(UnknownPolicyError, match="equal, throughput, waterfill, rl"):
         BatchPlanner("luck")
+
+
+@pytest.mark.parametrize("policy", ["waterfill", "rl"])
+@pytest.mark.parametrize("members", ["ab", "abcd"])
+def test_a_vanishing_compute_time_does_not_break_the_plan(policy: str, members: str) -> None:
+    planner, reports = BatchPlanner(policy), dict[str, Telemetry]()
+    for step in range(6):
+        sizes = planner.plan(BATCH, members, reports).sizes
+        assert min(sizes.values()) >= 0
+        reports = {name: Telemetry(size, 1.0, 0.1, 0.1) for name, size in sizes.items()}
+        if step == 1:
+            reports["b"] = Telemetry(sizes["b"], 5e-324, 0.1, 0.1)
+
+
+def test_one_unexplained_step_is_forgiven_despite_a_small_steady_gap() -> None:
+    check, compute, none = TelemetryCheck((3,)), np.ones(3), np.zeros(3)
+    factors = []
+    for gap in (0.2, 0.2, 0.45, 0.2):
+        check.check(compute, none, np.array([0.5, 0.5, 0.5 - gap]), none)
+        factors.append(check.factor[2])
+    assert factors == pytest.approx([1.0, 1.0, 1.45, 1.0])
