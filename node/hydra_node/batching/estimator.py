@@ -14,6 +14,8 @@ _ERROR_PER_DEVIATION = 0.4
 _MIN_GAIN = 0.3
 _MIN_CHANGE, _MAX_CHANGE = 0.08, 0.6
 _MAX_JUMP = np.log(3.5)
+_FEW_WORKERS = 3
+_UNEQUAL = np.log(1.15)
 _OUTLIER_QUANTILE = 0.9
 _MAX_FIRST_DELAY = 0.5  # of the compute time
 _THRASHING = np.log(3.9)
@@ -88,7 +90,10 @@ class CostEstimator(WorkerIndexed):
         # While the fixed cost may dominate, a measurement is an interval, and its most typical value is assumed.
         typical = quantile(with_likely[..., None], 0.5)[..., 0]
         closest = np.clip(typical, np.minimum(unconverted, with_largest), np.maximum(unconverted, with_largest))
-        self._update_cost(np.where(largest < share, with_likely, closest), learns, thrashes)
+        # A few workers with constant sizes would never narrow it, so unequal ones also try the likely value.
+        explores = (reporting <= _FEW_WORKERS) & (np.abs(closest - typical) > _UNEQUAL) & (self.steps % 2 == 1)
+        uses_likely = (largest < share) | explores
+        self._update_cost(np.where(uses_likely, with_likely, closest), learns, thrashes)
         self._compute = np.nan_to_num(compute)
         self.steps += 1
         self._expected = None

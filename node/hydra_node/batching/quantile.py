@@ -1,4 +1,4 @@
-"""Quantiles of measurements with gaps, several times faster than `numpy.nanquantile` on small arrays."""
+"""Quantiles of measurements with gaps."""
 
 import numpy as np
 

@@ -117,6 +117,13 @@ def test_unequal_machines_finish_much_sooner_than_with_equal_shares(recording: i
     assert sizes[1, 3] > 4 * sizes[1, 0] > 0, "the second step does not follow the speeds"
 
 
+@pytest.mark.parametrize("slowdown", [2, 3, 4])
+def test_two_unequal_machines_find_the_best_split(slowdown: int) -> None:
+    sizes, _ = job([Machine(), Machine(slowdown / SHARE)], steps=40)
+    best = 2 * SHARE / (1 + slowdown)
+    assert sizes[20:, 1].mean() == pytest.approx(best, rel=0.1)
+
+
 def test_a_slow_uplink_gets_fewer_samples_once_it_is_measured() -> None:
     machines = [Machine(), Machine(), Machine(), Machine(send=0.9)]
     sizes, seconds = job(machines)
