@@ -15,17 +15,16 @@ from hydra_node.storage.blockstore import tags
 from hydra_node.storage.ipld.cid import Cid
 from hydra_node.storage.ipld.unixfs import Kind as FileKind
 from hydra_node.storage.kubo.client import IpfsClient
-from hydra_node.training.config.model_config import PluginSpec, PretrainedSpec
 from hydra_node.training.config.spec import MAX_SPEC_BYTES, TrainingSpec, parse_published, total_parameter_count
 from hydra_node.training.data.samples import LazySamples, SampleSource
 
 if TYPE_CHECKING:
-    from hydra_node.training.tasks.base import Task
+    from hydra_node.training.engine.program import Program
 
 MAX_SPEC_DAG_BYTES = 8 * MAX_SPEC_BYTES
-MAX_MODEL_FILES = 4096
-MODEL_EXTRA_BYTES = 256 << 20
-"""Allowance for the tokenizer, config and buffers in a model folder."""
+MAX_PROGRAM_FILES = 4096
+PROGRAM_EXTRA_BYTES = 256 << 20
+"""Allowance for the graphs, the tokenizer and the config in a program's folder."""
 
 
 class InvalidJobError(HydraError):
@@ -37,19 +36,19 @@ class Job:
     """A verified job with its training split (`samples`) and validation split."""
 
     job_id: int
-    task: Task
+    program: Program
     terms: TrainingTerms
     samples: SampleSource
     validation: SampleSource
 
     @property
     def spec(self) -> TrainingSpec:
-        return self.task.spec
+        return self.program.spec
 
 
 @dataclass(frozen=True, slots=True)
 class StoredFile:
-    """A file of a model folder in the block store."""
+    """A file of a program's folder in the block store."""
 
     ipfs: IpfsClient
     name: str
@@ -61,30 +60,29 @@ class StoredFile:
 
 
 def load(client: ChainClient, ipfs: IpfsClient, job_id: int, *, tag: str = "") -> Job:
-    """Fetch a job's spec, initial weights and dataset by their CIDs, verifying every hash. Blocking.
+    """Fetch a job's spec, program and dataset by their CIDs, verifying every hash. Blocking.
 
     All are pinned and served to peers, so the job does not depend on its sponsor staying online. See `pin_inputs`
     for `tag`.
 
-    Raises InvalidJobError, InvalidSpecError, InvalidSamplesError, and chain or storage errors.
+    Raises InvalidJobError, InvalidSpecError, InvalidProgramError, InvalidSamplesError, and chain or storage errors.
     """
     spec, terms = load_spec(client, ipfs, job_id, tag=tag)
-    task = open_task(ipfs, spec)
-    samples = open_samples(ipfs, task)
+    program = open_program(ipfs, spec)
+    samples = open_samples(ipfs, program)
     pin_inputs(ipfs, spec, tag)
-    return Job(job_id, task, terms, *samples.split(spec))
+    return Job(job_id, program, terms, *samples.split(spec))
 
 
 def pin_inputs(ipfs: IpfsClient, spec: TrainingSpec, tag: str = "") -> None:
-    """Download and pin a job's dataset and initial weights. Blocking; raises StorageError.
+    """Download and pin a job's dataset and program. Blocking; raises StorageError.
 
-    With a `tag`, they are kept by the tags `{tag}/dataset` and `{tag}/weights`, whose removal leaves other pins intact.
+    With a `tag`, they are kept by the tags `{tag}/dataset` and `{tag}/program`, whose removal leaves other pins intact.
     """
     # A campaign's dataset also links to rejected items.
     limit = 2 * input_bytes(ipfs, spec) + (1 << 30)
-    for name, text in (("dataset", spec.dataset), ("weights", spec.weights)):
-        if text:
-            pin(ipfs, Cid.parse(text), limit, tag, name)
+    pin(ipfs, Cid.parse(spec.dataset), limit, tag, "dataset")
+    pin(ipfs, Cid.parse(spec.program), limit, tag, "program")
 
 
 def pin(ipfs: IpfsClient, cid: Cid, max_bytes: int, tag: str, name: str) -> None:
@@ -93,52 +91,47 @@ def pin(ipfs: IpfsClient, cid: Cid, max_bytes: int, tag: str, name: str) -> None
 
 
 def publish_inputs(client: ChainClient, ipfs: IpfsClient, job_id: int) -> None:
-    """Mark a job's dataset and initial weights as public, unless it has ended. Blocking; raises StorageError."""
+    """Mark a job's dataset and program as public, unless it has ended. Blocking; raises StorageError."""
     if client.escrow.job(job_id).ended_at:  # the sponsor may have deleted them since
         return
     spec, _ = load_spec(client, ipfs, job_id)
     ipfs.publish(Cid.parse(spec.dataset))
-    if spec.weights:
-        ipfs.publish(Cid.parse(spec.weights))
+    ipfs.publish(Cid.parse(spec.program))
 
 
-def model_files(ipfs: IpfsClient, spec: TrainingSpec) -> list[StoredFile]:
-    """List the folder of a job's initial weights. Raises InvalidJobError if it is larger than the model warrants."""
-    if not spec.weights:
-        if isinstance(spec.model, PluginSpec | PretrainedSpec):
-            raise InvalidJobError(f"the spec of a {spec.model.family} model names no initial weights")
-        return []
-    entries = ipfs.ls(Cid.parse(spec.weights))
-    limit = 8 * total_parameter_count(spec) + MODEL_EXTRA_BYTES
+def program_files(ipfs: IpfsClient, spec: TrainingSpec) -> list[StoredFile]:
+    """List the folder of a job's program. Raises InvalidJobError if it is larger than the model warrants."""
+    entries = ipfs.ls(Cid.parse(spec.program))
+    limit = 4 * total_parameter_count(spec) + PROGRAM_EXTRA_BYTES
     flat = all(entry.kind is not FileKind.DIRECTORY for entry in entries)
-    if not (flat and 0 < len(entries) <= MAX_MODEL_FILES and sum(entry.size for entry in entries) <= limit):
+    if not (flat and 0 < len(entries) <= MAX_PROGRAM_FILES and sum(entry.size for entry in entries) <= limit):
         raise InvalidJobError(
-            f"invalid initial weights {spec.weights}", expected=f"a folder of files with at most {limit:,} bytes"
+            f"invalid program {spec.program}", expected=f"a folder of files with at most {limit:,} bytes"
         )
     return [StoredFile(ipfs, entry.name, entry.cid, entry.size) for entry in entries]
 
 
 def input_bytes(ipfs: IpfsClient, spec: TrainingSpec) -> int:
-    """Return the size of a job's dataset and initial weights, without downloading them."""
+    """Return the size of a job's dataset and program, without downloading them."""
     from hydra_node.datasets.sharded import open_dataset
 
-    return open_dataset(ipfs, Cid.parse(spec.dataset)).nbytes + sum(file.size for file in model_files(ipfs, spec))
+    return open_dataset(ipfs, Cid.parse(spec.dataset)).nbytes + sum(file.size for file in program_files(ipfs, spec))
 
 
-def open_task(ipfs: IpfsClient, spec: TrainingSpec) -> Task:
-    """Return the spec's task, which reads its initial weights from the block store."""
-    from hydra_node.training.tasks.registry import load_task
+def open_program(ipfs: IpfsClient, spec: TrainingSpec) -> Program:
+    """Fetch and check a spec's graphs. The weights are read from the block store on demand. See `load_program`."""
+    from hydra_node.training.engine.program import load_program
 
-    return load_task(spec, model_files(ipfs, spec))
+    return load_program(spec, program_files(ipfs, spec))
 
 
-def open_samples(ipfs: IpfsClient, task: Task) -> SampleSource:
-    """Open a task's dataset for lazy reading and check its first sample. Raises InvalidSamplesError, StorageError."""
+def open_samples(ipfs: IpfsClient, program: Program) -> SampleSource:
+    """Open a job's dataset for lazy reading and check its first sample. Raises InvalidSamplesError, StorageError."""
     from hydra_node.datasets.sharded import open_dataset
 
-    data = open_dataset(ipfs, Cid.parse(task.spec.dataset))
-    samples = LazySamples(len(data), lambda indices: task.collate(data.columns, data.take(indices)))
-    samples.draw_first(task.spec, 1)
+    data = open_dataset(ipfs, Cid.parse(program.spec.dataset))
+    samples = LazySamples(len(data), lambda indices: program.collate(data.columns, data.take(indices)))
+    samples.draw_first(program.spec, 1)
     return samples
 
 

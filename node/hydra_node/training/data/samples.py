@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-import math
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, replace
 from typing import Any
 
@@ -12,17 +11,15 @@ import numpy as np
 import numpy.typing as npt
 
 from hydra_node.errors import HydraError
-from hydra_node.training.config.model_config import vocabulary
 from hydra_node.training.config.spec import TrainingSpec
 from hydra_node.training.data.sampler import Indices, Sampler, Words
 
-IGNORE_INDEX = -100
-"""The label of a token that does not count toward the loss."""
 _RANDOM_READ_COST = 50  # relative to reading a row in order
+_SCAN_BATCH = 256
 
 
 class InvalidSamplesError(HydraError):
-    """The samples do not match the training spec."""
+    """The samples do not match the job's program."""
 
 
 class SampleSource(ABC):
@@ -63,12 +60,13 @@ class SampleSource(ABC):
 
     def scan(self, spec: TrainingSpec) -> Iterator[Samples]:
         """Collate every sample of this dataset that a job trains on, so that an invalid one raises before it starts."""
-        count, size = spec.steps * spec.global_batch, max(1, min(4096, (1 << 22) // math.prod(spec.shape)))
+        count = spec.steps * spec.global_batch
         if count * _RANDOM_READ_COST >= len(self):
-            return self.batches(size)
+            return self.batches(_SCAN_BATCH)
         train, _ = self.split(spec)
         order = Sampler(spec.seed, len(train))
-        return (train.draw(order, [(start, min(start + size, count))]) for start in range(0, count, size))
+        starts = range(0, count, _SCAN_BATCH)
+        return (train.draw(order, [(start, min(start + _SCAN_BATCH, count))]) for start in starts)
 
     def head(self, count: int) -> SampleSource:
         """Return a view of the first `count` samples, or of all if there are fewer."""
@@ -88,20 +86,30 @@ class SampleSource(ABC):
 
 @dataclass(frozen=True, slots=True)
 class Samples(SampleSource):
-    """A collated batch: `features` (N, ...), int64 `labels` (N, ...) and, after `draw`, RNG `keys` (N,)."""
+    """A collated batch of N samples.
 
-    features: npt.NDArray[Any]
-    labels: npt.NDArray[np.int64]
+    Attributes:
+        tensors: At least one float32 or int32 array of shape (N, ...), by the name of its feed. Those of variable
+            length are padded on the right.
+        keys: The RNG key of each sample, of shape (N,), after `draw`.
+        lengths: The length of each sample's longest sequence, of shape (N,). None if no feed has a variable length.
+    """
+
+    tensors: Mapping[str, npt.NDArray[Any]]
     keys: Words | None = None
+    lengths: Indices | None = None
 
     def __len__(self) -> int:
-        return len(self.labels)
+        return len(next(iter(self.tensors.values())))
 
     def read_all(self) -> Samples:
         return self
 
     def take(self, indices: Indices) -> Samples:
-        return Samples(self.features[indices], self.labels[indices], None if self.keys is None else self.keys[indices])
+        tensors = {name: tensor[indices] for name, tensor in self.tensors.items()}
+        keys = None if self.keys is None else self.keys[indices]
+        lengths = None if self.lengths is None else self.lengths[indices]
+        return Samples(tensors, keys, lengths)
 
 
 @dataclass(frozen=True, slots=True)
@@ -116,36 +124,3 @@ class LazySamples(SampleSource):
 
     def take(self, indices: Indices) -> Samples:
         return self.read(indices) if len(indices) else self.read(np.zeros(1, np.int64)).take(indices)
-
-
-def check_feature_count(spec: TrainingSpec, shape: tuple[int, ...]) -> None:
-    """Raise InvalidSamplesError unless a sample of `shape` can be reshaped for the spec's model."""
-    if np.prod(shape) != np.prod(spec.shape):
-        raise InvalidSamplesError(
-            f"the dataset has {int(np.prod(shape))} features per sample",
-            expected=f"{int(np.prod(spec.shape))} for the spec's shape {list(spec.shape)}",
-            remedy="correct shape, or choose another dataset",
-        )
-
-
-def for_spec(
-    spec: TrainingSpec, features: npt.NDArray[np.floating] | npt.NDArray[np.integer], labels: npt.NDArray[np.integer]
-) -> Samples:
-    """Reshape, scale and validate raw arrays for the spec's model."""
-    count = len(labels)
-    if count == 0 or len(features) != count:
-        raise InvalidSamplesError(f"got {len(features)} samples and {count} labels", expected="equal, nonzero counts")
-    check_feature_count(spec, features.shape[1:])
-    scaled = np.asarray(features, dtype=np.float32).reshape(count, *spec.shape) * np.float32(spec.scale)
-    if not np.isfinite(scaled).all():
-        raise InvalidSamplesError("features contain NaN or infinite values")
-    tokens = vocabulary(spec.model, spec.classes)
-    if tokens and ((scaled < 0).any() or (scaled >= tokens).any() or (scaled != np.floor(scaled)).any()):
-        raise InvalidSamplesError("features are not valid token IDs", expected=f"integers from 0 to {tokens - 1}")
-    if labels.min() < 0 or labels.max() >= spec.classes:
-        raise InvalidSamplesError(
-            f"the dataset's labels range from {labels.min()} to {labels.max()}",
-            expected=f"0 to {spec.classes - 1} for the spec's {spec.classes} classes",
-            remedy="correct classes, or choose another dataset",
-        )
-    return Samples(scaled, np.asarray(labels, dtype=np.int64))

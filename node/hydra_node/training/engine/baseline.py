@@ -6,9 +6,9 @@ from hydra_node.training.data.sampler import Sampler
 from hydra_node.training.data.samples import SampleSource
 from hydra_node.training.engine.compute import FlatModel, gradient
 from hydra_node.training.engine.evaluate import accuracy
+from hydra_node.training.engine.program import Program
 from hydra_node.training.optim import optimizers
 from hydra_node.training.optim.optimizers import Vector
-from hydra_node.training.tasks.base import Task
 
 
 class BaselineResult(NamedTuple):
@@ -19,17 +19,17 @@ class BaselineResult(NamedTuple):
     test_accuracy: float
 
 
-def train_single(task: Task, train: SampleSource, test: SampleSource) -> BaselineResult:
+def train_single(program: Program, train: SampleSource, test: SampleSource) -> BaselineResult:
     """Train in one process with the job's sampler, batch size, initialization and optimizer."""
-    spec = task.spec
+    spec = program.spec
     sampler = Sampler(spec.seed, len(train))
-    flat = FlatModel.of(task)
+    flat = FlatModel.of(program)
     parameters = flat.vector()
-    optimizer = optimizers.build(spec, flat.size)
+    optimizer = optimizers.build(spec, program.hidden_matrices())
     losses = []
     for step in range(spec.steps):
         batch = train.draw(sampler, [(step * spec.global_batch, (step + 1) * spec.global_batch)])
         computed = gradient(flat, parameters, batch)
         optimizer.update(step, parameters, computed.vector)
         losses.append(computed.loss)
-    return BaselineResult(parameters, losses, accuracy(task, parameters, test))
+    return BaselineResult(parameters, losses, accuracy(program, parameters, test))

@@ -1,24 +1,18 @@
-"""Gradient computation on a flat float32 parameter vector."""
+"""Exact gradients of a job's program, on a flat float32 parameter vector."""
 
-import contextlib
-import re
-from collections.abc import Callable, Iterator
-from concurrent.futures import CancelledError
+from collections.abc import Callable, Iterable
 from contextvars import ContextVar
 from typing import NamedTuple, Self
 
 import numpy as np
-import torch
+from blake3 import blake3
 
+from hydra_node.collective.tensor.vectors import raw
 from hydra_node.errors import HydraError
-from hydra_node.training.data.samples import Samples
-from hydra_node.training.models.dropout import Dropout
-from hydra_node.training.models.smoothing import smooth_backward
-from hydra_node.training.optim.optimizers import Vector
-from hydra_node.training.tasks.base import Loss, Task, trainable_parameters
-
-MAX_MICRO_BATCH_SIZE = 1024  # larger micro-batches only cost memory
-_LOCAL_FAILURE = re.compile(r"can't allocate|out of memory|bad_alloc|start new thread|CUDA|cuDNN|CUBLAS")
+from hydra_node.exact import execution, self_test
+from hydra_node.training.data.samples import Samples, SampleSource
+from hydra_node.training.engine.program import Array, MicroBatch, Program
+from hydra_node.training.optim.optimizers import Vector, canonicalize
 
 cancellation_check = ContextVar[Callable[[], object]]("cancellation_check", default=lambda: None)
 """Called before each micro-batch of this thread. It may raise `concurrent.futures.CancelledError`."""
@@ -28,25 +22,8 @@ class InvalidVectorError(HydraError):
     """A vector's length differs from the model's parameter count."""
 
 
-class DeviceUnavailableError(HydraError):
-    """The requested torch device is not available."""
-
-
-class ModelFailedError(HydraError):
-    """The model cannot process the job's samples."""
-
-
-@contextlib.contextmanager
-def model_errors() -> Iterator[None]:
-    """Raise ModelFailedError for the errors that follow from a model and its samples, and not from this machine."""
-    try:
-        yield
-    except (HydraError, OSError, MemoryError, CancelledError):
-        raise
-    except Exception as error:
-        if isinstance(error, RuntimeError) and _LOCAL_FAILURE.search(str(error)):
-            raise
-        raise ModelFailedError(f"the model fails on some of the job's samples: {error}") from error
+class GradientMismatchError(HydraError):
+    """This machine does not reproduce the sponsor's first gradient."""
 
 
 class Gradient(NamedTuple):
@@ -56,77 +33,95 @@ class Gradient(NamedTuple):
     loss: float
 
 
+class Score(NamedTuple):
+    """The loss summed over `targets` labels or tokens, of which `correct` are predicted correctly."""
+
+    loss: float
+    correct: float
+    targets: float
+
+
 class FlatModel:
-    """A task's model, whose trainable parameters and their gradients are views of two flat vectors. Not thread-safe."""
+    """Runs a program at the weights in one flat vector. Create it with `of`. Not thread-safe.
+
+    Attributes:
+        program: The job's program.
+        parameters: The current trainable weights, of shape (size,). They may be changed in place.
+        size: The number of trainable parameters.
+        device: Where the graphs run.
+        threads: The CPU threads that a computation uses. Like the device, it never changes a result.
+    """
 
     def __init__(
-        self,
-        task: Task,
-        *,
-        device: str = "cpu",
-        dtype: torch.dtype = torch.float32,
-        micro_batch_size: int = MAX_MICRO_BATCH_SIZE,
+        self, program: Program, parameters: Vector, executor: execution.Executor, device: str, threads: int
     ) -> None:
-        self.task = task
-        self.device = torch.device(device)
-        self.module = task.build().to(device, dtype)
-        if task.spec.local and task.spec.audit_rate:
-            smooth_backward(self.module)
-        self.trainable = trainable_parameters(self.module)
-        self.size = sum(parameter.numel() for parameter in self.trainable.values())
-        self.micro_batch_size = micro_batch_size
-        self._parameters = torch.empty(self.size, dtype=dtype, device=device)
-        self._gradient = torch.zeros(self.size, dtype=dtype, device=device)
-        self._dropouts = [layer for layer in self.module.modules() if isinstance(layer, Dropout)]
-        start = 0
-        for parameter in self.trainable.values():
-            stop = start + parameter.numel()
-            view = self._parameters[start:stop].view_as(parameter)
-            view.copy_(parameter.detach())
-            parameter.data = view
-            parameter.grad = self._gradient[start:stop].view_as(parameter)
-            start = stop
+        self.program = program
+        self.parameters = parameters
+        self.size = len(parameters)
+        self.device = device
+        self.threads = threads
+        self._executor = executor
+        self._state = program.unflatten(parameters, "state/")
 
     @classmethod
-    def of(cls, task: Task, device: str = "cpu", *, dtype: torch.dtype = torch.float32) -> Self:
-        """Build a task's model on a device named by the user; may raise DeviceUnavailableError."""
-        return cls(task, device=resolve_device(device), dtype=dtype)
+    def of(cls, program: Program, device: str = "cpu", threads: int = 1) -> Self:
+        """Read a program's initial weights and prepare to run it.
+
+        Args:
+            program: The job's program.
+            device: "cpu", "auto" or a GPU. A GPU that fails the self-test is replaced by the CPU.
+            threads: The CPU threads to use.
+
+        Raises:
+            SelfTestError: This machine's arithmetic is wrong.
+            InvalidProgramError: The weights do not match the graphs.
+        """
+        device = self_test.choose_device(device)
+        executor = execution.executor(program.read_frozen(), device, threads)
+        return cls(program, program.read_parameters(), executor, device, threads)
 
     def vector(self) -> Vector:
-        """Return a flattened copy of the trainable parameters."""
-        return np.array(self._parameters.cpu().numpy())
+        """Return a copy of the trainable parameters."""
+        return self.parameters.copy()
 
     def load(self, parameters: Vector) -> None:
+        """Replace the trainable parameters. Raises InvalidVectorError unless they have the shape (size,)."""
         if parameters.shape != (self.size,):
             raise InvalidVectorError(f"the parameter vector has shape {parameters.shape}", expected=f"({self.size},)")
-        self._parameters.copy_(torch.from_numpy(np.require(parameters, requirements="W")))
+        self.parameters[:] = parameters
 
     def gradient(self, samples: Samples) -> Gradient:
-        """Return the mean cross-entropy gradient, accumulated over micro-batches; zero if `samples` is empty."""
-        vector, loss = self.backward(samples)
-        return Gradient(vector.copy(), loss)
+        """Return the gradient of the mean loss in a new vector; zero if `samples` is empty."""
+        return self._accumulate(self.program.micro_batches(samples))
 
-    def backward(self, samples: Samples) -> Gradient:
-        """Like `gradient`, but the next computation may overwrite the returned vector."""
-        self._gradient.zero_()
-        self.task.set_training(self.module)
-        total = 0.0
-        for batch in self.task.micro_batches(samples, self.micro_batch_size):
+    def micro_gradient(self, batch: MicroBatch) -> Gradient:
+        """Return one micro-batch's term of `gradient`. `add_gradients` combines such terms to the same bits."""
+        return self._accumulate([batch])
+
+    def inputs(self, batch: MicroBatch) -> dict[str, Array]:
+        """Return all inputs of a micro-batch's graphs except the frozen ones. The weights are views, not copies."""
+        return self._state | batch.inputs
+
+    def score(self, samples: Samples) -> Score:
+        """Run the evaluation graphs, which have no dropout, and sum their outputs over the samples."""
+        loss = correct = targets = 0.0
+        for batch in self.program.micro_batches(samples):
             cancellation_check.get()()
-            loss = self.loss(batch).total / (len(samples) * self.task.targets_per_sample)
-            torch.autograd.backward(loss)
-            total += float(loss.detach())
-        return Gradient(self._gradient.cpu().numpy(), total)
+            outputs = self._executor.run(self.program.graphs[batch.bucket].evaluation, self.inputs(batch))
+            for row in range(batch.samples):
+                loss += float(outputs["loss"][row])
+                correct += float(outputs["correct"][row]) if "correct" in outputs else 0.0
+                targets += float(outputs["targets"][row]) if "targets" in outputs else 1.0
+        return Score(loss, correct, targets)
 
-    def loss(self, batch: Samples) -> Loss:
-        """Run the forward pass on one micro-batch, in the module's current mode."""
-        batch = self.task.pad(batch)
-        features = torch.from_numpy(batch.features).to(self.device)
-        if features.is_floating_point():
-            features = features.to(self._parameters.dtype)
-        for layer in self._dropouts:
-            layer.keys = batch.keys
-        return self.task.loss(self.module, features, torch.from_numpy(batch.labels).to(self.device))
+    def _accumulate(self, batches: Iterable[MicroBatch]) -> Gradient:
+        vector = np.zeros(self.size, np.float32)
+        totals = self.program.unflatten(vector, "gradient/")
+        totals["loss"] = np.zeros((), np.float32)
+        for batch in batches:
+            cancellation_check.get()()
+            self._executor.accumulate(self.program.graphs[batch.bucket].gradient, self.inputs(batch), totals)
+        return Gradient(vector, float(totals["loss"]))
 
 
 def gradient(model: FlatModel, parameters: Vector, samples: Samples) -> Gradient:
@@ -135,19 +130,40 @@ def gradient(model: FlatModel, parameters: Vector, samples: Samples) -> Gradient
     return model.gradient(samples)
 
 
-def single_threaded() -> None:
-    """Limit torch to one thread, since peers share the machine with its user and with each other."""
-    torch.set_num_threads(1)
+def add_gradients(size: int, terms: Iterable[Gradient]) -> Gradient:
+    """Add the results of `FlatModel.micro_gradient`, which must come in the order of `Program.micro_batches`."""
+    vector = np.zeros(size, np.float32)
+    loss = np.float32(0)
+    with np.errstate(all="ignore"):
+        for term in terms:
+            vector += term.vector
+            loss += np.float32(term.loss)
+    canonicalize(vector)
+    return Gradient(vector, float(loss))
 
 
-def resolve_device(device: str) -> str:
-    """Validate and return a device name; "auto" selects a GPU if there is one, otherwise the CPU."""
-    # TF32 has a 10-bit mantissa, so honest gradients would fail an audit on other hardware.
-    torch.backends.cudnn.allow_tf32 = torch.backends.cuda.matmul.allow_tf32 = False
-    backends = {"cpu": True, "cuda": torch.cuda.is_available(), "mps": torch.backends.mps.is_available()}
-    if device == "auto":
-        return next(name for name in ("cuda", "mps", "cpu") if backends[name])
-    if not backends.get(device.partition(":")[0]):
-        found = ", ".join(name for name, available in backends.items() if available)
-        raise DeviceUnavailableError(f"torch device {device!r} is not available", expected=f"auto or one of: {found}")
-    return device
+def first_gradient(model: FlatModel, samples: SampleSource) -> str:
+    """Return the digest that a spec states as `first_gradient`. It is the same on every machine.
+
+    Args:
+        model: Holds the job's initial weights.
+        samples: The job's training split.
+
+    Returns:
+        The BLAKE3 hash, in hexadecimal, of the gradient of the first `micro_batch` samples in the job's order.
+    """
+    program = model.program
+    batch = samples.draw_first(program.spec, program.manifest.micro_batch)
+    return blake3(raw(model.gradient(batch).vector)).hexdigest()
+
+
+def check_first_gradient(model: FlatModel, samples: SampleSource) -> None:
+    """Raise GradientMismatchError unless `first_gradient` gives the digest in the spec."""
+    computed = first_gradient(model, samples)
+    expected = model.program.spec.first_gradient
+    if computed != expected:
+        raise GradientMismatchError(
+            f"the job's first gradient has the digest {computed[:16]} on this machine ({model.device})",
+            expected=f"the sponsor's {expected[:16]}",
+            remedy="either this machine or the sponsor's computes wrongly; run: hydra-node doctor",
+        )

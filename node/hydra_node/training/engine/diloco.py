@@ -5,24 +5,23 @@ The outer optimizer, SGD with Nesterov momentum, applies their mean. The inner o
 so a contribution depends only on the replicated state and its samples, and auditors can replay it.
 """
 
+import math
 from collections.abc import Callable, Iterable
-from typing import Any
 
 import numpy as np
 
-from hydra_node.training.config.spec import MuonSpec, TrainingSpec
+from hydra_node.training.config.spec import TrainingSpec
 from hydra_node.training.data.sampler import Indices, Sampler
 from hydra_node.training.data.samples import Samples, SampleSource
 from hydra_node.training.engine.compute import FlatModel, Gradient
-from hydra_node.training.engine.muon import Muon
 from hydra_node.training.optim import optimizers
-from hydra_node.training.optim.optimizers import Optimizer
+from hydra_node.training.optim.optimizers import Optimizer, norm
 
 TYPICAL_TRAINERS = 4
 
 
 def typical_share(spec: TrainingSpec) -> int:
-    """Return the samples of one contribution to plan for. Small ones are the least reproducible and efficient."""
+    """Return the samples of one contribution to plan for. Small ones are the least efficient."""
     return -(-spec.global_batch // max(spec.min_trainers, TYPICAL_TRAINERS))
 
 
@@ -50,33 +49,41 @@ def contribution(
         gradient: Computes the gradient at the model's parameters. Defaults to `model.gradient`.
 
     Returns:
-        A vector of shape (model.size,) in the model's dtype, and the mean loss.
+        A float32 vector of shape (model.size,), and the mean loss. The vector is zero if any element would not be
+        finite: the all-reduce drops such contributions, so a program could otherwise have its trainers work unpaid.
     """
-    spec, gradient = model.task.spec, gradient or model.gradient
-    if spec.local is None or not len(samples):
-        return gradient(samples.read_all())
-    initial, first_step, loss = model.vector(), step * spec.inner_steps, 0.0
+    gradient = gradient or model.gradient
+    if model.program.spec.local and len(samples):
+        computed = _pseudo_gradient(model, samples, step, gradient)
+    else:
+        computed = gradient(samples.read_all())
+    if not math.isfinite(norm(computed.vector)):
+        computed.vector.fill(0)
+    return computed
+
+
+def _pseudo_gradient(
+    model: FlatModel, samples: SampleSource, step: int, gradient: Callable[[Samples], Gradient]
+) -> Gradient:
+    """Take the inner steps of one outer `step`, and return how far they moved the parameters, negated."""
+    spec = model.program.spec
+    first_step = step * spec.inner_steps
     inner = build_inner(model, first_step)
-    inner.slots.update({name: np.zeros_like(initial) for name in inner.slots})  # float64 in an auditor's reference
-    # In float32, rounding a large weight after a small update would cause more error than the gradient does.
-    current: Any = initial.astype(np.float64)
+    initial = model.vector()
+    loss = 0.0
     try:
         for index, batch in enumerate(inner_batches(spec, len(samples))):
-            model.load(current)
             computed = gradient(samples.take(batch))
-            inner.update(first_step + index, current, computed.vector)
+            inner.update(first_step + index, model.parameters, computed.vector)
             loss += computed.loss * len(batch) / len(samples)
+        with np.errstate(all="ignore"):
+            change = initial - model.parameters
     finally:
         model.load(initial)
-    initial -= current
-    return Gradient(initial, loss)
+    return Gradient(change, loss)
 
 
 def build_inner(model: FlatModel, first_step: int) -> Optimizer:
     """Create the inner optimizer with zeroed state, starting at the inner step `first_step`."""
-    spec = model.task.spec
-    if isinstance(spec.optimizer, MuonSpec):
-        inner: Optimizer = Muon(spec.optimizer, spec.steps * spec.inner_steps, model, first_step)
-    else:
-        inner = optimizers.build_inner(spec, model.size, first_step)
-    return optimizers.Clipped(inner, spec.max_grad_norm) if spec.max_grad_norm else inner
+    program = model.program
+    return optimizers.build_inner(program.spec, program.hidden_matrices(), model.threads, first_step)

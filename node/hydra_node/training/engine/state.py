@@ -9,12 +9,13 @@ from blake3 import blake3
 
 from hydra_node.collective.tensor.vectors import raw
 from hydra_node.errors import HydraError
-from hydra_node.training.config.spec import TrainingSpec, parameter_count
+from hydra_node.training.config.spec import TrainingSpec
 from hydra_node.training.data.sampler_state import SamplerState
 from hydra_node.training.engine.compute import FlatModel
+from hydra_node.training.engine.program import Program
 from hydra_node.training.engine.serialization import InvalidTensorsError, buffers, load, save
 from hydra_node.training.optim import optimizers
-from hydra_node.training.optim.optimizers import Optimizer, Vector
+from hydra_node.training.optim.optimizers import Optimizer, Vector, canonicalize
 
 _HEADER = "hydra"
 
@@ -35,16 +36,14 @@ class TrainState:
     @classmethod
     def start(cls, spec: TrainingSpec, model: FlatModel) -> Self:
         """Return the initial state, given a newly built `model`."""
-        parameters = model.vector()
-        return cls(0, parameters, optimizers.build(spec, len(parameters)), SamplerState())
+        optimizer = optimizers.build(spec, model.program.hidden_matrices(), model.threads)
+        return cls(0, model.vector(), optimizer, SamplerState())
 
     def apply(self, gradient: Vector, sampler_state: SamplerState) -> None:
         """Take one optimizer step with the aggregated `gradient`."""
         self.optimizer.update(self.step, self.parameters, gradient)
-        # IEEE 754 leaves the bits of a NaN to the processor, and a differing digest would count as a false state.
         for vector in self._vectors().values():
-            if np.isnan(vector.max()):
-                vector[np.isnan(vector)] = np.nan
+            canonicalize(vector)
         self.sampler_state = sampler_state
         self.step += 1
 
@@ -64,10 +63,10 @@ class TrainState:
         return buffers(self._vectors(), {_HEADER: self._header().decode()})
 
     @classmethod
-    def from_bytes(cls, spec: TrainingSpec, data: bytes | memoryview) -> Self:
-        """Deserialize the output of `to_bytes` and validate it against the spec. The result may alias `data`."""
-        size = parameter_count(spec)
-        optimizer = optimizers.build(spec, size)
+    def from_bytes(cls, program: Program, data: bytes | memoryview, threads: int = 1) -> Self:
+        """Deserialize the output of `to_bytes` and validate it against the program. The result may alias `data`."""
+        size = program.spec.parameters
+        optimizer = optimizers.build(program.spec, program.hidden_matrices(), threads)
         try:
             vectors, metadata = load(data)
             header = msgspec.json.decode(metadata[_HEADER], type=_Header)

@@ -1,22 +1,23 @@
-"""Optimizers that are bitwise reproducible across processors.
+"""Optimizers on a flat vector that give the same bits on every processor and with any number of threads.
 
-IEEE 754 rounds each float32 +, -, *, / and square root correctly, so the order of operations fixes the result. Bias
-corrections use repeated multiplication because `pow` varies between libraries. NumPy is used because its kernels never
-fuse multiply-add, whereas torch's do and may take square roots from a vector math library.
+IEEE 754 rounds +, -, *, / and the square root correctly, so the order of operations fixes the result. Nothing else is
+used: `pow` and `cos` differ between math libraries.
 """
 
 import math
-from collections.abc import Iterator
+from collections.abc import Sequence
 from typing import Protocol
 
 import numpy as np
 import numpy.typing as npt
 
-from hydra_node.training.config.spec import AdamWSpec, LocalSteps, MuonSpec, SgdSpec, TrainingSpec
+from hydra_node.training.config.spec import AdamWSpec, LocalSteps, MuonSpec, OptimizerSpec, SgdSpec, TrainingSpec
+from hydra_node.training.optim import loops
+from hydra_node.training.optim.muon import Matrix, Orthogonalizer
 
 Vector = npt.NDArray[np.float32]
 
-BLOCK = 32_768
+ADAMW_UPDATE_RMS = 0.2  # typical value at a learning rate of 1 (Liu et al. 2025)
 
 
 class Optimizer(Protocol):
@@ -28,28 +29,83 @@ class Optimizer(Protocol):
         """Apply the gradient of `step` (zero-based) to `parameters` in place."""
 
 
-def build(spec: TrainingSpec, size: int) -> Optimizer:
-    """Create the optimizer of the replicated state: the spec's optimizer, or the outer optimizer with DiLoCo."""
-    optimizer = build_inner(spec, size, 0) if spec.local is None else OuterOptimizer(spec.local, size)
-    return Clipped(optimizer, _max_norm(spec, size)) if spec.max_grad_norm else optimizer
+def create(
+    settings: OptimizerSpec,
+    size: int,
+    steps: int,
+    *,
+    hidden: Sequence[Matrix] = (),
+    max_grad_norm: float = 0.0,
+    threads: int = 1,
+    first_step: int = 0,
+) -> Optimizer:
+    """Create an optimizer with zeroed state.
+
+    Args:
+        settings: The algorithm, its learning rate and its schedule.
+        size: The length of the parameter vector.
+        steps: The length of the schedule.
+        hidden: The matrices that Muon orthogonalizes, in the order of the vector. Other optimizers ignore them.
+        max_grad_norm: Limit on the L2 norm of each gradient; 0 disables it.
+        threads: The CPU threads to use.
+        first_step: The step of the first update, from which AdamW's bias correction counts.
+
+    Returns:
+        The optimizer.
+    """
+    optimizer: Optimizer
+    match settings:
+        case SgdSpec():
+            optimizer = Sgd(settings, steps, size, threads)
+        case AdamWSpec():
+            optimizer = AdamW(settings, steps, size, threads, first_step)
+        case MuonSpec():
+            optimizer = Muon(settings, steps, size, hidden, threads, first_step)
+    if max_grad_norm:
+        return Clipped(optimizer, max_grad_norm)
+    return optimizer
 
 
-def _max_norm(spec: TrainingSpec, size: int) -> float:
-    """Return the limit on the aggregated vector: with DiLoCo, the distance that full-size inner steps add up to."""
-    settings = spec.optimizer
+def build(spec: TrainingSpec, hidden: Sequence[Matrix] = (), threads: int = 1) -> Optimizer:
+    """Create the optimizer of a job's replicated state: the spec's optimizer, or the outer optimizer with DiLoCo."""
     if spec.local is None:
-        return spec.max_grad_norm
-    direction = spec.max_grad_norm / (1 - settings.momentum) if isinstance(settings, SgdSpec) else math.sqrt(size)
-    return spec.local.steps * settings.lr * direction
+        return build_inner(spec, hidden, threads)
+    outer = OuterOptimizer(spec.local, spec.parameters, threads)
+    if spec.max_grad_norm:
+        return Clipped(outer, spec.local.steps * _max_inner_distance(spec))
+    return outer
 
 
-def build_inner(spec: TrainingSpec, size: int, first_step: int) -> Optimizer:
-    """Create the spec's optimizer with zeroed state, starting at `first_step`."""
-    settings, steps = spec.optimizer, spec.steps * spec.inner_steps
+def build_inner(spec: TrainingSpec, hidden: Sequence[Matrix] = (), threads: int = 1, first_step: int = 0) -> Optimizer:
+    """Create the optimizer that a spec names, starting at `first_step`. See `create`."""
+    return create(
+        spec.optimizer,
+        spec.parameters,
+        spec.steps * spec.inner_steps,
+        hidden=hidden,
+        max_grad_norm=spec.max_grad_norm,
+        threads=threads,
+        first_step=first_step,
+    )
+
+
+def _max_inner_distance(spec: TrainingSpec) -> float:
+    """Return how far one full-size inner step moves the parameters."""
+    settings = spec.optimizer
     if isinstance(settings, SgdSpec):
-        return Sgd(settings, steps, size)
-    assert isinstance(settings, AdamWSpec), "muon cannot update replicated state"
-    return AdamW(settings, steps, size, first_step)
+        return settings.lr * spec.max_grad_norm / (1 - settings.momentum)
+    return settings.lr * math.sqrt(spec.parameters)
+
+
+def norm(vector: Vector) -> float:
+    """Return the L2 norm, with the same bits on every machine. It is finite if and only if all elements are."""
+    return math.sqrt(loops.sum_of_squares(vector))
+
+
+def canonicalize(vector: Vector) -> None:
+    """Give every NaN the same bits, in place. IEEE 754 leaves them to the processor, and digests would differ."""
+    if np.isnan(vector.max()):
+        vector[np.isnan(vector)] = np.nan
 
 
 class Clipped:
@@ -61,66 +117,123 @@ class Clipped:
         self._max_norm = max_norm
 
     def update(self, step: int, parameters: Vector, gradient: Vector) -> None:
-        # Reductions choose their order by instruction set, so accumulate elementwise and then sum exactly.
-        squares = np.zeros(min(BLOCK, len(gradient)))
-        for part in _blocks(len(gradient)):
-            squares[: len(gradient[part])] += np.square(gradient[part], dtype=np.float64)
-        norm = math.sqrt(math.fsum(squares.tolist()))
-        if not math.isfinite(norm):
+        length = norm(gradient)
+        if not math.isfinite(length):
             gradient = np.zeros_like(gradient)
-        elif norm > self._max_norm:
-            gradient = gradient * np.float32(self._max_norm / norm)
+        elif length > self._max_norm:
+            gradient = gradient * np.float32(self._max_norm / length)
         self._optimizer.update(step, parameters, gradient)
 
 
 class OuterOptimizer:
     """DiLoCo's outer optimizer: SGD with Nesterov momentum on the pseudo-gradient."""
 
-    def __init__(self, settings: LocalSteps, size: int) -> None:
+    def __init__(self, settings: LocalSteps, size: int, threads: int = 1) -> None:
         self.slots: dict[str, Vector] = {"velocity": np.zeros(size, np.float32)}
         self._settings = settings
+        self._threads = threads
 
     def update(self, step: int, parameters: Vector, gradient: Vector) -> None:
-        lr, momentum = self._settings.lr, self._settings.momentum
-        sgd_step(parameters, gradient, self.slots["velocity"], lr=lr, momentum=momentum, nesterov=True)
+        sgd_step(
+            parameters,
+            gradient,
+            self.slots["velocity"],
+            lr=self._settings.lr,
+            momentum=self._settings.momentum,
+            nesterov=True,
+            threads=self._threads,
+        )
 
 
 class Sgd:
-    """SGD with momentum on a flat vector."""
+    """SGD with momentum and L2 weight decay."""
 
-    def __init__(self, settings: SgdSpec, steps: int, size: int) -> None:
+    def __init__(self, settings: SgdSpec, steps: int, size: int, threads: int = 1) -> None:
         self.slots: dict[str, Vector] = {"velocity": np.zeros(size, np.float32)}
         self._settings = settings
         self._steps = steps
+        self._threads = threads
 
     def update(self, step: int, parameters: Vector, gradient: Vector) -> None:
-        settings, velocity = self._settings, self.slots["velocity"]
-        lr = scheduled_lr(settings, step, self._steps)
-        sgd_step(parameters, gradient, velocity, lr=lr, momentum=settings.momentum, weight_decay=settings.weight_decay)
+        sgd_step(
+            parameters,
+            gradient,
+            self.slots["velocity"],
+            lr=scheduled_lr(self._settings, step, self._steps),
+            momentum=self._settings.momentum,
+            weight_decay=self._settings.weight_decay,
+            threads=self._threads,
+        )
 
 
 class AdamW:
-    """AdamW on a flat vector. Bias correction counts from `first_step`."""
+    """AdamW (Loshchilov and Hutter 2019, algorithm 2). Bias correction counts from `first_step`."""
 
-    def __init__(self, settings: AdamWSpec | MuonSpec, steps: int, size: int, first_step: int = 0) -> None:
-        self._first_step = first_step
+    def __init__(
+        self, settings: AdamWSpec | MuonSpec, steps: int, size: int, threads: int = 1, first_step: int = 0
+    ) -> None:
         self.slots: dict[str, Vector] = {"mean": np.zeros(size, np.float32), "square": np.zeros(size, np.float32)}
         self._settings = settings
         self._steps = steps
+        self._threads = threads
+        self._first_step = first_step
 
     def update(self, step: int, parameters: Vector, gradient: Vector, part: slice = slice(None)) -> None:
         settings = self._settings
-        adamw_step(
-            parameters[part],
-            gradient[part],
-            self.slots["mean"][part],
-            self.slots["square"][part],
-            step=step + 1 - self._first_step,
-            lr=scheduled_lr(settings, step, self._steps),
-            betas=(settings.beta1, settings.beta2),
-            eps=settings.eps,
-            weight_decay=settings.weight_decay,
+        lr = scheduled_lr(settings, step, self._steps)
+        updates = step + 1 - self._first_step
+        factors = loops.AdamWFactors(
+            beta1=np.float32(settings.beta1),
+            rest1=np.float32(1.0 - settings.beta1),
+            beta2=np.float32(settings.beta2),
+            rest2=np.float32(1.0 - settings.beta2),
+            correction=np.float32(1.0 / (1.0 - _power(settings.beta2, updates))),
+            eps=np.float32(settings.eps),
+            decay=np.float32(1.0 - lr * settings.weight_decay),
+            step_size=np.float32(lr / (1.0 - _power(settings.beta1, updates))),
         )
+        vectors = (parameters, gradient, self.slots["mean"], self.slots["square"])
+        loops.run(loops.adamw, [vector[part] for vector in vectors], factors, self._threads)
+
+
+class Muon:
+    """Orthogonalized Nesterov momentum for the `hidden` matrices, and AdamW for all other parameters.
+
+    Follows Jordan et al. 2024 (https://kellerjordan.github.io/posts/muon), with updates scaled to AdamW's RMS so that
+    both share a learning rate (Liu et al. 2025, arXiv 2502.16982, section 2.2).
+    """
+
+    def __init__(
+        self, settings: MuonSpec, steps: int, size: int, hidden: Sequence[Matrix], threads: int = 1, first_step: int = 0
+    ) -> None:
+        self._adamw = AdamW(settings, steps, size, threads, first_step)
+        self.slots = self._adamw.slots
+        self._settings = settings
+        self._steps = steps
+        self._hidden = hidden
+        self._orthogonalizer = Orthogonalizer(threads)
+
+    def update(self, step: int, parameters: Vector, gradient: Vector) -> None:
+        done = 0
+        for matrix in self._hidden:
+            self._adamw.update(step, parameters, gradient, slice(done, matrix.start))
+            self._update_matrix(step, matrix, parameters, gradient)
+            done = matrix.stop
+        self._adamw.update(step, parameters, gradient, slice(done, None))
+
+    @np.errstate(all="ignore")
+    def _update_matrix(self, step: int, matrix: Matrix, parameters: Vector, gradient: Vector) -> None:
+        momentum = np.float32(self._settings.momentum)
+        velocity = matrix.view(self.slots["mean"])
+        velocity *= momentum
+        velocity += matrix.view(gradient)
+        update = self._orthogonalizer.orthogonalize(matrix.view(gradient) + velocity * momentum)
+
+        lr = scheduled_lr(self._settings, step, self._steps)
+        step_size = lr * ADAMW_UPDATE_RMS * math.sqrt(max(matrix.rows, matrix.columns))
+        weights = matrix.view(parameters)
+        weights *= np.float32(1.0 - lr * self._settings.weight_decay)
+        weights -= update * np.float32(step_size)
 
 
 def sgd_step(
@@ -132,51 +245,14 @@ def sgd_step(
     momentum: float,
     weight_decay: float = 0.0,
     nesterov: bool = False,
+    threads: int = 1,
 ) -> None:
     """Apply `torch.optim.SGD`'s update in place (momentum: Polyak 1964; Nesterov: Sutskever et al. 2013)."""
-    for part in _blocks(len(parameters)):
-        param, buffer, grad = parameters[part], velocity[part], gradient[part]
-        if weight_decay:
-            grad = grad + param * np.float32(weight_decay)
-        buffer *= np.float32(momentum)
-        buffer += grad
-        direction = grad + buffer * np.float32(momentum) if nesterov else buffer
-        param -= direction * np.float32(lr)
+    factors = loops.SgdFactors(np.float32(lr), np.float32(momentum), np.float32(weight_decay), nesterov)
+    loops.run(loops.sgd, (parameters, gradient, velocity), factors, threads)
 
 
-def adamw_step(
-    parameters: Vector,
-    gradient: Vector,
-    exp_avg: Vector,
-    exp_avg_sq: Vector,
-    *,
-    step: int,
-    lr: float,
-    betas: tuple[float, float],
-    eps: float,
-    weight_decay: float,
-) -> None:
-    """Apply AdamW update `step` (one-based) in place (Loshchilov and Hutter 2019, algorithm 2)."""
-    beta1, beta2 = betas
-    for part in _blocks(len(parameters)):
-        param, avg, avg_sq, grad = parameters[part], exp_avg[part], exp_avg_sq[part], gradient[part]
-        avg *= np.float32(beta1)
-        avg += grad * np.float32(1.0 - beta1)
-        avg_sq *= np.float32(beta2)
-        avg_sq += grad * grad * np.float32(1.0 - beta2)
-        denom = np.sqrt(avg_sq * np.float32(1.0 / (1.0 - _power(beta2, step))))
-        denom += np.float32(eps)
-        if weight_decay:
-            param *= np.float32(1.0 - lr * weight_decay)
-        param -= avg * np.float32(lr / (1.0 - _power(beta1, step))) / denom
-
-
-def _blocks(size: int) -> Iterator[slice]:
-    """Return slices small enough to stay in the CPU cache for a whole update."""
-    return (slice(start, start + BLOCK) for start in range(0, size, BLOCK))
-
-
-def scheduled_lr(settings: SgdSpec | AdamWSpec | MuonSpec, step: int, steps: int) -> float:
+def scheduled_lr(settings: OptimizerSpec, step: int, steps: int) -> float:
     """Return the learning rate at `step` out of `steps`."""
     lr = settings.lr * min(1.0, (step + 1) / (settings.warmup + 1))
     if settings.schedule == "linear":

@@ -1,1 +1,0 @@
-"""Built-in model families and plug-ins."""

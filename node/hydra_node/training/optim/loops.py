@@ -1,0 +1,109 @@
+"""The optimizers' inner loops, compiled so that an update passes over its vectors only once.
+
+Every argument is float32, and each operator is one correctly rounded IEEE 754 operation. Numba neither fuses nor
+reorders them unless it is given `fastmath`, so the result is the same on every processor.
+"""
+
+from collections.abc import Callable, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from typing import Any, NamedTuple
+
+import numba
+import numpy as np
+import numpy.typing as npt
+
+Vector = npt.NDArray[np.float32]
+
+MIN_THREAD_ELEMENTS = 1 << 18  # fewer are updated in less time than it takes to start a thread
+LANES = 256
+
+_compile = numba.njit(cache=True, nogil=True, error_model="numpy")
+
+
+class SgdFactors(NamedTuple):
+    """The scalars of one SGD step."""
+
+    lr: np.float32
+    momentum: np.float32
+    weight_decay: np.float32
+    nesterov: bool
+
+
+class AdamWFactors(NamedTuple):
+    """The scalars of one AdamW step.
+
+    Attributes:
+        beta1: Weight of the old mean.
+        rest1: Weight of the gradient, 1 - beta1.
+        beta2: Weight of the old mean square.
+        rest2: Weight of the squared gradient, 1 - beta2.
+        correction: Bias correction of the mean square.
+        eps: Added to the denominator.
+        decay: The fraction of a parameter that weight decay leaves.
+        step_size: The learning rate times the bias correction of the mean.
+    """
+
+    beta1: np.float32
+    rest1: np.float32
+    beta2: np.float32
+    rest2: np.float32
+    correction: np.float32
+    eps: np.float32
+    decay: np.float32
+    step_size: np.float32
+
+
+@_compile
+def sgd(parameters: Vector, gradient: Vector, velocity: Vector, factors: SgdFactors) -> None:
+    """Update `parameters` and `velocity` in place."""
+    for index in range(len(parameters)):
+        direction = gradient[index]
+        if factors.weight_decay != 0:
+            direction = direction + parameters[index] * factors.weight_decay
+        new_velocity = velocity[index] * factors.momentum + direction
+        velocity[index] = new_velocity
+        if factors.nesterov:
+            parameters[index] -= (direction + new_velocity * factors.momentum) * factors.lr
+        else:
+            parameters[index] -= new_velocity * factors.lr
+
+
+@_compile
+def adamw(parameters: Vector, gradient: Vector, mean: Vector, square: Vector, factors: AdamWFactors) -> None:
+    """Update `parameters`, `mean` and `square` in place."""
+    for index in range(len(parameters)):
+        value = gradient[index]
+        new_mean = mean[index] * factors.beta1 + value * factors.rest1
+        new_square = square[index] * factors.beta2 + value * value * factors.rest2
+        denominator = np.sqrt(new_square * factors.correction) + factors.eps
+        mean[index] = new_mean
+        square[index] = new_square
+        parameters[index] = parameters[index] * factors.decay - new_mean * factors.step_size / denominator
+
+
+@_compile
+def sum_of_squares(vector: Vector) -> float:
+    """Return the sum of squares in float64. Element i goes to partial sum i % LANES, and those are added in order."""
+    lanes = np.zeros(LANES, np.float64)
+    for start in range(0, len(vector), LANES):
+        block = vector[start : start + LANES]
+        for lane in range(len(block)):
+            value = np.float64(block[lane])
+            lanes[lane] += value * value
+    total = 0.0
+    for partial in lanes:
+        total += partial
+    return total
+
+
+def run(loop: Callable[..., None], vectors: Sequence[Vector], factors: Any, threads: int) -> None:
+    """Call `loop(*vectors, factors)`, divided among up to `threads` threads."""
+    size = len(vectors[0])
+    assert all(vector.shape == (size,) for vector in vectors), "compiled loops do not check their indices"
+    parts = min(threads, size // MIN_THREAD_ELEMENTS)
+    if parts <= 1:
+        loop(*vectors, factors)
+        return
+    pieces = [np.array_split(vector, parts) for vector in vectors]
+    with ThreadPoolExecutor(parts, thread_name_prefix="optimizer") as pool:
+        list(pool.map(loop, *pieces, [factors] * parts))
