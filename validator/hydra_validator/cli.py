@@ -189,12 +189,12 @@ def verify(
 
 
 def _resolve(device: str) -> str:
-    """Validate a device name, without importing torch for the default."""
+    """Return the device to audit on. The CPU is tested with the first job, so that an idle validator stays small."""
     if device == "cpu":
         return device
-    from hydra_node.training.engine.compute import resolve_device
+    from hydra_node.exact.self_test import choose_device
 
-    return resolve_device(device)
+    return choose_device(device)
 
 
 def _reporter(output: Output) -> Report:

@@ -1,5 +1,6 @@
 """The state that one round of audits hands to the next, so that no settled evidence is needed again."""
 
+from enum import StrEnum
 from typing import NamedTuple
 
 from msgspec import Struct
@@ -8,6 +9,20 @@ from hydra_node.collective.protocol.log import Entry
 from hydra_node.collective.protocol.record import StepRecord
 from hydra_node.training.data.sampler_state import length
 from hydra_node.training.journal.payroll import Payroll
+
+
+class Verdict(StrEnum):
+    """What an audit says about a contribution. docs/explanation/audit.md lists the consequences."""
+
+    VERIFIED = "verified"  # the replay has the digest that the trainer signed
+    CONTRADICTED = "contradicted"  # it has another one, or the trainer signed a false norm or number of samples
+    UNDRAWN = "undrawn"
+    UNAUDITABLE = "unauditable"  # nothing was replayed, through no fault of the trainer
+    MISLED = "misled"  # contradicted, but computed from another state, which a peer may have supplied
+    FORWARDED = "forwarded"  # contradicted, but sent by a gateway, whose browser may have lied
+    VETOED = "vetoed"  # a quorum of jurors reports a contradiction in a last resort
+    UNPOSTED = "unposted"
+    FORFEITED = "forfeited"  # its sender is already convicted
 
 
 class Source(NamedTuple):
@@ -22,7 +37,6 @@ class Claim(Struct, frozen=True):
 
     source: Source
     period: int
-    seed: bytes
     drawn: bool
     state: bytes
 
@@ -149,7 +163,6 @@ class Carryover(Struct):
         fund: Wei that remain to pay for work in that log, in decimal.
         compensated: Wei paid for voided work so far, in decimal.
         halted: Whether a rollback is due. Nothing is attested until the next round has ordered or dismissed it.
-        collapses: How often the job was rolled back because its model became degenerate.
     """
 
     head: Branch = Branch()
@@ -163,12 +176,6 @@ class Carryover(Struct):
     fund: str = "0"
     compensated: str = "0"
     halted: bool = False
-    collapses: int = 0
-
-    @property
-    def abandoned(self) -> bool:
-        """Whether the job gets no more work, because repeating the steps has not saved its model."""
-        return self.collapses > 1
 
 
 def count(counts: dict[str, int], key: str, amount: int = 1) -> None:

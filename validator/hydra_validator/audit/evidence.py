@@ -19,7 +19,7 @@ from hydra_node.collective.protocol.log import Entry
 from hydra_node.collective.protocol.record import StepRecord
 from hydra_node.collective.tensor.vectors import DTYPE, Vector
 from hydra_node.curves import StepMetrics
-from hydra_node.training.config.spec import MAX_ROUND_STEPS, TrainingSpec, parameter_count, vector_format
+from hydra_node.training.config.spec import MAX_ROUND_STEPS, TrainingSpec, vector_format
 from hydra_node.training.journal import journal
 from hydra_node.training.journal.payroll import Payroll
 from hydra_validator.audit.carryover import Carryover, Source
@@ -104,7 +104,7 @@ class Evidence:
         self.missing: set[File] = set()
         self._job_id = facts.job_id
         self._fetch = fetch
-        self._width, self._parameter_bytes = vector_format(spec).width, DTYPE.itemsize * parameter_count(spec)
+        self._width, self._parameter_bytes = vector_format(spec).width, DTYPE.itemsize * spec.parameters
         self._per_file = journal.vectors_per_file(self._width)
         self._files: dict[Source, tuple[File, int]] = {}
         self._available: set[File] = set()

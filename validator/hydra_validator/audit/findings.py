@@ -13,7 +13,7 @@ from hydra_node.collective.membership.quorum_recovery import STAND_IN_VIEW
 from hydra_node.collective.protocol.record import StepRecord, ViewRecord
 from hydra_node.training.config.deterrence import period_steps
 from hydra_node.training.config.spec import TrainingSpec
-from hydra_validator.audit.carryover import Account, Carryover, Claim, Period, Source, Step, count
+from hydra_validator.audit.carryover import Account, Carryover, Claim, Period, Source, Step, Verdict, count
 from hydra_validator.audit.certified_log import advanced, epoch_of, step_of, steps_of
 from hydra_validator.audit.evidence import Evidence, PostedStep, Segment
 from hydra_validator.audit.forks import Fork, find_fork
@@ -21,15 +21,14 @@ from hydra_validator.audit.rounds import Facts, Post
 from hydra_validator.audit.sampling import draw_post, drawn
 
 if TYPE_CHECKING:
-    from hydra_validator.audit.replay import Auditor, Recomputed
+    from hydra_validator.audit.replay import Auditor, Replay
 
-MAX_INCONCLUSIVE = 3  # inconclusive contributions that a trainer is paid for in one job
 MAX_SAMPLES = 2**32  # of a void step, whose plan is unchecked; the carryover holds 64-bit counts
 MAX_CLEARINGS = 256  # void branches that one round replays, in equal shares; each may be as long as the log
 MIN_CLEARINGS = 4  # the smallest share of a trainer
 MAX_STRIKES = 8  # beyond which a trainer is ejected; a power failure can cause a few
-_PAID = frozenset({"verified", "undrawn", "inconclusive", "unauditable"})
-_FORFEITING = frozenset({"diverged", "forwarded"})
+_PAID = frozenset({Verdict.VERIFIED, Verdict.UNDRAWN, Verdict.UNAUDITABLE})
+_FORFEITING = frozenset({Verdict.MISLED, Verdict.FORWARDED, Verdict.VETOED})
 
 
 class _Voided(NamedTuple):
@@ -55,13 +54,10 @@ class Findings:
         cause: Why the swarm must resume from there, or an empty string.
         rollback: The same, once an earlier result has halted attestations, so that no attested step is voided.
         attestable: The posts that lie on the verified log and were computed from its states. Set by `judge`.
-        collapsed: Whether `judge` stopped at a segment in which the model became degenerate.
         vetoed: If set, `judge` recomputes nothing, and only these trainers' drawn contributions fail.
-        claimants: The trainers with contributions to judge.
-        probed: Whether `judge` measured the model's capacity at the end of a segment.
+        replays: The contributions that `judge` recomputed, in order.
     """
 
-    collapsed = probed = False
     vetoed: frozenset[str] | None = None
 
     def __init__(
@@ -75,7 +71,7 @@ class Findings:
         limit: int | None = None,
     ) -> None:
         self.spec, self.facts, self.carry, self.evidence = spec, facts, carry, evidence
-        self.recomputed: list[tuple[str, Recomputed]] = []
+        self.replays: list[Replay] = []
         self.culprits: list[str] = []
         self.attestable: list[Post] = []
         anchor = tuple(sorted(facts.ruling.anchor or ()))
@@ -118,7 +114,6 @@ class Findings:
         if facts.posts and (self.new or self.rollback):
             carry.moved_at = facts.posts[-1].block
         evidence.fetch(source for step in carry.open for source in _needed(step))
-        self.claimants = {peer for step in carry.open for peer in step.claims}
 
     @property
     def steps(self) -> int:
@@ -133,12 +128,12 @@ class Findings:
     def account(self, peer: str) -> Account:
         return self.carry.accounts.setdefault(peer, Account())
 
-    def claims(self) -> Iterator[tuple[bytes, str, Claim]]:
-        """Yield the record digest, the trainer and the claim of each contribution that awaits `judge`."""
+    def claims(self) -> Iterator[tuple[bytes, str]]:
+        """Yield the record digest and the trainer of each contribution that awaits `judge`."""
         for step in self.carry.open:
-            yield from ((step.digest, peer, claim) for peer, claim in step.claims.items() if peer in step.owed)
+            yield from ((step.digest, peer) for peer in step.claims if peer in step.owed)
         for each in self._voided:
-            yield from ((digest, each.peer, claim) for digest, claim in each.claims.items())
+            yield from ((digest, each.peer) for digest in each.claims)
 
     def waiting(self) -> set[str]:
         """Return the trainers that may still be given work."""
@@ -149,7 +144,6 @@ class Findings:
         """Judge the open steps in order. If a new one is invalid, return its index and leave `carry` unusable."""
         for peer, height, members in self.evidence.records.double_votes(self._start):
             self._convict_voter(peer, members, f"voted for two records at height {height}")
-        healthy = self.attested  # these have passed their probes, and must not be voided
         for step in self.carry.open:
             progress(step.record.step)
             if (index := step.record.step - self._first) >= 0:
@@ -157,24 +151,12 @@ class Findings:
                 if state is None or step.record.state_digest not in {b"", state}:
                     return index
                 step.state = state
-            judged = len(self.recomputed)
             step.owed = [peer for peer in step.owed if not self._resolve(auditor, step, peer)]
             self._check_sum(auditor, step)
-            if index >= healthy and self.spec.audit_rate:
-                margins, ends = [each.margin for _, each in self.recomputed[judged:]], self._ends_segment(step)
-                self.probed |= ends
-                if any(margin < 0 for margin in margins) or (ends and auditor.capacity_margin(index) < 0):
-                    self.collapsed = True
-                    return healthy
-                healthy = index + 1 if ends else healthy
         self.carry.open = [step for step in self.carry.open if step.owed]
         self._eject()
         self._confirm()
         return None
-
-    def _ends_segment(self, step: Step) -> bool:
-        first, _ = next(iter(self._posted[step.digest].values()))
-        return step.record.step == first.steps[-1] or (step.record.step + 1) % self.spec.round_steps == 0
 
     def judge_voided(self, auditor: Auditor, checkpoint: str, progress: Callable[[int], None]) -> None:
         """Charge for voided draws as for withheld ones, unless they are correct on their branch from `checkpoint`."""
@@ -194,8 +176,6 @@ class Findings:
             if claim := claims.pop(step.digest, None):
                 step.claims[peer] = claim
                 shown = self.evidence.has(claim.source, step.signed[peer])
-                if shown and self.collapsed and auditor.recompute(step, peer).margin < 0:
-                    return True  # as for a false state
                 if not shown or self._recompute(auditor, step, peer) not in _PAID:
                     return False
         return not claims
@@ -219,14 +199,6 @@ class Findings:
             self.account(peer).ejected = True
         for view in views:
             self.account(view.next.members[0]).ejected |= view.takes_over
-
-    def reject_collapse(self, step: Step) -> None:
-        """Record a collapse, whose cause is unknown. The second one ends the job."""
-        self.collapsed = True
-        self.cause = f"the model became degenerate in the segment from step {step.record.step}"
-        if self.rollback:
-            self.rollback = self.cause
-            self.carry.collapses += 1
 
     def _awaits_takeover(self) -> bool:
         """Return whether a takeover that nobody has posted yet may void the certified steps."""
@@ -335,11 +307,7 @@ class Findings:
                 misled.add(post.peer)  # for the whole round, or correct posts in between would keep it working
             if self.rollback or (on_log and post.peer not in misled):
                 account.confirmed = max(account.confirmed, post.index + 1)
-                if (
-                    entries
-                    and len(live) == len(entries)
-                    and not (self.cause or self.was_halted or self.carry.abandoned)
-                ):
+                if entries and len(live) == len(entries) and not (self.cause or self.was_halted):
                     self.attestable.append(post)
 
     def _is_decided(self, segment: Segment) -> bool:
@@ -377,13 +345,13 @@ class Findings:
         for step, state, source in claims:
             number = step.record.step
             audited = rate > 0 and (bool(void) or account.redrawn or number in picked)
-            step.claims[peer] = Claim(source, account.period, seed, audited, state)
+            step.claims[peer] = Claim(source, account.period, audited, state)
             account.claimed = max(account.claimed, number + 1)
             if state and state == step.record.state_digest:
                 account.applied = max(account.applied, number + 1)
         for each in segment.unconfirmed:  # may be older than the work, so no draw is sound
             if (step := self._steps.get(each.step)) and step.signed.get(peer) == each.digest:
-                claim = Claim(Source(peer, each.cid), account.period, seed, rate > 0, each.pre_digest)
+                claim = Claim(Source(peer, each.cid), account.period, rate > 0, each.pre_digest)
                 step.claims.setdefault(peer, claim)
         period.steps += len(segment.post.steps)
         account.period += period.steps >= period_steps(rate)
@@ -402,9 +370,7 @@ class Findings:
             path = self.evidence.records.path(self._start, chosen[-1].record) if replayable else []
             if path is not None or segment.post.block <= self.carry.moved_at:  # otherwise void before it had a seed
                 sources = {step.digest: segment.entries[step.digest].contribution for step in chosen}
-                claims = {
-                    digest: Claim(each, 0, seed, drawn=True, state=b"") for digest, each in sources.items() if each
-                }
+                claims = {digest: Claim(each, 0, drawn=True, state=b"") for digest, each in sources.items() if each}
                 self.evidence.fetch(claim.source for claim in claims.values())
                 branch = self._with_results(steps_of(path or ()))
                 self._voided.append(_Voided(peer, claims, branch, period, max(earlier) + sum(samples.values())))
@@ -413,52 +379,54 @@ class Findings:
     def _resolve(self, auditor: Auditor, step: Step, peer: str) -> bool:
         """Record the verdict on a contribution, or return False if it must wait for its post or its evidence."""
         account, samples = self.account(peer), step.samples(peer)
-        if not (verdict := self._verdict(auditor, step, peer)):
+        verdict = self._verdict(auditor, step, peer)
+        if verdict is None:
             return False
-        inconclusive = account.verdicts.get("inconclusive", 0) + (verdict == "inconclusive")
-        if account.payroll and verdict == "inconclusive" and inconclusive > MAX_INCONCLUSIVE:
-            verdict = "forwarded"  # a browser can choose the size of its error
-        elif (
-            verdict in {"inconclusive", "undrawn"} and inconclusive + ("capped" in account.verdicts) > MAX_INCONCLUSIVE
-        ):
-            verdict, account.ejected = "capped", True
-        count(account.verdicts, verdict)
-        account.strikes += verdict in _FORFEITING or (verdict == "unposted" and step.sum_drawn)
-        if verdict == "contradicted":
+        count(account.verdicts, verdict.value)
+        if verdict in _FORFEITING or (verdict is Verdict.UNPOSTED and step.sum_drawn):
+            account.strikes += 1
+        if verdict is Verdict.CONTRADICTED:
             self._convict(peer, f"sent a false gradient in step {step.record.step}")
         if verdict in _PAID | _FORFEITING:
             period = account.periods.setdefault(str(step.claims[peer].period), Period())
             period.accepted += samples
             # Anyone can claim to have had another state or a lying browser, so that must cost as much as withholding.
-            period.forfeited = verdict if verdict in _FORFEITING else period.forfeited
+            if verdict in _FORFEITING:
+                period.forfeited = verdict.value
         else:
-            count(account.lost, verdict, samples)
+            count(account.lost, verdict.value, samples)
         return True
 
-    def _verdict(self, auditor: Auditor, step: Step, peer: str) -> str:
+    def _verdict(self, auditor: Auditor, step: Step, peer: str) -> Verdict | None:
         account, made, claim = self.account(peer), step.record, step.claims.get(peer)
         if account.offence:
-            return "forfeited"
+            return Verdict.FORFEITED
         if claim is None:
             # Trainers post in order, so a step before the latest claim was lost in a crash.
             gone = made.step < account.claimed or peer in self.facts.left
-            return "unposted" if gone and peer not in self.behind else ""
+            return Verdict.UNPOSTED if gone and peer not in self.behind else None
         if made.samples[made.contributors.index(peer)] != step.samples(peer):
-            return "contradicted"
+            return Verdict.CONTRADICTED
         if (claim.drawn or step.sum_drawn) and not self.evidence.has(claim.source, step.signed[peer]):
-            return ""
-        return self._recompute(auditor, step, peer) if claim.drawn else "undrawn"
+            return None
+        if not claim.drawn:
+            return Verdict.UNDRAWN
+        return self._recompute(auditor, step, peer)
 
-    def _recompute(self, auditor: Auditor, step: Step, peer: str) -> str:
+    def _recompute(self, auditor: Auditor, step: Step, peer: str) -> Verdict | None:
         if step.parameters and not self.evidence.is_available(Source("", step.parameters)):
-            return ""
+            return None
         if self.vetoed is not None:
-            return "diverged" if peer in self.vetoed else "unauditable"
-        self.recomputed.append((peer, found := auditor.recompute(step, peer)))
-        misled = found.verdict == "contradicted" and step.claims[peer].state not in {b"", step.state}
-        cheap = found.verdict != "contradicted" and found.margin < 0
-        forwarded = found.verdict == "contradicted" and self.account(peer).payroll is not None
-        return "diverged" if misled or cheap else "forwarded" if forwarded else found.verdict
+            return Verdict.VETOED if peer in self.vetoed else Verdict.UNAUDITABLE
+        replay = auditor.replay(step, peer)
+        self.replays.append(replay)
+        if replay.verdict is not Verdict.CONTRADICTED:
+            return replay.verdict
+        if step.claims[peer].state not in {b"", step.state}:
+            return Verdict.MISLED
+        if self.account(peer).payroll is not None:
+            return Verdict.FORWARDED
+        return Verdict.CONTRADICTED
 
     def _check_sum(self, auditor: Auditor, step: Step) -> None:
         made, has = step.record, self.evidence.has

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import hashlib
 import math
 import threading
 import time
@@ -26,7 +27,7 @@ from hydra_node.jobs.planning.estimate import estimate
 from hydra_node.storage.blockstore import tags
 from hydra_node.storage.errors import ContentNotFoundError
 from hydra_node.storage.ipld.cid import Cid
-from hydra_node.training.config.spec import TrainingSpec, parameter_count, vector_format
+from hydra_node.training.config.spec import TrainingSpec, vector_format
 from hydra_validator.audit import suitability
 from hydra_validator.audit.downloads import Downloads
 from hydra_validator.audit.evidence import Fetch, File, add_vetoes, decode_report, decode_vetoes, encode_report
@@ -39,7 +40,7 @@ from hydra_validator.committee.votes import inputs_of
 from hydra_validator.watch import DeadlinePassedError
 
 if TYPE_CHECKING:
-    from hydra_validator.audit.replay import Auditor
+    from hydra_validator.audit.replay import Auditor, Replay
 
 RECHECK_SECONDS = 5  # minimum chain time between attempts to fetch missing evidence
 PROGRESS_SECONDS = 15.0
@@ -88,10 +89,10 @@ class TrainingJudge(Judge):
         spec, downloads = await self._load()
         self._auditor, seconds = await suitability.assess(self.services, self.job_id, downloads, self._compute)
         # The stored blocks count, since a manifest can understate its size.
-        inputs = [Cid.parse(cid) for cid in (spec.dataset, spec.weights) if cid]
+        inputs = [Cid.parse(cid) for cid in (spec.dataset, spec.program)]
         sizes = await asyncio.to_thread(self.services.host.store.present_sizes, inputs)
         self.pending_bytes = estimate(spec, math.inf, 0, 0).disk_bytes
-        self.retained_bytes = sum(sizes) + 4 * parameter_count(spec)
+        self.retained_bytes = sum(sizes) + 4 * spec.parameters
         return seconds
 
     def release(self) -> None:
@@ -209,13 +210,11 @@ class TrainingJudge(Judge):
                 except _InputsLostError:
                     before, fee = round_.previous.rewards(), fee // LOST_INPUT_DIVISOR
                 else:
-                    before, fault = theirs.rewards, await self._compare(theirs, contested.result) is Check.FALSE
+                    before, fault = theirs.rewards, await self._publish(theirs) != contested.result
                 settlement.rewards = reimburse(settlement.rewards, before, contested.challenger, fee)
             result = await self._publish(settlement)
         self._report_audit(settlement)
-        assert self._auditor is not None
-        witness = self._auditor.witness((each for _, each in settlement.found.recomputed), inputs.vote_id)
-        return Ballot(result, witness, fault)
+        return Ballot(result, _witness(settlement.found.replays, inputs.vote_id), fault)
 
     async def check(self, proposal: Proposal, deadline: int) -> Check:
         async def work() -> Check:
@@ -226,7 +225,6 @@ class TrainingJudge(Judge):
             except ContentNotFoundError:
                 return Check.WITHHELD
             self._report_audit(theirs)
-            # Rounding may excuse the backers, but must not shield a forged carryover from an appeal.
             check = Check.HOLDS if await self._publish(theirs) == proposal.result else Check.FALSE
             by_jury = proposal.challenger and not self._find(events.ResultProposed, vote_id=proposal.inputs.vote_id)
             if check is Check.FALSE and by_jury and proposal.result.total == sum(theirs.rewards.values()):
@@ -239,33 +237,6 @@ class TrainingJudge(Judge):
 
         with self._voting():
             return await self._unless(work, lambda: self._watch.now > deadline) or Check.UNKNOWN
-
-    async def _compare(self, own: Settlement, result: Result) -> Check:
-        """Compare a result with its recomputation, excusing whatever another machine's arithmetic could explain.
-
-        Crafted weights can make any gradient or capacity depend on rounding, so no margin makes a verdict certain.
-        """
-        if (expected := await self._publish(own)) == result:
-            return Check.HOLDS
-        if own.found.collapsed:  # other machines may have gone on to steps that this one has not judged
-            return Check.UNKNOWN
-        audited = (own.found, own.ahead)
-        # Another machine's collapse changes the draws, so it may have recomputed any contribution.
-        wallets = own.found.facts.wallets
-        claimants = {wallets[peer] for found in audited for peer in found.claimants}
-        claimants |= {each.account for each in own.statements if each.offence}  # beyond MAX_PENALTIES
-        accused = {f"0x{number:040x}" for number in set(result.penalties) - set(expected.penalties)}
-        total, most = own.upper_bounds()
-        ran_model = any(found.recomputed or found.probed for found in audited)
-        if accused - claimants or result.total > total or not ran_model:
-            return Check.FALSE
-        try:
-            document = await asyncio.to_thread(settlements.fetch, self._ipfs, self.job_id, result)
-        except ContentNotFoundError:
-            return Check.WITHHELD
-        except settlements.InvalidSettlementError:
-            return Check.FALSE
-        return Check.FALSE if Counter(document.rewards()) - most else Check.UNKNOWN
 
     def _included(self, inputs: Inputs, within: Inputs | None = None) -> AsyncFetch:
         """Return a fetcher of exactly the files that a vote included, all of which `within` must also include."""
@@ -295,7 +266,7 @@ class TrainingJudge(Judge):
         previous, downloads.speed = settlements.SettlementDocument([]), facts.speed(spec)
         if facts.previous is not None:
             previous = await asyncio.to_thread(settlements.read, self._ipfs, facts.previous)
-            limit = 4 * STATE_VECTORS * parameter_count(spec) + settlements.MAX_CARRYOVER_BYTES
+            limit = 4 * STATE_VECTORS * spec.parameters + settlements.MAX_CARRYOVER_BYTES
             for cid in filter(None, (previous.carryover, previous.checkpoint)):
                 if not await downloads.require(File("", facts.previous.round, cid, limit)):
                     raise settlements.InvalidSettlementError(f"the previous result names the invalid file {cid}")
@@ -323,7 +294,7 @@ class TrainingJudge(Judge):
             if self._auditor is None:
                 job = suitability.fetch_job(self.services, self.job_id)
                 self._auditor = suitability.build_auditor(self.services, job, round_.store)
-            from hydra_node.training.engine.compute import cancellation_check  # imports torch
+            from hydra_node.training.engine.compute import cancellation_check  # loads the kernels
 
             # One step of very long samples must not keep this thread from the next vote.
             token = cancellation_check.set(partial(fetch, {}))
@@ -453,6 +424,14 @@ class TrainingJudge(Judge):
         if self._reported.get(kind) != text:
             self._reported[kind] = text
             self.services.report(kind, f"job {self.job_id}: {text}", {"job": self.job_id, **fields})
+
+
+def _witness(replays: Iterable[Replay], vote_id: int) -> int:
+    """Return a signed 64-bit number that only a voter who made these replays can compute for this vote."""
+    hasher = hashlib.sha256(b"hydra-audit-witness %d " % vote_id)
+    for replay in replays:
+        hasher.update(replay.fingerprint)
+    return int.from_bytes(hasher.digest()[:8], signed=True)
 
 
 def _has(bit: int, bitmap: int) -> bool:

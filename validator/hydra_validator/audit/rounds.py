@@ -14,7 +14,7 @@ from hydra_node.jobs.admission import roster
 from hydra_node.jobs.attestations import Attestations
 from hydra_node.jobs.job import swarm_id
 from hydra_node.jobs.rulings import arbiter_state
-from hydra_node.training.config.spec import TrainingSpec, parameter_count
+from hydra_node.training.config.spec import TrainingSpec
 from hydra_validator.audit.sampling import block_after
 from hydra_validator.watch import position
 
@@ -92,7 +92,7 @@ class Facts:
     def final_deadline(self, spec: TrainingSpec, trained_at: int) -> int:
         """Return the time after which the job ends despite missing work, given when its last step was posted."""
         grace = GRACE_WINDOWS * self.terms.post_seconds + GRACE_FRACTION * (trained_at - self.posts[0].time)
-        transfer = 8 * min(spec.round_steps, spec.steps) * parameter_count(spec) / self.speed(spec)
+        transfer = 8 * min(spec.round_steps, spec.steps) * spec.parameters / self.speed(spec)
         notice = self.job.notice_seconds - self.job.window  # the deployment's
         return min(self.job.work_end, trained_at + int(max(notice, grace) + transfer))
 

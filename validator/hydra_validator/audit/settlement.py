@@ -39,7 +39,7 @@ class Round:
     """A round to audit. `store` holds the carryover and checkpoint of `previous`. All methods block.
 
     `vetoed` is set only in a last resort, to the trainers that a quorum has `rejected`. That round pays the others'
-    attested work without running the model, so that no weights or samples can keep validators from agreeing.
+    attested work without running the model, so that audits which exhaust the validators cannot leave it unpaid.
     """
 
     spec: TrainingSpec
@@ -58,9 +58,9 @@ class Round:
         return found
 
     def rejected(self, fetch: Fetch, auditor: Auditor) -> set[str]:
-        """Return the trainers of which `auditor` has so far rejected a contribution to this round."""
+        """Return the trainers of which `auditor` has so far contradicted a contribution to this round."""
         claims = self.prepare(fetch).claims()
-        return {peer for digest, peer, claim in claims if auditor.has_rejected(digest, peer, claim.seed)}
+        return {peer for digest, peer in claims if auditor.has_contradicted(digest, peer)}
 
     def settle(self, fetch: Fetch, auditor: Auditor, progress: Callable[[int], None] = lambda step: None) -> Settlement:
         """Return the round's result. It settles only attested steps, since a rival of others may yet be attested."""
@@ -103,15 +103,12 @@ class Round:
         auditor.select(self.previous.checkpoint, found.new)
         try:
             invalid = found.judge(auditor, progress)
-            while invalid is not None:  # the draws change with the cut, and may then find an earlier collapse
+            if invalid is not None:  # the draws change with the cut, so the steps before it are judged again
                 step, plan_holds = found.new[invalid], auditor.state_digest(invalid) is not None
-                collapsed, probed, found = found.collapsed, found.probed, self.prepare(fetch, invalid)
-                found.probed = probed
+                found = self.prepare(fetch, invalid)
                 auditor.select(self.previous.checkpoint, found.new)
-                invalid = found.judge(auditor, progress)
-                if invalid is None and collapsed:
-                    found.reject_collapse(step)
-                elif invalid is None and found.rollback and plan_holds and found.steps == step.record.step:
+                found.judge(auditor, progress)
+                if found.rollback and plan_holds and found.steps == step.record.step:
                     found.blame(step)
             found.judge_voided(auditor, self.previous.checkpoint, progress)
         finally:
@@ -136,8 +133,7 @@ class Settlement:
         self.penalties = unpunished[:MAX_PENALTIES]
         unpaid = {peer for peer, account in carry.accounts.items() if any(p.accepted for p in account.periods.values())}
         self.awaited = ({peer for step in carry.open for peer in step.owed} | (unpaid & found.behind)) - cheats
-        trained = found.steps == found.spec.steps
-        finished = trained or carry.abandoned
+        finished = found.steps == found.spec.steps
         self.deadline = facts.final_deadline(found.spec, carry.progress_at) if finished else facts.job.work_end
         deserted = bool(facts.job.cancelled_at) and not (found.waiting() or found.behind or found.cause)
         done = (finished or deserted) and (not self.awaited or facts.time > self.deadline)
@@ -145,8 +141,7 @@ class Settlement:
         self._behind = found.behind - found.evidence.displaced if self.last else found.behind
         self.rewards = self._rewards()
         self.statements = tuple(self._statement(*each) for each in sorted(carry.accounts.items()))
-        ejected = facts.wallets if carry.abandoned else (peer for peer, each in carry.accounts.items() if each.ejected)
-        self.ejected = tuple(sorted(facts.wallets[peer] for peer in ejected))
+        self.ejected = tuple(sorted(facts.wallets[peer] for peer, each in carry.accounts.items() if each.ejected))
 
     @property
     def changes_anything(self) -> bool:
@@ -157,21 +152,6 @@ class Settlement:
         changed = (self.found.steps, now) != (self.previous.steps, before)
         changed |= self._carry.halted != self.found.was_halted
         return bool(changed or self.last or self.found.rollback or self.penalties)
-
-    def upper_bounds(self) -> tuple[int, Counter[str]]:
-        """Return the most wei that other verdicts on the same evidence could pay, in total and by address."""
-        total, most = sum(self.rewards.values()), Counter(self.rewards)
-        for each in self.statements:
-            account = self._carry.accounts[each.peer]
-            unpaid = sum(each.unpaid.values()) * self._facts.terms.rate_per_sample + int(account.withheld)
-            posted = (segment.payroll for segment in self.found.evidence.segments if segment.post.peer == each.peer)
-            payrolls = filter(None, (account.payroll, *posted)) if self.found.spec.browser_wait else ()
-            payees = {payee.account for payroll in payrolls for payee in payroll.payees}
-            total += unpaid
-            # Another verdict can also change whether the job ends, and thus how all of a gateway's pay is divided.
-            divided = int(each.for_browsers or 0) + int(account.kept) + self.rewards.get(each.account, 0)
-            most.update(dict.fromkeys({each.account, *payees}, unpaid + divided * bool(payees)))
-        return total, most
 
     def publish(self, auditor: Auditor, add: Callable[[Iterable[memoryview]], str]) -> tuple[Result, bytes]:
         """Store the result's files with `add`, which returns a CID. Return the result and its dag-cbor document."""

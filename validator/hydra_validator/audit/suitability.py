@@ -28,6 +28,7 @@ from hydra_validator.committee.retention import input_tag
 if TYPE_CHECKING:
     from hydra_validator.audit.replay import Auditor
 
+MAX_OPERATIONS_PER_SECOND = 2e11  # more than one processor core achieves
 _SLICE_SECONDS = 5
 
 
@@ -53,13 +54,13 @@ def checked_spec(services: Services, job_id: int) -> TrainingSpec:
 
 def fetch_job(services: Services, job_id: int) -> Job:
     """Download a job's inputs, unless they cannot fit this machine."""
-    # Imported lazily, so that an idle validator does not load torch.
+    # Imported lazily, so that an idle validator does not load the kernels.
     from hydra_node.training.engine.profiler import check_memory
 
     spec, ipfs = checked_spec(services, job_id), services.host.ipfs
     check_memory(spec, None)
     store = services.host.store
-    missing = {spec.dataset, spec.weights} - {"", *(str(tags.read(store, pin)[1]) for pin in store.pins())}
+    missing = {spec.dataset, spec.program} - {str(tags.read(store, pin)[1]) for pin in store.pins()}
     # The data of earlier jobs is never evicted for a new one.
     if missing and estimate.estimate(spec, math.inf, 2 * input_bytes(ipfs, spec), 0).disk_bytes > free_disk(store):
         raise UnsuitableJobError("not enough disk space")
@@ -67,10 +68,14 @@ def fetch_job(services: Services, job_id: int) -> Job:
 
 
 def build_auditor(services: Services, job: Job, store: Store) -> Auditor:
-    """Build a job's model and repeat its calibration."""
+    """Build a job's model, once this machine has passed the self-test and reproduced the sponsor's first gradient."""
+    from hydra_node.training.engine.compute import check_first_gradient
+    from hydra_node.training.engine.profiler import build_model_within_memory
     from hydra_validator.audit.replay import Auditor
 
-    return Auditor(job.task, job.samples, store, services.device)
+    model = build_model_within_memory(job.program, services.device)
+    check_first_gradient(model, job.samples)
+    return Auditor(model, job.samples, store)
 
 
 async def assess(services: Services, job_id: int, store: Store, thread: Executor) -> tuple[Auditor, float]:
@@ -84,7 +89,9 @@ async def assess(services: Services, job_id: int, store: Store, thread: Executor
         if trial:
             if job.spec.steps * job.spec.global_batch * job.terms.rate_per_sample > state.reward - state.validator_fee:
                 raise UnsuitableJobError("the reward does not cover the pay for all samples")
-            await _check_samples(services, job)
+            await services.workers.run(partial(_check_memory_ceiling, services, job), trial=True)
+            operations = await _mean_operations(services, job)
+            _check_window(job.spec, MAX_OPERATIONS_PER_SECOND / max(1.0, operations), state.window)
         work = partial(_measure, services, job, store, state.window if trial else None)
         return await services.workers.run(work, trial=trial)
 
@@ -94,33 +101,50 @@ def _check_size(services: Services, job_id: int) -> None:
     estimate.check_ceilings(services.watch.client.deployment.chain_id, spec, input_bytes(services.host.ipfs, spec))
 
 
-async def _check_samples(services: Services, job: Job) -> None:
-    """Read every sample that the job trains on, in time slices so that other trials can run in between."""
+def _check_memory_ceiling(services: Services, job: Job) -> None:
+    from hydra_node.training.engine.profiler import working_bytes
 
-    def scan() -> Iterator[object]:
-        yield from open_samples(services.host.ipfs, job.task).scan(job.spec)
+    estimate.check_ceilings(services.watch.client.deployment.chain_id, job.spec, 0, working_bytes(job.program))
+
+
+def _check_window(spec: TrainingSpec, samples_per_s: float, window: int) -> None:
+    needed = estimate.audit_window(spec, samples_per_s)
+    if needed > window:
+        raise UnsuitableJobError(f"an audit may take {needed:,} s, but the window is {window:,} s")
+
+
+async def _mean_operations(services: Services, job: Job) -> float:
+    """Check every sample that the job trains on, and return the counted operations of a sample's gradient.
+
+    Timing a few samples would miss rare ones that select a costly graph. The work is done in time slices, so that other
+    trials can run in between.
+    """
+    program = job.program
+    operations = samples = 0
+
+    def scan() -> Iterator[None]:
+        nonlocal operations, samples
+        for batch in open_samples(services.host.ipfs, program).scan(job.spec):
+            for micro_batch in program.micro_batches(batch):
+                operations += program.graphs[micro_batch.bucket].gradient.operations * micro_batch.samples
+            samples += len(batch)
+            yield
 
     def is_unfinished() -> bool:
         deadline = time.monotonic() + _SLICE_SECONDS
-        return any(time.monotonic() > deadline for _ in batches)
+        return any(time.monotonic() > deadline for _ in progress)
 
-    batches = scan()
+    progress = scan()
     while await services.workers.run(is_unfinished, trial=True):
         pass
+    return operations / (samples * program.manifest.micro_batch)
 
 
 def _measure(services: Services, job: Job, store: Store, window: int | None) -> tuple[Auditor, float]:
-    from hydra_node.training.engine.calibration import check_local_steps
-    from hydra_node.training.engine.compute import model_errors
-    from hydra_node.training.engine.profiler import activation_bytes, measure
+    from hydra_node.training.engine.profiler import measure
 
-    auditor, chain_id = build_auditor(services, job, store), services.watch.client.deployment.chain_id
-    speed = measure(auditor.model, job.spec, job.samples).samples_per_s
+    auditor = build_auditor(services, job, store)
+    samples_per_s = measure(auditor.model, job.samples)
     if window is not None:
-        activations = activation_bytes(auditor.model, job.task.largest(job.samples.draw_first(job.spec, 1)))
-        estimate.check_ceilings(chain_id, job.spec, activation_bytes=activations)
-        if (needed := estimate.audit_window(job.spec, speed)) > window:
-            raise UnsuitableJobError(f"an audit may take {needed:,} s, but the window is {window:,} s")
-        with model_errors():
-            check_local_steps(auditor.model, job.samples)
-    return auditor, estimate.audit_seconds(job.spec, speed)
+        _check_window(job.spec, samples_per_s, window)
+    return auditor, estimate.audit_seconds(job.spec, samples_per_s)

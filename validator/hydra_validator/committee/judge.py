@@ -18,7 +18,6 @@ from hydra_validator.rewards import split
 from hydra_validator.watch import Report, Watch
 
 MAX_REPORT_BYTES = 32_768
-WITNESS_TOLERANCE = 1000
 LOST_INPUT_DIVISOR = 2
 """Reduces a challenger's reimbursement if the jury lacks an input, since the challenger itself may have caused that."""
 H = TypeVar("H")

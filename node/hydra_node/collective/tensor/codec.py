@@ -2,13 +2,12 @@
 
 The producer of a contribution or result quantizes it once, and it remains a float32 vector. Packing quantized values is
 lossless, so digests, sums and votes work as for any other vector. Rounding is stochastic (Alistarh et al. 2017, QSGD)
-and seeded, so it is unbiased without any carried state, and auditors can tell which inputs lead to a given output.
+and seeded, so it is unbiased without any carried state, and an auditor's replay rounds to the same bits.
 """
 
 from typing import Literal, Protocol
 
 import numpy as np
-import numpy.typing as npt
 
 from hydra_node.collective.errors import MalformedMessageError
 from hydra_node.collective.tensor.vectors import DTYPE, Vector, raw
@@ -16,12 +15,10 @@ from hydra_node.collective.tensor.vectors import DTYPE, Vector, raw
 BLOCK = 128
 """Number of elements that share a scale."""
 _SCALE = np.dtype("<u2")  # bfloat16, so that its product with a level is exact in float32
-_SCALE_STEP = 2.0**-7  # the largest relative distance between two scales
 _MIN_SCALE = np.finfo(DTYPE).tiny  # some processors flush smaller numbers to zero
 
 Seed = tuple[int, int]
 """The vector's `packing.rounding_key`, and the chunk's offset in the vector."""
-Wide = npt.NDArray[np.float64]
 
 
 class Codec(Protocol):
@@ -29,9 +26,6 @@ class Codec(Protocol):
 
     def round(self, chunk: Vector, seed: Seed) -> None:
         """Quantize a chunk in place, identically on every machine. Non-finite values stay non-finite."""
-
-    def inputs(self, chunk: Vector, seed: Seed) -> tuple[Wide, Wide]:
-        """Return, for each element of a quantized chunk, the lowest and the highest input that rounds to it."""
 
     def pack(self, chunk: Vector) -> memoryview:
         """Serialize a quantized chunk losslessly, as `size(n)` bytes."""
@@ -55,10 +49,6 @@ class Fp32:
 
     def round(self, chunk: Vector, seed: Seed) -> None:
         """Do nothing: every value is representable."""
-
-    def inputs(self, chunk: Vector, seed: Seed) -> tuple[Wide, Wide]:
-        values = chunk.astype(np.float64)
-        return values, values
 
     def pack(self, chunk: Vector) -> memoryview:
         return raw(chunk)
@@ -89,13 +79,6 @@ class Blockwise:
         np.floor(levels, out=levels)
         np.clip(levels, -self._top, self._top, out=levels)
         chunk[:] = _dequantize(levels, scales)[: len(chunk)]
-
-    def inputs(self, chunk: Vector, seed: Seed) -> tuple[Wide, Wide]:
-        levels, scales = self._normalize(chunk)
-        low, limit = levels.astype(np.float64) - _dither(levels.shape, seed), self._top * (1 + _SCALE_STEP)
-        bounds = np.where(levels <= -self._top, -limit, low), np.where(levels >= self._top, limit, low + 1)
-        lowest, highest = ((bound * scales).reshape(-1)[: len(chunk)] for bound in bounds)
-        return lowest.astype(np.float64, copy=False), highest.astype(np.float64, copy=False)
 
     def pack(self, chunk: Vector) -> memoryview:
         levels, scales = self._normalize(chunk)

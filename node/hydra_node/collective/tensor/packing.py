@@ -1,20 +1,16 @@
 """Chunkwise quantization and serialization of vectors and their slices."""
 
 import io
-import math
 from collections.abc import Callable, Iterator, Sequence
 from typing import NamedTuple
 
 import numpy as np
-import numpy.typing as npt
 
 from hydra_node.collective.errors import MalformedMessageError
 from hydra_node.collective.tensor import vectors
 from hydra_node.collective.tensor.codec import Codec, Fp32
 from hydra_node.collective.tensor.piece import Fill
 from hydra_node.collective.tensor.vectors import Vector
-
-CHANCE_CROSSINGS = 4  # an arbitrarily small error can carry a few elements across a rounding boundary
 
 
 class VectorFormat(NamedTuple):
@@ -57,25 +53,6 @@ def quantize(vector: Vector, codec: Codec, key: int) -> Vector:
     for part in _chunks(len(result)):
         codec.round(result[part], (key, part.start))
     return result
-
-
-def input_distance(quantized: Vector, reference: npt.NDArray[np.floating], codec: Codec, key: int) -> float:
-    """Estimate the L2 distance between `reference` and the vector that was quantized; not finite if either is not.
-
-    Each element confines its input to an interval of some width w. Under stochastic rounding, an error e puts the
-    reference outside that interval by a distance d for which the mean of d (d + 2 w) lies between e^2 and 4/3 e^2. So
-    errors far below the quantization noise are measurable, and any valid encoding of `reference` has distance zero.
-    """
-    total, largest = 0.0, np.zeros(CHANCE_CROSSINGS)
-    with np.errstate(invalid="ignore", over="ignore"):
-        for part in _chunks(len(reference)):
-            low, high = codec.inputs(quantized[part], (key, part.start))
-            outside = np.maximum(np.maximum(low - reference[part], reference[part] - high), 0.0)
-            total += float(np.square(outside).sum())
-            if not isinstance(codec, Fp32):
-                terms = np.partition(np.append(2 * outside * (high - low), largest), -CHANCE_CROSSINGS)
-                total, largest = total + float(terms[:-CHANCE_CROSSINGS].sum()), terms[-CHANCE_CROSSINGS:].copy()
-    return math.sqrt(total)
 
 
 def pack(values: Vector, size: int, codec: Codec) -> memoryview:

@@ -6,16 +6,15 @@ import { campaignFacts, escrowBar, named, nothing, phase } from "./pages.js";
 import { plot, short } from "./plot.js";
 
 const VERDICTS = {
-  verified: "recomputed and correct",
+  verified: "replayed to the signed digest",
   undrawn: "not drawn for an audit",
-  inconclusive: "between the two tolerances",
   unauditable: "could not be recomputed",
-  contradicted: "recomputed and false",
-  diverged: "computed from a wrong state",
+  contradicted: "replayed to another digest",
+  misled: "computed from a wrong state",
   forwarded: "false, from a gateway's browsers",
   unposted: "never posted",
   forfeited: "after an offence",
-  capped: "after too many inconclusive audits",
+  vetoed: "found false by jurors in an unfinished audit",
   "false sum": "signed a false sum",
 };
 const REASONS = {

@@ -14,8 +14,6 @@ from hydra_node.training.engine.compute import FlatModel, Gradient
 from hydra_node.training.engine.diloco import contribution, inner_batches
 from hydra_node.training.optim.optimizers import Vector
 
-DRIFT = 2  # relative norm of the bias that `drift` adds, in reject thresholds
-INFLATION = 5  # relative error of `inflate`, in reject thresholds
 SLOW_SECONDS = 20.0
 
 
@@ -33,10 +31,6 @@ class StepInputs:
     samples: Samples
     average: Vector
     stale_parameters: Vector
-
-    @property
-    def reject(self) -> float:
-        return self.model.task.spec.tolerance.reject
 
     def compute(self, parameters: Vector, samples: Samples) -> Gradient:
         self.model.load(parameters)
@@ -60,11 +54,11 @@ def _random(inputs: StepInputs) -> Gradient:
 
 
 def _label_flip(inputs: StepInputs) -> Gradient:
-    spec, features, labels = inputs.model.task.spec, inputs.samples.features, inputs.samples.labels
-    if spec.model.family == "gpt":  # its tokens are its labels
-        return inputs.compute(inputs.parameters, replace(inputs.samples, features=spec.classes - 1 - features))
-    flipped = np.where(labels < 0, labels, labels.max(initial=0) - labels)
-    return inputs.compute(inputs.parameters, replace(inputs.samples, labels=flipped))
+    """Mirror the values of the program's last feed, which holds the targets, within their valid range."""
+    feed = inputs.model.program.manifest.feeds[-1]
+    tensors = dict(inputs.samples.tensors)
+    tensors[feed.name] = feed.minimum + feed.maximum - tensors[feed.name]
+    return inputs.compute(inputs.parameters, replace(inputs.samples, tensors=tensors))
 
 
 def _partial_batch(inputs: StepInputs) -> Gradient:
@@ -74,7 +68,7 @@ def _partial_batch(inputs: StepInputs) -> Gradient:
 def _skip_steps(inputs: StepInputs) -> Gradient:
     """Use zero gradients in the last tenth of the local steps, which momentum gives the least weight."""
     model, calls = inputs.model, itertools.count()
-    computed = len(inner_batches(model.task.spec, len(inputs.samples))) * 9 // 10
+    computed = len(inner_batches(model.program.spec, len(inputs.samples))) * 9 // 10
 
     def gradient(batch: Samples) -> Gradient:
         return model.gradient(batch) if next(calls) < computed else Gradient(np.zeros_like(inputs.parameters), 0.0)
@@ -83,29 +77,22 @@ def _skip_steps(inputs: StepInputs) -> Gradient:
 
 
 def _low_precision(inputs: StepInputs) -> Gradient:
-    """Compute the gradient from parameters and features truncated to bfloat16."""
-
-    def truncate(numbers: Vector) -> Vector:
-        if numbers.dtype != np.float32:
-            return numbers
-        return (np.ascontiguousarray(numbers).view(np.uint32) & np.uint32(0xFFFF0000)).view(np.float32)
-
-    return inputs.compute(
-        truncate(inputs.parameters), replace(inputs.samples, features=truncate(inputs.samples.features))
-    )
+    """Compute the gradient from parameters that are truncated to bfloat16."""
+    truncated = inputs.parameters.view(np.uint32) & np.uint32(0xFFFF0000)
+    return inputs.compute(truncated.view(np.float32), inputs.samples)
 
 
-def _drift(inputs: StepInputs) -> Gradient:
-    """Add a small bias in a fixed direction to the honest gradient."""
+def _bit_flip(inputs: StepInputs) -> Gradient:
+    """Flip the lowest bit of the largest element, or its sign if the job's codec would round that bit away."""
     honest = inputs.honest()
-    length = np.linalg.norm(honest.vector) * DRIFT * inputs.reject / np.sqrt(len(honest.vector))
-    return honest._replace(vector=honest.vector + np.float32(length))
+    bit = 0 if inputs.model.program.spec.codec == "fp32" else 31
+    honest.vector.view(np.uint32)[np.abs(honest.vector).argmax()] ^= np.uint32(1 << bit)
+    return honest
 
 
 ATTACKS: dict[str, Callable[[StepInputs], Gradient]] = {
     "sign-flip": _scaled(-1.0),
     "scale": _scaled(100.0),
-    "inflate": lambda inputs: _scaled(1 + INFLATION * inputs.reject)(inputs),  # too little to be clipped
     "random": _random,
     "stale": lambda inputs: inputs.compute(inputs.stale_parameters, inputs.samples),
     "label-flip": _label_flip,
@@ -113,7 +100,7 @@ ATTACKS: dict[str, Callable[[StepInputs], Gradient]] = {
     "partial-batch": _partial_batch,
     "skip-steps": _skip_steps,
     "low-precision": _low_precision,
-    "drift": _drift,
+    "bit-flip": _bit_flip,
     "slow": StepInputs.honest,
     **dict.fromkeys(PROTOCOL_ATTACKS, StepInputs.honest),
 }

@@ -1,4 +1,4 @@
-"""Packing is lossless, quantization is unbiased, and errors far below the quantization noise can be measured."""
+"""Packing is lossless, and quantization is unbiased."""
 
 import contextlib
 
@@ -10,14 +10,7 @@ from hypothesis.extra.numpy import arrays
 
 from hydra_node.collective.errors import MalformedMessageError
 from hydra_node.collective.tensor.codec import BLOCK, CODECS
-from hydra_node.collective.tensor.packing import (
-    VectorFormat,
-    count_packed,
-    input_distance,
-    pack,
-    quantize,
-    rounding_key,
-)
+from hydra_node.collective.tensor.packing import VectorFormat, count_packed, pack, quantize, rounding_key
 from hydra_node.collective.tensor.vectors import chunk_length
 
 LEVELS = {"int8": 127, "int4": 7}
@@ -77,24 +70,3 @@ def test_rounding_is_unbiased_deterministic_and_independent_between_vectors() ->
 
 def test_packed_sizes() -> None:
     assert [CODECS[name].size(25_600) for name in ("fp32", "int8", "int4")] == [102_400, 26_000, 13_200]
-
-
-@pytest.mark.parametrize("name", CODECS)
-@pytest.mark.parametrize("error", [0.0, 2e-3, 0.03, 0.3, 3.0])
-def test_the_error_before_quantization_is_recovered(name: str, error: float) -> None:
-    noise = error * np.random.default_rng(2).standard_normal(len(NORMAL)).astype("<f4")
-    distance = input_distance(quantize(NORMAL + noise, CODECS[name], 5), NORMAL, CODECS[name], 5)
-    assert distance == pytest.approx(float(np.linalg.norm(noise)), rel=0.2, abs=1e-4)
-
-
-def test_rounding_differently_is_an_error() -> None:
-    """Otherwise a trainer could bias every element by up to one level."""
-    distance = input_distance(quantize(NORMAL, CODECS["int4"], 6), NORMAL, CODECS["int4"], 5)
-    assert distance > 0.1 * np.linalg.norm(NORMAL)
-
-
-def test_a_chance_crossing_in_a_short_vector_is_no_larger_than_its_cause() -> None:
-    codec, values = CODECS["int4"], np.array([7, 0.5], "<f4")
-    quantized = quantize(values, codec, 0)
-    reference = np.array([7, codec.inputs(quantized, (0, 0))[0][1] - 1e-5])
-    assert input_distance(quantized, reference, codec, 0) == pytest.approx(1e-5)
