@@ -2,7 +2,9 @@
 
 import io
 from pathlib import Path
+from typing import NamedTuple
 
+import numpy as np
 from PIL import Image
 
 from hydra_node.datasets import features, local, sharded
@@ -13,7 +15,6 @@ from hydra_node.storage.errors import ContentNotFoundError
 from hydra_node.storage.ipld import dag, unixfs
 from hydra_node.storage.ipld.cid import Cid, Codec
 from hydra_node.storage.ipld.filesystem import import_tree
-from hydra_node.training.data.samples import Samples
 
 SCHEMA = Schema("u1", (2, 2), 16, 10)
 
@@ -70,10 +71,17 @@ def create(source, **options) -> tuple[sharded.Dataset, str]:
     return sharded.open_dataset(ipfs, cid), "\n".join(lines)
 
 
-def load(content, cid: Cid, **options) -> Samples:
+class Arrays(NamedTuple):
+    """The encoded rows of a dataset."""
+
+    features: np.ndarray
+    labels: np.ndarray
+
+
+def load(content, cid: Cid, **options) -> Arrays:
     """Return all of a dataset's features and labels."""
     data = sharded.open_dataset(content, cid, **options)
-    return Samples(*features.to_features(data.columns, list(data)))
+    return Arrays(*features.to_features(data.columns, list(data)))
 
 
 def named_values(data: sharded.Dataset) -> dict[str, list]:

@@ -28,11 +28,11 @@ from hydra_node.devnet import chains
 from hydra_node.devnet.embedded.accounts import dev_accounts
 from hydra_node.host import Host
 from hydra_node.storage.blockstore.store import BlockStore
-from hydra_node.training.config.presets import digits_spec
 from hydra_node.training.config.spec import TrainingSpec
 from tests.support.chain.committee import decide, form_committee
 from tests.support.chain.history import wait_for_event
 from tests.support.chain.snapshots import deployed_chain
+from tests.support.training.programs import digits_program, publish
 
 HYDRA = 10**18
 SPONSOR, VALIDATOR = 1, 2
@@ -235,14 +235,15 @@ def wallet(account: int) -> Wallet:
     return Wallet.from_key(dev_accounts(chains.DEV_MNEMONIC, account + 1)[account].key)
 
 
-def job_spec(world: World, steps: int) -> TrainingSpec:
-    spec = digits_spec(world.add_dataset(), seed=4, steps=steps, round_steps=ROUND_STEPS)
-    return spec.model_copy(update={"global_batch": 60})
+def job_spec(world: World, steps: int, **fields: Any) -> TrainingSpec:
+    """Add a digits dataset and a program to the sponsor's store, and return the spec of a job on them."""
+    defaults = {"seed": 4, "steps": steps, "round_steps": ROUND_STEPS, "global_batch": 60}
+    return publish(world.host.ipfs, digits_program(world.add_dataset(), **defaults | fields)).spec
 
 
 async def begin(world: World, steps: int, *accounts: int, **options: Any) -> tuple[int, list[TrainerProcess]]:
     """Start trainers, open a job once they are waiting, and return its ID and the trainers."""
-    spec = (await asyncio.to_thread(job_spec, world, steps)).model_copy(update={"min_trainers": len(accounts)})
+    spec = await asyncio.to_thread(job_spec, world, steps, min_trainers=len(accounts))
     trainers = [await world.train(account, **options) for account in accounts]
     for trainer in trainers:
         await trainer.wait_for(is_("waiting"))

@@ -7,17 +7,15 @@ import sys
 from pathlib import Path
 from typing import Any
 
-from sklearn.datasets import load_digits
-
 from hydra_node.collective.options import Options
 from hydra_node.collective.runtime.driver import Collective
 from hydra_node.host import Host
 from hydra_node.training.config.spec import parse
-from hydra_node.training.data.samples import for_spec
 from hydra_node.training.engine.metrics import step_metrics
+from hydra_node.training.engine.program import load_program
 from hydra_node.training.engine.workload import StepReport, TrainingWorkload, WorkerOptions
 from hydra_node.training.journal.journal import Journal
-from hydra_node.training.tasks.registry import load_task
+from tests.support.training.digits import digits_samples
 
 
 def report(kind: str, **values: Any) -> None:
@@ -36,8 +34,8 @@ def save(workload: TrainingWorkload, path: Path) -> None:
 async def main(options: dict[str, Any]) -> None:
     report("imported")
     spec = parse(options["spec"].encode())
-    digits = load_digits()
-    samples = for_spec(spec, digits.images[: options["count"]], digits.target[: options["count"]])
+    program = load_program(spec, Path(options["program"]).iterdir())
+    samples = digits_samples(0, options["count"])
     swarm = hashlib.sha256(options["swarm"].encode()).digest()
     async with Host.start(
         Path(options["folder"]), listen=options.get("listen", "127.0.0.1:0"), bootstrap=options["bootstrap"]
@@ -46,7 +44,7 @@ async def main(options: dict[str, Any]) -> None:
         with (
             Journal(Path(options["folder"], "journal")) as journal,
             TrainingWorkload(
-                load_task(spec), samples, host.peer_id, options=worker, journal=journal, observer=observe
+                program, samples, host.peer_id, options=worker, journal=journal, observer=observe
             ) as workload,
         ):
             members = Options(
