@@ -11,7 +11,7 @@ class Telemetry:
     """A worker's untrusted report on one step, sent to the leader.
 
     Attributes:
-        samples: Local batch size.
+        samples: Local batch size, including any padding that takes as long as real samples.
         compute_seconds: Wall time spent on those samples, including CPU throttling.
         wait_seconds: Time spent waiting for other workers in the previous step.
         overhead_seconds: Time that does not depend on the batch size.

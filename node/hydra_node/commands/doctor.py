@@ -58,12 +58,13 @@ def doctor(
 ) -> None:
     """Diagnose setup problems.
 
-    Checks disk space, wallets, chain, clock, balances, ports and peers. Exits with status 1 if any check fails.
+    Checks disk space, arithmetic, wallets, chain, clock, balances, ports and peers. Exits with status 1 if any fails.
 
     Example: hydra-node doctor --listen 0.0.0.0:4001
     """
     findings = [
         run_check("disk", lambda: check_disk(data_dir or home())),
+        run_check("arithmetic", check_arithmetic),
         run_check("keys", lambda: check_keys(account.keystore_folder)),
         *check_chain(account),
     ]
@@ -96,6 +97,14 @@ def check_disk(folder: Path) -> str:
     if free < MIN_FREE_BYTES:
         raise UnhealthyError(f"only {free / 1e9:.1f} GB free at {existing}", expected=f"{MIN_FREE_BYTES / 1e9:.0f} GB")
     return f"{free / 1e9:.0f} GB free at {existing}"
+
+
+def check_arithmetic() -> str:
+    """Check that the CPU reproduces the known results of the exact arithmetic, on which a trainer stakes."""
+    from hydra_node.exact import graph, self_test
+
+    self_test.check("cpu")
+    return f"the CPU passes the self-test of version {graph.VERSION}"
 
 
 def check_kubo(api: str) -> str:

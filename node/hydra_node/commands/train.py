@@ -8,7 +8,6 @@ from typing import Annotated
 import typer
 
 from hydra_node.chain.enums import Kind, Role
-from hydra_node.chain.finality import LOCAL_CHAINS
 from hydra_node.console import session
 from hydra_node.console.jobs import confirm_stake, require_job
 from hydra_node.console.node_options import WorkerNodeOptions
@@ -32,8 +31,9 @@ def stake_and_train(
     min_pay: Annotated[
         str, typer.Option("--min-pay", help="With --job auto, skip jobs that pay less per hour of computation.")
     ] = "0.1 HYDRA",
+    threads: Annotated[int, typer.Option("--threads", min=1, max=1024, help="CPU threads that compute.")] = 1,
     cpu_limit: Annotated[
-        float, typer.Option("--cpu-limit", min=0.01, max=1.0, help="Maximum fraction of time spent computing.")
+        float, typer.Option("--cpu-limit", min=0.01, max=1.0, help="Maximum fraction of time that each thread computes.")
     ] = 1.0,
     memory_limit: Annotated[
         float | None, typer.Option("--memory-limit", min=1, help="Memory limit in MB. Default: unlimited.")
@@ -43,15 +43,6 @@ def stake_and_train(
     on_battery: Annotated[
         bool, typer.Option("--on-battery/--not-on-battery", help="Keep training on battery power.")
     ] = False,
-    self_audit: Annotated[
-        bool | None,
-        typer.Option(
-            "--self-audit/--no-self-audit",
-            help="Check each gradient before signing it, against weights crafted to get you slashed. Takes two to"
-            " three times the computation. Default: on, except on devnets.",
-            show_default=False,
-        ),
-    ] = None,
     adversary: Annotated[
         str, typer.Option("--adversary", hidden=True, help="Simulate an attack, such as sign-flip@75 (devnets only).")
     ] = "",
@@ -92,14 +83,13 @@ def stake_and_train(
         text = f"queued for this wallet's trainer (process {running[0]}), which uses its own limits"
         output.event("queued", text, pid=running[0])
         return
-    # Importing torch takes seconds, so wallet and chain errors are reported first.
+    # Loading the kernels takes seconds, so wallet and chain errors are reported first.
+    from hydra_node.exact.self_test import choose_device
     from hydra_node.trainer.agent import TrainerOptions
     from hydra_node.trainer.availability import Availability, TimeRange
     from hydra_node.trainer.scheduler import train
-    from hydra_node.training.engine.compute import resolve_device
     from hydra_node.training.engine.workload import WorkerOptions
 
-    resolve_device(device)
     options = TrainerOptions(
         folder=folder,
         job_id=None if job == "auto" else int(job),
@@ -107,10 +97,10 @@ def stake_and_train(
         min_pay=positive_amount(min_pay),
         worker=WorkerOptions(
             cpu_limit=cpu_limit,
-            device=device,
+            device=choose_device(device),
             memory_limit=None if memory_limit is None else int(memory_limit * 1e6),
             adversary=session.load_adversary("trainer", adversary) if adversary else None,
-            self_audit=client.deployment.chain_id not in LOCAL_CHAINS if self_audit is None else self_audit,
+            threads=threads,
         ),
         availability=Availability(TimeRange.parse(hours) if hours else None, on_battery),
         follow=follow,

@@ -45,9 +45,7 @@ from hydra_node.trainer.session import TrainingSession
 from hydra_node.training.config.spec import TrainingSpec, describe_model, vector_format
 from hydra_node.training.data.samples import InvalidSamplesError
 from hydra_node.training.engine import profiler
-from hydra_node.training.engine.calibration import check_calibration, check_local_steps
-from hydra_node.training.engine.compute import ModelFailedError, model_errors, single_threaded
-from hydra_node.training.engine.self_audit import SELF_AUDIT_PASSES
+from hydra_node.training.engine.compute import check_first_gradient
 from hydra_node.training.engine.workload import RemoteGradient, StepReport, WorkerOptions
 from hydra_node.training.journal.journal import Journal
 from hydra_node.training.journal.payroll import payroll_path
@@ -91,7 +89,7 @@ class TrainerOptions:
         job_id: Job to train. None resumes an unfinished job, else takes the newest open one, else waits for one.
         stake: Unallocated stake to reach before joining, in wei; 0 leaves the stake unchanged.
         min_pay: Without a `job_id`, skip jobs that pay less per hour of computation, in wei.
-        worker: Device, CPU limit and memory limit.
+        worker: Device, threads, CPU limit and memory limit.
         availability: When this machine may train.
         job_timeout: Maximum wait for a job to open, in seconds.
         follow: Leave jobs that stall, take none while paused, and treat `stake` as the total for all jobs.
@@ -194,6 +192,8 @@ class Trainer:
         Raises:
             NoOpenJobError: No job opened within `job_timeout`.
             InvalidJobError: The job does not exist, or its spec contradicts its on-chain terms.
+            SelfTestError: This machine's arithmetic is wrong.
+            GradientMismatchError: This machine does not reproduce the job's first gradient.
             RegistrationError: The wallet cannot stake or join the job.
             BannedError: The trainer failed an audit.
             HydraError: An unrecoverable chain, storage or collective error.
@@ -327,29 +327,24 @@ class Trainer:
 
     async def _benchmark(self, job: Job, *, is_new: bool) -> None:
         """Report throughput, and fail before the stake is locked if the job does not suit this machine."""
-
-        def measure() -> profiler.Profile:
-            single_threaded()
-            worker = self._options.worker
-            model = profiler.build_model_within_memory(job.task, job.samples, worker.device, worker.memory_limit)
-            check_calibration(model, job.samples)
-            speed = profiler.measure(model, job.spec, job.samples)
-            passes = SELF_AUDIT_PASSES if worker.self_audit and job.spec.audit_rate else 1
-            speed = speed._replace(samples_per_s=speed.samples_per_s / passes)
-            if is_new and self._options.job_id is None:
-                needs = (job.spec.global_batch, speed.samples_per_s, self._options.min_pay)
-                registration.require_worthwhile(self._client, job.job_id, *needs)
-            if is_new:
-                with model_errors():
-                    check_local_steps(model, job.samples)
-            return speed
-
-        speed = await asyncio.to_thread(measure)
+        speed = await asyncio.to_thread(self._check_and_measure, job)
         release_freed_memory()
-        self._samples_per_s = speed.samples_per_s
-        text = f"job {job.job_id}: {speed.samples_per_s:,.1f} samples/s, micro-batch size {speed.micro_batch_size}"
-        fields = {"samples_per_s": round(speed.samples_per_s, 1), "at_once": speed.micro_batch_size}
-        self._report("benchmark", text, fields)
+        if is_new and self._options.job_id is None:
+            needs = (job.spec.global_batch, speed, self._options.min_pay)
+            await asyncio.to_thread(registration.require_worthwhile, self._client, job.job_id, *needs)
+        self._samples_per_s = speed
+        text = f"job {job.job_id}: reproduced the sponsor's first gradient; {speed:,.1f} samples/s"
+        self._report("benchmark", text, {"samples_per_s": round(speed, 1)})
+
+    def _check_and_measure(self, job: Job) -> float:
+        """Check that this machine computes the right bits, since one wrong bit is slashed. Return its samples/s."""
+        worker = self._options.worker
+        # Building the model runs the self-test of its device.
+        model = profiler.build_model_within_memory(
+            job.program, worker.device, worker.memory_limit, threads=worker.threads
+        )
+        check_first_gradient(model, job.samples)
+        return profiler.measure(model, job.samples)
 
     async def _work(self, job: Job, monitor: JobMonitor) -> None:
         """Train whenever the job and the machine allow it, until canceled. A rollback can undo the last step."""
@@ -405,7 +400,7 @@ class Trainer:
                 try:
                     stops = availability.until(allowed=False), self._until_stalled(job)
                     finished = await race(session.run(), *stops) == job.spec.steps
-                except (ModelFailedError, InvalidSamplesError, *INVALID_DATA) as error:
+                except (InvalidSamplesError, *INVALID_DATA) as error:
                     # Exiting would let the sponsor keep the pay for this trainer's earlier work.
                     text = f"job {job.job_id} cannot be trained further: {error}"
                     self._report("job_failed", text, {"job": job.job_id})

@@ -70,7 +70,7 @@ class CheckpointManager:
         await asyncio.to_thread(self._store, step, parameters, {"step": step, **self.metrics})
 
     def _store(self, step: int, parameters: Vector, fields: dict[str, object]) -> None:
-        cid = str(self._ipfs.add(checkpoint_buffers(self._job.task, parameters, step)))
+        cid = str(self._ipfs.add(checkpoint_buffers(self._job.program, parameters, step)))
         self._rotate(step, cid)
         self._report("checkpoint", "", fields | {"checkpoint": cid})
 
@@ -91,7 +91,7 @@ class CheckpointManager:
 
     def finish(self, training: TrainState) -> str:
         """Store the final model, persist its CID and return it."""
-        cid = str(self._ipfs.add(checkpoint_buffers(self._job.task, training.parameters, training.step)))
+        cid = str(self._ipfs.add(checkpoint_buffers(self._job.program, training.parameters, training.step)))
         self._ipfs.publish(Cid.parse(cid))
         with atomic_write(self._finished) as file:
             file.write(cid.encode())

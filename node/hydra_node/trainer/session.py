@@ -99,7 +99,7 @@ class TrainingSession:
             return job.spec.steps
         workload = await asyncio.to_thread(
             TrainingWorkload,
-            job.task,
+            job.program,
             job.samples,
             self._host.peer_id,
             options=self._worker,

@@ -32,7 +32,7 @@ def test_samples_come_in_manifest_order(memory, manifest):
     )
     assert loaded.features.dtype == np.float32
     np.testing.assert_array_equal(loaded.labels, expected)
-    assert len(loaded) == len(manifest) == 4
+    assert len(loaded.labels) == len(manifest) == 4
 
 
 def test_manifest_links_only_the_payloads_that_it_lists(memory, manifest):

@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import logging
+import math
 import threading
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -10,6 +11,8 @@ from concurrent.futures import CancelledError, ThreadPoolExecutor
 from dataclasses import dataclass
 from functools import partial
 from typing import NamedTuple, Protocol, Self, TypeVar
+
+import numpy as np
 
 from hydra_node.batching.telemetry import Telemetry
 from hydra_node.collective.member import Member
@@ -26,19 +29,17 @@ from hydra_node.training.config.spec import vector_format
 from hydra_node.training.data.sampler import Sampler
 from hydra_node.training.data.sampler_state import InvalidPlanError, length
 from hydra_node.training.data.samples import Samples, SampleSource
-from hydra_node.training.engine.compute import FlatModel, Gradient, cancellation_check, model_errors, single_threaded
-from hydra_node.training.engine.diloco import contribution, inner_batches, local_batch, typical_share
-from hydra_node.training.engine.evaluate import EvalResult, evaluate_batch
+from hydra_node.training.engine.compute import FlatModel, Gradient, Score, cancellation_check
+from hydra_node.training.engine.diloco import contribution, inner_batches, local_batch
+from hydra_node.training.engine.evaluate import EvalResult
 from hydra_node.training.engine.planner import Planner, SamplerPlanValidator
 from hydra_node.training.engine.profiler import build_model_within_memory
-from hydra_node.training.engine.self_audit import SelfAudit
+from hydra_node.training.engine.program import Program
 from hydra_node.training.engine.state import InvalidStateError, TrainState
 from hydra_node.training.journal.journal import InvalidJournalError, Journal, JournalEntry, JournalView
 from hydra_node.training.optim.optimizers import Vector
-from hydra_node.training.tasks.base import Loss, Task
 
 MAX_LOCAL_OVERHEAD = 0.9  # of the time that a contribution of local steps takes
-EVALUATION_SPLIT = 4  # evaluation batches per inner batch
 
 _T = TypeVar("_T")
 _log = logging.getLogger(__name__)
@@ -49,11 +50,11 @@ class StepMismatchError(HydraError):
 
 
 class InvalidLimitError(HydraError):
-    """The CPU limit is out of range."""
+    """The CPU limit or the number of threads is out of range."""
 
 
 class Timing(NamedTuple):
-    """A computation's start and end in Unix time, and its thread's CPU seconds, which exclude other load."""
+    """A computation's start and end in Unix time, and its CPU seconds per thread, which exclude other load."""
 
     started: float
     ended: float
@@ -100,11 +101,11 @@ class WorkerOptions:
     """Resource limits and device of a worker.
 
     Attributes:
-        cpu_limit: Fraction of one CPU core to use, in (0, 1]; enforced by sleeping after each computation.
+        cpu_limit: Fraction of each thread's core to use, in (0, 1]; enforced by sleeping after each computation.
         adversary: Injects faults. For tests and development networks only.
-        device: Torch device that computes gradients, or "auto".
-        memory_limit: Maximum resident memory of the process in bytes; enforced by reducing the micro-batch size.
-        self_audit: Whether to check each gradient against crafted weights, for two to three times the computation.
+        device: Where gradients are computed: "cpu", "auto" or a GPU.
+        memory_limit: Maximum resident memory of the process in bytes; a job that needs more is refused.
+        threads: CPU threads that compute gradients and optimizer steps.
         remote: Computes a step's gradient with the help of other devices, given the step, the model and the samples.
     """
 
@@ -112,12 +113,20 @@ class WorkerOptions:
     adversary: FaultInjector | None = None
     device: str = "cpu"
     memory_limit: int | None = None
-    self_audit: bool = False
+    threads: int = 1
     remote: RemoteGradient | None = None
 
     def __post_init__(self) -> None:
         if not 0.0 < self.cpu_limit <= 1.0:
             raise InvalidLimitError(f"invalid CPU limit {self.cpu_limit}", expected="above 0, at most 1")
+        if self.threads < 1:
+            raise InvalidLimitError(f"invalid number of threads {self.threads}", expected="at least 1")
+
+    def cpu_seconds(self) -> float:
+        """Read a clock that counts the CPU time of the calling thread's computations, divided by `threads`."""
+        if self.threads == 1:
+            return time.thread_time()
+        return time.process_time() / self.threads  # the calling thread's own clock would miss its helpers
 
     def pause_after(self, busy: float) -> float:
         """Return the seconds to sleep after `busy` seconds of computation."""
@@ -128,7 +137,7 @@ Observer = Callable[[StepReport], None]  # called for each committed step; must 
 
 
 class TrainingWorkload:
-    """`Workload` that trains a task on `samples`. Use it as a context manager, since it owns a worker thread.
+    """`Workload` that trains a program on `samples`. Use it as a context manager, since it owns a worker thread.
 
     Gradient computation, optimizer steps and journal writes run in that thread to keep the event loop responsive.
     `computed` counts the samples of its contributions, whether committed or not. The caller may set `evaluation`,
@@ -137,7 +146,7 @@ class TrainingWorkload:
 
     def __init__(
         self,
-        task: Task,
+        program: Program,
         samples: SampleSource,
         me: str,
         *,
@@ -146,7 +155,7 @@ class TrainingWorkload:
         observer: Observer | None = None,
         rollbacks: int = 0,
     ) -> None:
-        self.spec = spec = task.spec
+        self.spec = spec = program.spec
         self.lineage: Callable[[], Sequence[Entry]] = tuple
         self._format = vector_format(spec)
         self._samples = samples
@@ -157,8 +166,9 @@ class TrainingWorkload:
         self._observer = observer
         self._sampler = Sampler.after_rollbacks(spec.seed, len(samples), rollbacks)
         self._planner = Planner(spec.shares, spec.global_batch)
-        self._model = build_model_within_memory(task, samples, self._options.device, self._options.memory_limit)
-        self._self_audit = SelfAudit(self._model)
+        self._model = build_model_within_memory(
+            program, self._options.device, self._options.memory_limit, threads=self._options.threads
+        )
         self.training = TrainState.start(spec, self._model)
         self.computed = 0
         self.evaluation: Evaluation | None = None
@@ -168,7 +178,7 @@ class TrainingWorkload:
         self._contributed_at = self._applied_at = time.monotonic()
         self._wait_seconds = self._apply_seconds = self._overhead_seconds = 0.0
         self._state_lock = threading.Lock()
-        self._thread = ThreadPoolExecutor(1, thread_name_prefix="training", initializer=single_threaded)
+        self._thread = ThreadPoolExecutor(1, thread_name_prefix="training")
 
     def __enter__(self) -> Self:
         self._thread.submit(self._warm_up)
@@ -197,7 +207,7 @@ class TrainingWorkload:
             )
         started = time.monotonic()
         count = length(ranges)
-        computed, timing = await self._in_thread(lambda: _timed(lambda: self._compute(ranges, self._options.remote)))
+        computed, timing = await self._in_thread(partial(self._compute_timed, ranges))
         if count:
             await self._in_thread(lambda: self._save_contribution(step, computed.vector))
             await asyncio.sleep(self._options.pause_after(timing.cpu))
@@ -206,17 +216,25 @@ class TrainingWorkload:
             self._losses, self._timings = {step: computed.loss}, {step: timing}
             self.computed += count
         self._contributed_at = time.monotonic()
-        spent = self._contributed_at - started
-        fixed = self._overhead_seconds * len(inner_batches(self.spec, count))
-        # Fixed cost that is reported as compute time makes a small batch look slow, so that it shrinks further.
-        most = MAX_LOCAL_OVERHEAD * spent if self.spec.local else spent / 2
-        slowdown = spent / timing.cpu if self.spec.local and timing.cpu else 1 / self._options.cpu_limit
-        overhead = min(fixed * slowdown, most) if count else spent
-        return Contribution(
-            computed.vector,
-            count,
-            Telemetry(count, spent - overhead, self._wait_seconds, self._apply_seconds + overhead),
-        )
+        return Contribution(computed.vector, count, self._telemetry(count, self._contributed_at - started, timing))
+
+    def _telemetry(self, count: int, spent: float, timing: Timing) -> Telemetry:
+        """Describe a contribution of `count` samples that took `spent` seconds, so that the leader can size the next.
+
+        A small batch must not look slow, or it would shrink further. Fixed costs are therefore reported apart, and the
+        samples that only fill the last micro-batch are counted, since they take as long as real ones.
+        """
+        if not count:
+            return Telemetry(0, 0.0, self._wait_seconds, self._apply_seconds + spent)
+        batches = inner_batches(self.spec, count)
+        micro_batch = self._model.program.manifest.micro_batch
+        padded = sum(math.ceil(len(batch) / micro_batch) * micro_batch for batch in batches)
+        fixed = self._overhead_seconds * len(batches)
+        if self.spec.local and timing.cpu:
+            overhead = min(fixed * spent / timing.cpu, MAX_LOCAL_OVERHEAD * spent)
+        else:
+            overhead = min(fixed / self._options.cpu_limit, spent / 2)
+        return Telemetry(padded, spent - overhead, self._wait_seconds, self._apply_seconds + overhead)
 
     async def apply(self, committed: CommittedStep) -> bytes:
         """Apply and journal a committed step, and return the new state digest."""
@@ -239,20 +257,19 @@ class TrainingWorkload:
 
     async def evaluate(self, parameters: Vector, samples: SampleSource) -> EvalResult:
         """Evaluate `parameters` on the training model, one micro-batch at a time so that steps can run in between."""
-        size = self._model.micro_batch_size
-        if self.spec.local:  # it then runs during the all-reduces, each of which may have to wait for a few batches
-            size = min(size, max(1, typical_share(self.spec) // self.spec.inner_steps // EVALUATION_SPLIT))
-        batches, losses = samples.batches(size), []
+        batches = samples.batches(self._model.program.manifest.micro_batch)
 
-        def next_loss() -> Loss | None:
-            if (batch := next(batches, None)) is None:
+        def score_next() -> Score | None:
+            batch = next(batches, None)
+            if batch is None:
                 return None
             self._model.load(parameters)
-            return evaluate_batch(self._model, batch)
+            return self._model.score(batch)
 
-        while loss := await self._in_thread(next_loss):
-            losses.append(loss)
-        return EvalResult.of(losses)
+        scores = []
+        while score := await self._in_thread(score_next):
+            scores.append(score)
+        return EvalResult.of(scores)
 
     async def state(self) -> tuple[int, memoryview]:
         """Return the next step and the serialized state, without waiting for a running gradient computation."""
@@ -260,7 +277,8 @@ class TrainingWorkload:
 
     async def restore(self, step: int, state: memoryview) -> bytes:
         """Load a state saved before `step` and return its digest; raise InvalidStateError for any other state."""
-        restored = await self._in_thread(lambda: TrainState.from_bytes(self.spec, state))
+        model = self._model
+        restored = await self._in_thread(lambda: TrainState.from_bytes(model.program, state, model.threads))
         if restored.step != step:
             raise InvalidStateError(f"received a state for step {restored.step}", expected=f"step {step}")
         self.training = restored
@@ -279,23 +297,38 @@ class TrainingWorkload:
             return state.step, state.to_bytes()
 
     def _warm_up(self) -> None:
-        """Warm up torch, then measure the fixed overhead of a gradient computation."""
-        self._compute(((0, min(self.spec.global_batch, self._model.micro_batch_size, 32)),))
-        # CPU time, because load during this one measurement would otherwise cost the trainer samples in every step.
-        self._overhead_seconds = min(_timed(lambda: self._compute(((0, 1),)))[1].cpu for _ in range(3))
+        """Load the kernels, then measure what a contribution costs apart from its micro-batches."""
+        samples = self._samples.draw_first(self.spec, 1)
+        self._model.gradient(samples)
+        no_samples = samples.take(np.arange(0))
+        times = []
+        for _ in range(3):
+            # CPU time, because load during this one measurement would otherwise cost the trainer samples in every step.
+            started = self._options.cpu_seconds()
+            self._model.load(self.training.parameters)
+            computed = contribution(self._model, samples, 0, lambda _: self._model.gradient(no_samples))
+            quantize(computed.vector, self._format.codec, 0)
+            times.append(self._options.cpu_seconds() - started)
+        self._overhead_seconds = min(times)
 
-    @model_errors()
-    def _compute(self, ranges: Ranges, remote: RemoteGradient | None = None) -> Gradient:
+    def _compute_timed(self, ranges: Ranges) -> tuple[Gradient, Timing]:
+        started = time.time()
+        cpu_started = self._options.cpu_seconds()
+        computed = self._compute(ranges)
+        return computed, Timing(started, time.time(), self._options.cpu_seconds() - cpu_started)
+
+    def _compute(self, ranges: Ranges) -> Gradient:
+        step, options = self.training.step, self._options
         samples = local_batch(self.spec, self._samples, self._sampler, ranges)
-        step, adversary = self.training.step, self._options.adversary
         self._model.load(self.training.parameters)
-        if remote:  # closing must not wait for other devices
-            cancellation_check.set(self._require_open)
-        honest = partial(contribution, gradient=remote and partial(remote, step, self._model))
-        vector, loss = (adversary.contribution if adversary else honest)(self._model, samples, step)
-        if self._options.self_audit and not (adversary or remote):
-            vector = self._self_audit.confirm(samples, vector, step)
-        return Gradient(quantize(vector, self._format.codec, rounding_key(step, ranges)), loss)
+        if options.adversary is not None:
+            computed = options.adversary.contribution(self._model, samples, step)
+        elif options.remote is not None:
+            cancellation_check.set(self._require_open)  # closing must not wait for other devices
+            computed = contribution(self._model, samples, step, partial(options.remote, step, self._model))
+        else:
+            computed = contribution(self._model, samples, step)
+        return Gradient(quantize(computed.vector, self._format.codec, rounding_key(step, ranges)), computed.loss)
 
     def _require_open(self) -> None:
         if self._closed:
@@ -392,8 +425,3 @@ class TrainingWorkload:
     async def _in_thread(self, work: Callable[[], _T]) -> _T:
         # Shielded so that a canceled step still completes and the state and journal stay consistent.
         return await asyncio.shield(asyncio.get_running_loop().run_in_executor(self._thread, work))
-
-
-def _timed(work: Callable[[], _T]) -> tuple[_T, Timing]:
-    started, cpu = time.time(), time.thread_time()
-    return work(), Timing(started, time.time(), time.thread_time() - cpu)

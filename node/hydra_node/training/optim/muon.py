@@ -1,11 +1,8 @@
 """Muon's orthogonalization of a matrix, in exact arithmetic."""
 
-import math
 from typing import NamedTuple
 
-import numpy as np
-
-from hydra_node.training.optim.loops import Vector, sum_of_squares
+from hydra_node.training.optim.loops import Vector
 
 COEFFICIENTS = (3.4445, -4.7750, 2.0315)  # bring all singular values near 1 in few iterations (Jordan et al. 2024)
 ITERATIONS = 5
