@@ -22,8 +22,8 @@ def world(tmp_path: Path) -> Iterator[World]:
 
 
 async def test_large_vectors_on_a_slow_link_are_paid_although_chain_time_jumps(world: World) -> None:
-    model = {"family": "mlp", "hidden": (2900, 2900)}  # 132 blocks a vector
-    async with audited_job(world, {"val": ()}, "ann", "ben", upload=15e6, model=model, steps=1) as job:
+    hidden = (2900, 2900)  # 132 blocks a vector
+    async with audited_job(world, {"val": ()}, "ann", "ben", upload=15e6, hidden=hidden, steps=1) as job:
         swarm = await job.anchor("ann", "ben")
         await asyncio.to_thread(swarm.train, 1)
         await job.post(swarm)

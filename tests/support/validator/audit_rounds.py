@@ -16,10 +16,11 @@ from hydra_node.collective.tensor import vectors
 from hydra_node.settlements import SettlementDocument, TrainerStatement
 from hydra_node.storage.ipld import dag
 from hydra_node.storage.ipld.unixfs import cid_of
-from hydra_node.training.config.spec import TrainingSpec, vector_format
+from hydra_node.training.config.spec import vector_format
 from hydra_node.training.data.samples import SampleSource
+from hydra_node.training.engine.compute import FlatModel
+from hydra_node.training.engine.program import Program
 from hydra_node.training.journal.journal import vectors_per_file
-from hydra_node.training.tasks.registry import load_task
 from hydra_validator.audit.downloads import index_vectors
 from hydra_validator.audit.evidence import File
 from hydra_validator.audit.replay import Auditor
@@ -44,7 +45,8 @@ class Audits:
 
     attested_only = False
 
-    def __init__(self, spec: TrainingSpec, data: SampleSource, peers: Iterable[str], seed: object = 0) -> None:
+    def __init__(self, program: Program, data: SampleSource, peers: Iterable[str], seed: object = 0) -> None:
+        self.program, spec = program, program.spec
         self.spec, self.data, self.vectors = spec, data, vector_format(spec)
         self.width = self.vectors.width
         wallets, terms = (
@@ -64,11 +66,11 @@ class Audits:
 
     @classmethod
     def of(cls, swarm: Swarm, seed: object = 0, **changes: Any) -> "Audits":
-        return cls(swarm.job.model_copy(update=changes), swarm.data, swarm.peers, seed)
+        return cls(replace(swarm.program, spec=swarm.job.model_copy(update=changes)), swarm.data, swarm.peers, seed)
 
     def restart(self) -> None:
         """Replace the auditor with one that has computed nothing."""
-        self.auditor = Auditor(load_task(self.spec), self.data, self)
+        self.auditor = Auditor(FlatModel.of(self.program), self.data, self)
 
     def update(self, **facts: Any) -> None:
         self.facts = replace(self.facts, **facts)

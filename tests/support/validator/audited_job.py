@@ -31,7 +31,8 @@ from hydra_node.trainer.arbitration import ArbiterRequest, build_typed_data
 from hydra_node.trainer.posting import JournalInfo, SegmentPoster
 from hydra_node.training.journal.journal import Journal
 from tests.support.chain.history import wait_for_event
-from tests.support.validator.training_round import Swarm, spec
+from tests.support.training.programs import mlp_program, publish
+from tests.support.validator.training_round import FIELDS, Swarm
 from tests.support.validator.validators import HUNG_SECONDS, HYDRA, World, digits_files, quiet
 
 RATE, FEE, STAKE = HYDRA // 100, 20 * HYDRA, 100 * HYDRA
@@ -82,7 +83,7 @@ class AuditedJob:
         signatures = [client.sign_typed_data(view) for client in clients]
         await asyncio.to_thread(clients[0].arbiter.anchor_view, job_id, members, signatures)
         swarm = swarm_id(self.world.chain.chain_id, self.sponsor.training.address, job_id)
-        return await asyncio.to_thread(Swarm, self.job.spec, self.job.samples, identities, swarm=swarm, **options)
+        return await asyncio.to_thread(Swarm, self.job.program, self.job.samples, identities, swarm=swarm, **options)
 
     async def post(self, swarm: Swarm, peers: Sequence[str] = ()) -> None:
         """Post the unposted steps of some trainers, by default all."""
@@ -132,15 +133,24 @@ async def audited_job(
     *others: str,
     upload: float | None = None,
     images: int = 120,
+    hidden: tuple[int, ...] = (5,),
+    classes: int = 10,
+    first_gradient: str = "",
     **changes: Any,
 ) -> AsyncIterator[AuditedJob]:
-    """Fund everyone, start `validators` with their options, and open a job whose spec has the given `changes`."""
+    """Fund everyone, start `validators` with their options, and open a job whose spec has the given `changes`.
+
+    A `first_gradient` replaces the true one.
+    """
     world.fund("sponsor", *validators, *others)
     async with Host.start(world.folder / "host", upload_limit=upload) as host:
         for process in [world.validator(name, str(host.address), *options) for name, options in validators.items()]:
             await process.wait_for("staked")
         data = await asyncio.to_thread(publish_dataset, host, digits_files(world.folder, images)["honest"])
-        made = spec(dataset=data, shape=(8, 8), **{"classes": 10, "optimizer": ADAMW, **changes})
+        fields = {**FIELDS, "dataset": data, "optimizer": ADAMW, "micro_batch": 4, **changes}
+        program = await asyncio.to_thread(mlp_program, (8, 8), hidden, classes, **fields)
+        made = (await asyncio.to_thread(publish, host.ipfs, program)).spec
+        made = made.model_copy(update={"first_gradient": first_gradient or made.first_gradient})
         sponsor, cid = world.client("sponsor"), await asyncio.to_thread(host.ipfs.add, made.canonical_bytes())
         offer = JobTerms(made.digest(), str(cid), 400 * HYDRA, FEE, duration=7 * 86_400, window=3600)
         terms = TrainingTerms(RATE, STAKE, made.steps, made.round_steps, 20, made.min_trainers)

@@ -23,14 +23,12 @@ from hydra_node.collective.protocol.ruling import Ruling
 from hydra_node.collective.tensor import vectors
 from hydra_node.collective.tensor.codec import CODECS
 from hydra_node.collective.tensor.piece import measure
-from hydra_node.training.engine.compute import FlatModel
 from hydra_node.training.engine.state import InvalidStateError, TrainState
 from hydra_node.training.engine.workload import TrainingWorkload
 from hydra_node.training.journal.journal import Journal, JournalEntry, JournalView, read_segment
-from hydra_node.training.tasks.registry import load_task
 from tests.support.validator.audit_rounds import DAY, Audits
 from tests.support.validator.simulated_trainers import run_action
-from tests.support.validator.training_round import Posted, Swarm, Vector, files_of, identities, samples, spec
+from tests.support.validator.training_round import Posted, Swarm, Vector, files_of, identities, program, samples
 
 M = TypeVar("M", bound=msg.Message)
 LOCAL_BATCH = 4
@@ -54,17 +52,15 @@ class HostileView:
     `position` is where the attackers continue; assigning an earlier value forks the log. They vote in `attempt`.
     """
 
-    def __init__(self, folder: Path, **changes: object) -> None:
+    def __init__(self, folder: Path, **changes: Any) -> None:
         self._exit, self._now = ExitStack(), 0.0
-        job, data, members = spec(**{"steps": 100, "round_steps": 50, **changes}), samples(), identities(3)
+        job, data, members = program(**{"steps": 100, "round_steps": 50, **changes}), samples(), identities(3)
         self.swarm = Swarm(job, data, members)
         self._keys = {str(each.peer_id): IdentityKeys(each) for each in members[:2]}
         self.leader, _, self.victim = self.swarm.peers
         self._loop = self._exit.enter_context(asyncio.Runner())
         self.journal = self._exit.enter_context(Journal(folder / "journal"))
-        self.workload = self._exit.enter_context(
-            TrainingWorkload(load_task(job), data, self.victim, journal=self.journal)
-        )
+        self.workload = self._exit.enter_context(TrainingWorkload(job, data, self.victim, journal=self.journal))
         ruling, keys = Ruling(anchor=frozenset(self.swarm.peers)), IdentityKeys(members[2])
         self.member = member = Member(
             self.victim, 1, self.swarm.swarm, keys, Options(), get_ruling=lambda: ruling,
@@ -76,7 +72,7 @@ class HostileView:
         self._made: list[Position] = []
         self.attempt = len(members)
         genesis = record.genesis(self.swarm.swarm, self.swarm.peers, (1, 1, 1), 0)
-        start = TrainState.start(job, FlatModel(load_task(job)))
+        start = self.swarm.state
         self.position = Position((self._certified(genesis, 0, {}),), bytes(start.to_bytes()))
         self.send(msg.Genesis(record=genesis))
         self.welcome()
@@ -232,7 +228,7 @@ class HostileView:
         audits.post(self.swarm.posted(self.leader, steps, first, steps[-1].step if steps else first))
 
     def _state(self) -> TrainState:
-        return TrainState.from_bytes(self.swarm.job, bytearray(self.position.state))
+        return TrainState.from_bytes(self.swarm.program, bytearray(self.position.state))
 
     def _fence(self) -> dict[str, Any]:
         return {"height": len(self.position.log), "view": self.position.view.number}

@@ -25,11 +25,10 @@ from hydra_node.collective.tensor.codec import CODECS
 from hydra_node.collective.tensor.piece import measure
 from hydra_node.p2p.identity import Identity, verify
 from hydra_node.testing.adversaries.gradients import SLOW_SECONDS, Adversary
-from hydra_node.training.config.spec import TrainingSpec
 from hydra_node.training.data.samples import Samples
+from hydra_node.training.engine.program import Program
 from hydra_node.training.engine.workload import TrainingWorkload, WorkerOptions
 from hydra_node.training.journal.journal import Journal, SegmentDocument, read_segment
-from hydra_node.training.tasks.registry import load_task
 from tests.support.validator.training_round import SegmentFiles, files_of
 
 COMPUTE_SECONDS, LATENCY_SECONDS = 0.1, 0.001
@@ -95,7 +94,7 @@ class VirtualSwarm:
 
     def __init__(
         self,
-        spec: TrainingSpec,
+        program: Program,
         data: Samples,
         swarm: bytes,
         identities: list[Identity],
@@ -109,6 +108,7 @@ class VirtualSwarm:
         self._order = itertools.count()
         self._exit = ExitStack()
         self._loop = self._exit.enter_context(asyncio.Runner())
+        spec = program.spec
         options = Options(min_members=len(identities), clip_slack=spec.clip, codec=spec.codec)
         for identity in identities:
             peer = str(identity.peer_id)
@@ -116,7 +116,7 @@ class VirtualSwarm:
             journal = self._exit.enter_context(Journal(folder / peer))
             worker_options = WorkerOptions(adversary=adversary)
             workload = self._exit.enter_context(
-                TrainingWorkload(load_task(spec), data, peer, options=worker_options, journal=journal)
+                TrainingWorkload(program, data, peer, options=worker_options, journal=journal)
             )
             kind = adversary.member_class() if adversary is not None else Member
             member = kind(

@@ -6,7 +6,7 @@ import hashlib
 import math
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 import msgspec
 import numpy as np
@@ -22,41 +22,44 @@ from hydra_node.collective.tensor.piece import measure
 from hydra_node.p2p.identity import Identity
 from hydra_node.storage.ipld.unixfs import cid_of
 from hydra_node.testing.adversaries.gradients import Adversary
-from hydra_node.training.config.spec import TrainingSpec, make, vector_format
+from hydra_node.training.config.spec import TrainingSpec, vector_format
 from hydra_node.training.data.sampler import Sampler
-from hydra_node.training.data.samples import Samples
-from hydra_node.training.engine import compute
+from hydra_node.training.data.samples import Samples, SampleSource
 from hydra_node.training.engine.compute import FlatModel
-from hydra_node.training.engine.diloco import contribution
+from hydra_node.training.engine.diloco import contribution, local_batch
+from hydra_node.training.engine.program import Program
 from hydra_node.training.engine.state import TrainState
 from hydra_node.training.journal.journal import JournalEntry, JournalView, SegmentDocument, to_segment_entry
-from hydra_node.training.tasks.registry import load_task
+from tests.support.training.digits import digits_spec, labeled
+from tests.support.training.programs import mlp_program
 
 SWARM = b"swarm-of-job-7"
 Vector = vectors.Vector
 Spoil = Callable[[int, str, Vector], Vector]
+FIELDS = {
+    "optimizer": {"name": "sgd", "lr": 0.1},
+    "global_batch": 12,
+    "steps": 8,
+    "seed": 5,
+    "round_steps": 4,
+    "audit_rate": 1.0,
+}
 
 
-def spec(**changes: object) -> TrainingSpec:
-    fields: dict[str, object] = {
-        "dataset": "bafy",
-        "shape": (6,),
-        "classes": 3,
-        "model": {"family": "mlp", "hidden": (5,)},
-        "optimizer": {"name": "sgd", "lr": 0.1},
-        "global_batch": 12,
-        "steps": 8,
-        "seed": 5,
-        "round_steps": 4,
-        "audit_rate": 1.0,
-    }
-    return make(**{**fields, **changes})
+def spec(**changes: Any) -> TrainingSpec:
+    """Return the spec of `program()`, for tests that compute nothing."""
+    return digits_spec(**{"parameters": 53, **FIELDS, **changes})
+
+
+def program(hidden: tuple[int, ...] = (5,), **changes: Any) -> Program:
+    """Return a small classifier of `samples`. `changes` apply to its spec."""
+    return mlp_program((6,), hidden, 3, micro_batch=4, **FIELDS | changes)
 
 
 def samples(count: int = 90) -> Samples:
     rng = np.random.default_rng(1)
     labels = rng.integers(0, 3, count)
-    return Samples((rng.normal(size=(count, 6)) + labels[:, None]).astype(np.float32), labels)
+    return labeled(rng.normal(size=(count, 6)) + labels[:, None], labels)
 
 
 class SegmentFiles(NamedTuple):
@@ -83,8 +86,8 @@ class Posted(NamedTuple):
 class Swarm:
     """Trains step by step; `spoil` changes what a peer sends. `entries[peer]` is that peer's journal."""
 
-    job: TrainingSpec
-    data: Samples
+    program: Program
+    data: SampleSource
     identities: list[Identity]
     spoil: Spoil = lambda _step, _peer, vector: vector
     swarm: bytes = SWARM
@@ -102,11 +105,14 @@ class Swarm:
     start: TrainState | None = None
     rollbacks: int = 0
     clip: float = 0.0
+    device: str = "cpu"
+    threads: int = 1
 
     def __post_init__(self) -> None:
+        self.job = self.program.spec
         self.here, self.vectors = self.identities, vector_format(self.job)
-        self.state = self.start or TrainState.start(self.job, FlatModel(load_task(self.job)))
-        self.model = compute.FlatModel(load_task(self.job))
+        self.model = FlatModel.of(self.program, self.device, self.threads)
+        self.state = self.start or TrainState.start(self.job, self.model)
         self.sampler = Sampler.after_rollbacks(self.job.seed, len(self.data), self.rollbacks)
         self.entries = {peer: [] for peer in self.peers}
         self.change_view(())
@@ -233,10 +239,10 @@ class Swarm:
         self.head, self.height = record.digest(made), self.height + 1
 
     def _gradient(self, peer: str, ranges: record.Ranges) -> Vector:
-        where = np.concatenate([self.sampler.indices(start, stop) for start, stop in ranges])
+        batch = local_batch(self.job, self.data, self.sampler, ranges)
         self.model.load(self.state.parameters)
         work = self.cheats[peer].contribution if peer in self.cheats else contribution
-        return work(self.model, self.data.take(where), self.state.step).vector
+        return work(self.model, batch, self.state.step).vector
 
     def _signature(
         self, who: Identity, step: int, ranges: record.Ranges, count: int, digest: bytes, *, norm: float = 0.0

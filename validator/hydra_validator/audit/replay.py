@@ -170,10 +170,10 @@ class Auditor:
 
     def _load(self, index: int) -> TrainState:
         if self._checkpoint and not index:
-            return TrainState.from_bytes(self._spec, self._store.read(self._checkpoint))
+            return TrainState.from_bytes(self.model.program, self._store.read(self._checkpoint))
         file = self._saved[self._steps[index - 1].digest if index else b""]
         file.seek(0)
-        return TrainState.from_bytes(self._spec, np.fromfile(file, np.uint8).data)
+        return TrainState.from_bytes(self.model.program, np.fromfile(file, np.uint8).data)
 
     def _save(self, after: bytes, state: TrainState) -> None:
         if after in self._saved:

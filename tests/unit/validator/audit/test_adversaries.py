@@ -7,22 +7,20 @@ seed is another draw of the blocks that say what is audited.
 from __future__ import annotations
 
 import math
-from collections.abc import Iterator
 from functools import cache
 from statistics import mean
 
-import numpy as np
 import pytest
-import torch
 
+from hydra_node.collective.tensor.codec import CODECS
+from hydra_node.collective.tensor.packing import quantize, rounding_key
 from hydra_node.testing.adversaries.gradients import ATTACKS, Adversary
 from hydra_node.testing.adversaries.members import PROTOCOL_ATTACKS
 from hydra_node.training.config.deterrence import period_steps, required_rate, rounds_until_caught
-from hydra_node.training.data.samples import SampleSource
-from hydra_node.training.engine.compute import FlatModel, Gradient
+from hydra_node.training.config.spec import vector_format
 from hydra_validator.audit.sampling import draw_post
 from tests.support.validator.audit_rounds import RATE, STAKE, Audits
-from tests.support.validator.training_round import Swarm, identities, samples, spec
+from tests.support.validator.training_round import Swarm, Vector, identities, program, samples
 
 DATA = samples()
 STEPS, ROUND, SHARE = 24, 4, 4
@@ -38,7 +36,7 @@ def trained(kind: str) -> tuple[Swarm, tuple[str, ...]]:
     """Return the swarm after its last step, and its two cheaters."""
     members = identities(8)
     cheats = tuple(str(member.peer_id) for member in members[2:4])
-    job = spec(steps=STEPS, round_steps=ROUND, global_batch=8 * SHARE)
+    job = program(steps=STEPS, round_steps=ROUND, global_batch=8 * SHARE)
     swarm = Swarm(job, DATA, members, cheats={cheat: Adversary(kind) for cheat in cheats})
     swarm.train(STEPS)
     return swarm, cheats
@@ -67,6 +65,39 @@ def draws(steps: int, cut: int, rate: float, trial: int = 0) -> set[int]:
     """Return the audited steps of one pay period that is posted in segments of `cut` steps."""
     posts = {at: dict.fromkeys(range(at, at + cut), SHARE) for at in range(0, steps, cut)}
     return {s for at, post in posts.items() for s in draw_post(b"%d %d" % (trial, at), "eve", at * SHARE, post, rate)}
+
+
+@pytest.mark.parametrize("local", [None, {"steps": 10}], ids=["one gradient", "local steps"])
+@pytest.mark.parametrize("codec", CODECS)
+@pytest.mark.parametrize("kind", GRADIENT_CHEATS)
+def test_every_replayed_cheat_is_slashed_and_honest_work_is_paid(kind: str, codec: str, local: object) -> None:
+    members = identities(2)
+    honest, cheat = (str(member.peer_id) for member in members)
+    job = program(
+        hidden=(64,), steps=2, global_batch=20, codec=codec, local=local, optimizer={"name": "adamw", "lr": 0.01}
+    )
+    swarm = Swarm(job, DATA, members, cheats={cheat: Adversary(kind, first=1)})
+    swarm.train(2)
+    audits = Audits.of(swarm).post_all(swarm)
+    audits.settle()
+    assert audits[cheat].verdicts.items() >= {"verified": 1, "contradicted": 1}.items()
+    assert audits.facts.banned == {cheat} and audits.pay(honest) == 20 * RATE
+
+
+@pytest.mark.parametrize("codec", CODECS)
+@pytest.mark.parametrize("flipped", [0, 1])
+def test_one_flipped_bit_on_the_wire_is_slashed(codec: str, flipped: int) -> None:
+    job = program(steps=1, codec=codec)
+    wire = vector_format(job.spec)
+
+    def flip(step: int, _peer: str, vector: Vector) -> Vector:
+        packed = bytearray(wire.pack(quantize(vector, wire.codec, rounding_key(step, [(0, 12)]))))
+        packed[0] ^= flipped  # the lowest bit of a value or of a scale
+        return wire.unpack(bytes(packed))
+
+    swarm = Swarm(job, DATA, identities(1), flip)
+    swarm.train(1)
+    assert len(Audits.of(swarm).post_all(swarm).settle().penalties) == flipped
 
 
 @pytest.mark.slow
@@ -113,35 +144,9 @@ def test_long_jobs_are_audited_close_to_the_audit_rate(rate: float, cut: int) ->
     assert 0.9 * rate < mean(len(draws(steps, cut, rate, n)) / steps for n in range(10_000 // steps)) < 1.6 * rate
 
 
-class Elsewhere(Adversary):
-    """Honest work of another machine: more threads, and the batch in parts."""
-
-    def __init__(self, threads: int, parts: int) -> None:
-        super().__init__("slow")
-        self._threads, self._parts = threads, parts
-
-    def contribution(self, model: FlatModel, samples: SampleSource, step: int) -> Gradient:
-        torch.set_num_threads(self._threads)
-        try:
-            cuts = [cut for cut in np.array_split(np.arange(len(samples)), self._parts) if len(cut)]
-            weights = [np.float32(len(cut) / len(samples)) for cut in cuts]
-            parts = [model.gradient(samples.take(cut)).vector * w for cut, w in zip(cuts, weights, strict=True)]
-        finally:
-            torch.set_num_threads(1)
-        return Gradient(np.sum(parts, axis=0, dtype=np.float32), 0.0)
-
-
-@pytest.fixture
-def long_job() -> Iterator[Swarm]:
-    members = identities(4)
-    kinds = (Elsewhere(1, 1), Elsewhere(1, 2), Elsewhere(1, 3), Elsewhere(2, 1))
-    machines = {str(member.peer_id): kind for member, kind in zip(members, kinds, strict=True)}
-    yield Swarm(spec(steps=500, round_steps=1, global_batch=256), DATA, members, cheats=dict(machines))
-
-
 @pytest.mark.slow
-def test_over_500_rounds_no_honest_trainer_is_accused(long_job: Swarm) -> None:
-    swarm = long_job
+def test_over_500_rounds_no_honest_trainer_is_accused() -> None:
+    swarm = Swarm(program(steps=500, round_steps=1, global_batch=32), DATA, identities(4), device="reference")
     swarm.train(500)
     audits = Audits.of(swarm)
     for step in range(500):

@@ -1,6 +1,7 @@
 """No post makes later rounds fail, hides the work of others or earns a second draw."""
 
 import asyncio
+import math
 from collections.abc import Callable
 from dataclasses import replace
 from typing import Any
@@ -12,6 +13,7 @@ from msgspec import msgpack
 from msgspec.structs import replace as forge
 
 from hydra_node.collective.protocol import certificate, record
+from hydra_node.collective.tensor.vectors import NORM_SLACK
 from hydra_node.storage.ipld.cid import Cid
 from hydra_node.training.data.sampler_state import InvalidPlanError, SamplerState
 from hydra_validator.audit.downloads import Downloads
@@ -20,9 +22,9 @@ from hydra_validator.audit.judge import TrainingJudge
 from hydra_validator.audit.settlement import Round
 from hydra_validator.committee.judge import Check, Proposal
 from tests.support.validator.audit_rounds import RATE, Audits
-from tests.support.validator.training_round import Swarm, identities, spec, wallet_of
+from tests.support.validator.training_round import Swarm, identities, program, wallet_of
 from tests.unit.validator.audit.test_evidence import Store
-from tests.unit.validator.audit.test_replay import ANN, DATA, EVE, scaled, trained
+from tests.unit.validator.audit.test_replay import ANN, DATA, EVE, trained
 
 
 def test_a_certificate_that_is_valid_only_in_its_posted_order_does_not_break_later_rounds() -> None:
@@ -60,7 +62,7 @@ def test_posting_rival_records_and_certifying_the_undrawn_one_does_not_pay() -> 
         def spoil(step: int, _peer: str, vector: Any) -> Any:
             return np.full_like(vector, noise) if step == 7 else vector
 
-        swarm = Swarm(spec(audit_rate=0.01), DATA, identities(1), spoil)
+        swarm = Swarm(program(audit_rate=0.01), DATA, identities(1), spoil)
         swarm.train(8)
         return swarm
 
@@ -106,11 +108,10 @@ async def test_a_document_that_trickles_until_the_deadline_hides_no_stored_evide
         await downloads.forget(lambda _: True)
 
 
-async def test_a_borderline_verdict_does_not_shield_a_false_result_from_appeal(monkeypatch: pytest.MonkeyPatch) -> None:
-    swarm = trained(2, spoil=scaled(1.0009))
+async def test_a_result_with_correct_pay_and_a_forged_document_is_false() -> None:
+    swarm = trained(2)
     audits, services = Audits.of(swarm).post_all(swarm), MagicMock()
     settlement, result = audits.audit(), audits.settle()
-    monkeypatch.setattr("hydra_node.settlements.fetch", lambda *_: forge(audits.document, carryover="forged"))
     services.watch.until = lambda *_: asyncio.Event().wait()
     judge: Any = TrainingJudge(services, 7)
     judge._loaded, judge._round = (audits.spec, MagicMock()), AsyncMock()
@@ -122,12 +123,27 @@ async def test_a_borderline_verdict_does_not_shield_a_false_result_from_appeal(m
 
 
 def test_a_swarm_that_clips_its_work_to_nothing_is_not_paid(monkeypatch: pytest.MonkeyPatch) -> None:
-    chosen = Swarm(spec(), DATA, identities(3))
+    chosen = Swarm(program(), DATA, identities(3))
     with monkeypatch.context() as patch:
         patch.setattr("hydra_node.collective.tensor.vectors.clip_factors", lambda norms, *_: (0.0,) * len(norms))
         chosen.train(8)
     assert Audits.of(chosen).post_all(chosen).settle().total == 0
-    overstated = Swarm(spec(), DATA, identities(3), clip=4.0)
+    overstated = Swarm(program(), DATA, identities(3), clip=4.0)
     monkeypatch.setattr(overstated, "declare", lambda _: 1e9)
     overstated.train(8)
     assert len(Audits.of(overstated).post_all(overstated).settle().penalties) == 3
+
+
+@pytest.mark.parametrize(("excess", "penalties"), [(0.0, 0), (1e-12, 3)])
+def test_the_limit_on_a_declared_norm_is_the_same_on_every_machine(
+    excess: float, penalties: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Otherwise a trainer could aim at the limit, and have the committee slashed by a jury that rounds differently."""
+    swarm = Swarm(program(), DATA, identities(3), clip=4.0)
+
+    def declare(vector: Any) -> float:
+        return NORM_SLACK * math.sqrt(math.fsum(float(value) ** 2 for value in vector)) * (1 + excess)
+
+    monkeypatch.setattr(swarm, "declare", declare)
+    swarm.train(2)
+    assert len(Audits.of(swarm).post_all(swarm).settle().penalties) == penalties

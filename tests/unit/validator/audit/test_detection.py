@@ -10,20 +10,19 @@ import os
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from functools import cache
+from typing import Any
 
 import numpy as np
 import pytest
-from sklearn.datasets import load_digits
 
 from hydra_node.testing.adversaries.gradients import ATTACKS
 from hydra_node.training.config.deterrence import rounds_until_caught
-from hydra_node.training.config.model_config import MlpSpec
-from hydra_node.training.config.presets import digits_spec
-from hydra_node.training.config.spec import TrainingSpec
-from hydra_node.training.data.samples import Samples, for_spec
+from hydra_node.training.data.samples import Samples
 from hydra_node.training.engine.evaluate import accuracy
-from hydra_node.training.tasks.registry import load_task
+from hydra_node.training.engine.program import Program
 from tests.support.data import mnist
+from tests.support.training.digits import digits_samples, labeled
+from tests.support.training.programs import digits_program, mlp_program, with_spec
 from tests.support.validator.audit_rounds import Audits
 from tests.support.validator.simulated_trainers import VirtualSwarm, VirtualTimeAdversary
 from tests.support.validator.training_round import Posted, identities, wallet_of
@@ -41,21 +40,17 @@ pytestmark = pytest.mark.timeout(1200)
 
 
 @cache
-def job() -> tuple[TrainingSpec, Samples, Samples]:
-    """The spec, what is trained on, and what the model is tried on."""
+def job() -> tuple[Program, Samples, Samples]:
+    """The program, what is trained on, and what the model is tried on."""
     if EVERYTHING:
-        images, targets = mnist()
-        features = images / np.float32(255)
-        spec = digits_spec("mnist", seed=3, steps=240, global_batch=256, round_steps=12, audit_rate=0.1)
-        changes = {"shape": (28, 28), "model": MlpSpec(family="mlp", hidden=(32,)), "shares": "equal"}
+        data = labeled(*mnist())
+        fields: dict[str, Any] = {"steps": 240, "global_batch": 256, "round_steps": 12, "audit_rate": 0.1}
+        program = mlp_program((28, 28), (32,), 10, scale=1 / 255, seed=3, shares="equal", **fields)
     else:
-        digits = load_digits()
-        features, targets = digits.images / np.float32(16), digits.target
-        spec = digits_spec("digits", seed=3, steps=24, round_steps=6, audit_rate=0.3)
-        changes = {"model": MlpSpec(family="mlp", hidden=(128,)), "shares": "equal"}
-    spec = spec.model_copy(update=changes)
-    data, rest = for_spec(spec, features, targets), len(targets) * 4 // 5
-    return spec, data.take(np.arange(rest)), data.take(np.arange(rest, len(targets)))
+        data = digits_samples()
+        program = digits_program(hidden=(128,), seed=3, shares="equal", steps=24, round_steps=6, audit_rate=0.3)
+    rest = len(data) * 4 // 5
+    return program, data.take(np.arange(rest)), data.take(np.arange(rest, len(data)))
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,15 +68,16 @@ class Outcome:
 @pytest.fixture(scope="module")
 def trained(tmp_path_factory: pytest.TempPathFactory) -> Callable[[str], Outcome]:
     """Trains a whole job, in which the CHEATS do what is asked; only once for each."""
-    spec, data, test = job()
+    program, data, test = job()
+    spec = program.spec
 
     @cache
     def train(kind: str) -> Outcome:
         cheats = {peer: VirtualTimeAdversary(kind) for peer in CHEATING} if kind else {}
         folder = tmp_path_factory.mktemp(kind or "honest")
-        with VirtualSwarm(spec, data, SWARM, MEMBERS, folder, cheats) as swarm:
-            audits, caught = Audits(spec, data, PEERS), dict[str, int]()
-            blind = Audits(spec.model_copy(update={"audit_rate": 0.0}), data, PEERS)
+        with VirtualSwarm(program, data, SWARM, MEMBERS, folder, cheats) as swarm:
+            audits, caught = Audits(program, data, PEERS), dict[str, int]()
+            blind = Audits(with_spec(program, audit_rate=0.0), data, PEERS)
             for number, first in enumerate(range(0, spec.steps, spec.round_steps)):
                 swarm.train(first + spec.round_steps)
                 for segment in swarm.segments(first, first + spec.round_steps - 1):
@@ -92,7 +88,7 @@ def trained(tmp_path_factory: pytest.TempPathFactory) -> Callable[[str], Outcome
                 caught = dict.fromkeys(map(wallet_of, audits.facts.banned), number) | caught
             blind.settle()
             return Outcome(
-                accuracy(load_task(spec), swarm.trainers[PEERS[-1]].workload.training.parameters, test),
+                accuracy(program, swarm.trainers[PEERS[-1]].workload.training.parameters, test),
                 caught,
                 audits.document.rewards(),
                 {peer: blind[peer].samples_paid for peer in PEERS},
@@ -107,7 +103,7 @@ def trained(tmp_path_factory: pytest.TempPathFactory) -> Callable[[str], Outcome
 def test_two_cheats_among_eight_spoil_nothing_and_are_caught_in_time(
     kind: str, trained: Callable[[str], Outcome]
 ) -> None:
-    spec, _, _ = job()
+    spec = job()[0].spec
     limit = rounds_until_caught(spec.audit_rate, false_per_round=spec.round_steps)
     clean, outcome = trained(""), trained(kind)
     cheats = {wallet_of(peer) for peer in CHEATING}

@@ -9,7 +9,7 @@ from hydra_node.collective.protocol import certificate, record
 from hydra_node.collective.protocol.ruling import Ruling
 from hydra_validator.audit import evidence, findings
 from tests.support.validator.audit_rounds import DAY, RATE, Audits
-from tests.support.validator.training_round import Swarm, identities, spec, wallet_of
+from tests.support.validator.training_round import Swarm, identities, program, wallet_of
 from tests.unit.validator.audit.test_replay import ANN, BEN, DATA, EVE, trained
 
 STEP = 4 * RATE  # one member's pay
@@ -18,7 +18,7 @@ KINDS = ("view change", "reversed view change", "takeover", "second genesis")
 
 def copy(kind: str, steps: int = 8) -> Swarm:
     """Return a branch on which BEN and EVE drop ANN at step 2, or from the start, and take all the samples."""
-    swarm = Swarm(spec(), DATA, identities(3)[::-1]) if kind == "second genesis" else trained(2)
+    swarm = Swarm(program(), DATA, identities(3)[::-1]) if kind == "second genesis" else trained(2)
     swarm.identities, swarm.attempt = identities(3)[1:][:: -1 if "reversed" in kind else 1], 1
     swarm.here = swarm.identities
     if kind == "takeover":

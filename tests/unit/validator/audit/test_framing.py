@@ -18,7 +18,7 @@ from hydra_node.training.journal.journal import JournalView
 from tests.support.validator.audit_rounds import RATE, Audits
 from tests.support.validator.hostile_view import LOCAL_BATCH, HostileView
 from tests.support.validator.simulated_trainers import Trainer, VirtualSwarm
-from tests.support.validator.training_round import SWARM, Posted, identities, spec
+from tests.support.validator.training_round import SWARM, Posted, identities, program
 from tests.unit.validator.audit.test_replay import ANN, DATA, trained
 
 
@@ -137,7 +137,7 @@ class ShiftedShards(VirtualSwarm):
 
 
 def test_shard_owners_cannot_be_made_to_sum_other_values_than_were_signed(tmp_path: Path) -> None:
-    job = spec(model={"family": "mlp", "hidden": (600,)}, steps=2)
+    job = program(hidden=(600,), steps=2)
     with ShiftedShards(job, DATA, SWARM, identities(4), tmp_path, {}) as swarm:
         swarm.train(2)
         audits = Audits(job, DATA, swarm.trainers)

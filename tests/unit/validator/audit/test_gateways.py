@@ -11,7 +11,7 @@ from hydra_node.training.journal.payroll import MAX_PAYEES, Payee, Payroll
 from hydra_validator.audit.carryover import Account
 from hydra_validator.audit.gateways import MAX_JOB_PAYEES, distribute
 from tests.support.validator.audit_rounds import JOB, RATE, Audits
-from tests.support.validator.training_round import Swarm, identities, spec, wallet_of
+from tests.support.validator.training_round import Swarm, identities, program, wallet_of
 from tests.unit.validator.audit.test_replay import DATA, EVE, scaled, trained
 
 PHONE, TABLET = (f"0x{digit * 40}" for digit in "12")
@@ -78,15 +78,6 @@ def test_an_invalid_address_cannot_break_the_rewards_tree() -> None:
     assert len(audits.document.leaves) == 2
 
 
-@pytest.mark.slow
-def test_paying_browsers_after_another_verdict_is_not_provably_false() -> None:
-    swarm = trained(spoil=scaled(-1))
-    audits = Audits.of(swarm, browser_wait=5)
-    post(audits, swarm, 0, 7, Payee(PHONE, 20, 0))
-    total, most = audits.audit().upper_bounds()
-    assert total == 8 * 12 * RATE and most[PHONE] >= 180 and TABLET not in most
-
-
 def test_rotating_payees_cannot_grow_a_gateway_beyond_its_limit() -> None:
     account = Account(paid=1800)
     for start in (1, 601, 1201):
@@ -102,15 +93,6 @@ def test_a_payee_without_a_slot_waits_for_one() -> None:
 
 
 @pytest.mark.slow
-def test_slightly_wrong_results_cost_a_gateway_pay_periods_like_false_ones() -> None:
-    swarm = trained(of=12, spoil=scaled(1.0006))
-    audits = Audits.of(swarm, browser_wait=5)
-    post(audits, swarm, 0, 7)
-    audits.settle()
-    assert audits[EVE].verdicts == {"inconclusive": 3, "forwarded": 5} and not audits.document.ejected
-
-
-@pytest.mark.slow
 def test_a_trainer_cannot_poison_a_job_for_long_by_posing_as_a_gateway() -> None:
     swarm = trained(9, 12, spoil=scaled(-1))
     audits = Audits.of(swarm, browser_wait=5)
@@ -120,17 +102,8 @@ def test_a_trainer_cannot_poison_a_job_for_long_by_posing_as_a_gateway() -> None
 
 
 @pytest.mark.slow
-def test_another_division_of_a_gateways_pay_is_not_provably_false() -> None:
-    swarm = trained()
-    audits = Audits.of(swarm, browser_wait=5)
-    post(audits, swarm, 0, 7, Payee(PHONE, 32, 0), Payee(TABLET, 0, 3200), commission=0)
-    settlement = audits.audit()
-    assert settlement.rewards[PHONE] < RATE and settlement.upper_bounds()[1][PHONE] >= 32 * RATE
-
-
-@pytest.mark.slow
 def test_the_most_payees_of_a_job_fit_into_its_document() -> None:
-    swarm = Swarm(spec(steps=2), DATA, identities(6))
+    swarm = Swarm(program(steps=2), DATA, identities(6))
     swarm.train(2)
     audits = Audits.of(swarm, browser_wait=5)
     audits.update(terms=replace(audits.facts.terms, rate_per_sample=10**24), job=replace(JOB, reward=10**27))

@@ -12,7 +12,7 @@ from hydra_node.training.journal import journal
 from hydra_validator.audit import certified_log
 from tests.support.validator.audit_rounds import DAY, Audits
 from tests.support.validator.hostile_view import LOCAL_BATCH, HostileView
-from tests.support.validator.training_round import Swarm, identities, samples, spec
+from tests.support.validator.training_round import Swarm, identities, program, samples
 
 ATTESTED = 20
 
@@ -122,7 +122,7 @@ def test_a_branch_that_only_trainers_accept_does_not_forfeit_attested_pay(view: 
 def test_the_bits_of_a_nan_do_not_reach_the_state_digest() -> None:
     digests = set()
     for bits in (0x7FC00000, 0xFFC00000, 0x7FC00001):  # what ARM and x86 generate, and one with a payload
-        state = Swarm(spec(), samples(), identities(1)).state
+        state = Swarm(program(), samples(), identities(1)).state
         state.apply(np.full(len(state.parameters), bits, np.uint32).view(np.float32), state.sampler_state)
         digests.add(state.digest())
     assert len(digests) == 1

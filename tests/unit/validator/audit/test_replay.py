@@ -1,6 +1,9 @@
 """Audits pay honest work, convict only on proof, and trust no posted record."""
 
+import subprocess
+import sys
 from typing import Any
+from unittest.mock import Mock
 
 import numpy as np
 import pytest
@@ -9,20 +12,20 @@ from msgspec.structs import replace as forge
 from hydra_node.collective.protocol import record
 from hydra_node.collective.protocol.record import StepRecord
 from hydra_node.collective.tensor import vectors
+from hydra_node.storage.errors import ContentNotFoundError
 from hydra_node.training.data.sampler_state import SamplerState
 from hydra_node.training.data.samples import InvalidSamplesError, LazySamples, Samples
-from hydra_node.training.engine import verification
-from hydra_validator.committee.judge import WITNESS_TOLERANCE
+from tests.support.paths import ROOT
 from tests.support.validator import training_round
 from tests.support.validator.audit_rounds import DAY, RATE, Audits
-from tests.support.validator.training_round import Swarm, identities, samples, spec, wallet_of
+from tests.support.validator.training_round import Swarm, identities, program, samples, wallet_of
 
 DATA = samples()
 ANN, BEN, EVE = (str(identity.peer_id) for identity in identities(3))  # EVE owns the only shard of so small a model
 
 
 def trained(steps: int = 8, of: int = 8, **options: Any) -> Swarm:
-    swarm = Swarm(spec(steps=of), DATA, identities(3), **options)
+    swarm = Swarm(program(steps=of), DATA, identities(3), **options)
     swarm.train(steps)
     return swarm
 
@@ -46,31 +49,18 @@ def test_honest_work_is_paid_in_one_round(rate: float, verdict: str) -> None:
     assert audits.verdicts() == {verdict: 24} and list(audits.files) == [audits.document.model]
 
 
-@pytest.mark.parametrize("factor", [-1, 1.002, 0, np.nan])
+@pytest.mark.parametrize("factor", [-1, 1 + 2**-23, 0, np.nan])
 def test_a_false_gradient_convicts_only_its_sender(factor: float) -> None:
     audits = settled(trained(4, spoil=scaled(factor, 3)))
     assert audits[EVE].verdicts.items() >= {"verified": 3, "contradicted": 1}.items()
     assert audits.facts.banned == {EVE} and [audits.pay(peer) for peer in (ANN, EVE)] == [16 * RATE, 0]
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("rate", [1.0, 0.5])
-def test_inconclusive_work_is_paid_up_to_a_cap_and_then_ejected_unslashed(rate: float) -> None:
-    audits = settled(trained(24, 24, spoil=scaled(1.0009)), audit_rate=rate)
-    assert audits[EVE].verdicts["inconclusive"] == 3 and list(audits[EVE].unpaid) == ["capped"]
-    assert audits.document.ejected == (wallet_of(EVE),) and not audits.facts.banned
-
-
-def test_a_capped_trainer_is_still_slashed_for_a_false_gradient() -> None:
-    audits = settled(trained(spoil=lambda step, _, vector: vector * np.float32(1.0009 if step < 7 else -1)))
-    assert audits[ANN].verdicts == {"inconclusive": 3, "capped": 4, "contradicted": 1}
-
-
 def test_a_gradient_from_another_state_forfeits_its_period_but_no_stake() -> None:
     swarm = trained(spoil=scaled(-1, 7))
     swarm.entries[EVE][7] = forge(swarm.entries[EVE][7], pre_digest=bytes(32))
     audits = settled(swarm)
-    assert audits[EVE].unpaid == {"diverged": 32} and not audits.facts.banned
+    assert audits[EVE].unpaid == {"misled": 32} and not audits.facts.banned
 
 
 def test_nobody_is_blamed_for_a_contribution_that_it_did_not_sign() -> None:
@@ -115,7 +105,7 @@ def test_forged_entries_do_not_count_and_harm_nobody_else() -> None:
 
 
 def test_only_the_anchored_view_begins_a_log_and_only_trainers_extend_it() -> None:
-    swarm, loner = trained(2), Swarm(spec(), DATA, identities(1))
+    swarm, loner = trained(2), Swarm(program(), DATA, identities(1))
     loner.train(8)
     audits = Audits.of(swarm).post_all(loner)
     assert audits.audit().found.steps == 0
@@ -182,7 +172,7 @@ def test_a_false_sum_that_its_owner_did_not_sign_convicts_the_voters() -> None:
 
 
 def test_a_step_without_samples_cannot_carry_an_update(monkeypatch: pytest.MonkeyPatch) -> None:
-    swarm = Swarm(spec(audit_rate=1e-9), DATA, identities(3))
+    swarm = Swarm(program(audit_rate=1e-9), DATA, identities(3))
     swarm.train(2)
     swarm.job = swarm.job.model_copy(update={"global_batch": 0})
     monkeypatch.setattr(vectors, "weighted_mean", lambda parts, *_: np.ones_like(parts[0]))
@@ -198,7 +188,7 @@ def test_a_step_without_samples_cannot_carry_an_update(monkeypatch: pytest.Monke
 def test_a_record_with_another_vector_size_is_rolled_back(monkeypatch: pytest.MonkeyPatch) -> None:
     """Its shards would not cover the result, so most of the sum would go unchecked."""
     monkeypatch.setattr(training_round, "StepRecord", lambda **fields: StepRecord(**fields | {"size": 1}))
-    swarm = Swarm(spec(), DATA, identities(3))
+    swarm = Swarm(program(), DATA, identities(3))
     swarm.train(4)
     assert Audits.of(swarm).post_all(swarm, 0, 3).settle().rollback
 
@@ -211,29 +201,48 @@ def test_auditing_ahead_saves_work_and_does_not_change_the_result(monkeypatch: p
             audits.post(swarm.segment(peer, first, first + 3))
             audits.audit()
     with monkeypatch.context() as patch:
-        patch.delattr(verification, "verify")
+        patch.delattr("hydra_validator.audit.replay.contribution")
         ahead = audits.audit().publish(audits.auditor, audits.add)
     audits.restart()
     assert audits.audit().publish(audits.auditor, audits.add) == ahead
 
 
-def test_witnesses_agree_between_machines_and_differ_between_votes() -> None:
-    swarm, found = trained(), []
+def test_a_conviction_costs_one_gradient(monkeypatch: pytest.MonkeyPatch) -> None:
+    swarm = Swarm(program(), DATA, identities(1), lambda _step, _peer, vector: -vector)
+    swarm.train(8)
     audits = Audits.of(swarm).post_all(swarm)
-    for micro_batch_size in (1, 4):
-        audits.restart()
-        audits.auditor.model.micro_batch_size = micro_batch_size
-        recomputed = [each for _, each in audits.audit().found.recomputed]
-        found.append(np.array([audits.auditor.witness(recomputed, vote) for vote in range(50)]))
-    assert abs(found[0] - found[1]).max() < WITNESS_TOLERANCE / 100
-    assert found[0].std() > 100 * WITNESS_TOLERANCE
+    gradient = Mock(wraps=audits.auditor.model.gradient)
+    monkeypatch.setattr(audits.auditor.model, "gradient", gradient)
+    assert audits.settle().penalties and gradient.call_count == 1
+
+
+@pytest.mark.parametrize("error", [MemoryError, RuntimeError, ContentNotFoundError])
+def test_a_failed_replay_is_no_verdict(error: type[Exception], monkeypatch: pytest.MonkeyPatch) -> None:
+    swarm = trained(2)
+    audits = Audits.of(swarm).post_all(swarm)
+    with monkeypatch.context() as patch, pytest.raises(error):
+        patch.setattr(Samples, "take", Mock(side_effect=error("this machine failed")))
+        audits.audit()
+    assert not audits.settle().penalties and audits.verdicts() == {"verified": 6}
+
+
+@pytest.mark.slow
+def test_an_audit_does_not_import_transformers() -> None:
+    script = f"""
+import sys
+import hydra_validator.cli, hydra_validator.validator
+from {__name__} import settled, trained
+assert settled(trained(1)).verdicts() == dict(verified=3)
+assert "transformers" not in sys.modules
+"""
+    subprocess.run([sys.executable, "-c", script], cwd=ROOT, check=True, timeout=120)
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("size", [2, 3])
 @pytest.mark.parametrize("vote", ["second step", "second view", "false sum", "false state"])
 def test_a_vote_that_a_stand_in_may_have_cast_costs_neither_stake_nor_pay(vote: str, size: int) -> None:
-    swarm = Swarm(spec(), DATA, identities(3)[-size:], false_sums={EVE: 2} if vote == "false sum" else {})
+    swarm = Swarm(program(), DATA, identities(3)[-size:], false_sums={EVE: 2} if vote == "false sum" else {})
     swarm.train(4)
     swarm.change_view(())
     if vote == "false state":

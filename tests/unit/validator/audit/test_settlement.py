@@ -10,7 +10,7 @@ from hydra_node.collective.protocol.ruling import Ruling
 from hydra_node.curves import Point, StepMetrics
 from hydra_node.training.engine.state import TrainState
 from tests.support.validator.audit_rounds import DAY, JOB, RATE, STAKE, Audits
-from tests.support.validator.training_round import Swarm, identities, spec, wallet_of
+from tests.support.validator.training_round import Swarm, identities, program, wallet_of
 from tests.unit.validator.audit.test_replay import ANN, BEN, DATA, EVE, scaled, settled, trained
 
 
@@ -86,7 +86,7 @@ def test_a_canceled_job_closes_once_its_trainers_have_left() -> None:
 
 
 def test_a_lone_trainer_with_a_false_state_is_slashed_and_earns_nothing() -> None:
-    swarm = Swarm(spec(audit_rate=0.02), DATA, identities(1), lambda _step, _peer, vector: 0 * vector)
+    swarm = Swarm(program(audit_rate=0.02), DATA, identities(1), lambda _step, _peer, vector: 0 * vector)
     swarm.state.parameters += np.float32(1)
     swarm.train(8)
     audits = Audits.of(swarm).post_all(swarm)
@@ -105,8 +105,8 @@ def test_a_founder_pays_for_its_false_state_and_training_resumes(voided: int, co
     audits.take_over(EVE, before_posts=True)
     assert audits.settle().rollback and (audits.document.steps, audits.facts.banned) == (4, {EVE})
     audits.post_all(swarm, 6, but=EVE)  # the followers kept working until the rollback was final
-    state = TrainState.from_bytes(swarm.job, audits.files[audits.document.checkpoint])
-    resumed = Swarm(swarm.job, DATA, identities(2), swarm=audits.facts.swarm, start=state, rollbacks=1)
+    state = TrainState.from_bytes(swarm.program, audits.files[audits.document.checkpoint])
+    resumed = Swarm(swarm.program, DATA, identities(2), swarm=audits.facts.swarm, start=state, rollbacks=1)
     resumed.train(8)
     audits.update(ruling=Ruling(anchor=frozenset(resumed.peers)))
     result = audits.post_all(resumed, 4).settle()
