@@ -185,7 +185,7 @@ def export(
     require_job(client, number, Kind.TRAINING)
 
     async def main() -> None:
-        from hydra_node.jobs.export import accuracy_name, find_model, write_file, write_folder
+        from hydra_node.jobs.export import describe_metrics, find_model, write_file, write_folder
         from hydra_node.settlements import fetching_result
 
         write = write_file if out.suffix == ".safetensors" else write_folder
@@ -198,11 +198,8 @@ def export(
                 )
                 with fetching_result(client.history, number, what, alternative):
                     metrics = await asyncio.to_thread(write, host.ipfs, trained, temporary)
-        accuracy = accuracy_name(trained.spec)
-        lines = [f"{out}: the model of job {number}, {trained.checkpoint}"] + [
-            f"{stage} training: validation loss {each['loss']:.4f}, {accuracy} {each['accuracy']:.2%}"
-            for stage, each in metrics.items()
-        ]
+        lines = [f"{out}: the model of job {number}, {trained.checkpoint}"]
+        lines += [f"{stage} training: {describe_metrics(each)}" for stage, each in metrics.items()]
         fields = {"job": number, "cid": str(trained.checkpoint), "file": str(out), "metrics": metrics}
         output.event("model", "\n".join(lines), **fields)
 

@@ -32,7 +32,7 @@ class Column(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defau
         names: Names of a category's values: `i` means `names[i]`.
         shape: Shape of an array. For images, texts and messages, the shape used where a fixed size is required:
             `(height, width)` if grayscale, `(height, width, 3)`, or `(UTF-8 bytes,)`.
-        dtype: Element type of an array, "uint8" or "float32".
+        dtype: Element type of an array, "uint8", "int32" or "float32".
         mean: Built-in models receive numbers and arrays as `(value - mean) / scale`.
         scale: See `mean`.
         missing: Whether the column has missing values.
@@ -79,7 +79,7 @@ def check_columns(columns: Sequence[Column]) -> None:
         requirements = {
             "shape": len(shape) <= 4 and min(shape, default=1) > 0 and math.prod(shape) <= MAX_ROW_BYTES,
             "image shape": column.kind != "image" or (len(shape) != 1 and shape[2:] in ((), (3,))),
-            "dtype": column.kind != "array" or column.dtype in ("uint8", "float32"),
+            "dtype": column.kind != "array" or column.dtype in ("uint8", "int32", "float32"),
             "mean or scale": math.isfinite(column.mean) and 0 < column.scale < math.inf,
             "names": len(set(column.names)) == len(column.names),
         }

@@ -10,21 +10,32 @@ from typing import NamedTuple
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.datasets import columns, sharded
 from hydra_node.jobs.final_checkpoint import audit_warnings, checkpoint_limit, pin_model
-from hydra_node.jobs.job import load_spec, open_samples, open_task
+from hydra_node.jobs.inference import RECIPE_KEY, WEIGHTS_FILE
+from hydra_node.jobs.job import load_spec, open_program, open_samples
+from hydra_node.jobs.planning.recipe import (
+    RECIPE_FILE,
+    ModuleRecipe,
+    NetworkRecipe,
+    Recipe,
+    Task,
+    TransformersRecipe,
+    decode_recipe,
+    encode_recipe,
+)
 from hydra_node.storage.ipld.cid import Cid
 from hydra_node.storage.kubo.client import IpfsClient
-from hydra_node.training.config.model_config import PretrainedSpec
 from hydra_node.training.config.spec import TrainingSpec, describe_model
-from hydra_node.training.engine import profiler
-from hydra_node.training.engine.compute import FlatModel
-from hydra_node.training.engine.evaluate import EvalResult, evaluate_batch, read_checkpoint
-from hydra_node.training.tasks.builtin import WEIGHTS_FILE
+from hydra_node.training.engine import profiler, serialization
+from hydra_node.training.engine.evaluate import evaluate, read_checkpoint
+from hydra_node.training.engine.manifest import FROZEN_PREFIX
+from hydra_node.training.engine.program import Program
+from hydra_node.training.optim.optimizers import Vector
 
 MAX_EVALUATED = 10_000
 _log = logging.getLogger(__name__)
 
 Metrics = dict[str, dict[str, float]]
-"""The `loss`, `accuracy` and number of `samples` on the validation split, `before` and `after` training."""
+"""The `loss`, number of `samples` and `accuracy`, if defined, on the validation split, `before` and `after` training."""
 
 
 class TrainedModel(NamedTuple):
@@ -46,12 +57,56 @@ async def find_model(client: ChainClient, ipfs: IpfsClient, job_id: int) -> Trai
     return TrainedModel(job_id, spec, checkpoint, warnings)
 
 
+def read_recipe(program: Program) -> Recipe:
+    """Return how to rebuild a program's model. Without a recipe, it is a module of which only the tensors are known."""
+    if RECIPE_FILE in program.files:
+        return decode_recipe(program.files[RECIPE_FILE].read_bytes())
+    frozen = (name.removeprefix("state/") for name in program.frozen_types if name.startswith("state/"))
+    return ModuleRecipe((*program.shapes(), *frozen))
+
+
+def read_trained(ipfs: IpfsClient, trained: TrainedModel, program: Program) -> Vector:
+    """Return a job's trained parameters as a flat vector. Blocking."""
+    profiler.check_memory(trained.spec, None, vectors=2)
+    return read_checkpoint(program, ipfs.cat(trained.checkpoint, checkpoint_limit(trained.spec)))
+
+
 def write_weights(ipfs: IpfsClient, trained: TrainedModel, folder: Path) -> None:
     """Write only the model into an existing folder, without fetching the dataset. Blocking."""
-    profiler.check_memory(trained.spec, None, vectors=2)
-    model = FlatModel(open_task(ipfs, trained.spec))
-    _load_checkpoint(ipfs, trained, model)
-    _save(model, folder)
+    program = open_program(ipfs, trained.spec)
+    save_model(program, read_trained(ipfs, trained, program), folder)
+
+
+def save_model(program: Program, parameters: Vector, folder: Path) -> None:
+    """Write the model that a program describes, with the trainable weights `parameters`, into an existing folder.
+
+    Raises:
+        UnsupportedModelError: The program's recipe or config does not match its tensors.
+    """
+    recipe = read_recipe(program)
+    tensors = _read_frozen_state(program) | program.unflatten(parameters)
+    if isinstance(recipe, TransformersRecipe):
+        from hydra_node.jobs.planning.rebuilding import save_transformers  # importing transformers takes seconds
+
+        save_transformers(recipe, program.files, tensors, folder)
+        return
+    metadata = {}
+    if isinstance(recipe, NetworkRecipe):
+        metadata[RECIPE_KEY] = encode_recipe(recipe).decode()
+    else:
+        # Buffers that are not persistent would make `load_state_dict` fail.
+        tensors = {name: tensors[name] for name in recipe.names if name in tensors}
+    with (folder / WEIGHTS_FILE).open("wb") as file:
+        file.writelines(serialization.buffers(tensors, metadata))
+
+
+def _read_frozen_state(program: Program) -> serialization.Tensors:
+    """Return the module's frozen parameters and buffers by name, including those that no graph reads."""
+    state = {}
+    for file_name in sorted(name for name in program.files if name.startswith(FROZEN_PREFIX)):
+        tensors, _ = serialization.load(program.files[file_name].read_bytes())
+        state |= {name.removeprefix("state/"): each for name, each in tensors.items() if name.startswith("state/")}
+    return state
 
 
 def write_file(ipfs: IpfsClient, trained: TrainedModel, file: Path) -> Metrics:
@@ -72,54 +127,60 @@ def write_folder(ipfs: IpfsClient, trained: TrainedModel, folder: Path) -> Metri
         StorageError: No peer provides the weights, the checkpoint or the dataset.
         InsufficientMemoryError: The model does not fit in memory.
     """
-    spec, task = trained.spec, open_task(ipfs, trained.spec)
-    train, validation = open_samples(ipfs, task).split(spec)
+    program = open_program(ipfs, trained.spec)
+    parameters = read_trained(ipfs, trained, program)
+    _, validation = open_samples(ipfs, program).split(trained.spec)
     validation = validation.head(MAX_EVALUATED)
-    model = profiler.build_model_within_memory(task, train, "auto", None, vectors=2)
+    has_accuracy = all("correct" in graphs.evaluation.outputs for graphs in program.graphs.values())
+    metrics: Metrics = {}
+    if len(validation):
+        for stage, vector in (("before", program.read_parameters()), ("after", parameters)):
+            result = evaluate(program, vector, validation)
+            metrics[stage] = {"loss": result.loss, "samples": len(validation)}
+            if has_accuracy:
+                metrics[stage]["accuracy"] = result.accuracy
 
-    def measure(stage: str) -> Metrics:
-        losses = [evaluate_batch(model, batch) for batch in validation.batches(model.micro_batch_size)]
-        return {stage: {**EvalResult.of(losses)._asdict(), "samples": len(validation)}} if losses else {}
-
-    metrics = measure("before")
-    _load_checkpoint(ipfs, trained, model)
-    metrics |= measure("after")
     folder.mkdir()
-    _save(model, folder)
-    data = sharded.open_dataset(ipfs, Cid.parse(spec.dataset))
-    if not isinstance(spec.model, PretrainedSpec):
-        (folder / "columns.json").write_text(json.dumps(columns.to_node(data.columns), indent=2), encoding="utf-8")
+    save_model(program, parameters, folder)
+    data_license = sharded.open_dataset(ipfs, Cid.parse(trained.spec.dataset)).license_name
+    card = _model_card(trained, read_recipe(program), data_license, metrics)
     (folder / "metrics.json").write_text(json.dumps(metrics, indent=2), encoding="utf-8")
-    (folder / "README.md").write_text(_model_card(trained, data.license_name, metrics), encoding="utf-8")
+    (folder / "README.md").write_text(card, encoding="utf-8")
     return metrics
 
 
-def accuracy_name(spec: TrainingSpec) -> str:
-    """Return what a job's `accuracy` metric measures."""
-    generative = spec.model.family == "gpt" or getattr(spec.model, "task", "") == "causal-lm"
-    return "next-token accuracy" if generative else "accuracy"
+def describe_metrics(measured: dict[str, float]) -> str:
+    """Return the metrics of one stage in words, such as "validation loss 0.3012, accuracy 91.20%"."""
+    text = f"validation loss {measured['loss']:.4f}"
+    if "accuracy" in measured:
+        text += f", accuracy {measured['accuracy']:.2%}"
+    return text
 
 
-def _load_checkpoint(ipfs: IpfsClient, trained: TrainedModel, model: FlatModel) -> None:
-    data = ipfs.cat(trained.checkpoint, checkpoint_limit(trained.spec))
-    model.load(read_checkpoint(model.task, data))
+def _usage(recipe: Recipe) -> str:
+    if isinstance(recipe, TransformersRecipe):
+        return f'from transformers import pipeline\n\nmodel = pipeline("{recipe.task.pipeline}", model=".")'
+    if isinstance(recipe, NetworkRecipe):
+        return 'from hydra_node.jobs.inference import classify\n\nprint(classify(".", [{"COLUMN": VALUE, ...}]))'
+    return f'from safetensors.torch import load_model\n\nload_model(model, "{WEIGHTS_FILE}")  # the sponsor\'s module'
 
 
-def _save(model: FlatModel, folder: Path) -> None:
-    # Serializers would take the views of the flat vector for tied weights.
-    for parameter in model.trainable.values():
-        parameter.data = parameter.data.clone()
-    model.task.export(model.module, folder)
+def _metrics_section(recipe: Recipe, metrics: Metrics) -> list[str]:
+    if not metrics:
+        return ["The job had no validation split."]
+    lines = [
+        f"- {stage} training, on {each['samples']:,} samples: {describe_metrics(each)}" for stage, each in metrics.items()
+    ]
+    if isinstance(recipe, TransformersRecipe) and recipe.task is Task.CAUSAL_LM:
+        lines += ["", "Loss and accuracy are per predicted token."]
+    return lines
 
 
-def _model_card(trained: TrainedModel, data_license: str, metrics: Metrics) -> str:
+def _model_card(trained: TrainedModel, recipe: Recipe, data_license: str, metrics: Metrics) -> str:
     spec, origin = trained.spec, trained.spec.provenance
     header = {"license": origin.model_license, "base_model": origin.model if origin.revision else ""}
-    usage = 'from hydra_node.jobs.inference import classify\n\nprint(classify(".", [{"COLUMN": VALUE, ...}]))'
-    if isinstance(spec.model, PretrainedSpec):
-        pipeline = spec.model.task.replace("causal-lm", "text-generation")
-        header |= {"library_name": "transformers", "pipeline_tag": pipeline}
-        usage = f'from transformers import pipeline\n\nmodel = pipeline("{pipeline}", model=".")'
+    if isinstance(recipe, TransformersRecipe):
+        header |= {"library_name": "transformers", "pipeline_tag": recipe.task.pipeline}
     facts = {
         "Model": describe_model(spec),
         "Base model revision": origin.revision,
@@ -132,21 +193,18 @@ def _model_card(trained: TrainedModel, data_license: str, metrics: Metrics) -> s
         "Optimizer": f"{spec.optimizer.name}, learning rate {spec.optimizer.lr:g}",
         "Audit rate": f"{spec.audit_rate:g}",
         "Audit warnings": "; ".join(trained.warnings),
-        "Initial weights CID": spec.weights,
+        "Program CID (graphs and initial weights)": spec.program,
+        "Arithmetic": f"exact, version {spec.arithmetic}",
         "Trained parameters CID": trained.checkpoint,
         "Spec SHA-256": spec.digest().hex(),
     }
-    table = [f"| Validation split | Samples | Loss | {accuracy_name(spec).capitalize()} |", "|---|---|---|---|"] + [
-        f"| {stage} training | {each['samples']:,} | {each['loss']:.4f} | {each['accuracy']:.2%} |"
-        for stage, each in metrics.items()
-    ]
     sections = [
         ["---", "tags: [hydra]", *(f"{key}: {json.dumps(value)}" for key, value in header.items() if value), "---"],
         [f"# Model of Hydra job {trained.job_id}"],
         [f"- {name}: {value}" for name, value in facts.items() if value],
         ["## Metrics"],
-        table if metrics else ["The job had no validation split."],
+        _metrics_section(recipe, metrics),
         ["## Usage"],
-        ["```python", usage, "```"],
+        ["```python", _usage(recipe), "```"],
     ]
     return "\n\n".join("\n".join(lines) for lines in sections) + "\n"

@@ -1,4 +1,4 @@
-"""Download of a pretrained model and its conversion to a job's initial weights."""
+"""Download of a transformers model, and its initial weights for a task."""
 
 from collections.abc import Sequence
 from pathlib import Path
@@ -10,19 +10,23 @@ import transformers
 from torch import nn
 
 from hydra_node.errors import UnsupportedModelError
+from hydra_node.exact.seeding import seeded
 from hydra_node.jobs.planning.options import Note
-from hydra_node.training.config.model_config import TaskName
-from hydra_node.training.models.pretrained import architecture, library_errors, parse_config
+from hydra_node.jobs.planning.recipe import Task
+from hydra_node.jobs.planning.tasks import architecture
+from hydra_node.jobs.pretrained import library_errors, parse_config
 
 _HUB_FILES = ("*.json", "*.txt", "*.jinja", "*.model", "model*.safetensors", "README.md")
+_WEIGHT_SUFFIXES = {".safetensors", ".bin", ".pt", ".pth", ".ckpt", ".h5", ".msgpack", ".gguf", ".onnx"}
 
 
-def locate(source: str, note: Note) -> tuple[Path, dict[str, str]]:
+def locate(source: str, note: Note, *, allow_untrained: bool = False) -> tuple[Path, dict[str, str]]:
     """Return the folder of a model and its provenance fields.
 
     Args:
         source: A folder, or a Hugging Face Hub name with an optional `@revision`, which is downloaded.
         note: Receives progress messages.
+        allow_untrained: Whether to accept a local folder that has a config and no weights in any format.
 
     Raises:
         UnsupportedModelError: The model does not exist or has no safetensors weights.
@@ -30,6 +34,8 @@ def locate(source: str, note: Note) -> tuple[Path, dict[str, str]]:
     if (folder := Path(source).expanduser()).exists():
         _refuse_outside_links(folder.resolve())
         origin = {"model": folder.resolve().name}
+        if allow_untrained and is_untrained(folder):
+            return folder, origin
     else:
         name, _, revision = source.partition("@")
         note(f"fetching {source} from the Hugging Face Hub")
@@ -55,6 +61,11 @@ def locate(source: str, note: Note) -> tuple[Path, dict[str, str]]:
     return folder, origin
 
 
+def is_untrained(folder: Path) -> bool:
+    """Return whether a folder describes a model without holding its weights."""
+    return (folder / "config.json").is_file() and not any(path.suffix in _WEIGHT_SUFFIXES for path in folder.rglob("*"))
+
+
 def _refuse_outside_links(folder: Path) -> None:
     """A cloned repository can link to any local file, which the job would publish as a template or a vocabulary."""
     roots = [folder, folder.parents[1] / "blobs"] if folder.parent.name == "snapshots" else [folder]  # the hub's cache
@@ -66,8 +77,8 @@ def _refuse_outside_links(folder: Path) -> None:
             )
 
 
-def load(folder: Path, task: TaskName, labels: Sequence[str], seed: int, note: Note) -> Any:
-    """Load a model in its stored precision, with a head for the task.
+def load(folder: Path, task: Task, labels: Sequence[str], seed: int, note: Note) -> Any:
+    """Load a model in float32, with a head for the task. Whatever is random is the same on every machine.
 
     A classifier keeps its head if it already knows every name in `labels`, and otherwise gets a new one.
 
@@ -76,13 +87,7 @@ def load(folder: Path, task: TaskName, labels: Sequence[str], seed: int, note: N
     """
     config = parse_config((folder / "config.json").read_bytes())
     model_class = architecture(task, config)
-    encoder = type(config) in transformers.MODEL_FOR_MASKED_LM_MAPPING and not getattr(config, "is_decoder", False)
-    if config.is_encoder_decoder or (task == "causal-lm" and encoder):
-        raise UnsupportedModelError(
-            f"{config.model_type} is an {'encoder-decoder' if config.is_encoder_decoder else 'encoder'} model",
-            expected=f"a decoder-only{'' if task == 'causal-lm' else ' or encoder-only'} model for the task {task}",
-            remedy="choose another --model; to classify, name the column with --label",
-        )
+    _check_direction(config, task)
     new_head = not set(labels) <= set(config.id2label.values())
     if new_head:
         config.id2label = dict(enumerate(labels))
@@ -90,21 +95,48 @@ def load(folder: Path, task: TaskName, labels: Sequence[str], seed: int, note: N
         config.label2id = {name: index for index, name in config.id2label.items()}
         config.problem_type = "single_label_classification"
         note(f"{'new' if new_head else 'existing'} classification head with {config.num_labels:,} classes")
-    with library_errors(f"load the weights in {folder}"), torch.random.fork_rng(devices=[]):
-        torch.default_generator.manual_seed(seed)
+    if is_untrained(folder):
+        note(f"{folder} has no weights: training from scratch")
+        config.dtype = torch.float32
+        with library_errors("build the model"), seeded(seed):
+            return model_class(config)
+
+    with library_errors(f"load the weights in {folder}"), seeded(seed):
         model, info = model_class.from_pretrained(
-            folder, config=config, use_safetensors=True, ignore_mismatched_sizes=True, output_loading_info=True
+            folder,
+            config=config,
+            dtype=torch.float32,
+            use_safetensors=True,
+            ignore_mismatched_sizes=True,
+            output_loading_info=True,
         )
         if new_head:
             # A head for other classes may happen to have the right shape.
             output = [layer for layer in model.modules() if isinstance(layer, nn.Linear)][-1]
-            for parameter in output.parameters():
-                nn.init.normal_(parameter, std=0.02 if parameter.dim() > 1 else 0.0)
+            nn.init.normal_(output.weight, std=0.02)
+            if output.bias is not None:
+                nn.init.zeros_(output.bias)
     fresh = {*info["missing_keys"], *(key[0] for key in info["mismatched_keys"])}
     backbone = f"{model.base_model_prefix}." if labels else ""
-    if lost := sorted(name for name in fresh if name.startswith(backbone) and ".pooler." not in name):
+    lost = sorted(name for name in fresh if name.startswith(backbone) and ".pooler." not in name)
+    if lost:
         raise UnsupportedModelError(f"{len(lost)} weights are missing or have the wrong shape, such as {lost[0]}")
     return model
+
+
+def _check_direction(config: Any, task: Task) -> None:
+    remedy = "choose another --model; to classify, name the column with --label"
+    if config.is_encoder_decoder:
+        raise UnsupportedModelError(
+            f"{config.model_type} is an encoder-decoder model",
+            expected=f"a decoder-only or encoder-only model for the task {task}",
+            remedy="choose another --model, or write the loss yourself and call hydra_node.create_job",
+        )
+    is_encoder = type(config) in transformers.MODEL_FOR_MASKED_LM_MAPPING and not getattr(config, "is_decoder", False)
+    if is_encoder and task is Task.CAUSAL_LM:
+        raise UnsupportedModelError(
+            f"{config.model_type} is an encoder model", expected=f"a decoder-only model for {task}", remedy=remedy
+        )
 
 
 def untie_head(model: Any) -> None:

@@ -9,13 +9,11 @@ from hydra_node.chain.ceilings import check_job
 from hydra_node.errors import HydraError
 from hydra_node.jobs.planning.links import LATENCY_SECONDS
 from hydra_node.training.config.deterrence import PERIOD_DRAWS
-from hydra_node.training.config.spec import TrainingSpec, parameter_count, vector_format
+from hydra_node.training.config.spec import TrainingSpec, vector_format
 
 LAN_SPEED = 100e6  # bytes per second
 PARAMETERS_PER_SECOND = 6e6  # that one process exchanges, hashes, stores and updates
-PROBE_SAMPLES = 64  # in the batch that measures a model's capacity
 TIME_MARGIN = 4  # trainers and validators may be this much slower than the sponsor
-CONVICTION_PASSES = 36  # over a contribution, for the replay and the probes that prove it false
 _BACKLOG_STEPS = 20  # by which posting and deletion typically lag behind training
 _STATE_VECTORS = 8  # the resumable state and the pinned checkpoints
 
@@ -44,7 +42,7 @@ class Estimate(NamedTuple):
 
 def estimate(spec: TrainingSpec, samples_per_s: float, input_bytes: int, validators: int) -> Estimate:
     """Estimate a job's needs from one trainer's throughput and the size of the job's weights and data."""
-    trainers, size, drawn = spec.min_trainers, parameter_count(spec), _drawn(spec)
+    trainers, size, drawn = spec.min_trainers, spec.parameters, _drawn(spec)
     width = vector_format(spec).width
     # Reduce-scatter and all-gather each send (n - 1) / n of the vector. Validators fetch every step's result.
     upload = (spec.steps * 2 * (trainers - 1) / trainers + validators * (spec.steps / trainers + drawn)) * width
@@ -61,19 +59,14 @@ def audit_window(spec: TrainingSpec, samples_per_s: float, input_bytes: int = 0)
     One round may have to replay the whole job. Evidence is prefetched, so only the inputs, a checkpoint and the
     latest steps remain to be downloaded.
     """
-    size = input_bytes + _backlog(spec) * vector_format(spec).width + _STATE_VECTORS * 4 * parameter_count(spec)
-    # A short job with local steps has few contributions, each of them long.
-    conviction = CONVICTION_PASSES * spec.global_batch / spec.min_trainers if spec.local and spec.audit_rate else 0
-    return math.ceil(max(audit_seconds(spec, samples_per_s) + conviction / samples_per_s, size / spec.min_link_speed))
+    size = input_bytes + _backlog(spec) * vector_format(spec).width + _STATE_VECTORS * 4 * spec.parameters
+    return math.ceil(max(audit_seconds(spec, samples_per_s), size / spec.min_link_speed))
 
 
 def audit_seconds(spec: TrainingSpec, samples_per_s: float) -> float:
     """Return the computation time of all of a job's audits."""
-    probes = (
-        min(spec.steps, _drawn(spec) + spec.steps / spec.round_steps) if spec.audit_rate and spec.min_capacity else 0
-    )
-    samples = _drawn(spec) * spec.global_batch + probes * min(spec.global_batch, PROBE_SAMPLES)
-    return samples / samples_per_s + spec.steps * parameter_count(spec) / PARAMETERS_PER_SECOND
+    samples = _drawn(spec) * spec.global_batch
+    return samples / samples_per_s + spec.steps * spec.parameters / PARAMETERS_PER_SECOND
 
 
 def with_margin(seconds: int, limit: int) -> int:
@@ -86,18 +79,19 @@ def check_disk(spec: TrainingSpec, input_bytes: int, folder: Path) -> None:
     require_space(folder, estimate(spec, math.inf, input_bytes, 0).disk_bytes)
 
 
-def check_ceilings(chain_id: int, spec: TrainingSpec, input_bytes: int = 0, activation_bytes: int = 0) -> None:
+def check_ceilings(chain_id: int, spec: TrainingSpec, input_bytes: int = 0, working_bytes: int = 0) -> None:
     """Raise JobTooLargeError if auditing a job exceeds the ceilings.
 
     Args:
         chain_id: The chain on which the job runs.
         spec: The job.
         input_bytes: Size of its weights and dataset.
-        activation_bytes: Memory that the forward pass of its largest sample retains.
+        working_bytes: The result of `profiler.working_bytes` for its program.
     """
-    from hydra_node.training.engine.profiler import state_bytes  # imports torch
+    from hydra_node.training.engine.profiler import state_bytes  # imports the kernels
 
-    memory, disk = state_bytes(spec) + 2 * activation_bytes, estimate(spec, math.inf, 2 * input_bytes, 0).disk_bytes
+    memory = state_bytes(spec) + working_bytes
+    disk = estimate(spec, math.inf, 2 * input_bytes, 0).disk_bytes
     check_job(chain_id, "choose a smaller model, --lora, shorter samples or fewer steps", memory=memory, disk=disk)
 
 

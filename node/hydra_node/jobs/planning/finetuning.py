@@ -1,10 +1,11 @@
-"""The spec of a job that fine-tunes a pretrained model."""
+"""The draft of a job that trains a transformers model."""
 
 import tempfile
 import time
 from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
+from typing import Any
 
 import numpy as np
 
@@ -12,7 +13,10 @@ from hydra_node.chain.amounts import pluralize
 from hydra_node.datasets import sharded
 from hydra_node.datasets.columns import Column, Row
 from hydra_node.errors import HydraError
-from hydra_node.jobs.planning import base_model
+from hydra_node.exact.seeding import seeded
+from hydra_node.jobs import pretrained
+from hydra_node.jobs.planning import base_model, tasks
+from hydra_node.jobs.planning.draft import Draft, count_trainable
 from hydra_node.jobs.planning.options import (
     InvalidRequestError,
     Note,
@@ -20,24 +24,24 @@ from hydra_node.jobs.planning.options import (
     class_names,
     finetuning_defaults,
     infer_task,
+    pretraining_defaults,
     rows_needed,
     schedule,
     validation_size,
 )
 from hydra_node.jobs.planning.preprocessing import PREPROCESSORS, Preprocessor
+from hydra_node.jobs.planning.recipe import Task, TransformersRecipe
 from hydra_node.storage.kubo.client import IpfsClient
-from hydra_node.training.config.spec import TrainingSpec, make
 from hydra_node.training.data.sampler import Sampler
-from hydra_node.training.models import pretrained
-from hydra_node.training.tasks.base import trainable_parameters
 
-SHARD_SIZE = "500MB"  # loading holds a few copies of one shard
 PROGRESS_SECONDS = 10.0
 _READ_ROWS = 32
 
 
-def draft(ipfs: IpfsClient, source: str, data: sharded.Dataset, options: TrainingOptions, note: Note) -> TrainingSpec:
-    """Store a model's initial weights and the preprocessed rows that the job needs, and return its uncalibrated spec.
+def draft(ipfs: IpfsClient, source: str, data: sharded.Dataset, options: TrainingOptions, note: Note) -> Draft:
+    """Load a model, give it a head for its task, and store the preprocessed rows that the job needs.
+
+    The model trains in eval mode: dropout is off, and batch normalization keeps its statistics.
 
     Args:
         ipfs: The sponsor's node.
@@ -52,16 +56,17 @@ def draft(ipfs: IpfsClient, source: str, data: sharded.Dataset, options: Trainin
     """
     task = options.task or infer_task(data.columns)
     note(f"task: {task}" + ("" if options.task else " (inferred from the columns; see --task)"))
-    if options.max_length if task == "image-classification" else options.image_size:
-        raise InvalidRequestError("--image-size applies only to images, and --max-length only to texts")
-    labels = () if task == "causal-lm" else class_names(data.columns)
-    folder, origin = base_model.locate(source, note)
+    folder, origin = base_model.locate(source, note, allow_untrained=True)
+    from_scratch = base_model.is_untrained(folder)
+    _check_options(options, task, from_scratch)
+    labels = () if task is Task.CAUSAL_LM else class_names(data.columns)
     model = base_model.load(folder, task, labels, options.seed, note)
-    if options.head_only and not labels:
+    if options.head_only and task is Task.CAUSAL_LM:
         base_model.untie_head(model)
     preprocessor = PREPROCESSORS[task](folder, model, data.columns, options, note)
 
-    defaults = finetuning_defaults(task, options, getattr(model.config, "hidden_size", 768))
+    width = getattr(model.config, "hidden_size", 768)
+    defaults = pretraining_defaults(width) if from_scratch else finetuning_defaults(task, options, width)
     held_out = validation_size(options, defaults, len(data))
     rows = held_out + rows_needed(options, defaults, len(data) - held_out)
     prepared = _preprocess(ipfs, data, rows, preprocessor, seed=options.seed, note=note)
@@ -72,24 +77,42 @@ def draft(ipfs: IpfsClient, source: str, data: sharded.Dataset, options: Trainin
     else:
         held_out = validation_size(options, defaults, len(prepared))
 
-    with tempfile.TemporaryDirectory(prefix="hydra-") as temporary:
-        with pretrained.library_errors("save the initial weights"):
-            model.save_pretrained(temporary, max_shard_size=SHARD_SIZE)
-            preprocessor.processor.save_pretrained(temporary, save_jinja_files=False)  # no subfolder
-        weights = ipfs.add(Path(temporary))
-    adapted = pretrained.select_trainable(model, options.lora, options.head_only, options.seed)
-    size = sum(parameter.numel() for parameter in trainable_parameters(adapted).values())
-    frozen = sum(parameter.numel() for parameter in adapted.parameters()) - size
-    method = {"task": task, "lora": options.lora, "head_only": options.head_only, "size": size, "frozen": frozen}
-    return make(
-        dataset=str(prepared.cid),
-        shape=preprocessor.shape,
-        classes=model.config.num_labels if labels else len(model.get_output_embeddings().weight),
-        model={"family": "pretrained", **method, **preprocessor.settings()},
-        weights=str(weights),
-        provenance={**origin, "dataset": str(data.cid)},
-        **schedule(options, defaults, len(prepared), held_out, size),
+    files = _export_files(model, preprocessor)
+    recipe = TransformersRecipe(task, options.lora, options.head_only)
+    with seeded(options.seed):
+        module = tasks.select_trainable(model, recipe).eval()
+    method = "from scratch" if from_scratch else recipe.describe()
+    return Draft(
+        module=module,
+        loss=preprocessor.loss,
+        dataset=prepared.cid,
+        feeds=preprocessor.feeds(),
+        schedule=schedule(options, defaults, len(prepared), held_out, count_trainable(module)),
+        provenance={**origin, "description": f"{task}, {method}", "dataset": str(data.cid)},
+        recipe=recipe,
+        lengths=preprocessor.lengths,
+        targets_per_sample=preprocessor.targets_per_sample(),
+        files=files,
     )
+
+
+def _check_options(options: TrainingOptions, task: Task, from_scratch: bool) -> None:
+    has_images = task is Task.IMAGE_CLASSIFICATION
+    if (has_images and options.max_length) or (not has_images and options.image_size):
+        raise InvalidRequestError("--image-size applies only to images, and --max-length only to texts")
+    if from_scratch and (options.lora or options.head_only):
+        raise InvalidRequestError("--lora and --head-only need a model with weights", remedy="train all weights")
+
+
+def _export_files(model: Any, preprocessor: Preprocessor) -> dict[str, bytes]:
+    """Return the files of a `save_pretrained` folder other than the weights, by name."""
+    with tempfile.TemporaryDirectory(prefix="hydra-") as folder:
+        with pretrained.library_errors("save the model's config and processor"):
+            model.config.save_pretrained(folder)
+            if model.can_generate():
+                model.generation_config.save_pretrained(folder)
+            preprocessor.processor.save_pretrained(folder, save_jinja_files=False)  # no subfolder
+        return {path.name: path.read_bytes() for path in Path(folder).iterdir()}
 
 
 def _preprocess(

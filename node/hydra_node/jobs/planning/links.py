@@ -5,7 +5,6 @@ from typing import Literal, NamedTuple
 
 from hydra_node.training.config.spec import (
     MAX_GLOBAL_BATCH,
-    MIN_LOCAL_EPS,
     InvalidSpecError,
     SgdSpec,
     TrainingSpec,
@@ -20,6 +19,7 @@ MIN_LOCAL_STEPS, MAX_LOCAL_STEPS = 20, 500  # the minimum sends 100 times less t
 LOCAL_AUDIT_RATE = 0.02  # with the draws of pay periods, auditors then need under 5% of a long job's computation
 OUTER_OPTIMIZER = {"lr": 1.0, "momentum": 0.7}
 INNER_BETA1 = 0.5  # AdamW restarts at every outer step, so 0.9 would overweight its first batches and waste the last
+INNER_EPS = 1e-5  # keeps a restarted AdamW from turning vanishing gradients into full-size updates
 
 
 class Links(NamedTuple):
@@ -28,8 +28,8 @@ class Links(NamedTuple):
     kind: Literal["home", "lan"] = "lan"
     local_steps: int | None = None
 
-    def candidates(self, spec: TrainingSpec, samples_per_s: float) -> list[TrainingSpec]:
-        """Return versions of a synchronous float32 spec, best first. The later ones are easier to audit.
+    def adapt(self, spec: TrainingSpec, samples_per_s: float) -> TrainingSpec:
+        """Return the version of a synchronous float32 spec that suits these links.
 
         Args:
             spec: The job, in which every optimizer step is an all-reduce.
@@ -39,18 +39,18 @@ class Links(NamedTuple):
             InvalidSpecError: The requested local steps do not suit the job.
         """
         if self.kind == "lan":
-            return [with_local_steps(spec, self.local_steps or 1)]
+            return with_local_steps(spec, self.local_steps or 1)
         step_seconds = spec.global_batch / spec.min_trainers / samples_per_s
         if not self.local_steps and step_seconds >= COMPUTE_RATIO * exchange_seconds(spec):
-            return [spec]
+            return spec
         spec = spec.model_copy(update={"codec": "int4"})
         if self.local_steps:
-            return [with_local_steps(spec, self.local_steps)]
+            return with_local_steps(spec, self.local_steps)
         wanted = max(MIN_LOCAL_STEPS, math.ceil(COMPUTE_RATIO * exchange_seconds(spec) / step_seconds))
         most = min(wanted, MAX_LOCAL_STEPS, spec.steps // MIN_OUTER_STEPS, MAX_GLOBAL_BATCH // spec.global_batch)
         # Equal outer steps add the fewest samples to the job.
-        counts = (math.ceil(spec.steps / math.ceil(spec.steps / max(1, most // divisor))) for divisor in (1, 2, 4))
-        return [with_local_steps(spec, count) for count in dict.fromkeys(counts)]
+        outer_steps = math.ceil(spec.steps / max(1, most))
+        return with_local_steps(spec, math.ceil(spec.steps / outer_steps))
 
 
 def exchange_seconds(spec: TrainingSpec) -> float:
@@ -69,8 +69,9 @@ def with_local_steps(spec: TrainingSpec, count: int) -> TrainingSpec:
             expected=f"at most {most:,}",
             remedy="lower --local-steps",
         )
-    fields, steps = spec.model_dump(exclude={"tolerance"}), math.ceil(spec.steps / count)
+    fields = spec.model_dump()
+    steps = math.ceil(spec.steps / count)
     if not isinstance(spec.optimizer, SgdSpec):
-        fields["optimizer"] |= {"eps": max(spec.optimizer.eps, MIN_LOCAL_EPS), "beta1": INNER_BETA1}
+        fields["optimizer"] |= {"eps": max(spec.optimizer.eps, INNER_EPS), "beta1": INNER_BETA1}
     changes = {"steps": steps, "global_batch": spec.global_batch * count, "round_steps": min(spec.round_steps, steps)}
     return make(**fields | changes | {"local": {"steps": count, **OUTER_OPTIMIZER}})

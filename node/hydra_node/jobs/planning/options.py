@@ -1,13 +1,14 @@
 """What a sponsor may choose about a job, and the defaults for the rest."""
 
 import math
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
 from hydra_node.datasets.columns import Column, with_role
 from hydra_node.errors import HydraError
-from hydra_node.training.config.model_config import TaskName
+from hydra_node.jobs.planning.recipe import Task
+from hydra_node.training.config.spec import TrainingSpec, make
 
 TRAFFIC_TARGET = 8e9
 """Bytes of gradients per trainer above which the default batch size grows, to take fewer steps."""
@@ -16,6 +17,8 @@ MAX_DEFAULT_EPOCHS = 20
 MAX_DEFAULT_BATCH = 512
 BROWSER_BATCH = 256  # a smaller one leaves phones no samples that are worth a round trip
 BROWSER_WAIT = 10.0
+OVERRIDABLE = ("optimizer", "local", "codec", "shares", "max_grad_norm", "clip", "min_link_speed", "browser_wait")
+"""The spec fields that have no option of their own, which a sponsor may set directly."""
 
 Note = Callable[[str], None]
 """Receives one line for the sponsor about a decision or a change to the data."""
@@ -29,12 +32,13 @@ class InvalidRequestError(HydraError):
 class TrainingOptions:
     """The training options of `job create`, which documents them. None selects a default."""
 
-    task: TaskName | None = None
+    task: Task | None = None
     lora: int = 0
     head_only: bool = False
     epochs: float | None = None
     steps: int | None = None
     batch: int | None = None
+    micro_batch: int | None = None
     lr: float | None = None
     max_length: int | None = None
     image_size: int | None = None
@@ -44,6 +48,16 @@ class TrainingOptions:
     min_trainers: int = 2
     seed: int = 1
     browsers: bool = False
+
+    def __post_init__(self) -> None:
+        for name in ("epochs", "steps", "batch", "micro_batch", "lr", "min_trainers"):
+            value = getattr(self, name)
+            if value is not None and not 0 < value < math.inf:
+                raise InvalidRequestError(f"{name} is {value}", expected="a positive number")
+        if not 0 <= (self.validation_split or 0) < 1:
+            raise InvalidRequestError(f"validation_split is {self.validation_split}", expected="a fraction below 1")
+        if self.steps and self.epochs:
+            raise InvalidRequestError("both steps and epochs are given", remedy="remove one of them")
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,11 +73,13 @@ class Defaults:
 FROM_SCRATCH = Defaults(epochs=10, batch=64, lr=2e-3, max_validation=2000)
 
 
-def infer_task(columns: Sequence[Column]) -> TaskName:
+def infer_task(columns: Sequence[Column]) -> Task:
     """Return the task that the roles and kinds of a dataset's columns suggest."""
     if any(column.kind == "image" for column in with_role(columns, "input")):
-        return "image-classification"
-    return "text-classification" if with_role(columns, "label") else "causal-lm"
+        return Task.IMAGE_CLASSIFICATION
+    if with_role(columns, "label"):
+        return Task.TEXT_CLASSIFICATION
+    return Task.CAUSAL_LM
 
 
 def class_names(columns: Sequence[Column]) -> tuple[str, ...]:
@@ -78,14 +94,21 @@ def class_names(columns: Sequence[Column]) -> tuple[str, ...]:
     return names
 
 
-def finetuning_defaults(task: TaskName, options: TrainingOptions, width: int) -> Defaults:
+def finetuning_defaults(task: Task, options: TrainingOptions, width: int) -> Defaults:
     """Return the defaults for a pretrained model with hidden size `width`."""
-    if task == "causal-lm":
+    if task is Task.CAUSAL_LM:
         return Defaults(1, 16, min(1e-3, 0.8 / width) if options.lora else min(1e-4, 0.03 / width), 100)
     if options.head_only or options.lora:
         return Defaults(3, 32, 2e-3 if options.head_only else 5e-4, 1000)
+    if task is Task.IMAGE_CLASSIFICATION:
+        return Defaults(3, 32, 3e-5, 1000)
     # Narrow text encoders need much higher rates than BERT-base's 5e-5.
-    return Defaults(3, 32, min(2e-4, 5e-5 * (768 / width) ** 2) if task == "text-classification" else 3e-5, 1000)
+    return Defaults(3, 32, min(2e-4, 5e-5 * (768 / width) ** 2), 1000)
+
+
+def pretraining_defaults(width: int) -> Defaults:
+    """Return the defaults for a transformers model with hidden size `width` that starts from random weights."""
+    return Defaults(3, 32, min(2e-3, 0.25 / width), 500)
 
 
 def validation_size(options: TrainingOptions, defaults: Defaults, rows: int) -> int:
@@ -137,6 +160,40 @@ def schedule(
         "seed": options.seed,
         "browser_wait": BROWSER_WAIT if options.browsers else 0.0,
     }
+
+
+def check_overrides(overrides: Mapping[str, Any]) -> None:
+    """Raise InvalidRequestError unless all fields are OVERRIDABLE."""
+    for name in overrides:
+        if name not in OVERRIDABLE:
+            raise InvalidRequestError(
+                f"the spec field {name!r} cannot be set directly",
+                expected=f"one of {', '.join(OVERRIDABLE)}",
+                remedy="the others follow from the model, the data and the options",
+            )
+
+
+def apply_overrides(spec: TrainingSpec, overrides: Mapping[str, Any]) -> TrainingSpec:
+    """Return a spec with some fields replaced. Those of `optimizer` and `local` are replaced one by one.
+
+    Raises:
+        InvalidRequestError: A field is not OVERRIDABLE, or `local` changes the number of local steps.
+        InvalidSpecError: A value is invalid.
+    """
+    check_overrides(overrides)
+    fields = spec.model_dump()
+    for name, value in overrides.items():
+        planned = fields[name]
+        if name == "optimizer" and isinstance(value, Mapping) and value.get("name") == "sgd":
+            planned = {key: planned[key] for key in ("lr", "weight_decay", "schedule", "warmup")}
+        if isinstance(planned, dict) and isinstance(value, Mapping):
+            fields[name] = planned | dict(value)
+        else:
+            fields[name] = value
+    changed = make(**fields)
+    if changed.inner_steps != spec.inner_steps:
+        raise InvalidRequestError("the number of local steps cannot be set directly", remedy="pass --local-steps")
+    return changed
 
 
 def _default_batch(options: TrainingOptions, defaults: Defaults) -> int:

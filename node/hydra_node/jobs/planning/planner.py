@@ -1,38 +1,32 @@
-"""Drafting and calibration of a job's spec. All functions block."""
+"""From a model and data to the spec of a job, in three stages: `draft`, `store` and `finalize`. All of them block."""
 
+import math
 import tempfile
 from collections import deque
+from collections.abc import Mapping
+from dataclasses import replace
 from importlib.metadata import version
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from pydantic import TypeAdapter
+import numpy as np
 
 from hydra_node.datasets import sharded
-from hydra_node.datasets.columns import Column
-from hydra_node.datasets.features import feature_shape
 from hydra_node.jobs import export
-from hydra_node.jobs.job import input_bytes, open_samples, open_task, pin_inputs
+from hydra_node.jobs.inference import load_exported
+from hydra_node.jobs.job import input_bytes, open_program, open_samples, pin_inputs
+from hydra_node.jobs.planning import networks, packaging
+from hydra_node.jobs.planning.draft import Draft
 from hydra_node.jobs.planning.links import Links
-from hydra_node.jobs.planning.options import (
-    FROM_SCRATCH,
-    InvalidRequestError,
-    Note,
-    TrainingOptions,
-    class_names,
-    schedule,
-    validation_size,
-)
+from hydra_node.jobs.planning.options import InvalidRequestError, Note, TrainingOptions, apply_overrides
+from hydra_node.jobs.planning.recipe import RECIPE_FILE, ModuleRecipe, Network, NetworkRecipe, encode_recipe
 from hydra_node.storage.ipld.cid import Cid
 from hydra_node.storage.kubo.client import IpfsClient
-from hydra_node.training.config.model_config import ModelSpec, PluginSpec, PretrainedSpec
-from hydra_node.training.config.spec import TrainingSpec, make, parameter_count
+from hydra_node.training.config.spec import UNKNOWN_DIGEST, TrainingSpec, make
 from hydra_node.training.data.samples import Samples, SampleSource
-from hydra_node.training.engine import calibration, profiler
-from hydra_node.training.engine.compute import FlatModel, single_threaded
-from hydra_node.training.tasks.registry import load_task
+from hydra_node.training.engine import profiler
+from hydra_node.training.engine.compute import FlatModel, first_gradient
 
-BUILTIN_MODELS = ("mlp", "cnn")
 BROWSER_STEP_SECONDS = 2.0  # shorter steps are dominated by the round trip to a phone
 
 
@@ -40,149 +34,180 @@ class Plan(NamedTuple):
     """A job that is ready to open.
 
     Attributes:
-        spec: The calibrated spec.
+        spec: The complete spec.
         train: Number of training samples.
         validation: Number of validation samples.
+        micro_batch: Samples that a trainer computes at once.
         examples: A few training samples.
         samples_per_s: Throughput of one core of this machine.
-        input_bytes: Size of the initial weights and the dataset.
-        activation_bytes: Memory that the forward pass of the largest sample retains.
+        input_bytes: Size of the program and the dataset.
+        working_bytes: Memory that computing a gradient takes, beyond the weights and the optimizer's state.
     """
 
     spec: TrainingSpec
     train: int
     validation: int
+    micro_batch: int
     examples: Samples
     samples_per_s: float
     input_bytes: int
-    activation_bytes: int
+    working_bytes: int
 
 
 def draft(
     ipfs: IpfsClient, model: str | export.TrainedModel, dataset: Cid, options: TrainingOptions, note: Note
-) -> TrainingSpec:
-    """Infer the task and hyperparameters, store the job's inputs and return its uncalibrated spec.
+) -> Draft:
+    """Build the model, infer its task and hyperparameters, and store the preprocessed data.
 
     Args:
         ipfs: The sponsor's node.
-        model: One of BUILTIN_MODELS, a folder, a hub name, or the result of an earlier job.
+        model: "mlp", "cnn", a folder, a hub name, or the result of an earlier job.
         dataset: CID of the data.
         options: The sponsor's choices.
         note: Receives progress, decisions and changes to the data.
 
     Raises:
         InvalidRequestError: The model, the data and the options do not fit together.
-        UnsupportedModelError: A pretrained model cannot be loaded.
+        UnsupportedModelError: A transformers model cannot be loaded.
     """
     data = sharded.open_dataset(ipfs, dataset)
     if isinstance(model, export.TrainedModel):
         return _continue(ipfs, model, data, options, note)
-    if model in BUILTIN_MODELS:
-        family: ModelSpec = TypeAdapter(ModelSpec).validate_python({"family": model})
-        shape, classes = feature_shape(data.columns), len(class_names(data.columns))
-        return _draft_builtin(data, options, model=family, shape=shape, classes=classes)
-    from hydra_node.jobs.planning import finetuning
+    if model in tuple(Network):
+        return networks.draft(ipfs, Network(model), data, options)
+    from hydra_node.jobs.planning import finetuning  # importing transformers takes seconds
 
     return finetuning.draft(ipfs, model, data, options, note)
 
 
 def _continue(
     ipfs: IpfsClient, earlier: export.TrainedModel, data: sharded.Dataset, options: TrainingOptions, note: Note
-) -> TrainingSpec:
-    old = earlier.spec
+) -> Draft:
+    old = earlier.spec.provenance
+    recipe = export.read_recipe(open_program(ipfs, earlier.spec))
+    if isinstance(recipe, ModuleRecipe):
+        raise InvalidRequestError(
+            f"job {earlier.job_id} trained a module whose code only its sponsor has",
+            remedy="in Python, call hydra_node.load_trained and then hydra_node.create_job",
+        )
+    if isinstance(recipe, NetworkRecipe) and recipe.columns != networks.used_columns(data):
+        raise InvalidRequestError(
+            f"the data's columns, classes or normalization differ from those of job {earlier.job_id}",
+            remedy=f"compare with: hydra-node dataset show {old.dataset}",
+        )
     with tempfile.TemporaryDirectory(prefix="hydra-") as folder:
         export.write_weights(ipfs, earlier, Path(folder))
-        if isinstance(old.model, PretrainedSpec):
-            spec = draft(ipfs, folder, data.cid, options, note)
-        elif _used_columns(data) != _used_columns(sharded.open_dataset(ipfs, Cid.parse(old.dataset))):
-            raise InvalidRequestError(
-                f"the data's columns, classes or normalization differ from those of job {earlier.job_id}",
-                remedy=f"compare with: hydra-node dataset show {old.dataset}",
-            )
+        if isinstance(recipe, NetworkRecipe):
+            drafted = networks.draft(ipfs, recipe.network, data, options)
+            drafted.module.load_state_dict(load_exported(folder).state_dict())
         else:
-            same = {"model": old.model, "shape": old.shape, "classes": old.classes, "scale": old.scale}
-            spec = _draft_builtin(data, options, weights=str(ipfs.add(Path(folder))), **same)
-    origin = old.provenance.model_copy(update={"dataset": str(data.cid), "job": earlier.job_id})
-    return spec.model_copy(update={"provenance": origin})
+            drafted = draft(ipfs, folder, data.cid, options, note)
+    origin = {"model": old.model, "revision": old.revision, "model_license": old.model_license, "job": earlier.job_id}
+    return replace(drafted, provenance={**drafted.provenance, **origin})
 
 
-def _used_columns(data: sharded.Dataset) -> list[Column]:
-    return [column for column in data.columns if column.role != "unused"]
+def store(ipfs: IpfsClient, drafted: Draft, options: TrainingOptions) -> TrainingSpec:
+    """Trace a draft, store its program, and return a synchronous spec that still lacks its first gradient.
+
+    Raises:
+        UnsupportedOperatorError: The model uses an operator that exact arithmetic lacks, or branches on a value.
+        InvalidSpecError: An option is outside the limits of a spec.
+    """
+    share = drafted.schedule["global_batch"] / options.min_trainers
+    micro_batch = options.micro_batch or packaging.choose_micro_batch(drafted.feeds, drafted.lengths, share)
+    with tempfile.TemporaryDirectory(prefix="hydra-") as name:
+        folder = Path(name)
+        for file_name, content in drafted.files.items():
+            (folder / file_name).write_bytes(content)
+        (folder / RECIPE_FILE).write_bytes(encode_recipe(drafted.recipe))
+        counts = packaging.package(
+            folder,
+            drafted.module,
+            drafted.loss,
+            drafted.feeds,
+            micro_batch=micro_batch,
+            buckets=packaging.choose_buckets(drafted.lengths),
+            targets_per_sample=drafted.targets_per_sample,
+        )
+        program = ipfs.add(folder)
+    software = ", ".join(f"{package} {version(package)}" for package in ("hydra-node", "torch", "transformers"))
+    return make(
+        dataset=str(drafted.dataset),
+        program=str(program),
+        parameters=counts.parameters,
+        frozen=counts.frozen,
+        first_gradient=UNKNOWN_DIGEST,
+        provenance={**drafted.provenance, "description": _describe(drafted), "software": software},
+        **drafted.schedule,
+    )
 
 
-def _draft_builtin(data: sharded.Dataset, options: TrainingOptions, **fields: Any) -> TrainingSpec:
-    if any((options.task, options.lora, options.head_only, options.max_length, options.image_size)):
-        raise InvalidRequestError("--task, --lora, --head-only, --max-length and --image-size need a pretrained model")
-    try:
-        fields["model"].check_shape(fields["shape"])
-    except ValueError as error:
-        raise InvalidRequestError(str(error), remedy="use --model mlp") from None
-    size = fields["model"].parameter_count(fields["shape"], fields["classes"])
-    held_out = validation_size(options, FROM_SCRATCH, len(data))
-    return make(dataset=str(data.cid), **fields, **schedule(options, FROM_SCRATCH, len(data), held_out, size))
+def _describe(drafted: Draft) -> str:
+    description: str = drafted.provenance["description"]
+    model: str = drafted.provenance.get("model", "")
+    if model:
+        return f"{model[:160]} ({description})"
+    return description
 
 
-def finalize(ipfs: IpfsClient, spec: TrainingSpec, links: Links | None = None) -> Plan:
-    """Run a drafted job's model as a trainer would, calibrate its audit tolerance and pin its inputs.
+def finalize(
+    ipfs: IpfsClient, spec: TrainingSpec, links: Links | None = None, overrides: Mapping[str, Any] | None = None
+) -> Plan:
+    """Run a stored job's program as a trainer would, complete its spec and pin its inputs.
 
     Args:
         ipfs: The sponsor's node.
-        spec: The draft.
-        links: If given, determine the local steps and the codec of a synchronous draft.
+        spec: The result of `store`.
+        links: The trainers' network, which determines the local steps and the codec. Default: a LAN.
+        overrides: Spec fields that replace the planned ones; see `options.OVERRIDABLE`.
 
     Raises:
-        UnauditableJobError: Audits could not tell honest gradients from false ones.
-        InvalidSamplesError: The data does not match the spec.
+        InvalidSamplesError: A sample is outside the range that the program accepts.
+        InvalidRequestError: The first gradient is not finite.
         InsufficientMemoryError: The model does not fit on this machine.
     """
-    single_threaded()
-    if isinstance(spec.model, PluginSpec) and not spec.weights:
-        spec = _store_plugin_weights(ipfs, spec)
-    task = open_task(ipfs, spec)
-    samples = open_samples(ipfs, task)
+    program = open_program(ipfs, spec)
+    samples = open_samples(ipfs, program)
     train, validation = samples.split(spec)
     pin_inputs(ipfs, spec)
     deque(samples.scan(spec), maxlen=0)
-    model = profiler.build_model_within_memory(task, train, "cpu", None, vectors=0)
-    speed = profiler.measure(model, spec, train).samples_per_s
-    activations = profiler.activation_bytes(model, task.largest(train.draw_first(spec, 1)))
-    candidates = links.candidates(spec, speed) if links else [spec]
-    for candidate in candidates:
-        if candidate != model.task.spec:
-            del model  # before the next one is built
-            model = profiler.build_model_within_memory(open_task(ipfs, candidate), train, "cpu", None, vectors=0)
-            speed = profiler.measure(model, candidate, train).samples_per_s
-        try:
-            spec = _calibrated(model, train)
-            break
-        except calibration.UnauditableJobError:
-            if candidate is candidates[-1]:
-                raise
-    latency_bound = spec.browser_wait and spec.global_batch / spec.min_trainers / speed < BROWSER_STEP_SECONDS
-    if links and (latency_bound or (spec.local and profiler.is_overhead_bound(model, train))):
-        # A smaller batch would hardly save time, so sizing could only give all work to the fastest trainer.
+    model = profiler.build_model_within_memory(program, vectors=0)
+    _check_finite(model, train)
+    spec = spec.model_copy(update={"first_gradient": first_gradient(model, train)})
+
+    speed = profiler.measure(model, train)
+    spec = apply_overrides((links or Links()).adapt(spec, speed), overrides or {})
+    model.program = replace(program, spec=spec)
+    if spec.local:
+        speed = profiler.measure(model, train)  # now with the inner optimizer
+    if "shares" not in (overrides or {}) and _is_batch_size_irrelevant(model, train, speed):
+        # Sizing could only give all work to the fastest trainer.
         spec = spec.model_copy(update={"shares": "equal"})
-    examples = train.draw_first(spec, 32)
-    return Plan(spec, len(train), len(validation), examples, speed, input_bytes(ipfs, spec), activations)
+    return Plan(
+        spec=spec,
+        train=len(train),
+        validation=len(validation),
+        micro_batch=program.manifest.micro_batch,
+        examples=train.draw_first(spec, 32),
+        samples_per_s=speed,
+        input_bytes=input_bytes(ipfs, spec),
+        working_bytes=profiler.working_bytes(model.program),
+    )
 
 
-def _calibrated(model: FlatModel, train: SampleSource) -> TrainingSpec:
-    spec = model.task.spec
-    software = ", ".join(f"{name} {version(name)}" for name in ("hydra-node", "torch", "transformers", "peft"))
-    measured = {
-        "tolerance": calibration.calibrate(model, train),
-        "gradient_sketch": calibration.gradient_sketch(model, train),
-        "provenance": spec.provenance.model_copy(update={"software": software}),
-    }
-    return spec.model_copy(update=measured)
+def _check_finite(model: FlatModel, train: SampleSource) -> None:
+    program = model.program
+    gradient = model.gradient(train.draw_first(program.spec, program.manifest.micro_batch))
+    if not math.isfinite(gradient.loss) or not np.isfinite(gradient.vector).all():
+        raise InvalidRequestError(
+            f"the first loss ({gradient.loss:g}) or its gradient is not finite, so the job would learn nothing",
+            remedy="check the initial weights, the loss and the scale of the data",
+        )
 
 
-def _store_plugin_weights(ipfs: IpfsClient, spec: TrainingSpec) -> TrainingSpec:
-    """Publish the weights that a plug-in builds here, since they may differ on other machines."""
-    task = load_task(spec)
-    module = task.build()
-    frozen = sum(tensor.numel() for tensor in module.state_dict().values()) - parameter_count(spec)
-    with tempfile.TemporaryDirectory(prefix="hydra-") as folder:
-        task.export(module, Path(folder))
-        weights = str(ipfs.add(Path(folder)))
-    return spec.model_copy(update={"weights": weights, "model": spec.model.model_copy(update={"frozen": frozen})})
+def _is_batch_size_irrelevant(model: FlatModel, train: SampleSource, samples_per_s: float) -> bool:
+    """Return whether a smaller local batch would hardly shorten a trainer's step."""
+    spec = model.program.spec
+    if spec.browser_wait:
+        return spec.global_batch / spec.min_trainers / samples_per_s < BROWSER_STEP_SECONDS
+    return spec.local is not None and profiler.is_overhead_bound(model, train)

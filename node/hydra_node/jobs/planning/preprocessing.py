@@ -13,15 +13,19 @@ from pathlib import Path
 from typing import Any
 
 import numpy as np
+import tokenizers
 import transformers
 from PIL import Image
 
 from hydra_node.datasets import images
 from hydra_node.datasets.columns import Column, Row, abbreviate, with_role
+from hydra_node.jobs.planning import base_model, tasks
+from hydra_node.jobs.planning.losses import IGNORE_INDEX
 from hydra_node.jobs.planning.options import InvalidRequestError, Note, TrainingOptions
-from hydra_node.training.config.model_config import TaskName
-from hydra_node.training.data.samples import IGNORE_INDEX
-from hydra_node.training.models.pretrained import library_errors
+from hydra_node.jobs.planning.packaging import Loss
+from hydra_node.jobs.planning.recipe import Task
+from hydra_node.jobs.pretrained import library_errors
+from hydra_node.training.data.feeds import Feed
 
 DEFAULT_MAX_LENGTH = 1024
 PLAIN_CHAT_TEMPLATE = (
@@ -38,18 +42,20 @@ class Preprocessor(ABC):
     Attributes:
         processor: The tokenizer or image processor, to be saved with the model.
         columns: The output columns.
-        shape: The shape of the largest sample so far.
+        loss: The task's loss on a batch of output rows.
+        lengths: The number of samples of each length so far; empty for images.
         changes: The number of rows that were truncated or skipped, by description.
     """
 
     processor: Any
     columns: list[Column]
-    shape: tuple[int, ...] = (1,)
+    loss: Loss
 
     def __init__(
         self, folder: Path, model: Any, source: Sequence[Column], options: TrainingOptions, note: Note
     ) -> None:
         self.changes: Counter[str] = Counter()
+        self.lengths: Counter[int] = Counter()
         self._model = model
         self._source = source
         self._note = note
@@ -61,8 +67,12 @@ class Preprocessor(ABC):
         """Yield the samples of one source row."""
 
     @abstractmethod
-    def settings(self) -> dict[str, Any]:
-        """Return the fields of `PretrainedSpec` that describe the samples encoded so far."""
+    def feeds(self) -> list[Feed]:
+        """Return the output columns as graph inputs, with the range of values that the model accepts."""
+
+    def targets_per_sample(self) -> float:
+        """Return the mean number of labels or predicted tokens in the samples encoded so far."""
+        return 1.0
 
     @abstractmethod
     def _load(self, folder: Path, options: TrainingOptions) -> None: ...
@@ -86,6 +96,9 @@ class Preprocessor(ABC):
         # A model may use one name for several classes, so the names stay in its config.
         return Column("label", "category", "label", names=tuple(map(str, range(config.num_labels))))
 
+    def _label_feed(self) -> Feed:
+        return Feed(name="label", dtype="int32", minimum=0, maximum=self._model.config.num_labels - 1)
+
     def _label(self, row: Row) -> int:
         [column] = with_role(self._source, "label")
         return int(self._model.config.label2id[column.names[_value(row, column.name)]])
@@ -97,9 +110,7 @@ class _TextPreprocessor(Preprocessor):
         for file in (folder / "tokenizer_config.json", folder / "special_tokens_map.json"):
             if file.exists():
                 _refuse_outside_files(file, json.loads(file.read_bytes()))
-        self.processor = tokenizer = transformers.AutoTokenizer.from_pretrained(folder, trust_remote_code=False)
-        if len(tokenizer) <= len(tokenizer.all_special_ids):
-            raise InvalidRequestError(f"{folder} has no tokenizer", remedy="add it with tokenizer.save_pretrained()")
+        self.processor = tokenizer = self._load_tokenizer(folder)
         if tokenizer.pad_token is None:
             tokenizer.pad_token = tokenizer.eos_token
         limit = min(tokenizer.model_max_length, max(0, getattr(config, "max_position_embeddings", 0)) or 1 << 24)
@@ -108,11 +119,22 @@ class _TextPreprocessor(Preprocessor):
             raise InvalidRequestError(f"--max-length {self._max_length} is too long", expected=f"at most {limit}")
         self._truncated = f"truncated to {self._max_length} tokens (see --max-length)"
 
-    def settings(self) -> dict[str, Any]:
-        return {"vocabulary": self._model.get_input_embeddings().num_embeddings}
+    def _load_tokenizer(self, folder: Path) -> Any:
+        has_tokenizer = any(path.name.startswith(("tokenizer", "vocab")) for path in folder.iterdir())
+        if base_model.is_untrained(folder) and not has_tokenizer:
+            self._note("the model has no tokenizer; using one token per byte, which needs a vocab_size of 257")
+            return _byte_tokenizer()
+        tokenizer = transformers.AutoTokenizer.from_pretrained(folder, trust_remote_code=False)
+        if len(tokenizer) <= len(tokenizer.all_special_ids):
+            raise InvalidRequestError(f"{folder} has no tokenizer", remedy="add it with tokenizer.save_pretrained()")
+        return tokenizer
 
-    def _tokens(self, ids: Sequence[int]) -> Any:
-        self.shape = max(self.shape, (len(ids),))
+    def _input_feed(self) -> Feed:
+        vocabulary = self._model.get_input_embeddings().num_embeddings
+        return Feed(name="input", dtype="int32", minimum=0, maximum=vocabulary - 1, padding=tasks.PADDING)
+
+    def _input(self, ids: Sequence[int]) -> Any:
+        self.lengths[len(ids)] += 1
         return np.array(ids, np.int32)
 
 
@@ -126,6 +148,7 @@ class TextClassificationPreprocessor(_TextPreprocessor):
         self._model.config.pad_token_id = self.processor.pad_token_id
         self._segments = 1 + max(self.processor(*["a"] * len(self._inputs)).get("token_type_ids", [0]))
         self.columns = [Column("input", "tokens"), self._label_column()]
+        self.loss = tasks.text_classification_loss
         if self._segments > 1:
             self.columns.append(Column("segment", "tokens"))
 
@@ -138,11 +161,15 @@ class TextClassificationPreprocessor(_TextPreprocessor):
         if len(encoded["input_ids"]) > self._max_length:
             self.changes[self._truncated] += 1
             encoded = self.processor(*texts, truncation=True, max_length=self._max_length)
-        segment = {"segment": self._tokens(encoded["token_type_ids"])} if self._segments > 1 else {}
-        yield {"input": self._tokens(encoded["input_ids"]), "label": self._label(row), **segment}
+        segment = {"segment": np.array(encoded["token_type_ids"], np.int32)} if self._segments > 1 else {}
+        yield {"input": self._input(encoded["input_ids"]), "label": self._label(row), **segment}
 
-    def settings(self) -> dict[str, Any]:
-        return super().settings() | {"segments": self._segments}
+    def feeds(self) -> list[Feed]:
+        feeds = [self._input_feed(), self._label_feed()]
+        if self._segments > 1:
+            segments = getattr(self._model.config, "type_vocab_size", 0) or self._segments
+            feeds.append(Feed(name="segment", dtype="int32", minimum=0, maximum=segments - 1, padding=0))
+        return feeds
 
 
 class LanguageModelingPreprocessor(_TextPreprocessor):
@@ -152,7 +179,8 @@ class LanguageModelingPreprocessor(_TextPreprocessor):
         pair = [column.name for role in ("prompt", "completion") for column in with_role(self._source, role)]
         self._inputs = pair or self._select(("text", "messages"))
         super()._load(folder, options)
-        self._samples = self._targets = 0
+        self._targets = 0
+        self.loss = tasks.language_modeling_loss
         self.columns = [Column("input", "tokens"), Column("label", "tokens", "label")]
         chat = any(column.kind == "messages" and column.name in self._inputs for column in self._source)
         if chat and not self.processor.chat_template:
@@ -176,8 +204,13 @@ class LanguageModelingPreprocessor(_TextPreprocessor):
             text = prompt + last + (self.processor.eos_token or "")
             yield from self._masked(text, [(len(prompt), len(text))], special_tokens=True)
 
-    def settings(self) -> dict[str, Any]:
-        return super().settings() | {"targets_per_sample": round(self._targets / self._samples, 2)}
+    def feeds(self) -> list[Feed]:
+        largest = len(self._model.get_output_embeddings().weight) - 1
+        label = Feed(name="label", dtype="int32", minimum=IGNORE_INDEX, maximum=largest, padding=IGNORE_INDEX)
+        return [self._input_feed(), label]
+
+    def targets_per_sample(self) -> float:
+        return round(self._targets / self.lengths.total(), 2)
 
     def _plain(self, text: str) -> Iterator[Row]:
         ids = self.processor(text + (self.processor.eos_token or ""))["input_ids"]
@@ -221,13 +254,12 @@ class LanguageModelingPreprocessor(_TextPreprocessor):
         yield self._sample(ids, labels)
 
     def _sample(self, ids: list[int], labels: list[int]) -> Row:
-        self._samples += 1
         self._targets += len(labels) - 1 - labels[1:].count(IGNORE_INDEX)
-        return {"input": self._tokens(ids), "label": self._tokens(labels)}
+        return {"input": self._input(ids), "label": np.array(labels, np.int32)}
 
 
 class ImagePreprocessor(Preprocessor):
-    """Resizes and crops images as the model's processor does. Trainers apply its normalization."""
+    """Resizes and crops images as the model's processor does. The loss applies its normalization."""
 
     def _load(self, folder: Path, options: TrainingOptions) -> None:
         [self._input] = self._select(("image",))
@@ -243,30 +275,40 @@ class ImagePreprocessor(Preprocessor):
             }
             self.processor = load(folder, trust_remote_code=False, backend="pil", **sizes)
         pixels = self._pixels(probe)
-        self.shape = pixels.shape
+        self._shape = pixels.shape
         # Processors normalize in various ways, but all are affine in each channel.
         normalized = np.asarray(self.processor(probe)["pixel_values"][0], np.float64)
         fits = [np.polyfit(after.ravel(), before.ravel(), 1) for after, before in zip(normalized, pixels, strict=True)]
-        self._std, self._mean = np.round(fits, 4).T.tolist()
-        self.columns = [Column("input", "array", shape=self.shape, dtype="uint8"), self._label_column()]
-        self._note(f"images are resized and cropped to {self.shape[2]} x {self.shape[1]} pixels (see --image-size)")
+        std, mean = np.round(fits, 4).T.tolist()
+        self.loss = tasks.ImageClassificationLoss(tuple(mean), tuple(std))
+        self.columns = [Column("input", "array", shape=self._shape, dtype="uint8"), self._label_column()]
+        _, height, width = self._shape
+        self._note(f"images are resized and cropped to {width} x {height} pixels (see --image-size)")
 
     def encode(self, row: Row) -> Iterator[Row]:
         yield {"input": self._pixels(images.decode(_value(row, self._input))), "label": self._label(row)}
 
-    def settings(self) -> dict[str, Any]:
-        return {"pixel_mean": self._mean, "pixel_std": self._std}
+    def feeds(self) -> list[Feed]:
+        return [Feed(name="input", dtype="float32", shape=self._shape), self._label_feed()]
 
     def _pixels(self, image: Image.Image) -> Any:
         pixels = self.processor(image, do_rescale=False, do_normalize=False)["pixel_values"][0]
         return np.rint(np.asarray(pixels, np.float32)).clip(0, 255).astype(np.uint8)
 
 
-PREPROCESSORS: dict[TaskName, type[Preprocessor]] = {
-    "causal-lm": LanguageModelingPreprocessor,
-    "text-classification": TextClassificationPreprocessor,
-    "image-classification": ImagePreprocessor,
+PREPROCESSORS: dict[Task, type[Preprocessor]] = {
+    Task.CAUSAL_LM: LanguageModelingPreprocessor,
+    Task.TEXT_CLASSIFICATION: TextClassificationPreprocessor,
+    Task.IMAGE_CLASSIFICATION: ImagePreprocessor,
 }
+
+
+def _byte_tokenizer() -> Any:
+    alphabet = sorted(tokenizers.pre_tokenizers.ByteLevel.alphabet())
+    tokenizer = tokenizers.Tokenizer(tokenizers.models.BPE({letter: n for n, letter in enumerate(alphabet)}, []))
+    tokenizer.pre_tokenizer = tokenizers.pre_tokenizers.ByteLevel(add_prefix_space=False)
+    tokenizer.decoder = tokenizers.decoders.ByteLevel()
+    return transformers.PreTrainedTokenizerFast(tokenizer_object=tokenizer, eos_token="</s>")  # noqa: S106
 
 
 def _refuse_outside_files(config: Path, value: Any) -> None:
