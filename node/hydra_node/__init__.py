@@ -1,19 +1,31 @@
-"""Hydra: decentralized training on untrusted machines and data. Use `Swarm` to train from your own PyTorch loop."""
+"""Hydra: decentralized training on untrusted machines and data.
+
+Use `create_job` to pay others to train a module, or `Swarm` to train from your own PyTorch loop with peers you trust.
+"""
 
 import importlib
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
+    from hydra_node.console.job_payment import PaymentOptions
+    from hydra_node.sponsoring import create_job, load_trained
     from hydra_node.training.api.huggingface import train
     from hydra_node.training.api.job import SwarmJob
     from hydra_node.training.api.swarm import Swarm
 
-__all__ = ["Swarm", "SwarmJob", "train"]
-_MODULES = {"Swarm": "swarm", "SwarmJob": "job", "train": "huggingface"}
+__all__ = ["PaymentOptions", "Swarm", "SwarmJob", "create_job", "load_trained", "train"]
+_MODULES = {
+    "PaymentOptions": "console.job_payment",
+    "Swarm": "training.api.swarm",
+    "SwarmJob": "training.api.job",
+    "create_job": "sponsoring",
+    "load_trained": "sponsoring",
+    "train": "training.api.huggingface",
+}
 
 
 def __getattr__(name: str) -> Any:
     # Imported lazily so that processes that do not train never import torch.
     if name in _MODULES:
-        return getattr(importlib.import_module(f"hydra_node.training.api.{_MODULES[name]}"), name)
+        return getattr(importlib.import_module(f"hydra_node.{_MODULES[name]}"), name)
     raise AttributeError(f"module 'hydra_node' has no attribute {name!r}")

@@ -37,8 +37,11 @@ CAMPAIGN_TERMS = (
     "--window=120",
 )
 JOB_TERMS = (
+    "--model=cnn",
     f"--steps={STEPS}",
     "--batch=512",
+    "--lr=3e-3",
+    "--validation-split=0",  # the sponsor has a test set of its own
     "--round-steps=30",
     "--reward=2000 HYDRA",
     "--rate=0.01 HYDRA",
@@ -134,7 +137,7 @@ def _commitment(contributor: Participant) -> Event | None:
 async def train(cluster: Cluster, roles: Sequence[Role], dataset: str, seed: int, screen: Screen) -> None:
     """Run the training job until it is settled, killing and restarting a trainer halfway."""
     screen.stage("the accepted data became a dataset; the sponsor opens a training job on it")
-    job = (f"--dataset={dataset}", f"--seed={seed}", f"--min-trainers={len(cluster.trainers)}", *JOB_TERMS)
+    job = (f"--data={dataset}", f"--seed={seed}", f"--min-trainers={len(cluster.trainers)}", *JOB_TERMS)
     await cluster.spawn(Node(SPONSOR), NODE, "job", "create", *job, "--yes")
     await cluster.event(SPONSOR, "job_created")
 

@@ -27,7 +27,7 @@ from hydra_node.storage.errors import ContentNotFoundError
 from hydra_node.storage.ipld.cid import Cid
 from hydra_node.storage.kubo.client import IpfsClient
 from hydra_node.training.config.spec import TrainingSpec
-from hydra_node.training.data.samples import Samples, for_spec
+from hydra_node.training.data.samples import Samples
 from hydra_node.training.journal.journal import MAX_SEGMENT, SegmentDocument, read_segment
 
 ParticipantInfo = Mapping[str, Mapping[str, Any]]
@@ -149,7 +149,7 @@ def validator_facts(sources: Sources) -> dict[str, Any]:
 
 def dataset_facts(sources: Sources) -> dict[str, Any]:
     """Return the CID and the size of the dataset that the job trained on."""
-    dataset = training_facts(sources)["spec"]["dataset"]
+    dataset = training_facts(sources)["spec"]["provenance"]["dataset"]
     manifest = load_manifest(sources.ipfs, Cid.parse(dataset))
     return {"cid": dataset, "items": len(manifest), "submissions": len(manifest.entries)}
 
@@ -274,9 +274,9 @@ def final_checkpoints(sources: Sources, segments: Mapping[str, Sequence[SegmentD
 
 def test_samples(ipfs: IpfsClient, spec: TrainingSpec, path: Path) -> Samples:
     """Load the sponsor's private test set, scaled like the job's dataset."""
-    scale = load_manifest(ipfs, Cid.parse(spec.dataset)).schema.scale
+    scale = load_manifest(ipfs, Cid.parse(spec.provenance.dataset)).schema.scale
     with np.load(path) as arrays:
-        return for_spec(spec, arrays["X"] / scale, arrays["y"])
+        return Samples({"input": (arrays["X"] / scale).astype(np.float32), "label": arrays["y"].astype(np.int32)})
 
 
 def _same(one: object, other: object) -> bool:

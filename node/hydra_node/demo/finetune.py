@@ -67,7 +67,7 @@ async def run(folder: Path, model: str, data: str, given: Sequence[str], screen:
         outcome = await cluster.finish()
         screen.stage("exporting and evaluating the model")
         used = await finetune_job.export(cluster, outcome)
-    task = used.spec.model.model_dump()["task"].replace("causal-lm", "text-generation")
+    task = used.recipe.task.pipeline
     examples = list(itertools.islice(_examples(used) if data else UNSEEN.items(), 3 if kind == "decoder" else 6))
     inputs, expected = zip(*examples, strict=True)
     answers = [await asyncio.to_thread(_predict, task, folder / name, inputs) for name in ("initial", "model")]

@@ -7,9 +7,11 @@ import math
 import os
 import shutil
 from collections.abc import Sequence
+from pathlib import Path
 from typing import Literal, NamedTuple
 
 import numpy as np
+from numpy.typing import NDArray
 from transformers.models.auto import modeling_auto
 
 from hydra_node.datasets.columns import Column, Row
@@ -18,9 +20,12 @@ from hydra_node.demo.cluster import SPONSOR, Cluster, Outcome
 from hydra_node.demo.facts import MissingDataError
 from hydra_node.devnet.supervisor import Event
 from hydra_node.host import Host
+from hydra_node.jobs.export import read_recipe, save_model
+from hydra_node.jobs.job import open_program
 from hydra_node.jobs.planning.base_model import locate
 from hydra_node.jobs.planning.estimate import PARAMETERS_PER_SECOND
 from hydra_node.jobs.planning.options import MAX_DEFAULT_BATCH, Note
+from hydra_node.jobs.planning.recipe import TransformersRecipe
 from hydra_node.storage.ipld.cid import Cid
 from hydra_node.storage.kubo.client import IpfsClient
 from hydra_node.training.config.spec import TrainingSpec, parse
@@ -43,9 +48,22 @@ class Schedule(NamedTuple):
 
 
 class JobData(NamedTuple):
-    """The source data of each step and of the validation split, as pairs of a row and a sample's index within it."""
+    """What a job trained, and on which data.
+
+    Attributes:
+        spec: The job's spec.
+        recipe: Its task and trainable weights.
+        max_length: The tokens of its longest sample.
+        adapters: Its initial LoRA matrices by name; the only initial weights that a merged model does not show.
+        columns: The columns of the source data.
+        batches: The samples of each step, each as a source row and the sample's index within that row.
+        held_out: The samples of the validation split, in the same form.
+    """
 
     spec: TrainingSpec
+    recipe: TransformersRecipe
+    max_length: int
+    adapters: dict[str, NDArray[np.float32]]
     columns: Sequence[Column]
     batches: list[list[tuple[Row, int]]]
     held_out: list[tuple[Row, int]]
@@ -60,7 +78,7 @@ def model_options(model: str, given: Sequence[str], note: Note, *, full: bool) -
         note: Receives progress messages.
         full: Whether to train all weights of encoders and vision models. Decoders use LoRA either way.
     """
-    name = json.loads((locate(model, note)[0] / "config.json").read_bytes()).get("model_type", "")
+    name = json.loads((locate(model, note, allow_untrained=True)[0] / "config.json").read_bytes()).get("model_type", "")
     kind: ModelKind = "encoder"
     options = ["--model", model, "--reward", "100 HYDRA"]
     if name in modeling_auto.MODEL_FOR_IMAGE_CLASSIFICATION_MAPPING_NAMES:
@@ -93,7 +111,7 @@ def _schedule(cluster: Cluster, plan: Event, given: argparse.Namespace, seconds:
     trainers, rows = len(cluster.trainers), plan["train_samples"] + plan["validation_samples"]
     budget = seconds * min(trainers, os.cpu_count() or 1)
     # Every process handles and stores a vector per step. This may take half of the time and 60% of the free disk.
-    elements = plan["spec"]["model"]["size"] * (trainers + len(cluster.validators))
+    elements = plan["spec"]["parameters"] * (trainers + len(cluster.validators))
     step_cost, min_batch = elements / PARAMETERS_PER_SECOND, 2 * trainers
     disk_steps = 0.6 * shutil.disk_usage(cluster.folder).free / (DISK_BYTES_PER_PARAMETER * elements)
     limit = min(MAX_STEPS, 0.5 * budget / step_cost, disk_steps)
@@ -111,23 +129,31 @@ async def export(cluster: Cluster, outcome: Outcome) -> JobData:
     spec = parse(json.dumps((await cluster.event(SPONSOR, "plan"))["spec"]).encode())
     await cluster.command("job", "export", str(outcome.job), "--out", str(cluster.folder / "model"))
     async with Host.start(cluster.folder / SPONSOR, ipfs_api="") as host:
-        await asyncio.to_thread(host.ipfs.get, Cid.parse(spec.weights), cluster.folder / "initial", 1 << 40)
-        return await asyncio.to_thread(_read_data, host.ipfs, spec, outcome)
+        return await asyncio.to_thread(read_job, host.ipfs, spec, outcome, cluster.folder / "initial")
 
 
-def _read_data(ipfs: IpfsClient, spec: TrainingSpec, outcome: Outcome) -> JobData:
+def read_job(ipfs: IpfsClient, spec: TrainingSpec, outcome: Outcome, initial: Path) -> JobData:
+    """Save a job's initial model into the new folder `initial`, and return the data that the job used. Blocking."""
+    program = open_program(ipfs, spec)
+    parameters = program.read_parameters()
+    initial.mkdir()
+    save_model(program, parameters, initial)
+    recipe = read_recipe(program)
+    assert isinstance(recipe, TransformersRecipe)
+    adapters = {name: each for name, each in program.unflatten(parameters).items() if ".lora_A." in name}
+
     prepared, source = (open_dataset(ipfs, Cid.parse(cid)) for cid in (spec.dataset, spec.provenance.dataset))
     indices = np.arange(len(prepared))
     parts = np.array_split(indices, len(indices) // 256 + 1)
     origins = np.array([int(row["row"]) for part in parts for row in prepared.take(part)])
-    train, validation = Samples(origins, indices - np.searchsorted(origins, origins)).split(spec)
+    train, validation = Samples({"row": origins, "index": indices - np.searchsorted(origins, origins)}).split(spec)
     if not len(validation):
         raise MissingDataError("the job held out no samples", remedy="raise --validation-split")
     rows = dict(zip(np.unique(origins), source.take(np.unique(origins)), strict=True))
     sampler = Sampler(spec.seed, len(train))
     ranges = ([part for peer in step.contributors for part in step.ranges.get(peer, ())] for step in outcome.steps)
     *batches, held_out = (
-        [(rows[row], int(index)) for row, index in zip(each.features, each.labels, strict=True)]
+        [(rows[row], int(index)) for row, index in zip(each.tensors["row"], each.tensors["index"], strict=True)]
         for each in (*(train.draw(sampler, step) for step in ranges), *validation.batches(len(validation)))
     )
-    return JobData(spec, source.columns, batches, held_out)
+    return JobData(spec, recipe, program.manifest.buckets[-1], adapters, source.columns, batches, held_out)

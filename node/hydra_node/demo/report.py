@@ -101,8 +101,8 @@ def _model(test_set: Path, sources: Sources) -> dict[str, Any]:
     return {
         **facts.step_continuity(facts.step_records(segments), job.spec.steps),
         "final_digests": finals,
-        "test_accuracy": accuracy(job.task, read_checkpoint(job.task, checkpoint), test),
-        "single_process_accuracy": train_single(job.task, job.samples, test).test_accuracy,
+        "test_accuracy": accuracy(job.program, read_checkpoint(job.program, checkpoint), test),
+        "single_process_accuracy": train_single(job.program, job.samples, test).test_accuracy,
     }
 
 

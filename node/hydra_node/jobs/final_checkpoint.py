@@ -6,10 +6,10 @@ from hydra_node import settlements
 from hydra_node.chain.contracts import lifecycle
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.errors import HydraError
-from hydra_node.jobs.job import MODEL_EXTRA_BYTES, load_spec, model_files, pin
+from hydra_node.jobs.job import PROGRAM_EXTRA_BYTES, load_spec, pin, program_files
 from hydra_node.storage.ipld.cid import MAX_BLOCK_BYTES, Cid
 from hydra_node.storage.kubo.client import IpfsClient
-from hydra_node.training.config.spec import TrainingSpec, parameter_count
+from hydra_node.training.config.spec import TrainingSpec
 
 
 class NoModelError(HydraError):
@@ -36,7 +36,7 @@ async def final_checkpoint(client: ChainClient, ipfs: IpfsClient, job_id: int) -
 
 
 async def pin_model(client: ChainClient, ipfs: IpfsClient, job_id: int, *, tag: str = "") -> Cid:
-    """Download and pin what exporting a job's weights needs: its result, spec, initial weights and checkpoint.
+    """Download and pin what exporting a job's weights needs: its result, spec, program and checkpoint.
 
     Idempotent, and needs no peers once it has succeeded. The pins are tags below `{tag}/`, by default
     `model/{job_id}/`, because a trainer in the same data directory removes its own pin of the model.
@@ -57,8 +57,8 @@ async def pin_model(client: ChainClient, ipfs: IpfsClient, job_id: int, *, tag: 
         spec, _ = load_spec(client, ipfs, job_id, tag=tag)
         pin(ipfs, checkpoint, checkpoint_limit(spec), tag, "model")
         ipfs.publish(checkpoint)
-        if files := model_files(ipfs, spec):
-            pin(ipfs, Cid.parse(spec.weights), sum(file.size for file in files) + MODEL_EXTRA_BYTES, tag, "weights")
+        size = sum(file.size for file in program_files(ipfs, spec))
+        pin(ipfs, Cid.parse(spec.program), size + PROGRAM_EXTRA_BYTES, tag, "program")
 
     with settlements.fetching_result(
         client.history, job_id, f"job {job_id} has the audited model {checkpoint}, but it"
@@ -69,7 +69,7 @@ async def pin_model(client: ChainClient, ipfs: IpfsClient, job_id: int, *, tag: 
 
 def checkpoint_limit(spec: TrainingSpec) -> int:
     """Return the most bytes that a job's checkpoint may have."""
-    return 4 * parameter_count(spec) + MODEL_EXTRA_BYTES
+    return 4 * spec.parameters + PROGRAM_EXTRA_BYTES
 
 
 def audit_warnings(client: ChainClient, ipfs: IpfsClient, job_id: int) -> tuple[str, ...]:

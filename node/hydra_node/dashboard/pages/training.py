@@ -73,7 +73,7 @@ def details(snapshot: Snapshot, number: int) -> dict[str, Any]:
             "rate_wei": str(terms.rate_per_sample),
             "stake_wei": str(terms.stake),
             # A seed exceeds JavaScript's integers.
-            "spec": spec and spec.model_dump(mode="json", exclude={"gradient_sketch"}) | {"seed": str(spec.seed)},
+            "spec": spec and spec.model_dump(mode="json") | {"seed": str(spec.seed)},
         },
     }
 

@@ -129,7 +129,7 @@ function model({ number, model: cid, export: status }) {
   const columns = [
     ["Measured on this machine", ([stage]) => `${stage} training`],
     ["Validation loss", ([, each]) => each.loss !== null && short(each.loss), "number"],
-    ["Accuracy", ([, each]) => percent(each.accuracy), "number"],
+    ["Accuracy", ([, each]) => ("accuracy" in each ? percent(each.accuracy) : "not measured"), "number"],
   ];
   return panel(
     "Model",
@@ -176,6 +176,7 @@ function configuration({ spec, rate_wei: rate, stake_wei: stake }) {
     ["global batch", count(spec.global_batch)],
     ["local steps", spec.local?.steps],
     ["codec", spec.codec],
+    ["first gradient", h("code", {}, spec.first_gradient)],
     ["audit rate", percent(spec.audit_rate)],
     ["validation split", percent(spec.validation_split)],
     ["dataset", h("code", {}, spec.provenance?.dataset || spec.dataset)],

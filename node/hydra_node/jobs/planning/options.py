@@ -12,6 +12,7 @@ from hydra_node.training.config.spec import TrainingSpec, make
 
 TRAFFIC_TARGET = 8e9
 """Bytes of gradients per trainer above which the default batch size grows, to take fewer steps."""
+AUDIT_RATE = 0.05  # unless the sponsor chooses one, or deterrence needs more
 MIN_STEPS = 50
 MAX_DEFAULT_EPOCHS = 20
 MAX_DEFAULT_BATCH = 512
@@ -44,7 +45,6 @@ class TrainingOptions:
     image_size: int | None = None
     validation_split: float | None = None
     round_steps: int | None = None
-    audit_rate: float | None = None
     min_trainers: int = 2
     seed: int = 1
     browsers: bool = False
@@ -155,7 +155,7 @@ def schedule(
         "round_steps": options.round_steps or min(steps, 200, max(20, math.ceil(steps / 10))),
         # The half keeps `int(samples * validation_split)` from rounding down to one less.
         "validation_split": (validation + 0.5) / samples if validation else 0.0,
-        "audit_rate": 0.05 if options.audit_rate is None else options.audit_rate,
+        "audit_rate": AUDIT_RATE,
         "min_trainers": options.min_trainers,
         "seed": options.seed,
         "browser_wait": BROWSER_WAIT if options.browsers else 0.0,

@@ -1,0 +1,203 @@
+"""The stages of creating a training job, shared by `hydra-node job create` and `hydra_node.create_job`."""
+
+import asyncio
+import contextlib
+import math
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping
+from dataclasses import dataclass, field
+from datetime import timedelta
+from typing import Any, Literal
+
+from rich.filesize import decimal
+
+from hydra_node.allocator import release_freed_memory
+from hydra_node.campaigns.sponsor import Sponsor
+from hydra_node.chain.amounts import format_hydra, pluralize
+from hydra_node.chain.contracts.client import ChainClient
+from hydra_node.chain.contracts.lifecycle import RETENTION_DAYS
+from hydra_node.chain.finality import LOCAL_CHAINS
+from hydra_node.console.job_payment import PaymentOptions, Quote, count_auditors, quote
+from hydra_node.console.jobs import serve_until_accepted, serve_until_settled
+from hydra_node.console.node_options import NodeOptions
+from hydra_node.console.options import positive_amount, require_tokens
+from hydra_node.console.output import Output
+from hydra_node.console.progress import waiting_for
+from hydra_node.jobs.job import publish_inputs
+from hydra_node.jobs.planning import planner
+from hydra_node.jobs.planning.draft import Draft
+from hydra_node.jobs.planning.estimate import audit_window, check_ceilings
+from hydra_node.jobs.planning.links import Links
+from hydra_node.jobs.planning.options import TrainingOptions, check_overrides
+from hydra_node.jobs.planning.planner import Plan
+from hydra_node.storage.kubo.client import IpfsClient
+from hydra_node.training.config.spec import describe_model, vector_format
+from hydra_node.training.engine.profiler import state_bytes
+
+
+@dataclass(frozen=True)
+class JobCreation:
+    """One sponsor's attempt to create a job: `plan` it, `show` it, `open` it and `serve` it.
+
+    Attributes:
+        node: The sponsor's node.
+        client: Signs with the sponsor's wallet.
+        payment: What the sponsor offers.
+        output: Receives the plan and the progress.
+        provisional: CIDs that were stored for the job, and that nobody needs unless it is opened.
+    """
+
+    node: NodeOptions
+    client: ChainClient
+    payment: PaymentOptions
+    output: Output
+    provisional: set[str] = field(default_factory=set)
+
+    def require_funds(self) -> None:
+        """Raise InvalidOptionError unless the wallet holds the reward and the opening fee."""
+        reward = positive_amount(self.payment.reward)
+        require_tokens(self.client, reward + self.client.escrow.opening_fee(reward))
+
+    def links(self, kind: Literal["home", "lan"] | None, local_steps: int | None) -> Links:
+        """Return the trainers' network, which by default is a LAN on a devnet and home links elsewhere."""
+        default: Literal["home", "lan"] = "lan" if self.client.deployment.chain_id in LOCAL_CHAINS else "home"
+        return Links(kind or default, local_steps)
+
+    @contextlib.contextmanager
+    def discarding_unused(self) -> Iterator[None]:
+        """On exit, delete what is still `provisional`, unless the node already held it on entry."""
+        store = self.node.block_store()
+        before = store.pins()
+        try:
+            yield
+        finally:
+            unused = [cid for cid in store.pins() - before if str(cid) in self.provisional]
+            if unused:
+                store.discard(*unused)
+
+    async def plan(
+        self,
+        make_draft: Callable[[IpfsClient], Awaitable[Draft]],
+        options: TrainingOptions,
+        links: Links,
+        overrides: Mapping[str, Any],
+    ) -> tuple[Plan, Quote]:
+        """Trace a model, store the job's inputs on the sponsor's node and price the job. Moves no funds."""
+        check_overrides(overrides)
+        async with self.node.guest(self.client) as host:
+            draft = await make_draft(host.ipfs)
+            self.provisional.add(str(draft.dataset))
+            with waiting_for("the trace of the model"):
+                spec = await asyncio.to_thread(planner.store, host.ipfs, draft, options)
+            self.provisional.add(spec.program)
+            del draft  # its weights are about to be loaded again, as a trainer would load them
+            release_freed_memory()
+            await asyncio.to_thread(quote, self.client, self.payment, spec, math.inf, 0)  # fail before the slow part
+            with waiting_for("the first gradient"):
+                plan = await asyncio.to_thread(planner.finalize, host.ipfs, spec, links, overrides)
+        release_freed_memory()
+        price = await asyncio.to_thread(
+            quote, self.client, self.payment, plan.spec, plan.samples_per_s, plan.input_bytes
+        )
+        return plan._replace(spec=price.spec), price
+
+    def show(self, plan: Plan, price: Quote) -> None:
+        """Print a plan. Refuse a job that validators would decline, and warn of one that they may: opening burns a fee.
+
+        Raises:
+            JobTooLargeError: The job exceeds the chain's ceilings.
+        """
+        self.output.event(
+            "plan",
+            "\n".join(f"{name + ':':<10}{line}" for name, line in _describe(plan, price).items()),
+            spec=plan.spec.model_dump(mode="json"),
+            first_gradient=plan.spec.first_gradient,
+            train_samples=plan.train,
+            validation_samples=plan.validation,
+            micro_batch=plan.micro_batch,
+            samples_per_s=plan.samples_per_s,
+            rate_wei=price.terms.rate_per_sample,
+            cost_wei=price.cost,
+            window_seconds=price.offer.window,
+            duration_seconds=price.offer.duration,
+            retention_days=RETENTION_DAYS,
+            **price.needs._asdict(),
+        )
+        if not count_auditors(self.client):
+            hint = "training starts once they accept the job; see: hydra-validator run --help"
+            self.output.event("no_validators", f"this chain has no validators yet: {hint}")
+        check_ceilings(self.client.deployment.chain_id, plan.spec, plan.input_bytes, plan.working_bytes)
+        needed = audit_window(plan.spec, plan.samples_per_s)
+        if price.offer.window < needed:
+            text = (
+                f"validators as fast as this machine will decline a window below {needed:,} s, "
+                "and the opening fee is then lost: raise --window"
+            )
+            self.output.event("short_window", text, needed_seconds=needed)
+
+    async def open(self, price: Quote, key: str | None, *, wait: bool, timeout: float | None = None) -> int:
+        """Escrow the reward under the idempotency key `key`, `serve` the job and return its ID."""
+        self.provisional.clear()
+        spec = price.spec
+        async with self._sponsor() as sponsor:
+            number = await sponsor.open_job(
+                spec.canonical_bytes(), spec.digest(), price.offer, price.terms, spec.global_batch, key=key
+            )
+            await self._serve(sponsor, number, wait, timeout)
+        return number
+
+    async def serve(self, number: int, *, wait: bool, timeout: float | None = None) -> None:
+        """Provide an open job's inputs until it is settled or, without `wait`, until validators hold them."""
+        async with self._sponsor() as sponsor:
+            await self._serve(sponsor, number, wait, timeout)
+
+    @contextlib.asynccontextmanager
+    async def _sponsor(self) -> AsyncIterator[Sponsor]:
+        async with self.node.shared(self.client) as host:
+            yield Sponsor(host, self.client, self.output.reporter())
+
+    async def _serve(self, sponsor: Sponsor, number: int, wait: bool, timeout: float | None) -> None:
+        await asyncio.to_thread(publish_inputs, self.client, sponsor.host.ipfs, number)
+        if wait:
+            await serve_until_settled(sponsor, self.output, number, timeout)
+        else:
+            await serve_until_accepted(sponsor, self.output, number, self.node)
+
+
+def _describe(plan: Plan, price: Quote) -> dict[str, str]:
+    """Return the lines of a plan by their labels."""
+    spec, needs, offer = plan.spec, price.needs, price.offer
+    epochs = spec.steps * spec.global_batch / plan.train
+    exchange = "synchronous"
+    if spec.local:
+        exchange = f"DiLoCo: {pluralize(spec.steps, 'outer step')} of {spec.inner_steps} local steps"
+    audits = "none"
+    if spec.audit_rate:
+        audits = f"at least {100 * spec.audit_rate:g}% of the work is recomputed and must match bit for bit"
+    lines = {
+        "model": describe_model(spec),
+        "data": f"{plan.train:,} training and {plan.validation:,} validation samples; all rows become public",
+        "training": f"{spec.steps * spec.inner_steps:,} steps of {spec.global_batch // spec.inner_steps:,} samples "
+        f"({epochs:.3g} epochs) in micro-batches of {plan.micro_batch}, learning rate {spec.optimizer.lr:g}",
+        "gradient": f"the first one has the digest {spec.first_gradient[:16]} on every machine",
+        "exchange": f"{exchange}, {spec.codec} vectors of {decimal(vector_format(spec).width)}",
+        "audits": audits,
+        "time": f"{timedelta(seconds=needs.lan_seconds)} on a LAN, {timedelta(seconds=needs.slow_link_seconds)} at "
+        f"{spec.min_link_speed * 8 / 1e6:g} Mbit/s, with {pluralize(spec.min_trainers, 'trainer')} as fast as one "
+        f"core here ({plan.samples_per_s:,.1f} samples/s)",
+        "traffic": f"{decimal(needs.download_bytes)} to download, then {decimal(needs.upload_bytes)} sent per trainer",
+        "disk": f"about {decimal(needs.disk_bytes)} per trainer, freed after the settlement",
+        "memory": f"{decimal(state_bytes(spec) + plan.working_bytes)} per trainer, plus Python and its libraries",
+        "cost": f"{format_hydra(price.trainer_pay, 'up')} for trainers "
+        f"({format_hydra(price.terms.rate_per_sample, 'exact')} per sample) and "
+        f"{format_hydra(offer.validator_fee, 'up')} for audits; the rest is refunded. "
+        f"Opening burns another {format_hydra(price.opening_fee, 'up')}",
+        "limits": f"training {timedelta(seconds=offer.duration)}; voting phase {timedelta(seconds=offer.window)}",
+        "result": f"validators keep the model for {RETENTION_DAYS} days after the job ends",
+    }
+    if spec.browser_wait:
+        lines["browsers"] = f"admitted; each step may wait {spec.browser_wait:g} s for them, beyond the times above"
+    finetunes_everything = spec.provenance.model and spec.parameters > spec.frozen
+    if finetunes_everything and needs.slow_link_seconds > 10 * needs.lan_seconds:
+        flags = "--lora 8" if spec.codec != "fp32" else "--links home or --lora 8"
+        lines["hint"] = f"for trainers on home links, {flags} needs a small fraction of this traffic and disk"
+    return lines

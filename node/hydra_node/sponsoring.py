@@ -1,0 +1,223 @@
+"""Open a paid training job for your own PyTorch module from Python, and load the result."""
+
+import asyncio
+import hashlib
+import json
+from collections.abc import Coroutine, Mapping
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import asdict, replace
+from typing import Any, Literal, NamedTuple, TypeVar
+
+import torch
+import typer.main
+from torch import nn
+
+from hydra_node.chain.enums import Kind
+from hydra_node.console import settings
+from hydra_node.console.groups import Commands
+from hydra_node.console.job_creation import JobCreation
+from hydra_node.console.job_payment import PaymentOptions
+from hydra_node.console.jobs import require_job, resume_opening
+from hydra_node.console.node_options import NodeOptions
+from hydra_node.console.output import Output
+from hydra_node.errors import UnsupportedModelError
+from hydra_node.jobs import export
+from hydra_node.jobs.job import load_spec, open_program
+from hydra_node.jobs.planning import custom
+from hydra_node.jobs.planning.draft import Draft
+from hydra_node.jobs.planning.options import TrainingOptions
+from hydra_node.jobs.planning.packaging import Loss
+from hydra_node.p2p import event_loop
+from hydra_node.storage.kubo.client import IpfsClient
+from hydra_node.training.config.spec import TrainingSpec
+
+T = TypeVar("T")
+
+
+class CreatedJob(NamedTuple):
+    """The result of `create_job`.
+
+    Attributes:
+        job_id: The job's number on chain, or None after a dry run.
+        spec: What is trained and how. `spec.first_gradient` is the same on every machine.
+        cost: What the job costs if it completes, in wei (1e-18 HYDRA).
+    """
+
+    job_id: int | None
+    spec: TrainingSpec
+    cost: int
+
+
+def create_job(  # noqa: PLR0913  one keyword for each option of the command
+    model: nn.Module,
+    loss: Loss,
+    data: custom.Data,
+    *,
+    reward: str,
+    steps: int | None = None,
+    epochs: float | None = None,
+    batch: int | None = None,
+    micro_batch: int | None = None,
+    lr: float | None = None,
+    validation_split: float | None = None,
+    seed: int = 1,
+    min_trainers: int = 2,
+    links: Literal["home", "lan"] | None = None,
+    local_steps: int | None = None,
+    padding: Mapping[str, int] | None = None,
+    spec: Mapping[str, Any] | None = None,
+    payment: PaymentOptions | None = None,
+    license_name: str = "none",
+    wallet: str | None = None,
+    request_id: str = "",
+    dry_run: bool = False,
+    wait: bool = True,
+) -> CreatedJob:
+    """Pay strangers to train a module, and have validators audit their work.
+
+    The module's gradient is traced into a graph, so trainers run none of your code. Its weights and the data become
+    public. This prints the plan and escrows the reward without asking: try `dry_run=True` first. The chain, the wallet
+    and its password are found as by the command line.
+
+    Repeating the call with the same weights, loss, data and options resumes the same job. Seed the module's
+    initialization to keep its weights the same.
+
+    Args:
+        model: The module with its initial weights; it is not modified. Parameters that do not require grad stay
+            frozen. It trains in float32 and in its current mode, so call `eval()` on batch normalization layers.
+        loss: Maps the module and a batch to one loss per sample, of shape (B,). It may instead return a mapping with
+            that "loss" and the "correct" predictions (B,), from which accuracy is reported. It must not branch on
+            values. The batch is a mapping or a tuple, like a sample of `data`, of float32, int64 or bool tensors.
+        data: A mapping of arrays with one row per sample, or a map-style `torch.utils.data.Dataset` whose items are
+            mappings or tuples. Each item is read once, so random augmentation is frozen.
+        reward: The total to escrow, such as "500 HYDRA". What is not spent is refunded.
+        steps: Optimizer steps, instead of `epochs`.
+        epochs: Passes over the data. Default: 10, or more for a small dataset.
+        batch: Samples per optimizer step, over all trainers. Default: 64.
+        micro_batch: Samples that a trainer computes at once. Default: by the size of a sample, at most 16.
+        lr: Peak learning rate of AdamW. Default: 0.002 at a batch of 64.
+        validation_split: Fraction of the data to hold out. Default: a tenth, at most 2,000 samples.
+        seed: Seed of the sample order, dropout and the validation split.
+        min_trainers: Trainers required to start.
+        links: The trainers' network. Default: "home", except on a devnet.
+        local_steps: Optimizer steps per all-reduce; 1 is synchronous. Default: from `links`.
+        padding: For each field that holds integer sequences of varying length, the value that pads them on the right.
+            All such fields of a batch are padded to one length. The fields of a tuple are named "0", "1" and so on.
+        spec: Fields of the training spec that replace the planned ones, such as `{"optimizer": {"name": "sgd"}}`.
+        payment: Further terms, such as the stake or the audit rate. Its own `reward` is ignored.
+        license_name: License of the data, for the model card.
+        wallet: Name of the paying wallet. Default: the configured one.
+        request_id: A new name opens a second job for an identical request.
+        dry_run: Only trace the model and print the plan and its cost.
+        wait: Whether to return once the job is settled, or else once validators hold its inputs.
+
+    Returns:
+        The job's number, spec and cost. Pass the number to `load_trained`.
+
+    Raises:
+        UnsupportedOperatorError: The model or the loss uses an unsupported operator, or branches on a value.
+        InvalidRequestError: An option or a sample is invalid, such as a label that the loss rejects.
+        HydraError: The chain or the wallet is unavailable, or the terms are invalid. Only errors after the job has
+            been reported as open leave funds in escrow.
+    """
+    options = TrainingOptions(
+        steps=steps,
+        epochs=epochs,
+        batch=batch,
+        micro_batch=micro_batch,
+        lr=lr,
+        validation_split=validation_split,
+        seed=seed,
+        min_trainers=min_trainers,
+    )
+    node = _configured_node(wallet)
+    creation = JobCreation(node, node.client(), replace(payment or PaymentOptions(), reward=reward), Output())
+    network = creation.links(links, local_steps)
+
+    async def make_draft(ipfs: IpfsClient) -> Draft:
+        return await asyncio.to_thread(
+            custom.draft, ipfs, model, loss, data, options, padding=padding or {}, license_name=license_name
+        )
+
+    async def create() -> CreatedJob:
+        plan, price = await creation.plan(make_draft, options, network, spec or {})
+        creation.show(plan, price)
+        if dry_run:
+            return CreatedJob(None, plan.spec, price.cost)
+        # The key leaves out whatever follows from this machine's measured speed.
+        request = [plan.spec.program, plan.spec.dataset, asdict(options), network, spec, asdict(creation.payment)]
+        key = hashlib.sha256(json.dumps([*request, request_id], sort_keys=True).encode()).hexdigest()
+        number = resume_opening(creation.client, key, creation.output)
+        if number is None:
+            creation.require_funds()
+            return CreatedJob(await creation.open(price, key, wait=wait), plan.spec, price.cost)
+        await creation.serve(number, wait=wait)
+        async with node.guest(creation.client) as host:
+            opened, _ = await asyncio.to_thread(load_spec, creation.client, host.ipfs, number)
+        return CreatedJob(number, opened, price.cost)
+
+    with creation.discarding_unused():
+        return _run(create())
+
+
+def load_trained(model: nn.Module, job_id: int | None, *, wallet: str | None = None) -> None:
+    """Copy the parameters that a settled job trained into a module, in place.
+
+    Args:
+        model: A module like the one passed to `create_job`. Its frozen parameters and buffers are left as they are.
+        job_id: The job's number.
+        wallet: Name of the wallet whose node fetches and keeps the model. Default: the configured one.
+
+    Raises:
+        NoSuchJobError: There is no such training job.
+        NoModelError: The job has no audited model, or none yet.
+        UnsupportedModelError: The module lacks one of the job's parameters. Nothing has been copied.
+    """
+    node = _configured_node(wallet)
+    client = node.reader()
+    number = job_id or 0
+    require_job(client, number, Kind.TRAINING)
+
+    async def fetch() -> Mapping[str, Any]:
+        async with node.guest(client) as host:
+            trained = await export.find_model(client, host.ipfs, number)
+            program = await asyncio.to_thread(open_program, host.ipfs, trained.spec)
+            return program.unflatten(await asyncio.to_thread(export.read_trained, host.ipfs, trained, program))
+
+    weights = _run(fetch())
+    parameters = dict(model.named_parameters())
+    for name, weight in weights.items():
+        if name not in parameters or parameters[name].shape != weight.shape:
+            raise UnsupportedModelError(
+                f"job {number} trained {name!r} of shape {list(weight.shape)}, which this module does not have",
+                remedy="build the module as it was when the job was created",
+            )
+    with torch.no_grad():
+        for name, weight in weights.items():
+            parameters[name].copy_(torch.from_numpy(weight))
+
+
+def _configured_node(wallet: str | None) -> NodeOptions:
+    """Return the options that a command would run with: those of the environment and the configuration file."""
+    settings.apply()
+    commands = Commands()
+
+    @commands.command()
+    def capture(node: NodeOptions) -> NodeOptions:
+        return node
+
+    arguments = ["--wallet", wallet] if wallet else []
+    node: NodeOptions = typer.main.get_command(commands).main(arguments, standalone_mode=False)
+    return node
+
+
+def _run(main: Coroutine[Any, Any, T]) -> T:
+    """Run a coroutine to its end, also from a notebook, whose thread already has an event loop."""
+    try:
+        asyncio.get_running_loop()
+    except RuntimeError:
+        pass
+    else:
+        with ThreadPoolExecutor(1) as thread:
+            return thread.submit(event_loop.run, main).result()
+    return event_loop.run(main)
