@@ -20,6 +20,7 @@ from dataclasses import asdict, dataclass, field
 from pathlib import Path
 from typing import Any
 
+import numpy as np
 from sklearn.datasets import load_digits
 
 from benchmarks.support import result
@@ -29,13 +30,15 @@ from hydra_node.collective.options import Options
 from hydra_node.collective.protocol.record import Ranges
 from hydra_node.collective.protocol.workload import Contribution
 from hydra_node.collective.runtime.driver import Collective
+from hydra_node.exact.seeding import seeded
 from hydra_node.host import Host
-from hydra_node.training.config.model_config import CnnSpec
-from hydra_node.training.config.presets import digits_spec
-from hydra_node.training.config.spec import LocalSteps, TrainingSpec
-from hydra_node.training.data.samples import for_spec
+from hydra_node.jobs.planning import networks, packaging
+from hydra_node.jobs.planning.recipe import Network
+from hydra_node.training.config.spec import UNKNOWN_DIGEST, TrainingSpec, make
+from hydra_node.training.data.feeds import Feed
+from hydra_node.training.data.samples import Samples
+from hydra_node.training.engine.program import Counts, load_program
 from hydra_node.training.engine.workload import StepReport, TrainingWorkload, WorkerOptions
-from hydra_node.training.tasks.registry import load_task
 
 TRAINERS = 4
 CASES = {
@@ -47,7 +50,8 @@ CASES = {
 IDENTICAL = ("identical", "small")
 MODES = ("synchronous", "local")
 LOCAL_STEPS = 4
-MODEL = CnnSpec(family="cnn", channels=(32, 48), depth=2)  # large enough to be compute-bound
+MICRO_BATCH = 8
+FEEDS = (Feed(name="input", dtype="float32", shape=(8, 8)), Feed(name="label", dtype="int32"))
 
 
 @dataclass(frozen=True)
@@ -59,13 +63,26 @@ class Run:
     policy: str
     steps: int
 
-    def spec(self, seed: int) -> TrainingSpec:
-        changes: dict[str, Any] = {"shares": self.policy}
-        if self.case != "small":
-            changes |= {"model": MODEL, "global_batch": 1024}
-        if self.mode == "local":
-            changes["local"] = LocalSteps(steps=LOCAL_STEPS)
-        return digits_spec("none", seed=seed, steps=self.steps, scale=1 / 16).model_copy(update=changes)
+    @property
+    def global_batch(self) -> int:
+        """Large enough to be compute-bound, except in the case `small`."""
+        return 128 if self.case == "small" else 2048
+
+    def spec(self, seed: int, counts: Counts) -> TrainingSpec:
+        return make(
+            dataset="none",
+            program="none",
+            first_gradient=UNKNOWN_DIGEST,
+            optimizer={"name": "adamw", "lr": 3e-3, "schedule": "linear"},
+            local={"steps": LOCAL_STEPS} if self.mode == "local" else None,
+            global_batch=self.global_batch,
+            steps=self.steps,
+            round_steps=self.steps,
+            audit_rate=0,
+            shares=self.policy,
+            seed=seed,
+            **counts._asdict(),
+        )
 
 
 @dataclass(frozen=True)
@@ -93,15 +110,21 @@ class RecordingWorkload(TrainingWorkload):
 async def train(place: int, folder: str, bootstrap: str, runs: list[dict[str, Any]]) -> None:
     """Run one member through all runs, printing a line of JSON for each."""
     digits = load_digits()
+    samples = Samples({"input": (digits.images / 16).astype(np.float32), "label": digits.target.astype(np.int32)})
+    with seeded(0):
+        module = networks.build(Network.CNN, (8, 8), classes=10)
+    files = Path(folder, "program")
+    files.mkdir(parents=True)
+    counts = packaging.package(files, module, networks.network_loss, FEEDS, micro_batch=MICRO_BATCH)
     async with Host.start(Path(folder), bootstrap=[bootstrap]) as host:
         for number, run in enumerate(Run(**fields) for fields in runs):
-            spec = run.spec(number)
-            samples = for_spec(spec, digits.images, digits.target)
+            spec = run.spec(number, counts)
             reports: list[StepReport] = []
             contended = run.case == "periodic" and place == TRAINERS - 1
             throttle = (ContendedOptions if contended else WorkerOptions)(CASES[run.case][place])
-            task = load_task(spec)
-            with RecordingWorkload(task, samples, host.peer_id, options=throttle, observer=reports.append) as workload:
+            program = load_program(spec, files.iterdir())
+            workload = RecordingWorkload(program, samples, host.peer_id, options=throttle, observer=reports.append)
+            with workload:
                 swarm = hashlib.sha256(f"run {number}".encode()).digest()
                 members = Options(min_members=TRAINERS, clip_slack=spec.clip, min_timeout=60.0, failure_timeout=60.0)
                 await Collective(host.node, host.identity, swarm, workload, members).run(spec.steps)
@@ -158,7 +181,7 @@ def record(path: Path, steps: int) -> None:
     lines = []
     for run, members in zip(runs, asyncio.run(measure(runs)), strict=True):
         timings = [[[max(1, round(1e4 * step[part])) for step in one["timings"]] for one in members] for part in (0, 1)]
-        trace = {"samples": run.spec(0).global_batch // TRAINERS, "compute": timings[0], "overhead": timings[1]}
+        trace = {"samples": run.global_batch // TRAINERS, "compute": timings[0], "overhead": timings[1]}
         lines.append(f'"{run.case} {run.mode}":{json.dumps(trace, separators=(",", ":"))}')
     path.write_text("{\n" + ",\n".join(lines) + "\n}\n")
 

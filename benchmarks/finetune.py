@@ -3,8 +3,8 @@
     python -m benchmarks.finetune --model MODEL --data PATH [--json OUT] [--minutes 15] [options of job create]
 
 The job runs through the command line on a private devnet: three honest trainers, of which one is killed and restarted,
-a cheating trainer and two validators, with mixed CPU kernels. The cheat inflates its gradients by five times the job's
-reject threshold, typically 0.5%. This measures detection, and not the damage that other attacks could do.
+a cheating trainer and two validators, with mixed CPU kernels. The cheat flips one bit of each gradient. This
+measures detection, and not the damage that other attacks could do.
 
 `plain` starts from the same weights and trains on the same rows in each step. `start`, `plain` and `hydra` (the
 exported folder) are evaluated by the same code on the same held-out rows. `paid_fraction` is the payment on chain over
@@ -24,7 +24,6 @@ from dataclasses import asdict, replace
 from pathlib import Path
 from typing import Any
 
-import torch
 from rich.console import Console
 
 from benchmarks.support import result
@@ -37,10 +36,9 @@ from hydra_node.demo.cluster import SPONSOR, Cluster, Node, Outcome
 from hydra_node.demo.finetune_job import JobData
 from hydra_node.demo.screen import Screen
 from hydra_node.errors import HydraError
-from hydra_node.training.tasks.registry import load_task
 
 KERNELS = "ATEN_CPU_CAPABILITY"
-KILLED, CHEAT = Node("killed", env={KERNELS: "avx2"}), Node("cheat", ("--adversary", "inflate@0"))
+KILLED, CHEAT = Node("killed", env={KERNELS: "avx2"}), Node("cheat", ("--adversary", "bit-flip@0"))
 HONEST = (Node("trainer-a"), Node("trainer-b", env={KERNELS: "default"}), KILLED)
 VALIDATORS = (Node("validator-a"), Node("validator-b", env={KERNELS: "avx2"}))
 WORK_SHARE = 0.65  # of the total time; the rest is startup and settlement
@@ -113,21 +111,15 @@ def add_payments(outcome: Outcome, killed: str, report: Report) -> None:
     report.add("cheat", caught=int(cheat.slashed > 0), slashed=cheat.slashed / HYDRA, paid=cheat.paid / HYDRA)
 
 
-def initial_adapters(folder: Path, data: JobData) -> dict[str, torch.Tensor]:
-    """Return the job's random LoRA matrices, the only initial weights that are not in `folder`."""
-    module = load_task(data.spec, list(folder.iterdir())).build()
-    return {name: tensor for name, tensor in module.state_dict().items() if ".lora_A." in name}
-
-
 def compare(folder: Path, data: JobData, report: Report) -> None:
     report.details |= {"spec": data.spec.model_dump(mode="json"), "held_out": len(data.held_out)}
     report.note("evaluating the exported and the initial model")
     exported = PlainModel(folder / "model", data)
     report.add("hydra", **(hydra := exported.evaluate()))
-    model, adapters = PlainModel(folder / "initial", data), initial_adapters(folder / "initial", data)
+    model = PlainModel(folder / "initial", data)
     report.add("start", **(start := model.evaluate()))
     initial, started = model.weights(), time.monotonic()
-    model.train(adapters, report.note)
+    model.train(report.note)
     report.add("plain", time=time.monotonic() - started, samples=sum(map(len, data.batches)))
     report.add("plain", **(plain := model.evaluate()))
     final = model.weights()

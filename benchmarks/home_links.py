@@ -6,7 +6,7 @@ The job runs through the command line on a private devnet, with one network name
 Four trainers have uplinks of 20, 10, 3 and 5 Mbit/s and RTTs of 40 to 150 ms between them, and the last is behind NAT.
 The validator has 20 Mbit/s. The sponsor and the bootstrap peer share a server. Downlinks and the chain's RPC are not
 throttled, and RPC traffic is not counted. `lora` fine-tunes a pretrained encoder, and `scratch` trains a
-character-level GPT. Requires Linux and root.
+byte-level GPT-2. Requires Linux and root.
 
 - `utilisation` is the trainers' CPU time for committed contributions over the time that the steps would take with a
   core per trainer. `benchmarks.support.utilisation` has the formula and defines `compute`, `imbalance` and `exposed`.
@@ -46,7 +46,6 @@ from pathlib import Path
 from typing import Any, NamedTuple
 from urllib.parse import urlsplit
 
-import numpy as np
 from rich.console import Console
 
 from benchmarks.allreduce import run
@@ -65,10 +64,9 @@ from hydra_node.demo.cluster import SPONSOR, Cluster, Node, Outcome
 from hydra_node.demo.screen import Screen
 from hydra_node.errors import HydraError
 from hydra_node.jobs.final_checkpoint import final_checkpoint
-from hydra_node.jobs.job import open_samples, open_task
+from hydra_node.jobs.job import open_program, open_samples
 from hydra_node.jobs.planning.base_model import locate
-from hydra_node.jobs.planning.links import INNER_BETA1, LOCAL_AUDIT_RATE, OUTER_OPTIMIZER
-from hydra_node.training.config.spec import TrainingSpec, parameter_count, parse, vector_format
+from hydra_node.training.config.spec import TrainingSpec, parse, vector_format
 from hydra_node.training.engine.evaluate import read_checkpoint
 from hydra_node.training.engine.workload import Timing
 
@@ -79,7 +77,8 @@ COUNT = len(TRAINERS)
 SCHEDULES = {"lora": (48, 48), "scratch": (100, 192)}
 """The default inner steps per outer step, and samples per inner step over all trainers."""
 ROW = 33
-"""Characters per sample of `scratch`."""
+"""Bytes per sample of `scratch`."""
+GPT = {"model_type": "gpt2", "vocab_size": 257, "n_positions": ROW, "n_embd": 96, "n_layer": 4, "n_head": 4}
 ROUND_STEPS = 5
 LOW_PRIORITY = ("sh", "-c", '[ ! -w /proc/self/autogroup ] || echo 10 >/proc/self/autogroup; exec nice "$@"', "sh")
 """Leaves the validator the core that it would have on its own machine, since trainers pause when audits lag."""
@@ -136,45 +135,32 @@ async def forward_port(network: SlowLinks, hosts: range, port: int) -> AsyncIter
         yield
 
 
-async def job_options(cluster: Cluster, case: str, arguments: argparse.Namespace) -> list[str]:
-    """Return the options of `job create`, after creating the dataset and the spec of `scratch`."""
-    inner, batch = arguments.local_steps or SCHEDULES[case][0], arguments.batch or SCHEDULES[case][1]
-    steps = inner * arguments.outer_steps
-    common = {"seed": arguments.seed, "min_trainers": COUNT, "round_steps": min(ROUND_STEPS, arguments.outer_steps)}
-    if case == "lora":
-        options = {"model": arguments.model, "data": arguments.data, "lora": 8, "links": "home", **common}
-        options |= {"local_steps": inner, "batch": batch, "steps": steps, "lr": 2e-3}
-        return [*(f"--{name.replace('_', '-')}={value}" for name, value in options.items()), *arguments.create]
-    letters, tokens = np.unique(np.frombuffer(arguments.text.read_bytes(), np.uint8), return_inverse=True)
-    rows = tokens[: len(tokens) // ROW * ROW].reshape(-1, ROW).astype(np.uint8)
-    np.savez(cluster.folder / "text.npz", X=rows, y=np.arange(len(rows)) % 2)  # a language model ignores the labels
-    await cluster.command("dataset", "create", str(cluster.folder / "text.npz"))
-    spec = {
-        "dataset": (await cluster.event(SPONSOR, "created"))["cid"],
-        "shape": [ROW],
-        "classes": len(letters),
-        "model": {"family": "gpt", "width": 96, "layers": 4, "heads": 4},
-        "optimizer": {
-            "name": "muon",
-            "lr": 2e-3,
-            "momentum": 0.6,
-            "beta1": INNER_BETA1,
-            "eps": 1e-5,
-            "weight_decay": 0.01,
-            "schedule": "linear",
-            "warmup": steps // 10,
-        },
-        "max_grad_norm": 1.0,
-        "local": {"steps": inner, **OUTER_OPTIMIZER},
-        "global_batch": inner * batch,
-        "steps": arguments.outer_steps,
-        "codec": "int4",
-        "audit_rate": LOCAL_AUDIT_RATE,
-        "min_link_speed": int(min(link.rate for link in TRAINERS)),
-        "validation_split": 0.05,
+def job_options(folder: Path, case: str, arguments: argparse.Namespace) -> list[str]:
+    """Return the options of `job create`, after writing the model, data and optimizer of `scratch` into `folder`."""
+    inner = arguments.local_steps or SCHEDULES[case][0]
+    options = {
+        "seed": arguments.seed,
+        "min-trainers": COUNT,
+        "round-steps": min(ROUND_STEPS, arguments.outer_steps),
+        "links": "home",
+        "local-steps": inner,
+        "batch": arguments.batch or SCHEDULES[case][1],
+        "steps": inner * arguments.outer_steps,
+        "lr": 2e-3,
     }
-    (cluster.folder / "spec.json").write_text(json.dumps(spec | common | arguments.spec))
-    return ["--spec", str(cluster.folder / "spec.json"), "--rate", "0.0001 HYDRA"]
+    if case == "lora":
+        options |= {"model": arguments.model, "data": arguments.data, "lora": 8}
+    else:
+        model, data, spec = folder / "gpt", folder / "text.jsonl", folder / "spec.json"
+        model.mkdir()
+        (model / "config.json").write_text(json.dumps(GPT))
+        data.write_text(json.dumps({"text": arguments.text.read_text(encoding="utf-8")}))
+        slowest = int(min(link.rate for link in TRAINERS))
+        overrides = {"optimizer": {"name": "muon", "momentum": 0.6}, "min_link_speed": slowest}
+        spec.write_text(json.dumps(overrides | arguments.spec))
+        options |= {"model": model, "data": data, "spec": spec, "validation-split": 0.05}
+    given = arguments.create if case == "lora" else []
+    return [*(f"--{name}={value}" for name, value in options.items()), *given]
 
 
 async def run_job(network: SlowLinks, folder: Path, arguments: argparse.Namespace, report: Report) -> Trained:
@@ -195,7 +181,7 @@ async def run_job(network: SlowLinks, folder: Path, arguments: argparse.Namespac
         cluster = await stack.enter_async_context(starting)
         rpc_port = urlsplit(cluster.env["HYDRA_RPC"]).port or 80
         await stack.enter_async_context(forward_port(network, range(COUNT + 1), rpc_port))
-        options = await job_options(cluster, report.case, arguments)
+        options = job_options(cluster.folder, report.case, arguments)
         opened = time.time()
         await cluster.open_job("--reward", "100 HYDRA", *options)
         await cluster.until(sample_traffic, "the first step")
@@ -247,7 +233,7 @@ def committed_work(cluster: Cluster, outcome: Outcome, spec: TrainingSpec) -> li
 
 
 def synchronous_bytes(spec: TrainingSpec) -> int:
-    return spec.steps * spec.inner_steps * 2 * (COUNT - 1) * 4 * parameter_count(spec)
+    return spec.steps * spec.inner_steps * 2 * (COUNT - 1) * 4 * spec.parameters
 
 
 def run_hivemind(network: SlowLinks, python: str, trained: Trained, report: Report) -> None:
@@ -262,7 +248,7 @@ def run_hivemind(network: SlowLinks, python: str, trained: Trained, report: Repo
     with contextlib.ExitStack() as stack:
         bootstrap: list[str] = []
         for host, link in enumerate(network.links[:COUNT]):
-            options = (host, COUNT, parameter_count(trained.spec), link.rate, "" if link.nat else network.address(host))
+            options = (host, COUNT, trained.spec.parameters, link.rate, "" if link.nat else network.address(host))
             command = [*network.within(host), python, str(WORKERS / "home_links_hivemind.py"), *map(str, options)]
             peer = subprocess.Popen(
                 [*command, *bootstrap], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, process_group=0
@@ -286,9 +272,9 @@ def run_hivemind(network: SlowLinks, python: str, trained: Trained, report: Repo
 
 def compare(folder: Path, trained: Trained, lr: float | None, report: Report) -> None:
     with offline_ipfs(StoreOptions(data_dir=folder / SPONSOR)) as ipfs:
-        task = open_task(ipfs, trained.spec.model_copy(update={"audit_rate": 0.0}))  # audits alter the backward pass
-        baseline = Baseline(task, *open_samples(ipfs, task).split(trained.spec), trained.samples)
-        start, loss = baseline.loss(baseline.initial), baseline.loss(read_checkpoint(task, trained.checkpoint))
+        program = open_program(ipfs, trained.spec)
+        baseline = Baseline(program, *open_samples(ipfs, program).split(trained.spec), trained.samples)
+        start, loss = baseline.loss(baseline.initial), baseline.loss(read_checkpoint(program, trained.checkpoint))
         report.add("start", loss=start)
         report.add("hydra", loss=loss, samples=trained.samples)
         if lr is None:
@@ -313,7 +299,7 @@ def parse_arguments() -> argparse.Namespace:
     add("--model", default="sentence-transformers/all-MiniLM-L6-v2", help="hub name or folder, for lora")
     add("--data", type=Path, default=find(SUPPORT_REQUESTS), help="labeled texts, for lora")
     add("--text", type=Path, default=find(PLAYS), help="about 1 MB, for scratch")
-    add("--spec", type=json.loads, default={}, help="JSON object that replaces fields of the spec of scratch")
+    add("--spec", type=json.loads, default={}, help="as for job create, but inline JSON; for scratch")
     add("--outer-steps", type=int, default=20)
     add("--local-steps", type=int, help="inner steps per outer step")
     add("--batch", type=int, help="samples per inner step, over all trainers")

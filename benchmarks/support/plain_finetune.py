@@ -15,7 +15,6 @@ from transformers.pytorch_utils import Conv1D
 from hydra_node.datasets import images
 from hydra_node.datasets.columns import Row, with_role
 from hydra_node.demo.finetune_job import JobData
-from hydra_node.training.config.model_config import PretrainedSpec
 from hydra_node.training.config.spec import AdamWSpec
 
 IGNORE = -100
@@ -33,21 +32,21 @@ class PlainModel:
     """The model in a `from_pretrained` folder, with the folder's tokenizer or image processor and label names."""
 
     def __init__(self, folder: Path, data: JobData) -> None:
-        assert isinstance(data.spec.model, PretrainedSpec)
-        self.data, self.settings = data, data.spec.model
+        self.data, self.settings = data, data.recipe
         self.generative, self.vision = (self.settings.task == task for task in ("causal-lm", "image-classification"))
         self.model = CLASSES[self.settings.task].from_pretrained(folder, dtype=torch.float32)
         loader: Any = transformers.AutoImageProcessor if self.vision else transformers.AutoTokenizer
         self.processor = loader.from_pretrained(folder, **({} if self.vision else {"padding_side": "right"}))
 
-    def train(self, adapters: dict[str, torch.Tensor], note: Callable[[str], None]) -> None:
-        """Train on the job's batches with dropout off, as jobs do. `adapters` are the initial LoRA matrices."""
-        self._select_trainable(adapters)
+    def train(self, note: Callable[[str], None]) -> None:
+        """Train on the job's batches with dropout off, as jobs do."""
+        self._select_trainable()
         self.model.eval()
         adam, steps = self.data.spec.optimizer, self.data.spec.steps
         assert isinstance(adam, AdamWSpec) and adam.schedule == "linear"
         parameters = [each for each in self.model.parameters() if each.requires_grad]
-        note(f"plain: training {sum(each.numel() for each in parameters):,} parameters (job: {self.settings.size:,})")
+        size = sum(each.numel() for each in parameters)
+        note(f"plain: training {size:,} parameters (job: {self.data.spec.parameters:,})")
         optimizer = torch.optim.AdamW(parameters, adam.lr, (adam.beta1, adam.beta2), adam.eps, adam.weight_decay)
         scheduler = torch.optim.lr_scheduler.LambdaLR(
             optimizer, lambda step: min(1, (step + 1) / (adam.warmup + 1)) * (1 - step / steps)
@@ -83,7 +82,7 @@ class PlainModel:
             self.model = self.model.merge_and_unload()
         return torch.cat([each.detach().flatten() for _, each in sorted(self.model.named_parameters())])
 
-    def _select_trainable(self, adapters: dict[str, torch.Tensor]) -> None:
+    def _select_trainable(self) -> None:
         model, rank = self.model, self.settings.lora
         backbone = {each for name, each in model.base_model.named_parameters() if not name.startswith("pooler.")}
         head = [] if rank and self.generative else [each for each in model.parameters() if each not in backbone]
@@ -95,6 +94,7 @@ class PlainModel:
             self.model = peft.get_peft_model(
                 model, peft.LoraConfig(r=rank, lora_alpha=2 * rank, target_modules=targets, fan_in_fan_out=transposed)
             )
+            adapters = {name: torch.from_numpy(each) for name, each in self.data.adapters.items()}
             unexpected = self.model.load_state_dict(adapters, strict=False).unexpected_keys
             assert not unexpected, unexpected
         elif self.settings.head_only:
@@ -124,10 +124,10 @@ class PlainModel:
             image = images.decode(*self._values(row, "input", "image"))
             return {"pixel_values": self.processor(image, return_tensors="pt")["pixel_values"][0], "labels": label}
         texts = self._values(row, "input", "text")
-        return {**self.processor(*texts, truncation=True, max_length=self.data.spec.shape[0]), "labels": label}
+        return {**self.processor(*texts, truncation=True, max_length=self.data.max_length), "labels": label}
 
     def _language_example(self, row: Row, window: int) -> Example:
-        tokenizer, length = self.processor, self.data.spec.shape[0]
+        tokenizer, length = self.processor, self.data.max_length
         prompts, completions, inputs = (
             self._values(row, role, "text", "messages") for role in ("prompt", "completion", "input")
         )

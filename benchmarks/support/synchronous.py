@@ -1,40 +1,40 @@
 """The synchronous counterpart of a job with local steps, in one process."""
 
 import math
+import os
 
-from hydra_node.training.config.spec import MuonSpec
 from hydra_node.training.data.sampler import Sampler
 from hydra_node.training.data.samples import SampleSource
 from hydra_node.training.engine.compute import gradient
-from hydra_node.training.engine.evaluate import EvalResult, evaluate_batch
-from hydra_node.training.engine.muon import Muon
+from hydra_node.training.engine.evaluate import EvalResult
 from hydra_node.training.engine.profiler import build_model_within_memory
+from hydra_node.training.engine.program import Program
 from hydra_node.training.optim import optimizers
 from hydra_node.training.optim.optimizers import Vector
-from hydra_node.training.tasks.base import Task
 
 SEARCH_FRACTION = 0.1
 MAX_SEARCH_RUNS = 6
 MAX_GRAD_NORM = 1.0
+THREADS = int(os.environ.get("OMP_NUM_THREADS") or os.cpu_count() or 1)
 LOCAL_FIELDS = {"eps", "beta1", "momentum"}
-"""Settings that a job changes for the sake of local steps and audits. The baseline uses their usual values."""
+"""Settings that a job changes for the sake of local steps. The baseline uses their usual values."""
 
 
 class Baseline:
     """Takes an optimizer step on each inner batch of all trainers, until it has used `samples`."""
 
-    def __init__(self, task: Task, train: SampleSource, validation: SampleSource, samples: int) -> None:
-        self._spec, self._train, self._validation = task.spec, train, validation
-        self._model = build_model_within_memory(task, train, "cpu", None)
-        self.initial = self._model.vector().copy()
-        self.batch = task.spec.global_batch // task.spec.inner_steps
+    def __init__(self, program: Program, train: SampleSource, validation: SampleSource, samples: int) -> None:
+        self._spec, self._train, self._validation = program.spec, train, validation
+        self._model = build_model_within_memory(program, threads=THREADS)
+        self.initial = self._model.vector()
+        self.batch = program.spec.global_batch // program.spec.inner_steps
         self.steps = math.ceil(samples / self.batch)
 
     def loss(self, parameters: Vector) -> float:
         """Return the held-out loss, or infinity for a model that has diverged."""
         self._model.load(parameters)
-        batches = self._validation.batches(self._model.micro_batch_size)
-        loss = EvalResult.of(evaluate_batch(self._model, batch) for batch in batches).loss
+        batches = self._validation.batches(self.batch)
+        loss = EvalResult.of(self._model.score(batch) for batch in batches).loss
         return loss if math.isfinite(loss) else math.inf
 
     def train(self, lr: float, steps: int) -> float:
@@ -42,9 +42,9 @@ class Baseline:
         spec, model, parameters = self._spec, self._model, self.initial.copy()
         changes = {"lr": lr, "warmup": spec.optimizer.warmup * steps // self.steps}
         settings = spec.optimizer.model_validate(spec.optimizer.model_dump(exclude=LOCAL_FIELDS) | changes)
-        spec = spec.model_copy(update={"optimizer": settings, "local": None, "steps": steps, "max_grad_norm": 0.0})
-        inner = Muon(settings, steps, model) if isinstance(settings, MuonSpec) else optimizers.build(spec, model.size)
-        optimizer, sampler = optimizers.Clipped(inner, MAX_GRAD_NORM), Sampler(spec.seed, len(self._train))
+        synchronous = {"optimizer": settings, "local": None, "steps": steps, "max_grad_norm": MAX_GRAD_NORM}
+        optimizer = optimizers.build(spec.model_copy(update=synchronous), model.program.hidden_matrices())
+        sampler = Sampler(spec.seed, len(self._train))
         for step in range(steps):
             batch = self._train.draw(sampler, [(step * self.batch, (step + 1) * self.batch)])
             optimizer.update(step, parameters, gradient(model, parameters, batch).vector)

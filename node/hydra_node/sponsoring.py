@@ -48,7 +48,7 @@ class CreatedJob(NamedTuple):
     cost: int
 
 
-def create_job(  # noqa: PLR0913  one keyword for each option of the command
+def create_job(
     model: nn.Module,
     loss: Loss,
     data: custom.Data,

@@ -27,7 +27,6 @@ from hydra_node.storage.kubo.client import IpfsClient
 from hydra_node.training.config.spec import TrainingSpec, describe_model
 from hydra_node.training.engine import profiler, serialization
 from hydra_node.training.engine.evaluate import evaluate, read_checkpoint
-from hydra_node.training.engine.manifest import FROZEN_PREFIX
 from hydra_node.training.engine.program import Program
 from hydra_node.training.optim.optimizers import Vector
 
@@ -35,7 +34,7 @@ MAX_EVALUATED = 10_000
 _log = logging.getLogger(__name__)
 
 Metrics = dict[str, dict[str, float]]
-"""The `loss`, number of `samples` and `accuracy`, if defined, on the validation split, `before` and `after` training."""
+"""The `loss`, `samples` and any `accuracy` on the validation split, `before` and `after` training."""
 
 
 class TrainedModel(NamedTuple):
@@ -84,7 +83,8 @@ def save_model(program: Program, parameters: Vector, folder: Path) -> None:
         UnsupportedModelError: The program's recipe or config does not match its tensors.
     """
     recipe = read_recipe(program)
-    tensors = _read_frozen_state(program) | program.unflatten(parameters)
+    weights = program.read_weights() | program.unflatten(parameters, "state/")
+    tensors = {name.removeprefix("state/"): each for name, each in weights.items() if name.startswith("state/")}
     if isinstance(recipe, TransformersRecipe):
         from hydra_node.jobs.planning.rebuilding import save_transformers  # importing transformers takes seconds
 
@@ -98,15 +98,6 @@ def save_model(program: Program, parameters: Vector, folder: Path) -> None:
         tensors = {name: tensors[name] for name in recipe.names if name in tensors}
     with (folder / WEIGHTS_FILE).open("wb") as file:
         file.writelines(serialization.buffers(tensors, metadata))
-
-
-def _read_frozen_state(program: Program) -> serialization.Tensors:
-    """Return the module's frozen parameters and buffers by name, including those that no graph reads."""
-    state = {}
-    for file_name in sorted(name for name in program.files if name.startswith(FROZEN_PREFIX)):
-        tensors, _ = serialization.load(program.files[file_name].read_bytes())
-        state |= {name.removeprefix("state/"): each for name, each in tensors.items() if name.startswith("state/")}
-    return state
 
 
 def write_file(ipfs: IpfsClient, trained: TrainedModel, file: Path) -> Metrics:
@@ -169,7 +160,8 @@ def _metrics_section(recipe: Recipe, metrics: Metrics) -> list[str]:
     if not metrics:
         return ["The job had no validation split."]
     lines = [
-        f"- {stage} training, on {each['samples']:,} samples: {describe_metrics(each)}" for stage, each in metrics.items()
+        f"- {stage} training, on {each['samples']:,} samples: {describe_metrics(each)}"
+        for stage, each in metrics.items()
     ]
     if isinstance(recipe, TransformersRecipe) and recipe.task is Task.CAUSAL_LM:
         lines += ["", "Loss and accuracy are per predicted token."]

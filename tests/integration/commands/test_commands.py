@@ -225,7 +225,7 @@ def reference(folder: Path) -> str:
 SPENDING = {
     "stake": ["stake", "1 HYDRA"],
     "campaign": ["campaign", "create", "--reference", "FILE", "--reward", "50 HYDRA"],
-    "job": ["job", "create", "--dataset", "DATASET", "--steps", "50", "--reward", "110 HYDRA"],
+    "job": ["job", "create", "--model=cnn", "--data", "DATASET", "--steps", "50", "--reward", "110 HYDRA"],
     "train": ["stake-and-train", "--stake", "1 HYDRA"],
 }
 
@@ -250,7 +250,7 @@ OVERSPENDING = {
     "stake": ["stake", "999999 HYDRA"],
     "transfer": ["transfer", "999999 HYDRA", "--to", "me"],
     "campaign": ["campaign", "create", "--reference", "FILE", "--reward", "995000 HYDRA"],
-    "job": ["job", "create", "--dataset", DATASET, "--reward", "995000 HYDRA"],
+    "job": ["job", "create", "--model=cnn", "--data", DATASET, "--reward", "995000 HYDRA"],
     "train": ["stake-and-train", "--stake", "999999 HYDRA"],
 }
 
@@ -275,7 +275,18 @@ def test_spec_dataset_mismatch_fails_before_prompt(
 
 def test_a_window_that_validators_decline_is_reported_before_the_escrow(home: Path, hydra: Command) -> None:
     dataset = stored_digits(home / "nodes" / "me", scale=16)
-    job = ("job", "create", "--dataset", dataset, "--steps", "100000", "--rate", "0.00001 HYDRA", "--dry-run")
+    job = (
+        "job",
+        "create",
+        "--model=cnn",
+        "--data",
+        dataset,
+        "--steps",
+        "100000",
+        "--rate",
+        "0.00001 HYDRA",
+        "--dry-run",
+    )
     assert "raise --window" in hydra(*job, "--window", "1", "--post-seconds", "1").stdout
     assert "raise --window" not in (done := hydra(*job)).stdout and done.returncode == 0
 
@@ -311,11 +322,11 @@ def test_reference_that_validators_would_decline_costs_no_fee(
 
 
 BAD_JOBS: dict[str, tuple[list[str], str]] = {
-    "invalid dataset CID": (["--dataset", "bafyfoo"], "bafyfoo"),
-    "window overflows uint32": (["--dataset", DATASET, "--post-seconds", "4294967296"], "post"),
-    "a fee above the cap": (["--dataset", DATASET, "--validator-fee", "200 HYDRA"], "validatorFee"),
+    "invalid dataset CID": (["--model=cnn", "--data", "bafyfoo"], "bafyfoo"),
+    "window overflows uint32": (["--model=cnn", "--data", DATASET, "--post-seconds", "4294967296"], "post"),
+    "a fee above the cap": (["--model=cnn", "--data", DATASET, "--validator-fee", "200 HYDRA"], "validatorFee"),
     "a reward that does not pay for the samples": (
-        ["--dataset", DATASET, "--reward", "1 HYDRA"],
+        ["--model=cnn", "--data", DATASET, "--reward", "1 HYDRA"],
         "at least 576.05 HYDRA",
     ),
 }
@@ -343,7 +354,7 @@ def test_nothing_is_staked_if_training_cannot_start(
 
 def test_job_with_unavailable_dataset_is_rejected(hydra: Command, balances: Balances) -> None:
     before = balances()
-    done = hydra("job", "create", "--dataset", DATASET, "--reward", "800 HYDRA", "--yes")
+    done = hydra("job", "create", "--model=cnn", "--data", DATASET, "--reward", "800 HYDRA", "--yes")
     assert_error(done, DATASET, "a provider is online")
     assert done.stderr.count("check that") == 1
     assert balances() == before
@@ -386,7 +397,7 @@ def test_campaign_show_list_wait_and_early_refund(home: Path, hydra: Command, tm
 
 def test_pixel_scale_warning_precedes_payment(home: Path, hydra: Command, tmp_path: Path) -> None:
     dataset = stored_digits(home / "nodes" / "me", scale=1)
-    created = hydra("job", "create", "--dataset", dataset, "--reward", "800 HYDRA", "--no-wait", "--yes")
+    created = hydra("job", "create", "--model=cnn", "--data", dataset, "--reward", "800 HYDRA", "--no-wait", "--yes")
     assert created.returncode == 0 and hydra("node", "stop").returncode == 0, created.stderr
     warning, output = created.stdout.partition("scaled ")[2].split("\n", 1)
     assert (

@@ -40,7 +40,7 @@ def create(home: Path) -> Iterator[tuple[str, ...]]:
     dataset = stored_digits(home / "nodes" / "me", scale=16)
     options = ("--round-steps", "2", "--min-trainers", "1", "--reward", "200 HYDRA", "--no-wait", "--yes", "--json")
     with started(home, "run", "--wallet", "vera", module="hydra_validator"):
-        yield "job", "create", "--dataset", dataset, *options
+        yield "job", "create", "--model=cnn", "--data", dataset, *options
     for name in ("me", "tom"):
         run_in(home, "node", "stop", "--wallet", name)
 

@@ -76,7 +76,9 @@ def test_second_machine_trains_after_two_commands(
                 assert run_in(first, "wallet", "new", name).returncode == 0
                 assert run_in(first, "devnet", "fund", name).returncode == 0
             link = run_in(first, "invite").stdout.strip()
-            with started(first, *job, "--dataset", stored_digits(first / "nodes" / "me", scale=16)) as sponsor:
+            with started(
+                first, *job, "--model=cnn", "--data", stored_digits(first / "nodes" / "me", scale=16)
+            ) as sponsor:
                 form_committee(client_of(first, "vera"), until(sponsor.stdout, "job_created")[-1]["job"])
                 if system == "without_linux":
                     monkeypatch.setenv("PYTHONPATH", str(ROOT / "tests/support" / system), prepend=os.pathsep)

@@ -102,7 +102,15 @@ def test_cancel_lets_anyone_end_an_overdue_job(world: World) -> None:
 def test_a_killed_command_resumes_its_job(home: Path, hydra: Command, tmp_path: Path, noun: str) -> None:
     inputs: tuple[str, ...]
     if noun == "job":
-        inputs = "--dataset", stored_digits(home / "nodes" / "me", scale=16), "--steps", "4", "--round-steps", "2"
+        inputs = (
+            "--model=cnn",
+            "--data",
+            stored_digits(home / "nodes" / "me", scale=16),
+            "--steps",
+            "4",
+            "--round-steps",
+            "2",
+        )
     else:
         inputs = "--reference", save(tmp_path / "reference.npz", 0, 100), "--scale", "16"
     command = (noun, "create", *inputs, "--reward", "50 HYDRA", "--no-wait", "--json")

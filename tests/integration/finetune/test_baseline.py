@@ -9,10 +9,9 @@ from hydra_node.console.dataset_source import offline_ipfs
 from hydra_node.console.node_options import StoreOptions
 from hydra_node.datasets import local
 from hydra_node.datasets.readers import ReadOptions
-from hydra_node.jobs.job import open_samples, open_task
+from hydra_node.jobs.job import open_program, open_samples
 from hydra_node.jobs.planning import planner
 from hydra_node.jobs.planning.options import TrainingOptions
-from hydra_node.storage.ipld.cid import Cid
 
 TURNS = [{"role": "user", "content": "hi"}, {"role": "assistant", "content": "hello"}]
 ROWS = {
@@ -28,10 +27,9 @@ def test_the_baseline_matches_the_job(tmp_path: Path, kind: str) -> None:
     import tokenizers
     import transformers
 
-    from benchmarks.finetune import initial_adapters
     from benchmarks.support.plain_finetune import PlainModel
     from hydra_node.demo.cluster import Outcome
-    from hydra_node.demo.finetune_job import _read_data
+    from hydra_node.demo.finetune_job import read_job
 
     base, initial, file = tmp_path / "base", tmp_path / "initial", tmp_path / "rows.jsonl"
     vocabulary = {token: n for n, token in enumerate(sorted(tokenizers.pre_tokenizers.ByteLevel.alphabet()))}
@@ -42,13 +40,12 @@ def test_the_baseline_matches_the_job(tmp_path: Path, kind: str) -> None:
     options = TrainingOptions(lora=2, steps=1, batch=2, max_length=64, validation_split=0.1)
     with offline_ipfs(StoreOptions(data_dir=tmp_path)) as ipfs:
         source = local.create(ipfs, str(file), ReadOptions(), license_name="none", report=print)
-        spec = planner.draft(ipfs, str(base), source, options, print)
-        ipfs.get(Cid.parse(spec.weights), initial, 1 << 20)
-        data = _read_data(ipfs, spec, Outcome(1, [], {}))
-        _, held_out = open_samples(ipfs, open_task(ipfs, spec)).split(spec)
+        spec = planner.store(ipfs, planner.draft(ipfs, str(base), source, options, print), options)
+        data = read_job(ipfs, spec, Outcome(1, [], {}), initial)
+        _, held_out = open_samples(ipfs, open_program(ipfs, spec)).split(spec)
         plain = PlainModel(initial, data)
         for row, sample in zip(data.held_out, held_out.batches(1), strict=True):
-            expected = {"input_ids": sample.features[0, 0].tolist(), "labels": sample.labels[0].tolist()}
+            expected = {"input_ids": sample.tensors["input"][0].tolist(), "labels": sample.tensors["label"][0].tolist()}
             assert plain._language_example(*row) == expected
-    plain.train(initial_adapters(initial, data), print)
-    assert sum(each.numel() for each in plain.model.parameters() if each.requires_grad) == plain.settings.size
+    plain.train(print)
+    assert sum(each.numel() for each in plain.model.parameters() if each.requires_grad) == spec.parameters

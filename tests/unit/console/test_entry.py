@@ -48,15 +48,14 @@ def test_adversary_requires_devnet() -> None:
         require_devnet(client(1), "--adversary")
 
 
-@pytest.mark.parametrize("option", ["--dataset", "--steps", "--round-steps", "--audit-rate"])
-def test_preset_options_conflict_with_spec(option: str, tmp_path: Path) -> None:
-    result = CliRunner().invoke(app, ["job", "create", "--spec", str(tmp_path / "absent"), option, "1"])
+def test_conflicting_options_are_named() -> None:
+    result = CliRunner().invoke(app, ["job", "create", "--steps", "5", "--epochs", "1"])
     assert isinstance(result.exception, InvalidOptionError)
-    assert str(result.exception) == f"{option} cannot be used with --spec; remove {option} or --spec"
+    assert str(result.exception) == "--epochs cannot be used with --steps; remove --epochs or --steps"
 
 
-def test_preset_defaults_do_not_conflict_with_spec(tmp_path: Path) -> None:
-    result = CliRunner().invoke(app, ["job", "create", "--spec", str(tmp_path / "absent")])
+def test_an_unreadable_spec_file_is_reported(tmp_path: Path) -> None:
+    result = CliRunner().invoke(app, ["job", "create", "--model=mlp", "--data=table.csv", "--spec", str(tmp_path / "absent")])
     assert f"cannot read {tmp_path / 'absent'}" in str(result.exception)
 
 

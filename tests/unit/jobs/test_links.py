@@ -3,24 +3,23 @@
 import time
 from unittest import mock
 
-import numpy as np
 import pytest
 
 from hydra_node.jobs.planning.estimate import estimate
 from hydra_node.jobs.planning.links import MIN_OUTER_STEPS, Links, exchange_seconds
-from hydra_node.training.config.presets import digits_spec
-from hydra_node.training.config.spec import InvalidSpecError, TrainingSpec, make, parse
-from hydra_node.training.data.samples import for_spec
+from hydra_node.jobs.planning.options import InvalidRequestError, apply_overrides
+from hydra_node.training.config.spec import InvalidSpecError, TrainingSpec, parse
 from hydra_node.training.engine.compute import FlatModel
-from hydra_node.training.engine.muon import Muon
 from hydra_node.training.engine.profiler import is_overhead_bound, measure
-from hydra_node.training.tasks.registry import load_task
+from hydra_node.training.optim.muon import Muon
+from tests.support.training.digits import digits_samples, digits_spec
+from tests.support.training.programs import digits_program
 
-SPEC = digits_spec("data", seed=1, steps=10_007, global_batch=32)
+SPEC = digits_spec("data", seed=1, steps=10_007, global_batch=32, parameters=15_000)
 
 
 def chosen(links: Links, samples_per_s: float, spec: TrainingSpec = SPEC) -> TrainingSpec:
-    return parse(links.candidates(spec, samples_per_s)[0].canonical_bytes())
+    return parse(links.adapt(spec, samples_per_s).canonical_bytes())
 
 
 def test_a_lan_trains_synchronously_without_quantization() -> None:
@@ -38,19 +37,15 @@ def test_home_links_compute_most_of_the_time_and_send_100_times_less(speed: int)
 
 def test_throughput_includes_the_inner_optimizer() -> None:
     """Validators size their windows by it, and Muon can take far longer than a small batch's gradient."""
-    muon = {"optimizer": {"name": "muon", "lr": 0.01, "eps": 1e-5}, "local": {"steps": 8}}
-    spec = make(**SPEC.model_dump(exclude={"tolerance"}) | muon)
-    model, data = FlatModel(load_task(spec)), for_spec(spec, np.ones((8, 8, 8)), np.arange(8))
+    program = digits_program(optimizer={"name": "muon", "lr": 0.01}, local={"steps": 8}, global_batch=32)
     with mock.patch.object(Muon, "update", side_effect=lambda *_: time.sleep(0.05)):
-        assert measure(model, spec, data).samples_per_s < 20
+        assert measure(FlatModel.of(program), digits_samples()) < 40
 
 
 @pytest.mark.parametrize(("batch", "bound"), [(8, True), (4096, False)])
 def test_batch_sizing_is_pointless_if_the_batch_hardly_affects_the_time(batch: int, bound: bool) -> None:
-    fields = {"optimizer": {"name": "adamw", "lr": 0.01, "eps": 1e-5}, "local": {"steps": 2}, "global_batch": 2 * batch}
-    spec = make(**SPEC.model_dump(exclude={"tolerance"}) | fields)
-    data = for_spec(spec, np.ones((1024, 8, 8)), np.arange(1024) % 10)
-    assert is_overhead_bound(FlatModel(load_task(spec)), data) == bound
+    program = digits_program(local={"steps": 2}, global_batch=2 * batch)
+    assert is_overhead_bound(FlatModel.of(program), digits_samples()) == bound
 
 
 def test_a_slow_enough_model_needs_no_local_steps() -> None:
@@ -68,11 +63,24 @@ def test_a_very_short_job_is_synchronous_with_8_bits() -> None:
     assert (spec.local, spec.codec, spec.steps) == (None, "int8", 39)
 
 
-def test_fewer_local_steps_are_tried_only_if_the_sponsor_left_the_choice() -> None:
-    assert [spec.inner_steps for spec in Links("home").candidates(SPEC, 1e6)] == [477, 245, 124]
-    assert [spec.inner_steps for spec in Links("home", 64).candidates(SPEC, 1e6)] == [64]
+def test_the_sponsor_may_choose_the_local_steps() -> None:
+    assert chosen(Links("home"), 1e6).inner_steps == 477
+    assert chosen(Links("home", 64), 1e6).inner_steps == 64
 
 
 def test_more_local_steps_than_the_job_has_are_refused() -> None:
     with pytest.raises(InvalidSpecError, match="--local-steps"):
-        Links("home", 20_000).candidates(SPEC, 100)
+        Links("home", 20_000).adapt(SPEC, 100)
+
+
+def test_overrides_keep_the_planned_settings_that_they_do_not_name() -> None:
+    planned = chosen(Links("home", 64), 100)
+    spec = apply_overrides(planned, {"optimizer": {"name": "sgd"}, "local": {"lr": 0.5}, "codec": "int8"})
+    assert (spec.optimizer.name, spec.optimizer.lr) == ("sgd", planned.optimizer.lr)
+    assert spec.local and (spec.local.steps, spec.local.lr, spec.codec) == (64, 0.5, "int8")
+
+
+@pytest.mark.parametrize("overrides", [{"program": "bafy"}, {"seed": 2}, {"local": {"steps": 8}}])
+def test_overrides_cannot_contradict_the_plan(overrides: dict[str, object]) -> None:
+    with pytest.raises(InvalidRequestError, match="cannot be set directly"):
+        apply_overrides(SPEC, overrides)

@@ -150,11 +150,9 @@ def _count_samples(data: Any) -> int:
 
 
 def _read_sample(data: Data, index: int) -> Sample:
-    item: Any
     if isinstance(data, Mapping):
-        item = {name: values[index] for name, values in data.items()}
-    else:
-        item = data[index]
+        return {name: _to_array(values[index]) for name, values in data.items()}
+    item = data[index]
     if isinstance(item, tuple | list):
         item = {str(position): value for position, value in enumerate(item)}
     if not isinstance(item, Mapping):
