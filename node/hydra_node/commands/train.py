@@ -33,7 +33,7 @@ def stake_and_train(
     ] = "0.1 HYDRA",
     threads: Annotated[int, typer.Option("--threads", min=1, max=1024, help="CPU threads that compute.")] = 1,
     cpu_limit: Annotated[
-        float, typer.Option("--cpu-limit", min=0.01, max=1.0, help="Maximum fraction of time that each thread computes.")
+        float, typer.Option("--cpu-limit", min=0.01, max=1.0, help="Maximum fraction of time spent computing.")
     ] = 1.0,
     memory_limit: Annotated[
         float | None, typer.Option("--memory-limit", min=1, help="Memory limit in MB. Default: unlimited.")

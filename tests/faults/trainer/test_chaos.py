@@ -12,16 +12,14 @@ import pytest
 
 from hydra_node.collective.protocol import record as records
 from hydra_node.jobs.job import load
-from hydra_node.training.config.model_config import CnnSpec
-from hydra_node.training.config.presets import digits_spec
 from hydra_node.training.config.spec import AdamWSpec, TrainingSpec
 from hydra_node.training.data.sampler_state import SamplerState
 from hydra_node.training.engine.baseline import train_single
 from hydra_node.training.journal.journal import Journal
-from hydra_node.training.tasks.registry import load_task
 from tests.support.data import mnist
 from tests.support.seeds import SEED
 from tests.support.training.chaos import Trainer, faults
+from tests.support.training.programs import mlp_program, publish, with_spec
 from tests.support.training.trainers import FIRST_TRAINER, World, is_
 
 FAULTS = int(os.environ.get("HYDRA_FAULTS", "100"))
@@ -73,16 +71,20 @@ async def test_chaos_loses_no_step_or_sample(tmp_path: Path, monkeypatch: pytest
         for trainer in trainers:
             await trainer.processes[0].wait_for(is_("waiting"), 300)
         # More steps than can finish: the test ends after the last fault.
-        spec = digits_spec(dataset, seed=SEED, steps=100_000, round_steps=50, min_trainers=TRAINERS).model_copy(
-            update={
-                "shape": (28, 28),
-                "model": CnnSpec(family="cnn", channels=(8, 16), depth=1),
-                "optimizer": AdamWSpec(name="adamw", lr=1e-3),
-                "validation_split": 0.2,
-                "global_batch": 128,
-                "audit_rate": 0.0,  # no validator runs, so nothing would be attested
-            }
+        program = mlp_program(
+            (28, 28),
+            (64,),
+            10,
+            scale=1 / 255,
+            dataset=dataset,
+            seed=SEED,
+            steps=100_000,
+            min_trainers=TRAINERS,
+            optimizer=AdamWSpec(name="adamw", lr=1e-3),
+            validation_split=0.2,
+            audit_rate=0.0,  # no validator runs, so nothing would be attested
         )
+        spec = (await asyncio.to_thread(publish, world.host.ipfs, program)).spec
         job = await asyncio.to_thread(world.open_job, spec)
         await asyncio.gather(*(trainer.wait_for_step() for trainer in trainers))
         await faults(trainers, FAULTS, SEED)
@@ -103,8 +105,8 @@ async def test_chaos_loses_no_step_or_sample(tmp_path: Path, monkeypatch: pytest
         check_samples(spec, committed(trainers))
         saved = [event for process in world.trainers for event in process.events if event["event"] == "checkpoint"]
         model = max(saved, key=lambda event: int(event["step"]))
-        as_long = spec.model_copy(update={"steps": model["step"]})
-        alone = await asyncio.to_thread(train_single, load_task(as_long), loaded.samples, loaded.validation)
+        as_long = with_spec(loaded.program, steps=model["step"])
+        alone = await asyncio.to_thread(train_single, as_long, loaded.samples, loaded.validation)
         together = model["validation_accuracy"]
         print(f"accuracy after {model['step']} steps {together:.4f}, in one process {alone.test_accuracy:.4f}")
         assert abs(together - alone.test_accuracy) <= 0.02

@@ -17,9 +17,9 @@ from hydra_node.storage.ipld.cid import Cid
 from hydra_node.training.engine.baseline import train_single
 from hydra_node.training.engine.evaluate import read_checkpoint
 from hydra_node.training.journal.journal import MAX_SEGMENT, SegmentDocument, read_segment
-from hydra_node.training.tasks.registry import load_task
 from tests.support.chain.committee import form_committee, skip_time
 from tests.support.chain.history import read_events
+from tests.support.training import chaos
 from tests.support.training.trainers import (
     HYDRA,
     SPONSOR,
@@ -73,7 +73,9 @@ async def test_trainers_agree_are_paid_and_match_single_process_training(tmp_pat
         opened = next(e for e in read_events(world.client(0).events, 0) if isinstance(e, JobOpened) and e.job_id == job)
         for account in (A, B, C):
             kept = [tags.read(world.store(account), pin)[1] for pin in world.store(account).pins()]
-            assert {Cid.parse(opened.terms.spec_cid), Cid.parse(spec.dataset)} <= set(kept), "only the sponsor has it"
+            assert {Cid.parse(opened.terms.spec_cid), *map(Cid.parse, (spec.dataset, spec.program))} <= set(kept), (
+                "only the sponsor has it"
+            )
 
         segments = await asyncio.to_thread(posted, world, job)
         assert {wallet(account).address for account in (A, B, C)} == set(segments)
@@ -81,8 +83,8 @@ async def test_trainers_agree_are_paid_and_match_single_process_training(tmp_pat
         assert len(models) == 1
         model = await asyncio.to_thread(world.host.ipfs.cat, Cid.parse(models.pop()))
         loaded = await asyncio.to_thread(load, world.client(0), world.host.ipfs, job)
-        alone = await asyncio.to_thread(train_single, loaded.task, loaded.samples, loaded.samples)
-        together = read_checkpoint(load_task(spec), model)
+        alone = await asyncio.to_thread(train_single, loaded.program, loaded.samples, loaded.samples)
+        together = read_checkpoint(loaded.program, model)
         # AdamW's normalization amplifies rounding errors in tiny gradients, so the tolerance cannot be tighter.
         assert np.linalg.norm(together - alone.parameters) <= 2e-2 * np.linalg.norm(alone.parameters)
 
@@ -151,6 +153,36 @@ async def test_unavailable_newer_job_is_skipped(tmp_path: Path) -> None:
         assert [(await trainer.wait_for(is_("joined")))["job"] for trainer in trainers] == [job, job]
         await trained(trainers)
         assert not any(has_joined(world.client(account), dead) for account in (A, B))
+
+
+async def test_a_trainer_that_computes_another_first_gradient_declines_before_staking(tmp_path: Path) -> None:
+    async with World.start(tmp_path) as world:
+        spec = (await asyncio.to_thread(job_spec, world, 40)).model_copy(update={"first_gradient": "ab" * 32})
+        job = await asyncio.to_thread(world.open_job, spec)
+        failed = await (await world.train(A, job=job)).wait_for(is_("failed"))
+        assert failed["error"] == "GradientMismatchError" and "the sponsor's abababab" in failed["text"]
+        assert not has_joined(world.client(A), job)
+        assert world.client(A).stakes.stake_of(Role.TRAINER, wallet(A).address) == 0
+
+
+async def test_stake_and_train_imports_neither_transformers_nor_torch(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("HYDRA_HOME", str(tmp_path / "home"))
+    async with World.start(tmp_path) as world:
+        muon = {"name": "muon", "lr": 0.01}
+        spec = await asyncio.to_thread(job_spec, world, 40, min_trainers=1, validation_split=0.1, optimizer=muon)
+        job = await asyncio.to_thread(world.open_job, spec)
+        monkeypatch.setenv("PYTHONPROFILEIMPORTTIME", "1")  # logs every import to stderr
+        trainer = chaos.Trainer(world, A)
+        await trainer.start("--threads", "2", "--cpu-limit", "1")
+        await trainer.processes[0].wait_for(is_("awaiting_settlement"))
+        await asyncio.to_thread(world.settle, job, {A: HYDRA})
+        assert await trainer.processes[0].end() == 0
+    log = (tmp_path / trainer.name / "errors.log").read_text().splitlines()
+    imported = {line.rpartition("|")[2].strip() for line in log if line.startswith("import time:")}
+    assert "numba" in imported
+    assert not imported & {"torch", "transformers", "peft", "tokenizers"}
 
 
 async def test_ended_job_rejects_trainers(tmp_path: Path) -> None:

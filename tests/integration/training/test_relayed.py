@@ -12,14 +12,15 @@ from pathlib import Path
 import pytest
 
 from hydra_node.p2p.address import PeerAddress
-from hydra_node.training.config.presets import digits_spec
 from tests.support.paths import ROOT
+from tests.support.training.digits import digits_spec
+from tests.support.training.programs import digits_program, write_folder
 from tests.support.training.trainers import TrainerProcess, is_, launch, run, stop
 
 pytestmark = pytest.mark.slow
 
 PROGRAM = ROOT / "tests" / "support" / "training" / "training_process.py"
-SPEC = digits_spec("none", seed=8, steps=20, scale=1 / 16).model_copy(update={"global_batch": 60})
+SPEC = digits_spec(seed=8, steps=20, global_batch=60)
 
 
 def ip(*arguments: str) -> None:
@@ -71,6 +72,7 @@ async def test_mutually_unreachable_trainers_train_through_a_relay(tmp_path: Pat
                 own.mkdir()
                 options = {
                     "spec": SPEC.canonical_bytes().decode(),
+                    "program": str(write_folder(digits_program(), tmp_path / "program")),
                     "count": 400,
                     "swarm": "apart",
                     "folder": str(own),

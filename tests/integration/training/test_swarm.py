@@ -12,33 +12,33 @@ from typing import Any
 
 import numpy as np
 import pytest
-from sklearn.datasets import load_digits
 
 from hydra_node.collective.protocol import record as records
 from hydra_node.collective.tensor.vectors import weighted_mean
 from hydra_node.host import Host
-from hydra_node.training.config.presets import digits_spec
 from hydra_node.training.config.spec import TrainingSpec
 from hydra_node.training.data.sampler import Sampler
-from hydra_node.training.data.samples import Samples, for_spec
-from hydra_node.training.engine.compute import FlatModel, gradient, single_threaded
+from hydra_node.training.data.samples import Samples
+from hydra_node.training.engine.compute import FlatModel, gradient
 from hydra_node.training.engine.state import TrainState
 from hydra_node.training.journal.journal import Journal
 from hydra_node.training.optim.optimizers import Vector
-from hydra_node.training.tasks.registry import load_task
 from tests.support.paths import ROOT
+from tests.support.training.digits import digits_samples, digits_spec
+from tests.support.training.programs import digits_program, write_folder
 from tests.support.training.trainers import TrainerProcess, at, is_, launch, stop
 
 pytestmark = pytest.mark.slow
 
 PROGRAM = ROOT / "tests" / "support" / "training" / "training_process.py"
 COUNT = 400
-SPEC = digits_spec("none", seed=8, steps=40, scale=1 / 16).model_copy(update={"global_batch": 90})
+SPEC = digits_spec(seed=8, steps=40, global_batch=90)
 
 
 @contextlib.asynccontextmanager
 async def swarm(folder: Path, spec: TrainingSpec, *members: dict[str, Any]) -> AsyncIterator[list[TrainerProcess]]:
     """Start one process per member."""
+    program = write_folder(digits_program(), folder / "program")
     async with Host.start(folder / "first") as host:
         processes = []
         try:
@@ -47,6 +47,7 @@ async def swarm(folder: Path, spec: TrainingSpec, *members: dict[str, Any]) -> A
                 own.mkdir()
                 options = {
                     "spec": spec.canonical_bytes().decode(),
+                    "program": str(program),
                     "count": COUNT,
                     "swarm": "test",
                     "folder": str(own),
@@ -63,12 +64,9 @@ async def swarm(folder: Path, spec: TrainingSpec, *members: dict[str, Any]) -> A
 
 def replay_in_one_process(spec: TrainingSpec, journal: Path, samples: Samples) -> Vector:
     """Recompute all journaled local batches in one process, in the same order, and return the parameters."""
-    single_threaded()
-    model, state, sampler = (
-        FlatModel.of(load_task(spec)),
-        TrainState.start(spec, FlatModel(load_task(spec))),
-        Sampler(spec.seed, len(samples)),
-    )
+    model = FlatModel.of(digits_program(**spec.model_dump()))
+    state = TrainState.start(spec, model)
+    sampler = Sampler(spec.seed, len(samples))
     with Journal(journal) as steps:
         for entry in steps.entries(0, spec.steps - 1):
             record = records.decode(entry.record)
@@ -92,8 +90,7 @@ async def test_three_processes_match_a_single_process_bitwise(tmp_path: Path, st
     assert len({end["digest"] for end in ends}) == 1
     assert ends[0]["counted"] == [[0, spec.steps * spec.global_batch]]
 
-    digits = load_digits()
-    samples = for_spec(spec, digits.images[:COUNT], digits.target[:COUNT])
+    samples = digits_samples(0, COUNT)
     together = np.frombuffer((tmp_path / "member-0" / "parameters.f4").read_bytes(), np.float32)
     assert (together == replay_in_one_process(spec, tmp_path / "member-0" / "journal", samples)).all()
 

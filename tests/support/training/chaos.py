@@ -39,7 +39,8 @@ class Trainer:
     def running(self) -> bool:
         return bool(self.processes) and self.processes[-1].process.returncode is None
 
-    async def start(self) -> None:
+    async def start(self, *arguments: str) -> None:
+        """Start a process. `arguments` follow the default options, and so override them."""
         world, folder = self._world, self._folder
         options = {
             "--stake": f"{STAKE // HYDRA} HYDRA",
@@ -53,7 +54,7 @@ class Trainer:
         }
         words = [word for pair in options.items() for word in pair]
         command = [sys.executable, "-m", "hydra_node", "stake-and-train", "--wallet", "me", "--yes", "--json", *words]
-        self.processes.append(await run(command, folder))
+        self.processes.append(await run([*command, *arguments], folder))
         world.trainers.append(self.processes[-1])
 
     async def wait_for_step(self) -> None:

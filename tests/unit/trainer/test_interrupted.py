@@ -11,8 +11,8 @@ import pytest
 
 from hydra_node.errors import HydraError
 from hydra_node.trainer.agent import Trainer, TrainerOptions
-from hydra_node.training.config.presets import digits_spec
 from hydra_node.training.journal.journal import Journal
+from tests.support.training.digits import digits_spec
 from tests.unit.trainer.test_posting import FakeBackend, fill
 
 

@@ -20,22 +20,17 @@ from hydra_node.storage.ipld.unixfs import cid_of
 from hydra_node.storage.kubo.client import IpfsClient
 from hydra_node.trainer.availability import Availability, InvalidTimeRangeError, TimeRange
 from hydra_node.trainer.checkpoints import MAX_TO_KEEP, CheckpointManager
-from hydra_node.training.config.model_config import MlpSpec
-from hydra_node.training.config.presets import digits_spec
-from hydra_node.training.data.samples import for_spec
 from hydra_node.training.engine import profiler
 from hydra_node.training.engine.compute import FlatModel
 from hydra_node.training.engine.evaluate import read_checkpoint
 from hydra_node.training.engine.metrics import Metrics
 from hydra_node.training.engine.profiler import InsufficientMemoryError
 from hydra_node.training.engine.workload import TrainingWorkload
-from hydra_node.training.tasks.registry import load_task
+from tests.support.training.digits import digits_samples, digits_spec
+from tests.support.training.programs import digits_program
 
-SPEC = digits_spec("none", seed=2, round_steps=2).model_copy(
-    update={"model": MlpSpec(family="mlp", hidden=(2048,)), "validation_split": 0.2}
-)
-RANDOM = np.random.default_rng(0)
-DATA = for_spec(SPEC, RANDOM.uniform(0, 1, (200, 8, 8)), RANDOM.integers(0, 10, 200))
+SPEC = digits_spec(seed=2, round_steps=2, validation_split=0.2)
+DATA = digits_samples(0, 200)
 
 
 @pytest.mark.parametrize(
@@ -64,23 +59,17 @@ def test_invalid_time_range_is_rejected(text: str) -> None:
         TimeRange.parse(text)
 
 
-def test_memory_limit_reduces_micro_batch_size_with_the_same_gradient(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_job_beyond_the_memory_limit_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
     class Process:
         def memory_info(self) -> Any:
-            return type("Memory", (), {"data": 1 << 40, "rss": 50_000_000})
+            return type("Memory", (), {"rss": 50_000_000})
 
     monkeypatch.setattr("psutil.Process", Process)
-    free = FlatModel.of(load_task(SPEC))
-    needed = 50_000_000 + profiler.VECTORS * 4 * free.size
-    held = profiler.build_model_within_memory(load_task(SPEC), DATA, "cpu", needed + 1_000_000)
-    # The hidden layer alone saves 8 kB of activations per sample.
-    assert 10 < held.micro_batch_size < 70
-    batch = DATA.draw_first(SPEC, 150)
-    few, all_ = held.gradient(batch).vector, free.gradient(batch).vector
-    assert np.linalg.norm(few - all_) <= 1e-6 * np.linalg.norm(all_)
+    program = digits_program()
+    needed = 50_000_000 + profiler.state_bytes(program.spec) + profiler.working_bytes(program)
+    assert profiler.measure(profiler.build_model_within_memory(program, "cpu", needed), DATA) > 0
     with pytest.raises(InsufficientMemoryError, match="memory-limit"):
-        profiler.build_model_within_memory(load_task(SPEC), DATA, "cpu", needed)
-    assert profiler.measure(free, SPEC, DATA).samples_per_s > 0
+        profiler.build_model_within_memory(program, "cpu", needed - 1)
 
 
 def test_throughput_excludes_warm_up(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -89,7 +78,7 @@ def test_throughput_excludes_warm_up(monkeypatch: pytest.MonkeyPatch) -> None:
     class Prepared:
         """A model that computes 1000 samples/s after a 10 s warm-up."""
 
-        micro_batch_size = 1024
+        program = digits_program()
         _waits = 10.0
 
         def gradient(self, batch: Any) -> None:
@@ -98,7 +87,7 @@ def test_throughput_excludes_warm_up(monkeypatch: pytest.MonkeyPatch) -> None:
             self._waits = 0.0
 
     monkeypatch.setattr("time.perf_counter", lambda: clock)
-    assert profiler.measure(cast(FlatModel, Prepared()), SPEC, DATA).samples_per_s == pytest.approx(1000)
+    assert profiler.measure(cast(FlatModel, Prepared()), DATA) == pytest.approx(1000)
 
 
 def test_metrics_are_json_lines(tmp_path: Path) -> None:
@@ -177,20 +166,23 @@ class Store:
 
 async def test_checkpoints_are_rotated_and_evaluated(tmp_path: Path) -> None:
     train, validation = DATA.split(SPEC)
-    job = Job(1, load_task(SPEC), TrainingTerms(1, 1, 8, 4, 5, 1), train, validation)
+    job = Job(1, digits_program(**SPEC.model_dump()), TrainingTerms(1, 1, 8, 4, 5, 1), train, validation)
     reported: list[dict[str, Any]] = []
     store = Store()
     checkpoints = CheckpointManager(
         cast(IpfsClient, store), job, tmp_path, lambda kind, text, fields: reported.append(fields), store.unpin
     )
-    with TrainingWorkload(load_task(SPEC), train, "me") as workload:
+    with TrainingWorkload(digits_program(**SPEC.model_dump()), train, "me") as workload:
         for step in range(MAX_TO_KEEP + 2):
             workload.training.step = step
             workload.training.parameters += np.float32(0.01)
             await checkpoints.save(workload)
     assert sorted(checkpoints.pinned()) == [2, 3, 4]
     assert set(checkpoints.pinned().values()) == set(store.held)
-    assert (read_checkpoint(load_task(SPEC), store.held[checkpoints.pinned()[4]]) == workload.training.parameters).all()
+    assert (
+        read_checkpoint(digits_program(**SPEC.model_dump()), store.held[checkpoints.pinned()[4]])
+        == workload.training.parameters
+    ).all()
     assert 0 <= reported[-1]["validation_accuracy"] == checkpoints.metrics["validation_accuracy"] <= 1
     assert workload.evaluation.step == MAX_TO_KEEP + 1
     assert {checkpoints.finish(workload.training)} == set(store.held)
@@ -198,10 +190,10 @@ async def test_checkpoints_are_rotated_and_evaluated(tmp_path: Path) -> None:
 
 async def test_crash_during_unpin_does_not_break_later_checkpoints(tmp_path: Path) -> None:
     train, validation = DATA.split(SPEC)
-    job = Job(1, load_task(SPEC), TrainingTerms(1, 1, 8, 4, 5, 1), train, validation)
+    job = Job(1, digits_program(**SPEC.model_dump()), TrainingTerms(1, 1, 8, 4, 5, 1), train, validation)
     store = Store()
     checkpoints = CheckpointManager(cast(IpfsClient, store), job, tmp_path, lambda *_: None, store.unpin)
-    with TrainingWorkload(load_task(SPEC), train, "me") as workload:
+    with TrainingWorkload(digits_program(**SPEC.model_dump()), train, "me") as workload:
         for step in range(MAX_TO_KEEP + 2):
             workload.training.step = step
             workload.training.parameters += np.float32(0.01)

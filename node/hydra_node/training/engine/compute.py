@@ -10,8 +10,9 @@ from blake3 import blake3
 from hydra_node.collective.tensor.vectors import raw
 from hydra_node.errors import HydraError
 from hydra_node.exact import execution, self_test
+from hydra_node.exact.graph import Array
 from hydra_node.training.data.samples import Samples, SampleSource
-from hydra_node.training.engine.program import Array, MicroBatch, Program
+from hydra_node.training.engine.program import MicroBatch, Program
 from hydra_node.training.optim.optimizers import Vector, canonicalize
 
 cancellation_check = ContextVar[Callable[[], object]]("cancellation_check", default=lambda: None)

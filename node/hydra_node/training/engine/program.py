@@ -9,16 +9,15 @@ import math
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, NamedTuple, Protocol
+from typing import NamedTuple, Protocol
 
 import numpy as np
-from numpy.typing import NDArray
 from pydantic import ValidationError
 
 from hydra_node.datasets.columns import Column, Row
 from hydra_node.errors import HydraError, first_validation_error
-from hydra_node.exact.graph import Graph
-from hydra_node.training.config.spec import TrainingSpec
+from hydra_node.exact.graph import Array, DType, Graph, InvalidGraphError, TensorType
+from hydra_node.training.config.spec import MuonSpec, TrainingSpec
 from hydra_node.training.data.feeds import Feed, collate
 from hydra_node.training.data.samples import Samples
 from hydra_node.training.engine import serialization
@@ -35,13 +34,10 @@ from hydra_node.training.optim.optimizers import Vector
 
 MAX_MANIFEST_BYTES = 8 << 20
 MAX_GRAPH_BYTES = 128 << 20  # of all graphs together
-MAX_OPERATIONS = 1 << 43  # of one micro-batch, which cannot be interrupted: several minutes on one core
+MAX_OPERATIONS = 1 << 43  # of one micro-batch or optimizer step, which cannot be interrupted
 SHARD_BYTES = 128 << 20  # reading a file of weights briefly takes twice its size
 SCORES = ("loss", "correct", "targets")
 _REMEDY = "choose another job, or create this one again"
-
-Array = NDArray[Any]
-_Type = tuple[str, tuple[int, ...]]  # dtype and shape
 
 
 class InvalidProgramError(HydraError):
@@ -104,7 +100,7 @@ class Program:
     spec: TrainingSpec
     manifest: Manifest
     graphs: Mapping[int, Graphs]
-    frozen_types: Mapping[str, _Type]
+    frozen_types: Mapping[str, TensorType]
     files: Mapping[str, ProgramFile]
 
     def shapes(self) -> dict[str, tuple[int, ...]]:
@@ -135,7 +131,7 @@ class Program:
         """Read the initial trainable weights into a new flat vector. Raises InvalidProgramError."""
         vector = np.empty(self.spec.parameters, np.float32)
         views = self.unflatten(vector, "state/")
-        types = {name: ("float32", view.shape) for name, view in views.items()}
+        types = {name: TensorType(DType.FLOAT, view.shape) for name, view in views.items()}
         for name, tensor in self._read_tensors(TRAINABLE_PREFIX, types):
             views[name][...] = tensor
         return vector
@@ -191,14 +187,17 @@ class Program:
             inputs[f"batch/{feed.name}"] = np.ascontiguousarray(tensor)
         return bucket, inputs
 
-    def _read_tensors(self, prefix: str, types: Mapping[str, _Type]) -> Iterator[tuple[str, Array]]:
+    def _read_tensors(self, prefix: str, types: Mapping[str, TensorType]) -> Iterator[tuple[str, Array]]:
         """Yield the tensors named in `types` from the files that start with `prefix`, one file at a time."""
         missing = set(types)
         for tensors in self._read_shards(prefix):
             for name in sorted(missing & tensors.keys()):
-                _check_type(f"the tensor {name!r}", _type_of(tensors[name]), types[name])
+                tensor, expected = tensors[name], types[name]
+                if (tensor.dtype.name, tensor.shape) != expected:
+                    found = f"{tensor.dtype}{list(tensor.shape)}"
+                    raise InvalidProgramError(f"the program's tensor {name!r} is {found}", expected=str(expected))
                 missing.remove(name)
-                yield name, tensors[name]
+                yield name, tensor
         if missing:
             raise InvalidProgramError(f"the program's weights lack {min(missing)!r}", remedy=_REMEDY)
 
@@ -233,7 +232,7 @@ def load_program(spec: TrainingSpec, files: Iterable[ProgramFile]) -> Program:
         raise InvalidProgramError(f"the program trains {size:,} parameters", expected=f"{spec.parameters:,}")
 
     graphs = _read_graphs(manifest, by_name)
-    frozen_types: dict[str, _Type] = {}
+    frozen_types: dict[str, TensorType] = {}
     for bucket, pair in graphs.items():
         _check_outputs(manifest, pair)
         supplied = _supplied_types(manifest, bucket)
@@ -242,7 +241,10 @@ def load_program(spec: TrainingSpec, files: Iterable[ProgramFile]) -> Program:
     frozen = sum(math.prod(shape) for _, shape in frozen_types.values())
     if frozen > spec.frozen:
         raise InvalidProgramError(f"the program reads {frozen:,} frozen values", expected=f"at most {spec.frozen:,}")
-    return Program(spec, manifest, graphs, frozen_types, by_name)
+    program = Program(spec, manifest, graphs, frozen_types, by_name)
+    if isinstance(spec.optimizer, MuonSpec):
+        _check_operations("a step of Muon", sum(matrix.operations for matrix in program.hidden_matrices()))
+    return program
 
 
 def write_program(
@@ -340,32 +342,35 @@ def _read_graphs(manifest: Manifest, files: Mapping[str, ProgramFile]) -> dict[i
 def _parse_graph(name: str, document: bytes) -> Graph:
     try:
         graph = Graph.from_bytes(document)
-    except HydraError as error:
+    except InvalidGraphError as error:
         raise InvalidProgramError(f"the program's {name} is invalid: {error}") from error
-    if graph.operations > MAX_OPERATIONS:
-        raise InvalidProgramError(
-            f"the program's {name} takes {graph.operations:,} operations",
-            expected=f"at most {MAX_OPERATIONS:,}",
-            remedy="use a smaller model, shorter samples or a smaller micro-batch",
-        )
+    _check_operations(f"the program's {name}", graph.operations)
     return graph
 
 
-def _supplied_types(manifest: Manifest, bucket: int) -> dict[str, _Type]:
+def _check_operations(what: str, operations: int) -> None:
+    if operations > MAX_OPERATIONS:
+        raise InvalidProgramError(
+            f"{what} takes {operations:,} operations",
+            expected=f"at most {MAX_OPERATIONS:,}",
+            remedy="use a smaller model, shorter samples or a smaller micro-batch",
+        )
+
+
+def _supplied_types(manifest: Manifest, bucket: int) -> dict[str, TensorType]:
     """Return the inputs that a trainer passes to a bucket's graphs. Any other input is a frozen tensor."""
     rows = manifest.micro_batch
-    types: dict[str, _Type] = {"weight": ("float32", (rows,)), "key": ("int32", (rows,))}
+    types: dict[str, TensorType] = {"weight": TensorType(DType.FLOAT, (rows,)), "key": TensorType(DType.INT, (rows,))}
     for feed in manifest.feeds:
-        types[f"batch/{feed.name}"] = (feed.dtype, (rows, *feed.sample_shape(bucket)))
+        types[f"batch/{feed.name}"] = TensorType(DType(feed.dtype), (rows, *feed.sample_shape(bucket)))
     for parameter in manifest.parameters:
-        types[f"state/{parameter.name}"] = ("float32", parameter.shape)
+        types[f"state/{parameter.name}"] = TensorType(DType.FLOAT, parameter.shape)
     return types
 
 
-def _check_inputs(graph: Graph, supplied: Mapping[str, _Type], frozen_types: dict[str, _Type]) -> None:
+def _check_inputs(graph: Graph, supplied: Mapping[str, TensorType], frozen_types: dict[str, TensorType]) -> None:
     """Check the types of a graph's inputs, and add its frozen ones to `frozen_types`."""
-    for name, tensor_type in graph.inputs.items():
-        found = _type_of(tensor_type)
+    for name, found in graph.inputs.items():
         if name in supplied:
             expected = supplied[name]
         elif name.startswith("batch/"):
@@ -383,10 +388,10 @@ def _check_outputs(manifest: Manifest, graphs: Graphs) -> None:
         name = min(outputs.keys() ^ expected.keys())
         raise InvalidProgramError(f"a gradient graph and the manifest disagree about the output {name!r}")
     for name, shape in expected.items():
-        _check_type(f"the output {name!r}", _type_of(outputs[name]), ("float32", shape))
+        _check_type(f"the output {name!r}", outputs[name], TensorType(DType.FLOAT, shape))
 
     scores = graphs.evaluation.output_types
-    per_sample = all(tuple(score.shape) == (manifest.micro_batch,) for score in scores.values())
+    per_sample = all(score.shape == (manifest.micro_batch,) for score in scores.values())
     if "loss" not in scores or not scores.keys() <= set(SCORES) or not per_sample:
         raise InvalidProgramError(
             "an evaluation graph has invalid outputs",
@@ -394,15 +399,10 @@ def _check_outputs(manifest: Manifest, graphs: Graphs) -> None:
         )
 
 
-def _type_of(tensor: Any) -> _Type:
-    """Return the dtype and shape of an array or of a graph's tensor type."""
-    return str(tensor.dtype), tuple(tensor.shape)
-
-
-def _check_type(what: str, found: _Type, expected: _Type) -> None:
+def _check_type(what: str, found: TensorType, expected: TensorType) -> None:
     if found != expected:
         raise InvalidProgramError(
-            f"{what} of the program is {found[0]}{list(found[1])}",
-            expected=f"{expected[0]}{list(expected[1])}",
+            f"{what} of the program is {found}",
+            expected=str(expected),
             remedy=_REMEDY,
         )

@@ -13,7 +13,7 @@ import numpy.typing as npt
 
 from hydra_node.training.config.spec import AdamWSpec, LocalSteps, MuonSpec, OptimizerSpec, SgdSpec, TrainingSpec
 from hydra_node.training.optim import loops
-from hydra_node.training.optim.muon import Matrix, Orthogonalizer
+from hydra_node.training.optim.muon import Matrix, orthogonalize
 
 Vector = npt.NDArray[np.float32]
 
@@ -60,7 +60,7 @@ def create(
         case AdamWSpec():
             optimizer = AdamW(settings, steps, size, threads, first_step)
         case MuonSpec():
-            optimizer = Muon(settings, steps, size, hidden, threads, first_step)
+            optimizer = Muon(settings, steps, size, hidden, threads=threads, first_step=first_step)
     if max_grad_norm:
         return Clipped(optimizer, max_grad_norm)
     return optimizer
@@ -204,14 +204,14 @@ class Muon:
     """
 
     def __init__(
-        self, settings: MuonSpec, steps: int, size: int, hidden: Sequence[Matrix], threads: int = 1, first_step: int = 0
+        self, settings: MuonSpec, steps: int, size: int, hidden: Sequence[Matrix], *, threads: int, first_step: int
     ) -> None:
         self._adamw = AdamW(settings, steps, size, threads, first_step)
         self.slots = self._adamw.slots
         self._settings = settings
         self._steps = steps
         self._hidden = hidden
-        self._orthogonalizer = Orthogonalizer(threads)
+        self._threads = threads
 
     def update(self, step: int, parameters: Vector, gradient: Vector) -> None:
         done = 0
@@ -227,7 +227,7 @@ class Muon:
         velocity = matrix.view(self.slots["mean"])
         velocity *= momentum
         velocity += matrix.view(gradient)
-        update = self._orthogonalizer.orthogonalize(matrix.view(gradient) + velocity * momentum)
+        update = orthogonalize(matrix.view(gradient) + velocity * momentum, self._threads)
 
         lr = scheduled_lr(self._settings, step, self._steps)
         step_size = lr * ADAMW_UPDATE_RMS * math.sqrt(max(matrix.rows, matrix.columns))

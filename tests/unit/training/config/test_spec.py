@@ -5,9 +5,9 @@ import re
 
 import pytest
 
-from hydra_node.training.config.presets import digits_spec
-from hydra_node.training.config.spec import InvalidSpecError, TrainingSpec, make, parse, parse_draft, parse_published
+from hydra_node.training.config.spec import InvalidSpecError, TrainingSpec, make, parse, parse_published
 from tests.support.paths import ROOT
+from tests.support.training.digits import digits_spec
 
 
 @pytest.fixture
@@ -21,18 +21,6 @@ def test_canonical_encoding_ignores_key_order_and_whitespace(fields: dict) -> No
     assert parse(shuffled) == spec
     assert parse(shuffled).canonical_bytes() == spec.canonical_bytes()
     assert parse_published(spec.canonical_bytes(), spec.digest()) == spec
-
-
-def test_epochs_convert_to_steps_over_the_training_split(fields: dict) -> None:
-    steps = fields.pop("steps")
-    document = json.dumps(fields | {"epochs": 2.5, "validation_split": 0.2, "global_batch": 64}).encode()
-    spec = parse_draft(document, {"bafyexample": 1000}.__getitem__)
-    assert spec.steps == 32  # 2.5 x 800 samples are 31.25 batches
-    assert parse_published(spec.canonical_bytes(), spec.digest()) == spec
-    assert parse_draft(json.dumps(fields | {"steps": steps}).encode(), lambda _: 0).steps == steps
-    for epochs in (0, -1, "three", float("nan"), 10**9):
-        with pytest.raises(InvalidSpecError, match="epochs"):
-            parse_draft(json.dumps(fields | {"epochs": epochs}).encode(), lambda _: 1000)
 
 
 def test_seed_changes_the_digest() -> None:
@@ -64,10 +52,11 @@ def test_rejects_non_canonical_encoding_with_matching_hash() -> None:
         ({"shares": "luck"}, "shares"),
         ({"codec": "int3"}, "codec"),
         ({"codec": "bf16"}, "codec"),
-        ({"shape": []}, "shape"),
-        ({"shape": [64]}, "a cnn needs a shape"),
-        ({"shape": [2, 2], "model": {"family": "cnn", "channels": [4, 4, 4]}}, "below one pixel"),
-        ({"model": {"family": "transformer"}}, "model"),
+        ({"arithmetic": 2}, "arithmetic"),
+        ({"program": ""}, "program"),
+        ({"parameters": 0}, "parameters"),
+        ({"first_gradient": "abc"}, "first_gradient"),
+        ({"provenance": {"description": "\x1b[2J"}}, "provenance.description"),
         ({"optimizer": {"name": "sgd", "lr": "fast"}}, "optimizer.sgd.lr"),
         ({"optimizer": {"name": "sgd", "lr": 0}}, "optimizer.sgd.lr"),
         ({"surprise": 1}, "surprise"),

@@ -1,96 +1,148 @@
 """Gradient computation, training state and checkpoints."""
 
-from pathlib import Path
+from typing import Any
 
 import numpy as np
 import pytest
 import torch
+from hydra_node.exact.execution import executor
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from torch.nn import functional
 
-from hydra_node.training.config.model_config import CnnSpec, MlpSpec
-from hydra_node.training.config.presets import digits_spec
-from hydra_node.training.config.spec import TrainingSpec, parameter_count
-from hydra_node.training.data import samples
 from hydra_node.training.data.sampler import Sampler
-from hydra_node.training.engine.compute import FlatModel, InvalidVectorError, gradient
-from hydra_node.training.engine.evaluate import accuracy, checkpoint, load_exported, read_checkpoint
+from hydra_node.training.data.samples import Samples
+from hydra_node.training.engine.compute import (
+    FlatModel,
+    Gradient,
+    GradientMismatchError,
+    InvalidVectorError,
+    add_gradients,
+    check_first_gradient,
+)
+from hydra_node.training.engine.evaluate import checkpoint, evaluate, read_checkpoint
 from hydra_node.training.engine.serialization import save
 from hydra_node.training.engine.state import InvalidStateError, TrainState
-from hydra_node.training.tasks.registry import load_task
+from tests.support.training.digits import digits_samples, digits_spec, labeled
+from tests.support.training.programs import (
+    digits_program,
+    mlp,
+    with_first_gradient,
+    with_spec,
+)
 
-SPEC = digits_spec("x", seed=3, scale=1 / 16)
-MLP = SPEC.model_copy(update={"model": MlpSpec(family="mlp", hidden=(32, 16))})
-BIG = SPEC.model_copy(update={"shape": (1, 28, 28), "model": CnnSpec(family="cnn", channels=(8, 16, 16), hidden=(32,))})
-
-
-def random_samples(spec: TrainingSpec, count: int) -> samples.Samples:
-    random = np.random.default_rng(count)
-    return samples.for_spec(spec, random.uniform(0, 16, (count, *spec.shape)), random.integers(0, 10, count))
-
-
-@pytest.mark.parametrize("spec", [SPEC, MLP, BIG])
-def test_output_shape_and_parameter_count(spec: TrainingSpec) -> None:
-    model = FlatModel(load_task(spec))
-    assert model.size == parameter_count(spec)
-    assert model.module(torch.from_numpy(random_samples(spec, 5).features)).shape == (5, 10)
+DATA = digits_samples(0, 150)
 
 
-def test_initialization_depends_only_on_the_spec_seed() -> None:
-    torch.manual_seed(1)
-    first = FlatModel(load_task(SPEC)).vector()
-    torch.manual_seed(2)
-    assert (FlatModel(load_task(SPEC)).vector() == first).all()
-    other = SPEC.model_copy(update={"seed": 4})
-    assert (FlatModel(load_task(other)).vector() != first).mean() > 0.9
+def test_gradient_and_evaluation_are_close_to_plain_torch() -> None:
+    samples = DATA.head(37).read_all()  # the last micro-batch is mostly padding
+    module = mlp([64, 64, 10], scale=1 / 16)
+    logits, labels = module(torch.from_numpy(samples.tensors["X"])), torch.from_numpy(samples.tensors["y"]).long()
+    loss = functional.cross_entropy(logits, labels)
+    plain = torch.cat([part.reshape(-1) for part in torch.autograd.grad(loss, list(module.parameters()))]).numpy()
+
+    model = FlatModel.of(digits_program())
+    ours = model.gradient(samples)
+    assert np.linalg.norm(ours.vector - plain) <= 1e-2 * np.linalg.norm(plain)
+    assert ours.loss == pytest.approx(loss.item(), rel=1e-4)
+    result = evaluate(model.program, model.parameters, samples)
+    assert result == pytest.approx((loss.item(), (logits.argmax(1) == labels).float().mean().item()), rel=1e-4)
 
 
 @settings(max_examples=20, deadline=None)
 @given(st.lists(st.integers(1, 40), min_size=1, max_size=5))
-def test_weighted_mean_of_local_gradients_is_the_global_gradient(sizes: list[int]) -> None:
-    sampler, data = Sampler(5, 150), random_samples(SPEC, 150)
-    model = FlatModel(load_task(SPEC))
-    parameters = model.vector()
-    whole = gradient(model, parameters, data.take(sampler.indices(0, sum(sizes))))
+def test_weighted_mean_of_local_gradients_is_the_global_gradient_even_with_dropout(sizes: list[int]) -> None:
+    sampler, model = Sampler(5, len(DATA)), FlatModel.of(digits_program(dropout=0.3))
+    whole = model.gradient(DATA.draw(sampler, [(0, sum(sizes))]))
     mean, start = np.zeros(model.size), 0
     for size in sizes:
-        part = gradient(model, parameters, data.take(sampler.indices(start, start + size)))
+        part = model.gradient(DATA.draw(sampler, [(start, start + size)]))
         mean += part.vector.astype(np.float64) * size / sum(sizes)
         start += size
-    assert np.linalg.norm(mean - whole.vector) <= 1e-6 * np.linalg.norm(whole.vector)
+    # Matrix products round their operands to 12 bits, relative to the other samples of a micro-batch.
+    assert np.linalg.norm(mean - whole.vector) <= 2e-3 * np.linalg.norm(whole.vector)
 
 
-def test_micro_batch_size_does_not_change_the_gradient() -> None:
-    model, data = FlatModel(load_task(SPEC)), random_samples(SPEC, 100)
-    whole = gradient(model, model.vector(), data)
-    parts = gradient(FlatModel(load_task(SPEC), micro_batch_size=7), model.vector(), data)
-    # The float32 summation order varies by processor, so compare norms instead of elements.
-    assert np.linalg.norm(parts.vector - whole.vector) <= 1e-6 * np.linalg.norm(whole.vector)
-    assert parts.loss == pytest.approx(whole.loss, rel=1e-5)
+def test_dropout_differs_between_epochs_and_is_off_in_evaluation() -> None:
+    model, one = FlatModel.of(digits_program(dropout=0.3)), DATA.head(1)
+    first, second = (one.draw(Sampler(5, 1), [(epoch, epoch + 1)]) for epoch in range(2))
+    assert not np.array_equal(model.gradient(first).vector, model.gradient(second).vector)
+    assert model.score(first) == model.score(second) == FlatModel.of(digits_program()).score(first)
+
+
+def test_threads_the_reference_and_separate_micro_batches_give_the_same_bits() -> None:
+    program = digits_program(dropout=0.3)
+    samples = DATA.draw_first(program.spec, 70)
+    model = FlatModel.of(program)
+    reference = FlatModel(program, model.vector(), executor(program.read_frozen(), "reference"), "reference", 1)
+    results = [
+        model.gradient(samples),
+        FlatModel.of(program, threads=3).gradient(samples),
+        reference.gradient(samples),
+        add_gradients(model.size, map(model.micro_gradient, program.micro_batches(samples))),
+    ]
+    assert len({(result.vector.tobytes(), result.loss) for result in results}) == 1
+
+
+def test_first_gradient_notices_one_wrong_bit_but_not_the_schedule() -> None:
+    program = with_first_gradient(digits_program(), DATA)
+    rescheduled = with_spec(program, steps=7, global_batch=3, codec="int4", local={"steps": 5})
+    check_first_gradient(FlatModel.of(rescheduled), DATA)
+
+    class Faulty(FlatModel):
+        def gradient(self, samples: Samples) -> Gradient:
+            computed = super().gradient(samples)
+            computed.vector.view(np.int32)[100] ^= 1
+            return computed
+
+    with pytest.raises(GradientMismatchError, match="hydra-node doctor"):
+        check_first_gradient(Faulty.of(program), DATA)
 
 
 def test_empty_batch_has_zero_gradient() -> None:
-    model = FlatModel(load_task(SPEC))
-    nothing = random_samples(SPEC, 4).take(np.zeros(0, np.int64))
-    assert not gradient(model, model.vector(), nothing).vector.any()
+    assert not FlatModel.of(digits_program()).gradient(DATA.take(np.zeros(0, np.int64))).vector.any()
 
 
 def test_rejects_vector_of_wrong_size() -> None:
     with pytest.raises(InvalidVectorError):
-        FlatModel(load_task(SPEC)).load(np.zeros(3, np.float32))
+        FlatModel.of(digits_program()).load(np.zeros(3, np.float32))
+
+
+def test_training_and_validation_splits_are_disjoint() -> None:
+    data = labeled(np.arange(40), np.zeros(40))
+    train, validation = (part.read_all() for part in data.split(digits_spec(validation_split=0.25)))
+    assert (len(train), len(validation)) == (30, 10)
+    assert set(train.tensors["X"]) | set(validation.tensors["X"]) == set(range(40))
+
+
+def initial(**options: Any) -> TrainState:
+    program = digits_program(**options)
+    return TrainState.start(program.spec, FlatModel.of(program))
 
 
 def trained() -> TrainState:
-    state = TrainState.start(SPEC, FlatModel(load_task(SPEC)))
+    state = initial()
     planned = state.sampler_state.plan({"a": 100, "b": 28})
-    vector = FlatModel(load_task(SPEC)).gradient(random_samples(SPEC, 20)).vector
+    vector = FlatModel.of(digits_program()).gradient(DATA).vector
     state.apply(vector, state.sampler_state.after(planned, {"a"}, 128))
     return state
 
 
+@pytest.mark.parametrize("name", ["sgd", "adamw", "muon"])
+def test_every_nan_leads_to_the_same_state(name: str) -> None:
+    digests = set()
+    for bits in (0x7FC00000, 0xFFC00000, 0x7FC12345):
+        state = initial(optimizer={"name": name, "lr": 0.1})
+        vector = np.ones_like(state.parameters)
+        vector.view(np.uint32)[[3, -1]] = bits
+        state.apply(vector, state.sampler_state)
+        digests.add(state.digest())
+    assert len(digests) == 1
+
+
 def test_state_serialization_round_trip() -> None:
     state = trained()
-    again = TrainState.from_bytes(SPEC, state.to_bytes())
+    again = TrainState.from_bytes(digits_program(), state.to_bytes())
     assert (again.step, again.sampler_state) == (state.step, state.sampler_state)
     assert again.digest() == state.digest()
     assert again.to_bytes() == state.to_bytes()
@@ -101,7 +153,7 @@ def test_state_serialization_round_trip() -> None:
 
 
 def test_digest_covers_all_state() -> None:
-    digests = {TrainState.start(SPEC, FlatModel(load_task(SPEC))).digest(), trained().digest()}
+    digests = {initial().digest(), trained().digest()}
     for change in ("parameters", "optimizer", "step", "sampler_state"):
         state = trained()
         if change == "parameters":
@@ -121,51 +173,17 @@ def test_rejects_invalid_serialized_state(damage: str) -> None:
     data = {
         "empty": b"",
         "torn": trained().to_bytes()[:-9],
-        "other model": TrainState.start(MLP, FlatModel(load_task(MLP))).to_bytes(),
+        "other model": initial(hidden=(48, 32)).to_bytes(),
         "no header": bytes(save({"parameters": np.zeros(3, np.float32)}, {})),
     }[damage]
     with pytest.raises(InvalidStateError):
-        TrainState.from_bytes(SPEC, data)
+        TrainState.from_bytes(digits_program(), data)
 
 
 def test_checkpoint_is_deterministic_and_loadable() -> None:
     parameters = trained().parameters
-    data = checkpoint(load_task(SPEC), parameters, 1)
-    assert data == checkpoint(load_task(SPEC), parameters, 1)
-    assert (read_checkpoint(load_task(SPEC), data) == parameters).all()
+    data = checkpoint(digits_program(), parameters, 1)
+    assert data == checkpoint(digits_program(), parameters, 1)
+    assert (read_checkpoint(digits_program(), data) == parameters).all()
     with pytest.raises(InvalidStateError):
-        read_checkpoint(load_task(MLP), data)
-
-
-def test_exported_model_is_self_contained(tmp_path: Path) -> None:
-    parameters, given = trained().parameters, random_samples(SPEC, 20)
-    file = tmp_path / "model.safetensors"
-    file.write_bytes(checkpoint(load_task(SPEC), parameters, 1))
-    with torch.no_grad():
-        correct = load_exported(file)(torch.from_numpy(given.features)).argmax(dim=1).numpy() == given.labels
-    assert correct.mean() == accuracy(load_task(SPEC), parameters, given)
-    file.write_bytes(save({"weights": np.zeros(3, np.float32)}, {}))
-    with pytest.raises(InvalidStateError, match=r"model\.safetensors has no training spec"):
-        load_exported(file)
-
-
-def test_accuracy_is_the_fraction_of_correct_predictions() -> None:
-    data = random_samples(SPEC, 50)
-    parameters = np.zeros(parameter_count(SPEC), np.float32)
-    assert accuracy(load_task(SPEC), parameters, data) == pytest.approx((data.labels == 0).mean())
-
-
-@pytest.mark.parametrize(
-    ("features", "labels"),
-    [
-        (np.zeros((0, 8, 8)), np.zeros(0, int)),
-        (np.zeros((2, 8, 8)), np.zeros(3, int)),
-        (np.zeros((2, 7, 8)), np.zeros(2, int)),
-        (np.full((2, 8, 8), np.nan), np.zeros(2, int)),
-        (np.zeros((2, 8, 8)), np.array([0, 10])),
-        (np.zeros((2, 8, 8)), np.array([-1, 0])),
-    ],
-)
-def test_rejects_samples_that_do_not_match_the_spec(features: np.ndarray, labels: np.ndarray) -> None:
-    with pytest.raises(samples.InvalidSamplesError):
-        samples.for_spec(SPEC, features, labels)
+        read_checkpoint(digits_program(hidden=(48, 32)), data)

@@ -4,14 +4,10 @@ import tracemalloc
 from pathlib import Path
 from typing import Any
 
-import numpy as np
-
-from hydra_node.training.config.model_config import MlpSpec
-from hydra_node.training.config.presets import digits_spec
-from hydra_node.training.data.samples import for_spec
 from hydra_node.training.engine.local_checkpoint import LocalCheckpoint
 from hydra_node.training.engine.workload import TrainingWorkload
-from hydra_node.training.tasks.registry import load_task
+from tests.support.training.digits import digits_samples
+from tests.support.training.programs import digits_program
 
 
 class Collective:
@@ -31,9 +27,8 @@ async def test_save_returns_the_size_even_if_the_write_fails(tmp_path: Path) -> 
 
 
 async def test_state_is_saved_without_a_copy_and_only_with_a_proof(tmp_path: Path) -> None:
-    spec = digits_spec("none", seed=1).model_copy(update={"model": MlpSpec(family="mlp", hidden=(16384,))})
-    samples = for_spec(spec, np.zeros((4, 8, 8)), np.arange(4))
-    workload, checkpoint = TrainingWorkload(load_task(spec), samples, "me"), LocalCheckpoint(tmp_path / "state")
+    workload = TrainingWorkload(digits_program(hidden=(16384,)), digits_samples(0, 4), "me")
+    checkpoint = LocalCheckpoint(tmp_path / "state")
     collective: Any = Collective()
     expected = b"proof" + workload.training.to_bytes()
     tracemalloc.start()

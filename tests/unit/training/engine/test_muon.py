@@ -4,36 +4,34 @@ import numpy as np
 import pytest
 import torch
 
-from hydra_node.training.config.model_config import MlpSpec
-from hydra_node.training.config.presets import digits_spec
-from hydra_node.training.config.spec import AdamWSpec, InvalidSpecError, LocalSteps, MuonSpec, make
+from hydra_node.training.config.spec import AdamWSpec, MuonSpec
+from hydra_node.training.engine.baseline import train_single
 from hydra_node.training.engine.compute import FlatModel
-from hydra_node.training.engine.muon import Muon, hidden_layers, orthogonalize
 from hydra_node.training.optim import optimizers
-from hydra_node.training.tasks.registry import load_task
+from hydra_node.training.optim.muon import orthogonalize
+from tests.support.training.digits import digits_samples
+from tests.support.training.programs import digits_program
 
 MUON = MuonSpec(name="muon", lr=1e-2, weight_decay=0.1)
-SPEC = digits_spec("x", seed=3, audit_rate=0).model_copy(
-    update={"model": MlpSpec(family="mlp", hidden=(48, 32)), "optimizer": MUON, "local": LocalSteps(steps=10)}
-)
 
 
 @pytest.mark.parametrize("shape", [(40, 20), (20, 40), (30, 30)])
 def test_newton_schulz_output_is_nearly_orthogonal(shape: tuple[int, int]) -> None:
     matrix = torch.randn(shape, generator=torch.Generator().manual_seed(1))
-    values = torch.linalg.svdvals(orthogonalize(matrix))
+    values = torch.linalg.svdvals(torch.from_numpy(orthogonalize(matrix.numpy())))
     # The coefficients leave this spread; a square matrix's smallest singular value may stay near 0.
     assert float(values.max()) < 1.3 and float(values.median()) > 0.6
 
 
 def test_matches_torch_muon_and_adamw() -> None:
-    model = FlatModel.of(load_task(SPEC))
-    hidden = hidden_layers(model.module)
-    assert [tuple(shape) for _, shape in hidden] == [(48, 64), (32, 48)], "the output layer must be excluded"
+    model = FlatModel.of(digits_program(hidden=(48, 32), optimizer=MUON))
+    matrices = model.program.hidden_matrices()
+    hidden = [(slice(each.start, each.stop), (each.rows, each.columns)) for each in matrices]
+    assert [shape for _, shape in hidden] == [(48, 64), (32, 48)]
     ours, adamw = model.vector(), model.vector()
     theirs = [torch.nn.Parameter(torch.from_numpy(ours[part].copy()).view(shape)) for part, shape in hidden]
     torchs = torch.optim.Muon(theirs, lr=MUON.lr, weight_decay=MUON.weight_decay, adjust_lr_fn="match_rms_adamw")
-    muon = Muon(MUON, 100, model)
+    muon = optimizers.build(model.program.spec, matrices)
     same = AdamWSpec(name="adamw", lr=MUON.lr, weight_decay=MUON.weight_decay)
     plain = optimizers.AdamW(same, 100, model.size)
     start, random = model.vector(), np.random.default_rng(2)
@@ -53,7 +51,6 @@ def test_matches_torch_muon_and_adamw() -> None:
     np.testing.assert_array_equal(ours[others], adamw[others])
 
 
-def test_requires_local_steps() -> None:
-    assert make(**SPEC.model_dump(exclude={"tolerance"})).optimizer == MUON
-    with pytest.raises(InvalidSpecError, match=r"^invalid training spec: muon is not .* use it with local steps"):
-        make(**(SPEC.model_dump() | {"local": None}))
+def test_trains_without_local_steps() -> None:
+    program = digits_program(optimizer=MUON, steps=30, global_batch=32)
+    assert train_single(program, digits_samples(0, 900), digits_samples(900)).test_accuracy > 0.8

@@ -3,6 +3,7 @@
 import asyncio
 import errno
 import threading
+import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
 from functools import partial
@@ -11,9 +12,6 @@ from typing import Any
 
 import numpy as np
 import pytest
-import torch
-from sklearn.datasets import load_digits
-from torch.nn import functional
 
 from hydra_node.batching.telemetry import Telemetry
 from hydra_node.collective.protocol import record as records
@@ -21,14 +19,10 @@ from hydra_node.collective.protocol.certificate import Certificate
 from hydra_node.collective.protocol.log import Entry
 from hydra_node.curves import Evaluation
 from hydra_node.testing.adversaries.gradients import Adversary, UnknownAdversaryError
-from hydra_node.training.config.model_config import MlpSpec
-from hydra_node.training.config.presets import digits_spec
-from hydra_node.training.config.spec import LocalSteps
-from hydra_node.training.data import samples
-from hydra_node.training.data.sampler import Sampler
+from hydra_node.training.config.spec import LocalSteps, MuonSpec
 from hydra_node.training.data.sampler_state import InvalidPlanError
 from hydra_node.training.engine.baseline import train_single
-from hydra_node.training.engine.compute import FlatModel
+from hydra_node.training.engine.program import Program
 from hydra_node.training.engine.state import InvalidStateError, TrainState
 from hydra_node.training.engine.workload import (
     InvalidLimitError,
@@ -39,23 +33,24 @@ from hydra_node.training.engine.workload import (
 )
 from hydra_node.training.journal.journal import Journal, read_segment
 from hydra_node.training.journal.wal import WriteAheadLog
-from hydra_node.training.tasks.registry import load_task
+from tests.support.training.digits import digits_samples, digits_spec
 from tests.support.training.in_process_swarm import committed, one_step
+from tests.support.training.programs import digits_program
 
-SPEC = digits_spec("x", seed=6, steps=12, scale=1 / 16).model_copy(
-    update={"model": MlpSpec(family="mlp", hidden=(16,)), "global_batch": 60}
-)
-DIGITS = load_digits()
-SAMPLES = samples.for_spec(SPEC, DIGITS.images[:400], DIGITS.target[:400])
-TEST = samples.for_spec(SPEC, DIGITS.images[1000:], DIGITS.target[1000:])
+SPEC = digits_spec(seed=6, steps=12, global_batch=60)
+SAMPLES, TEST = digits_samples(0, 400), digits_samples(1000)
 
 Make = Callable[..., TrainingWorkload]
+
+
+def program(**fields: Any) -> Program:
+    return digits_program(**SPEC.model_dump() | fields)
 
 
 @pytest.fixture
 def make() -> Iterator[Make]:
     with ExitStack() as stack:
-        yield lambda me, **more: stack.enter_context(TrainingWorkload(load_task(SPEC), SAMPLES, me, **more))
+        yield lambda me, **more: stack.enter_context(TrainingWorkload(program(), SAMPLES, me, **more))
 
 
 async def test_unequal_local_batches_match_single_process_training(make: Make) -> None:
@@ -69,7 +64,7 @@ async def test_unequal_local_batches_match_single_process_training(make: Make) -
         )
         digests = await one_step(step, peers, telemetry)
         assert len(digests) == 1, "members differ"
-    alone = train_single(load_task(SPEC), SAMPLES, TEST)
+    alone = train_single(program(), SAMPLES, TEST)
     together = peers["a"].training.parameters
     assert np.linalg.norm(together - alone.parameters) <= 1e-4 * np.linalg.norm(alone.parameters)
     sampler_state = peers["a"].training.sampler_state
@@ -101,15 +96,9 @@ async def test_joining_member_resumes_from_a_peers_state(make: Make) -> None:
     newcomer = make("c")
     step, state = await peers["a"].state()
     assert await newcomer.restore(step, state) == peers["a"].training.digest()
-    # Its gradients are those of a plain torch loop.
     ranges = newcomer.plan(3, ("c",), {})["c"]
-    ours = (await newcomer.contribute(3, ranges)).vector
-    flat = FlatModel.of(load_task(SPEC))
-    flat.load(newcomer.training.parameters)
-    batch = SAMPLES.take(Sampler(SPEC.seed, len(SAMPLES)).indices(*ranges[0]))
-    loss = functional.cross_entropy(flat.module(torch.tensor(batch.features)), torch.tensor(batch.labels))
-    plain = torch.cat([part.reshape(-1) for part in torch.autograd.grad(loss, list(flat.module.parameters()))]).numpy()
-    assert np.linalg.norm(ours - plain) <= 1e-6 * np.linalg.norm(plain)
+    ours, theirs = [await workload.contribute(3, ranges) for workload in (newcomer, peers["a"])]
+    assert ours.vector.tobytes() == theirs.vector.tobytes()
     peers["c"] = newcomer
     assert len(await one_step(3, peers, telemetry)) == 1
 
@@ -138,10 +127,10 @@ async def test_journal_suffices_to_recompute_a_contribution(make: Make, tmp_path
     assert entries[2].post_digest == peers["a"].training.digest()
     record = records.decode(entries[0].record)
     assert isinstance(record, records.StepRecord)
-    parameters = TrainingWorkload(load_task(SPEC), SAMPLES, "auditor")
+    parameters = TrainingWorkload(program(), SAMPLES, "auditor")
     repeated = await parameters.contribute(0, record.ranges["a"])
     sent = np.frombuffer(entries[0].contribution, np.float32)
-    np.testing.assert_allclose(repeated.vector, sent, atol=1e-6)
+    assert repeated.vector.tobytes() == sent.tobytes()
 
 
 async def test_rejects_positions_that_are_not_pending(make: Make) -> None:
@@ -190,12 +179,34 @@ async def test_throttling_counts_as_compute_time(make: Make) -> None:
     busy = await make("a").contribute(0, ((0, 60),))
     limited = await make("b", options=WorkerOptions(cpu_limit=0.01)).contribute(0, ((0, 60),))
     assert limited.telemetry.compute_seconds > busy.telemetry.compute_seconds
-    assert limited.telemetry.samples == 60
+
+
+async def test_telemetry_counts_whole_micro_batches_but_only_real_samples_are_credited(make: Make) -> None:
+    """Otherwise a share of three samples would look five times as slow, and shrink further."""
+    workload = make("a")
+    for count, padded in ((3, 16), (16, 16), (17, 32)):
+        given = await workload.contribute(0, ((0, count),))
+        assert (given.samples, given.telemetry.samples) == (count, padded)
+
+
+def test_cpu_limit_counts_the_time_of_helper_threads() -> None:
+    def burn() -> None:
+        while time.thread_time() < 0.05:
+            pass
+
+    options = WorkerOptions(threads=2)
+    started = options.cpu_seconds()
+    helper = threading.Thread(target=burn)
+    helper.start()
+    helper.join()
+    assert options.cpu_seconds() - started >= 0.05 / 2
 
 
 async def test_fixed_cost_of_local_steps_does_not_make_a_small_batch_look_slow() -> None:
-    spec = SPEC.model_copy(update={"local": LocalSteps(steps=30), "global_batch": 300})
-    with TrainingWorkload(load_task(spec), SAMPLES, "a") as workload:
+    muon = MuonSpec(name="muon", lr=1e-2)
+    with TrainingWorkload(
+        program(local=LocalSteps(steps=30), global_batch=300, optimizer=muon), SAMPLES, "a"
+    ) as workload:
         reports = [(await workload.contribute(0, ((0, 30),))).telemetry for _ in range(3)]
     assert max(each.overhead_seconds / each.compute_seconds for each in reports) > 2
 
@@ -293,7 +304,7 @@ async def test_state_is_never_copied_mid_step(make: Make, monkeypatch: pytest.Mo
     taking.cancel()
     step, state = await workload.state()
     copied_within.set()
-    copied = TrainState.from_bytes(SPEC, state)
+    copied = TrainState.from_bytes(program(), state)
     assert copied.step == step == 1
     assert copied.sampler_state.cursor == 60
 

@@ -8,16 +8,12 @@ import numpy as np
 import pytest
 import torch
 
-from hydra_node.training.config.presets import digits_spec
-from hydra_node.training.config.spec import AdamWSpec, SgdSpec, TrainingSpec
-from hydra_node.training.optim import optimizers
+from hydra_node.training.config.spec import AdamWSpec, MuonSpec, SgdSpec
+from hydra_node.training.optim import loops, optimizers
+from hydra_node.training.optim.muon import Matrix
 
 SGD = SgdSpec(name="sgd", lr=0.05, momentum=0.9, weight_decay=1e-3)
 ADAMW = AdamWSpec(name="adamw", lr=3e-3, weight_decay=1e-2)
-
-
-def spec(optimizer: SgdSpec | AdamWSpec) -> TrainingSpec:
-    return digits_spec("x", seed=1).model_copy(update={"optimizer": optimizer})
 
 
 @pytest.mark.parametrize("max_norm", [0.0, 7.0], ids=["unclipped", "about half of the steps clipped"])
@@ -26,7 +22,7 @@ def test_matches_torch_optim(settings: SgdSpec | AdamWSpec, max_norm: float) -> 
     random = np.random.default_rng(0)
     parameters = random.normal(size=50).astype(np.float32)
     tensor = torch.from_numpy(parameters.copy()).requires_grad_()
-    ours = optimizers.build(spec(settings).model_copy(update={"max_grad_norm": max_norm}), 50)
+    ours = optimizers.create(settings, 50, 40, max_grad_norm=max_norm)
     theirs: torch.optim.Optimizer
     if isinstance(settings, SgdSpec):
         theirs = torch.optim.SGD(
@@ -46,8 +42,8 @@ def test_matches_torch_optim(settings: SgdSpec | AdamWSpec, max_norm: float) -> 
 @pytest.mark.parametrize("value", [1e30, np.inf, np.nan])
 @pytest.mark.parametrize("settings", [SGD, ADAMW])
 def test_one_false_update_cannot_disable_a_clipped_model(settings: SgdSpec | AdamWSpec, value: float) -> None:
-    size = optimizers.BLOCK + 5
-    optimizer = optimizers.build(spec(settings).model_copy(update={"max_grad_norm": 1.0}), size)
+    size = 32_773
+    optimizer = optimizers.create(settings, size, 100, max_grad_norm=1.0)
     parameters = np.ones(size, np.float32)
     optimizer.update(0, parameters, np.full(size, -value, np.float32))
     for step in range(1, 100):
@@ -57,11 +53,10 @@ def test_one_false_update_cannot_disable_a_clipped_model(settings: SgdSpec | Ada
 
 def test_a_linear_schedule_ends_at_zero() -> None:
     settings = SgdSpec(name="sgd", lr=1.0, momentum=0.0, schedule="linear")
-    job = spec(settings).model_copy(update={"steps": 4})
     moves = []
     for step in range(5):
         parameters = np.zeros(1, np.float32)
-        optimizers.build(job, 1).update(step, parameters, np.ones(1, np.float32))
+        optimizers.create(settings, 1, 4).update(step, parameters, np.ones(1, np.float32))
         moves.append(-float(parameters[0]))
     assert moves == [1.0, 0.75, 0.5, 0.25, 0.0]
 
@@ -69,25 +64,66 @@ def test_a_linear_schedule_ends_at_zero() -> None:
 def test_update_does_not_modify_the_gradient() -> None:
     gradient = np.ones(3, np.float32)
     for settings in (SGD, ADAMW):
-        optimizers.build(spec(settings), 3).update(0, np.ones(3, np.float32), gradient)
+        optimizers.create(settings, 3, 1).update(0, np.ones(3, np.float32), gradient)
     assert (gradient == 1).all()
+
+
+def wide_range(random: np.random.Generator, size: int) -> np.ndarray:
+    """Return values whose squares are normal, subnormal or zero."""
+    return np.ldexp(random.uniform(-1, 1, size), random.integers(-80, 3, size)).astype(np.float32)
+
+
+def test_compiled_loops_round_every_operation_separately() -> None:
+    """NumPy applies one operator at a time, so it cannot fuse a multiplication with an addition."""
+    random = np.random.default_rng(1)
+    parameters, gradient, mean, square = (wide_range(random, 10_001) for _ in range(4))
+    square = np.abs(square)
+    factors = loops.AdamWFactors(*random.uniform(0.1, 1, 8).astype(np.float32))
+    new_mean = mean * factors.beta1 + gradient * factors.rest1
+    new_square = square * factors.beta2 + gradient * gradient * factors.rest2
+    change = new_mean * factors.step_size / (np.sqrt(new_square * factors.correction) + factors.eps)
+    expected = np.stack([parameters * factors.decay - change, new_mean, new_square])
+    loops.adamw(parameters, gradient, mean, square, factors)
+    assert np.stack([parameters, mean, square]).tobytes() == expected.tobytes()
+
+    lr, momentum, decay = random.uniform(0.1, 1, 3).astype(np.float32)
+    direction = gradient + parameters * decay
+    velocity = mean * momentum + direction
+    expected = np.stack([parameters - (direction + velocity * momentum) * lr, velocity])
+    loops.sgd(parameters, gradient, mean, loops.SgdFactors(lr, momentum, decay, nesterov=True))
+    assert np.stack([parameters, mean]).tobytes() == expected.tobytes()
+
+
+@pytest.mark.parametrize("settings", [SGD, ADAMW, MuonSpec(name="muon", lr=1e-2)])
+def test_threads_do_not_change_an_update(settings: SgdSpec | AdamWSpec | MuonSpec) -> None:
+    size = 3 * loops.MIN_THREAD_ELEMENTS + 10_001
+    gradient = np.random.default_rng(2).normal(size=size).astype(np.float32)
+    results = set()
+    for threads in (1, 3):
+        parameters = np.ones(size, np.float32)
+        optimizer = optimizers.create(settings, size, 10, hidden=[Matrix(5, 90, 70)], threads=threads)
+        optimizer.update(0, parameters, gradient)
+        assert (parameters != 1).mean() > 0.99
+        results.add(parameters.tobytes())
+    assert len(results) == 1
+
+
+def test_norm_is_accurate_where_float32_would_overflow() -> None:
+    vector = np.random.default_rng(3).normal(scale=1e30, size=1000).astype(np.float32)
+    assert optimizers.norm(vector) == pytest.approx(np.linalg.norm(vector.astype(np.float64)), rel=1e-12)
 
 
 PROGRAM = """
 import hashlib, numpy as np
-from hydra_node.training.tasks.registry import load_task
 from hydra_node.training.optim import optimizers
-from hydra_node.training.engine.compute import FlatModel
-from hydra_node.training.config.presets import digits_spec
-from hydra_node.training.config.spec import AdamWSpec, SgdSpec
-base = digits_spec("x", seed=9)
+from hydra_node.training.optim.muon import Matrix
+from hydra_node.training.config.spec import AdamWSpec, MuonSpec, SgdSpec
 digest = hashlib.sha256()
 for settings in (SgdSpec(name="sgd", lr=.03, momentum=.9, weight_decay=1e-3),
-                 AdamWSpec(name="adamw", lr=3e-3, weight_decay=1e-2, schedule="linear")):
-    spec = base.model_copy(update={"optimizer": settings, "max_grad_norm": 1.0})
-    parameters = FlatModel(load_task(spec)).vector()
-    digest.update(parameters.tobytes())
-    optimizer = optimizers.build(spec, len(parameters))
+                 AdamWSpec(name="adamw", lr=3e-3, weight_decay=1e-2, schedule="linear", warmup=5),
+                 MuonSpec(name="muon", lr=3e-3, weight_decay=1e-2)):
+    parameters = np.ones(10_001, np.float32)
+    optimizer = optimizers.create(settings, len(parameters), 50, hidden=[Matrix(5, 90, 70)], max_grad_norm=1.0)
     words = np.random.PCG64(4)
     for step in range(50):
         raw = np.asarray(words.random_raw(len(parameters)), np.uint64) >> np.uint64(40)
@@ -99,12 +135,8 @@ print(digest.hexdigest())
 
 
 @pytest.mark.slow
-def test_initialization_and_updates_are_bitwise_identical_across_instruction_sets() -> None:
-    kinds = [
-        {"ATEN_CPU_CAPABILITY": "default", "NPY_DISABLE_CPU_FEATURES": "X86_V4 X86_V3 AVX512F AVX2 FMA3"},
-        {"ATEN_CPU_CAPABILITY": "avx2", "OMP_NUM_THREADS": "2"},
-        {"OMP_NUM_THREADS": "1"},
-    ]
+def test_updates_are_bitwise_identical_across_instruction_sets() -> None:
+    kinds = [{"NUMBA_CPU_NAME": "generic", "NPY_DISABLE_CPU_FEATURES": "X86_V4 X86_V3 AVX512F AVX2 FMA3"}, {}]
     digests = {
         subprocess.run(
             [sys.executable, "-W", "ignore", "-c", PROGRAM],
