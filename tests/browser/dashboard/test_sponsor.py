@@ -15,8 +15,11 @@ from playwright.sync_api import Browser, Page, expect, sync_playwright
 from hydra_node.chain.bindings.structs import JobTerms, TrainingTerms
 from hydra_node.chain.contracts import actions
 from hydra_node.host import Host
-from hydra_node.training.config.presets import digits_spec
-from hydra_node.training.engine.evaluate import load_exported
+from hydra_node.jobs.inference import load_exported
+from hydra_node.jobs.planning import planner
+from hydra_node.jobs.planning.options import TrainingOptions
+from hydra_node.storage.ipld.cid import Cid
+from hydra_node.training.config.spec import TrainingSpec
 from tests.browser.dashboard.test_dashboard import TIMEOUT_MS
 from tests.support.browser import (
     AXE,
@@ -51,6 +54,13 @@ class Scene:
         return page
 
 
+def plan_job(host: Host, dataset: str) -> TrainingSpec:
+    options = TrainingOptions(steps=100, batch=64, round_steps=10, validation_split=0.25)
+    draft = planner.draft(host.ipfs, "mlp", Cid.parse(dataset), options, print)
+    spec = planner.finalize(host.ipfs, planner.store(host.ipfs, draft, options)).spec
+    return spec.model_copy(update={"audit_rate": 0.1})
+
+
 @contextlib.asynccontextmanager
 async def training(world: World) -> AsyncIterator[Host]:
     """Run job 1 with a validator and two trainers, whose files the dashboard cannot see."""
@@ -66,8 +76,7 @@ async def training(world: World) -> AsyncIterator[Host]:
                 await asyncio.to_thread(sponsor.token.transfer, trainers.wallet(account).address, 200 * HYDRA)
                 await others.train(account)
             data = await asyncio.to_thread(publish_dataset, host, digits_files(world.folder)["reference"])
-            spec = digits_spec(data, seed=4, steps=100, global_batch=64, round_steps=10, audit_rate=0.1)
-            spec = spec.model_copy(update={"validation_split": 0.25})
+            spec = await asyncio.to_thread(plan_job, host, data)
             cid = await asyncio.to_thread(host.ipfs.add, spec.canonical_bytes())
             await validator.wait_for("staked")
             terms = TrainingTerms(HYDRA // 50, trainers.STAKE, spec.steps, spec.round_steps, 5, 2)

@@ -17,7 +17,7 @@ from hydra_node.chain.abi.artifacts import names
 from hydra_node.chain.bindings.structs import TrainingTerms
 from hydra_node.chain.contracts.actions import open_job
 from hydra_node.chain.rpc.clock import format_timestamp
-from hydra_node.training.config.presets import digits_spec
+from hydra_node.storage.blockstore.store import BlockStore
 from tests.support.chain.committee import JOB, skip_time
 from tests.support.commands import Command, client_of, run_in, save, stored_digits
 
@@ -262,15 +262,17 @@ def test_insufficient_balance_fails_before_prompt(hydra: Command, tmp_path: Path
     )
 
 
-@pytest.mark.parametrize(("field", "value"), [("classes", 5), ("shape", [8, 9])])
-def test_spec_dataset_mismatch_fails_before_prompt(
-    home: Path, hydra: Command, tmp_path: Path, field: str, value: object
-) -> None:
-    spec = digits_spec(stored_digits(home / "nodes" / "me", scale=16), seed=1, steps=50).model_dump(mode="json")
-    (tmp_path / "spec.json").write_text(json.dumps(spec | {field: value}))
-    assert_error(
-        hydra("job", "create", "--spec", str(tmp_path / "spec.json"), "--reward", "110 HYDRA"), f"correct {field}"
-    )
+@pytest.mark.slow
+def test_a_dry_run_prints_the_first_gradient_and_keeps_nothing(home: Path, hydra: Command, tmp_path: Path) -> None:
+    (tmp_path / "spec.json").write_text(json.dumps({"optimizer": {"name": "sgd"}}))
+    job = ("--model=cnn", "--data", reference(tmp_path), "--scale=16", "--spec", str(tmp_path / "spec.json"))
+    store = BlockStore(home / "nodes" / "me" / "store")
+    before = store.pins()
+    done = hydra("job", "create", *job, "--micro-batch=4", "--dry-run", "--json")
+    [plan] = (event for event in map(json.loads, done.stdout.splitlines()) if event["event"] == "plan")
+    assert plan["first_gradient"] == plan["spec"]["first_gradient"] != "0" * 64
+    assert (plan["micro_batch"], plan["spec"]["optimizer"]["name"]) == (4, "sgd")
+    assert store.pins() == before
 
 
 def test_a_window_that_validators_decline_is_reported_before_the_escrow(home: Path, hydra: Command) -> None:
@@ -322,21 +324,18 @@ def test_reference_that_validators_would_decline_costs_no_fee(
 
 
 BAD_JOBS: dict[str, tuple[list[str], str]] = {
-    "invalid dataset CID": (["--model=cnn", "--data", "bafyfoo"], "bafyfoo"),
-    "window overflows uint32": (["--model=cnn", "--data", DATASET, "--post-seconds", "4294967296"], "post"),
-    "a fee above the cap": (["--model=cnn", "--data", DATASET, "--validator-fee", "200 HYDRA"], "validatorFee"),
-    "a reward that does not pay for the samples": (
-        ["--model=cnn", "--data", DATASET, "--reward", "1 HYDRA"],
-        "at least 576.05 HYDRA",
-    ),
+    "window overflows uint32": (["--post-seconds", "4294967296"], "post"),
+    "a fee above the cap": (["--validator-fee", "200 HYDRA"], "validatorFee"),
+    "a reward that does not pay for the samples": (["--rate", "1 HYDRA"], "at least 1,040 HYDRA"),
 }
 
 
 @pytest.mark.parametrize("case", BAD_JOBS)
-def test_invalid_job_is_rejected_before_escrow(hydra: Command, balances: Balances, case: str) -> None:
+def test_invalid_job_is_rejected_before_escrow(home: Path, hydra: Command, balances: Balances, case: str) -> None:
     before = balances()
     options, named = BAD_JOBS[case]
-    assert_error(hydra("job", "create", "--reward", "800 HYDRA", *options, "--yes"), named)
+    job = ("--model=mlp", "--data", stored_digits(home / "nodes" / "me", scale=16), "--steps=100", "--batch=10")
+    assert_error(hydra("job", "create", *job, "--reward", "800 HYDRA", *options, "--yes"), named)
     assert balances() == before
 
 
@@ -400,9 +399,7 @@ def test_pixel_scale_warning_precedes_payment(home: Path, hydra: Command, tmp_pa
     created = hydra("job", "create", "--model=cnn", "--data", dataset, "--reward", "800 HYDRA", "--no-wait", "--yes")
     assert created.returncode == 0 and hydra("node", "stop").returncode == 0, created.stderr
     warning, output = created.stdout.partition("scaled ")[2].split("\n", 1)
-    assert (
-        "pixels range from 0 to 16, but the model expects 0 to 1" in warning and "docs/reference/training.md" in warning
-    )
+    assert "pixels range from 0 to 16, but the model expects 0 to 1" in warning and "--scale" in warning
     assert "is open" in output
     asked = hydra("campaign", "create", "--reference", reference(tmp_path), "--reward", "50 HYDRA")
     assert "pixels range from 0 to 16" in asked.stdout.partition("Escrow")[0] and "--scale" in asked.stdout

@@ -20,11 +20,12 @@ from hydra_node.chain.wallet.keystore import Kdf, WalletStore
 from hydra_node.chain.wallet.secrets import SecretStore
 from hydra_node.datasets import items, sealing
 from hydra_node.datasets.dataset import Manifest
+from hydra_node.datasets.features import to_features
+from hydra_node.datasets.sharded import open_dataset
 from hydra_node.host import Host
-from hydra_node.jobs.job import open_samples, open_task
 from hydra_node.storage.blockstore.store import BlockStore
 from hydra_node.storage.ipld import unixfs
-from hydra_node.training.config.presets import digits_spec
+from hydra_node.storage.ipld.cid import Cid
 from tests.support.commands import PASSWORD, entry_of, node, run_in
 
 pytestmark = pytest.mark.slow
@@ -79,16 +80,14 @@ async def test_remote_trainer_loads_created_dataset(tmp_path: Path) -> None:
     WalletStore(tmp_path / "keystore", kdf=Kdf.LIGHT).new("me", PASSWORD)
     (made,) = run_json(tmp_path, "dataset", "create", str(tmp_path / "own.npz"), "--scale", "23")
     assert (made["items"], made["shape"], made["classes"]) == (6, [2, 2], 6)
-    spec = digits_spec(made["cid"], seed=1).model_copy(update={"shape": (2, 2), "classes": 6})
     async with (
         Host.start(tmp_path / "nodes" / "me") as sponsor,
         Host.start(tmp_path / "trainer", bootstrap=[str(sponsor.address)]) as trainer,
     ):
-        samples = await asyncio.to_thread(
-            lambda: next(open_samples(trainer.ipfs, open_task(trainer.ipfs, spec)).batches(10_000))
-        )
-    np.testing.assert_array_equal(samples.features, FEATURES.astype(np.float32) / np.float32(23))
-    assert samples.labels.tolist() == list(range(6))
+        data = await asyncio.to_thread(open_dataset, trainer.ipfs, Cid.parse(made["cid"]))
+        features, labels = to_features(data.columns, await asyncio.to_thread(list, data))
+    np.testing.assert_array_equal(features, FEATURES.astype(np.float32) / np.float32(23))
+    assert labels.tolist() == list(range(6))
 
 
 def test_created_dataset_is_served_to_peers(tmp_path: Path) -> None:

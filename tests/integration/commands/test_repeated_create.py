@@ -13,11 +13,12 @@ from typing import Any
 import pytest
 
 from hydra_node.chain.bindings.structs import TrainingTerms
-from hydra_node.chain.contracts import actions
+from hydra_node.chain.contracts import actions, lifecycle
 from hydra_node.chain.enums import Kind
 from hydra_node.console.jobs import cancel_job, require_job
 from hydra_node.console.output import InteractiveOutput
 from hydra_node.storage.blockstore.store import BlockStore
+from hydra_node.storage.ipld.cid import Cid
 from tests.support.chain.committee import CAMPAIGN, JOB, form_committee, skip_time
 from tests.support.chain.crashing_sender import CRASH_POINTS, CrashingOutbox
 from tests.support.commands import PASSWORD, Command, client_of, save, stored_digits
@@ -102,15 +103,8 @@ def test_cancel_lets_anyone_end_an_overdue_job(world: World) -> None:
 def test_a_killed_command_resumes_its_job(home: Path, hydra: Command, tmp_path: Path, noun: str) -> None:
     inputs: tuple[str, ...]
     if noun == "job":
-        inputs = (
-            "--model=cnn",
-            "--data",
-            stored_digits(home / "nodes" / "me", scale=16),
-            "--steps",
-            "4",
-            "--round-steps",
-            "2",
-        )
+        dataset = stored_digits(home / "nodes" / "me", scale=16)
+        inputs = "--model=cnn", f"--data={dataset}", "--steps=4", "--round-steps=2"
     else:
         inputs = "--reference", save(tmp_path / "reference.npz", 0, 100), "--scale", "16"
     command = (noun, "create", *inputs, "--reward", "50 HYDRA", "--no-wait", "--json")
@@ -128,7 +122,10 @@ def test_a_killed_command_resumes_its_job(home: Path, hydra: Command, tmp_path: 
     assert (event["event"], event[noun], event["resumed"]) == (f"{noun}_created", number, True)
     assert before - client.token.balance_of(client.address) == 50 * HYDRA + client.escrow.opening_fee(50 * HYDRA)
     if noun == "job":
-        assert inputs[1] in map(str, BlockStore(home / "nodes" / "me" / "store").public())
+        client.history.refresh()
+        store = BlockStore(home / "nodes" / "me" / "store")
+        spec = json.loads(store.get(Cid.parse(lifecycle.opening(client.history, number).terms.spec_cid)))
+        assert {spec["dataset"], spec["program"]} <= set(map(str, store.public()))
     for _ in range(2):
         assert hydra(*command, "--request-id", "second", "--yes").returncode == 0
         assert client.escrow.job_count() == number + 1

@@ -1,6 +1,5 @@
 """The examples of CONTRIBUTING.md, each run as it stands there."""
 
-import os
 import re
 import subprocess
 import sys
@@ -14,11 +13,10 @@ pytestmark = pytest.mark.slow
 
 PAGE = (ROOT / "CONTRIBUTING.md").read_text(encoding="utf-8")
 EXAMPLES = dict(re.findall(r"### (.+?)\n(?:(?!###).)*?```python\n(.*?)```", PAGE, re.DOTALL))
-INSTALLED = "[hydra_node.models]\nmixer = example:mixer\n"
 
 
 def test_there_is_an_example_of_each_kind_and_none_is_long() -> None:
-    assert len(EXAMPLES) == 5
+    assert len(EXAMPLES) == 4
     assert all(example.count("\n") < 50 for example in EXAMPLES.values())
 
 
@@ -26,12 +24,5 @@ def test_there_is_an_example_of_each_kind_and_none_is_long() -> None:
 def test_an_example_works_as_written(title: str, tmp_path: Path) -> None:
     program = tmp_path / "example.py"
     program.write_text(EXAMPLES[title], encoding="utf-8")
-    package = tmp_path / "example-1.0.dist-info"
-    package.mkdir()
-    (package / "METADATA").write_text("Metadata-Version: 2.1\nName: example\nVersion: 1.0\n", encoding="utf-8")
-    (package / "entry_points.txt").write_text(INSTALLED, encoding="utf-8")
-    environment = os.environ | {"PYTHONPATH": str(tmp_path)}
-    done = subprocess.run(
-        [sys.executable, str(program)], cwd=ROOT, env=environment, capture_output=True, text=True, check=False
-    )
+    done = subprocess.run([sys.executable, str(program)], cwd=ROOT, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stderr

@@ -1,41 +1,32 @@
 """From a model and data to a spec, its gradients and its export, compared with plain transformers."""
 
-import itertools
 import json
+import os
+import subprocess
 import sys
-from importlib.metadata import EntryPoint, EntryPoints
+from dataclasses import replace
 from pathlib import Path
 
 import numpy as np
-import psutil
 import pytest
 import torch
 import transformers
-from torch import nn
 
 from hydra_node.datasets import images, sharded
 from hydra_node.datasets.columns import Column
 from hydra_node.errors import HydraError
 from hydra_node.jobs import export
 from hydra_node.jobs.inference import classify
-from hydra_node.jobs.job import open_samples, open_task
+from hydra_node.jobs.job import open_program, open_samples
 from hydra_node.jobs.planning import estimate, planner
 from hydra_node.jobs.planning.options import TrainingOptions
-from hydra_node.storage.blockstore.store import BlockStore
 from hydra_node.storage.ipld.cid import Cid
-from hydra_node.storage.kubo.client import IpfsClient
-from hydra_node.training.config.model_config import PluginSpec
-from hydra_node.training.data.samples import LazySamples
 from hydra_node.training.engine import profiler
 from hydra_node.training.engine.baseline import train_single
-from hydra_node.training.engine.calibration import UnauditableJobError, check_calibration
 from hydra_node.training.engine.compute import FlatModel
-from hydra_node.training.engine.evaluate import checkpoint, evaluate, load_exported
-from hydra_node.training.engine.verification import relative_error
-from hydra_node.training.models import factory
-from hydra_node.training.tasks.registry import load_task
-from tests.support.storage.server import serving
+from hydra_node.training.engine.evaluate import checkpoint, evaluate
 from tests.support.training.pretrained import save_model
+from tests.support.training.programs import MemoryFile
 
 pytestmark = pytest.mark.slow
 
@@ -59,12 +50,6 @@ ANSWERS = (
 TABLE = ([Column("x", "number"), LABEL], [{"x": n % 2 + n / 100, "label": n % 2} for n in range(20)])
 
 
-@pytest.fixture(scope="module")
-def ipfs(tmp_path_factory):
-    with serving(BlockStore(tmp_path_factory.mktemp("store"))) as server, IpfsClient(server.api) as client:
-        yield client
-
-
 @pytest.fixture
 def notes():
     return []
@@ -76,23 +61,24 @@ def draft(ipfs, tmp_path, notes):
         if model in ("bert", "llama", "gpt2", "vit", "resnet"):
             model = str(save_model(model, tmp_path / model))
         cid = sharded.write(ipfs, *data, license_name="CC0-1.0")
-        return planner.draft(ipfs, model, cid, TrainingOptions(**options), notes.append)
+        chosen = TrainingOptions(**options)
+        return planner.store(ipfs, planner.draft(ipfs, model, cid, chosen, notes.append), chosen)
 
     return draft
 
 
 def train(ipfs, spec):
     """Return the trained model and its loss on all samples."""
-    task = open_task(ipfs, spec)
-    samples = open_samples(ipfs, task)
-    parameters = train_single(task, *samples.split(spec)).parameters
-    trained = export.TrainedModel(7, spec, ipfs.add(checkpoint(task, parameters, spec.steps)))
-    return trained, evaluate(task, parameters, samples).loss
+    program = open_program(ipfs, spec)
+    samples = open_samples(ipfs, program)
+    parameters = train_single(program, *samples.split(spec)).parameters
+    trained = export.TrainedModel(7, spec, ipfs.add(checkpoint(program, parameters, spec.steps)))
+    return trained, evaluate(program, parameters, samples).loss
 
 
 def initial_loss(ipfs, spec) -> float:
-    task = open_task(ipfs, spec)
-    return evaluate(task, FlatModel(task).vector(), open_samples(ipfs, task)).loss
+    program = open_program(ipfs, spec)
+    return evaluate(program, program.read_parameters(), open_samples(ipfs, program)).loss
 
 
 def plain_loss(folder: Path, task: str, rows) -> float:
@@ -145,21 +131,43 @@ def test_exported_model_has_the_trained_loss_in_plain_transformers(ipfs, draft, 
     trained, loss = train(ipfs, spec)
     metrics = export.write_folder(ipfs, trained, tmp_path / "out")
     assert loss < initial_loss(ipfs, spec) and metrics["after"] != metrics["before"]
-    assert plain_loss(tmp_path / "out", spec.model.task, data[1]) == pytest.approx(loss, rel=1e-4, abs=1e-6)
-    assert bool(spec.model.frozen) == bool({"lora", "head_only"} & options.keys())
+    program = open_program(ipfs, spec)
+    # Exact matrix products round their operands to 12 bits, so they differ from float32 by about 0.1%.
+    assert plain_loss(tmp_path / "out", export.read_recipe(program).task, data[1]) == pytest.approx(loss, rel=1e-2)
+    assert (spec.frozen > spec.parameters / 2) == bool({"lora", "head_only"} & options.keys())
     card = (tmp_path / "out" / "README.md").read_text()
     assert all(part in card for part in (spec.provenance.dataset, "CC0-1.0", "license: mit", "after training"))
 
 
-def test_every_token_has_the_same_weight_however_a_step_is_divided(ipfs, draft):
-    task = open_task(ipfs, draft("llama", ANSWERS))
-    model, batch = FlatModel(task), next(open_samples(ipfs, task).batches(20))
+def test_every_token_has_the_same_weight_however_a_step_is_divided(ipfs, draft, tmp_path):
+    program = open_program(ipfs, draft("llama", ANSWERS))
+    model, batch = FlatModel.of(program), open_samples(ipfs, program).read_all()
     parts = [batch.take(part) for part in np.split(np.arange(20), [3, 4])]
     mean = sum(len(part) * model.gradient(part).vector for part in parts) / 20
-    plain, ids = task.build(), torch.from_numpy(batch.features[:, 0])
-    plain(ids.clamp(min=0), labels=torch.from_numpy(batch.labels)).loss.backward()
+    plain = transformers.AutoModelForCausalLM.from_pretrained(tmp_path / "llama", dtype=torch.float32)
+    ids, labels = (torch.from_numpy(batch.tensors[name]).long() for name in ("input", "label"))
+    plain(ids.clamp(min=0), labels=labels).loss.backward()
     expected = torch.cat([parameter.grad.flatten() for parameter in plain.parameters()]).numpy()
-    assert np.linalg.norm(mean - expected) < 1e-5 * np.linalg.norm(expected)
+    assert np.linalg.norm(mean - expected) < 1e-2 * np.linalg.norm(expected)
+
+
+@pytest.mark.parametrize("has_tokenizer", [True, False])
+def test_a_config_without_weights_trains_from_scratch(ipfs, draft, tmp_path, notes, has_tokenizer):
+    folder = save_model("gpt2", tmp_path / "untrained")
+    for file in [*folder.glob("*.safetensors"), *([] if has_tokenizer else folder.glob("tokenizer*"))]:
+        file.unlink()
+    spec = draft(str(folder), ANSWERS, steps=10, lr=0.02)
+    trained, loss = train(ipfs, spec)
+    export.write_folder(ipfs, trained, tmp_path / "out")
+    assert f"{folder} has no weights: training from scratch" in notes and loss < 0.7 * initial_loss(ipfs, spec)
+    assert plain_loss(tmp_path / "out", "causal-lm", ANSWERS[1]) == pytest.approx(loss, rel=1e-2)
+
+
+def test_pickled_weights_are_refused_rather_than_ignored(draft, tmp_path):
+    folder = save_model("gpt2", tmp_path / "pickled")
+    (folder / "model.safetensors").rename(folder / "pytorch_model.bin")
+    with pytest.raises(HydraError, match="safetensors"):
+        draft(str(folder), ANSWERS)
 
 
 @pytest.mark.parametrize("kind", ["llama", "gpt2"])
@@ -184,11 +192,30 @@ def test_short_job_publishes_only_the_rows_that_it_needs(ipfs, draft):
     assert (plan.train, plan.validation) == (6, 2)
 
 
-def test_initial_adapters_do_not_depend_on_the_process(ipfs, draft):
-    task = open_task(ipfs, draft("bert", TEXTS, lora=2))
-    first = FlatModel(task).vector()
-    torch.manual_seed(123)
-    assert (FlatModel(task).vector() == first).all()
+FIRST_GRADIENTS = """
+import json, sys
+from hydra_node.jobs.planning import planner
+from hydra_node.jobs.planning.options import TrainingOptions
+from hydra_node.storage.ipld.cid import Cid
+from hydra_node.storage.kubo.client import IpfsClient
+with IpfsClient(sys.argv[1]) as ipfs:
+    for model, dataset, lora in json.loads(sys.argv[2]):
+        options = TrainingOptions(lora=lora)
+        draft = planner.draft(ipfs, model, Cid.parse(dataset), options, lambda _: None)
+        spec = planner.finalize(ipfs, planner.store(ipfs, draft, options)).spec
+        print(spec.program, spec.first_gradient)
+"""
+
+
+def test_program_and_first_gradient_do_not_depend_on_the_sponsors_processor(ipfs, tmp_path):
+    untrained = save_model("llama", tmp_path / "llama")
+    (untrained / "model.safetensors").unlink()
+    cases = [(save_model("bert", tmp_path / "bert"), TEXTS, 2), (untrained, ANSWERS, 0), ("cnn", PHOTOS, 0)]
+    jobs = [(str(model), str(sharded.write(ipfs, *data, license_name="none")), lora) for model, data, lora in cases]
+    command = [sys.executable, "-c", FIRST_GRADIENTS, ipfs.api, json.dumps(jobs)]
+    native = subprocess.check_output(command, text=True)
+    baseline = subprocess.check_output(command, text=True, env=os.environ | {"ATEN_CPU_CAPABILITY": "default"})
+    assert native == baseline and len(set(native.split())) == 6
 
 
 @pytest.mark.parametrize(("kind", "data"), [("bert", TEXTS), ("mlp", TABLE)])
@@ -210,6 +237,8 @@ def test_job_starts_where_an_earlier_one_ended(ipfs, draft, kind, data):
         ("resnet", PHOTOS, {"lora": 2}, "no linear layers"),
         ("gpt2", ANSWERS, {"max_length": 4}, "no row can be trained on"),
         ("mlp", TABLE, {"lora": 2}, "need a pretrained model"),
+        ("cnn", TABLE, {}, "use --model mlp"),
+        ("mlp", (TABLE[0], [*TABLE[1], {"x": 1e300, "label": 0}]), {}, "row 21: a feature is NaN or infinite"),
     ],
 )
 def test_mismatched_request_is_refused_with_the_reason(draft, kind, data, options, reason):
@@ -229,67 +258,28 @@ def test_mismatched_request_is_refused_with_the_reason(draft, kind, data, option
         ({"model_type": "detr", "backbone": "evil/repo", "use_timm_backbone": False}, "backbone by name"),
     ],
 )
-def test_hostile_config_allocates_and_downloads_nothing(ipfs, draft, tmp_path, change, reason):
-    spec, config = draft("bert", TEXTS), tmp_path / "job" / "config.json"
-    ipfs.get(Cid.parse(spec.weights), config.parent, 1 << 24)
-    config.write_text(json.dumps(json.loads(config.read_text()) | change))
-    task = load_task(spec, config.parent.iterdir())
+def test_exporting_a_hostile_config_allocates_and_downloads_nothing(ipfs, draft, tmp_path, change, reason):
+    program = open_program(ipfs, draft("bert", TEXTS))
+    config = json.dumps(json.loads(program.files["config.json"].read_bytes()) | change).encode()
+    program = replace(program, files={**program.files, "config.json": MemoryFile("config.json", config)})
     if reason:
         with pytest.raises(HydraError, match=reason):
-            task.build()
+            export.save_model(program, program.read_parameters(), tmp_path)
     else:
-        assert task.build().config._attn_implementation == "sdpa"
+        export.save_model(program, program.read_parameters(), tmp_path)
+        assert "evil" not in (tmp_path / "config.json").read_text()
 
 
-@pytest.mark.parametrize(
-    "rope",
-    [
-        {"rope_type": "dynamic"},
-        {"rope_type": "longrope", "short_factor": [1.0] * 4, "long_factor": [8.0] * 4},
-    ],
-    ids=lambda rope: rope["rope_type"],
-)
-def test_gradient_depends_on_neither_micro_batches_nor_earlier_batches(ipfs, draft, tmp_path, rope):
-    spec = draft(str(save_model("llama", tmp_path / "model", initializer_range=0.5)), ANSWERS)
-    config = tmp_path / "job" / "config.json"
-    ipfs.get(Cid.parse(spec.weights), config.parent, 1 << 24)
-    rope = rope | {"factor": 8.0, "rope_theta": 100.0, "original_max_position_embeddings": 32}
-    config.write_text(
-        json.dumps(json.loads(config.read_text()) | {"max_position_embeddings": 32, "rope_parameters": rope})
-    )
-    task = load_task(spec, config.parent.iterdir())
-    samples, auditor = open_samples(ipfs, task), FlatModel(task)
-    auditor.gradient(samples.take(np.array([19])))
-    batch = samples.take(np.array([8, 0, 1]))  # shorter than the last batch, and on both sides of the 32 positions
-    trained = FlatModel(task, micro_batch_size=1).gradient(batch)
-    assert relative_error(trained.vector, auditor.gradient(batch).vector) < 1e-5
-    assert (
-        relative_error(*(model.gradient(samples.take(np.array([8]))).vector for model in (auditor, FlatModel(task))))
-        == 0
-    )
+def test_a_model_that_adapts_itself_to_its_input_is_refused_by_name(draft, tmp_path):
+    rope = {"rope_type": "dynamic", "factor": 8.0, "rope_theta": 100.0}
+    with pytest.raises(HydraError, match="rope"):
+        draft(str(save_model("llama", tmp_path / "model", rope_parameters=rope)), ANSWERS)
 
 
-def test_endless_forward_pass_is_refused(ipfs, draft, monkeypatch):
-    task = open_task(ipfs, draft("llama", ANSWERS))
-    monkeypatch.setattr(profiler, "MAX_OPERATIONS", 10_000)
-    monkeypatch.setattr(
-        task, "loss", lambda _module, features, _labels: any(features.sum() < 0 for _ in itertools.count())
-    )
-    with pytest.raises(HydraError, match="10,000 operations"):
-        profiler.build_model_within_memory(task, open_samples(ipfs, task), "cpu", None)
-
-
-def test_throughput_is_not_measured_on_samples_that_the_sponsor_can_predict(ipfs, draft):
-    task = open_task(ipfs, draft("mlp", TABLE, batch=2))
-    samples, seen = open_samples(ipfs, task), set()
-
-    def read(indices):
-        seen.update(indices.tolist())
-        return samples.take(indices)
-
-    for _ in range(20):
-        profiler.measure(FlatModel(task), task.spec, LazySamples(len(samples), read))
-    assert len(seen) > 8
+def test_tokens_that_the_model_lacks_are_refused(ipfs, draft, tmp_path):
+    spec = draft(str(save_model("bert", tmp_path / "model", vocab_size=6)), TEXTS)
+    with pytest.raises(HydraError, match="expected 0 to 5"):
+        planner.finalize(ipfs, spec)
 
 
 def test_model_folder_may_link_only_into_the_hub_cache(draft, tmp_path):
@@ -301,15 +291,6 @@ def test_model_folder_may_link_only_into_the_hub_cache(draft, tmp_path):
     template.symlink_to((tmp_path / "blobs" / "1").rename(tmp_path / "private"))
     with pytest.raises(HydraError, match="private, outside the model's folder"):
         draft(str(folder), ANSWERS)
-
-
-def test_machine_whose_library_computes_another_model_declines_the_job(ipfs, draft, monkeypatch):
-    task = open_task(ipfs, planner.finalize(ipfs, draft("bert", TEXTS, lora=2)).spec)
-    samples, _ = open_samples(ipfs, task).split(task.spec)
-    check_calibration(FlatModel(task), samples)
-    monkeypatch.setitem(transformers.activations.ACT2FN, "gelu", transformers.activations.QuickGELUActivation)
-    with pytest.raises(UnauditableJobError, match=r"sponsor's versions .*transformers"):
-        check_calibration(FlatModel(task), samples)
 
 
 @pytest.mark.parametrize(("file", "key"), [("tokenizer_config", "vocab"), ("special_tokens_map", "vocab_file")])
@@ -329,29 +310,17 @@ def test_model_with_several_chat_templates_can_be_loaded(ipfs, draft, tmp_path):
     assert initial_loss(ipfs, draft(str(tmp_path), ANSWERS)) > 0
 
 
-def test_class_names_are_not_taken_for_loader_settings(ipfs, draft):
+def test_class_names_are_not_taken_for_loader_settings(ipfs, draft, tmp_path):
     label = Column("label", "category", "label", names=("__label__a", "quantization_config"))
-    spec = draft("bert", ([TEXTS[0][0], label], TEXTS[1]))
-    assert tuple(open_task(ipfs, spec).build().config.label2id) == label.names
+    program = open_program(ipfs, draft("bert", ([TEXTS[0][0], label], TEXTS[1])))
+    export.save_model(program, program.read_parameters(), tmp_path)
+    assert tuple(json.loads((tmp_path / "config.json").read_text())["label2id"]) == label.names
 
 
-@pytest.mark.skipif(sys.platform != "linux", reason="only Linux enforces RLIMIT_DATA")
-def test_sample_too_large_for_the_machine_is_never_allocated(ipfs, draft, monkeypatch):
-    task = open_task(ipfs, draft("llama", ANSWERS))
-    memory = psutil.virtual_memory()._replace(available=1 << 28)
-    monkeypatch.setattr(psutil, "virtual_memory", lambda: memory)
-    monkeypatch.setattr(task, "loss", lambda *_: torch.empty(1 << 29))
-    with pytest.raises(HydraError, match="memory"):
-        profiler.build_model_within_memory(task, open_samples(ipfs, task), "cpu", None)
-    torch.empty(1 << 27)  # the limit is lifted again
-
-
-def test_oversized_columns_are_refused_before_they_are_encoded(ipfs, draft, monkeypatch):
-    columns = [Column(str(n), "text", shape=(1 << 26,)) for n in range(1000)]
-    task = open_task(ipfs, draft("mlp", TABLE))
-    monkeypatch.delattr("hydra_node.datasets.features._encode")
-    with pytest.raises(HydraError, match="features per sample"):
-        task.collate(columns, [{column.name: "" for column in columns}])
+def test_oversized_columns_are_refused_before_they_are_encoded(draft):
+    columns = [Column(str(n), "text", shape=(1 << 26,)) for n in range(100)]
+    with pytest.raises(HydraError, match="features; expected at most"):
+        draft("mlp", ([*columns, LABEL], [{column.name: "" for column in columns} | {"label": 0}]))
 
 
 def test_exported_table_model_classifies_raw_rows(ipfs, draft, tmp_path):
@@ -364,7 +333,7 @@ def test_exported_table_model_classifies_raw_rows(ipfs, draft, tmp_path):
 def test_job_too_large_for_the_machine_is_refused_from_its_spec(draft, tmp_path):
     spec = draft("bert", TEXTS, lora=2)
     with pytest.raises(profiler.InsufficientMemoryError):
-        profiler.check_memory(spec.model_copy(update={"model": spec.model.model_copy(update={"frozen": 10**13})}), None)
+        profiler.check_memory(spec.model_copy(update={"frozen": 10**13}), None)
     with pytest.raises(estimate.InsufficientDiskError):
         estimate.check_disk(spec, 10**18, tmp_path)
 
@@ -378,29 +347,3 @@ def test_audit_window_covers_slow_machines_and_large_inputs(draft):
     spec = draft("mlp", TABLE)
     assert estimate.audit_window(spec, 0.01) >= spec.audit_rate * spec.steps * spec.global_batch / 0.01
     assert estimate.audit_window(spec, 1e9, 10**10) >= 10**10 / spec.min_link_speed
-
-
-def plugin(settings, shape, classes):
-    """Return a model whose frozen layer differs with every call, as if only the sponsor had its file."""
-    frozen, head = nn.Linear(1, 8).requires_grad_(False), nn.Linear(8, classes)
-    frozen.weight.copy_(torch.from_numpy(np.random.default_rng().normal(size=(8, 1))))
-    nn.init.constant_(head.bias, 0.25)
-    return nn.Sequential(frozen, nn.Dropout(settings["dropout"]), head)
-
-
-def test_plugin_keeps_the_sponsors_weights_and_must_be_reproducible(ipfs, draft, tmp_path, monkeypatch):
-    point = EntryPoint("mine", f"{__name__}:plugin", factory.PLUGINS)
-    monkeypatch.setattr(factory, "entry_points", lambda **wanted: EntryPoints([point]).select(**wanted))
-
-    def plan(dropout):
-        model = PluginSpec(family="plugin", name="mine", settings={"dropout": dropout}, size=18)
-        return planner.finalize(ipfs, draft("mlp", TABLE, steps=2).model_copy(update={"model": model})).spec
-
-    spec = plan(0.0)
-    start = open_task(ipfs, spec).build().state_dict()
-    assert (start["2.bias"] == 0.25).all()
-    export.write_folder(ipfs, train(ipfs, spec)[0], tmp_path / "out")
-    end = load_exported(tmp_path / "out").state_dict()
-    assert torch.equal(start["0.weight"], end["0.weight"]) and not torch.equal(start["2.weight"], end["2.weight"])
-    with pytest.raises(UnauditableJobError, match="Dropout"):
-        plan(0.5)
