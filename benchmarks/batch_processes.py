@@ -107,22 +107,27 @@ class RecordingWorkload(TrainingWorkload):
         return work
 
 
+def write_network(folder: Path) -> tuple[list[Path], Counts]:
+    """Write the program of the demo's network into a new folder, and return its files and sizes."""
+    with seeded(0):
+        module = networks.build(Network.CNN, (8, 8), classes=10)
+    folder.mkdir(parents=True)
+    counts = packaging.package(folder, module, networks.network_loss, FEEDS, micro_batch=MICRO_BATCH)
+    return list(folder.iterdir()), counts
+
+
 async def train(place: int, folder: str, bootstrap: str, runs: list[dict[str, Any]]) -> None:
     """Run one member through all runs, printing a line of JSON for each."""
     digits = load_digits()
     samples = Samples({"input": (digits.images / 16).astype(np.float32), "label": digits.target.astype(np.int32)})
-    with seeded(0):
-        module = networks.build(Network.CNN, (8, 8), classes=10)
-    files = Path(folder, "program")
-    files.mkdir(parents=True)
-    counts = packaging.package(files, module, networks.network_loss, FEEDS, micro_batch=MICRO_BATCH)
+    files, counts = write_network(Path(folder, "program"))
     async with Host.start(Path(folder), bootstrap=[bootstrap]) as host:
         for number, run in enumerate(Run(**fields) for fields in runs):
             spec = run.spec(number, counts)
             reports: list[StepReport] = []
             contended = run.case == "periodic" and place == TRAINERS - 1
             throttle = (ContendedOptions if contended else WorkerOptions)(CASES[run.case][place])
-            program = load_program(spec, files.iterdir())
+            program = load_program(spec, files)
             workload = RecordingWorkload(program, samples, host.peer_id, options=throttle, observer=reports.append)
             with workload:
                 swarm = hashlib.sha256(f"run {number}".encode()).digest()
