@@ -117,6 +117,22 @@ class View(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=T
         """The number of elements."""
         return math.prod(self.shape)
 
+    def runs(self) -> list[tuple[int, int]]:
+        """Return the fewest axes, as (length, stride), that visit the same elements in the same order."""
+        runs: list[tuple[int, int]] = []
+        for length, stride in zip(self.shape, self.strides, strict=True):
+            if length == 1:
+                continue
+            if runs and runs[-1][1] == length * stride:
+                runs[-1] = (runs[-1][0] * length, stride)
+            else:
+                runs.append((length, stride))
+        return runs or [(1, 1)]
+
+    def is_all_of(self, node: "Node") -> bool:
+        """Return whether the view reads every element of `node`'s result once, in order."""
+        return self.runs() == [(node.size, 1)]
+
 
 class Node(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True):
     """One operator applied to views of earlier nodes.
@@ -236,7 +252,7 @@ def check_arrays(types: Mapping[str, TensorType], arrays: Mapping[str, Array]) -
             raise InvalidInputError(f"there is no array for {name!r}", expected=str(expected))
         if array.dtype != expected.dtype.value or array.shape != expected.shape:
             raise InvalidInputError(f"{name!r} is {array.dtype}{list(array.shape)}", expected=str(expected))
-        if not array.flags.c_contiguous:
+        if not (array.flags.c_contiguous and array.flags.aligned):
             raise InvalidInputError(f"{name!r} is not contiguous", remedy="copy it with numpy.ascontiguousarray")
 
 

@@ -16,6 +16,7 @@ import torch
 from torch import Tensor
 
 from hydra_node.exact import constants as c
+from hydra_node.exact.execution import Executor
 from hydra_node.exact.graph import Array, DType, Graph, Node, Operator, View
 
 _DTYPES = {DType.FLOAT: torch.float32, DType.INT: torch.int32}
@@ -209,34 +210,42 @@ def _compute(node: Node, operands: Sequence[Tensor], device: torch.device) -> Te
     return _FUNCTIONS[node.operator](*operands)
 
 
-def accumulate(graph: Graph, inputs: Mapping[str, Tensor], totals: Mapping[str, Array], device: torch.device) -> None:
-    """Run a graph and add each output to its total.
+class ReferenceExecutor(Executor):
+    """Runs a graph node by node on a torch device."""
 
-    Args:
-        graph: The computation.
-        inputs: A tensor on `device` for each of `graph.inputs`.
-        totals: An array for each of `graph.outputs`, which is changed in place.
-        device: Where to compute.
-    """
-    torch.set_flush_denormal(False)  # some libraries switch it on for the threads that load them
-    last_reader = {view.node: index for index, node in enumerate(graph.nodes) for view in node.operands}
-    last_reader |= {view.node: len(graph.nodes) for view in graph.outputs.values()}
-    results: dict[int, Tensor] = {}
+    def __init__(self, frozen: Mapping[str, Array], device: str) -> None:
+        super().__init__(frozen)
+        self._device = torch.device(device)
+        self._resident: dict[str, Tensor] = {}
 
-    def read(view: View) -> Tensor:
-        elements = results[view.node]
-        return elements.as_strided(view.shape, view.strides, int(elements.storage_offset()) + view.offset)
+    def _accumulate(self, graph: Graph, arrays: Mapping[str, Array], totals: Mapping[str, Array]) -> None:
+        last_reader = {view.node: index for index, node in enumerate(graph.nodes) for view in node.operands}
+        last_reader |= {view.node: len(graph.nodes) for view in graph.outputs.values()}
+        results: dict[int, Tensor] = {}
 
-    with torch.no_grad(), torch.autocast(device.type, enabled=False):
-        for index, node in enumerate(graph.nodes):
-            if node.operator is Operator.INPUT:
-                results[index] = inputs[node.name].contiguous()
-            else:
-                results[index] = _compute(node, [read(view) for view in node.operands], device).contiguous()
-            for source in {index, *(view.node for view in node.operands)}:
-                if last_reader.get(source, index) == index:
-                    del results[source]
-        for name, view in graph.outputs.items():
-            total = torch.from_numpy(totals[name])
-            total.add_(read(view).cpu())
-            total.view(torch.int32).masked_fill_(total.isnan(), c.NAN_BITS)
+        def read(view: View) -> Tensor:
+            elements = results[view.node]
+            return elements.as_strided(view.shape, view.strides, int(elements.storage_offset()) + view.offset)
+
+        with torch.no_grad(), torch.autocast(self._device.type, enabled=False):
+            for index, node in enumerate(graph.nodes):
+                if node.operator is Operator.INPUT:
+                    results[index] = self._upload(node.name, arrays[node.name])
+                else:
+                    operands = [read(view) for view in node.operands]
+                    results[index] = _compute(node, operands, self._device).contiguous()
+                for source in {index, *(view.node for view in node.operands)}:
+                    if last_reader.get(source, index) == index:
+                        del results[source]
+            for name, view in graph.outputs.items():
+                total = torch.from_numpy(totals[name])
+                total.add_(read(view).cpu())
+                total.view(torch.int32).masked_fill_(total.isnan(), c.NAN_BITS)
+
+    def _upload(self, name: str, array: Array) -> Tensor:
+        if name in self._resident:
+            return self._resident[name]
+        tensor = torch.from_numpy(np.require(array, requirements="W")).to(self._device)
+        if name in self._frozen:
+            self._resident[name] = tensor
+        return tensor
