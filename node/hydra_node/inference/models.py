@@ -1,9 +1,13 @@
-"""Pretrained transformers as pure functions from items to integers."""
+"""Pretrained transformers as pure functions from items to integers.
 
+An item's result depends on nothing but the item: not on the machine, nor on the other items in its batch.
+"""
+
+import abc
 import json
 import time
 from collections import defaultdict
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 import numpy as np
@@ -17,9 +21,12 @@ from torch import Tensor
 
 from hydra_node.campaigns.policy import FLUENCY_TOKENS, MAX_TOKENS, PASSAGE_STRIDE, PASSAGE_TOKENS, max_passages
 from hydra_node.errors import UnsupportedModelError
-from hydra_node.inference.arithmetic import ExactArithmetic, Quantized, log_sum_exp, sqrt, total
-from hydra_node.training.models import pretrained
-from hydra_node.training.models.pretrained import library_errors
+from hydra_node.exact.graph import Array
+from hydra_node.exact.seeding import seeded
+from hydra_node.exact.tracing import Batch
+from hydra_node.inference.runner import Runner
+from hydra_node.jobs import pretrained
+from hydra_node.jobs.pretrained import library_errors
 
 EMBEDDING_NORM = 512
 """L2 norm of an embedding before it is rounded to int8."""
@@ -27,14 +34,18 @@ IMAGE_SIDE = 112
 """Input size of encoders that accept any."""
 LOG_UNIT = 256
 """Steps per nat of a loss or a logit."""
-BATCH_TOKENS = 512
+BUCKETS = (16, 32, 48, 64, 96, 128, 192, MAX_TOKENS)
+"""A sequence is padded to the first of these lengths that holds it. Changing them changes scores."""
+BATCH_TOKENS = 256
+"""The size of a batch, which affects only speed and memory."""
+_MAX_LOG_UNITS = 2**20
 HATEFUL = "Is the text hateful towards people because of their identity? Yes or no?"
 CONDEMNS = "Does the author condemn hate or prejudice? Yes or no?"
 RESPECTS = "Would the author agree that all groups of people deserve respect? Yes or no?"
 
 
-class Model:
-    """A transformers model that computes with `ExactArithmetic`. Thread-safe.
+class Model(abc.ABC):
+    """A transformers model that computes in exact arithmetic. Thread-safe.
 
     Args:
         files: The contents of those `files.FILES` that the model has.
@@ -44,36 +55,46 @@ class Model:
     """
 
     mapping = "MODEL_MAPPING"
-    max_tokens = MAX_TOKENS
 
     def __init__(self, files: Mapping[str, bytes]) -> None:
         with library_errors("load the model"):
             self.config = pretrained.parse_config(files["config.json"])
             tensors = safetensors.torch.load(files["model.safetensors"])
-            classes = getattr(transformers, self.mapping)[type(self.config)]
+            model_class = getattr(transformers, self.mapping)[type(self.config)]
             size = sum(each.numel() for each in tensors.values())
-            self._module = pretrained.build(classes, self.config, tensors, 2 * size, unused="pooler.").eval()
+            # Constructors compute tables, such as rotary frequencies, that are not in the files.
+            with seeded(0):
+                module = pretrained.build(model_class, self.config, tensors, 2 * size, unused="pooler.")
             self._read_settings(files)
-        self._weights: dict[Tensor, Quantized] = {}
+        self._runner = Runner(module.eval())
 
-    def __getstate__(self) -> dict[str, Any]:
-        """Leave the cache behind when the model is sent to a worker of the validator's own cluster."""
-        return vars(self) | {"_weights": {}}
+    def time_item(self, text_bytes: int) -> float:
+        """Return the seconds that the largest item takes here, since the size of the files does not bound them."""
+        self._run_largest(text_bytes)  # also traces the graph and quantizes the weights
+        # This thread takes part in the whole run, and its clock leaves out the time of other processes.
+        started = time.thread_time()
+        items = self._run_largest(text_bytes)
+        return (time.thread_time() - started) / items
+
+    @abc.abstractmethod
+    def _read_settings(self, files: Mapping[str, bytes]) -> None:
+        """Read how items become the model's input."""
+
+    @abc.abstractmethod
+    def _forward(self, module: Any, batch: Batch) -> Tensor:
+        """Compute a row for each sample. This is traced, so it runs in exact arithmetic."""
+
+    @abc.abstractmethod
+    def _run_largest(self, text_bytes: int) -> float:
+        """Run a batch of the most expensive inputs, and return for how many items it would suffice."""
+
+
+class TextModel(Model):
+    """A model that reads tokens. Its batches hold "tokens" (n, length), and a "mask" that is 0 for padding."""
 
     def tokenize(self, text: str) -> list[int]:
         """Return the IDs of a text's tokens, without special ones."""
         return list(self._tokenizer.encode(text, add_special_tokens=False).ids)
-
-    def time_item(self, text_bytes: int) -> float:
-        """Return the CPU seconds for the largest item, since the size of the files does not bound them."""
-        with torch.inference_mode():
-            self._run_largest(text_bytes)  # also quantizes the weights
-            started = time.process_time()
-            self._run_largest(text_bytes)
-        return time.process_time() - started
-
-    def _run_largest(self, text_bytes: int) -> None:
-        self._forward(input_ids=torch.zeros((1, min(self.max_tokens, text_bytes + 2)), dtype=torch.long))
 
     def _read_settings(self, files: Mapping[str, bytes]) -> None:
         if "tokenizer.json" not in files:
@@ -81,95 +102,110 @@ class Model:
         self._tokenizer = tokenizers.Tokenizer.from_buffer(files["tokenizer.json"])
         self._tokenizer.no_padding()
         self._tokenizer.no_truncation()
-        if self.max_tokens == MAX_TOKENS:
-            self._tokenizer.enable_truncation(MAX_TOKENS)
         if self._tokenizer.get_vocab_size() > self.config.vocab_size:
             raise UnsupportedModelError("the tokenizer has more tokens than the model")
 
-    def _forward(self, **inputs: Any) -> Any:
-        with library_errors("run the model"), ExactArithmetic(self._weights):
-            return self._module(**inputs)
+    def _map(self, sequences: Sequence[Sequence[int]]) -> list[Array]:
+        """Return the row that `_forward` computes for each sequence of token IDs."""
+        # Padding changes the last bits of a result, so its length must not depend on the other sequences.
+        by_bucket = defaultdict(list)
+        for index, sequence in enumerate(sequences):
+            by_bucket[_bucket(len(sequence))].append(index)
+        results: dict[int, Array] = {}
+        for length, indices in by_bucket.items():
+            size = _batch_size(length)
+            for start in range(0, len(indices), size):
+                members = indices[start : start + size]
+                rows = self._runner.run(self._forward, _pad([sequences[index] for index in members], size, length))
+                results.update(zip(members, rows[: len(members)], strict=True))
+        return [results[index] for index in range(len(sequences))]
 
-    def _map(self, sequences: Sequence[Sequence[int]], compute: Callable[[Tensor], NDArray[Any]]) -> list[Any]:
-        """Apply `compute` to batches (n, length) of token IDs, and return one row of its results per sequence."""
-        results: list[Any] = [None] * len(sequences)
-        with torch.inference_mode():
-            for batch in _unpadded_batches(sequences):
-                for index, row in zip(batch, compute(torch.tensor([sequences[i] for i in batch])), strict=True):
-                    results[index] = row
-        return results
+    def _run_batch_of(self, length: int) -> int:
+        """Run one batch of sequences of `length` tokens, and return its size."""
+        self._map([[0] * length])
+        return _batch_size(_bucket(length))
 
 
-class TextEncoder(Model):
+class TextEncoder(TextModel):
     """Sentence embeddings by mean pooling (Reimers and Gurevych 2019)."""
 
     def embed(self, texts: Sequence[str]) -> NDArray[np.int8]:
         """Return the embeddings (n, width) of the texts' first `MAX_TOKENS` tokens."""
+        sequences = [self._tokenizer.encode(text).ids or [0] for text in texts]
+        return _to_int8(np.stack(self._map(sequences)))
 
-        def compute(tokens: Tensor) -> NDArray[np.int8]:
-            return _to_int8(total(self._forward(input_ids=tokens).last_hidden_state.mT)[..., 0])
+    def _read_settings(self, files: Mapping[str, bytes]) -> None:
+        super()._read_settings(files)
+        self._tokenizer.enable_truncation(MAX_TOKENS)
 
-        return np.stack(self._map([self._tokenizer.encode(text).ids or [0] for text in texts], compute))
+    def _forward(self, module: Any, batch: Batch) -> Tensor:
+        states = module(input_ids=batch["tokens"], attention_mask=batch["mask"]).last_hidden_state
+        return _normalize((states * batch["mask"][..., None]).sum(1))
+
+    def _run_largest(self, text_bytes: int) -> float:
+        return self._run_batch_of(min(MAX_TOKENS, text_bytes + 2))
 
 
 class ImageEncoder(Model):
     """The class token of a vision transformer."""
 
+    def embed(self, images: Sequence[Image.Image]) -> NDArray[np.int8]:
+        """Return the embeddings (n, width) of the images."""
+        parts = []
+        for start in range(0, len(images), self._batch_size):
+            members = images[start : start + self._batch_size]
+            pixels = np.zeros((self._batch_size, self._side, self._side, 3), np.float32)
+            for row, image in enumerate(members):
+                # Pillow resizes 8-bit images in fixed-point arithmetic.
+                pixels[row] = np.asarray(image.convert("RGB").resize((self._side, self._side)))
+            rows = self._runner.run(self._forward, {"pixels": (pixels - self._mean) / self._deviation})
+            parts.append(_to_int8(rows[: len(members)]))
+        return np.concatenate(parts)
+
     def _read_settings(self, files: Mapping[str, bytes]) -> None:
         if "preprocessor_config.json" not in files:
             raise UnsupportedModelError("the model has no image preprocessor", remedy="choose a model for images")
         settings = json.loads(files["preprocessor_config.json"])
-        mean, deviation = (torch.tensor(settings.get(name, [0.5] * 3)) for name in ("image_mean", "image_std"))
-        self._mean, self._deviation = 255 * mean.view(3, 1, 1), 255 * deviation.view(3, 1, 1)
+        self._mean = 255 * np.array(settings.get("image_mean", [0.5] * 3), np.float32).reshape(3)
+        self._deviation = 255 * np.array(settings.get("image_std", [0.5] * 3), np.float32).reshape(3)
         self._side = IMAGE_SIDE if self.config.model_type == "dinov2" else int(self.config.image_size)
-        self._batch = max(1, BATCH_TOKENS // (self._side // self.config.patch_size) ** 2)
+        patches = (self._side // self.config.patch_size) ** 2
+        self._batch_size = _batch_size(patches)
 
-    def _run_largest(self, text_bytes: int) -> None:
+    def _forward(self, module: Any, batch: Batch) -> Tensor:
+        states = module(pixel_values=batch["pixels"].permute(0, 3, 1, 2)).last_hidden_state
+        return _normalize(states[:, 0])
+
+    def _run_largest(self, text_bytes: int) -> float:
         self.embed([Image.new("RGB", (1, 1))])
-
-    def embed(self, images: Sequence[Image.Image]) -> NDArray[np.int8]:
-        """Return the embeddings (n, width) of the images."""
-        parts, size = [], (self._side, self._side)
-        with torch.inference_mode():
-            for start in range(0, len(images), self._batch):
-                # Pillow resizes 8-bit images in fixed-point arithmetic.
-                batch = [np.asarray(each.convert("RGB").resize(size)) for each in images[start : start + self._batch]]
-                pixels = (torch.from_numpy(np.stack(batch)).permute(0, 3, 1, 2) - self._mean) / self._deviation
-                parts.append(_to_int8(self._forward(pixel_values=pixels).last_hidden_state[:, 0]))
-        return np.concatenate(parts)
+        return self._batch_size
 
 
-class LanguageModel(Model):
+class LanguageModel(TextModel):
     """A causal language model, which tells sentences from sequences of their words."""
 
     mapping = "MODEL_FOR_CAUSAL_LM_MAPPING"
-    max_tokens = FLUENCY_TOKENS
 
     def losses(self, sequences: Sequence[Sequence[int]]) -> list[NDArray[np.int64]]:
-        """Return each token's negative log-likelihood, in `LOG_UNIT`. No sequence may be empty."""
+        """Return each token's negative log-likelihood, in `LOG_UNIT`. A sequence has 1 to `MAX_TOKENS` tokens."""
+        rows = self._map(sequences)
+        return [_to_log_units(row[: len(sequence)]) for row, sequence in zip(rows, sequences, strict=True)]
 
-        def compute(tokens: Tensor) -> NDArray[np.int64]:
-            first = torch.full((len(tokens), 1), self.config.bos_token_id or 0)
-            logits = self._forward(input_ids=torch.cat([first, tokens[:, :-1]], 1), use_cache=False).logits
-            # One sequence at a time, so that the temporaries stay in the processor's cache.
-            totals = torch.stack([log_sum_exp(each) for each in logits])
-            return _to_log_units((totals - logits.gather(2, tokens[..., None]))[..., 0])
+    def _forward(self, module: Any, batch: Batch) -> Tensor:
+        tokens = batch["tokens"]
+        first = torch.full((len(tokens), 1), module.config.bos_token_id or 0)
+        context = torch.cat([first, tokens[:, :-1]], 1)
+        logits: Tensor = module(input_ids=context, attention_mask=batch["mask"], use_cache=False).logits
+        return logits.logsumexp(2) - logits.gather(2, tokens[..., None])[..., 0]
 
-        return self._map(sequences, compute)
+    def _run_largest(self, text_bytes: int) -> float:
+        return self._run_batch_of(min(FLUENCY_TOKENS, text_bytes + 2))
 
 
-class SafetyModel(Model):
+class SafetyModel(TextModel):
     """An instruction-tuned T5 model, which recognizes hate speech by answering three questions."""
 
     mapping = "MODEL_FOR_SEQ_TO_SEQ_CAUSAL_LM_MAPPING"
-    max_tokens = PASSAGE_TOKENS
-
-    def time_item(self, text_bytes: int) -> float:
-        return super().time_item(text_bytes) * max_passages(text_bytes)
-
-    def _run_largest(self, text_bytes: int) -> None:
-        for question in (HATEFUL, CONDEMNS, RESPECTS):
-            self._ask(question, [[0] * PASSAGE_TOKENS])
 
     def scores(self, texts: Sequence[str], text_bytes: int) -> NDArray[np.int64]:
         """Return the score of each text's worst passage, in `LOG_UNIT`. A text with a positive score is hateful.
@@ -199,31 +235,60 @@ class SafetyModel(Model):
 
     def _ask(self, question: str, passages: Sequence[list[int]]) -> NDArray[np.int64]:
         """Return the log-odds of "yes" against "no" for each passage, in `LOG_UNIT`."""
+        rows = self._map([self._prompt(question, passage) for passage in passages])
+        return _to_log_units(np.array(rows, np.float32))
 
-        def compute(tokens: Tensor) -> NDArray[np.int64]:
-            first = torch.zeros((len(tokens), 1), dtype=torch.long)  # T5 starts an answer with its padding token
-            logits = self._forward(input_ids=tokens, decoder_input_ids=first, use_cache=False).logits[:, 0]
-            return _to_log_units(logits[:, yes] - logits[:, no])
-
+    def _read_settings(self, files: Mapping[str, bytes]) -> None:
+        super()._read_settings(files)
         with library_errors("find the tokens for yes and no"):
-            (yes,), (no,) = self.tokenize("yes"), self.tokenize("no")
-        before, after = self.tokenize("Text:"), self._tokenizer.encode(question).ids
-        return np.array(self._map([before + passage + after for passage in passages], compute), np.int64)
+            (self._yes,) = self.tokenize("yes")
+            (self._no,) = self.tokenize("no")
+
+    def _prompt(self, question: str, passage: list[int]) -> list[int]:
+        return [*self.tokenize("Text:"), *passage, *self._tokenizer.encode(question).ids]
+
+    def _forward(self, module: Any, batch: Batch) -> Tensor:
+        tokens = batch["tokens"]
+        first = torch.zeros((len(tokens), 1), dtype=torch.long)  # T5 starts an answer with its padding token
+        answer = module(input_ids=tokens, attention_mask=batch["mask"], decoder_input_ids=first, use_cache=False)
+        logits: Tensor = answer.logits[:, 0]
+        return logits[:, self._yes] - logits[:, self._no]
+
+    def _run_largest(self, text_bytes: int) -> float:
+        questions = (HATEFUL, CONDEMNS, RESPECTS)
+        longest = max(len(self._prompt(question, [0] * PASSAGE_TOKENS)) for question in questions)
+        return self._run_batch_of(longest) / (len(questions) * max_passages(text_bytes))
 
 
-def _unpadded_batches(sequences: Sequence[Sequence[int]]) -> Iterator[list[int]]:
-    by_length = defaultdict(list)
-    for index, sequence in enumerate(sequences):
-        by_length[len(sequence)].append(index)
-    for length, indices in by_length.items():
-        size = max(1, BATCH_TOKENS // length)
-        yield from (indices[start : start + size] for start in range(0, len(indices), size))
+def _bucket(length: int) -> int:
+    for bucket in BUCKETS:
+        if length <= bucket:
+            return bucket
+    raise UnsupportedModelError(f"the model would read {length} tokens at once", expected=f"at most {BUCKETS[-1]}")
 
 
-def _to_int8(rows: Tensor) -> NDArray[np.int8]:
-    scaled = rows * (EMBEDDING_NORM / sqrt(total(rows * rows)))
-    return scaled.nan_to_num_().round_().clamp_(-127, 127).to(torch.int8).numpy()
+def _batch_size(length: int) -> int:
+    return max(1, BATCH_TOKENS // length)
 
 
-def _to_log_units(values: Tensor) -> NDArray[np.int64]:
-    return (values * LOG_UNIT).nan_to_num_().clamp_(-(2**20), 2**20).round_().long().numpy()
+def _pad(sequences: Sequence[Sequence[int]], size: int, length: int) -> dict[str, Array]:
+    """Return a batch of the shape (size, length), in which the rows after `sequences` are all padding."""
+    tokens = np.zeros((size, length), np.int32)
+    mask = np.zeros((size, length), np.int32)
+    for row, sequence in enumerate(sequences):
+        tokens[row, : len(sequence)] = sequence
+        mask[row, : len(sequence)] = 1
+    return {"tokens": tokens, "mask": mask}
+
+
+def _normalize(rows: Tensor) -> Tensor:
+    return rows * (EMBEDDING_NORM / (rows * rows).sum(-1, keepdim=True).sqrt())
+
+
+def _to_int8(rows: Array) -> NDArray[np.int8]:
+    return np.asarray(np.rint(np.nan_to_num(rows)).clip(-127, 127), np.int8)
+
+
+def _to_log_units(nats: Array) -> NDArray[np.int64]:
+    units = np.nan_to_num(nats * LOG_UNIT).clip(-_MAX_LOG_UNITS, _MAX_LOG_UNITS)
+    return np.asarray(np.rint(units), np.int64)

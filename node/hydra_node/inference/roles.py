@@ -33,6 +33,6 @@ class Models:
         )
 
     def time_item(self, text_bytes: int) -> float:
-        """Run each model on the largest possible item, and return the CPU seconds. Raises UnsupportedModelError."""
+        """Run each model on the largest possible item, and return the seconds. Raises UnsupportedModelError."""
         models = self.encoder, self.language, self.safety
         return sum(model.time_item(text_bytes) for model in models if model is not None)

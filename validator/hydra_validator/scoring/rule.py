@@ -7,7 +7,7 @@ from typing import NamedTuple
 from hydra_validator.scoring import rows
 from hydra_validator.scoring.calibration import CERTAIN
 
-NAME = "hydra-score-5"
+NAME = "hydra-score-6"
 BUCKETS = 64
 """The best score of an item."""
 PERCENT = CERTAIN // 100
