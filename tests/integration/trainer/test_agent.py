@@ -235,11 +235,11 @@ async def test_final_model_survives_a_crash_before_posting(tmp_path: Path) -> No
         assert (await asyncio.to_thread(posted, world, job))[wallet(A).address][-1].checkpoint == model
 
 
-async def test_a_trainer_over_the_inconclusive_cap_is_told_leaves_and_claims(tmp_path: Path) -> None:
+async def test_an_ejected_trainer_is_told_leaves_and_claims(tmp_path: Path) -> None:
     async with World.start(tmp_path) as world:
         job, (stays, leaves) = await begin(world, 100_000, A, B)
         await leaves.wait_for(at(2))
-        statements = [{"account": wallet(B).address.lower(), "unpaid": {"capped": 30}}]
+        statements = [{"account": wallet(B).address.lower(), "unpaid": {"misled": 30}}]
         await asyncio.to_thread(
             world.settle, job, {B: HYDRA}, last=False, trainers=statements, ejected=[statements[0]["account"]]
         )

@@ -30,6 +30,10 @@ class MemoryFile(NamedTuple):
     name: str
     data: bytes
 
+    @property
+    def size(self) -> int:
+        return len(self.data)
+
     def read_bytes(self) -> bytes:
         return self.data
 

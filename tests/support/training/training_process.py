@@ -34,7 +34,8 @@ def save(workload: TrainingWorkload, path: Path) -> None:
 async def main(options: dict[str, Any]) -> None:
     report("imported")
     spec = parse(options["spec"].encode())
-    program = load_program(spec, Path(options["program"]).iterdir())
+    folder = Path(options["program"])
+    program = await asyncio.to_thread(lambda: load_program(spec, folder.iterdir()))
     samples = digits_samples(0, options["count"])
     swarm = hashlib.sha256(options["swarm"].encode()).digest()
     async with Host.start(

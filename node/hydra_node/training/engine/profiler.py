@@ -10,7 +10,7 @@ import psutil
 
 from hydra_node.errors import HydraError
 from hydra_node.exact.execution import memory_bytes
-from hydra_node.training.config.spec import TrainingSpec, total_parameter_count
+from hydra_node.training.config.spec import MuonSpec, TrainingSpec, total_parameter_count
 from hydra_node.training.data.sampler import Sampler
 from hydra_node.training.data.samples import SampleSource
 from hydra_node.training.engine.compute import FlatModel
@@ -36,13 +36,19 @@ def state_bytes(spec: TrainingSpec, vectors: int = VECTORS) -> int:
 
 
 def working_bytes(program: Program) -> int:
-    """Return the memory that computing a gradient takes in addition to `state_bytes`, without running anything.
+    """Return the memory that loading and training a program take in addition to `state_bytes`, without running it."""
+    spec = program.spec
+    # Reading copies the tensors out of their file, and collating copies the samples out of their rows.
+    loading = 2 * program.largest_shard_bytes()
+    # One trainer may be assigned a whole batch.
+    batch = math.ceil(spec.global_batch / spec.inner_steps) + program.manifest.micro_batch
+    training = 2 * batch * program.manifest.sample_bytes
 
-    It covers the graphs' intermediate tensors and the samples of a trainer that is assigned a whole batch.
-    """
     graphs = [graph for pair in program.graphs.values() for graph in pair]
-    batch = math.ceil(program.spec.global_batch / program.spec.inner_steps) + program.manifest.micro_batch
-    return memory_bytes(graphs, program.frozen_types.keys()) + batch * program.manifest.sample_bytes
+    training += memory_bytes(graphs, program.frozen_types.keys())
+    if isinstance(spec.optimizer, MuonSpec):
+        training += max((matrix.working_bytes for matrix in program.hidden_matrices()), default=0)
+    return max(loading, training)
 
 
 def check_memory(spec: TrainingSpec, memory_limit: int | None, vectors: int = VECTORS, working: int = 0) -> None:

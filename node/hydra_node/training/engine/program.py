@@ -44,12 +44,18 @@ class InvalidProgramError(HydraError):
     """A job's program is malformed, too costly, or does not match its spec."""
 
 
-class ProgramFile(Protocol):
-    """A file of a program's folder: a `Path`, or a file in the block store."""
+class SizedFile(Protocol):
+    """A file that is not on the local file system, such as one in the block store. `size` is in bytes."""
 
     @property
     def name(self) -> str: ...
+    @property
+    def size(self) -> int: ...
     def read_bytes(self) -> bytes: ...
+
+
+ProgramFile = Path | SizedFile
+"""A file of a program's folder."""
 
 
 class Graphs(NamedTuple):
@@ -127,6 +133,11 @@ class Program:
             start += parameter.size
         return matrices
 
+    def largest_shard_bytes(self) -> int:
+        """Return the size of the largest file of weights. Each is read into memory as a whole."""
+        shards = self._shards(TRAINABLE_PREFIX) + self._shards(FROZEN_PREFIX)
+        return max(map(_size, shards), default=0)
+
     def read_parameters(self) -> Vector:
         """Read the initial trainable weights into a new flat vector. Raises InvalidProgramError."""
         vector = np.empty(self.spec.parameters, np.float32)
@@ -144,8 +155,8 @@ class Program:
         """Read every tensor of the folder by its input name, including those that no graph uses. For export."""
         weights: dict[str, Array] = {}
         for prefix in (TRAINABLE_PREFIX, FROZEN_PREFIX):
-            for tensors in self._read_shards(prefix):
-                weights.update(tensors)
+            for shard in self._shards(prefix):
+                weights.update(_load_tensors(shard))
         return weights
 
     def collate(self, columns: Sequence[Column], rows: Sequence[Row]) -> Samples:
@@ -190,7 +201,8 @@ class Program:
     def _read_tensors(self, prefix: str, types: Mapping[str, TensorType]) -> Iterator[tuple[str, Array]]:
         """Yield the tensors named in `types` from the files that start with `prefix`, one file at a time."""
         missing = set(types)
-        for tensors in self._read_shards(prefix):
+        for shard in self._shards(prefix):
+            tensors = _load_tensors(shard)
             for name in sorted(missing & tensors.keys()):
                 tensor, expected = tensors[name], types[name]
                 if (tensor.dtype.name, tensor.shape) != expected:
@@ -198,18 +210,12 @@ class Program:
                     raise InvalidProgramError(f"the program's tensor {name!r} is {found}", expected=str(expected))
                 missing.remove(name)
                 yield name, tensor
+            tensors.clear()  # or two files would be in memory at once
         if missing:
             raise InvalidProgramError(f"the program's weights lack {min(missing)!r}", remedy=_REMEDY)
 
-    def _read_shards(self, prefix: str) -> Iterator[dict[str, Array]]:
-        for name in sorted(self.files):
-            if not name.startswith(prefix):
-                continue
-            try:
-                tensors, _ = serialization.load(self.files[name].read_bytes())
-            except serialization.InvalidTensorsError as error:
-                raise InvalidProgramError(f"the program's weights are malformed: {error}", remedy=_REMEDY) from error
-            yield tensors
+    def _shards(self, prefix: str) -> list[ProgramFile]:
+        return [self.files[name] for name in sorted(self.files) if name.startswith(prefix)]
 
 
 def load_program(spec: TrainingSpec, files: Iterable[ProgramFile]) -> Program:
@@ -305,13 +311,27 @@ def _write_tensors(folder: Path, prefix: str, tensors: Mapping[str, Array]) -> i
     return sum(tensor.size for tensor in tensors.values())
 
 
+def _size(file: ProgramFile) -> int:
+    if isinstance(file, Path):
+        return file.stat().st_size
+    return file.size
+
+
 def _read(files: Mapping[str, ProgramFile], name: str, max_bytes: int) -> bytes:
     if name not in files:
         raise InvalidProgramError(f"the program has no {name}", remedy=_REMEDY)
-    data = files[name].read_bytes()
-    if len(data) > max_bytes:
-        raise InvalidProgramError(f"the program's {name} has {len(data):,} bytes", expected=f"at most {max_bytes:,}")
-    return data
+    size = _size(files[name])
+    if size > max_bytes:
+        raise InvalidProgramError(f"the program's {name} has {size:,} bytes", expected=f"at most {max_bytes:,}")
+    return files[name].read_bytes()
+
+
+def _load_tensors(shard: ProgramFile) -> dict[str, Array]:
+    try:
+        tensors, _ = serialization.load(shard.read_bytes())
+    except serialization.InvalidTensorsError as error:
+        raise InvalidProgramError(f"the program's weights are malformed: {error}", remedy=_REMEDY) from error
+    return tensors
 
 
 def _parse_manifest(document: bytes) -> Manifest:

@@ -13,6 +13,7 @@ from hydra_node.training.optim.loops import Vector, sum_of_squares
 COEFFICIENTS = (3.4445, -4.7750, 2.0315)  # bring all singular values near 1 in few iterations (Jordan et al. 2024)
 ITERATIONS = 5
 EPS = 1e-7
+_TEMPORARIES = 8  # arrays up to the size of the matrix that exist at the same time
 
 
 class Matrix(NamedTuple):
@@ -29,9 +30,17 @@ class Matrix(NamedTuple):
 
     @property
     def operations(self) -> int:
-        """The multiply-adds that orthogonalizing it takes."""
+        """The work of orthogonalizing it, in the unit of `Graph.operations`."""
         short, long = sorted((self.rows, self.columns))
-        return ITERATIONS * short * short * (2 * long + short)
+        products = [(short, long, short), (short, short, short), (short, short, long)]
+        return ITERATIONS * sum(_product_graph(*shape).operations for shape in products)
+
+    @property
+    def working_bytes(self) -> int:
+        """The memory that orthogonalizing it takes."""
+        short, long = sorted((self.rows, self.columns))
+        graphs = [_product_graph(short, long, short), _product_graph(short, short, long)]
+        return execution.memory_bytes(graphs, ()) + _TEMPORARIES * 4 * short * long
 
     def view(self, vector: Vector) -> Vector:
         """Return its part of `vector`, with the shape (rows, columns)."""

@@ -5,11 +5,11 @@ from typing import Any
 import numpy as np
 import pytest
 import torch
-from hydra_node.exact.execution import executor
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from torch.nn import functional
 
+from hydra_node.exact.execution import executor
 from hydra_node.training.data.sampler import Sampler
 from hydra_node.training.data.samples import Samples
 from hydra_node.training.engine.compute import (

@@ -52,5 +52,5 @@ def test_matches_torch_muon_and_adamw() -> None:
 
 
 def test_trains_without_local_steps() -> None:
-    program = digits_program(optimizer=MUON, steps=30, global_batch=32)
-    assert train_single(program, digits_samples(0, 900), digits_samples(900)).test_accuracy > 0.8
+    program = digits_program(optimizer=MUON, steps=100, global_batch=32)
+    assert train_single(program, digits_samples(0, 900), digits_samples(900)).test_accuracy > 0.85

@@ -2,24 +2,31 @@
 
 import functools
 import json
+import tracemalloc
 from collections.abc import Callable, Mapping
 from dataclasses import replace
 from typing import Any
 
 import numpy as np
 import pytest
-from hydra_node.exact.seeding import seeded
 from torch import Tensor, nn
 from torch.nn import functional
 
 from hydra_node.datasets.columns import Column
 from hydra_node.exact.graph import DType, Graph, Node, Operator, View
+from hydra_node.exact.seeding import seeded
 from hydra_node.training.data.feeds import Feed
 from hydra_node.training.data.samples import InvalidSamplesError, Samples
 from hydra_node.training.engine import serialization
 from hydra_node.training.engine.compute import FlatModel
-from hydra_node.training.engine.profiler import InsufficientMemoryError, build_model_within_memory
+from hydra_node.training.engine.profiler import (
+    InsufficientMemoryError,
+    build_model_within_memory,
+    state_bytes,
+    working_bytes,
+)
 from hydra_node.training.engine.program import InvalidProgramError, Program, load_program
+from hydra_node.training.optim.muon import Matrix, orthogonalize
 from tests.support.training.programs import MemoryFile, digits_program, trace_program, with_spec
 
 PADDING = -1
@@ -171,3 +178,38 @@ def test_a_small_graph_that_needs_gigabytes_is_refused_before_weights_are_read()
     changes = {"evaluation-8.json": evaluation_with_a_product(40_000, 1), "trainable-00000.safetensors": b"unread"}
     with pytest.raises(InsufficientMemoryError):
         build_model_within_memory(reload(changes), memory_limit=5 * 10**9)
+
+
+def peak_bytes(work: Callable[[], object]) -> int:
+    """Return the most memory that `work` holds at once, when its kernels are already loaded."""
+    work()
+    tracemalloc.start()
+    try:
+        work()
+        return tracemalloc.get_traced_memory()[1]
+    finally:
+        tracemalloc.stop()
+
+
+def padded_shards() -> dict[str, bytes]:
+    """Return files of weights that hold large tensors which no graph reads."""
+    shard = bytes(serialization.save({"unread": np.zeros(1 << 22, np.float32)}, {}))
+    return {f"{kind}-{number}.safetensors": shard for kind in ("frozen", "trainable") for number in (7, 8)}
+
+
+@pytest.mark.parametrize(
+    "changes",
+    [lambda: {"evaluation-8.json": evaluation_with_a_product(3000, 1)}, padded_shards],
+    ids=["large intermediate", "unread weights"],
+)
+def test_an_admitted_program_takes_no_more_memory_than_was_counted(changes: Callable[[], dict[str, bytes]]) -> None:
+    program = reload(changes())
+    counted = state_bytes(program.spec, vectors=0) + working_bytes(program)
+    overhead = 1 << 20  # Python's objects, and each thread's scratch space
+    assert 16 << 20 < peak_bytes(lambda: FlatModel.of(program).score(texts(8))) <= counted + overhead
+
+
+@pytest.mark.parametrize("shape", [(256, 256), (1, 1 << 16), (4096, 24)])
+def test_muon_takes_no_more_memory_than_was_counted(shape: tuple[int, int]) -> None:
+    update = np.ones(shape, np.float32)
+    assert update.nbytes + peak_bytes(lambda: orthogonalize(update)) <= Matrix(0, *shape).working_bytes + (1 << 18)

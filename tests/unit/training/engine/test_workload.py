@@ -66,7 +66,9 @@ async def test_unequal_local_batches_match_single_process_training(make: Make) -
         assert len(digests) == 1, "members differ"
     alone = train_single(program(), SAMPLES, TEST)
     together = peers["a"].training.parameters
-    assert np.linalg.norm(together - alone.parameters) <= 1e-4 * np.linalg.norm(alone.parameters)
+    # Other shares mean other micro-batches, whose matrix products are quantized to 12 bits with other scales.
+    moved = np.linalg.norm(alone.parameters - program().read_parameters())
+    assert np.linalg.norm(together - alone.parameters) <= 2**-11 * moved
     sampler_state = peers["a"].training.sampler_state
     assert sampler_state.counted() == ((0, SPEC.steps * SPEC.global_batch),)
     assert sampler_state.credited["c"] < sampler_state.credited["a"] / 2

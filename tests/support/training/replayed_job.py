@@ -1,0 +1,84 @@
+"""Digests of everything that a job computes. `python replayed_job.py FOLDER` prints them for a saved program."""
+
+import sys
+from dataclasses import replace
+from pathlib import Path
+
+import numpy as np
+from blake3 import blake3
+
+from hydra_node.collective.tensor.codec import CODECS
+from hydra_node.collective.tensor.packing import quantize, rounding_key
+from hydra_node.collective.tensor.vectors import weighted_mean
+from hydra_node.training.config.spec import AdamWSpec, SgdSpec, make, parse
+from hydra_node.training.data.sampler import Sampler
+from hydra_node.training.data.samples import Samples
+from hydra_node.training.engine.compute import FlatModel
+from hydra_node.training.engine.diloco import contribution, local_batch
+from hydra_node.training.engine.program import Program, load_program
+from hydra_node.training.engine.state import TrainState
+from hydra_node.training.optim import optimizers
+from hydra_node.training.optim.optimizers import Vector
+
+SPEC_FILE = "spec.json"
+SCHEDULE = {"weight_decay": 1e-2, "schedule": "linear", "warmup": 5}
+SHARES = (37, 23)
+
+
+def noise(seed: int, size: int) -> Vector:
+    """Return uniform values around zero. Unlike NumPy's distributions, its raw bits are the same everywhere."""
+    words = np.asarray(np.random.PCG64(seed).random_raw(size), np.uint64) >> np.uint64(40)
+    return words.astype(np.float32) * np.float32(2.0**-24) - np.float32(0.5)
+
+
+def updates_digest() -> str:
+    """Apply 50 quantized and clipped gradients with each codec, under SGD and under AdamW."""
+    size = 1001
+    hasher = blake3()
+    sgd = SgdSpec.model_validate({"name": "sgd", "lr": 3e-2} | SCHEDULE)
+    adamw = AdamWSpec.model_validate({"name": "adamw", "lr": 3e-3} | SCHEDULE)
+    for settings in (sgd, adamw):
+        for codec in CODECS.values():
+            parameters = np.ones(size, np.float32)
+            optimizer = optimizers.create(settings, size, 50, max_grad_norm=1.0)
+            for step in range(50):
+                optimizer.update(step, parameters, quantize(noise(step, size), codec, rounding_key(step)))
+            hasher.update(parameters.tobytes())
+    return hasher.hexdigest()
+
+
+def job_digest(program: Program, device: str = "cpu", threads: int = 1) -> str:
+    """Train a digits program as two trainers would, with Muon, local steps, clipping and 4-bit vectors."""
+    settings = {
+        "optimizer": {"name": "muon", "lr": 1e-2} | SCHEDULE,
+        "local": {"steps": 2},
+        "codec": "int4",
+        "max_grad_norm": 0.1,
+        "steps": 5,
+    }
+    spec = make(**program.spec.model_dump() | settings)
+    model = FlatModel.of(replace(program, spec=spec), device, threads)
+    assert model.device == device
+    samples = Samples({"X": 16 * noise(0, 6400).reshape(100, 8, 8), "y": np.arange(100, dtype=np.int32) % 10})
+    sampler = Sampler(spec.seed, len(samples))
+    codec = CODECS[spec.codec]
+    state = TrainState.start(spec, model)
+    position = 0
+    for step in range(spec.steps):
+        model.load(state.parameters)
+        vectors = []
+        for share in SHARES:
+            ranges = [(position, position + share)]
+            position += share
+            computed = contribution(model, local_batch(spec, samples, sampler, ranges), step)
+            assert computed.vector.any()
+            vectors.append(quantize(computed.vector, codec, rounding_key(step, ranges)))
+        mean = weighted_mean(vectors, SHARES, [1.0] * len(SHARES))
+        state.apply(quantize(mean, codec, rounding_key(step)), state.sampler_state)
+    return state.digest().hex()
+
+
+if __name__ == "__main__":
+    folder = Path(sys.argv[1])
+    loaded = load_program(parse((folder / SPEC_FILE).read_bytes()), folder.iterdir())
+    sys.stdout.write(f"{updates_digest()} {job_digest(loaded)}\n")
