@@ -1,4 +1,4 @@
-"""Fixed-shape encoding of rows, for the built-in model families and for campaign items.
+"""Fixed-shape encoding of rows, for the `mlp` and `cnn` networks and for campaign items.
 
 Categories are one-hot encoded (all zeros if missing). A number column with missing values becomes the value, or the
 column's mean, followed by a missing-value indicator. Texts are zero-padded UTF-8 bytes, and images are resized. In a

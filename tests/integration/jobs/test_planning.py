@@ -267,13 +267,15 @@ def test_exporting_a_hostile_config_allocates_and_downloads_nothing(ipfs, draft,
             export.save_model(program, program.read_parameters(), tmp_path)
     else:
         export.save_model(program, program.read_parameters(), tmp_path)
-        assert "evil" not in (tmp_path / "config.json").read_text()
+        assert transformers.AutoConfig.from_pretrained(tmp_path)._attn_implementation is None
 
 
-def test_a_model_that_adapts_itself_to_its_input_is_refused_by_name(draft, tmp_path):
-    rope = {"rope_type": "dynamic", "factor": 8.0, "rope_theta": 100.0}
-    with pytest.raises(HydraError, match="rope"):
-        draft(str(save_model("llama", tmp_path / "model", rope_parameters=rope)), ANSWERS)
+def test_a_model_with_an_unsupported_operator_is_refused_by_name(draft, tmp_path):
+    folder = save_model("bert", tmp_path / "model")
+    (folder / "model.safetensors").unlink()
+    transformers.FNetConfig(hidden_size=16, num_hidden_layers=1, intermediate_size=16).save_pretrained(folder)
+    with pytest.raises(HydraError, match=r"exact arithmetic lacks \(modeling_fnet.py, line"):
+        draft(str(folder), TEXTS)
 
 
 def test_tokens_that_the_model_lacks_are_refused(ipfs, draft, tmp_path):

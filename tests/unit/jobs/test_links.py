@@ -11,7 +11,7 @@ from hydra_node.jobs.planning.options import InvalidRequestError, apply_override
 from hydra_node.training.config.spec import InvalidSpecError, TrainingSpec, parse
 from hydra_node.training.engine.compute import FlatModel
 from hydra_node.training.engine.profiler import is_overhead_bound, measure
-from hydra_node.training.optim.muon import Muon
+from hydra_node.training.optim.optimizers import Muon
 from tests.support.training.digits import digits_samples, digits_spec
 from tests.support.training.programs import digits_program
 

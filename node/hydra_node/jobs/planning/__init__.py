@@ -1,1 +1,1 @@
-"""The sponsor's path from a model and data to a calibrated spec with cost estimates."""
+"""The sponsor's path from a model and data to a traced program, its spec and its cost."""

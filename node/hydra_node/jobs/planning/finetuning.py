@@ -73,7 +73,9 @@ def draft(ipfs: IpfsClient, source: str, data: sharded.Dataset, options: Trainin
     if rows < len(data):
         # A few long documents may give many samples, although the split is less than one of them.
         share = held_out or (options.validation_split or 0) * len(data)
-        held_out, options = int(share * len(prepared) // rows), replace(options, epochs=1)
+        held_out = int(share * len(prepared) // rows)
+        if options.epochs:
+            options = replace(options, epochs=1)  # of the rows that were kept
     else:
         held_out = validation_size(options, defaults, len(prepared))
 
