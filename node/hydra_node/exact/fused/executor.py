@@ -11,7 +11,7 @@ from hydra_node.exact.fused.instructions import REGISTERS, SCRATCH_BYTES, VECTOR
 from hydra_node.exact.fused.planner import Input, PackedWeight, Place, Total
 from hydra_node.exact.graph import Array, Graph
 
-_OPERATIONS_PER_THREAD = 1 << 25  # about a millisecond, below which starting a thread does not pay
+OPERATIONS_PER_THREAD = 1 << 25  # about a millisecond, below which starting a thread does not pay
 
 
 class FusedExecutor(Executor):
@@ -36,7 +36,7 @@ class FusedExecutor(Executor):
                     buffers.append(totals[slot.name])
                 case PackedWeight():
                     buffers.append(self._pack(slot))
-        threads = min(self._threads, 1 + graph.operations // _OPERATIONS_PER_THREAD)
+        threads = min(self._threads, 1 + graph.operations // OPERATIONS_PER_THREAD)
         _run(plan.code, plan.instructions, buffers, threads)
 
     def _pack(self, weight: PackedWeight) -> Array:

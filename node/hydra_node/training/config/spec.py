@@ -43,7 +43,7 @@ class _OptimizerSpec(FrozenConfig):
 class SgdSpec(_OptimizerSpec):
     """SGD with momentum and L2 weight decay."""
 
-    name: Literal["sgd"]
+    name: Literal["sgd"] = "sgd"
     momentum: Fraction = 0.9
 
 
@@ -56,13 +56,13 @@ class _AdamWSpec(_OptimizerSpec):
 class AdamWSpec(_AdamWSpec):
     """Adam with decoupled weight decay."""
 
-    name: Literal["adamw"]
+    name: Literal["adamw"] = "adamw"
 
 
 class MuonSpec(_AdamWSpec):
     """Muon with `momentum` for hidden layer weights and AdamW for all other parameters."""
 
-    name: Literal["muon"]
+    name: Literal["muon"] = "muon"
     momentum: Fraction = 0.95
 
 
