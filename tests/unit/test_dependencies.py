@@ -12,8 +12,8 @@ from packaging.requirements import Requirement
 
 from tests.support.paths import ROOT
 
-NEVER_IMPORTED = {"coincurve", "onnx", "onnxscript"}
-"""eth-keys loads coincurve as a much faster signing backend, and torch.onnx.export loads the others."""
+NEVER_IMPORTED = {"coincurve"}
+"""eth-keys loads coincurve as a much faster signing backend."""
 OPTIONAL = {"ray"}
 """Optional dependencies, imported on demand."""
 
