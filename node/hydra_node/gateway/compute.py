@@ -3,15 +3,14 @@
 import asyncio
 import contextlib
 import secrets
-import threading
 from collections import Counter
 from collections.abc import AsyncIterator
-from concurrent.futures import CancelledError
 from dataclasses import dataclass, field
 from functools import lru_cache
 from pathlib import Path
 from typing import Any, NoReturn
 
+import msgspec
 from aiohttp import WSCloseCode, WSMsgType, web
 
 from hydra_node.chain.amounts import format_hydra, pluralize
@@ -19,7 +18,7 @@ from hydra_node.chain.bindings.events import Claimed
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.errors import HydraError
 from hydra_node.gateway import protocol
-from hydra_node.gateway.graph import GradientGraph, export_graph
+from hydra_node.gateway.download import Download, check_fits, prepare_download
 from hydra_node.gateway.ledger import BrowserId, Ledger, LedgerState, saved_ledgers
 from hydra_node.gateway.pool import Assignment, Browser, BrowserPool
 from hydra_node.gateway.server import client_subnet
@@ -28,21 +27,20 @@ from hydra_node.p2p.tasks import TaskOwner, race
 from hydra_node.p2p.transport.rate_limit import subnet_to_evict
 from hydra_node.trainer.posting import Reporter
 from hydra_node.training.config.deterrence import period_steps
-from hydra_node.training.config.spec import TrainingSpec, describe_model, parameter_count
-from hydra_node.training.engine.compute import cancellation_check
+from hydra_node.training.config.spec import TrainingSpec, describe_model
 from hydra_node.training.engine.workload import RemoteGradient
 from hydra_node.training.journal.payroll import Payroll, payroll_path
-from hydra_node.training.optim.optimizers import Vector
 
 MAX_BROWSERS = 256
 MAX_PER_SUBNET = 64
-BUFFER_BYTES = 2 << 30  # for all browsers' assignments, results and reference gradients
+BUFFER_BYTES = 2 << 30  # for all browsers' assignments and results
 HELLO_SECONDS = 20.0
 PING_SECONDS = 25.0  # proxies close idle sockets
 MIN_LINK_SPEED = 50_000  # bytes per second, below which a browser is disconnected
 ANSWER_SECONDS = 300.0  # in addition to the transfers
 REPORT_SECONDS = 20.0
 RECEIPT_JOBS = 20  # the latest ones, for which receipts are issued
+WRITE_BYTES = 1 << 16  # of a file at a time, so that a slow client holds little memory
 REJECTED = 4000  # a close code after which the page does not reconnect
 
 
@@ -69,7 +67,7 @@ class _Connection:
 
     subnet: str
     browser: Browser | None = None
-    outbox: asyncio.Queue[tuple[Assignment, Vector]] = field(default_factory=asyncio.Queue)
+    outbox: asyncio.Queue[Assignment] = field(default_factory=asyncio.Queue)
     answered: asyncio.Event = field(default_factory=asyncio.Event)
     reason: tuple[int, str] | None = None
     _closed: asyncio.Event = field(default_factory=asyncio.Event)
@@ -87,7 +85,7 @@ class _Connection:
 @dataclass(eq=False)
 class _Offer:
     job: Job
-    graph: GradientGraph
+    download: Download
     pool: BrowserPool
     connections: list[_Connection] = field(default_factory=list)
 
@@ -112,7 +110,7 @@ class ComputeService:
         address = "0x[0-9a-f]{40}"
         return [
             web.get("/compute/offer", self._describe),
-            web.get("/compute/files/{name}", self._file),
+            web.get("/compute/files/{name}", self._file, allow_head=False),
             web.get("/compute/socket/{job:[0-9]{1,18}}", self._socket),
             web.get(f"/compute/receipts/{{signer:{address}}}", self._receipts),
         ]
@@ -122,24 +120,7 @@ class ComputeService:
             raise BrowsersNotAdmittedError("the job does not admit browsers", remedy="train it with stake-and-train")
 
     async def prepare(self, job: Job) -> None:
-        self._report("exporting", f"job {job.job_id}: exporting the model for browsers", {"job": job.job_id})
-        await self._export(job)
-
-    async def _export(self, job: Job) -> GradientGraph:
-        canceled = threading.Event()
-
-        def check() -> None:
-            if canceled.is_set():
-                raise CancelledError
-
-        def export() -> GradientGraph:
-            cancellation_check.set(check)  # in this thread's copy of the context
-            return export_graph(job.task, job.samples, self._folder / f"job-{job.job_id}" / "browsers")
-
-        try:
-            return await asyncio.to_thread(export)
-        finally:
-            canceled.set()
+        await asyncio.to_thread(check_fits, job.program)
 
     @contextlib.asynccontextmanager
     async def serving(self, job: Job) -> AsyncIterator[RemoteGradient]:
@@ -148,8 +129,10 @@ class ComputeService:
         terms = Payroll(commission=options.commission, deposit=min(deposit, spec.steps * spec.global_batch))
         path = payroll_path(self._folder, job.job_id)
         ledger = await asyncio.to_thread(Ledger, path, terms, job.terms.rate_per_sample, options.check_rate)
-        offer = self._offer = _Offer(job, await self._export(job), BrowserPool(spec, ledger))
-        (tasks := TaskOwner()).start(self._report_progress(offer))
+        download = await asyncio.to_thread(prepare_download, job.program)
+        offer = self._offer = _Offer(job, download, BrowserPool(spec, ledger))
+        tasks = TaskOwner()
+        tasks.start(self._report_progress(offer))
         try:
             yield offer.pool.gradient
         finally:
@@ -182,14 +165,22 @@ class ComputeService:
                 "model": describe_model(job.spec),
                 "wei_per_sample": str(payroll.pay(1, job.terms.rate_per_sample)),
                 "commission": payroll.commission,
-                "manifest": offer.graph.manifest,
+                "summary": msgspec.to_builtins(offer.download.summary),
             }
         )
 
     async def _file(self, request: web.Request) -> web.StreamResponse:
-        if self._offer is None or (path := self._offer.graph.files.get(request.match_info["name"])) is None:
+        name = request.match_info["name"]
+        if self._offer is None or name not in self._offer.download.parts:
             raise web.HTTPNotFound(text="The gateway no longer offers this model.")
-        return web.FileResponse(path, headers={"Content-Type": "application/octet-stream"})
+        part = self._offer.download.parts[name]
+        response = web.StreamResponse(headers={"Content-Type": "application/octet-stream"})
+        response.content_length = len(part)
+        with contextlib.suppress(ConnectionError):
+            await response.prepare(request)
+            for start in range(0, len(part), WRITE_BYTES):
+                await response.write(part[start : start + WRITE_BYTES])
+        return response
 
     async def _receipts(self, request: web.Request) -> web.StreamResponse:
         return web.json_response(await asyncio.to_thread(self._receipts_of, request.match_info["signer"]))
@@ -215,7 +206,7 @@ class ComputeService:
     async def _socket(self, request: web.Request) -> web.StreamResponse:
         if (offer := self._offer) is None or offer.job.job_id != int(request.match_info["job"]):
             raise web.HTTPNotFound(text="The gateway no longer offers this job.")
-        size = protocol.result_bytes(parameter_count(offer.job.spec))
+        size = protocol.result_bytes(offer.job.spec.parameters)
         limit = max(size, protocol.MAX_HELLO_BYTES) + 1
         socket = web.WebSocketResponse(timeout=1.0, max_msg_size=limit, compress=False)
         connection = _admit(offer, client_subnet(request), min(MAX_BROWSERS, max(1, BUFFER_BYTES // (4 * size))))
@@ -251,33 +242,36 @@ class ComputeService:
             return REJECTED, "This key returned a wrong result." if banned else "This job takes no more keys from here."
         browser = connection.browser = _browser(identity, connection)
         pool.connect(browser)
-        session, size = protocol.session(gateway, job_id, nonce, identity.payout), parameter_count(offer.job.spec)
+        session, size = protocol.session(gateway, job_id, nonce, identity.payout), offer.job.spec.parameters
 
         async def read() -> tuple[int, str]:
             while (message := await socket.receive()).type is WSMsgType.BINARY:
                 if (assignment := browser.assignment) is None or browser.result is not None:
                     raise protocol.InvalidMessageError("the result answers no assignment")
                 expected = session, identity.signer, assignment.number, size
-                pool.deliver(browser, *await asyncio.to_thread(protocol.read_result, message.data, *expected))
+                pool.deliver(browser, await asyncio.to_thread(protocol.read_result, message.data, *expected))
                 connection.answered.set()
             return WSCloseCode.OK, ""
 
-        return await race(read(), _write(offer.graph, connection, socket), connection.closing())
+        return await race(read(), _write(connection, socket), connection.closing())
 
 
-async def _write(graph: GradientGraph, connection: _Connection, socket: web.WebSocketResponse) -> NoReturn:
+async def _write(connection: _Connection, socket: web.WebSocketResponse) -> NoReturn:
     """Send assignments, and pings in between. Raises TimeoutError if one is not answered."""
+    known_parameters = None
     while True:
         try:
             async with asyncio.timeout(PING_SECONDS):
-                (number, samples, *_), parameters = await connection.outbox.get()
+                number, batch, parameters, _ = await connection.outbox.get()
         except TimeoutError:
             await socket.ping()
             continue
-        encoded = await asyncio.to_thread(graph.encode, samples)
+        new_parameters = None if parameters is known_parameters else parameters
+        known_parameters = parameters
+        message = await asyncio.to_thread(protocol.assignment_message, number, batch, new_parameters)
         connection.answered.clear()
-        async with asyncio.timeout(ANSWER_SECONDS + (len(encoded) + 2 * parameters.nbytes) / MIN_LINK_SPEED):
-            await socket.send_bytes(protocol.assignment_message(number, len(samples), parameters, encoded))
+        async with asyncio.timeout(ANSWER_SECONDS + (len(message) + parameters.nbytes) / MIN_LINK_SPEED):
+            await socket.send_bytes(message)
             await connection.answered.wait()
 
 
@@ -287,7 +281,7 @@ def _browser(identity: BrowserId, connection: _Connection) -> Browser:
     return Browser(
         identity,
         connection.subnet,
-        send=lambda *work: call(connection.outbox.put_nowait, work),
+        send=lambda assignment: call(connection.outbox.put_nowait, assignment),
         reject=lambda reason: call(connection.close, REJECTED, reason),
     )
 

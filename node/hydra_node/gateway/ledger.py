@@ -34,7 +34,6 @@ class BrowserAccount(msgspec.Struct):
     held: int = 0
     forfeited: int = 0
     streak: int = 0
-    warned: bool = False
     banned: bool = False
 
 
@@ -116,14 +115,6 @@ class Ledger:
         """Move a browser that has not answered toward probation, without touching its pay."""
         if account := self.state.accounts.get(browser):
             account.streak //= 2
-
-    def warn(self, browser: BrowserId) -> bool:
-        """Restart the probation for an inconclusive result. Return False if it was trusted and had been warned."""
-        if account := self.state.accounts.get(browser):
-            if (trusted := self.is_trusted(browser)) and account.warned:
-                return False
-            account.streak, account.warned = 0, account.warned or trusted
-        return True
 
     def ban(self, browser: BrowserId) -> None:
         """Forfeit a liar's unsettled pay. One without any needs no record, since new keys are free."""

@@ -4,8 +4,8 @@ The gateway opens a WebSocket with a nonce, and the browser answers with a signe
 results alternate. Signatures are EIP-191 personal messages, and numbers are little-endian.
 """
 
+import gzip
 import hashlib
-import math
 import struct
 from typing import Annotated
 
@@ -16,12 +16,12 @@ from hydra_node.chain.wallet.signatures import recover_signer
 from hydra_node.errors import HydraError
 from hydra_node.gateway.ledger import BrowserId
 from hydra_node.training.engine.compute import Gradient
+from hydra_node.training.engine.program import MicroBatch
 from hydra_node.training.optim.optimizers import Vector
 
 MAX_HELLO_BYTES = 512
-MAX_LOSS = 1e4  # the loss is not checked, and only shown in the job's curves
-_ASSIGNMENT = struct.Struct("<II")  # number and sample count, followed by the parameters and the samples
-_RESULT = struct.Struct("<Iff65s3x")  # number, loss, seconds and signature, followed by the gradient
+_ASSIGNMENT = struct.Struct("<III")  # number, samples and parameter count; then the parameters and the micro-batch
+_RESULT = struct.Struct("<I65s3x")  # number and signature; then the gradient and the loss, in float32
 
 
 class InvalidMessageError(HydraError):
@@ -53,18 +53,36 @@ def read_hello(data: str, gateway: str, job_id: int, nonce: str) -> BrowserId:
     return BrowserId(signer.lower(), hello.payout)
 
 
-def assignment_message(number: int, count: int, parameters: Vector, samples: bytes) -> bytes:
-    """Return an assignment of `count` encoded samples."""
-    return b"".join((_ASSIGNMENT.pack(number, count), parameters.astype("<f4", copy=False).data, samples))
+def encode_micro_batch(batch: MicroBatch) -> bytes:
+    """Return gzip of: a header's length (uint32), the JSON header, and the elements of each tensor that it lists."""
+    tensors = [(name, tensor.dtype.name, tensor.shape) for name, tensor in batch.inputs.items()]
+    header = msgspec.json.encode({"bucket": batch.bucket, "tensors": tensors})
+    elements = b"".join(tensor.tobytes() for tensor in batch.inputs.values())
+    return gzip.compress(len(header).to_bytes(4, "little") + header + elements, compresslevel=1, mtime=0)
+
+
+def assignment_message(number: int, batch: MicroBatch, parameters: Vector | None) -> bytes:
+    """Return an assignment. Without `parameters`, the browser keeps those of its previous one."""
+    if parameters is None:
+        parameters = np.zeros(0, np.float32)
+    header = _ASSIGNMENT.pack(number, batch.samples, len(parameters))
+    return b"".join((header, parameters.data, encode_micro_batch(batch)))
 
 
 def result_bytes(parameters: int) -> int:
     """Return the size of a result for a model with this many trainable parameters."""
-    return _RESULT.size + 4 * parameters
+    return _RESULT.size + 4 * (parameters + 1)
 
 
-def read_result(data: bytes, text: str, signer: str, number: int, parameters: int) -> tuple[Gradient, float]:
-    """Return the gradient and the claimed seconds of a result.
+def result_digest(result: Gradient) -> str:
+    """Return the SHA-256 of a gradient and its loss. A browser signs it, and the gateway compares it with its own."""
+    digest = hashlib.sha256(result.vector.data)
+    digest.update(np.float32(result.loss).tobytes())
+    return f"0x{digest.hexdigest()}"
+
+
+def read_result(data: bytes, text: str, signer: str, number: int, parameters: int) -> Gradient:
+    """Return the gradient and the loss in a result.
 
     Args:
         data: The message.
@@ -78,12 +96,13 @@ def read_result(data: bytes, text: str, signer: str, number: int, parameters: in
     """
     if len(data) != result_bytes(parameters):
         raise InvalidMessageError(f"a result has {len(data)} bytes", expected=str(result_bytes(parameters)))
-    (answered, loss, seconds, signature), vector = _RESULT.unpack_from(data), memoryview(data)[_RESULT.size :]
-    signed = f"{text}:{number}:0x{hashlib.sha256(vector).hexdigest()}"
+    answered, signature = _RESULT.unpack_from(data)
+    values = np.frombuffer(data, np.float32, offset=_RESULT.size)
+    result = Gradient(values[:-1], float(values[-1]))
+    signed = f"{text}:{number}:{result_digest(result)}"
     if answered != number or (recover_signer(signed.encode(), signature) or "").lower() != signer:
         raise InvalidMessageError("the result is not this browser's signed answer to its assignment")
-    gradient = Gradient(np.frombuffer(vector, "<f4"), loss if 0 <= loss <= MAX_LOSS else 0.0)
-    return gradient, seconds if math.isfinite(seconds) else 0.0
+    return result
 
 
 def receipt(escrow: str, job_id: int, browser: BrowserId, samples: int, wei: int) -> str:

@@ -86,7 +86,7 @@ class Gateway:
         self._public = urlsplit(public_url.lower()).netloc
         self._sockets: dict[socket.socket, str] = {}  # with their subnets, oldest first
         self._silent: set[web.RequestHandler] = set()  # connections that have not sent a request yet
-        found = {path.relative_to(STATIC).as_posix().removesuffix(".gz"): path for path in STATIC.rglob("*")}
+        found = {path.relative_to(STATIC).as_posix(): path for path in STATIC.rglob("*")}
         self._files = {name: path for name, path in found.items() if Path(name).suffix in _TYPES}
         self._app = web.Application(client_max_size=MAX_BODY_BYTES, middlewares=[self._check])
         self._app[_BEHIND_PROXY] = behind_proxy
@@ -179,8 +179,7 @@ class Gateway:
         name = request.match_info.get("name", "index.html")
         if (path := self._files.get(name)) is None:
             raise web.HTTPNotFound(text="Page not found.")
-        encoding = {"Content-Encoding": "gzip"} if path.suffix == ".gz" else {}
-        return web.FileResponse(path, headers={"Content-Type": _TYPES[Path(name).suffix], **encoding})
+        return web.FileResponse(path, headers={"Content-Type": _TYPES[path.suffix]})
 
 
 async def _add_headers(_request: web.Request, response: web.StreamResponse) -> None:

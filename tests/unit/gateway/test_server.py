@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import datetime
-import gzip
 import itertools
 import ssl
 from collections.abc import AsyncIterator
@@ -84,7 +83,7 @@ async def test_other_sites_are_rejected() -> None:
 
 
 async def test_only_static_files_are_served(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    (tmp_path / "a.wasm.gz").write_bytes(gzip.compress(b"code"))
+    (tmp_path / "a.wasm").write_bytes(b"code")
     (tmp_path / "b.py").touch()
     monkeypatch.setattr(server, "STATIC", tmp_path)
     async with serving() as (http, _):

@@ -7,7 +7,7 @@ import { pageKey, payoutAddress } from "./wallet.js";
 const POLL_MS = 4000;
 const RECEIPTS = "hydra-receipts";
 const MEMORY_SHARE = 0.4; // of the device's memory that a tab can expect
-const MAX_MEMORY = 2 ** 31; // assumed where the browser does not tell, and the most that Wasm gets on phones
+const ASSUMED_MEMORY = 2 ** 31; // for a tab, where the browser does not tell
 
 const size = (bytes) => (bytes < 1e6 ? `${Math.ceil(bytes / 1e3)} kB` : `${(bytes / 1e6).toLocaleString(undefined, { maximumFractionDigits: 1 })} MB`);
 const plural = (count) => `${count.toLocaleString()} sample${count === 1 ? "" : "s"}`;
@@ -63,15 +63,15 @@ function pauseReason() {
 
 function obstacle() {
   if (!(globalThis.WebAssembly && globalThis.Worker && globalThis.DecompressionStream)) return "This browser is too old to compute.";
-  const available = Math.min(MAX_MEMORY, MEMORY_SHARE * 2 ** 30 * (navigator.deviceMemory ?? Infinity));
-  const needed = offer.manifest.memory_bytes;
+  const available = navigator.deviceMemory ? MEMORY_SHARE * 2 ** 30 * navigator.deviceMemory : ASSUMED_MEMORY;
+  const needed = offer.summary.memory_bytes;
   return needed > available ? `This job is too large for this device: it needs about ${size(needed)} of memory, and ${size(available)} are available.` : "";
 }
 
 /** Bring the worker and the display in line with the offer, the button, the wallet and the device's state. */
 async function update() {
   const [key, payout] = [await pageKey(), payoutAddress().toLowerCase()];
-  const blocked = offer ? obstacle() : offer === null ? "No job is ready for browsers. A new one appears here by itself; preparing it takes the gateway a few minutes." : "Looking for a job …";
+  const blocked = offer ? obstacle() : offer === null ? "No job is ready for browsers. A new one appears here by itself." : "Looking for a job …";
   const [runs, paused] = [wanted && !blocked, pauseReason()];
   if (worker && !(runs && identity === `${offer.job} ${key} ${payout}`)) {
     worker.terminate();
@@ -97,7 +97,7 @@ async function update() {
 
 function onReport({ state, loaded, count, bytes, reason }) {
   progress.hidden = state !== "loading";
-  if (state === "loading") return void (progress.value = loaded / (offer?.manifest.download_bytes ?? Infinity));
+  if (state === "loading") return void (progress.value = loaded / (offer?.summary.download_bytes ?? Infinity));
   if (state === "computed") {
     [samples, traffic] = [samples + count, traffic + bytes];
     totals.textContent = `${plural(samples)} computed in this tab, with ${size(traffic)} of traffic.`;
@@ -146,7 +146,7 @@ async function poll() {
 function showOffer() {
   const facts = offer ? [
     ["Model", offer.model],
-    ["Download", `${size(offer.manifest.download_bytes)} once, then ${size(8 * offer.manifest.parameters)} plus the samples in each step`],
+    ["Download", `${size(offer.summary.download_bytes)} once, then up to ${size(8 * offer.summary.parameters)} plus the data for every ${plural(offer.summary.micro_batch)}`],
     ["Pay", `${hydra(offer.wei_per_sample)} per sample, after a commission of ${offer.commission / 100}%`],
   ] : [];
   details.replaceChildren(...facts.flatMap(([name, text]) => [h("dt", {}, name), h("dd", {}, text)]));

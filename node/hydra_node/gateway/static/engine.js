@@ -1,107 +1,119 @@
-// Computes gradients with onnxruntime-web (WebAssembly, one thread) from the output of gateway/graph.py.
+// Downloads a job's program, as gateway/download.py describes it, and computes the gradients of its micro-batches.
 
-import { InferenceSession, Tensor, bytesToHex, createStore, delMany, env, get, keys, set, sha256 } from "./vendor/ort.js";
-
-const ARRAYS = { float32: Float32Array, int64: BigInt64Array };
+import { ARRAYS, Interpreter } from "./exact/interpreter.js";
+import { selfTest } from "./exact/self_test.js";
+import { sizeOf } from "./exact/view.js";
+import { createStore, delMany, get, keys, set } from "./vendor/idb-keyval.js";
+import { sha256 } from "./vendor/viem.js";
 
 /**
- * Download the runtime and a job's model, or read them from the cache, and prepare them.
+ * Check this device's arithmetic, and then download a job's program or read it from the cache.
  *
- * @param {object} manifest `GradientGraph.manifest`.
- * @param {string} base The URL prefix of `GradientGraph.files`.
- * @param {(loadedBytes: number) => void} onProgress Counts up to `manifest.download_bytes`, including cached files.
- * @returns {Promise<{gradient: Function, release: Function}>} Rejects if a download fails or is corrupt.
+ * @param {object} summary `Download.summary`.
+ * @param {string} base The URL prefix of `Download.parts`.
+ * @param {(loadedBytes: number) => void} onProgress Counts up to `summary.download_bytes`, including cached parts.
+ * @returns {Promise<{gradient: Function}>} Rejects if the self-test fails, or a download fails or is corrupt.
  */
-export async function loadEngine(manifest, base, onProgress = () => {}) {
-  const wanted = new Set([...manifest.runtime, ...manifest.model].map((part) => part.name));
-  const store = createStore("hydra-engine", "files");
-  await cached(async () => delMany((await keys(store)).filter((name) => !wanted.has(name)), store));
+export async function loadEngine(summary, base, onProgress = () => {}) {
+  const files = new Files(base, onProgress);
+  const contents = await files.readJson(summary.contents);
+  const wasm = await (await fetch(new URL("./vendor/matmul.wasm", import.meta.url))).arrayBuffer();
+  selfTest(await Interpreter.create(wasm), await files.readJson(contents.vectors), sha256);
 
-  let loaded = 0;
-  async function load(part) {
-    let bytes = await cached(() => get(part.name, store));
-    if (!isIntact(part, bytes)) {
-      bytes = await download(base + part.name, part.bytes, (count) => onProgress(loaded + count));
-      if (!isIntact(part, bytes)) throw new Error("A model file arrived damaged. Try again.");
-      await cached(() => set(part.name, bytes, store));
-    }
-    onProgress((loaded += part.bytes));
-    return gunzip(bytes);
-  }
+  const tensors = Object.entries(contents.frozen);
+  await files.keepOnly([summary.contents, contents.vectors, ...Object.values(contents.graphs), ...tensors.map(([, each]) => each.file)]);
+  const graphs = new Map();
+  for (const [bucket, file] of Object.entries(contents.graphs)) graphs.set(Number(bucket), await files.readJson(file));
+  const frozen = new Map();
+  for (const [name, { dtype, file }] of tensors) frozen.set(name, new ARRAYS[dtype]((await files.read(file)).buffer));
+  const interpreter = await Interpreter.create(wasm, frozen);
 
-  env.wasm.numThreads = 1;
-  env.wasm.wasmBinary = await load(manifest.runtime[0]);
-  const model = new Uint8Array(manifest.model_bytes);
-  let offset = 0;
-  for (const part of manifest.model) {
-    const bytes = await load(part);
-    model.set(bytes, offset);
-    offset += bytes.length;
-  }
-  return engine(await InferenceSession.create(model, { logSeverityLevel: 3 }), manifest.parameters);
-}
-
-// Apart from loadEngine, so that the closures do not keep the model file alive.
-function engine(session, size) {
   return {
-    /** Return the mean {gradient, loss} of the output of `GradientGraph.encode`. One call at a time. */
-    async gradient(parameters, batch) {
-      const { divisor, microBatches } = decode(await gunzip(batch));
-      const gradient = new Float32Array(size);
-      let loss = 0;
-      for (const inputs of microBatches) {
-        const outputs = await session.run({ ...inputs, parameters: new Tensor("float32", parameters, [size]) });
-        const sum = outputs.gradient.data;
-        for (let i = 0; i < size; i++) gradient[i] += sum[i] / divisor;
-        loss += outputs.loss.data[0] / divisor;
-        for (const output of Object.values(outputs)) output.dispose();
+    /**
+     * Return a micro-batch's flat gradient, followed by its loss.
+     *
+     * @param {Float32Array} parameters The flat trainable weights.
+     * @param {Uint8Array} encoded The result of `protocol.encode_micro_batch`.
+     */
+    async gradient(parameters, encoded) {
+      const { bucket, inputs } = decodeMicroBatch(await gunzip(encoded));
+      const result = new Float32Array(parameters.length + 1);
+      const totals = new Map([["loss", result.subarray(-1)]]);
+      let start = 0;
+      for (const [name, size] of contents.parameters) {
+        inputs.set(`state/${name}`, parameters.subarray(start, start + size));
+        totals.set(`gradient/${name}`, result.subarray(start, start + size));
+        start += size;
       }
-      return { gradient, loss };
+      interpreter.accumulate(graphs.get(bucket), inputs, totals);
+      return result;
     },
-    /** Free the model. */
-    release: () => session.release(),
   };
 }
 
-function decode(bytes) {
-  let offset = 0;
-  const take = (count) => bytes.slice(offset, (offset += count)); // a copy, and therefore aligned
-  const { divisor, inputs } = JSON.parse(new TextDecoder().decode(take(new Uint32Array(take(4).buffer)[0])));
-  const microBatches = inputs.features.shapes.map(() => ({}));
-  for (const [name, { type, shapes, entries }] of Object.entries(inputs)) {
-    const Values = ARRAYS[type];
-    const read = (count) => new Values(take(count * Values.BYTES_PER_ELEMENT).buffer);
-    const sizes = shapes.map((shape) => shape.reduce((a, b) => a * b));
-    const count = sizes.reduce((a, b) => a + b);
-    const values = entries ? new Values(count) : read(count);
-    if (entries) {
-      const [table, low, high] = [read(entries), take(count), entries > 256 ? take(count) : new Uint8Array(count)];
-      for (let i = 0; i < count; i++) values[i] = table[low[i] | (high[i] << 8)];
-    }
+function decodeMicroBatch(bytes) {
+  let start = 4 + new DataView(bytes.buffer).getUint32(0, true);
+  const { bucket, tensors } = JSON.parse(new TextDecoder().decode(bytes.subarray(4, start)));
+  const inputs = new Map();
+  for (const [name, dtype, shape] of tensors) {
+    const end = start + 4 * sizeOf(shape);
+    inputs.set(name, new ARRAYS[dtype](bytes.buffer.slice(start, end)));
+    start = end;
+  }
+  return { bucket, inputs };
+}
+
+/** Reads files, each a list of parts that are named by their SHA-256, from IndexedDB or else from the gateway. */
+class Files {
+  #store = createStore("hydra-engine", "files");
+  #loaded = 0;
+  #base;
+  #onProgress;
+
+  constructor(base, onProgress) {
+    this.#base = base;
+    this.#onProgress = onProgress;
+  }
+
+  async read(parts) {
+    const bytes = new Uint8Array(parts.reduce((size, part) => size + part.size, 0));
     let start = 0;
-    shapes.forEach((shape, index) => {
-      microBatches[index][name] = new Tensor(type, values.subarray(start, (start += sizes[index])), shape);
+    for (const part of parts) {
+      bytes.set(await this.#readPart(part), start);
+      start += part.size;
+      this.#loaded += part.size;
+      this.#onProgress(this.#loaded);
+    }
+    return bytes;
+  }
+
+  async readJson(parts) {
+    return JSON.parse(new TextDecoder().decode(await gunzip(await this.read(parts))));
+  }
+
+  /** Remove everything but these files from the cache. */
+  async keepOnly(files) {
+    const wanted = new Set(files.flat().map((part) => part.name));
+    await cached(async () => {
+      const stored = await keys(this.#store);
+      await delMany(stored.filter((name) => !wanted.has(name)), this.#store);
     });
   }
-  return { divisor, microBatches };
-}
 
-async function download(url, size, onProgress) {
-  const response = await fetch(url, { cache: "no-store" }); // IndexedDB already keeps a copy
-  if (!response.ok) throw new Error(`The gateway did not send a model file (HTTP ${response.status}). Try again.`);
-  const reader = response.body.getReader();
-  const bytes = new Uint8Array(size);
-  for (let offset = 0; ; ) {
-    const { done, value } = await reader.read();
-    if (done) return bytes;
-    if (offset + value.length > size) return reader.cancel();
-    bytes.set(value, offset);
-    onProgress((offset += value.length));
+  async #readPart({ name }) {
+    const stored = await cached(() => get(name, this.#store));
+    if (isIntact(name, stored)) return stored;
+    const response = await fetch(this.#base + name, { cache: "no-store" }); // IndexedDB already keeps a copy
+    if (!response.ok) throw new Error(`The gateway did not send a model file (HTTP ${response.status}). Try again.`);
+    const bytes = new Uint8Array(await response.arrayBuffer());
+    if (!isIntact(name, bytes)) throw new Error("A model file arrived damaged. Try again.");
+    await cached(() => set(name, bytes, this.#store));
+    return bytes;
   }
 }
 
-function isIntact(part, bytes) {
-  return bytes instanceof Uint8Array && part.name.startsWith(bytesToHex(sha256(bytes)));
+function isIntact(name, bytes) {
+  return bytes instanceof Uint8Array && sha256(bytes) === `0x${name}`;
 }
 
 // Private windows and full disks refuse storage, which only costs a download next time.

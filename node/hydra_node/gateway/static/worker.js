@@ -3,15 +3,15 @@
 import { loadEngine } from "./engine.js";
 import { hexToBytes, privateKeyToAccount, sha256 } from "./vendor/viem.js";
 
-const ASSIGNMENT_HEADER = 8;
-const RESULT_HEADER = 80;
+const ASSIGNMENT_HEADER = 12;
+const RESULT_HEADER = 72;
 const REJECTED = 4000; // a close code after which reconnecting is pointless
 const MAX_RETRY_MS = 15_000;
 
-let engine, offer, account, payout, socket, retry;
+let engine, offer, account, payout, socket, retry, parameters;
 let paused = false;
 let failures = 0;
-let queue = Promise.resolve(); // the engine runs one batch at a time, also across connections
+let queue = Promise.resolve(); // the engine runs one micro-batch at a time, also across connections
 
 const report = (state, more) => postMessage({ state, ...more });
 const fail = (error) => report("failed", { reason: error.message ?? String(error) });
@@ -22,7 +22,7 @@ onmessage = async ({ data }) => {
     if (data.offer) {
       ({ offer, payout } = data);
       account = privateKeyToAccount(data.key);
-      engine = await loadEngine(offer.manifest, "/compute/files/", (loaded) => report("loading", { loaded }));
+      engine = await loadEngine(offer.summary, "/compute/files/", (loaded) => report("loading", { loaded }));
     }
     if (paused) disconnect();
     else if (engine && !socket) connect();
@@ -68,20 +68,15 @@ function connect() {
 
 async function answer(buffer, session) {
   const header = new DataView(buffer);
-  const [number, count] = [header.getUint32(0, true), header.getUint32(4, true)];
-  const parameters = new Float32Array(buffer, ASSIGNMENT_HEADER, offer.manifest.parameters);
-  const started = performance.now();
-  const { gradient, loss } = await engine.gradient(parameters, new Uint8Array(buffer, ASSIGNMENT_HEADER + parameters.byteLength));
-  const seconds = (performance.now() - started) / 1000;
+  const [number, count, size] = [0, 4, 8].map((offset) => header.getUint32(offset, true));
+  if (size > 0) parameters = new Float32Array(buffer, ASSIGNMENT_HEADER, size); // they come once in each step
+  const result = await engine.gradient(parameters, new Uint8Array(buffer, ASSIGNMENT_HEADER + 4 * size));
 
-  const message = new Uint8Array(RESULT_HEADER + gradient.byteLength);
-  new Float32Array(message.buffer, RESULT_HEADER).set(gradient);
+  const message = new Uint8Array(RESULT_HEADER + result.byteLength);
+  message.set(new Uint8Array(result.buffer), RESULT_HEADER); // as bytes, which keeps the bits of NaN
   const signature = await account.signMessage({ message: `${session}:${number}:${sha256(message.subarray(RESULT_HEADER))}` });
-  const view = new DataView(message.buffer);
-  view.setUint32(0, number, true);
-  view.setFloat32(4, loss, true);
-  view.setFloat32(8, seconds, true);
-  message.set(hexToBytes(signature), 12);
+  new DataView(message.buffer).setUint32(0, number, true);
+  message.set(hexToBytes(signature), 4);
   report("computed", { count, bytes: buffer.byteLength + message.length });
   return message;
 }
