@@ -1,39 +1,44 @@
 """The gateway's engine.js in a Web Worker of real Chromium, on an insecure origin like that of a LAN."""
 
-import base64
 import contextlib
+import mimetypes
 import threading
 from collections.abc import Iterator
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
-from pathlib import Path
+from typing import Any
 
-import numpy as np
-from playwright.sync_api import sync_playwright
+import msgspec
+from playwright.sync_api import Page, sync_playwright
 
-from hydra_node import gateway
-from hydra_node.gateway.graph import GradientGraph
-from hydra_node.training.engine.compute import Gradient
+from hydra_node.gateway.download import Download
+from hydra_node.gateway.protocol import encode_micro_batch
+from hydra_node.gateway.server import STATIC
+from hydra_node.training.engine.program import MicroBatch
+from hydra_node.training.optim.optimizers import Vector
 
-STATIC = Path(gateway.__file__).parent / "static"
 POLICY = "default-src 'self'; script-src 'self' 'wasm-unsafe-eval'"
 WORKER = b"""
 import { loadEngine } from "/static/engine.js";
-const read = async (url) => (await fetch(url)).arrayBuffer();
+import { sha256 } from "/static/vendor/viem.js";
+const read = async (url) => (await fetch(url, { cache: "no-store" })).arrayBuffer();
 const memories = [];
-WebAssembly.Memory = class extends WebAssembly.Memory {
-  constructor(options) { super(options); memories.push(this); }
+const { instantiate } = WebAssembly;
+WebAssembly.instantiate = async (...values) => {
+  const made = await instantiate(...values);
+  memories.push(made.instance.exports.memory);
+  return made;
 };
 let engine, inputs, result;
 const calls = {
-  async load(manifest, storage) {
+  async load(summary, storage) {
     if (!storage) indexedDB.open = () => { throw new DOMException("refused", "SecurityError"); };
     const progress = [];
-    engine = await loadEngine(manifest, "/files/", (bytes) => progress.push(bytes));
+    engine = await loadEngine(summary, "/files/", (bytes) => progress.push(bytes));
     return progress;
   },
   async prepare() { inputs = [new Float32Array(await read("/parameters")), new Uint8Array(await read("/batch"))]; },
   async run(times) { while (times--) result = await engine.gradient(...inputs); },
-  result: () => [new FileReaderSync().readAsDataURL(new Blob([result.gradient])).split(",")[1], result.loss],
+  digest: () => sha256(new Uint8Array(result.buffer)),
   memory: () => memories.reduce((sum, each) => sum + each.buffer.byteLength, 0),
 };
 onmessage = async ({ data: [name, ...values] }) => {
@@ -51,34 +56,41 @@ CALL = """(message) => new Promise((resolve, reject) => {
 class BrowserEngine:
     """Drives the worker. `served` maps paths to responses, and `downloads` lists the model files requested."""
 
-    def __init__(self, page, served: dict[str, bytes], downloads: list[str]) -> None:
-        self.page, self.served, self.downloads = page, served, downloads
+    def __init__(self, page: Page, served: dict[str, Any], downloads: list[str]) -> None:
+        self.page = page
+        self.served = served
+        self.downloads = downloads
 
-    def call(self, *message):
+    def call(self, *message: object) -> Any:
         return self.page.evaluate(CALL, list(message))
 
-    def load(self, graph: GradientGraph, *, storage: bool = True) -> list[int]:
-        """Load a graph in a new worker, and return the progress reports."""
-        self.graph = graph
+    def load(self, download: Download, *, storage: bool = True) -> list[int]:
+        """Load a program in a new worker, and return the progress reports."""
         self.page.reload()
         self.downloads.clear()
-        self.served.update({f"/files/{name}": path.read_bytes() for name, path in graph.files.items()})
-        return self.call("load", graph.manifest, storage)
+        for path in [path for path in self.served if path.startswith("/files/")]:
+            del self.served[path]
+        self.served.update({f"/files/{name}": part for name, part in download.parts.items()})
+        return list(self.call("load", msgspec.to_builtins(download.summary), storage))
 
-    def gradient(self, parameters, samples) -> Gradient:
-        """Compute a gradient. `call("run", n)` then repeats it n times."""
-        self.served.update({"/parameters": parameters.tobytes(), "/batch": self.graph.encode(samples)})
+    def prepare(self, parameters: Vector, batch: MicroBatch) -> None:
+        """Send the inputs of a gradient. `call("run", n)` then computes it n times."""
+        self.served.update({"/parameters": parameters.tobytes(), "/batch": encode_micro_batch(batch)})
         self.call("prepare")
+
+    def digest(self, parameters: Vector, batch: MicroBatch) -> str:
+        """Compute a micro-batch's gradient, and return its `protocol.result_digest`."""
+        self.prepare(parameters, batch)
         self.call("run", 1)
-        vector, loss = self.call("result")
-        return Gradient(np.frombuffer(base64.b64decode(vector), np.float32), loss)
+        return str(self.call("digest"))
 
 
 @contextlib.contextmanager
 def browser_engine(chromium: str) -> Iterator[BrowserEngine]:
     """Start a web server and the Chromium at the given path."""
-    served = {"/": b"<!doctype html>", "/worker.js": WORKER}
-    served |= {f"/static/{name}": (STATIC / name).read_bytes() for name in ("engine.js", "vendor/ort.js")}
+    served: dict[str, Any] = {"/": b"<!doctype html>", "/worker.js": WORKER}
+    for path in STATIC.rglob("*.*"):
+        served[f"/static/{path.relative_to(STATIC).as_posix()}"] = path.read_bytes()
     downloads: list[str] = []
 
     class Handler(BaseHTTPRequestHandler):
@@ -86,12 +98,12 @@ def browser_engine(chromium: str) -> Iterator[BrowserEngine]:
             if self.path.startswith("/files/"):
                 downloads.append(self.path.removeprefix("/files/"))
             self.send_response(200 if self.path in served else 404)
-            self.send_header("Content-Type", "text/javascript" if self.path.endswith(".js") else "text/html")
+            self.send_header("Content-Type", mimetypes.guess_type(self.path)[0] or "text/html")
             self.send_header("Content-Security-Policy", POLICY)
             self.end_headers()
             self.wfile.write(served.get(self.path, b""))
 
-        def log_message(self, *_) -> None:
+        def log_message(self, *_: object) -> None:
             pass
 
     flags = ["--no-sandbox", "--disable-gpu", "--disable-background-networking", "--no-proxy-server"]

@@ -98,7 +98,7 @@ def prepare_download(program: Program) -> Download:
         parameters=[(parameter.name, parameter.size) for parameter in program.manifest.parameters],
         graphs={bucket: add_json(graphs.gradient.to_bytes()) for bucket, graphs in program.graphs.items()},
         frozen=frozen,
-        vectors=add_json(self_test.VECTORS.read_bytes()),
+        vectors=add_json(msgspec.json.encode(self_test.vectors())),
     )
     contents_file = add_json(msgspec.json.encode(contents))
     summary = Summary(

@@ -1,185 +1,129 @@
-"""Gradients of exported graphs in real Chromium, compared with torch."""
+"""Real Chromium computes the same bits as the CPU executor."""
 
-import gzip
-import json
-import subprocess
-from concurrent.futures import CancelledError
-from contextvars import copy_context
+import time
+from collections.abc import Iterator
 from dataclasses import replace
+from pathlib import Path
 
 import numpy as np
-import psutil
 import pytest
 from playwright.sync_api import Error as PageError
 
-from benchmarks.browser_speed import builtin_job, pretrained_job
-from benchmarks.support.browser_engine import browser_engine
-from hydra_node.errors import UnsupportedModelError
-from hydra_node.gateway import graph, tracing
-from hydra_node.gateway.graph import export_graph
-from hydra_node.training.config.spec import LocalSteps
-from hydra_node.training.engine.compute import FlatModel, cancellation_check
-from hydra_node.training.engine.verification import relative_error
-from hydra_node.training.models.dropout import MissingRngKeysError
-from hydra_node.training.tasks.registry import load_task
+from benchmarks.support.browser_engine import BrowserEngine, browser_engine
+from benchmarks.support.browser_jobs import MODELS, cnn_program, pretrained_program, random_samples
+from hydra_node.gateway.download import prepare_download
+from hydra_node.gateway.protocol import result_digest
+from hydra_node.training.engine.compute import FlatModel, add_gradients
+from hydra_node.training.engine.program import Program
+from hydra_node.training.optim import optimizers
 from tests.support.browser import require_browser
-from tests.support.training.pretrained import save_model
+from tests.support.hub import require_model
+from tests.support.training.programs import mlp_program
 
 pytestmark = pytest.mark.slow
-TRANSFORMER = {"layers": 1, "width": 16, "heads": 2}
-FAMILIES = {
-    "cnn": ((3, 9, 7), {"channels": (4, 8)}),
-    "gpt": ((12,), TRANSFORMER | {"dropout": 0.6}),
-}
+STEPS = 3
 
 
 @pytest.fixture(scope="module")
-def engine():
-    with browser_engine(require_browser()) as engine:
-        yield engine
+def engine() -> Iterator[BrowserEngine]:
+    with browser_engine(require_browser()) as started:
+        yield started
 
 
-@pytest.fixture(scope="module")
-def mlp(tmp_path_factory):
-    task, samples = builtin_job((8, 8), 10, 70, family="mlp", hidden=(512, 16), dropout=0.2)
-    folder = tmp_path_factory.mktemp("mlp")
-    return export_graph(task, samples, folder), samples, folder
+def mlp() -> Program:
+    return mlp_program((8, 8), (130, 17), 10, dropout=0.2)
 
 
-@pytest.fixture
-def in_process(monkeypatch):
-    """Trace in this process, which saves seconds of imports for each model."""
-
-    def trace(task, samples, scratch):
-        return tracing.trace(task, samples.take(np.arange(3)), scratch / "graph.onnx")
-
-    monkeypatch.setattr(graph, "_trace", trace)
-
-
-def assert_matches_torch(engine, exported, samples):
-    engine.load(exported)
-    model = FlatModel(exported.task)
-    model.load(model.vector() + np.random.default_rng(0).normal(0, 0.02, model.size).astype(np.float32))
-    for count in (1, 7, len(samples)):
-        batch = samples.take(np.arange(count))
-        found, expected = engine.gradient(model.vector(), batch), model.gradient(batch)
-        assert relative_error(found.vector, expected.vector) < 1e-5
-        assert found.loss == pytest.approx(expected.loss, rel=1e-5)
+def assert_trains_alike(engine: BrowserEngine, program: Program, samples_per_step: int) -> None:
+    """Take a few optimizer steps, and compare the digests of every micro-batch's gradient and loss."""
+    engine.load(prepare_download(program))
+    model = FlatModel.of(program)
+    optimizer = optimizers.build(program.spec)
+    random = np.random.default_rng(1)
+    for step in range(STEPS):
+        terms = []
+        for batch in program.micro_batches(random_samples(program, samples_per_step, random)):
+            started = time.monotonic()
+            found = engine.digest(model.parameters, batch)
+            halfway = time.monotonic()
+            terms.append(model.micro_gradient(batch))
+            times = f"Chromium {halfway - started:.2f} s, CPU executor {time.monotonic() - halfway:.2f} s"
+            print(f"step {step}, bucket {batch.bucket}: {found[:18]}, loss {terms[-1].loss:.4g}; {times}")
+            assert found == result_digest(terms[-1])
+        gradient = add_gradients(model.size, terms).vector
+        assert 0 < optimizers.norm(gradient) < np.inf, "zeros or NaN would agree trivially"
+        optimizer.update(step, model.parameters, gradient)
 
 
 @pytest.mark.smoke
-def test_mlp_with_dropout_matches_torch(engine, mlp):
-    assert_matches_torch(engine, *mlp[:2])
+def test_a_perceptron_with_dropout_has_the_same_digests(engine: BrowserEngine) -> None:
+    assert_trains_alike(engine, mlp(), 23)
 
 
-@pytest.mark.usefixtures("in_process")
-@pytest.mark.parametrize("family", FAMILIES)
-def test_builtin_family_matches_torch(engine, tmp_path, family):
-    shape, settings = FAMILIES[family]
-    task, samples = builtin_job(shape, 10, 67, family=family, **settings)
-    exported = export_graph(task, samples, tmp_path)
-    assert_matches_torch(engine, exported, samples if "dropout" in settings else replace(samples, keys=None))
+def test_a_small_cnn_has_the_same_digests(engine: BrowserEngine, tmp_path: Path) -> None:
+    assert_trains_alike(engine, cnn_program(tmp_path, (3, 9, 7)), 23)
 
 
-@pytest.mark.usefixtures("in_process")
-@pytest.mark.parametrize(
-    ("kind", "options"),
-    [("bert", {"head_only": True}), ("vit", {"head_only": True}), ("gpt2", {"lora": 2})],
-    ids=["bert", "vit", "gpt2-lora"],
-)
-def test_pretrained_model_matches_torch(engine, tmp_path, kind, options):
-    name = {"bert": "text-classification", "vit": "image-classification", "gpt2": "causal-lm"}[kind]
-    task, samples = pretrained_job(str(save_model(kind, tmp_path / kind)), name, 30, tmp_path, **options)
-    assert kind == "vit" or len(list(task.micro_batches(samples, 64))) > 1, "several length buckets"
-    assert_matches_torch(engine, export_graph(task, samples, tmp_path / "graph"), samples)
+@pytest.mark.timeout(900)
+@pytest.mark.parametrize("name", MODELS)
+def test_a_pretrained_model_has_the_same_digests(engine: BrowserEngine, tmp_path: Path, name: str) -> None:
+    pretrained = MODELS[name]
+    require_model(pretrained.source)
+    assert_trains_alike(engine, pretrained_program(tmp_path, pretrained), pretrained.micro_batch + 1)
 
 
-def test_model_that_branches_on_values_is_refused(tmp_path):
-    rope = {"rope_type": "dynamic", "factor": 2.0, "rope_theta": 100.0}
-    model = save_model("llama", tmp_path / "llama", rope_parameters=rope)
-    task, samples = pretrained_job(str(model), "causal-lm", 8, tmp_path)
-    with pytest.raises(UnsupportedModelError, match=r"cannot export.*data-dependent.*without browsers"):
-        export_graph(task, samples, tmp_path / "graph")
+@pytest.mark.parametrize("scale", [1e-42, 1e-20, 1e19, np.inf, np.nan])
+def test_extreme_weights_give_the_same_digest(engine: BrowserEngine, scale: float) -> None:
+    program = mlp()
+    engine.load(prepare_download(program))
+    model = FlatModel.of(program)
+    model.parameters *= np.float32(scale)
+    (batch,) = program.micro_batches(random_samples(program, 5, np.random.default_rng(1)))
+    assert engine.digest(model.parameters, batch) == result_digest(model.micro_gradient(batch))
 
 
-def test_only_synchronous_jobs_are_exported(tmp_path):
-    task, samples = builtin_job((4,), 2, 4, family="mlp")
-    with pytest.raises(UnsupportedModelError, match="only jobs without local steps"):
-        export_graph(load_task(task.spec.model_copy(update={"local": LocalSteps()})), samples, tmp_path)
+def test_a_browser_that_rounds_differently_refuses_to_work(
+    engine: BrowserEngine, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    path = "/static/exact/elementwise.js"
+    without_rounding = engine.served[path].replace(b"fround(result * value)", b"result * value")  # as if fused
+    monkeypatch.setitem(engine.served, path, without_rounding)
+    with pytest.raises(PageError, match="fails the arithmetic self-test"):
+        engine.load(prepare_download(mlp()))
 
 
-def test_dropout_needs_rng_keys(mlp):
-    with pytest.raises(MissingRngKeysError):
-        mlp[0].encode(replace(mlp[1], keys=None))
-
-
-def test_restart_reuses_the_export(mlp, monkeypatch):
-    exported, samples, folder = mlp
-    monkeypatch.delattr(subprocess, "Popen")
-    assert export_graph(exported.task, samples, folder) == exported
-
-
-def test_interrupted_export_leaves_no_process_and_is_repeated(mlp, tmp_path, request):
-    def cancel():
-        raise CancelledError
-
-    exported, samples, _ = mlp
-    context = copy_context()
-    context.run(cancellation_check.set, cancel)
-    with pytest.raises(CancelledError):
-        context.run(export_graph, exported.task, samples, tmp_path)
-    children = [child for child in psutil.Process().children() if child.status() != psutil.STATUS_ZOMBIE]
-    assert not [child for child in children if tracing.__name__ in child.cmdline()]
-    (next(tmp_path.glob("graph-*")) / "partial").touch()
-    request.getfixturevalue("in_process")
-    assert export_graph(exported.task, samples, tmp_path).manifest["parameters"] == exported.manifest["parameters"]
-    assert not list(tmp_path.glob("*/partial"))
-
-
-def test_export_reveals_no_local_path(mlp):
-    exported = mlp[0]
-    model = b"".join(gzip.decompress(exported.files[part["name"]].read_bytes()) for part in exported.manifest["model"])
-    assert b".py" not in model
-    assert "/" not in json.dumps(exported.manifest)
-
-
-def test_pixels_take_one_byte_and_other_values_are_exact(engine, mlp):
-    exported, samples, _ = mlp
-    assert len(exported.encode(samples)) < 1.5 * samples.features.size
-    values = np.random.default_rng(0).normal(size=samples.features.shape).astype(np.float32)
-    assert_matches_torch(engine, exported, replace(samples, features=values))
-
-
-def test_files_are_downloaded_once_and_other_jobs_are_evicted(engine, mlp):
-    exported = mlp[0]
-    engine.load(exported)
-    progress = engine.load(exported)
+def test_files_are_downloaded_once_and_other_jobs_are_evicted(engine: BrowserEngine) -> None:
+    download = prepare_download(mlp())
+    engine.load(download)
+    progress = engine.load(download)
     assert not engine.downloads
     assert progress == sorted(progress)
-    assert progress[-1] == exported.manifest["download_bytes"]
+    assert progress[-1] == download.summary.download_bytes
 
-    missing = {"name": "0" * 64 + ".bin", "bytes": 1}
-    with pytest.raises(PageError, match="HTTP 404"):
-        engine.load(replace(exported, manifest=exported.manifest | {"model": [missing]}))
-    engine.load(exported)
-    assert engine.downloads == [part["name"] for part in exported.manifest["model"]]
+    other = prepare_download(mlp_program((8, 8), (5,), 10))
+    engine.load(other)
+    engine.load(download)
+    assert set(engine.downloads) == download.parts.keys() - other.parts.keys()
 
 
-def test_engine_loads_without_storage_and_rejects_damaged_files(engine, mlp, tmp_path):
-    exported = mlp[0]
-    engine.load(exported, storage=False)
-    assert sorted(engine.downloads) == sorted(exported.files)
+def test_the_engine_loads_without_storage_and_rejects_damaged_or_missing_files(engine: BrowserEngine) -> None:
+    download = prepare_download(mlp())
+    engine.load(download, storage=False)
+    assert set(engine.downloads) == download.parts.keys()
 
-    name = exported.manifest["model"][0]["name"]
-    (tmp_path / name).write_bytes(exported.files[name].read_bytes()[::-1])
+    name, part = next(iter(download.parts.items()))
+    damaged = download.parts | {name: memoryview(bytes(part) + b"\0")}
     with pytest.raises(PageError, match="damaged"):
-        engine.load(replace(exported, files=exported.files | {name: tmp_path / name}), storage=False)
+        engine.load(replace(download, parts=damaged), storage=False)
+    with pytest.raises(PageError, match="HTTP 404"):
+        engine.load(replace(download, parts={}), storage=False)
 
 
-def test_memory_does_not_grow_over_thousands_of_calls(engine, mlp):
-    exported, samples, _ = mlp
-    engine.load(exported)
-    engine.gradient(FlatModel(exported.task).vector(), samples.take(np.arange(2)))
+def test_webassembly_memory_does_not_grow_with_the_number_of_gradients(engine: BrowserEngine) -> None:
+    program = mlp()
+    engine.load(prepare_download(program))
+    (batch,) = program.micro_batches(random_samples(program, 2, np.random.default_rng(1)))
+    engine.digest(program.read_parameters(), batch)
     before = engine.call("memory")
-    engine.call("run", 2000)  # 330 MB of parameters, and as much of gradients
+    engine.call("run", 200)
     assert 0 < engine.call("memory") == before

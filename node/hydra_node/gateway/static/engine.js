@@ -18,7 +18,7 @@ export async function loadEngine(summary, base, onProgress = () => {}) {
   const files = new Files(base, onProgress);
   const contents = await files.readJson(summary.contents);
   const wasm = await (await fetch(new URL("./vendor/matmul.wasm", import.meta.url))).arrayBuffer();
-  selfTest(await Interpreter.create(wasm), await files.readJson(contents.vectors), sha256);
+  selfTest(await Interpreter.create(wasm), await files.readJson(contents.vectors));
 
   const tensors = Object.entries(contents.frozen);
   await files.keepOnly([summary.contents, contents.vectors, ...Object.values(contents.graphs), ...tensors.map(([, each]) => each.file)]);

@@ -1,0 +1,103 @@
+"""Programs as `job create` traces them, with random samples, for comparing a browser with the CPU executor."""
+
+from collections.abc import Sequence
+from pathlib import Path
+from typing import NamedTuple
+
+import numpy as np
+from torch import nn
+
+from hydra_node.exact.seeding import seeded
+from hydra_node.jobs.planning import base_model, networks, tasks
+from hydra_node.jobs.planning.packaging import Loss, package
+from hydra_node.jobs.planning.recipe import Network, Task, TransformersRecipe
+from hydra_node.training.config.spec import UNKNOWN_DIGEST, make
+from hydra_node.training.data.feeds import Feed
+from hydra_node.training.data.samples import Samples
+from hydra_node.training.engine.program import Program, load_program
+
+CLASSES = 10
+_LABEL = Feed(name="label", dtype="int32", minimum=0, maximum=CLASSES - 1)
+
+
+class Pretrained(NamedTuple):
+    """A model's hub name or folder, what it trains, its samples' tokens or pixels per side, and the micro-batch."""
+
+    source: str
+    recipe: TransformersRecipe
+    length: int
+    micro_batch: int
+
+
+MODELS = {
+    "minilm": Pretrained("sentence-transformers/all-MiniLM-L6-v2", TransformersRecipe(Task.TEXT_CLASSIFICATION), 32, 4),
+    "smollm2": Pretrained("HuggingFaceTB/SmolLM2-135M-Instruct", TransformersRecipe(Task.CAUSAL_LM, lora=8), 32, 2),
+    "resnet": Pretrained("microsoft/resnet-50", TransformersRecipe(Task.IMAGE_CLASSIFICATION), 224, 1),
+}
+
+
+def cnn_program(folder: Path, shape: tuple[int, ...], micro_batch: int = 16) -> Program:
+    """Write the program of `--model cnn` into an empty folder."""
+    with seeded(1):
+        module = networks.build(Network.CNN, shape, CLASSES)
+    feeds = [Feed(name="input", dtype="float32", shape=shape), _LABEL]
+    return _program(folder, module, networks.network_loss, feeds, micro_batch=micro_batch, buckets=(0,))
+
+
+def pretrained_program(folder: Path, pretrained: Pretrained) -> Program:
+    """Write the program of a transformers model into an empty folder. Texts get two buckets."""
+    source, recipe, length, micro_batch = pretrained
+    weights, _ = base_model.locate(source, lambda _note: None)
+    labels = [] if recipe.task is Task.CAUSAL_LM else [f"class {number}" for number in range(CLASSES)]
+    model = base_model.load(weights, recipe.task, labels, 1, lambda _note: None)
+    with seeded(1):
+        module = tasks.select_trainable(model, recipe).eval()
+
+    if recipe.task is Task.IMAGE_CLASSIFICATION:
+        pixels = Feed(name="input", dtype="float32", shape=(3, length, length))
+        loss = tasks.ImageClassificationLoss(mean=(0.0, 0.0, 0.0), std=(1.0, 1.0, 1.0))
+        return _program(folder, module, loss, [pixels, _LABEL], micro_batch=micro_batch, buckets=(0,))
+    tokens = Feed(name="input", dtype="int32", minimum=0, maximum=model.config.vocab_size - 1, padding=tasks.PADDING)
+    buckets = (length // 2, length)
+    if recipe.task is Task.CAUSAL_LM:
+        feeds = [tokens, tokens.model_copy(update={"name": "label", "padding": tasks.IGNORE_INDEX})]
+        return _program(folder, module, tasks.language_modeling_loss, feeds, micro_batch=micro_batch, buckets=buckets)
+    feeds = [tokens, _LABEL]
+    return _program(folder, module, tasks.text_classification_loss, feeds, micro_batch=micro_batch, buckets=buckets)
+
+
+def random_samples(program: Program, count: int, random: np.random.Generator, *, shortest: int = 2) -> Samples:
+    """Return valid samples for a program's feeds. Their sequences have at least `shortest` elements."""
+    longest = program.manifest.buckets[-1]
+    lengths = random.integers(shortest, longest + 1, count) if longest else None
+    tensors = {}
+    for feed in program.manifest.feeds:
+        shape = (count, *feed.sample_shape(longest))
+        if feed.dtype == "float32":
+            values = random.standard_normal(shape, np.float32)
+        else:
+            values = random.integers(feed.minimum, feed.maximum + 1, shape, np.int32)
+        if feed.is_sequence:
+            values[np.arange(longest) >= lengths[:, None]] = feed.padding
+        tensors[feed.name] = values
+    return Samples(tensors, keys=random.integers(0, 1 << 64, count, np.uint64), lengths=lengths)
+
+
+def _program(
+    folder: Path, module: nn.Module, loss: Loss, feeds: Sequence[Feed], *, micro_batch: int, buckets: Sequence[int]
+) -> Program:
+    counts = package(folder, module, loss, feeds, micro_batch=micro_batch, buckets=buckets)
+    spec = make(
+        dataset="random",
+        program="local",
+        first_gradient=UNKNOWN_DIGEST,
+        optimizer={"name": "adamw", "lr": 1e-4},
+        global_batch=micro_batch,
+        steps=1000,
+        round_steps=100,
+        seed=1,
+        audit_rate=0,
+        browser_wait=30,
+        **counts._asdict(),
+    )
+    return load_program(spec, folder.iterdir())
