@@ -10,10 +10,10 @@ from unittest.mock import MagicMock
 
 import numpy as np
 import pytest
-from hydra_node.exact import self_test
 
 from hydra_node import settlements
 from hydra_node.chain.bindings.events import BallotRevealed, ResultProposed, RoundOpened
+from hydra_node.exact import self_test
 from hydra_node.host import Host
 from hydra_node.jobs.attestations import Attestations
 from hydra_node.jobs.final_checkpoint import final_checkpoint

@@ -84,10 +84,11 @@ def test_every_replayed_cheat_is_slashed_and_honest_work_is_paid(kind: str, code
     assert audits.facts.banned == {cheat} and audits.pay(honest) == 20 * RATE
 
 
+@pytest.mark.parametrize("local", [None, {"steps": 3}], ids=["one gradient", "local steps"])
 @pytest.mark.parametrize("codec", CODECS)
 @pytest.mark.parametrize("flipped", [0, 1])
-def test_one_flipped_bit_on_the_wire_is_slashed(codec: str, flipped: int) -> None:
-    job = program(steps=1, codec=codec)
+def test_one_flipped_bit_on_the_wire_is_slashed(codec: str, flipped: int, local: object) -> None:
+    job = program(steps=1, codec=codec, local=local)
     wire = vector_format(job.spec)
 
     def flip(step: int, _peer: str, vector: Vector) -> Vector:

@@ -16,6 +16,7 @@ from hydra_node.collective.protocol import certificate, record
 from hydra_node.collective.tensor.vectors import NORM_SLACK
 from hydra_node.storage.ipld.cid import Cid
 from hydra_node.training.data.sampler_state import InvalidPlanError, SamplerState
+from hydra_node.training.optim import optimizers
 from hydra_validator.audit.downloads import Downloads
 from hydra_validator.audit.evidence import decode_report
 from hydra_validator.audit.judge import TrainingJudge
@@ -134,15 +135,16 @@ def test_a_swarm_that_clips_its_work_to_nothing_is_not_paid(monkeypatch: pytest.
     assert len(Audits.of(overstated).post_all(overstated).settle().penalties) == 3
 
 
-@pytest.mark.parametrize(("excess", "penalties"), [(0.0, 0), (1e-12, 3)])
+@pytest.mark.parametrize(("last_bits", "penalties"), [(0, 0), (1, 3)])
 def test_the_limit_on_a_declared_norm_is_the_same_on_every_machine(
-    excess: float, penalties: int, monkeypatch: pytest.MonkeyPatch
+    last_bits: int, penalties: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Otherwise a trainer could aim at the limit, and have the committee slashed by a jury that rounds differently."""
     swarm = Swarm(program(), DATA, identities(3), clip=4.0)
 
     def declare(vector: Any) -> float:
-        return NORM_SLACK * math.sqrt(math.fsum(float(value) ** 2 for value in vector)) * (1 + excess)
+        limit = NORM_SLACK * optimizers.norm(vector)  # the only norm that has the same bits everywhere
+        return limit + last_bits * math.ulp(limit)
 
     monkeypatch.setattr(swarm, "declare", declare)
     swarm.train(2)

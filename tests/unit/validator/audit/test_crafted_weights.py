@@ -3,7 +3,6 @@
 Each trap is a layer whose weights cancel, so that in float32 its output depends on the order of a sum.
 """
 
-import copy
 from collections.abc import Callable
 from functools import cache
 from typing import Any
@@ -11,13 +10,13 @@ from typing import Any
 import numpy as np
 import pytest
 import torch
-from hydra_node.exact import seeding
 from torch import nn
 
+from hydra_node.exact import seeding
 from hydra_node.training.engine.program import Program
-from tests.support.training.programs import classifier_feeds, classify, trace_program, with_spec
+from tests.support.training.programs import classifier_feeds, trace_program, with_spec
 from tests.support.validator.audit_rounds import RATE, Audits
-from tests.support.validator.training_round import FIELDS, Swarm, identities, program, samples
+from tests.support.validator.training_round import FIELDS, Swarm, Vector, identities, program, samples
 
 DATA = samples()
 HALF = 520  # of the first hidden layer, which is wider than one block of a matrix product
@@ -57,17 +56,23 @@ def underflow() -> Trap:
 
 def shifted_logits() -> Trap:
     """Softmax ignores a common shift of the logits, except for the bits that it costs."""
-    trap = Trap(1.0, 1e6)
+    trap = Trap(1.0, 1.0)
     trap.last.bias.data += 2**20
     return trap
 
 
 TRAPS: dict[str, Callable[[], Trap]] = {
     "rounding noise": lambda: Trap(1.0, 1e6),
-    "overflow": lambda: Trap(1e38, 1e-32),
+    "overflow": lambda: Trap(5e37, 1e-32),
     "underflow": underflow,
     "shifted logits": shifted_logits,
 }
+
+
+@pytest.fixture(autouse=True)
+def threads_for_small_graphs(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Otherwise these graphs would run on one thread, however many a trainer has."""
+    monkeypatch.setattr("hydra_node.exact.fused.executor._OPERATIONS_PER_THREAD", 1)
 
 
 @cache
@@ -85,24 +90,30 @@ def assert_paid_in_full(job: Program, device: str = "cpu", threads: int = 1) -> 
     return swarm
 
 
+def first_contribution(swarm: Swarm) -> Vector:
+    return swarm.vectors.unpack(swarm.entries[swarm.peers[0]][0].contribution)
+
+
 @pytest.mark.parametrize("name", ["rounding noise", "overflow"])
-def test_in_float32_the_order_of_a_sum_decides_the_gradient(name: str) -> None:
+def test_in_float32_the_order_of_a_sum_decides_whether_the_gate_opens(name: str) -> None:
     """This is what got honest trainers slashed while audits allowed for rounding errors."""
-    batch = {"X": torch.from_numpy(DATA.tensors["X"]), "y": torch.from_numpy(DATA.tensors["y"]).long()}
-    trap = TRAPS[name]()
-    reordered = copy.deepcopy(trap)
-    order = torch.arange(2 * HALF).view(2, HALF).T.flatten()  # each unit next to its twin
-    reordered.first.weight.data, reordered.first.bias.data = trap.first.weight[order], trap.first.bias[order]
-    reordered.gate.weight.data = trap.gate.weight[:, order]
-    one, other = (torch.autograd.grad(classify(m, batch)["loss"].mean(), m.last.weight)[0] for m in (trap, reordered))
-    assert other.isfinite().all() and not (one - other).norm() <= 0.1 * other.norm()
+    trap = TRAPS[name]().requires_grad_(False)
+    units = trap.first(torch.from_numpy(DATA.tensors["X"][:4])).relu().numpy()
+    units[:, HALF:] = units[:, :HALF]  # this machine's matrix product may round the twins differently
+    terms = units[:, None, :] * trap.gate.weight.numpy()
+    twin_by_twin = np.arange(2 * HALF).reshape(2, HALF).T.ravel()
+    with np.errstate(over="ignore"):
+        left_to_right = terms.cumsum(axis=-1)[..., -1]
+    assert not terms[..., twin_by_twin].cumsum(axis=-1)[..., -1].any()
+    assert left_to_right.max() * trap.gain > 0.1
 
 
 @pytest.mark.parametrize(("device", "threads"), MACHINES)
 @pytest.mark.parametrize("setting", SETTINGS)
 @pytest.mark.parametrize("name", TRAPS)
 def test_crafted_weights_are_verified_across_machines(name: str, setting: str, device: str, threads: int) -> None:
-    assert_paid_in_full(with_spec(trapped(name), **SETTINGS[setting]), device, threads)
+    swarm = assert_paid_in_full(with_spec(trapped(name), **SETTINGS[setting]), device, threads)
+    assert name == "overflow" or first_contribution(swarm).any(), "zeros would agree trivially"
 
 
 @pytest.mark.slow
@@ -118,5 +129,4 @@ def test_a_gradient_that_overflows_is_paid_as_zero(codec: str) -> None:
     module = Trap(1.0, 1.0)
     module.last.weight.data[0, 0] = torch.inf
     job = trace_program(module, classifier_feeds((6,), 3), micro_batch=4, **FIELDS | {"steps": 2, "codec": codec})
-    swarm = assert_paid_in_full(job)
-    assert not np.any(swarm.vectors.unpack(swarm.entries[swarm.peers[0]][0].contribution))
+    assert not first_contribution(assert_paid_in_full(job)).any()
