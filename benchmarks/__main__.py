@@ -66,6 +66,12 @@ BENCHMARKS = (
         options=("--model", "sentence-transformers/all-MiniLM-L6-v2", "--data"),
         datasets=(data.SUPPORT_REQUESTS,),
     ),
+    Benchmark(
+        "exact",
+        "exact training against float32 torch",
+        options=("--model", "sentence-transformers/all-MiniLM-L6-v2", "--data"),
+        datasets=(data.SUPPORT_REQUESTS,),
+    ),
     Benchmark("gateway", "the share of its browsers' work that a gateway repeats"),
     Benchmark("browser_speed", "gradients in Chromium against native torch"),
     Benchmark(

@@ -253,7 +253,7 @@ def check_arrays(types: Mapping[str, TensorType], arrays: Mapping[str, Array]) -
         if array.dtype != expected.dtype.value or array.shape != expected.shape:
             raise InvalidInputError(f"{name!r} is {array.dtype}{list(array.shape)}", expected=str(expected))
         if not (array.flags.c_contiguous and array.flags.aligned):
-            raise InvalidInputError(f"{name!r} is not contiguous", remedy="copy it with numpy.ascontiguousarray")
+            raise InvalidInputError(f"{name!r} is not contiguous and aligned", remedy="pass a copy of it")
 
 
 def contiguous_strides(shape: Shape) -> tuple[int, ...]:

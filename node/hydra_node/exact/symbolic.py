@@ -47,8 +47,8 @@ def to_array(tensor: Tensor) -> Array:
     with no_dispatch():
         tensor = tensor.detach().cpu()
         if kind_of_dtype(tensor.dtype) is Kind.FLOAT:
-            return tensor.float().contiguous().numpy()
-        integers = tensor.int().contiguous().numpy()
+            return np.require(tensor.float().numpy(), requirements="CA")  # a mapped file may leave it unaligned
+        integers = np.require(tensor.int().numpy(), requirements="CA")
         if not np.array_equal(integers, tensor.numpy()):
             raise UnsupportedOperatorError("a tensor holds an integer beyond 32 bits, which exact arithmetic lacks")
         return integers
