@@ -73,7 +73,7 @@ BENCHMARKS = (
         datasets=(data.SUPPORT_REQUESTS,),
     ),
     Benchmark("gateway", "the share of its browsers' work that a gateway repeats"),
-    Benchmark("browser_speed", "gradients in Chromium against native torch"),
+    Benchmark("browser_speed", "gradients in Chromium against the CPU executor"),
     Benchmark(
         "campaigns",
         "who is accepted and paid for photos and texts",

@@ -1,4 +1,4 @@
-"""Clients of a gateway's compute protocol that compute with torch, and a gateway without a chain to serve them."""
+"""Clients of a gateway's compute protocol in Python, and a gateway without a chain to serve them."""
 
 import contextlib
 import gzip
@@ -6,7 +6,6 @@ import hashlib
 import json
 import math
 import struct
-import time
 from collections.abc import AsyncIterator
 from pathlib import Path
 from types import SimpleNamespace
@@ -20,13 +19,12 @@ from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.wallet.keystore import Wallet
 from hydra_node.gateway import protocol
 from hydra_node.gateway.compute import ComputeOptions, ComputeService
-from hydra_node.gateway.graph import GradientGraph
 from hydra_node.gateway.server import Gateway
 from hydra_node.jobs.job import Job
 from hydra_node.training.data.samples import Samples
-from hydra_node.training.engine.compute import FlatModel, gradient
+from hydra_node.training.engine.compute import FlatModel
+from hydra_node.training.engine.program import MicroBatch, Program
 from hydra_node.training.engine.workload import RemoteGradient
-from hydra_node.training.tasks.base import Task
 
 GATEWAY = Wallet.from_key(b"\1" * 32)
 JOB_ID, RATE = 1, 10**15
@@ -38,6 +36,7 @@ class ScriptedBrowser:
     def __init__(self, number: int, model: FlatModel) -> None:
         self.wallet, self._model = Wallet.from_key(hashlib.sha256(b"%d" % number).digest()), model
         self.address, self._session = self.wallet.address.lower(), ""
+        self._parameters = np.zeros(0, np.float32)
 
     async def connect(self, http: aiohttp.ClientSession, url: str, subnet: int = 0) -> Any:
         """Open and authenticate a WebSocket, as if through a proxy from a public /24 `subnet`."""
@@ -50,11 +49,13 @@ class ScriptedBrowser:
 
     def answer(self, assignment: bytes) -> bytes:
         """Return the signed, correct result."""
-        (number,), size, started = struct.unpack_from("<I", assignment), self._model.size, time.monotonic()
-        parameters = np.frombuffer(assignment, "<f4", size, offset=8)
-        vector, loss = gradient(self._model, parameters, _decode(assignment[8 + 4 * size :]))
-        signature = self.wallet.sign_message(f"{self._session}:{number}:0x{hashlib.sha256(vector.data).hexdigest()}")
-        return struct.pack("<Iff65s3x", number, loss, time.monotonic() - started, signature) + vector.tobytes()
+        number, samples, size = struct.unpack_from("<III", assignment)
+        if size:
+            self._parameters = np.frombuffer(assignment, np.float32, size, offset=12)
+        self._model.load(self._parameters)
+        result = self._model.micro_gradient(_decode(assignment[12 + 4 * size :], samples))
+        signature = self.wallet.sign_message(f"{self._session}:{number}:{protocol.result_digest(result)}")
+        return struct.pack("<I65s3x", number, signature) + result.vector.tobytes() + struct.pack("<f", result.loss)
 
     async def work(self, socket: Any) -> None:
         """Answer assignments until the socket closes."""
@@ -63,23 +64,15 @@ class ScriptedBrowser:
                 await socket.send_bytes(self.answer(message.data))
 
 
-def _decode(encoded: bytes) -> Samples:
+def _decode(encoded: bytes, samples: int) -> MicroBatch:
     data = gzip.decompress(encoded)
-    offset, arrays = 4 + int.from_bytes(data[:4], "little"), {}
-    for name, each in json.loads(data[4:offset])["inputs"].items():
-        count, entries = sum(map(math.prod, each["shapes"])), each["entries"]
-        values = np.frombuffer(data, each["type"], entries or count, offset)
-        offset += values.nbytes
-        if entries:
-            planes = np.frombuffer(data, np.uint8, count * (1 + (entries > 256)), offset).reshape(-1, count)
-            values, offset = values[np.array([1, 256])[: len(planes)] @ planes], offset + planes.size
-        arrays[name] = values.reshape(-1, *each["shapes"][0][1:]).copy()
-    return Samples(arrays["features"], arrays["labels"])
-
-
-class _WithoutExport(ComputeService):
-    async def _export(self, job: Job) -> GradientGraph:
-        return GradientGraph(job.task, {}, {"micro_batch_size": 64})
+    offset = 4 + int.from_bytes(data[:4], "little")
+    header = json.loads(data[4:offset])
+    inputs = {}
+    for name, dtype, shape in header["tensors"]:
+        inputs[name] = np.frombuffer(data, dtype, math.prod(shape), offset).reshape(shape).copy()
+        offset += inputs[name].nbytes
+    return MicroBatch(header["bucket"], inputs, samples)
 
 
 class Served(NamedTuple):
@@ -90,7 +83,7 @@ class Served(NamedTuple):
 
 
 @contextlib.asynccontextmanager
-async def served(task: Task, samples: Samples, folder: Path) -> AsyncIterator[Served]:
+async def served(program: Program, samples: Samples, folder: Path) -> AsyncIterator[Served]:
     """Offer a job on loopback, with the default commission and check rate."""
     client = SimpleNamespace(
         address=GATEWAY.address,
@@ -99,8 +92,8 @@ async def served(task: Task, samples: Samples, folder: Path) -> AsyncIterator[Se
         escrow=SimpleNamespace(address="0xe5c0"),
         history=SimpleNamespace(find=lambda *_, **__: []),
     )
-    service = _WithoutExport(cast(ChainClient, client), folder, ComputeOptions(), lambda *_: None)
-    job = Job(JOB_ID, task, TrainingTerms(RATE, 1, task.spec.steps, 1, 1, 1), samples, samples)
+    service = ComputeService(cast(ChainClient, client), folder, ComputeOptions(), lambda *_: None)
+    job = Job(JOB_ID, program, TrainingTerms(RATE, 1, program.spec.steps, 1, 1, 1), samples, samples)
     server = Gateway(service.routes(), behind_proxy=True)
     async with server.running("127.0.0.1", 0) as port, service.serving(job) as remote:
         yield Served(f"http://127.0.0.1:{port}", remote)

@@ -26,7 +26,7 @@ from tests.support.validator.validators import World, running_world
 pytestmark = pytest.mark.timeout(900)
 TIMEOUT_MS = 180_000
 JOB = {
-    "model": {"family": "cnn", "channels": (16, 24)},
+    "hidden": (128,), "scale": 1 / 16, "micro_batch": 8,
     "optimizer": {"name": "adamw", "lr": 0.01, "schedule": "linear"},
     "steps": 140, "global_batch": 144, "round_steps": 12, "audit_rate": 0.25, "validation_split": 0.4,
     "min_trainers": 3, "shares": "equal", "browser_wait": 10,
@@ -37,8 +37,9 @@ export async function loadEngine(...options) {
   let results = 0;
   return {
     async gradient(...inputs) {
-      const { gradient, loss } = await engine.gradient(...inputs);
-      return { gradient: ++results > 25 ? gradient.map((each) => -each) : gradient, loss };
+      const result = await engine.gradient(...inputs);
+      if (++results > 25) new Int32Array(result.buffer)[0] ^= 1 << 22;
+      return result;
     },
   };
 }
@@ -82,7 +83,7 @@ async def compute(context: BrowserContext, url: str) -> Page:
     """Open the link and start computing, with one tap."""
     page = await context.new_page()
     await page.goto(url)
-    await expect(page.locator("#compute-offer")).to_contain_text(re.compile(r"[\d.]+ MB once"), timeout=TIMEOUT_MS)
+    await expect(page.locator("#compute-offer")).to_contain_text(re.compile(r"[\d.]+ [kM]B once"), timeout=TIMEOUT_MS)
     await page.get_by_role("button", name="Start computing").tap()
     await shows(page, "#compute-status", "Waiting for samples|Computing")
     return page
@@ -153,10 +154,10 @@ async def test_three_phones_and_two_trainers_finish_a_paid_job(world: World) -> 
         await steady.evaluate(AXE.read_text(encoding="utf-8"))
         assert [each["id"] for each in (await steady.evaluate("axe.run()"))["violations"]] == []
 
-        task, validation = job.job.task, job.job.validation
+        program, validation = job.job.program, job.job.validation
         model = await asyncio.to_thread(job.host.ipfs.cat, await final_checkpoint(job.sponsor, job.host.ipfs, 1))
-        together = accuracy(task, read_checkpoint(task, model), validation)
-        alone = (await asyncio.to_thread(train_single, task, job.job.samples, validation)).test_accuracy
+        together = accuracy(program, read_checkpoint(program, model), validation)
+        alone = (await asyncio.to_thread(train_single, program, job.job.samples, validation)).test_accuracy
         print(f"accuracy {together:.2%}, in one process {alone:.2%}; HYDRA paid:", *(wei / 1e18 for wei in paid))
         print("gateway:", result)
         assert alone > 0.95 and abs(together - alone) <= 0.01

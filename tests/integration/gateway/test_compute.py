@@ -11,12 +11,16 @@ import pytest
 from benchmarks.support.scripted_browsers import GATEWAY, RATE, ScriptedBrowser, Served, served
 from hydra_node.chain.wallet.signatures import recover_signer
 from hydra_node.gateway import compute
+from hydra_node.gateway.protocol import result_digest
 from hydra_node.training.engine.compute import FlatModel
-from hydra_node.training.engine.verification import relative_error
-from hydra_node.training.tasks.registry import load_task
-from tests.support.validator.training_round import samples, spec
+from hydra_node.training.engine.program import Program
+from tests.support.validator.training_round import program, samples
 
-TASK, DATA = load_task(spec(browser_wait=60, shares="equal", steps=10**6)), samples()
+DATA = samples(18)
+
+
+def job_program() -> Program:
+    return program(browser_wait=60, steps=10**6)
 
 
 @dataclass
@@ -29,7 +33,7 @@ class Scene:
         async with asyncio.timeout(60):
             while not done():
                 found = await asyncio.to_thread(self.gateway.gradient, 0, self.model, DATA)
-                assert relative_error(found.vector, self.model.gradient(DATA).vector) < 1e-5
+                assert result_digest(found) == result_digest(self.model.gradient(DATA))
 
     async def receipts(self, browser: ScriptedBrowser) -> list[dict[str, str]]:
         async with self.http.get(f"{self.gateway.url}/compute/receipts/{browser.address}") as response:
@@ -38,12 +42,12 @@ class Scene:
 
 @pytest.fixture
 async def scene(tmp_path: Path) -> AsyncIterator[Scene]:
-    async with served(TASK, DATA, tmp_path) as gateway, aiohttp.ClientSession() as http:
-        yield Scene(gateway, http, FlatModel.of(TASK))
+    async with served(job_program(), DATA, tmp_path) as gateway, aiohttp.ClientSession() as http:
+        yield Scene(gateway, http, FlatModel.of(job_program()))
 
 
 def browser(number: int = 1) -> ScriptedBrowser:
-    return ScriptedBrowser(number, FlatModel.of(TASK))
+    return ScriptedBrowser(number, FlatModel.of(job_program()))
 
 
 async def test_a_browser_gets_a_signed_receipt_for_its_samples_less_the_commission(scene: Scene) -> None:

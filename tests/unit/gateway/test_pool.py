@@ -11,14 +11,13 @@ import pytest
 
 from hydra_node.gateway.ledger import PROBATION, BrowserAccount, BrowserId, Ledger, select_deployment
 from hydra_node.gateway.pool import Assignment, Browser, BrowserPool
-from hydra_node.training.engine.compute import FlatModel, cancellation_check, gradient
-from hydra_node.training.engine.verification import relative_error
+from hydra_node.gateway.protocol import result_digest
+from hydra_node.training.engine.compute import FlatModel, cancellation_check
 from hydra_node.training.journal.payroll import MAX_PAYEES, Payroll, payroll_path, read_payroll
 from hydra_node.training.optim.optimizers import Vector
-from hydra_node.training.tasks.registry import load_task
-from tests.support.validator.training_round import samples, spec
+from tests.support.validator.training_round import program, samples
 
-DATA, BATCH = samples(), 48
+DATA, BATCH = samples(), 15  # three micro-batches and a partly filled one
 
 
 def identity(number: int) -> BrowserId:
@@ -31,7 +30,6 @@ class Phone:
     def __init__(self, swarm: "Gateway", number: int) -> None:
         self.swarm, self.rejected, self.sizes = swarm, "", list[int]()
         self.behavior: Callable[[Vector], Vector | None] = lambda vector: vector
-        self.seconds_per_sample = 0.0
         self.browser = Browser(identity(number), "", self._receive, self._reject)
         swarm.pool.connect(self.browser)
 
@@ -43,13 +41,13 @@ class Phone:
     def samples(self) -> int:
         return self.account.released + self.account.held
 
-    def _receive(self, assignment: Assignment, parameters: Vector) -> None:
-        self.sizes.append(len(assignment.samples))
-        computed = gradient(self.swarm.remote_model, parameters, assignment.samples)
-        if (vector := self.behavior(computed.vector)) is not None:
-            seconds = self.seconds_per_sample * len(assignment.samples)
-            self.browser.assignment = assignment._replace(sent=assignment.sent - seconds)
-            self.swarm.pool.deliver(self.browser, computed._replace(vector=vector), seconds)
+    def _receive(self, assignment: Assignment) -> None:
+        self.sizes.append(assignment.batch.samples)
+        self.swarm.remote_model.load(assignment.parameters)
+        computed = self.swarm.remote_model.micro_gradient(assignment.batch)
+        vector = self.behavior(computed.vector)
+        if vector is not None:
+            self.swarm.pool.deliver(self.browser, computed._replace(vector=vector))
 
     def _reject(self, reason: str) -> None:
         self.rejected = reason
@@ -61,26 +59,31 @@ class Phone:
 
 class Gateway:
     def __init__(self, folder: Path, phones: int = 3, **changes: Any) -> None:
-        made = spec(**{"browser_wait": 0.05, "shares": "equal", "steps": 1000, **changes})
+        made = program(**{"browser_wait": 0.05, "steps": 1000, **changes})
         self.path, self.rng, self.step = folder / "ledger", np.random.default_rng(1), 0
-        self.model, self.remote_model = (FlatModel.of(load_task(made)) for _ in range(2))
-        self.pool = BrowserPool(made, Ledger(self.path, Payroll(commission=1000), 10, 0.08), random.Random(1))
+        self.model, self.remote_model = (FlatModel.of(made) for _ in range(2))
+        self.pool = BrowserPool(made.spec, Ledger(self.path, Payroll(commission=1000), 10, 0.08), random.Random(1))
         self.phones = [Phone(self, number + 1) for number in range(phones)]
 
-    def train(self, steps: int) -> list[float]:
-        """Return each step's error against computing alone."""
-        errors = []
+    def train(self, steps: int) -> list[bool]:
+        """Return whether each step's gradient and loss have the same bits as when computed alone."""
+        exact = []
         for _ in range(steps):
             batch = DATA.take(self.rng.integers(0, len(DATA), BATCH))
             found = self.pool.gradient(self.step, self.model, batch)
-            errors.append(relative_error(found.vector, self.model.gradient(batch).vector))
+            exact.append(result_digest(found) == result_digest(self.model.gradient(batch)))
             self.step += 1
-        return errors
+        return exact
+
+
+def flip_last_bit(vector: Vector) -> Vector:
+    vector.view(np.int32)[-1] ^= 1
+    return vector
 
 
 def test_honest_browsers_are_paid_for_every_sample_and_rarely_checked(tmp_path: Path) -> None:
     gateway = Gateway(tmp_path)
-    assert max(gateway.train(300)) < 1e-5
+    assert all(gateway.train(300))
     assert [phone.samples for phone in gateway.phones] == [sum(phone.sizes) for phone in gateway.phones]
     state, posted = gateway.pool.ledger.state, read_payroll(gateway.path)
     assert 0.05 < state.checked / state.delegated < 0.15
@@ -92,7 +95,7 @@ def test_honest_browsers_are_paid_for_every_sample_and_rarely_checked(tmp_path: 
 def test_a_newcomer_that_lies_earns_nothing_and_changes_nothing(tmp_path: Path, factor: float) -> None:
     gateway = Gateway(tmp_path)
     gateway.phones[0].behavior = lambda vector: vector * np.float32(factor)
-    assert max(gateway.train(60)) < 1e-5
+    assert all(gateway.train(60))
     assert gateway.phones[0].sizes and not gateway.phones[0].samples and gateway.phones[1].samples
 
 
@@ -105,9 +108,9 @@ def test_a_trusted_liar_forfeits_its_pay_and_outliers_never_reach_the_swarm(
     gateway.train(60)
     liar = gateway.phones[0]
     liar.behavior, earned = lambda vector: (vector + np.float32(1e-30)) * np.float32(factor), liar.samples
-    errors = gateway.train(100)
+    exact = gateway.train(100)
     assert liar.rejected and not liar.samples and liar.account.forfeited >= earned > 0
-    assert max(errors[-10:]) < 1e-5 and (max(errors) < 1e-5 or not noticed)
+    assert all(exact[-10:]) and (all(exact) or not noticed)
     restarted = Ledger(gateway.path, Payroll(), 10, 0.08)
     assert not restarted.admits(liar.browser.id, "") and restarted.state.payroll.commission == 1000
     assert liar.browser.id.payout not in {each.account for each in restarted.state.payroll.payees}
@@ -118,7 +121,7 @@ def test_a_vanished_tab_loses_only_its_unfinished_samples(tmp_path: Path) -> Non
     gateway.train(40)
     gone = gateway.phones[0]
     gone.behavior, earned = gone.close, gone.samples
-    assert max(gateway.train(3)) < 1e-5 and gone.samples == earned
+    assert all(gateway.train(3)) and gone.samples == earned
     reopened = Phone(gateway, 1)
     gateway.train(10)
     assert reopened.samples == earned + sum(reopened.sizes) > earned
@@ -128,19 +131,20 @@ def test_a_silent_browser_delays_one_step_and_a_silent_newcomer_none(tmp_path: P
     gateway = Gateway(tmp_path, phones=1)
     gateway.train(20)
     gateway.phones[0].behavior, assigned = lambda _: None, len(gateway.phones[0].sizes)
-    assert max(gateway.train(5)) < 1e-5 and len(gateway.phones[0].sizes) == assigned + 1
+    assert all(gateway.train(5)) and len(gateway.phones[0].sizes) == assigned + 1
 
     patient = Gateway(tmp_path / "other", phones=20, browser_wait=300)
     for phone in patient.phones:
         phone.behavior = lambda _: None
-    assert max(patient.train(10)) < 1e-5
+    assert all(patient.train(10))
 
 
-def test_the_batch_policy_gives_a_slower_browser_fewer_samples(tmp_path: Path) -> None:
-    gateway = Gateway(tmp_path, phones=2, shares="rl")
-    gateway.phones[1].seconds_per_sample = 1.0
-    gateway.train(100)
-    assert 5 * sum(gateway.phones[1].sizes) < sum(gateway.phones[0].sizes)
+def test_results_are_added_in_the_jobs_order_whichever_arrives_first(tmp_path: Path) -> None:
+    gateway = Gateway(tmp_path, phones=5)
+    gateway.train(60)
+    before = gateway.pool.ledger.state.delegated
+    assert all(gateway.train(20))
+    assert gateway.pool.ledger.state.delegated - before == 20 * (BATCH - 4), "the gateway keeps one micro-batch"
 
 
 @pytest.mark.parametrize("sizes", [(10,), (1, 1, 1, 1, 1, 1, 1, 1, 1, 1000), (1000, 1)])
@@ -164,12 +168,13 @@ def test_only_a_caught_trusted_browser_doubles_the_price_of_an_unchecked_lie(tmp
         ledger.ban(identity(number))
 
 
-def test_errors_between_the_thresholds_end_in_a_ban(tmp_path: Path) -> None:
+def test_one_wrong_bit_ends_in_a_ban(tmp_path: Path) -> None:
     gateway = Gateway(tmp_path, phones=1)
     gateway.train(20)
-    (liar,), ledger = gateway.phones, gateway.pool.ledger
-    liar.behavior = lambda vector: vector * np.float32(1.0007 if ledger.is_trusted(liar.browser.id) else 1)
-    gateway.train(100)
+    (liar,) = gateway.phones
+    assert gateway.pool.ledger.is_trusted(liar.browser.id)
+    liar.behavior = flip_last_bit
+    gateway.train(30)
     assert liar.rejected and not liar.samples
 
 
@@ -180,8 +185,9 @@ def test_silent_sockets_take_no_work_from_others(tmp_path: Path) -> None:
     for step in range(40):
         for number in range(60):
             Phone(gateway, 2 + number).behavior = lambda _: None
+        earned = gateway.phones[0].samples
         gateway.train(1)
-        assert step < PROBATION + 2 or gateway.phones[0].sizes[-1] >= BATCH / 3
+        assert step < PROBATION + 2 or gateway.phones[0].samples - earned >= BATCH / 3
 
 
 def test_waiting_for_a_browser_can_be_canceled(tmp_path: Path) -> None:
