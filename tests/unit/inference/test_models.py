@@ -1,89 +1,136 @@
-"""Exact inference agrees with ordinary inference, and gives the same bits on every machine."""
+"""Scoring models agree with ordinary inference, and give the same integers on every machine and in any company."""
 
-import hashlib
+from collections.abc import Sequence
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 from typing import Any
 
+import numpy as np
 import pytest
 import torch
 import transformers
+from PIL import Image
 from transformers.models.t5.modeling_t5 import T5Attention
 
-from hydra_node.inference.arithmetic import MAX_NORM, ExactArithmetic, InexactOperationError, log_sum_exp, quantize
+from hydra_node.errors import UnsupportedModelError
+from hydra_node.exact.fused import executor
+from hydra_node.inference import files, models
+from hydra_node.inference.runner import Runner
+from tests.support.hub import require_model
 from tests.support.machines import start_machine
+from tests.support.training.pretrained import save_model
 
-TEXT = {"vocab_size": 99, "hidden_size": 96, "num_hidden_layers": 2, "num_attention_heads": 3, "intermediate_size": 200}
-IMAGE = {"hidden_size": 96, "num_hidden_layers": 2, "num_attention_heads": 3, "image_size": 28, "patch_size": 7}
-CONFIGS = {
-    "bert": TEXT,
-    "xlm-roberta": TEXT,
-    "gpt2": {"vocab_size": 99, "n_embd": 96, "n_layer": 2, "n_head": 3, "use_cache": False},
-    "t5": {"vocab_size": 99, "d_model": 96, "d_ff": 200, "num_layers": 2, "feed_forward_proj": "gated-gelu"},
-    "vit": IMAGE | {"intermediate_size": 200},
-    "dinov2": IMAGE,
+CLASSES = {
+    "bert": models.TextEncoder,
+    "vit": models.ImageEncoder,
+    "gpt2": models.LanguageModel,
+    "llama": models.LanguageModel,
+    "t5": models.SafetyModel,
 }
+TEXTS = ["good", "very bad film", "good film " * 9, "bad", "very very good film " * 2, "bad film, very bad " * 4]
 
 
-def pattern(*shape: int, salt: int = 0) -> torch.Tensor:
-    """Return integers from 2 to 98 that, unlike torch's random numbers, are the same with every instruction set."""
-    data = hashlib.shake_128(bytes([salt % 256])).digest(torch.Size(shape).numel())
-    return torch.frombuffer(bytearray(data), dtype=torch.uint8).long().view(shape) % 97 + 2
+@pytest.fixture(scope="module")
+def folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    root = tmp_path_factory.mktemp("models")
+    for kind in CLASSES:
+        save_model(kind, root / kind, initializer_range=0.3)
+    return root
 
 
-def build(kind: str) -> tuple[torch.nn.Module, torch.Tensor]:
-    model = transformers.AutoModel.from_config(transformers.AutoConfig.for_model(kind, **CONFIGS[kind])).eval()
-    for salt, weight in enumerate(model.parameters()):
-        weight.data = (pattern(*weight.shape, salt=salt) - 50) / 512 + (weight.dim() == 1 and bool((weight == 1).all()))
-    return model, pattern(6, 3, 28, 28) / 64 if "patch_size" in CONFIGS[kind] else pattern(6, 21)
+def read(folder: Path) -> dict[str, bytes]:
+    return {name: path.read_bytes() for name, path in files.in_folder(folder).items()}
 
 
-def forward(model: Any, inputs: torch.Tensor) -> Any:
-    more = {"decoder_input_ids": inputs[:, :1], "use_cache": False} if model.config.is_encoder_decoder else {}
-    return model(inputs, **more).last_hidden_state
+def picture(text: str) -> Image.Image:
+    random = np.random.default_rng(list(text.encode()))
+    return Image.fromarray(random.integers(256, size=(16, 16, 3), dtype=np.uint8))
 
 
-@torch.inference_mode()
-def run(model: torch.nn.Module, inputs: torch.Tensor, batch: int) -> torch.Tensor:
-    with ExactArithmetic({}):
-        return torch.cat([forward(model, part) for part in inputs.split(batch)])
+def results(model: Any, texts: Sequence[str]) -> list[Any]:
+    """Return what scoring takes from a model for each text, or for a picture that stands for it."""
+    if isinstance(model, models.TextEncoder):
+        rows = model.embed(texts)
+    elif isinstance(model, models.ImageEncoder):
+        rows = model.embed([picture(text) for text in texts])
+    elif isinstance(model, models.LanguageModel):
+        rows = model.losses([model.tokenize(text) for text in texts])
+    else:
+        rows = model.scores(texts, 1000)
+    return [row.tolist() for row in rows]
 
 
-def digests(threads: int, batch: int) -> list[bytes]:
+def all_results(folder: Path, threads: int, batch_tokens: int) -> list[Any]:
     torch.set_num_threads(threads)
-    outputs = (run(*build(kind), batch) for kind in CONFIGS)
-    return [
-        hashlib.sha256((torch.cat([each, log_sum_exp(each)], -1) + 0).numpy().tobytes()).digest() for each in outputs
-    ]
+    executor._OPERATIONS_PER_THREAD = 1  # these models are too small to get a second thread otherwise
+    models.BATCH_TOKENS = batch_tokens
+    return [results(model_class(read(folder / kind)), TEXTS) for kind, model_class in CLASSES.items()]
 
 
-@pytest.mark.parametrize("kind", CONFIGS)
-def test_result_is_close_to_that_of_ordinary_inference(kind: str) -> None:
-    model, inputs = build(kind)
-    expected = forward(model, inputs)
-    assert (run(model, inputs, 6) - expected).norm() < 0.02 * expected.norm()
+@torch.no_grad()
+def test_padded_embeddings_are_those_of_ordinary_inference(folder: Path) -> None:
+    plain = transformers.AutoModel.from_pretrained(folder / "bert")
+    tokenizer = transformers.AutoTokenizer.from_pretrained(folder / "bert")
+    for text, embedding in zip(TEXTS, models.TextEncoder(read(folder / "bert")).embed(TEXTS), strict=True):
+        mean = plain(torch.tensor([tokenizer.encode(text)])).last_hidden_state[0].mean(0)
+        expected = (mean / mean.norm() * models.EMBEDDING_NORM).clamp(-127, 127)
+        assert embedding == pytest.approx(expected.numpy(), abs=2)
+
+
+@pytest.mark.parametrize("kind", ["gpt2", "llama"])
+@torch.no_grad()
+def test_padded_losses_are_those_of_ordinary_inference(folder: Path, kind: str) -> None:
+    plain = transformers.AutoModelForCausalLM.from_pretrained(folder / kind, dtype=torch.float32)
+    model = models.LanguageModel(read(folder / kind))
+    sequences = [model.tokenize(text) for text in TEXTS[:2]]
+    for tokens, losses in zip(sequences, model.losses(sequences), strict=True):
+        logits = plain(torch.tensor([[plain.config.bos_token_id, *tokens[:-1]]])).logits[0]
+        expected = torch.nn.functional.cross_entropy(logits, torch.tensor(tokens), reduction="none")
+        assert losses / models.LOG_UNIT == pytest.approx(expected.numpy(), abs=0.02)
+
+
+@pytest.mark.parametrize("kind", ["bert", "vit", "gpt2", "t5"])
+def test_result_is_the_same_alone_in_company_and_from_several_threads(folder: Path, kind: str) -> None:
+    model = CLASSES[kind](read(folder / kind))
+    with ThreadPoolExecutor(3) as pool:
+        alone = list(pool.map(lambda text: results(model, [text])[0], TEXTS))
+    assert results(model, TEXTS * 5) == alone * 5
+    assert alone[0] != alone[1]
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("instruction_set", "threads", "batch"), [("sse4", 1, 1), ("avx2", 2, 4)])
-def test_instruction_set_threads_and_batch_size_change_no_bit(instruction_set: str, threads: int, batch: int) -> None:
-    with start_machine(instruction_set) as machine:
-        assert machine.submit(digests, threads, batch).result() == digests(torch.get_num_threads(), 6)
-
-
-@pytest.mark.parametrize("width", [1, 7, 384, 8192])
-def test_no_row_exceeds_the_norm_that_keeps_sums_exact(width: int) -> None:
-    rows = torch.full((4, width), 0.49 / 45)  # rounds to zero in the first quantization
-    rows[0, 0], rows[1], rows[2], rows[3] = 1, 0, 3e30, torch.linspace(-1, 1, width)
-    assert quantize(rows).integers.double().norm(dim=1).max() <= MAX_NORM < 2**12
+def test_instruction_set_threads_and_batch_size_change_nothing(folder: Path) -> None:
+    with start_machine("sse4") as old, start_machine("avx2") as new:
+        first = old.submit(all_results, folder, 1, 1)
+        second = new.submit(all_results, folder, 2, 4096)
+        assert first.result() == second.result()
 
 
 def test_t5_assigns_its_usual_buckets_to_relative_positions() -> None:
-    bucket, positions = T5Attention._relative_position_bucket, torch.arange(-200, 200)
-    with torch.inference_mode(), ExactArithmetic({}):
-        exact = bucket(positions)
-    assert exact.equal(bucket(positions))
+    """Several positions lie exactly on a boundary, where the last bit of a logarithm decides."""
+    bucket = T5Attention._relative_position_bucket
+    positions = np.arange(-200, 200, dtype=np.int32)
+    exact = Runner(torch.nn.Module()).run(lambda _, batch: bucket(batch["positions"]), {"positions": positions})
+    assert exact.tolist() == bucket(torch.tensor(positions)).tolist()
 
 
-def test_model_with_an_inexact_operation_is_refused() -> None:
-    config = transformers.AutoConfig.for_model("bert", **TEXT, hidden_act="silu")
-    with pytest.raises(InexactOperationError, match="silu"):
-        run(transformers.AutoModel.from_config(config).eval(), pattern(1, 4), 1)
+def test_model_with_an_unknown_operator_is_refused() -> None:
+    runner = Runner(torch.nn.Linear(2, 2))
+    with pytest.raises(UnsupportedModelError, match="lgamma"):
+        runner.run(lambda module, batch: module(batch["x"]).lgamma(), {"x": np.ones((1, 2), np.float32)})
+
+
+@pytest.mark.slow
+@torch.no_grad()
+def test_default_image_encoder_agrees_with_ordinary_inference() -> None:
+    """DINOv2 interpolates its position embeddings, which no small test model does."""
+    import huggingface_hub
+
+    require_model(files.IMAGE_ENCODER)
+    folder = Path(huggingface_hub.snapshot_download(files.IMAGE_ENCODER, allow_patterns=list(files.FILES)))
+    image = picture("any").resize((models.IMAGE_SIDE, models.IMAGE_SIDE))
+    processor = transformers.BitImageProcessorPil.from_pretrained(folder, do_resize=False, do_center_crop=False)
+    plain = transformers.AutoModel.from_pretrained(folder)
+    expected = plain(**processor(image, return_tensors="pt")).last_hidden_state[0, 0].numpy()
+    (embedding,) = models.ImageEncoder(read(folder)).embed([image])
+    assert np.corrcoef(embedding, expected)[0, 1] > 0.999
