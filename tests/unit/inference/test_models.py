@@ -62,7 +62,7 @@ def results(model: Any, texts: Sequence[str]) -> list[Any]:
 
 def all_results(folder: Path, threads: int, batch_tokens: int) -> list[Any]:
     torch.set_num_threads(threads)
-    executor._OPERATIONS_PER_THREAD = 1  # these models are too small to get a second thread otherwise
+    executor.OPERATIONS_PER_THREAD = 1  # these models are too small to get a second thread otherwise
     models.BATCH_TOKENS = batch_tokens
     return [results(model_class(read(folder / kind)), TEXTS) for kind, model_class in CLASSES.items()]
 

@@ -72,7 +72,7 @@ TRAPS: dict[str, Callable[[], Trap]] = {
 @pytest.fixture(autouse=True)
 def threads_for_small_graphs(monkeypatch: pytest.MonkeyPatch) -> None:
     """Otherwise these graphs would run on one thread, however many a trainer has."""
-    monkeypatch.setattr("hydra_node.exact.fused.executor._OPERATIONS_PER_THREAD", 1)
+    monkeypatch.setattr("hydra_node.exact.fused.executor.OPERATIONS_PER_THREAD", 1)
 
 
 @cache
