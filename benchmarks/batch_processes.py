@@ -21,7 +21,6 @@ from pathlib import Path
 from typing import Any
 
 import numpy as np
-from hydra_node.exact.seeding import seeded
 from sklearn.datasets import load_digits
 
 from benchmarks.support import result
@@ -31,6 +30,7 @@ from hydra_node.collective.options import Options
 from hydra_node.collective.protocol.record import Ranges
 from hydra_node.collective.protocol.workload import Contribution
 from hydra_node.collective.runtime.driver import Collective
+from hydra_node.exact.seeding import seeded
 from hydra_node.host import Host
 from hydra_node.jobs.planning import networks, packaging
 from hydra_node.jobs.planning.recipe import Network

@@ -3,8 +3,8 @@
     python -m benchmarks.finetune --model MODEL --data PATH [--json OUT] [--minutes 15] [options of job create]
 
 The job runs through the command line on a private devnet: three honest trainers, of which one is killed and restarted,
-a cheating trainer and two validators, with mixed CPU kernels. The cheat flips one bit of each gradient. This
-measures detection, and not the damage that other attacks could do.
+a cheating trainer and two validators, with mixed instruction sets and thread counts. The cheat flips one bit of each
+gradient. This measures detection, and not the damage that other attacks could do.
 
 `plain` starts from the same weights and trains on the same rows in each step. `start`, `plain` and `hydra` (the
 exported folder) are evaluated by the same code on the same held-out rows. `paid_fraction` is the payment on chain over
@@ -37,10 +37,10 @@ from hydra_node.demo.finetune_job import JobData
 from hydra_node.demo.screen import Screen
 from hydra_node.errors import HydraError
 
-KERNELS = "ATEN_CPU_CAPABILITY"
-KILLED, CHEAT = Node("killed", env={KERNELS: "avx2"}), Node("cheat", ("--adversary", "bit-flip@0"))
-HONEST = (Node("trainer-a"), Node("trainer-b", env={KERNELS: "default"}), KILLED)
-VALIDATORS = (Node("validator-a"), Node("validator-b", env={KERNELS: "avx2"}))
+KILLED = Node("killed")
+CHEAT = Node("cheat", ("--adversary", "bit-flip@0"))
+HONEST = (Node("trainer-a", ("--threads", "2")), Node("trainer-b", env={"NUMBA_CPU_NAME": "generic"}), KILLED)
+VALIDATORS = (Node("validator-a"), Node("validator-b"))
 WORK_SHARE = 0.65  # of the total time; the rest is startup and settlement
 PASSES = 5  # over each sample: the job, the baseline, audits, evaluation, and the slowdown from shared cores
 ROUNDS = 3

@@ -9,11 +9,11 @@ You need a funded wallet on a network with validators and trainers; docs/tutoria
 import argparse
 
 import torch
-from hydra_node.exact.seeding import seeded
 from sklearn.datasets import load_digits
 from torch import Tensor, nn
 
 import hydra_node
+from hydra_node.exact.seeding import seeded
 
 parser = argparse.ArgumentParser(description="Sponsor a training job for a custom module.")
 parser.add_argument("--dry-run", action="store_true", help="show the plan and its cost, then exit")

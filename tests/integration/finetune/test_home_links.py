@@ -9,7 +9,7 @@ from sklearn.datasets import load_digits
 
 from hydra_node.demo.cluster import SPONSOR, Cluster, Node
 
-HONEST = (Node("trainer"), Node("other-kernels", env={"ATEN_CPU_CAPABILITY": "default"}))
+HONEST = (Node("trainer"), Node("other-kernels", env={"NUMBA_CPU_NAME": "generic"}))
 CHEAT = Node("cheat", ("--adversary", "skip-steps@0"))
 
 

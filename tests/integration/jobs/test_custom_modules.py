@@ -3,13 +3,13 @@
 import numpy as np
 import pytest
 import torch
-from hydra_node.exact.seeding import seeded
 from safetensors.torch import load_model
 from torch import nn
 from torch.nn import functional
 from torch.utils.data import TensorDataset
 
 from hydra_node.errors import HydraError
+from hydra_node.exact.seeding import seeded
 from hydra_node.jobs import export
 from hydra_node.jobs.job import open_program, open_samples
 from hydra_node.jobs.planning import custom, planner

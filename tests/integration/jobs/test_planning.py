@@ -214,7 +214,8 @@ def test_program_and_first_gradient_do_not_depend_on_the_sponsors_processor(ipfs
     jobs = [(str(model), str(sharded.write(ipfs, *data, license_name="none")), lora) for model, data, lora in cases]
     command = [sys.executable, "-c", FIRST_GRADIENTS, ipfs.api, json.dumps(jobs)]
     native = subprocess.check_output(command, text=True)
-    baseline = subprocess.check_output(command, text=True, env=os.environ | {"ATEN_CPU_CAPABILITY": "default"})
+    oldest_processor = {"ATEN_CPU_CAPABILITY": "default", "NUMBA_CPU_NAME": "generic"}
+    baseline = subprocess.check_output(command, text=True, env=os.environ | oldest_processor)
     assert native == baseline and len(set(native.split())) == 6
 
 
