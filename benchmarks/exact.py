@@ -111,7 +111,7 @@ def language_task(options) -> Task:
     if ".jsonl" in options.data.suffixes:
         texts = ["\n".join(map(str, json.loads(line).values())) for line in texts[0].splitlines()]
     if options.model == SCRATCH:
-        config = transformers.GPT2Config(256, 64, n_embd=128, n_layer=2, n_head=4, bos_token_id=0, eos_token_id=0)
+        config = transformers.GPT2Config(vocab_size=256, n_positions=64, n_embd=128, n_layer=2, n_head=4)
         samples = windows([list(text.encode()) for text in texts], config.n_positions)
         return Task(transformers.GPT2LMHeadModel(config), samples, batch=16, steps=2000, lr=2e-3, held_out=1000)
     model = transformers.AutoModelForCausalLM.from_pretrained(options.model, dtype=torch.float32)

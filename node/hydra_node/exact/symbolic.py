@@ -158,6 +158,9 @@ class Recorder(TorchDispatchMode):
         self, func: OpOverload, types: object, args: Sequence[Any] = (), kwargs: Mapping[str, Any] | None = None
     ) -> Any:
         kwargs = kwargs or {}
+        # torch omits trailing arguments that have their default value, and overloads differ in their defaults.
+        omitted = [each for each in func._schema.arguments[len(args) :] if not each.kwarg_only]
+        args = (*args, *(each.default_value for each in omitted))
         name = func.overloadpacket.__name__
         if name == "_local_scalar_dense":
             return self._evaluate(self.value(args[0]))

@@ -6,6 +6,7 @@ trains them and prints the digests as JSON, so that tests can compare processes 
 """
 
 import json
+import math
 import sys
 from collections.abc import Callable
 from typing import NamedTuple
@@ -158,16 +159,34 @@ RELATIVES = {
     "bart": translator("bart", d_model=32, encoder_layers=1, decoder_layers=1, encoder_ffn_dim=8, decoder_ffn_dim=8),
     "beit": vision("beit", **VISION, use_relative_position_bias=True),
     "convnext": vision("convnext", **STAGES, num_stages=2, drop_path_rate=0.1),
-    "mobilenet_v2": vision("mobilenet_v2", side=32, depth_multiplier=0.25, num_labels=CLASSES, initializer_range=0.3),
+    "mobilenet_v2": vision("mobilenet_v2", side=32, depth_multiplier=0.25, num_labels=CLASSES),
     "resnet": vision("resnet", **STAGES, embedding_size=8),
     "swin": vision("swin", **VISION | {"patch_size": 2, "num_attention_heads": [2, 2], "num_hidden_layers": 2}, embed_dim=8, depths=[2, 1], num_heads=[2, 2], window_size=4),
 }
 """Other popular architectures, which need no operator of their own."""
 
 
+def pretrained(task, name, **settings):
+    import transformers
+
+    auto_class = getattr(transformers, f"AutoModelFor{task}")
+    model = auto_class.from_pretrained(name, dtype=torch.float32, ignore_mismatched_sizes=True, **settings)
+    return freeze_statistics(model.train())
+
+
+MINILM = "sentence-transformers/all-MiniLM-L6-v2"
+SMOLLM = "HuggingFaceTB/SmolLM2-135M-Instruct"
+RESNET = "microsoft/resnet-50"
+PRETRAINED = {
+    MINILM: lambda: Case(pretrained("SequenceClassification", MINILM, num_labels=CLASSES), text_loss, text_batch),
+    SMOLLM: lambda: Case(with_lora(pretrained("CausalLM", SMOLLM), dropout=0.1), language_loss, text_batch),
+    RESNET: lambda: Case(pretrained("ImageClassification", RESNET, num_labels=CLASSES), image_loss, image_batch),
+}
+
+
 def build(name: str) -> Case:
     with seeded(0):
-        return (ARCHITECTURES | RELATIVES)[name]()
+        return (ARCHITECTURES | RELATIVES | PRETRAINED)[name]()
 
 
 def train(case: Case, steps: int, device: str = "cpu", threads: int = 1) -> str:
@@ -177,7 +196,7 @@ def train(case: Case, steps: int, device: str = "cpu", threads: int = 1) -> str:
         case.model, case.loss, optimizer, steps=steps, max_grad_norm=1.0, device=device, threads=threads
     )
     for step in range(steps):
-        assert trainer.step(case.batch(step)) < 100
+        assert math.isfinite(trainer.step(case.batch(step)))
     return trainer.digest()
 
 

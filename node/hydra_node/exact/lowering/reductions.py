@@ -46,6 +46,13 @@ def variance(values: Value, axes: Axes = None, correction: float | None = None, 
     return total(centered * centered, axes, keepdim) / freedom
 
 
+@lowers("var_mean")
+def variance_and_mean(
+    values: Value, axes: Axes = None, correction: float | None = None, keepdim: bool = False
+) -> tuple[Value, Value]:
+    return variance(values, axes, correction, keepdim), mean(values, axes, keepdim)
+
+
 @lowers("linalg_vector_norm")
 def norm(values: Value, order: float = 2, axes: Axes = None, keepdim: bool = False) -> Value:
     if order == math.inf:

@@ -275,6 +275,14 @@ def _adaptive_taps(shape: Shape, result_shape: Sequence[int]) -> list[Taps]:
     return maps
 
 
+@lowers("replication_pad1d_backward", "replication_pad2d_backward", "replication_pad3d_backward")
+def replication_backward(gradient: Value, images: Value, counts: Sequence[int]) -> Value:
+    maps: list[Taps] = []
+    for length, before, after in zip(reversed(images.shape), counts[::2], counts[1::2], strict=False):
+        maps.insert(0, [[(min(max(each, 0), length - 1), 1.0)] for each in range(-before, length + after)])
+    return _resample_backward(gradient, images.shape, maps)
+
+
 def _nearest_taps(length: int, steps: int, scale: float | None, _align_corners: bool) -> Taps:
     ratio = np.float32(1 / scale if scale else length / steps)
     return [[(min(length - 1, int(np.float32(step) * ratio)), 1.0)] for step in range(steps)]
@@ -318,6 +326,7 @@ def _register_interpolation(name: str, taps: Callable[[int, int, float | None, b
 def _register_pooling(count: int) -> None:
     OPERATORS[f"max_pool{count}d_with_indices"] = functools.partial(_max_pool, count)
     OPERATORS[f"max_pool{count}d_with_indices_backward"] = functools.partial(_max_pool_backward, count)
+    OPERATORS[f"adaptive_max_pool{count}d_backward"] = functools.partial(_max_pool_backward, count)
 
     @lowers(f"avg_pool{count}d")
     def average(images: Value, *settings: Any) -> Value:

@@ -1,0 +1,51 @@
+"""`ExactTrainer` trains like torch, and reproducibly."""
+
+import copy
+
+import pytest
+import torch
+from torch import nn
+
+import hydra_node
+from hydra_node.errors import UnsupportedModelError
+
+
+def loss(model, batch):
+    return (model(batch["x"])[:, 0] - batch["x"].sum(1)) ** 2
+
+
+def problem(dropout=0.0):
+    with hydra_node.seeded(0):
+        model = nn.Sequential(nn.Linear(4, 16), nn.Tanh(), nn.Dropout(dropout), nn.Linear(16, 1))
+        return model, torch.randn(30, 10, 4)
+
+
+def test_the_module_follows_torchs_adamw_on_the_mean_of_unequal_micro_batches():
+    model, batches = problem()
+    twin = copy.deepcopy(model)
+    trainer = hydra_node.ExactTrainer.of(model, loss, hydra_node.AdamWSpec(lr=0.01), steps=len(batches))
+    optimizer = torch.optim.AdamW(twin.parameters(), lr=0.01, weight_decay=0)
+    for x in batches:
+        expected = loss(twin, {"x": x}).mean()
+        optimizer.zero_grad()
+        expected.backward()
+        optimizer.step()
+        assert trainer.step({"x": x[:3]}, {"x": x[3:]}) == pytest.approx(expected.item(), rel=0.01)
+    torch.testing.assert_close(model.state_dict(), twin.state_dict(), atol=0.003, rtol=0)
+
+
+def test_only_the_seed_changes_the_digest():
+    def digest(**options):
+        model, batches = problem(dropout=0.5)
+        trainer = hydra_node.ExactTrainer.of(model, loss, hydra_node.SgdSpec(lr=0.01), steps=len(batches), **options)
+        for x in batches:
+            trainer.step({"x": x})
+        return trainer.digest()
+
+    assert digest(threads=1) == digest(threads=3) == digest(device="reference") != digest(seed=1)
+
+
+@pytest.mark.parametrize("change", [nn.Module.double, lambda model: model.requires_grad_(False)])
+def test_a_model_that_cannot_be_trained_is_refused(change):
+    with pytest.raises(UnsupportedModelError, match="float32"):
+        hydra_node.ExactTrainer.of(change(problem()[0]), loss, hydra_node.SgdSpec(lr=0.01), steps=1)
