@@ -117,6 +117,7 @@ $(PY):
 
 $(RUNTIME): pyproject.toml $(LOCK) | $(PY)
 	$(PY) $(PIP_INSTALL) -c $(LOCK) -e .
+	$(PY) -c 'from hydra_node.exact import self_test; self_test.check()'  # compiles and caches the kernels
 	@touch $@
 
 $(DEV): $(RUNTIME)

@@ -57,6 +57,7 @@ nav:
       - how-to/sponsor-a-job.md
       - how-to/run-a-validator.md
       - how-to/pytorch-loop.md
+      - how-to/reproducible-training.md
       - how-to/dashboard.md
       - how-to/lan.md
       - how-to/other-chains.md
@@ -75,6 +76,7 @@ nav:
       - reference/configuration.md
       - reference/data-formats.md
       - reference/training.md
+      - reference/arithmetic.md
       - protocol.md
       - Contracts: reference/contracts.md
       - Gas costs: reference/gas.md
@@ -86,6 +88,7 @@ nav:
       - explanation/architecture.md
       - explanation/data-flow.md
       - explanation/training.md
+      - explanation/exact.md
       - explanation/allreduce.md
       - explanation/batching.md
       - explanation/p2p.md

@@ -266,7 +266,9 @@ def main() -> None:
     for contender, train in (("exact", train_exact), ("plain", train_plain)):
         figures[contender] = in_new_process(measure, train, options)
         print(contender, *(f"{name} {value:.5g}" for name, value in figures[contender].items()), sep="  ", flush=True)
-        rows += [result.row("train", contender, name, UNITS[name], [value]) for name, value in figures[contender].items()]
+        rows += [
+            result.row("train", contender, name, UNITS[name], [value]) for name, value in figures[contender].items()
+        ]
     ratios = (f"{name} {figures['exact'][name] / figures['plain'][name]:.2f}x" for name in ("seconds", "memory"))
     print("exact / plain", *ratios, sep="  ")
     result.write(options.json, "exact", rows, ("torch", "numba"), model=options.model, threads=options.threads)

@@ -17,7 +17,18 @@ if TYPE_CHECKING:
     from hydra_node.training.api.swarm import Swarm
     from hydra_node.training.config.spec import AdamWSpec, SgdSpec
 
-__all__ = ["AdamWSpec", "ExactTrainer", "PaymentOptions", "SgdSpec", "Swarm", "SwarmJob", "create_job", "load_trained", "seeded", "train"]
+__all__ = [
+    "AdamWSpec",
+    "ExactTrainer",
+    "PaymentOptions",
+    "SgdSpec",
+    "Swarm",
+    "SwarmJob",
+    "create_job",
+    "load_trained",
+    "seeded",
+    "train",
+]
 _MODULES = {
     "AdamWSpec": "training.config.spec",
     "ExactTrainer": "training.api.exact",

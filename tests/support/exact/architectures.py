@@ -161,7 +161,14 @@ RELATIVES = {
     "convnext": vision("convnext", **STAGES, num_stages=2, drop_path_rate=0.1),
     "mobilenet_v2": vision("mobilenet_v2", side=32, depth_multiplier=0.25, num_labels=CLASSES),
     "resnet": vision("resnet", **STAGES, embedding_size=8),
-    "swin": vision("swin", **VISION | {"patch_size": 2, "num_attention_heads": [2, 2], "num_hidden_layers": 2}, embed_dim=8, depths=[2, 1], num_heads=[2, 2], window_size=4),
+    "swin": vision(
+        "swin",
+        **VISION | {"patch_size": 2, "num_attention_heads": [2, 2], "num_hidden_layers": 2},
+        embed_dim=8,
+        depths=[2, 1],
+        num_heads=[2, 2],
+        window_size=4,
+    ),
 }
 """Other popular architectures, which need no operator of their own."""
 

@@ -110,7 +110,9 @@ with seeded(0):
         "transposed": nn.ConvTranspose2d(4, 6, 3, stride=2, padding=1, output_padding=1, groups=2),
         "1d": nn.Sequential(nn.Flatten(2), nn.Conv1d(4, 4, 5, stride=3, groups=4)),
         "3d": nn.Sequential(nn.Unflatten(1, (1, 4)), nn.Conv3d(1, 2, 2)),
-        "transformer": nn.Sequential(nn.Flatten(1, 2), nn.TransformerEncoderLayer(6, 2, 8, 0.0, "gelu", batch_first=True)),
+        "transformer": nn.Sequential(
+            nn.Flatten(1, 2), nn.TransformerEncoderLayer(6, 2, 8, 0.0, "gelu", batch_first=True)
+        ),
         "lstm": nn.Sequential(nn.Flatten(2), nn.LSTM(30, 5, 2, batch_first=True, bidirectional=True)),
         "gru": nn.Sequential(nn.Flatten(2), nn.GRU(30, 5, batch_first=True)),
     }
