@@ -156,7 +156,7 @@ async def test_three_phones_and_two_trainers_finish_a_paid_job(world: World) -> 
 
         program, validation = job.job.program, job.job.validation
         model = await asyncio.to_thread(job.host.ipfs.cat, await final_checkpoint(job.sponsor, job.host.ipfs, 1))
-        together = accuracy(program, read_checkpoint(program, model), validation)
+        together = await asyncio.to_thread(accuracy, program, read_checkpoint(program, model), validation)
         alone = (await asyncio.to_thread(train_single, program, job.job.samples, validation)).test_accuracy
         print(f"accuracy {together:.2%}, in one process {alone:.2%}; HYDRA paid:", *(wei / 1e18 for wei in paid))
         print("gateway:", result)
