@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Any
 
 from hydra_node.demo.cluster import NODE, SPONSOR, Cluster, Node
+from hydra_node.demo.facts import MAX_PIXEL
 from hydra_node.demo.participants import PARTICIPANTS, Role, of_kind
 from hydra_node.demo.scenario import digits_scenario
 from hydra_node.demo.screen import Screen, program_name
@@ -28,7 +29,7 @@ LICENSE = "--licence=CC0-1.0"
 CAMPAIGN_TERMS = (
     "--title=handwritten digits",
     "--classes=10",
-    "--scale=16",
+    f"--scale={MAX_PIXEL}",
     "--reward=1000 HYDRA",
     "--bond=2 HYDRA",
     "--validator-fee=30 HYDRA",

@@ -20,19 +20,19 @@ from hydra_node.chain.enums import Kind, Role
 from hydra_node.chain.events.store import EventStore
 from hydra_node.collective.protocol import record as records
 from hydra_node.collective.protocol.record import StepRecord
-from hydra_node.datasets.dataset import load_manifest
+from hydra_node.datasets.sharded import open_dataset
 from hydra_node.errors import HydraError
 from hydra_node.jobs.job import load_spec
 from hydra_node.storage.errors import ContentNotFoundError
 from hydra_node.storage.ipld.cid import Cid
 from hydra_node.storage.kubo.client import IpfsClient
-from hydra_node.training.config.spec import TrainingSpec
 from hydra_node.training.data.samples import Samples
 from hydra_node.training.journal.journal import MAX_SEGMENT, SegmentDocument, read_segment
 
 ParticipantInfo = Mapping[str, Mapping[str, Any]]
 BUCKETS = 64
 ARCHIVE_TIMEOUT = 5.0
+MAX_PIXEL = 16  # of the digits
 
 
 class MissingDataError(HydraError):
@@ -149,9 +149,8 @@ def validator_facts(sources: Sources) -> dict[str, Any]:
 
 def dataset_facts(sources: Sources) -> dict[str, Any]:
     """Return the CID and the size of the dataset that the job trained on."""
-    dataset = training_facts(sources)["spec"]["provenance"]["dataset"]
-    manifest = load_manifest(sources.ipfs, Cid.parse(dataset))
-    return {"cid": dataset, "items": len(manifest), "submissions": len(manifest.entries)}
+    cid = training_facts(sources)["spec"]["dataset"]
+    return {"cid": cid, "items": len(open_dataset(sources.ipfs, Cid.parse(cid)))}
 
 
 def training_facts(sources: Sources) -> dict[str, Any]:
@@ -272,11 +271,11 @@ def final_checkpoints(sources: Sources, segments: Mapping[str, Sequence[SegmentD
     }
 
 
-def test_samples(ipfs: IpfsClient, spec: TrainingSpec, path: Path) -> Samples:
+def test_samples(path: Path) -> Samples:
     """Load the sponsor's private test set, scaled like the job's dataset."""
-    scale = load_manifest(ipfs, Cid.parse(spec.provenance.dataset)).schema.scale
     with np.load(path) as arrays:
-        return Samples({"input": (arrays["X"] / scale).astype(np.float32), "label": arrays["y"].astype(np.int32)})
+        features = (arrays["X"] / MAX_PIXEL).astype(np.float32)
+        return Samples({"input": features, "label": arrays["y"].astype(np.int32)})
 
 
 def _same(one: object, other: object) -> bool:

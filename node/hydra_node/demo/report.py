@@ -97,7 +97,7 @@ def _model(test_set: Path, sources: Sources) -> dict[str, Any]:
     if not finals:
         raise MissingDataError("no trainer posted a model after the last step")
     checkpoint = sources.ipfs.cat(Cid.parse(next(iter(finals.values()))), MAX_CHECKPOINT)
-    test = facts.test_samples(sources.ipfs, job.spec, test_set)
+    test = facts.test_samples(test_set)
     return {
         **facts.step_continuity(facts.step_records(segments), job.spec.steps),
         "final_digests": finals,
