@@ -101,7 +101,7 @@ async def test_trainers_agree_are_paid_and_match_single_process_training(tmp_pat
 async def test_killed_trainer_rejoins_and_posts_its_backlog(tmp_path: Path) -> None:
     async with World.start(tmp_path) as world:
         # Slow enough for the killed trainer to rejoin before the job ends.
-        job, trainers = await begin(world, 400, A, B, C, cpu_limit=0.1)
+        job, trainers = await begin(world, 400, A, B, C, cpu_limit=0.03)
         await trainers[2].wait_for(at(30))
         trainers[2].process.kill()
         await trainers[2].end()
@@ -198,7 +198,7 @@ async def test_ended_job_rejects_trainers(tmp_path: Path) -> None:
 
 async def test_graceful_leave_does_not_stall_the_swarm(tmp_path: Path) -> None:
     async with World.start(tmp_path) as world:
-        _, trainers = await begin(world, 120, A, B, C, cpu_limit=0.1)
+        _, trainers = await begin(world, 120, A, B, C, cpu_limit=0.03)
         await trainers[2].wait_for(at(10))
         trainers[2].process.terminate()
         await trainers[2].end()

@@ -82,7 +82,8 @@ def replay_in_one_process(spec: TrainingSpec, journal: Path, samples: Samples) -
 @pytest.mark.parametrize("steps", [40, pytest.param(200, marks=pytest.mark.slow)])
 async def test_three_processes_match_a_single_process_bitwise(tmp_path: Path, steps: int) -> None:
     spec = SPEC.model_copy(update={"steps": steps})
-    async with swarm(tmp_path, spec, {}, {}, {"cpu_limit": 0.05}) as processes:
+    # A gradient takes a few milliseconds, and the limit must stretch it beyond the scheduling noise of a busy machine.
+    async with swarm(tmp_path, spec, {}, {}, {"cpu_limit": 0.005}) as processes:
         ends = [await process.wait_for(is_("trained")) for process in processes]
         for process in processes:
             assert await process.end() == 0

@@ -231,11 +231,6 @@ def parse_published(document: bytes, spec_hash: bytes) -> TrainingSpec:
     return spec
 
 
-def parameter_count(spec: TrainingSpec) -> int:
-    """Return the number of trainable parameters of the spec's model."""
-    return spec.parameters
-
-
 def vector_format(spec: TrainingSpec) -> VectorFormat:
     """Return the format of the job's contributions and results."""
     return VectorFormat(spec.parameters, CODECS[spec.codec])
