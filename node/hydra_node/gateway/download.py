@@ -16,7 +16,7 @@ from hydra_node.training.engine.program import Program
 
 MAX_MEMORY_BYTES = 3 << 30  # about the most that the page uses on any device
 _PART_BYTES = 1 << 22  # an interrupted download loses at most one part
-_PAGE_BYTES = 128 << 20  # the page itself, and results that await garbage collection
+_PAGE_BYTES = 256 << 20  # the page itself, and results that await garbage collection
 _NODE_BYTES = 1024  # of a parsed graph
 _VECTOR_COPIES = 4  # the parameters and the gradient, each also as a message
 
