@@ -9,6 +9,7 @@ from torch import nn
 
 from hydra_node.exact.seeding import seeded
 from hydra_node.jobs.planning import base_model, networks, tasks
+from hydra_node.jobs.planning.losses import IGNORE_INDEX
 from hydra_node.jobs.planning.packaging import Loss, package
 from hydra_node.jobs.planning.recipe import Network, Task, TransformersRecipe
 from hydra_node.training.config.spec import UNKNOWN_DIGEST, make
@@ -60,7 +61,7 @@ def pretrained_program(folder: Path, pretrained: Pretrained) -> Program:
     tokens = Feed(name="input", dtype="int32", minimum=0, maximum=model.config.vocab_size - 1, padding=tasks.PADDING)
     buckets = (length // 2, length)
     if recipe.task is Task.CAUSAL_LM:
-        feeds = [tokens, tokens.model_copy(update={"name": "label", "padding": tasks.IGNORE_INDEX})]
+        feeds = [tokens, tokens.model_copy(update={"name": "label", "padding": IGNORE_INDEX})]
         return _program(folder, module, tasks.language_modeling_loss, feeds, micro_batch=micro_batch, buckets=buckets)
     feeds = [tokens, _LABEL]
     return _program(folder, module, tasks.text_classification_loss, feeds, micro_batch=micro_batch, buckets=buckets)
@@ -77,7 +78,7 @@ def random_samples(program: Program, count: int, random: np.random.Generator, *,
             values = random.standard_normal(shape, np.float32)
         else:
             values = random.integers(feed.minimum, feed.maximum + 1, shape, np.int32)
-        if feed.is_sequence:
+        if feed.is_sequence and lengths is not None:
             values[np.arange(longest) >= lengths[:, None]] = feed.padding
         tensors[feed.name] = values
     return Samples(tensors, keys=random.integers(0, 1 << 64, count, np.uint64), lengths=lengths)
