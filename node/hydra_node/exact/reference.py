@@ -114,7 +114,7 @@ def reduce(values: Tensor, combine: Callable[[Tensor, Tensor], Tensor]) -> Tenso
     whole = values.shape[-1] // c.BLOCK * c.BLOCK
     blocks = []
     if whole:
-        blocks.append(fold(values[..., :whole].unflatten(-1, (-1, c.BLOCK))))
+        blocks.append(fold(torch.unflatten(values[..., :whole], -1, (-1, c.BLOCK))))
     if whole < values.shape[-1]:
         blocks.append(fold(values[..., None, whole:]))
     return fold(torch.cat(blocks, -1))
@@ -132,7 +132,7 @@ def quantize(block: Tensor) -> tuple[Tensor, Tensor]:
 def matmul(left: Tensor, right: Tensor) -> Tensor:
     """Return the dot products (batch, m, n) of the rows of `left` (batch, m, k) and `right` (batch, n, k)."""
     total = left.new_zeros(left.shape[0], left.shape[1], right.shape[1])
-    for left_block, right_block in zip(left.split(c.BLOCK, -1), right.split(c.BLOCK, -1), strict=True):
+    for left_block, right_block in zip(torch.split(left, c.BLOCK, -1), torch.split(right, c.BLOCK, -1), strict=True):
         left_integers, left_scale = quantize(left_block)
         right_integers, right_scale = quantize(right_block)
         # The dot products can exceed 2^24, so take them in two exact slices. Their sum is rounded once.

@@ -57,12 +57,12 @@ def _draw(
     distribution: Callable[[int, torch.Generator | None], Tensor], like: Tensor, generator: torch.Generator | None
 ) -> Tensor:
     numbers = torch.empty(like.numel(), dtype=torch.float32, device="cpu")
-    for chunk in numbers.split(_CHUNK):  # type: ignore[no-untyped-call]
+    for chunk in torch.split(numbers, _CHUNK):
         chunk.copy_(distribution(len(chunk), generator))
     return numbers.view(like.shape).to(like.device)
 
 
-class _PortableMode(TorchDispatchMode):
+class _PortableMode(TorchDispatchMode):  # type: ignore[no-untyped-call]
     @classmethod
     def _should_skip_dynamo(cls) -> bool:
         return False  # the default imports the compiler, which takes seconds

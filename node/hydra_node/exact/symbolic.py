@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import itertools
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any
+from typing import Any, Final
 
 import numpy as np
 import torch
@@ -26,6 +26,7 @@ from hydra_node.exact.lowering.indexing import write_rows
 from hydra_node.exact.lowering.randomness import KeyedRandom
 
 _DTYPES = {Kind.BOOL: torch.bool, Kind.INT: torch.int64, Kind.FLOAT: torch.float32}
+_LAYOUT: Final = ("C", "ALIGNED")  # weights that are mapped from a file may not be aligned
 _IGNORED_OPTIONS = ("dtype", "layout", "device", "pin_memory", "memory_format", "non_blocking", "generator")
 
 
@@ -47,8 +48,8 @@ def to_array(tensor: Tensor) -> Array:
     with no_dispatch():
         tensor = tensor.detach().cpu()
         if kind_of_dtype(tensor.dtype) is Kind.FLOAT:
-            return np.require(tensor.float().numpy(), requirements="CA")  # a mapped file may leave it unaligned
-        integers = np.require(tensor.int().numpy(), requirements="CA")
+            return np.require(tensor.float().numpy(), requirements=_LAYOUT)
+        integers = np.require(tensor.int().numpy(), requirements=_LAYOUT)
         if not np.array_equal(integers, tensor.numpy()):
             raise UnsupportedOperatorError("a tensor holds an integer beyond 32 bits, which exact arithmetic lacks")
         return integers
@@ -67,7 +68,7 @@ class _Cell:
     def write(self, value: Value) -> None:
         if not self._writable:
             raise UnsupportedOperatorError(
-                "the model changes a parameter, a buffer or its input in place, as BatchNorm does in training mode",
+                "the model changes a parameter or a buffer in place, as BatchNorm does in training mode",
                 remedy="call .eval() on batch normalization layers to freeze their statistics, or clone the tensor",
             )
         self._value = value
@@ -112,7 +113,7 @@ class Symbolic(Tensor):
         return tensor
 
     @classmethod
-    def __torch_dispatch__(cls, *_: object, **__: object) -> Any:  # type: ignore[override]
+    def __torch_dispatch__(cls, *_: object, **__: object) -> Any:
         raise UnsupportedOperatorError("the model kept a traced tensor and used it later", remedy="disable its cache")
 
     def __repr__(self) -> str:  # type: ignore[override]

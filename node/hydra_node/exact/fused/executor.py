@@ -26,6 +26,7 @@ class FusedExecutor(Executor):
     def _accumulate(self, graph: Graph, arrays: Mapping[str, Array], totals: Mapping[str, Array]) -> None:
         plan = planner.plan(graph, self._frozen)
         if len(self._arena) < plan.arena_bytes:
+            self._arena = _allocate(0)  # frees the old one first
             self._arena = _allocate(plan.arena_bytes)
         buffers = [self._arena, plan.literals]
         for slot in plan.slots:

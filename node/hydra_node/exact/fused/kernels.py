@@ -222,7 +222,8 @@ def quantize(packed: Register, stage: Register, pairs: Register) -> None:
     gain = peak.constant(c.LEVELS) / peak
     with loop(pairs) as index:
         even = stage + index * (2 * VECTOR_BYTES)
-        low, high = ((each.load(FLOATS) * gain + _ROUNDER).convert("bitcast", INTS) for each in (even, even + 64))
+        columns = even.load(FLOATS), (even + VECTOR_BYTES).load(FLOATS)
+        low, high = ((column * gain + _ROUNDER).convert("bitcast", INTS) for column in columns)
         (packed + (index + 1) * VECTOR_BYTES).store((low & 0xFFFF) | (high << 16))
 
 

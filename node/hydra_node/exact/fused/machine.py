@@ -123,7 +123,7 @@ def _map(words: Words, slots: Words, unit: int, scratch: int, registers: Words) 
         view = at + 2
         at = view + 3 + 2 * words[view + 2]
         if step == Step.STORE:
-            _transfer(words, view, slots, start, count, registers[register, 0], np.bool_(False))
+            _transfer(words, view, slots, start, count, registers[register, 0], is_load=False)
             continue
         length, stride = words[view + 3], words[view + 4]
         within_run = words[view + 2] == 1 or start % length + count <= length
@@ -133,7 +133,7 @@ def _map(words: Words, slots: Words, unit: int, scratch: int, registers: Words) 
         elif within_run and stride == 1 and count % LANES == 0:
             address = _locate(words, view, slots, start)
         else:
-            _transfer(words, view, slots, start, count, address, np.bool_(True))
+            _transfer(words, view, slots, start, count, address, is_load=True)
         registers[register, 0], registers[register, 1] = address, advance
 
 

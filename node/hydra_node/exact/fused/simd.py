@@ -52,7 +52,7 @@ class Register:
     def constant(self, number: float | Sequence[int], of: Any = None) -> Register:
         """Return `number` in every lane, or one number for each lane, in this register's type unless `of` is given."""
         of = of or self.value.type
-        if of == FLOATS:
+        if of == FLOATS and not isinstance(number, Sequence):
             number = float(np.float32(number))
         lanes = [number] * of.count if isinstance(of, ir.VectorType) and not isinstance(number, Sequence) else number
         return Register(self.builder, ir.Constant(of, lanes))

@@ -17,47 +17,6 @@ _ERFC_SERIES = (1.061405429, -1.453152027, 1.421413741, -0.284496736, 0.25482959
 _GELU_SCALE = 2 * math.sqrt(2 / math.pi)
 _GELU_CUBIC = 0.044715
 
-OPERATORS.update(
-    mul=operator.mul,
-    neg=operator.neg,
-    abs=operator.abs,
-    floor_divide=operator.floordiv,
-    lt=operator.lt,
-    le=operator.le,
-    gt=operator.gt,
-    ge=operator.ge,
-    eq=equal,
-    where=where,
-    bitwise_and=operator.and_,
-    bitwise_or=operator.or_,
-    bitwise_xor=operator.xor,
-    bitwise_not=operator.invert,
-    ne=lambda left, right: ~equal(left, right),
-    logical_and=lambda left, right: left.to(Kind.BOOL) & right.to(Kind.BOOL),
-    logical_or=lambda left, right: left.to(Kind.BOOL) | right.to(Kind.BOOL),
-    logical_xor=lambda left, right: left.to(Kind.BOOL) ^ right.to(Kind.BOOL),
-    logical_not=lambda values: equal(values, 0),
-    isnan=lambda values: ~equal(values, values),
-    isinf=lambda values: equal(abs(values), math.inf),
-    add=lambda left, right, alpha=1: left + _scaled(right, alpha),
-    sub=lambda left, right, alpha=1: left - _scaled(right, alpha),
-    rsub=lambda left, right, alpha=1: right - _scaled(left, alpha),
-    remainder=lambda left, right: left - left // right * right,
-    fmod=lambda left, right: left - divide(left, right, "trunc") * right,
-    reciprocal=lambda values: 1 / values,
-    sqrt=lambda values: values.apply(Operator.SQRT),
-    sin=lambda values: values.apply(Operator.SIN),
-    cos=lambda values: values.apply(Operator.COS),
-    log2=lambda values: log(values) * 1.4426950408889634,
-    log10=lambda values: log(values) * 0.4342944819032518,
-    ceil=lambda values: -floor(-values),
-    relu=lambda values: maximum(values, 0),
-    threshold_backward=lambda gradient, values, threshold: where(values <= threshold, 0.0, gradient),
-    sigmoid_backward=lambda gradient, result: gradient * (1 - result) * result,
-    tanh_backward=lambda gradient, result: gradient * (1 - result * result),
-    silu=lambda values: values / (exp(-values) + 1),
-)
-
 
 def _scaled(operand: Operand, alpha: float) -> Operand:
     return operand if alpha == 1 else operand * alpha
@@ -229,3 +188,45 @@ def gelu_backward(gradient: Value, values: Value, approximate: str = "none") -> 
         return gradient * gate * (values * (1 - gate) * slope + 1)
     cumulative, density = _normal_distribution(values)
     return gradient * (cumulative + values * density * (1 / math.sqrt(2 * math.pi)))
+
+
+OPERATORS.update(
+    mul=operator.mul,
+    neg=operator.neg,
+    abs=operator.abs,
+    floor_divide=operator.floordiv,
+    lt=operator.lt,
+    le=operator.le,
+    gt=operator.gt,
+    ge=operator.ge,
+    eq=equal,
+    where=where,
+    bitwise_and=operator.and_,
+    bitwise_or=operator.or_,
+    bitwise_xor=operator.xor,
+    bitwise_not=operator.invert,
+    ne=lambda left, right: ~equal(left, right),
+    logical_and=lambda left, right: left.to(Kind.BOOL) & right.to(Kind.BOOL),
+    logical_or=lambda left, right: left.to(Kind.BOOL) | right.to(Kind.BOOL),
+    logical_xor=lambda left, right: left.to(Kind.BOOL) ^ right.to(Kind.BOOL),
+    logical_not=lambda values: equal(values, 0),
+    isnan=lambda values: ~equal(values, values),
+    isinf=lambda values: equal(abs(values), math.inf),
+    add=lambda left, right, alpha=1: left + _scaled(right, alpha),
+    sub=lambda left, right, alpha=1: left - _scaled(right, alpha),
+    rsub=lambda left, right, alpha=1: right - _scaled(left, alpha),
+    remainder=lambda left, right: left - left // right * right,
+    fmod=lambda left, right: left - divide(left, right, "trunc") * right,
+    reciprocal=lambda values: 1 / values,
+    sqrt=lambda values: values.apply(Operator.SQRT),
+    sin=lambda values: values.apply(Operator.SIN),
+    cos=lambda values: values.apply(Operator.COS),
+    log2=lambda values: log(values) * 1.4426950408889634,
+    log10=lambda values: log(values) * 0.4342944819032518,
+    ceil=lambda values: -floor(-values),
+    relu=lambda values: maximum(values, 0),
+    threshold_backward=lambda gradient, values, threshold: where(values <= threshold, 0.0, gradient),
+    sigmoid_backward=lambda gradient, result: gradient * (1 - result) * result,
+    tanh_backward=lambda gradient, result: gradient * (1 - result * result),
+    silu=lambda values: values / (exp(-values) + 1),
+)

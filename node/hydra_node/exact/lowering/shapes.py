@@ -7,19 +7,6 @@ from hydra_node.exact.builder import Builder, Kind, Operand, Value, concat, kind
 from hydra_node.exact.graph import Operator
 from hydra_node.exact.lowering.registry import FACTORIES, OPERATORS, VIEWS, lowers
 
-VIEWS.update(view=Value.reshape, _unsafe_view=Value.reshape, permute=Value.permute)
-FACTORIES.update(
-    scalar_tensor=lambda builder, number: builder.constant(number, Kind.FLOAT),
-    full=lambda builder, shape, number: builder.constant(number).expand(shape),
-    ones=lambda builder, shape: builder.constant(1.0).expand(shape),
-)
-OPERATORS.update(
-    ones_like=lambda values: fill(values, 1),
-    new_ones=lambda values, shape: new_full(values, shape, 1),
-    cat=lambda parts, axis=0: concat(parts, axis),
-    stack=lambda parts, axis=0: concat([unsqueeze(part, axis) for part in parts], axis),
-)
-
 
 @lowers("alias", "detach", table=VIEWS)
 @lowers("clone", "_to_copy", "lift_fresh", "lift_fresh_copy")
@@ -181,3 +168,17 @@ def lower_triangle(values: Value, diagonal: int = 0) -> Value:
 @lowers("triu")
 def upper_triangle(values: Value, diagonal: int = 0) -> Value:
     return where(_diagonals(values) >= diagonal, values, False)
+
+
+VIEWS.update(view=Value.reshape, _unsafe_view=Value.reshape, permute=Value.permute)
+FACTORIES.update(
+    scalar_tensor=lambda builder, number: builder.constant(number, Kind.FLOAT),
+    full=lambda builder, shape, number: builder.constant(number).expand(shape),
+    ones=lambda builder, shape: builder.constant(1.0).expand(shape),
+)
+OPERATORS.update(
+    ones_like=lambda values: fill(values, 1),
+    new_ones=lambda values, shape: new_full(values, shape, 1),
+    cat=lambda parts, axis=0: concat(parts, axis),
+    stack=lambda parts, axis=0: concat([unsqueeze(part, axis) for part in parts], axis),
+)

@@ -252,7 +252,7 @@ def _average_taps(
     count_padding: bool = True,
     divisor: int | None = None,
 ) -> list[Taps]:
-    maps = []
+    maps: list[Taps] = []
     for sliding, length in zip(_slidings(len(shape), size, stride or size, padding), shape, strict=True):
         taps: Taps = []
         for step in range(sliding.steps(length, ceil_mode)):
