@@ -108,7 +108,7 @@ def test_follow_a_job_and_download_its_model(scene: Scene, width: int, tmp_path:
     expect(page.locator("#job-title")).to_contain_text("settled", timeout=2 * TIMEOUT_MS)
     expect(page.locator("#job-summary")).to_contain_text("replayed 100 steps.", timeout=TIMEOUT_MS)
     expect(page.locator("#job-summary")).to_contain_text("128 HYDRA")
-    expect(page.locator("#job-audits")).to_contain_text("recomputed and correct")
+    expect(page.locator("#job-audits")).to_contain_text("replayed to the signed digest")
     expect(page.locator("#job-curves canvas")).to_have_count(2)
     expect(page.locator("#job-curves")).not_to_contain_text("unsettled")
     page.screenshot(path=SCREENSHOTS / f"job-top-{width}.png")
