@@ -13,7 +13,6 @@ from sklearn.datasets import load_digits
 from torch import Tensor, nn
 
 import hydra_node
-from hydra_node.exact.seeding import seeded
 
 parser = argparse.ArgumentParser(description="Sponsor a training job for a custom module.")
 parser.add_argument("--dry-run", action="store_true", help="show the plan and its cost, then exit")
@@ -45,7 +44,7 @@ def loss(model: nn.Module, batch: dict[str, Tensor]) -> dict[str, Tensor]:
 
 
 digits = load_digits()
-with seeded(0):  # the same weights on every run, so that running this again resumes the same job
+with hydra_node.seeded(0):  # the same weights on every run, so that running this again resumes the same job
     model = RowMixer()
 
 job = hydra_node.create_job(

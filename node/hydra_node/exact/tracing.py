@@ -13,6 +13,7 @@ from typing import Any, NamedTuple
 
 import torch
 from torch import Tensor, nn
+from torch.distributions import Distribution
 from torch.nn.attention import SDPBackend, sdpa_kernel
 
 from hydra_node.errors import UnsupportedModelError
@@ -139,13 +140,15 @@ def _recording(builder: Builder, module: nn.Module, batch: Batch) -> Iterator[tu
 
 @contextlib.contextmanager
 def _plain_operators() -> Iterator[None]:
-    """Switch off torch's fused kernels, and the shortcuts that libraries take after looking at values."""
+    """Switch off torch's fused kernels, and the shortcuts and checks for which libraries look at values."""
     was_compiling = torch.compiler._is_compiling_flag
     had_fast_path = torch.backends.mha.get_fastpath_enabled()
     had_mkldnn = torch.backends.mkldnn.enabled
+    was_validating = Distribution._validate_args
     torch.compiler._is_compiling_flag = True
     torch.backends.mha.set_fastpath_enabled(False)
     torch._C._set_mkldnn_enabled(False)
+    Distribution.set_default_validate_args(False)
     try:
         with sdpa_kernel(SDPBackend.MATH), torch.autocast("cpu", enabled=False):
             yield
@@ -153,6 +156,7 @@ def _plain_operators() -> Iterator[None]:
         torch.compiler._is_compiling_flag = was_compiling
         torch.backends.mha.set_fastpath_enabled(had_fast_path)
         torch._C._set_mkldnn_enabled(bool(had_mkldnn))
+        Distribution.set_default_validate_args(was_validating)
 
 
 @contextlib.contextmanager

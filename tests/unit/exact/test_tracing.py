@@ -67,6 +67,8 @@ def test_tracing_leaves_the_module_and_torch_as_they_were():
     assert module(BATCH["x"]).isfinite().all()
     assert module.weight.grad is None
     assert not torch.compiler.is_compiling()
+    with pytest.raises(ValueError, match="scale"):
+        torch.distributions.Normal(0.0, -1.0)
 
 
 def masks(keys, probability=0.25):

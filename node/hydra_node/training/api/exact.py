@@ -13,7 +13,7 @@ from hydra_node.errors import UnsupportedModelError
 from hydra_node.exact import execution, self_test, tracing
 from hydra_node.exact.graph import Array, Graph
 from hydra_node.exact.symbolic import to_array
-from hydra_node.training.config.spec import AdamWSpec, SgdSpec
+from hydra_node.training.config.spec import AdamWSpec, OptimizerSpec, SgdSpec
 from hydra_node.training.optim import optimizers
 
 
@@ -90,7 +90,10 @@ class ExactTrainer:
         Raises:
             UnsupportedModelError: The module has no trainable parameter, or one that is not float32 on the CPU.
             SelfTestError: This machine's arithmetic is wrong.
+            TypeError: The optimizer is one of torch's.
         """
+        if not isinstance(optimizer, OptimizerSpec):
+            raise TypeError(f"the optimizer is a {type(optimizer).__name__}; expected hydra_node.AdamWSpec or SgdSpec")
         trainable = _trainable(module)
         if {(each.dtype, each.device.type) for each in trainable.values()} != {(torch.float32, "cpu")}:
             raise UnsupportedModelError(
@@ -119,10 +122,16 @@ class ExactTrainer:
 
         Raises:
             UnsupportedOperatorError: The model uses an operator that exact arithmetic lacks, or branches on a value.
-            UnsupportedModelError: There is no batch, or the loss has the wrong shape.
+            UnsupportedModelError: There is no batch, the loss has the wrong shape, or other parameters require grad
+                than at the start.
+            TypeError: A batch is not a mapping of tensors.
         """
         if not batches:
             raise UnsupportedModelError("step() received no batch")
+        if _trainable(self._module).keys() != self._shapes.keys():
+            raise UnsupportedModelError(
+                "parameters were frozen or unfrozen during training", remedy="create another ExactTrainer"
+            )
         graphs = [self._graph(batch) for batch in batches]
         sizes = [graph.inputs["weight"].shape[0] for graph in graphs]
         keys = blake3(f"{self._seed} {self.steps_done}".encode()).digest(4 * sum(sizes))
@@ -145,12 +154,21 @@ class ExactTrainer:
         return self_test.digest(self.parameters)
 
     def _graph(self, batch: tracing.Batch) -> Graph:
+        _check_batch(batch)
         modes = tuple(layer.training for layer in self._module.modules())
         signature = (modes, *((name, tensor.shape, tensor.dtype) for name, tensor in batch.items()))
         if signature not in self._graphs:
             self._graphs[signature], constants = tracing.trace_gradient(self._module, self._loss, batch)
             self._frozen.update(constants)
         return self._graphs[signature]
+
+
+def _check_batch(batch: object) -> None:
+    if not isinstance(batch, Mapping):
+        raise TypeError(f'the batch is a {type(batch).__name__}; expected named tensors, such as {{"x": x, "y": y}}')
+    for name, value in batch.items():
+        if not isinstance(value, torch.Tensor):
+            raise TypeError(f"{name!r} in the batch is a {type(value).__name__}; expected a tensor")
 
 
 def _trainable(module: nn.Module) -> dict[str, nn.Parameter]:

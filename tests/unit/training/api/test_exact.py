@@ -49,3 +49,30 @@ def test_only_the_seed_changes_the_digest():
 def test_a_model_that_cannot_be_trained_is_refused(change):
     with pytest.raises(UnsupportedModelError, match="float32"):
         hydra_node.ExactTrainer.of(change(problem()[0]), loss, hydra_node.SgdSpec(lr=0.01), steps=1)
+
+
+def test_a_torch_optimizer_is_refused():
+    model, _ = problem()
+    with pytest.raises(TypeError, match="AdamWSpec"):
+        hydra_node.ExactTrainer.of(model, loss, torch.optim.AdamW(model.parameters()), steps=1)
+
+
+@pytest.mark.parametrize(
+    ("batch", "reason"),
+    [([torch.ones(2, 4)], "named tensors"), ({"x": torch.ones(2, 4).numpy()}, "ndarray"), ({"id": ["a"]}, "'id'")],
+)
+def test_a_batch_must_be_a_mapping_of_tensors(batch, reason):
+    trainer = hydra_node.ExactTrainer.of(problem()[0], loss, hydra_node.SgdSpec(lr=0.01), steps=1)
+    with pytest.raises(TypeError, match=reason):
+        trainer.step(batch)
+
+
+@pytest.mark.parametrize("was_trainable", [True, False])
+def test_the_trainable_parameters_cannot_change(was_trainable):
+    model, batches = problem()
+    model[0].requires_grad_(was_trainable)
+    trainer = hydra_node.ExactTrainer.of(model, loss, hydra_node.SgdSpec(lr=0.01), steps=2)
+    trainer.step({"x": batches[0]})
+    model[0].requires_grad_(not was_trainable)
+    with pytest.raises(UnsupportedModelError, match="another ExactTrainer"):
+        trainer.step({"x": batches[1]})
