@@ -264,8 +264,9 @@ class _UnknownValueError(UnsupportedOperatorError):
 
 class _MissingOperatorError(UnsupportedOperatorError):
     def __init__(self, operator: OpOverload) -> None:
+        variant = " with out=" if any(each.is_out for each in operator._schema.arguments) else ""
         super().__init__(
-            f"the model uses the operator {operator.overloadpacket}, which exact arithmetic lacks",
+            f"the model uses the operator {operator.overloadpacket}{variant}, which exact arithmetic lacks",
             remedy="express it with other operators, or choose another model",
         )
 

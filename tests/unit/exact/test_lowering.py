@@ -85,6 +85,7 @@ ACCURATE = {
     "group norm": nn.GroupNorm(2, 4),
     "instance norm": nn.InstanceNorm2d(4),
     "affine instance norm": lambda x: F.instance_norm(x, weight=x[0, :, 0, 0], bias=x[1, :, 0, 0]),
+    "weight norm": lambda x: torch._weight_norm(x, x[:, :1, :1, :1] * 2, 0) + torch._weight_norm(x, x[:1, :1, :1], 3),
     "normal distribution": lambda x: torch.distributions.Normal(x, x.exp()).log_prob(x.flip(1)),
     "categorical distribution": lambda x: torch.distributions.Categorical(logits=x).log_prob(labels(x[..., 0], 6)),
     "frozen batch norm": nn.BatchNorm2d(4).eval(),

@@ -22,6 +22,7 @@ def trace(function, module=None):
     [
         (lambda y: y.sort().values.sum(1), "aten.sort"),
         (lambda y: torch.fft.fft(y).abs().sum(1), "aten._fft_r2c"),
+        (lambda y: torch.div(y.detach(), 2, out=torch.empty(4, 3)), "aten.div with out="),
         (lambda y: y.lgamma().sum(1), "aten.lgamma"),
         (lambda y: y.sum(1) if y.sum() > 0 else y.mean(1), "branches on"),
         (lambda y: y.sum(1) * y.max().item(), "branches on"),
@@ -91,3 +92,21 @@ def test_dropout_masks_are_unbiased_and_independent(probability):
     np.testing.assert_allclose(rows.mean(1), 1, atol=0.02)
     with_neighbours = np.concatenate([rows, np.roll(rows, 1, axis=1)])
     np.testing.assert_allclose(np.corrcoef(with_neighbours), np.eye(12), atol=0.03)
+
+
+@pytest.mark.parametrize(
+    "draw",
+    [
+        lambda ones: torch.distributions.Normal(ones * 3, 2.0).rsample(),
+        lambda ones: ones.clone().normal_(3, 2),
+        lambda ones: torch.normal(ones * 3, 2),
+        lambda ones: torch.normal(3, ones * 2),
+        lambda ones: torch.normal(3, 2, ones.shape),
+    ],
+)
+def test_normal_noise_has_its_mean_and_deviation(draw):
+    ones = torch.ones(2, 20_000)
+    graph, constants = tracing.trace_forward(nn.Identity(), lambda _, batch: {"noise": draw(batch["x"])}, {"x": ones})
+    inputs = {"batch/x": ones.numpy(), "key": np.array([0, 1], np.int32)}
+    noise = run_everywhere(graph, inputs | constants)["noise"]
+    assert (noise.mean(), noise.std()) == pytest.approx((3, 2), abs=0.05)

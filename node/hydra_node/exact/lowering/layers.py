@@ -150,6 +150,13 @@ def _instance_norm_backward(
     return [of_values, sum_per_channel(gradient * (values - center) * scale), sum_per_channel(gradient)]
 
 
+@lowers("_weight_norm_interface_backward")
+def weight_norm_backward(gradient: Value, direction: Value, length: Value, norm: Value, axis: int) -> Gradients:
+    unit = direction / norm
+    of_length = total(gradient * unit, [each for each in range(unit.rank) if each != axis]).reshape(length.shape)
+    return (gradient - unit * of_length) * (length / norm), of_length
+
+
 def _target_weights(target: Value, class_weights: Value | None, ignored: int) -> Value:
     counts = ~equal(target, ignored)
     if class_weights is None:
