@@ -155,13 +155,14 @@ def scatter_add(rows: Tensor, index: Tensor, length: int) -> Tensor:
     result = rows.new_zeros(length, rows.shape[1])
     pending = torch.nonzero((index >= 0) & (index < length))[:, 0]
     pending = pending[index[pending].argsort(stable=True)]
+    targets, counts = torch.unique_consecutive(index[pending].long(), return_counts=True)
+    ends = counts.cumsum(0)
+    cursors = ends - counts
     # Each round adds the earliest pending row of every target, so that no two additions of a round collide.
-    while len(pending):
-        targets = index[pending].long()
-        earliest = torch.ones_like(targets, dtype=torch.bool)
-        earliest[1:] = targets[1:] != targets[:-1]
-        result[targets[earliest]] = result[targets[earliest]] + rows[pending[earliest]]
-        pending = pending[~earliest]
+    while len(targets):
+        result[targets] = result[targets] + rows[pending[cursors]]
+        unfinished = cursors + 1 < ends
+        targets, cursors, ends = targets[unfinished], cursors[unfinished] + 1, ends[unfinished]
     return result
 
 
