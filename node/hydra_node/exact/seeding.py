@@ -20,7 +20,7 @@ from hydra_node.exact import reference
 
 _CHUNK = 1 << 16  # numbers drawn at a time, so that the intermediate results stay in the cache
 _RESOLUTION = 1 << 24
-_LOCK = threading.RLock()  # all threads share torch's generator
+LOCK = threading.RLock()  # all threads share torch's generator and its settings
 # Platforms differ in the last bit of these. In float64, that bit almost never survives the rounding to float32.
 _WIDENED = frozenset(
     {"pow", "exp", "expm1", "log", "log1p", "sin", "cos", "tanh", "erf", "erfinv", "sqrt", "rsqrt", "linspace"}
@@ -38,7 +38,7 @@ def seeded(seed: int) -> Iterator[None]:
         >>> with seeded(0):
         ...     model = torch.nn.Linear(4, 2)
     """
-    with _LOCK, torch.random.fork_rng(devices=[]), _PortableMode():  # type: ignore[no-untyped-call]
+    with LOCK, torch.random.fork_rng(devices=[]), _PortableMode():  # type: ignore[no-untyped-call]
         torch.default_generator.manual_seed(seed)
         yield
 
@@ -84,9 +84,8 @@ class _PortableMode(TorchDispatchMode):  # type: ignore[no-untyped-call]
         source.set_state(position)  # how many numbers it consumed depends on the platform
         if result.is_meta or not result.numel():
             return result
-        parameters = list(args[1:]) if func._schema.is_mutable or name == "uniform" else []
-        if name == "normal" and not func._schema.is_mutable:
-            parameters = list(args[:2])
+        named = zip(func._schema.arguments, args, strict=False)
+        parameters = [value for argument, value in named if argument.name in ("from", "to", "mean", "std")]
         first, second = parameters + [0.0, 1.0][len(parameters) :]
         if name in ("uniform", "rand", "rand_like"):
             return result.copy_(_draw(_uniform, result, generator).mul_(second - first).add_(first))

@@ -28,6 +28,8 @@ from hydra_node.exact.lowering.randomness import KeyedRandom
 _DTYPES = {Kind.BOOL: torch.bool, Kind.INT: torch.int64, Kind.FLOAT: torch.float32}
 _LAYOUT: Final = ("C", "ALIGNED")  # weights that are mapped from a file may not be aligned
 _IGNORED_OPTIONS = ("dtype", "layout", "device", "pin_memory", "memory_format", "non_blocking", "generator")
+_RESHAPES = {Tensor.reshape, Tensor.reshape_as, Tensor.flatten, torch.reshape, torch.flatten}
+_COMPACTIONS = {Tensor.contiguous, Tensor.ravel, torch.ravel}
 
 
 def kind_of_dtype(dtype: torch.dtype) -> Kind:
@@ -56,9 +58,17 @@ def to_array(tensor: Tensor) -> Array:
 
 
 class _Cell:
-    """The current content of a tensor. Graphs are immutable, so an in-place operator replaces the content."""
+    """The current content of a tensor. Graphs are immutable, so an in-place operator replaces the content.
 
-    def __init__(self, value: Value, writable: bool = True) -> None:
+    Attributes:
+        layout: Where torch would keep each element, as a view that is no part of the graph.
+    """
+
+    def __init__(self, value: Value, writable: bool = True, like: _Cell | None = None) -> None:
+        order = list(range(value.rank))
+        if like is not None:
+            order = like.layout.memory_order(order)
+        self.layout: Value = Builder().range(value.view.size).reshape(value.permute(order).shape).unpermute(order)
         self._value = value
         self._writable = writable
 
@@ -78,7 +88,8 @@ class _ViewCell(_Cell):
     """The content of a view, which reads from and writes to that of its base."""
 
     def __init__(self, base: _Cell, select: Callable[[Value], Value], value: Value) -> None:
-        super().__init__(value)
+        self.layout = select(base.layout)
+        self._value = value
         self._base = base
         self._select = select
         self._source = base.read()
@@ -102,7 +113,6 @@ class Symbolic(Tensor):
     """A tensor that has a shape and a type, and a `Value` in place of data."""
 
     cell: _Cell
-    __torch_function__ = torch._C._disabled_torch_function_impl  # type: ignore[assignment]
 
     @staticmethod
     def of(cell: _Cell) -> Symbolic:
@@ -111,6 +121,20 @@ class Symbolic(Tensor):
         tensor: Symbolic = Tensor._make_wrapper_subclass(Symbolic, value.shape, dtype=_DTYPES[value.kind])
         tensor.cell = cell
         return tensor
+
+    @classmethod
+    def __torch_function__(
+        cls, func: Callable[..., Any], types: object, args: Sequence[Any] = (), kwargs: Mapping[str, Any] | None = None
+    ) -> Any:
+        """Copy where torch would. It takes every traced tensor for contiguous, so it would share their elements."""
+        with torch._C.DisableTorchFunctionSubclass():
+            result = func(*args, **(kwargs or {}))
+            if (func in _RESHAPES or func in _COMPACTIONS) and args and isinstance(args[0], Symbolic):
+                before, after = args[0].cell.layout.view, result.cell.layout.view
+                has_gaps = after.runs() != [(after.size, 1)]
+                if after.node != before.node or (has_gaps and func in _COMPACTIONS):
+                    return result.clone(memory_format=torch.contiguous_format)
+            return result
 
     @classmethod
     def __torch_dispatch__(cls, *_: object, **__: object) -> Any:
@@ -141,6 +165,7 @@ class Recorder(TorchDispatchMode):
         super().__init__()  # type: ignore[no-untyped-call]
         self._builder = builder
         self._names = {_identity(tensor): name for name, tensor in state.items()}
+        self._trained = {name: _addresses(tensor) for name, tensor in state.items() if tensor.requires_grad}
         self._operators = OPERATORS | KeyedRandom(builder, samples).operators()
 
     @classmethod
@@ -163,13 +188,18 @@ class Recorder(TorchDispatchMode):
         omitted = [each for each in func._schema.arguments[len(args) :] if not each.kwarg_only]
         args = (*args, *(each.default_value for each in omitted))
         name = func.overloadpacket.__name__
+        if kwargs.get("generator") is not None:
+            raise UnsupportedOperatorError(
+                "the model draws from its own generator, but a graph draws from each sample's key",
+                remedy="omit generator=, or draw the numbers once and keep them in a buffer",
+            )
         if name == "_local_scalar_dense":
             return self._evaluate(self.value(args[0]))
         if func.namespace == "aten" and not any(each.is_out for each in func._schema.arguments):
             if name.endswith("_") and not name.endswith("__"):
                 return self._apply_in_place(func, args, kwargs)
             if name in VIEWS or name in FACTORIES or name in self._operators:
-                return self._lower(name, args, kwargs)
+                return self._lower(name, args, kwargs, _layout_source(func, args, kwargs))
         return self._decompose(func, args, kwargs)
 
     def _cell(self, tensor: Tensor) -> _Cell:
@@ -179,6 +209,13 @@ class Recorder(TorchDispatchMode):
             return tensor.cell
         kind = kind_of_dtype(tensor.dtype)
         name = self._names.get(_identity(tensor))
+        address = tensor.data_ptr()
+        for owner, addresses in self._trained.items():
+            if address in addresses and owner != name:
+                raise UnsupportedOperatorError(
+                    f"another tensor shares its memory with {owner}, and would not follow it during training",
+                    remedy="use the parameter itself, or clone the other tensor",
+                )
         if name is None:
             return _Cell(self._builder.table(to_array(tensor), kind), writable=False)
         return _Cell(self._builder.input(name, kind, tuple(tensor.shape)), writable=False)
@@ -188,7 +225,7 @@ class Recorder(TorchDispatchMode):
             return [self._unwrap(each) for each in argument]
         return self.value(argument) if isinstance(argument, Tensor) else argument
 
-    def _lower(self, name: str, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Any:
+    def _lower(self, name: str, args: Sequence[Any], kwargs: Mapping[str, Any], like: _Cell | None = None) -> Any:
         arguments = self._unwrap(args)
         options = {key: self._unwrap(each) for key, each in kwargs.items() if key not in _IGNORED_OPTIONS}
         if name in VIEWS:
@@ -211,7 +248,9 @@ class Recorder(TorchDispatchMode):
             result = self._operators[name](*arguments, **options)
         if isinstance(result, tuple):
             return tuple(None if each is None else Symbolic.of(_Cell(each)) for each in result)
-        return Symbolic.of(_Cell(result if kind is None else result.to(kind)))
+        if like is not None and like.layout.shape != result.shape:
+            like = None
+        return Symbolic.of(_Cell(result if kind is None else result.to(kind), like=like))
 
     def _apply_in_place(self, func: OpOverload, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Tensor:
         name = func.overloadpacket.__name__.removesuffix("_")
@@ -269,6 +308,22 @@ class _MissingOperatorError(UnsupportedOperatorError):
             f"the model uses the operator {operator.overloadpacket}{variant}, which exact arithmetic lacks",
             remedy="express it with other operators, or choose another model",
         )
+
+
+def _layout_source(func: OpOverload, args: Sequence[Any], kwargs: Mapping[str, Any]) -> _Cell | None:
+    """Return the operand whose order of axes in memory torch gives to the result, if there is one."""
+    is_elementwise = torch.Tag.pointwise in func.tags or func is torch.ops.aten._to_copy.default
+    if not is_elementwise or kwargs.get("memory_format") not in (None, torch.preserve_format):
+        return None
+    cells = [each.cell for each in args if isinstance(each, Symbolic)]
+    # A broadcast axis has no place in the order.
+    whole = [cell for cell in cells if all(stride for _, stride in cell.layout.view.runs())]
+    return max(whole, key=lambda cell: cell.layout.view.size, default=None)
+
+
+def _addresses(tensor: Tensor) -> range:
+    """Return addresses that certainly belong to a tensor. One with gaps may be interleaved with others."""
+    return range(tensor.data_ptr(), tensor.data_ptr() + (tensor.nbytes if tensor.is_contiguous() else 1))
 
 
 def _identity(tensor: Tensor) -> tuple[object, ...]:

@@ -5,7 +5,6 @@ int32 keys (B,) that seed each sample's dropout.
 """
 
 import contextlib
-import threading
 import traceback
 from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
@@ -19,6 +18,7 @@ from torch.nn.attention import SDPBackend, sdpa_kernel
 from hydra_node.errors import UnsupportedModelError
 from hydra_node.exact.builder import Builder, UnsupportedOperatorError, Value
 from hydra_node.exact.graph import Array, Graph
+from hydra_node.exact.seeding import LOCK
 from hydra_node.exact.symbolic import Recorder, to_array
 
 __all__ = ["Batch", "Loss", "Traced", "UnsupportedOperatorError", "state", "trace_forward", "trace_gradient"]
@@ -28,7 +28,6 @@ Batch = Mapping[str, Tensor]
 Loss = Callable[[Any, Any], Tensor | Mapping[str, Tensor]]
 """Maps a module and a batch to the loss (B,) of each sample, or to a mapping that has it under "loss"."""
 
-_LOCK = threading.RLock()  # tracing changes settings of torch that all threads share
 _LIBRARIES = (str(Path(torch.__file__).parent), str(Path(__file__).parent), contextlib.__file__)
 
 
@@ -126,7 +125,8 @@ def _finish(builder: Builder, outputs: Mapping[str, Value]) -> Traced:
 @contextlib.contextmanager
 def _recording(builder: Builder, module: nn.Module, batch: Batch) -> Iterator[tuple[Recorder, dict[str, Tensor]]]:
     recorder = Recorder(builder, _state_tensors(module), _count_samples(batch))
-    with _LOCK, _plain_operators(), _attributes_restored(module):
+    with LOCK, torch.random.fork_rng(devices=[]), _plain_operators(), _attributes_restored(module):
+        torch.default_generator.manual_seed(0)  # the number of the first random draw
         inputs = {name: recorder.input(f"batch/{name}", tensor) for name, tensor in batch.items()}
         try:
             with recorder:

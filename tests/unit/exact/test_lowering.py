@@ -31,6 +31,18 @@ def write_at_indices(x):
     return y.index_put((labels(x[:, 0, 0, 0], 3),), x, accumulate=True)
 
 
+def write_to_copies(x):
+    """Whether these functions copy or share depends on the strides that torch would use."""
+    y = x.clone()
+    turned = y.transpose(1, 2) * 2
+    sources = [y, y[:, 1:], y[1:], y[..., ::2], y.mT, y[:, :1].expand(SHAPE), turned, turned.transpose(1, 2)]
+    results = [copy(source) for source in sources for copy in (torch.Tensor.contiguous, torch.ravel)]
+    results += [y.mT.reshape(3, -1), torch.flatten(turned, 1), y[:, 1:].flatten(1), y[..., ::2].reshape(-1)]
+    for number, result in enumerate(results):
+        result.mul_(1 + number / 10)
+    return torch.cat([each.flatten() for each in sources + results]) / 100
+
+
 # Without a matrix product, results are as accurate as float32.
 ACCURATE = {
     "arithmetic": lambda x: torch.add(1 - x, x / 3, alpha=2) * -x + 2 / (x.abs() + 1) - torch.rsub(x, 2, alpha=3),
@@ -71,6 +83,9 @@ ACCURATE = {
     "one hot": lambda x: x * F.one_hot(labels(x[..., 0], 6), 6),
     "embedding": lambda x: F.embedding(labels(x, 12), x.view(12, 30), padding_idx=2, scale_grad_by_freq=True),
     "writes through views": write_through_views,
+    "writes to copies": write_to_copies,
+    "integer powers": lambda x: x * (3 ** (labels(x, 9) + 10) % 7 + (labels(x, 5) - 2) ** (labels(x, 34) - 3) % 5),
+    "any of no axes": lambda x: x * torch.any(x > 1, dim=()) + torch.all(x > 0, dim=()),
     "writes at indices": write_at_indices,
     "constant branch": lambda x: x * 2 if torch.arange(4).sum() > 5 else x,
     "cross entropy": lambda x: F.cross_entropy(x, labels(x[:, 0], 4), reduction="none", ignore_index=1),

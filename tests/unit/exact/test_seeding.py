@@ -15,6 +15,7 @@ DRAWS = {
     "randn": lambda: torch.randn(COUNT),
     "normal": lambda: torch.normal(1.0, 3.0, (COUNT,)),
     "normal of tensors": lambda: torch.normal(torch.full((COUNT,), 2.0)),
+    "normal into a tensor": lambda: torch.normal(torch.ones(COUNT), 3.0, out=torch.empty(COUNT)),
     "truncated": lambda: nn.init.trunc_normal_(torch.empty(COUNT), a=-1, b=2),
     "linear": lambda: nn.Linear(4, COUNT).weight.detach().flatten(),
 }

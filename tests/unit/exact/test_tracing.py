@@ -5,10 +5,11 @@ import pytest
 import torch
 from torch import nn
 from torch.nn import functional
+from torch.utils.checkpoint import checkpoint
 
 from hydra_node.errors import UnsupportedModelError
 from hydra_node.exact import tracing
-from tests.support.exact.comparison import run_everywhere
+from tests.support.exact.comparison import exact_gradient, run_everywhere
 
 BATCH = {"x": torch.ones(4, 3)}
 
@@ -31,6 +32,7 @@ def trace(function, module=None):
         (lambda y: y.sum(1) * len(y.nonzero()), "aten.nonzero"),
         (lambda y: y.sum(1) * (y.long() + 2**40).sum(), "32 bits"),
         (lambda y: y.sum(1) * y.view(torch.int32).sum(), "reinterprets"),
+        (lambda y: y.sum(1) * torch.rand(4, generator=torch.Generator()), "own generator"),
     ],
 )
 def test_a_refusal_names_the_cause_and_the_line(function, reason):
@@ -53,6 +55,25 @@ def test_batch_normalization_must_be_frozen(tracks_statistics):
 def test_a_wrong_loss_is_explained(function, reason):
     with pytest.raises(UnsupportedModelError, match=reason):
         trace(function)
+
+
+@pytest.mark.parametrize("alias", [nn.Parameter, nn.Buffer, lambda weight: weight[1]])
+def test_a_second_name_for_trained_memory_is_refused(alias):
+    module = nn.Linear(3, 3)
+    module.alias = alias(module.weight.detach())
+    with pytest.raises(tracing.UnsupportedOperatorError, match="shares its memory"):
+        trace(lambda y: y.sum(1) * module.alias.sum(), module)
+
+
+def test_activation_checkpointing_repeats_the_dropout_masks():
+    module = nn.Sequential(nn.Linear(3, 8), nn.Dropout(), nn.Linear(8, 8), nn.Dropout(), nn.Tanh())
+    before = torch.get_rng_state()
+    _, plain = exact_gradient(module, lambda model, batch: model(batch["x"]).sum(1), BATCH)
+    _, recomputed = exact_gradient(
+        module, lambda model, batch: checkpoint(model, batch["x"], use_reentrant=False).sum(1), BATCH
+    )
+    np.testing.assert_array_equal(recomputed, plain)
+    assert torch.equal(torch.get_rng_state(), before)
 
 
 def test_tracing_leaves_the_module_and_torch_as_they_were():

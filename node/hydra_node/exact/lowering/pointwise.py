@@ -112,11 +112,23 @@ def power(base: Operand, exponent: Operand) -> Value:
         if exponent < 0:
             return 1 / power(base, -exponent)
     base, exponent = promote(base, exponent)
+    if base.kind is not Kind.FLOAT:
+        return _integer_power(base, exponent)
     magnitude = exp(log(abs(base)) * exponent)
     is_even = equal(exponent // 2 * 2, exponent)
     of_negative = where(equal(floor(exponent), exponent), where(is_even, magnitude, -magnitude), math.nan)
-    result = where(equal(exponent, 0), 1.0, where(base < 0, of_negative, magnitude))
-    return result if base.kind is Kind.FLOAT else result.apply(Operator.ROUND).to(Kind.INT)
+    return where(equal(exponent, 0), 1.0, where(base < 0, of_negative, magnitude))
+
+
+def _integer_power(base: Value, exponent: Value) -> Value:
+    """Square and multiply. Five bits of the exponent cover every result that fits 32 bits."""
+    result = where(exponent & 1, base, 1)
+    square = base
+    for bit in (2, 4, 8, 16):
+        square = square * square
+        result = where(exponent & bit, result * square, result)
+    vanishes = ((exponent < 0) & (abs(base) > 1)) | (equal(base, 0) & ~equal(exponent, 0))
+    return where(vanishes, 0, result)
 
 
 def _polynomial(values: Value, coefficients: Sequence[float]) -> Value:

@@ -3,6 +3,8 @@
 import math
 from typing import Any
 
+import torch
+
 from hydra_node.exact.builder import Builder, Kind, Operand, Value, binary
 from hydra_node.exact.graph import Operator, Shape
 from hydra_node.exact.lowering.registry import Lowering
@@ -19,7 +21,11 @@ def _mix(bits: Value) -> Value:
 
 
 class KeyedRandom:
-    """The random operators of one trace, for a batch of `samples` with one key each."""
+    """The random operators of one trace, for a batch of `samples` with one key each.
+
+    The draws are numbered, and the seed of torch's generator holds the next number. Code that rewinds the generator,
+    as activation checkpointing does for the backward pass, therefore gets the same draws again.
+    """
 
     def __init__(self, builder: Builder, samples: int) -> None:
         self._builder = builder
@@ -45,7 +51,9 @@ class KeyedRandom:
         keys = self._builder.input("key", Kind.INT, (self._samples,))
         if not shape or shape[0] % self._samples:
             keys = keys.narrow(0, 0, 1)
-        seeds = _mix(_mix(keys) + len(self._draws)).reshape((-1, 1))
+        draw = torch.default_generator.initial_seed()
+        torch.default_generator.manual_seed(draw + 1)
+        seeds = _mix(_mix(keys) + draw).reshape((-1, 1))
         counters = self._builder.range(math.prod(shape) // seeds.shape[0])
         bits = binary(Operator.SHIFT_RIGHT, _mix(counters * _WEYL + seeds), 32 - _FRACTION_BITS)
         numbers = bits * (1 / (1 << _FRACTION_BITS))

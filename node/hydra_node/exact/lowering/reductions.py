@@ -81,11 +81,15 @@ def _reverse_order(values: Value) -> Value:
 
 @lowers("any")
 def any_of(values: Value, axes: Axes = None, keepdim: bool = False) -> Value:
+    if axes == []:  # unlike a sum, this reduces nothing
+        return values.to(Kind.BOOL)
     return amax(values.to(Kind.BOOL), axes, keepdim)
 
 
 @lowers("all")
 def all_of(values: Value, axes: Axes = None, keepdim: bool = False) -> Value:
+    if axes == []:
+        return values.to(Kind.BOOL)
     return amin(values.to(Kind.BOOL), axes, keepdim)
 
 
