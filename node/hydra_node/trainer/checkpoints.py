@@ -60,14 +60,16 @@ class CheckpointManager:
         spec = self._job.spec
         # Evaluation is unpaid, so it is limited to a small part of a round's work.
         validation = self._job.validation.head(max(1, spec.round_steps * spec.global_batch // 8))
-        if len(validation):
+        fields: dict[str, object] = {"step": step}
+        if len(validation) and await workload.reserve_evaluation(validation):
             quality = await workload.evaluate(parameters, validation)
             workload.evaluation = Evaluation.of(step, quality.loss, quality.accuracy)
             self.metrics = {
                 "validation_loss": round(quality.loss, 5),
                 "validation_accuracy": round(quality.accuracy, 5),
             }
-        await asyncio.to_thread(self._store, step, parameters, {"step": step, **self.metrics})
+            fields.update(self.metrics)
+        await asyncio.to_thread(self._store, step, parameters, fields)
 
     def _store(self, step: int, parameters: Vector, fields: dict[str, object]) -> None:
         cid = str(self._ipfs.add(checkpoint_buffers(self._job.program, parameters, step)))

@@ -51,6 +51,7 @@ class FlatModel:
         size: The number of trainable parameters.
         device: Where the graphs run.
         threads: The CPU threads that a computation uses. Like the device, it never changes a result.
+        gradient_operations: The counted operations of all gradients so far.
     """
 
     def __init__(
@@ -61,6 +62,7 @@ class FlatModel:
         self.size = len(parameters)
         self.device = device
         self.threads = threads
+        self.gradient_operations = 0
         self._executor = executor
         self._state = program.unflatten(parameters, "state/")
 
@@ -121,7 +123,9 @@ class FlatModel:
         totals["loss"] = np.zeros((), np.float32)
         for batch in batches:
             cancellation_check.get()()
-            self._executor.accumulate(self.program.graphs[batch.bucket].gradient, self.inputs(batch), totals)
+            graph = self.program.graphs[batch.bucket].gradient
+            self._executor.accumulate(graph, self.inputs(batch), totals)
+            self.gradient_operations += graph.operations
         return Gradient(vector, float(totals["loss"]))
 
 

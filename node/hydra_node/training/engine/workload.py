@@ -39,6 +39,7 @@ from hydra_node.training.engine.state import InvalidStateError, TrainState
 from hydra_node.training.journal.journal import InvalidJournalError, Journal, JournalEntry, JournalView
 from hydra_node.training.optim.optimizers import Vector
 
+FREE_EVALUATION = 1 << 36  # operations, a few seconds, so that a trainer that has just joined can evaluate
 MAX_LOCAL_OVERHEAD = 0.9  # of the time that a contribution of local steps takes
 
 _T = TypeVar("_T")
@@ -172,6 +173,7 @@ class TrainingWorkload:
         self.training = TrainState.start(spec, self._model)
         self.computed = 0
         self.evaluation: Evaluation | None = None
+        self._evaluation_operations = 0
         self._digest = b""
         self._losses: dict[int, float] = {}
         self._timings: dict[int, Timing] = {}
@@ -254,6 +256,24 @@ class TrainingWorkload:
     async def snapshot(self) -> tuple[int, Vector]:
         """Return the next step and a copy of the parameters. Safe to call during a step."""
         return await self._in_thread(lambda: (self.training.step, self.training.parameters.copy()))
+
+    async def reserve_evaluation(self, samples: SampleSource) -> bool:
+        """Return whether to evaluate on `samples`, and if so, count their cost.
+
+        Evaluation is unpaid and the sponsor chooses its graphs, so the gradients so far limit its total cost.
+        """
+        program = self._model.program
+
+        def count() -> int:
+            batches = samples.batches(program.manifest.micro_batch)
+            buckets = (micro_batch.bucket for batch in batches for micro_batch in program.micro_batches(batch))
+            return sum(program.graphs[bucket].evaluation.operations for bucket in buckets)
+
+        total = self._evaluation_operations + await self._in_thread(count)
+        if total > FREE_EVALUATION + self._model.gradient_operations:
+            return False
+        self._evaluation_operations = total
+        return True
 
     async def evaluate(self, parameters: Vector, samples: SampleSource) -> EvalResult:
         """Evaluate `parameters` on the training model, one micro-batch at a time so that steps can run in between."""

@@ -6,6 +6,7 @@ import threading
 import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -18,6 +19,7 @@ from hydra_node.collective.protocol import record as records
 from hydra_node.collective.protocol.certificate import Certificate
 from hydra_node.collective.protocol.log import Entry
 from hydra_node.curves import Evaluation
+from hydra_node.exact.builder import Builder, matmul
 from hydra_node.testing.adversaries.gradients import Adversary, UnknownAdversaryError
 from hydra_node.training.config.spec import LocalSteps, MuonSpec
 from hydra_node.training.data.sampler_state import InvalidPlanError
@@ -338,3 +340,14 @@ async def test_a_contribution_is_on_disk_before_it_is_sent(make: Make, tmp_path:
         (saved,) = journal.unconfirmed.up_to(9)
     assert (saved.step, saved.pre_digest) == (1, peers["a"].training.digest())
     assert saved.path.read_bytes() == sent.vector.tobytes()
+
+
+@pytest.mark.parametrize(("side", "granted"), [(16, 20), (2000, 8), (5000, 0)])
+async def test_a_costly_evaluation_graph_is_not_run_for_free(side: int, granted: int) -> None:
+    builder = Builder()
+    ones = builder.constant(1.0).expand((1, side, side))
+    honest = program()
+    costly = builder.finish({"loss": matmul(ones, ones).reshape((-1,)).narrow(0, 0, honest.manifest.micro_batch)})
+    hostile = replace(honest, graphs={0: honest.graphs[0]._replace(evaluation=costly)})
+    with TrainingWorkload(hostile, SAMPLES, "a") as workload:
+        assert sum([await workload.reserve_evaluation(SAMPLES.head(8)) for _ in range(20)]) == granted
