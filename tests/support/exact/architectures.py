@@ -102,7 +102,16 @@ def vision(family, side=16, **settings):
     def batch(step):
         return image_batch(step, side)
 
-    return lambda: Case(from_config("ImageClassification", family, **settings), image_loss, batch)
+    def case():
+        model = from_config("ImageClassification", family, **settings)
+        # Releases of torch draw truncated normal weights differently, and the ARM machine may have another one.
+        with seeded(1), torch.no_grad():
+            for parameter in model.parameters():
+                if parameter.dim() > 1:
+                    parameter.normal_(std=0.05)
+        return Case(model, image_loss, batch)
+
+    return case
 
 
 def with_lora(model, dropout=0.0):
