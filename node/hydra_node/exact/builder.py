@@ -347,6 +347,9 @@ def _reduce(operator: Operator, values: Value, axes: Iterable[int]) -> Value:
     count = math.prod(values.shape[axis] for axis in reduced)
     if count == 1:
         return values
+    if operator is Operator.SUM and not values.view.size:
+        shape = [1 if axis in reduced else length for axis, length in enumerate(values.shape)]
+        return values.builder.constant(0, values.kind).expand(shape)
     kept = values.memory_order(axis for axis in range(values.rank) if axis not in reduced)
     order = kept + values.memory_order(sorted(reduced))
     rows, _ = values.permute(kept).view.runs()[-1]
@@ -358,7 +361,8 @@ def _reduce(operator: Operator, values: Value, axes: Iterable[int]) -> Value:
 def matmul(left: Value, right: Value) -> Value:
     """Return the dot products (batch, m, n) of the rows of `left` (batch, m, k) and `right` (batch, n, k)."""
     if left.shape[::2] != right.shape[::2]:
-        raise ValueError(f"the shapes {list(left.shape)} and {list(right.move(1, 2).shape)} cannot be multiplied")
+        shapes = [list(each.shape[each.shape[0] == 1 :]) for each in (left, right.move(1, 2))]
+        raise ValueError(f"matrices of the shapes {shapes[0]} and {shapes[1]} cannot be multiplied")
     if left.kind is not Kind.FLOAT or right.kind is not Kind.FLOAT:
         raise UnsupportedOperatorError("the model multiplies matrices of integers", remedy="convert them to float")
     return left.builder.add(Operator.MATMUL, Kind.FLOAT, (*left.shape[:2], right.shape[1]), left, right)

@@ -243,7 +243,7 @@ class Recorder(TorchDispatchMode):
         if kind is not None and isinstance(arguments[0], Value):
             arguments[0] = arguments[0].to(kind)
         if name in FACTORIES:
-            result = FACTORIES[name](self._builder, *arguments, **options)
+            result = FACTORIES[name](self._builder, kind, *arguments, **options)
         else:
             result = self._operators[name](*arguments, **options)
         if isinstance(result, tuple):

@@ -87,6 +87,8 @@ ACCURATE = {
     "integer powers": lambda x: x * (3 ** (labels(x, 9) + 10) % 7 + (labels(x, 5) - 2) ** (labels(x, 34) - 3) % 5),
     "any of no axes": lambda x: x * torch.any(x > 1, dim=()) + torch.all(x > 0, dim=()),
     "writes at indices": write_at_indices,
+    "large scalars": lambda x: x * (torch.where(x > 0, 2**24 + 1, 0) % 2) + torch.full((), 2**40, dtype=x.dtype) / 1e12,
+    "empty sum": lambda x: x + x[:, :0].sum(1, keepdim=True),
     "constant branch": lambda x: x * 2 if torch.arange(4).sum() > 5 else x,
     "cross entropy": lambda x: F.cross_entropy(x, labels(x[:, 0], 4), reduction="none", ignore_index=1),
     "smoothed": lambda x: x * F.cross_entropy(x[..., 0, 0], labels(x[:, 0, 0, 1], 4), label_smoothing=0.1),

@@ -115,8 +115,8 @@ def batch_norm(
         return _scale_and_shift(normalized, weight, bias), center.reshape((-1,)), scale.reshape((-1,))
     if training or center is None or variance is None:
         raise UnsupportedOperatorError(
-            "the model uses batch normalization in training mode, which mixes the samples of a batch",
-            remedy="call .eval() on those layers to freeze their statistics, or use GroupNorm",
+            "the model uses batch normalization with the statistics of the batch, which mixes its samples",
+            remedy="keep track_running_stats and call .eval() on those layers, or use GroupNorm",
         )
     scale = _scale_and_shift(rsqrt(variance + eps), weight, None)
     shift = _scale_and_shift(-center, scale, bias)

@@ -73,12 +73,12 @@ def select(values: Value, axis: int, index: int) -> Value:
 
 
 @lowers("zeros", "empty", "empty_strided", table=FACTORIES)
-def zeros(builder: Builder, shape: Sequence[int], _strides: object = None) -> Value:
+def zeros(builder: Builder, _kind: Kind | None, shape: Sequence[int], _strides: object = None) -> Value:
     return builder.constant(0.0).expand(shape)
 
 
 @lowers("arange", table=FACTORIES)
-def arange(builder: Builder, *bounds: float) -> Value:
+def arange(builder: Builder, _kind: Kind | None, *bounds: float) -> Value:
     if len(bounds) == 1:
         bounds = (0, *bounds)
     start, end, step = (*bounds, 1)[:3]
@@ -172,9 +172,9 @@ def upper_triangle(values: Value, diagonal: int = 0) -> Value:
 
 VIEWS.update(view=Value.reshape, _unsafe_view=Value.reshape, permute=Value.permute)
 FACTORIES.update(
-    scalar_tensor=lambda builder, number: builder.constant(number, Kind.FLOAT),
-    full=lambda builder, shape, number: builder.constant(number).expand(shape),
-    ones=lambda builder, shape: builder.constant(1.0).expand(shape),
+    scalar_tensor=lambda builder, kind, number: builder.constant(number, Kind.FLOAT if kind is None else kind),
+    full=lambda builder, kind, shape, number: builder.constant(number, kind).expand(shape),
+    ones=lambda builder, _kind, shape: builder.constant(1.0).expand(shape),
 )
 OPERATORS.update(
     ones_like=lambda values: fill(values, 1),
