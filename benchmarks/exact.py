@@ -151,7 +151,7 @@ def load(options) -> Task:
 def collate(samples: list[dict], side: int, multiple: int = 1) -> dict[str, torch.Tensor]:
     if "photo" in samples[0]:
         photos = [Image.open(io.BytesIO(each["photo"])).convert("RGB").resize((side, side)) for each in samples]
-        pixels = (torch.from_numpy(np.stack(photos)) - 115.0) * (1 / 58)
+        pixels = (torch.from_numpy(np.array(photos)) - 115.0) * (1 / 58)
         batch = {"pixel_values": pixels.permute(0, 3, 1, 2)}
     else:
         lengths = torch.tensor([len(each["tokens"]) for each in samples])
@@ -196,7 +196,7 @@ def train_exact(task: Task, options) -> None:
 def train_plain(task: Task, options) -> None:
     for layer in task.model.modules():
         if isinstance(layer, torch.nn.Conv2d):
-            layer.to(memory_format=torch.channels_last)
+            layer.weight.data = layer.weight.data.to(memory_format=torch.channels_last)
     parameters = [each for each in task.model.parameters() if each.requires_grad]
     optimizer = torch.optim.AdamW(parameters, task.lr, weight_decay=WEIGHT_DECAY, fused=True)
     warmup = task.steps // 10

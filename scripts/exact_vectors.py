@@ -95,7 +95,7 @@ def build() -> bytes:
         vector = self_test.Vector(
             name=case.__name__.removesuffix("_case"),
             graph=msgspec.Raw(graph.to_bytes()),
-            inputs={name: base64.b64encode(builder.constants[name]).decode() for name in graph.inputs},
+            inputs={name: base64.b64encode(builder.constants[name].tobytes()).decode() for name in graph.inputs},
             digests={name: self_test.digest(output) for name, output in outputs.items()},
         )
         lines.append(msgspec.json.encode(vector))

@@ -113,7 +113,7 @@ def create(
             session.run(creation.serve(resumed, wait=wait, timeout=timeout))
             return
         creation.require_funds()
-    given = context.params | {"task": task}
+    given: dict[str, Any] = context.params | {"task": task}
     options = TrainingOptions(**{field.name: given[field.name] for field in fields(TrainingOptions)})
     network = creation.links(links, 1 if browsers else local_steps)
 

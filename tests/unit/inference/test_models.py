@@ -20,7 +20,7 @@ from tests.support.hub import require_model
 from tests.support.machines import start_machine
 from tests.support.training.pretrained import save_model
 
-CLASSES = {
+CLASSES: dict[str, Any] = {
     "bert": models.TextEncoder,
     "vit": models.ImageEncoder,
     "gpt2": models.LanguageModel,
@@ -49,6 +49,7 @@ def picture(text: str) -> Image.Image:
 
 def results(model: Any, texts: Sequence[str]) -> list[Any]:
     """Return what scoring takes from a model for each text, or for a picture that stands for it."""
+    rows: Any
     if isinstance(model, models.TextEncoder):
         rows = model.embed(texts)
     elif isinstance(model, models.ImageEncoder):

@@ -6,7 +6,7 @@ reorders them unless it is given `fastmath`, so the result is the same on every 
 
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, TypeVar, cast
 
 import numba
 import numpy as np
@@ -17,7 +17,11 @@ Vector = npt.NDArray[np.float32]
 MIN_THREAD_ELEMENTS = 1 << 18  # fewer are updated in less time than it takes to start a thread
 LANES = 256
 
-_compile = numba.njit(cache=True, nogil=True, error_model="numpy")
+_Function = TypeVar("_Function", bound=Callable[..., Any])
+
+
+def _compile(function: _Function) -> _Function:
+    return cast(_Function, numba.njit(cache=True, nogil=True, error_model="numpy")(function))
 
 
 class SgdFactors(NamedTuple):
