@@ -78,7 +78,7 @@ async def run_job(folder: Path, options: Sequence[str], minutes: float, report: 
             limit = f"--cpu-limit={min(1, max(0.05, schedule.steps * schedule.batch / speed / RESTART_SECONDS)):.2f}"
             cluster.trainers = [replace(node, arguments=(*node.arguments, limit)) for node in cluster.trainers]
         started = time.monotonic()
-        await cluster.open_job("--round-steps", str(math.ceil(schedule.steps / ROUNDS)), *options)
+        await cluster.open_job("--segment-steps", str(math.ceil(schedule.steps / ROUNDS)), *options)
         await cluster.until(lambda: (cluster[KILLED.name].last("step") or {}).get("credited"), "a first contribution")
         report.note("killing and restarting a trainer")
         await cluster.kill_and_restart(KILLED.name)

@@ -10,15 +10,15 @@ import {Result} from "./Voting.sol";
 
 /// @param ratePerSample Wei for a verified sample.
 /// @param stake Wei that each trainer allocates, and loses if it cheats.
-/// @param roundSteps Steps between two posts of a trainer.
-/// @param postSeconds How long validators wait for further posts before they open a round.
+/// @param segmentSteps Steps between two posts of a trainer.
+/// @param stallSeconds How long validators wait for further posts before they open a round.
 /// @param minTrainers The minimum size of the first view.
 struct TrainingTerms {
     uint96 ratePerSample;
     uint96 stake;
     uint32 steps;
-    uint32 roundSteps;
-    uint32 postSeconds;
+    uint32 segmentSteps;
+    uint32 stallSeconds;
     uint16 minTrainers;
 }
 
@@ -162,8 +162,8 @@ contract TrainingRegistry is IRegistry, Controlled {
         escrow.checkTerms(job);
         Bounds.check("stake", terms_.stake, minTrainerStake, maxTrainerStake);
         Bounds.check("steps", terms_.steps, 1, type(uint32).max);
-        Bounds.check("roundSteps", terms_.roundSteps, 1, type(uint32).max);
-        Bounds.check("postSeconds", terms_.postSeconds, 1, job.window);
+        Bounds.check("segmentSteps", terms_.segmentSteps, 1, type(uint32).max);
+        Bounds.check("stallSeconds", terms_.stallSeconds, 1, job.window);
         Bounds.check("minTrainers", terms_.minTrainers, 1, MAX_MEMBERS);
     }
 

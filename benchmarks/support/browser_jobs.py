@@ -95,7 +95,7 @@ def _program(
         optimizer={"name": "adamw", "lr": 1e-4},
         global_batch=micro_batch,
         steps=1000,
-        round_steps=100,
+        segment_steps=100,
         seed=1,
         audit_rate=0,
         browser_wait=30,

@@ -48,7 +48,7 @@ async def joined(job: AuditedJob, *names: str) -> AsyncIterator[list[TrainerProc
 
 
 async def test_idle_accounts_that_anchor_first_are_replaced(world: World, outcome: Any) -> None:
-    async with audited_job(world, {"val": ()}, "eve", "sybil", "ann", min_trainers=1, round_steps=8) as job:
+    async with audited_job(world, {"val": ()}, "eve", "sybil", "ann", min_trainers=1, segment_steps=8) as job:
         await job.anchor("eve", "sybil")
         job_id, eve = job.job.job_id, world.client("eve")
         idle = sorted(job.clients.values(), key=lambda client: client.address.lower())

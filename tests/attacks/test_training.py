@@ -26,7 +26,7 @@ def world(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[World]:
 
 
 async def test_a_false_state_is_slashed_and_an_honest_trainer_resumes(world: World, outcome: Any) -> None:
-    async with audited_job(world, {"val": ()}, "eve", "ann", audit_rate=0.02, min_trainers=1, round_steps=8) as job:
+    async with audited_job(world, {"val": ()}, "eve", "ann", audit_rate=0.02, min_trainers=1, segment_steps=8) as job:
         swarm = await job.anchor("eve", spoil=lambda _step, _peer, vector: 0 * vector)
         home = world.folder / "ann"
         command = [
@@ -76,7 +76,7 @@ async def test_dead_evidence_and_false_gradients_cost_only_their_authors(world: 
 @pytest.mark.parametrize("world", [{"appeal_seconds": 900, "grace_seconds": 900}], indirect=True)
 async def test_an_appeal_clears_and_pays_a_falsely_accused_trainer(world: World, outcome: Any) -> None:
     validators = {"liar": ("--adversary", "false-result")}
-    async with audited_job(world, validators, "ann", "juror", min_trainers=1, round_steps=8) as job:
+    async with audited_job(world, validators, "ann", "juror", min_trainers=1, segment_steps=8) as job:
         juror = world.validator("juror", str(job.host.address), "--stake", "700 HYDRA")
         swarm, _ = await asyncio.gather(job.anchor("ann"), juror.wait_for("staked"))
         await asyncio.to_thread(swarm.train, 8)
@@ -92,7 +92,7 @@ async def test_an_appeal_clears_and_pays_a_falsely_accused_trainer(world: World,
 
 @pytest.mark.parametrize("world", [{"appeal_seconds": 900}], indirect=True)
 async def test_a_majority_cannot_take_attested_work_by_copying_it(world: World, outcome: Any) -> None:
-    async with audited_job(world, {"val": ()}, "ann", "eve", "sybil", round_steps=2) as job:
+    async with audited_job(world, {"val": ()}, "ann", "eve", "sybil", segment_steps=2) as job:
         swarm = await job.anchor("ann", "eve", "sybil")
         ann, *coalition = swarm.peers
         await asyncio.to_thread(swarm.train, 2)

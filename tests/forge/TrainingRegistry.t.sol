@@ -16,10 +16,10 @@ contract TrainingRegistryTest is World {
         for (uint256 i = 0; i < 8; ++i) {
             TrainingTerms memory terms = trainingTerms;
             if (i < 2) terms.stake = i == 0 ? 10 ether - 1 : 100_000 ether + 1;
-            else if (i < 4) terms.postSeconds = i == 2 ? 0 : WINDOW + 1;
+            else if (i < 4) terms.stallSeconds = i == 2 ? 0 : WINDOW + 1;
             else if (i < 6) terms.minTrainers = i == 4 ? 0 : 257;
             else if (i == 6) terms.steps = 0;
-            else terms.roundSteps = 0;
+            else terms.segmentSteps = 0;
             outOfRange();
             training.openTraining(offer, terms);
         }

@@ -116,7 +116,7 @@ def show(number: NumberArgument, chain: ChainOptions, swarm: SwarmOptions, outpu
         "rate_per_sample_wei": terms.rate_per_sample,
         "min_stake_wei": terms.stake,
         "steps": terms.steps,
-        "round_steps": terms.round_steps,
+        "segment_steps": terms.segment_steps,
         "settled_rounds": len(client.history.find(RoundSettled, job_id=number)),
         "trainers": [account for account in joined if any(client.training.trainer(number, account).peer_key)],
     }

@@ -39,7 +39,7 @@ class PaymentOptions:
         audit_rate: Fraction of the work to audit. Default: enough to deter cheating.
         window: Seconds per phase of a vote. Default: by the job's size.
         duration: Time limit in seconds. Default: by the job's size.
-        post_seconds: Grace period for posting a round. Default: 60, or `window` if that is shorter.
+        stall_seconds: Grace period for posting a round. Default: 60, or `window` if that is shorter.
     """
 
     reward: Annotated[str, _option("--reward", "Total reward to escrow.")] = "2000 HYDRA"
@@ -49,8 +49,8 @@ class PaymentOptions:
     audit_rate: Annotated[float | None, _option("--audit-rate", "Fraction of work to audit.", min=0, max=1)] = None
     window: Annotated[int | None, _option("--window", "Seconds per phase of a vote. Default: by size.", min=1)] = None
     duration: Annotated[int | None, _option("--duration", "Time limit in seconds. Default: by size.", min=1)] = None
-    post_seconds: Annotated[
-        int | None, _option("--post-seconds", "Grace period for posting a round. Default: 60, or --window.", min=1)
+    stall_seconds: Annotated[
+        int | None, _option("--stall-seconds", "Grace period for posting a round. Default: 60, or --window.", min=1)
     ] = None
 
 
@@ -102,8 +102,8 @@ def quote(
             remedy="raise --reward",
         )
     spec = _with_audit_rate(spec, payment.audit_rate, rate, stake)
-    post_seconds = payment.post_seconds or min(DEFAULT_POST_SECONDS, payment.window or DEFAULT_POST_SECONDS)
-    terms = TrainingTerms(rate, stake, spec.steps, spec.round_steps, post_seconds, spec.min_trainers)
+    stall_seconds = payment.stall_seconds or min(DEFAULT_POST_SECONDS, payment.window or DEFAULT_POST_SECONDS)
+    terms = TrainingTerms(rate, stake, spec.steps, spec.segment_steps, stall_seconds, spec.min_trainers)
 
     limits = client.escrow.limits()
     needs = estimate.estimate(spec, samples_per_s, input_bytes, count_auditors(client) or 1)

@@ -43,13 +43,13 @@ JOB_TERMS = (
     "--batch=512",
     "--lr=3e-3",
     "--validation-split=0",  # the sponsor has a test set of its own
-    "--round-steps=30",
+    "--segment-steps=30",
     "--reward=2000 HYDRA",
     "--rate=0.01 HYDRA",
     "--min-stake=100 HYDRA",
     "--validator-fee=90 HYDRA",
     "--audit-rate=0.1",  # higher than deterrence requires, so that the cheat is caught within this short job
-    "--post-seconds=4",
+    "--stall-seconds=4",
     "--window=120",
 )
 

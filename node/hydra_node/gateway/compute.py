@@ -125,7 +125,7 @@ class ComputeService:
     @contextlib.asynccontextmanager
     async def serving(self, job: Job) -> AsyncIterator[RemoteGradient]:
         spec, options = job.spec, self._options
-        deposit = (period_steps(spec.audit_rate) + spec.round_steps) * spec.global_batch  # the longest pay period
+        deposit = (period_steps(spec.audit_rate) + spec.segment_steps) * spec.global_batch  # the longest pay period
         terms = Payroll(commission=options.commission, deposit=min(deposit, spec.steps * spec.global_batch))
         path = payroll_path(self._folder, job.job_id)
         ledger = await asyncio.to_thread(Ledger, path, terms, job.terms.rate_per_sample, options.check_rate)

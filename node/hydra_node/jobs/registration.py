@@ -105,7 +105,7 @@ def require_worthwhile(client: ChainClient, job_id: int, batch: int, samples_per
             expected=f"at least {format_hydra(min_pay, 'up')} (--min-pay)",
             remedy=remedy,
         )
-    needed = min(terms.steps, terms.round_steps) * batch / terms.min_trainers / samples_per_s
+    needed = min(terms.steps, terms.segment_steps) * batch / terms.min_trainers / samples_per_s
     if (left := seconds_left(client.escrow.job(job_id), chain_time(client.rpc))) < needed:
         raise RegistrationError(f"it ends in {left} s", expected=f"{needed:.0f} s for a round of steps", remedy=remedy)
 

@@ -428,7 +428,7 @@ class Trainer:
             posted = await asyncio.wait_for(self._post_partial_round(job), HANDOVER_SECONDS)
             if posted:
                 self._report("handing_over", "serving the last steps to validators before exiting", fields)
-                transfer = 2 * vector_format(spec).width * spec.round_steps / spec.min_link_speed
+                transfer = 2 * vector_format(spec).width * spec.segment_steps / spec.min_link_speed
                 await asyncio.wait_for(self._serve_until_quiet(), HANDOVER_SECONDS + transfer)
         except (HydraError, OSError) as error:  # includes TimeoutError
             text = f"the last steps may not have reached validators ({str(error) or 'timed out'}); rerun to be paid"
@@ -450,7 +450,7 @@ class Trainer:
             job.job_id, str(self._host.peer_id), job.spec, payroll_path(self._options.folder, job.job_id)
         )
         with await asyncio.to_thread(Journal, self._journal_folder / "journal") as journal:
-            pending = journal.unposted(info.round_steps, ended=True) or journal.unconfirmed.up_to(info.steps)
+            pending = journal.unposted(info.segment_steps, ended=True) or journal.unconfirmed.up_to(info.steps)
             try:
                 await SegmentPoster(self._host.ipfs, self._client, journal, info, self._report).finish("")
             except PostRefusedError as error:

@@ -23,7 +23,7 @@ MAX_TO_KEEP = 3
 
 
 class CheckpointManager:
-    """Snapshots, evaluates and stores the model every `round_steps` steps, or later if a save is in progress.
+    """Snapshots, evaluates and stores the model every `segment_steps` steps, or later if a save is in progress.
 
     The latest `MAX_TO_KEEP` checkpoints stay pinned and are indexed by step in `folder`/checkpoints.json.
     `discard` deletes older ones, and all of them once the final model's CID is written to `folder`/model.
@@ -42,7 +42,7 @@ class CheckpointManager:
         self.metrics: dict[str, float] = {}  # of the latest evaluation
 
     def on_step(self, step: int) -> None:
-        if (step + 1) % self._job.spec.round_steps == 0:
+        if (step + 1) % self._job.spec.segment_steps == 0:
             self._due.set()
 
     async def run(self, workload: TrainingWorkload) -> None:
@@ -59,7 +59,7 @@ class CheckpointManager:
         step, parameters = await workload.snapshot()
         spec = self._job.spec
         # Evaluation is unpaid, so it is limited to a small part of a round's work.
-        validation = self._job.validation.head(max(1, spec.round_steps * spec.global_batch // 8))
+        validation = self._job.validation.head(max(1, spec.segment_steps * spec.global_batch // 8))
         fields: dict[str, object] = {"step": step}
         if len(validation) and await workload.reserve_evaluation(validation):
             quality = await workload.evaluate(parameters, validation)

@@ -41,13 +41,13 @@ class JournalInfo(NamedTuple):
     job_id: int
     peer: str
     steps: int
-    round_steps: int
+    segment_steps: int
     vectors: VectorFormat
     ledger: Path | None = None
 
     @classmethod
     def of(cls, job_id: int, peer: str, spec: TrainingSpec, ledger: Path | None = None) -> Self:
-        return cls(job_id, peer, spec.steps, spec.round_steps, vector_format(spec), ledger)
+        return cls(job_id, peer, spec.steps, spec.segment_steps, vector_format(spec), ledger)
 
 
 class SegmentPoster:
@@ -76,8 +76,8 @@ class SegmentPoster:
 
     def flush(self, last: int) -> bool:
         """Post the steps up to `last` without waiting for the end of their round; return whether there are any."""
-        rounds = self._journal.unposted(self._info.round_steps, ended=True)
-        if early := bool(rounds) and rounds[-1][0] <= last and (rounds[-1][1] + 1) % self._info.round_steps > 0:
+        rounds = self._journal.unposted(self._info.segment_steps, ended=True)
+        if early := bool(rounds) and rounds[-1][0] <= last and (rounds[-1][1] + 1) % self._info.segment_steps > 0:
             self._due = min(last, rounds[-1][1])
             self._wakeup.set()
         return early
@@ -115,7 +115,7 @@ class SegmentPoster:
 
     async def _post_rounds(self, *, partial: bool = False) -> None:
         """Post the completed rounds and what is due of the round in progress: with `partial`, all of it."""
-        due, self._due, size = self._info.steps if partial else self._due, -1, self._info.round_steps
+        due, self._due, size = self._info.steps if partial else self._due, -1, self._info.segment_steps
         complete = self._journal.unposted(size)
         rest = [(first, min(last, due)) for first, last in self._journal.unposted(size, ended=True)[len(complete) :]]
         for first, last in (*complete, *rest):
@@ -129,7 +129,7 @@ class SegmentPoster:
 
         Retries indefinitely, because unposted work is not paid. Raises PostRefusedError, e.g. after the job has ended.
         """
-        remaining = self._journal.unposted(self._info.round_steps, ended=True)
+        remaining = self._journal.unposted(self._info.segment_steps, ended=True)
         for first, last in remaining:
             await self._post_with_retry(first, last, checkpoint if (first, last) == remaining[-1] else "")
         await self._post_unconfirmed(checkpoint)

@@ -80,7 +80,7 @@ class TrainingSession:
         self._metrics = metrics.Metrics(folder)
         self._low_share = LowShareMonitor(host.peer_id)
         self._checkpoints = CheckpointManager(host.ipfs, job, folder, report, host.store.discard)
-        self._local_checkpoint = LocalCheckpoint(folder / "state", job.spec.round_steps)
+        self._local_checkpoint = LocalCheckpoint(folder / "state", job.spec.segment_steps)
         self._poster = SegmentPoster(host.ipfs, client, self._journal, info, report)
 
     def __enter__(self) -> Self:

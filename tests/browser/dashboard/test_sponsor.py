@@ -55,7 +55,7 @@ class Scene:
 
 
 def plan_job(host: Host, dataset: str) -> TrainingSpec:
-    options = TrainingOptions(steps=100, batch=64, round_steps=10, validation_split=0.25)
+    options = TrainingOptions(steps=100, batch=64, segment_steps=10, validation_split=0.25)
     draft = planner.draft(host.ipfs, "mlp", Cid.parse(dataset), options, print)
     spec = planner.finalize(host.ipfs, planner.store(host.ipfs, draft, options)).spec
     return spec.model_copy(update={"audit_rate": 0.1})
@@ -79,7 +79,7 @@ async def training(world: World) -> AsyncIterator[Host]:
             spec = await asyncio.to_thread(plan_job, host, data)
             cid = await asyncio.to_thread(host.ipfs.add, spec.canonical_bytes())
             await validator.wait_for("staked")
-            terms = TrainingTerms(HYDRA // 50, trainers.STAKE, spec.steps, spec.round_steps, 5, 2)
+            terms = TrainingTerms(HYDRA // 50, trainers.STAKE, spec.steps, spec.segment_steps, 5, 2)
             await asyncio.to_thread(actions.open_job, sponsor, JobTerms(spec.digest(), str(cid), *OFFER), terms)
             yield host
         finally:

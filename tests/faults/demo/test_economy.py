@@ -48,7 +48,7 @@ MAX_SKEW_SECONDS = 300
 """Nodes tolerate twice this skew, see docs/explanation/p2p.md."""
 CAMPAIGN_TERMS = (*digits.CAMPAIGN_TERMS, "--commit-seconds=600", "--reveal-seconds=600")
 """Long enough for repeated restarts. `TimeWarp` ends the windows early."""
-JOB_TERMS = (*digits.JOB_TERMS, "--post-seconds=15")
+JOB_TERMS = (*digits.JOB_TERMS, "--stall-seconds=15")
 PARAMETERS = Parameters(appeal_seconds=2, grace_seconds=30)
 """A copied commitment can complete a quorum, so the grace period must outlast a partition or a restart."""
 BLOCK_SECONDS = 1

@@ -289,7 +289,7 @@ def test_a_window_that_validators_decline_is_reported_before_the_escrow(home: Pa
         "0.00001 HYDRA",
         "--dry-run",
     )
-    assert "raise --window" in hydra(*job, "--window", "1", "--post-seconds", "1").stdout
+    assert "raise --window" in hydra(*job, "--window", "1", "--stall-seconds", "1").stdout
     assert "raise --window" not in (done := hydra(*job)).stdout and done.returncode == 0
 
 
@@ -324,7 +324,7 @@ def test_reference_that_validators_would_decline_costs_no_fee(
 
 
 BAD_JOBS: dict[str, tuple[list[str], str]] = {
-    "window overflows uint32": (["--post-seconds", "4294967296"], "post"),
+    "window overflows uint32": (["--stall-seconds", "4294967296"], "post"),
     "a fee above the cap": (["--validator-fee", "200 HYDRA"], "validatorFee"),
     "a reward that does not pay for the samples": (["--rate", "1 HYDRA"], "at least 1040 HYDRA"),
 }

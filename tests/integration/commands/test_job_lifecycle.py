@@ -23,7 +23,7 @@ def create(home: Path) -> tuple[str, ...]:
     for name in ("me", "vera", "tom"):
         assert run_in(home, "devnet", "fund", name, "--amount", "9000 HYDRA").returncode == 0
     dataset = stored_digits(home / "nodes" / "me", scale=16)
-    return "job", "create", "--model=cnn", f"--data={dataset}", "--steps=4", "--round-steps=2", "--min-trainers=1"
+    return "job", "create", "--model=cnn", f"--data={dataset}", "--steps=4", "--segment-steps=2", "--min-trainers=1"
 
 
 @pytest.fixture

@@ -104,7 +104,7 @@ def test_a_killed_command_resumes_its_job(home: Path, hydra: Command, tmp_path: 
     inputs: tuple[str, ...]
     if noun == "job":
         dataset = stored_digits(home / "nodes" / "me", scale=16)
-        inputs = "--model=cnn", f"--data={dataset}", "--steps=4", "--round-steps=2"
+        inputs = "--model=cnn", f"--data={dataset}", "--steps=4", "--segment-steps=2"
     else:
         inputs = "--reference", save(tmp_path / "reference.npz", 0, 100), "--scale", "16"
     command = (noun, "create", *inputs, "--reward", "50 HYDRA", "--no-wait", "--json")

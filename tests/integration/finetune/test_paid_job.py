@@ -27,7 +27,7 @@ def python(*arguments: str) -> str:
 @pytest.mark.smoke
 def test_the_job_is_audited_paid_and_exported(tmp_path: Path) -> None:
     require_model(DEFAULT_MODEL)
-    size = ("--steps=24", "--batch=16", "--validation-split=0.1", "--lr=3e-3", "--post-seconds=3")
+    size = ("--steps=24", "--batch=16", "--validation-split=0.1", "--lr=3e-3", "--stall-seconds=3")
     lines = python("-m", "hydra_node", "demo-finetune", "--out", str(tmp_path / "demo"), "--json", *size).splitlines()
     events = {event["event"]: event for event in map(json.loads, lines)}
 

@@ -15,7 +15,7 @@ from hydra_node.jobs.rulings import ArbiterState
 from hydra_node.trainer.arbitration import ArbiterRequest, build_typed_data
 from hydra_node.trainer.exposure import EXPOSURE_SECONDS
 from tests.support.chain.committee import skip_time
-from tests.support.training.trainers import HYDRA, ROUND_STEPS, VALIDATOR, A, B, C, World, at, begin, is_, seen, wallet
+from tests.support.training.trainers import HYDRA, SEGMENT_STEPS, VALIDATOR, A, B, C, World, at, begin, is_, seen, wallet
 
 pytestmark = pytest.mark.slow
 
@@ -44,7 +44,7 @@ async def test_cold_restart_resumes_from_local_checkpoints(tmp_path: Path) -> No
     async with World.start(tmp_path, Parameters(takeover_seconds=30)) as world:
         _, trainers = await begin(world, 100_000, A, B, cpu_limit=0.2)
         # By now both have a local checkpoint of the first round.
-        await asyncio.gather(*(trainer.wait_for(at(2 * ROUND_STEPS)) for trainer in trainers))
+        await asyncio.gather(*(trainer.wait_for(at(2 * SEGMENT_STEPS)) for trainer in trainers))
         for trainer in trainers:
             trainer.process.kill()
             await trainer.end()
@@ -54,7 +54,7 @@ async def test_cold_restart_resumes_from_local_checkpoints(tmp_path: Path) -> No
         for trainer in back:
             same = await trainer.wait_for(lambda event: event["event"] == "step" and event["step"] == there["step"])
             assert same["digest"] == there["digest"]
-        assert min(trainer.steps()[0]["step"] for trainer in back) >= ROUND_STEPS, "the training began anew"
+        assert min(trainer.steps()[0]["step"] for trainer in back) >= SEGMENT_STEPS, "the training began anew"
         assert (await seen(world, TakeoverCompleted)).epoch == 1
 
 
@@ -67,12 +67,12 @@ async def test_trainers_wait_for_validators_to_attest_their_posts(tmp_path: Path
         await asyncio.gather(*(trainer.wait_for(is_("awaiting_attestation")) for trainer in trainers))
         await asyncio.sleep(3)  # in which a swarm that has not paused commits many steps
         reached = trainers[0].steps()[-1]["step"]
-        assert reached < 3 * ROUND_STEPS
+        assert reached < 3 * SEGMENT_STEPS
         await asyncio.to_thread(validator.history.refresh)
         known = Attestations(validator.history.all())
         (attestation,) = known.missing(validator.address, range(len(known.posts)))
         await asyncio.to_thread(validator.committees.send, "attest", job, *attestation)
-        await asyncio.gather(*(trainer.wait_for(at(reached + ROUND_STEPS)) for trainer in trainers))
+        await asyncio.gather(*(trainer.wait_for(at(reached + SEGMENT_STEPS)) for trainer in trainers))
 
 
 async def cancelled_takeover(path: Path, window: int, at_work: float) -> tuple[TakeoverCancelled, int]:

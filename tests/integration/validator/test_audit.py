@@ -124,7 +124,7 @@ async def test_a_new_juror_with_a_failing_store_reproduces_a_later_round(world: 
 
 
 async def test_attested_work_is_paid_after_the_committee_and_the_jury_have_failed(world: World) -> None:
-    async with audited_job(world, {}, "val", "ann", "eve", round_steps=4) as job:
+    async with audited_job(world, {}, "val", "ann", "eve", segment_steps=4) as job:
         member, job_id = world.client("val"), job.job.job_id
         await asyncio.to_thread(form_committee, member, job_id)
         swarm = await job.anchor("ann", "eve")
@@ -168,7 +168,7 @@ async def test_a_machine_that_fails_the_self_test_declines(world: World, monkeyp
 async def test_a_job_with_too_many_operations_is_declined_before_it_runs(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    changes: Any = {"hidden": (1000, 1000), "global_batch": 1 << 20, "steps": 1000, "round_steps": 1000}
+    changes: Any = {"hidden": (1000, 1000), "global_batch": 1 << 20, "steps": 1000, "segment_steps": 1000}
     monkeypatch.setattr("tests.support.validator.audited_job.RATE", 1)
     async with audited_job(world, {}, **changes) as job:
         monkeypatch.delattr(FlatModel, "of")

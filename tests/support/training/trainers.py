@@ -39,7 +39,7 @@ SPONSOR, VALIDATOR = 1, 2
 FIRST_TRAINER = A = 3
 B, C = A + 1, A + 2
 STAKE = 100 * HYDRA
-ROUND_STEPS = 20
+SEGMENT_STEPS = 20
 PROGRAM = Path(__file__).with_name("trainer_process.py")
 HUNG_SECONDS = 300.0
 """Timeout long enough to indicate a hang even on the slowest machine."""
@@ -179,7 +179,7 @@ class World:
             spec.digest(), cid, 1_000 * HYDRA, 50 * HYDRA, **{"duration": 86_400, "window": 600, **changes}
         )
         rate = min(HYDRA // 100, 950 * HYDRA // (spec.steps * spec.global_batch))
-        terms = TrainingTerms(rate, STAKE, spec.steps, spec.round_steps, 5, spec.min_trainers)
+        terms = TrainingTerms(rate, STAKE, spec.steps, spec.segment_steps, 5, spec.min_trainers)
         job = actions.open_job(self.client(SPONSOR), offer, terms)
         if accept:
             form_committee(self.client(VALIDATOR), job)
@@ -237,7 +237,7 @@ def wallet(account: int) -> Wallet:
 
 def job_spec(world: World, steps: int, **fields: Any) -> TrainingSpec:
     """Add a digits dataset and a program to the sponsor's store, and return the spec of a job on them."""
-    defaults = {"seed": 4, "steps": steps, "round_steps": ROUND_STEPS, "global_batch": 60}
+    defaults = {"seed": 4, "steps": steps, "segment_steps": SEGMENT_STEPS, "global_batch": 60}
     return publish(world.host.ipfs, digits_program(world.add_dataset(), **defaults | fields)).spec
 
 

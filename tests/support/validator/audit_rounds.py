@@ -51,7 +51,7 @@ class Audits:
         self.width = self.vectors.width
         wallets, terms = (
             {p: wallet_of(p) for p in peers},
-            TrainingTerms(RATE, STAKE, spec.steps, spec.round_steps, 5, 1),
+            TrainingTerms(RATE, STAKE, spec.steps, spec.segment_steps, 5, 1),
         )
         view = frozenset(wallets)
         self.facts = Facts(

@@ -153,7 +153,7 @@ async def audited_job(
         made = made.model_copy(update={"first_gradient": first_gradient or made.first_gradient})
         sponsor, cid = world.client("sponsor"), await asyncio.to_thread(host.ipfs.add, made.canonical_bytes())
         offer = JobTerms(made.digest(), str(cid), 400 * HYDRA, FEE, duration=7 * 86_400, window=3600)
-        terms = TrainingTerms(RATE, STAKE, made.steps, made.round_steps, 20, made.min_trainers)
+        terms = TrainingTerms(RATE, STAKE, made.steps, made.segment_steps, 20, made.min_trainers)
         job_id = await asyncio.to_thread(actions.open_job, sponsor, offer, terms)
         for process in world.validators:
             await process.wait_for("accepted")

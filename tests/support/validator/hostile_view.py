@@ -54,7 +54,7 @@ class HostileView:
 
     def __init__(self, folder: Path, **changes: Any) -> None:
         self._exit, self._now = ExitStack(), 0.0
-        job, data, members = program(**{"steps": 100, "round_steps": 50, **changes}), samples(), identities(3)
+        job, data, members = program(**{"steps": 100, "segment_steps": 50, **changes}), samples(), identities(3)
         self.swarm = Swarm(job, data, members)
         self._keys = {str(each.peer_id): IdentityKeys(each) for each in members[:2]}
         self.leader, _, self.victim = self.swarm.peers

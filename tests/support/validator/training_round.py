@@ -41,7 +41,7 @@ FIELDS = {
     "global_batch": 12,
     "steps": 8,
     "seed": 5,
-    "round_steps": 4,
+    "segment_steps": 4,
     "audit_rate": 1.0,
 }
 

@@ -63,7 +63,7 @@ async def test_trainer_posts_its_partial_round_pauses_and_resumes(
         owner, tmp_path, lambda kind, text, fields: loop.call_soon_threadsafe(reported.put_nowait, kind)
     )
     job: Any = SimpleNamespace(
-        job_id=INFO.job_id, spec=digits_spec("data", seed=1, steps=INFO.steps, round_steps=INFO.round_steps)
+        job_id=INFO.job_id, spec=digits_spec("data", seed=1, steps=INFO.steps, segment_steps=INFO.segment_steps)
     )
     session = contextlib.nullcontext(SimpleNamespace(run=trainer.train))
     monkeypatch.setattr("hydra_node.trainer.agent.TrainingSession", lambda *_, **__: session)

@@ -92,7 +92,7 @@ def test_steps_are_due_when_another_trainer_posts_them_or_a_takeover_is_pending(
 
 def test_a_long_segment_is_posted_in_parts_whatever_else_was_posted() -> None:
     chain = Chain()
-    limit = exposure(chain, round_steps=1000)
+    limit = exposure(chain, segment_steps=1000)
     assert [limit.update(3), limit.update(500)] == [-1, -1]
     chain.now += EXPOSURE_SECONDS
     assert [limit.update(7), limit.update(8), limit.update(500)] == [-1, 3, -1]
@@ -127,7 +127,7 @@ def test_a_trainer_backs_off_while_its_work_is_omitted(omitted: float) -> None:
 @pytest.mark.parametrize(("steps", "interval"), [(20, 1), (100, 5), (1000, 10), (10_000, 50)])
 def test_slow_outer_steps_share_a_post_but_never_risk_more_than_a_tenth_of_the_job(steps: int, interval: int) -> None:
     chain = Chain()
-    limit = exposure(chain, steps=steps, round_steps=1000, local={"steps": 50})
+    limit = exposure(chain, steps=steps, segment_steps=1000, local={"steps": 50})
     limit.update(0)
     chain.now += EXPOSURE_SECONDS
     assert [limit.update(interval - 1), limit.update(interval)] == [-1, 0]

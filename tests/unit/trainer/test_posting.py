@@ -141,7 +141,7 @@ async def test_posting_memory_is_bounded(tmp_path: Path) -> None:
     with Journal(tmp_path / "journal") as journal:
         for step in range(40):
             journal.append(JournalEntry(step, b"record", b"", vector, vector, bytes(32), bytes(32)))
-        posting = SegmentPoster(backend, backend, journal, INFO._replace(steps=40, round_steps=40), lambda *_: None)
+        posting = SegmentPoster(backend, backend, journal, INFO._replace(steps=40, segment_steps=40), lambda *_: None)
         tracemalloc.start()
         try:
             await posting.finish("")

@@ -29,7 +29,7 @@ from hydra_node.training.engine.workload import TrainingWorkload
 from tests.support.training.digits import digits_samples, digits_spec
 from tests.support.training.programs import digits_program
 
-SPEC = digits_spec(seed=2, round_steps=2, validation_split=0.2)
+SPEC = digits_spec(seed=2, segment_steps=2, validation_split=0.2)
 DATA = digits_samples(0, 200)
 
 

@@ -13,7 +13,7 @@ PUBLIC, DEVNET = 1, 1337
 
 
 def test_the_ceilings_admit_a_full_fine_tune_of_135m_parameters():
-    job = spec(parameters=135_000_000, steps=1000, round_steps=20, audit_rate=0.1)
+    job = spec(parameters=135_000_000, steps=1000, segment_steps=20, audit_rate=0.1)
     assert state_bytes(job) >= 14 * 4 * 135e6
     activations, disk = 10**10, estimate(job, 1.0, 10**10, 0).disk_bytes
     ceilings.check_job(PUBLIC, "", memory=state_bytes(job) + activations, disk=disk)

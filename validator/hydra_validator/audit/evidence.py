@@ -19,7 +19,7 @@ from hydra_node.collective.protocol.log import Entry
 from hydra_node.collective.protocol.record import StepRecord
 from hydra_node.collective.tensor.vectors import DTYPE, Vector
 from hydra_node.curves import StepMetrics
-from hydra_node.training.config.spec import MAX_ROUND_STEPS, TrainingSpec, vector_format
+from hydra_node.training.config.spec import MAX_SEGMENT_STEPS, TrainingSpec, vector_format
 from hydra_node.training.journal import journal
 from hydra_node.training.journal.payroll import Payroll
 from hydra_validator.audit.carryover import Carryover, Source
@@ -140,7 +140,7 @@ class Evidence:
         self.missing |= files.keys() - self._available
 
     def _file_count(self, post: Post) -> int:
-        return math.ceil(min(len(post.steps), MAX_ROUND_STEPS) / self._per_file)
+        return math.ceil(min(len(post.steps), MAX_SEGMENT_STEPS) / self._per_file)
 
     def _allocate(self, posts: Sequence[Post], facts: Facts, members: Collection[str], start: int) -> dict[Post, int]:
         """Return the first bit of each post that fits into a report, in order of priority.

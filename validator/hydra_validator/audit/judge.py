@@ -139,7 +139,7 @@ class TrainingJudge(Judge):
         self._requested = summary, len(opened) + 1
         oldest = min((post.time for post in facts.posts if post.time >= since), default=0)
         complete = preview.found.new and not any(step.owed for step in preview.found.new)
-        return preview.last or bool(complete) or facts.time >= oldest + facts.terms.post_seconds
+        return preview.last or bool(complete) or facts.time >= oldest + facts.terms.stall_seconds
 
     def attestations(self) -> list[Attestation]:
         posts, self._attestable, client = self._attestable, [], self._watch.client

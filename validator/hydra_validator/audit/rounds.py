@@ -18,7 +18,7 @@ from hydra_node.training.config.spec import TrainingSpec
 from hydra_validator.audit.sampling import block_after
 from hydra_validator.watch import position
 
-GRACE_WINDOWS = 10  # minimum wait for absent trainers after the last step, in multiples of `postSeconds`
+GRACE_WINDOWS = 10  # minimum wait for absent trainers after the last step, in multiples of `stallSeconds`
 GRACE_FRACTION = 0.25  # additional wait, as a fraction of the training time
 MIN_CHALLENGE_FRACTION = 1 / 720  # of the deployment's notice: two minutes on a public chain
 STALL_FRACTION = 0.25  # of the job's duration: the longest that a view may show no progress
@@ -91,14 +91,14 @@ class Facts:
 
     def final_deadline(self, spec: TrainingSpec, trained_at: int) -> int:
         """Return the time after which the job ends despite missing work, given when its last step was posted."""
-        grace = GRACE_WINDOWS * self.terms.post_seconds + GRACE_FRACTION * (trained_at - self.posts[0].time)
-        transfer = 8 * min(spec.round_steps, spec.steps) * spec.parameters / self.speed(spec)
+        grace = GRACE_WINDOWS * self.terms.stall_seconds + GRACE_FRACTION * (trained_at - self.posts[0].time)
+        transfer = 8 * min(spec.segment_steps, spec.steps) * spec.parameters / self.speed(spec)
         notice = self.job.notice_seconds - self.job.window  # the deployment's
         return min(self.job.work_end, trained_at + int(max(notice, grace) + transfer))
 
     def is_stalled(self, progress_at: int) -> bool:
         """Return whether the next segment is overdue at the pace that would just finish the job."""
-        pace = self.job.duration * min(STALL_FRACTION, self.terms.round_steps / self.terms.steps)
+        pace = self.job.duration * min(STALL_FRACTION, self.terms.segment_steps / self.terms.steps)
         return bool(self.view) and self.time > max(progress_at, self.anchored_at) + max(self.job.notice_seconds, pace)
 
 
@@ -141,7 +141,7 @@ def facts_at(client: ChainClient, job_id: int, moment: events.RoundOpened | int)
         view=frozenset(peers.get(wallet, "") for wallet in arbiter.members),
         anchored_at=max((event.timestamp for event in find(events.ViewRecorded) if not event.number), default=0),
         rollbacks=arbiter.rollbacks,
-        challenge_seconds=max(terms.post_seconds, int(MIN_CHALLENGE_FRACTION * (job.notice_seconds - job.window))),
+        challenge_seconds=max(terms.stall_seconds, int(MIN_CHALLENGE_FRACTION * (job.notice_seconds - job.window))),
         takeovers=tuple(event.block for event in completed[len(completed) - len(arbiter.founders) :]),
         attested=Attestations(history).attested,
         validators=len({event.validator for event in find(events.Accepted)}),

@@ -70,8 +70,8 @@ class TrainingTerms:
     rate_per_sample: int
     stake: int
     steps: int
-    round_steps: int
-    post_seconds: int
+    segment_steps: int
+    stall_seconds: int
     min_trainers: int
 
 

@@ -107,7 +107,7 @@ def require_space(folder: Path, needed: int) -> None:
 
 def rounds(spec: TrainingSpec) -> int:
     """Return the number of segments that a trainer posts if it takes part in every step."""
-    return math.ceil(spec.steps / spec.round_steps)
+    return math.ceil(spec.steps / spec.segment_steps)
 
 
 def sample_rate(spec: TrainingSpec, budget: int) -> int:
@@ -122,4 +122,4 @@ def _drawn(spec: TrainingSpec) -> float:
 
 
 def _backlog(spec: TrainingSpec) -> int:
-    return min(max(spec.round_steps, _BACKLOG_STEPS), spec.steps)
+    return min(max(spec.segment_steps, _BACKLOG_STEPS), spec.steps)

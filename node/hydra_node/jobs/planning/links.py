@@ -73,5 +73,5 @@ def with_local_steps(spec: TrainingSpec, count: int) -> TrainingSpec:
     steps = math.ceil(spec.steps / count)
     if not isinstance(spec.optimizer, SgdSpec):
         fields["optimizer"] |= {"eps": max(spec.optimizer.eps, INNER_EPS), "beta1": INNER_BETA1}
-    changes = {"steps": steps, "global_batch": spec.global_batch * count, "round_steps": min(spec.round_steps, steps)}
+    changes = {"steps": steps, "global_batch": spec.global_batch * count, "segment_steps": min(spec.segment_steps, steps)}
     return make(**fields | changes | {"local": {"steps": count, **OUTER_OPTIMIZER}})

@@ -14,7 +14,7 @@ from hydra_node.errors import HydraError, first_validation_error
 MAX_SPEC_BYTES = 64 * 1024
 MAX_EPOCHS = 100_000
 MAX_GLOBAL_BATCH = 1 << 20
-MAX_ROUND_STEPS = 1000  # a round of large records is posted in several segments
+MAX_SEGMENT_STEPS = 1000  # a round of large records is posted in several segments
 UNKNOWN_DIGEST = "0" * 64
 """The `first_gradient` of a draft, until the sponsor has computed it."""
 
@@ -111,7 +111,7 @@ class TrainingSpec(FrozenConfig):
         steps: Number of steps (outer steps with DiLoCo).
         seed: Seed for shuffling, dropout and the validation split.
         local: DiLoCo settings, or None to all-reduce every gradient.
-        round_steps: Steps per settlement round. Each trainer posts one journal segment per round.
+        segment_steps: Steps per settlement round. Each trainer posts one journal segment per round.
         min_trainers: Trainers required to start; more can join later.
         audit_rate: Fraction of contributions that auditors recompute.
         min_link_speed: Slowest supported uplink in bytes per second, shared by the all-reduce and all validators.
@@ -139,7 +139,7 @@ class TrainingSpec(FrozenConfig):
     steps: int = Field(ge=1, le=100_000_000)
     seed: int = Field(ge=0, lt=2**63)
     local: LocalSteps | None = None
-    round_steps: int = Field(ge=1, le=MAX_ROUND_STEPS)
+    segment_steps: int = Field(ge=1, le=MAX_SEGMENT_STEPS)
     min_trainers: int = Field(default=2, ge=1, le=64)
     audit_rate: float = Field(ge=0.0, le=1.0, allow_inf_nan=False)
     min_link_speed: int = Field(default=625_000, ge=10_000, le=10**11)

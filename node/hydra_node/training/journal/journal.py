@@ -20,7 +20,7 @@ from msgspec import structs
 from hydra_node.curves import StepMetrics
 from hydra_node.errors import HydraError
 from hydra_node.filesystem import sync_directory
-from hydra_node.training.config.spec import MAX_ROUND_STEPS
+from hydra_node.training.config.spec import MAX_SEGMENT_STEPS
 from hydra_node.training.journal.payroll import Payroll
 from hydra_node.training.journal.unconfirmed import UnconfirmedContributions
 from hydra_node.training.journal.wal import WriteAheadLog, recover
@@ -348,19 +348,19 @@ class Journal:
                 yield entry
                 del payload, entry  # here and in callers: free a step's vectors before reading the next
 
-    def unposted(self, round_steps: int, *, ended: bool = False) -> list[tuple[int, int]]:
+    def unposted(self, segment_steps: int, *, ended: bool = False) -> list[tuple[int, int]]:
         """Return the (first, last) unposted steps of each complete round.
 
-        A step belongs to round `step // round_steps`. A partial last round is included only if training has `ended`.
+        A step belongs to round `step // segment_steps`. A partial last round is included only if training has `ended`.
         A round whose records exceed one document is split.
         """
         with self._lock:
             unposted = dict(self._unposted)
-            complete = (self.last + 1) // round_steps
+            complete = (self.last + 1) // segment_steps
         parts, total = dict[tuple[int, int], list[int]](), 0
         for step, each in unposted.items():
             total += each.document
-            parts.setdefault((step // round_steps, total // _ENTRIES_BYTES), []).append(step)
+            parts.setdefault((step // segment_steps, total // _ENTRIES_BYTES), []).append(step)
         return [(steps[0], steps[-1]) for (number, _), steps in sorted(parts.items()) if ended or number < complete]
 
     def files(self, first: int, last: int, kind: Literal["result", "contribution"]) -> Iterator[list[memoryview]]:
@@ -465,13 +465,13 @@ def read_segment(document: bytes, digest: bytes) -> SegmentDocument:
     steps = [entry.step for entry in segment.entries]
     if (
         segment.version != 1
-        or len(steps) > MAX_ROUND_STEPS
+        or len(steps) > MAX_SEGMENT_STEPS
         or steps != sorted(set(steps))
         or any(not segment.first <= step <= segment.last for step in steps)
         or bool(segment.contributions) != any(entry.sent for entry in segment.entries)
     ):
         raise InvalidJournalError(
             f"a segment of steps {segment.first} to {segment.last} is malformed",
-            expected=f"version 1, up to {MAX_ROUND_STEPS} increasing steps in range, and a CID for any contributions",
+            expected=f"version 1, up to {MAX_SEGMENT_STEPS} increasing steps in range, and a CID for any contributions",
         )
     return segment

@@ -15,7 +15,7 @@ from hydra_node.collective.protocol import certificate as certificates
 from hydra_node.collective.protocol import record as records
 from hydra_node.collective.protocol.certificate import Certificate
 from hydra_node.collective.protocol.record import StepRecord
-from hydra_node.training.config.spec import MAX_ROUND_STEPS
+from hydra_node.training.config.spec import MAX_SEGMENT_STEPS
 from hydra_node.training.journal.journal import (
     MAX_ENTRY_BYTES,
     MAX_SEGMENT,
@@ -351,7 +351,7 @@ def test_a_segment_of_the_maximum_swarm_is_readable() -> None:
     size = len(msgspec.msgpack.encode(entry))
     assert size < MAX_ENTRY_BYTES
     # The journal starts a new segment at half of the limit.
-    count = min(MAX_ROUND_STEPS, MAX_SEGMENT // 2 // size + 1)
+    count = min(MAX_SEGMENT_STEPS, MAX_SEGMENT // 2 // size + 1)
     entries = tuple(msgspec.structs.replace(entry, step=number) for number in range(count))
     document = msgspec.msgpack.encode(SegmentDocument(1, "7", "12D3", 0, 999, (), entries, ("results",), ("sent",)))
     assert read_segment(document, hashlib.sha256(document).digest()).entries == entries

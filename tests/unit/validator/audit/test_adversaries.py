@@ -36,7 +36,7 @@ def trained(kind: str) -> tuple[Swarm, tuple[str, ...]]:
     """Return the swarm after its last step, and its two cheaters."""
     members = identities(8)
     cheats = tuple(str(member.peer_id) for member in members[2:4])
-    job = program(steps=STEPS, round_steps=ROUND, global_batch=8 * SHARE)
+    job = program(steps=STEPS, segment_steps=ROUND, global_batch=8 * SHARE)
     swarm = Swarm(job, DATA, members, cheats={cheat: Adversary(kind) for cheat in cheats})
     swarm.train(STEPS)
     return swarm, cheats
@@ -147,7 +147,7 @@ def test_long_jobs_are_audited_close_to_the_audit_rate(rate: float, cut: int) ->
 
 @pytest.mark.slow
 def test_over_500_rounds_no_honest_trainer_is_accused() -> None:
-    swarm = Swarm(program(steps=500, round_steps=1, global_batch=32), DATA, identities(4), device="reference")
+    swarm = Swarm(program(steps=500, segment_steps=1, global_batch=32), DATA, identities(4), device="reference")
     swarm.train(500)
     audits = Audits.of(swarm)
     for step in range(500):

@@ -44,11 +44,11 @@ def job() -> tuple[Program, Samples, Samples]:
     """The program, what is trained on, and what the model is tried on."""
     if EVERYTHING:
         data = labeled(*mnist())
-        fields: dict[str, Any] = {"steps": 240, "global_batch": 256, "round_steps": 12, "audit_rate": 0.1}
+        fields: dict[str, Any] = {"steps": 240, "global_batch": 256, "segment_steps": 12, "audit_rate": 0.1}
         program = mlp_program((28, 28), (32,), 10, scale=1 / 255, seed=3, shares="equal", **fields)
     else:
         data = digits_samples()
-        program = digits_program(hidden=(128,), seed=3, shares="equal", steps=24, round_steps=6, audit_rate=0.3)
+        program = digits_program(hidden=(128,), seed=3, shares="equal", steps=24, segment_steps=6, audit_rate=0.3)
     rest = len(data) * 4 // 5
     return program, data.take(np.arange(rest)), data.take(np.arange(rest, len(data)))
 
@@ -78,9 +78,9 @@ def trained(tmp_path_factory: pytest.TempPathFactory) -> Callable[[str], Outcome
         with VirtualSwarm(program, data, SWARM, MEMBERS, folder, cheats) as swarm:
             audits, caught = Audits(program, data, PEERS), dict[str, int]()
             blind = Audits(with_spec(program, audit_rate=0.0), data, PEERS)
-            for number, first in enumerate(range(0, spec.steps, spec.round_steps)):
-                swarm.train(first + spec.round_steps)
-                for segment in swarm.segments(first, first + spec.round_steps - 1):
+            for number, first in enumerate(range(0, spec.steps, spec.segment_steps)):
+                swarm.train(first + spec.segment_steps)
+                for segment in swarm.segments(first, first + spec.segment_steps - 1):
                     for each in (audits,) if number else (audits, blind):
                         each.post(Posted(*segment))
                 swarm.banned |= audits.facts.banned
@@ -104,7 +104,7 @@ def test_two_cheats_among_eight_spoil_nothing_and_are_caught_in_time(
     kind: str, trained: Callable[[str], Outcome]
 ) -> None:
     spec = job()[0].spec
-    limit = rounds_until_caught(spec.audit_rate, false_per_round=spec.round_steps)
+    limit = rounds_until_caught(spec.audit_rate, false_per_round=spec.segment_steps)
     clean, outcome = trained(""), trained(kind)
     cheats = {wallet_of(peer) for peer in CHEATING}
     print(f"{kind}: accuracy {outcome.accuracy:.3f} (clean {clean.accuracy:.3f}), caught in round", end=" ")

@@ -19,7 +19,7 @@ ATTESTED = 20
 
 @pytest.fixture
 def view(tmp_path: Path) -> Iterator[HostileView]:
-    with HostileView(tmp_path, audit_rate=0.02, round_steps=ATTESTED) as made:
+    with HostileView(tmp_path, audit_rate=0.02, segment_steps=ATTESTED) as made:
         yield made
 
 

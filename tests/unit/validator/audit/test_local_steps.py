@@ -23,7 +23,7 @@ FIELDS: dict[str, Any] = {
     "codec": "int4",
     "global_batch": 3 * 10 * 8,
     "steps": 2,
-    "round_steps": 2,
+    "segment_steps": 2,
     "max_grad_norm": 1.0,
     "audit_rate": 1.0,
     "shares": "equal",
