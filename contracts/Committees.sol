@@ -57,12 +57,13 @@ contract Committees is Controlled {
     event CommitteeDrawn(uint256 indexed jobId, Committee committee, address[] validators, uint256[] weights);
     event Accepted(uint256 indexed jobId, address indexed validator, uint8 draw, uint96 weight, uint96 allocation);
     event Declined(uint256 indexed jobId, address indexed validator, uint8 draw, string reason);
-    event Attested(uint256 indexed jobId, address indexed validator, uint256 first, uint256 posts, bytes32 blockHash);
 
     error AcceptanceClosed(uint256 jobId, uint8 draw);
     error NotDrawn(uint256 jobId, address validator);
     error AlreadyResponded(uint256 jobId, address validator);
     error NotMember(uint256 jobId, address validator);
+    error UnorderedSigners(uint256 jobId, address validator);
+    error NoQuorum(uint256 jobId, uint256 weight, uint256 quorum);
 
     constructor(StakeManager stakes_, JobEscrow escrow_, IBeacon beacon_, uint256 collateralPercent_, address admin)
         Controlled(admin)
@@ -92,15 +93,6 @@ contract Committees is Controlled {
         seat_.declined = true;
         _committees[jobId].declined += seat_.weight;
         emit Declined(jobId, msg.sender, draw, reason);
-    }
-
-    /// @notice State that posts of a training job lie on the log that the caller has replayed. Readers weigh the
-    /// statement by the caller's seat.
-    /// @param posts Bit i stands for the job's post number `first` + i, counted from zero in chain order.
-    /// @param blockHash Of the block with the last of these posts, so that a reorganization voids the statement.
-    function attest(uint256 jobId, uint256 first, uint256 posts, bytes32 blockHash) external {
-        if (!_seatOf(jobId, msg.sender).accepted) revert NotMember(jobId, msg.sender);
-        emit Attested(jobId, msg.sender, first, posts, blockHash);
     }
 
     /// @notice Take the next step of forming a committee. The caller has checked `isDue`.
@@ -160,6 +152,23 @@ contract Committees is Controlled {
     function weightOf(uint256 jobId, address validator) external view returns (uint96) {
         Seat storage seat_ = _seatOf(jobId, validator);
         return seat_.accepted ? seat_.weight : 0;
+    }
+
+    /// @notice Revert unless `signers` are members, in ascending order, whose weights add up to a quorum.
+    function requireQuorum(uint256 jobId, address[] calldata signers) external view {
+        Committee storage committee_ = _committees[jobId];
+        mapping(address => Seat) storage seats = _seats[jobId][committee_.draw];
+        uint256 weight = 0;
+        address previous = address(0);
+        for (uint256 i = 0; i < signers.length; ++i) {
+            address signer = signers[i];
+            Seat storage seat_ = seats[signer];
+            if (!seat_.accepted) revert NotMember(jobId, signer);
+            if (signer <= previous) revert UnorderedSigners(jobId, signer);
+            weight += seat_.weight;
+            previous = signer;
+        }
+        if (weight == 0 || weight < committee_.quorum) revert NoQuorum(jobId, weight, committee_.quorum);
     }
 
     function committee(uint256 jobId) external view returns (Committee memory) {

@@ -36,6 +36,7 @@ struct JobTerms {
 }
 
 /// @notice The deployment's bounds on terms.
+/// @param minValidatorFee What one round costs the validators. No round is planned with a smaller fee.
 /// @param appealSeconds A job's appeal period is this plus `appealWindows` of its windows.
 /// @param noticeSeconds A job's notice period is this plus its window.
 struct Limits {
@@ -50,7 +51,7 @@ struct Limits {
 }
 
 /// @notice A job's terms and schedule. Times that have not occurred are zero.
-/// @param hasWork Whether a submission was committed or a view anchored.
+/// @param hasWork Whether a submission was committed or an attempt at training begun.
 /// @param formBy Deadline for forming the committee.
 /// @param workEnd End of work; while Forming, its upper bound. Like `expiry`, it only moves earlier.
 struct Job {
@@ -73,14 +74,12 @@ struct Job {
 }
 
 /// @notice A job's payments.
-/// @param total Cumulative rewards under `root`, of which `compensation` is paid from `slashed` trainer stake.
+/// @param total Cumulative rewards under `root`.
 /// @param feeSpent The part of the validator fee that has left the escrow.
 struct Ledger {
     bytes32 root;
     uint96 total;
     uint96 claimed;
-    uint96 slashed;
-    uint96 compensation;
     uint96 feeSpent;
     uint96 refunded;
 }
@@ -110,8 +109,7 @@ contract JobEscrow is PausableEntry {
     /// @notice Emitted when a job opens and whenever its `Job` changes.
     event JobUpdated(uint256 indexed jobId, Job job);
     event Claimed(uint256 indexed jobId, address indexed account, uint256 amount, uint256 cumulative);
-    /// @param burned Slashed stake that was not needed for compensation.
-    event JobEnded(uint256 indexed jobId, address indexed sponsor, State state, uint256 refund, uint256 burned);
+    event JobEnded(uint256 indexed jobId, address indexed sponsor, State state, uint256 refund);
 
     error UnknownJob(uint256 jobId);
     error InvalidProof(uint256 jobId, bytes32 leaf);
@@ -172,9 +170,9 @@ contract JobEscrow is PausableEntry {
         _schedule(jobId, job_.kind == Kind.Training && noticeEnd < job_.workEnd ? noticeEnd : job_.workEnd);
     }
 
-    /// @notice Record slashed stake that was transferred to this contract.
-    function addSlashed(uint256 jobId, uint96 amount) external onlyRole(CONTROLLER_ROLE) {
-        _ledgers[jobId].slashed += amount;
+    /// @notice End the work now, unless it has already ended.
+    function endWork(uint256 jobId) external onlyRole(CONTROLLER_ROLE) {
+        if (block.timestamp < _jobs[jobId].workEnd) _schedule(jobId, uint40(block.timestamp));
     }
 
     /// @notice Transfer part of the validator fee to the caller.
@@ -184,21 +182,19 @@ contract JobEscrow is PausableEntry {
     }
 
     /// @notice Publish a final root, for which the caller has checked `covers`.
-    function publish(uint256 jobId, bytes32 root, uint96 total, uint96 compensation) external onlyRole(CONTROLLER_ROLE) {
+    function publish(uint256 jobId, bytes32 root, uint96 total) external onlyRole(CONTROLLER_ROLE) {
         Ledger storage ledger_ = _ledgers[jobId];
-        (ledger_.root, ledger_.total, ledger_.compensation) = (root, total, compensation);
+        (ledger_.root, ledger_.total) = (root, total);
     }
 
-    /// @notice End a job and refund its sponsor. Slashed stake is burned, so that a sponsor never profits from slashing.
+    /// @notice End a job and refund its sponsor.
     function end(uint256 jobId, State state) external onlyRole(CONTROLLER_ROLE) {
         (Job storage job_, Ledger storage ledger_) = (_jobs[jobId], _ledgers[jobId]);
         (job_.state, job_.endedAt) = (state, uint40(block.timestamp));
-        ledger_.refunded = job_.reward - ledger_.feeSpent - (ledger_.total - ledger_.compensation);
-        uint256 burned = ledger_.slashed - ledger_.compensation;
+        ledger_.refunded = job_.reward - ledger_.feeSpent - ledger_.total;
         emit JobUpdated(jobId, job_);
-        emit JobEnded(jobId, job_.sponsor, state, ledger_.refunded, burned);
+        emit JobEnded(jobId, job_.sponsor, state, ledger_.refunded);
         token.safeTransfer(job_.sponsor, ledger_.refunded);
-        if (burned != 0) token.burn(burned);
     }
 
     /// @notice Pay an account its cumulative reward minus earlier claims. Anyone may call this.
@@ -236,11 +232,10 @@ contract JobEscrow is PausableEntry {
         Bounds.check("validatorFee", terms.validatorFee, minFee, terms.reward * MAX_FEE_PERCENT / 100);
     }
 
-    /// @notice Whether a job can pay these cumulative amounts, and they take no reward back.
-    function covers(uint256 jobId, uint96 total, uint96 compensation) external view returns (bool) {
-        (Job storage job_, Ledger storage ledger_) = (_jobs[jobId], _ledgers[jobId]);
-        if (total < ledger_.total || compensation > Math.min(total, ledger_.slashed)) return false;
-        return total - compensation <= job_.reward - job_.validatorFee;
+    /// @notice Whether a job can pay this cumulative amount, and it takes no reward back.
+    function covers(uint256 jobId, uint96 total) external view returns (bool) {
+        Job storage job_ = _jobs[jobId];
+        return total >= _ledgers[jobId].total && total <= job_.reward - job_.validatorFee;
     }
 
     function job(uint256 jobId) external view returns (Job memory) {
@@ -256,11 +251,13 @@ contract JobEscrow is PausableEntry {
         return _limits;
     }
 
-    /// @dev An interim round may have opened just before the end of work, so expiry allows for two.
+    /// @dev In a training job, an interim round may have opened just before the end of work, and two closing rounds may
+    /// follow it. A campaign has one round, and as much time again for repeated jury votes.
     function _schedule(uint256 jobId, uint40 workEnd) private {
         Job storage job_ = _jobs[jobId];
         job_.workEnd = workEnd;
-        job_.expiry = workEnd + 2 * (ROUND_WINDOWS * job_.window + job_.appealSeconds);
+        uint40 rounds = job_.kind == Kind.Training ? 3 : 2;
+        job_.expiry = workEnd + rounds * (ROUND_WINDOWS * job_.window + job_.appealSeconds);
         emit JobUpdated(jobId, job_);
     }
 }

@@ -53,6 +53,8 @@ contract Settlements {
 
     /// @notice An appeal costs this multiple of the job's validator fee.
     uint96 public constant APPEAL_FEE_MULTIPLE = 2;
+    uint256 public constant MAX_INTERIM_ROUNDS = 12;
+    uint40 private constant NEVER = type(uint40).max;
     uint8 private constant JURY_ATTEMPTS = 2;
     uint8 private constant CLOSING_ATTEMPTS = 5;
 
@@ -66,11 +68,12 @@ contract Settlements {
     mapping(uint256 => Round) private _rounds;
 
     /// @notice The round judges the events that precede this one.
-    event RoundOpened(uint256 indexed jobId, uint32 indexed round, bool closing, address opener, uint256 fee);
+    event RoundOpened(uint256 indexed jobId, uint32 indexed round, bool closing, address opener);
     event ResultProposed(uint256 indexed jobId, uint32 indexed round, uint64 voteId, Result result, uint40 appealEnd);
     event Appealed(uint256 indexed jobId, uint32 indexed round, address indexed challenger, uint256 fee);
     event AppealDecided(uint256 indexed jobId, uint32 indexed round, uint64 voteId, Review review);
-    /// @notice The result is final. It is shown as applied: without penalties if its review is Undecided.
+    /// @notice The result is final. It is shown as applied: `last` if the job ends with it, and without penalties if its
+    /// review is Undecided.
     event RoundSettled(uint256 indexed jobId, uint32 indexed round, uint64 voteId, Result result, Review review);
     event RoundFailed(uint256 indexed jobId, uint32 indexed round);
     /// @notice A validator's fee or a challenger's reward was paid, or burned if `account` is zero.
@@ -107,22 +110,21 @@ contract Settlements {
         if (round_.stage == Stage.Appealable && block.timestamp >= round_.appealEnd) {
             _finalize(jobId, job, round_.committeeVoteId);
         }
-        if (block.timestamp < job.workEnd || escrow.job(jobId).endedAt != 0) return;
+        // The round may have ended the work or the job.
+        job = escrow.job(jobId);
+        if (block.timestamp < job.workEnd || job.endedAt != 0) return;
         if (!job.hasWork) _endUnused(jobId, job);
         else if (block.timestamp >= job.expiry || (round_.stage == Stage.Idle && round_.closing)) _abandon(jobId, job);
-        else if (round_.stage == Stage.Idle) _openRound(jobId, job, 0);
+        else if (round_.stage == Stage.Idle) _openRound(jobId, job);
     }
 
-    /// @notice Open interim round `number` of a training job. This burns the minimum opening fee, unless the caller
-    /// is a committee member with stake allocated to the job.
+    /// @notice Open interim round `number` of a training job, from `nextRoundAt` on. Anyone may call this.
     function openRound(uint256 jobId, uint32 number) external {
         (Job memory job, Round storage round_) = (escrow.job(jobId), _rounds[jobId]);
-        bool running = job.kind == Kind.Training && job.state == State.Active && block.timestamp < job.workEnd;
-        bool ready = round_.stage == Stage.Idle && block.timestamp >= round_.openedAt + job.appealSeconds;
-        if (!running || !ready || !job.hasWork || number != round_.number + 1) revert CannotOpenRound(jobId, number);
-        uint256 fee = committees.seat(jobId, msg.sender).allocation == 0 ? escrow.limits().minOpeningFee : 0;
-        if (fee != 0) token.burnFrom(msg.sender, fee);
-        _openRound(jobId, job, fee);
+        bool running = job.hasWork && block.timestamp < job.workEnd;
+        bool ready = round_.stage == Stage.Idle && block.timestamp >= nextRoundAt(jobId);
+        if (!running || !ready || number != round_.number + 1) revert CannotOpenRound(jobId, number);
+        _openRound(jobId, job);
     }
 
     /// @notice Have the jury repeat round `number`; needs an allowance of `appealFee`.
@@ -156,6 +158,16 @@ contract Settlements {
         return block.timestamp >= (round_.stage == Stage.Idle ? job.workEnd : round_.appealEnd);
     }
 
+    /// @notice The earliest time of the next interim round, or the largest uint40 if there is none.
+    function nextRoundAt(uint256 jobId) public view returns (uint40) {
+        (Job memory job, Round storage round_) = (escrow.job(jobId), _rounds[jobId]);
+        uint256 rounds = _interimRounds(job);
+        if (job.state != State.Active || round_.number >= rounds) return NEVER;
+        uint40 previous = round_.number == 0 ? job.startedAt : round_.openedAt;
+        uint40 next = previous + uint40(job.duration / (rounds + 1));
+        return Math.max(next, block.timestamp) < job.workEnd ? next : NEVER;
+    }
+
     function appealFee(uint256 jobId) public view returns (uint96) {
         return APPEAL_FEE_MULTIPLE * escrow.job(jobId).validatorFee;
     }
@@ -164,12 +176,13 @@ contract Settlements {
         return _rounds[jobId];
     }
 
-    function _openRound(uint256 jobId, Job memory job, uint256 fee) private {
+    function _openRound(uint256 jobId, Job memory job) private {
         Round storage round_ = _rounds[jobId];
         round_.number += 1;
         (round_.openedAt, round_.closing) = (uint40(block.timestamp), block.timestamp >= job.workEnd);
         round_.review = Review.None;
-        emit RoundOpened(jobId, round_.number, round_.closing, msg.sender, fee);
+        emit RoundOpened(jobId, round_.number, round_.closing, msg.sender);
+        _registry(job).cutOff(jobId);
         _openVote(jobId, job, round_.escalated ? 1 : 0);
         round_.committeeVoteId = round_.escalated ? 0 : round_.voteId;
     }
@@ -184,7 +197,7 @@ contract Settlements {
     function _tally(uint256 jobId, Job memory job) private {
         Round storage round_ = _rounds[jobId];
         (Vote memory vote, Result memory result) = (voting.vote(round_.voteId), voting.result(round_.voteId));
-        bool decided = vote.winner != 0 && escrow.covers(jobId, result.total, result.compensation);
+        bool decided = vote.winner != 0 && escrow.covers(jobId, result.total);
         if (decided && round_.attempt == 0) {
             (round_.stage, round_.appealEnd) = (Stage.Appealable, uint40(block.timestamp) + job.appealSeconds);
             emit ResultProposed(jobId, round_.number, round_.voteId, result, round_.appealEnd);
@@ -213,6 +226,8 @@ contract Settlements {
         } else {
             round_.stage = Stage.Idle;
             emit RoundFailed(jobId, round_.number);
+            // Nobody is paid for a failed round, so no further interim round may follow.
+            escrow.endWork(jobId);
         }
     }
 
@@ -247,19 +262,44 @@ contract Settlements {
     function _finalize(uint256 jobId, Job memory job, uint64 voteId) private {
         (Round storage round_, Result memory result) = (_rounds[jobId], voting.result(voteId));
         (round_.stage, round_.appealEnd) = (Stage.Idle, 0);
-        if (round_.closing) result.last = true;
+        // The work does not go on under a committee that the jury had to replace. A closing round pays for it.
+        bool endsWork = result.last || voteId != round_.committeeVoteId;
+        bool repeats = round_.closing && _registry(job).hasLateInputs(jobId) && block.timestamp < job.expiry;
+        result.last = round_.closing && !repeats;
         if (round_.review == Review.Undecided) delete result.penalties;
         emit RoundSettled(jobId, round_.number, voteId, result, round_.review);
-        escrow.publish(jobId, result.root, result.total, result.compensation);
-        (job.kind == Kind.Campaign ? submissions : training).applyResult(jobId, result, round_.openedAt);
-        uint96 spent = escrow.ledger(jobId).feeSpent;
-        uint96 fee = result.last ? job.validatorFee - spent : (job.validatorFee / 2 - spent) / 4;
+        escrow.publish(jobId, result.root, result.total);
+        _registry(job).applyResult(jobId, result, round_.closing);
+        _payRound(jobId, voteId, _roundFee(jobId, job, result.last));
+        if (result.last) _end(jobId, State.Settled);
+        else if (repeats) _openRound(jobId, job);
+        else if (endsWork) escrow.endWork(jobId);
+    }
+
+    /// @dev Interim rounds share the first half of the fee. A closing round that another follows takes half of the rest.
+    function _roundFee(uint256 jobId, Job memory job, bool last) private view returns (uint96) {
+        if (!_rounds[jobId].closing) return uint96(job.validatorFee / (2 * _interimRounds(job)));
+        uint96 rest = job.validatorFee - escrow.ledger(jobId).feeSpent;
+        return last ? rest : rest / 2;
+    }
+
+    /// @dev As many as half of the fee can pay for.
+    function _interimRounds(Job memory job) private view returns (uint256) {
+        if (job.kind != Kind.Training) return 0;
+        return Math.min(MAX_INTERIM_ROUNDS, job.validatorFee / 2 / escrow.limits().minValidatorFee);
+    }
+
+    function _registry(Job memory job) private view returns (IRegistry) {
+        return job.kind == Kind.Campaign ? submissions : training;
+    }
+
+    function _payRound(uint256 jobId, uint64 voteId, uint96 fee) private {
+        Round storage round_ = _rounds[jobId];
         escrow.spendFee(jobId, fee);
         bool blocked = round_.review == Review.None && round_.committeeVoteId != 0 && round_.committeeVoteId != voteId;
         if (round_.review == Review.Faulted) _pay(jobId, round_.challenger, fee);
         else if (blocked) _payAfterFallback(jobId, fee);
         else _payBackers(jobId, voteId, fee);
-        if (result.last) _end(jobId, State.Settled);
     }
 
     /// @dev Ends a job without work, paying the committee for the time that its stake was allocated.

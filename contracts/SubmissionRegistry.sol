@@ -180,8 +180,17 @@ contract SubmissionRegistry is IRegistry, Controlled, EIP712, Nonces {
     }
 
     /// @inheritdoc IRegistry
-    function applyResult(uint256 jobId, Result calldata result, uint40) external onlyRole(CONTROLLER_ROLE) {
+    /// @dev A campaign's only round opens after its last reveal, so there is nothing to note.
+    function cutOff(uint256) external pure {}
+
+    /// @inheritdoc IRegistry
+    function applyResult(uint256 jobId, Result calldata result, bool) external onlyRole(CONTROLLER_ROLE) {
         _unavailable[jobId] = result.penalties;
+    }
+
+    /// @inheritdoc IRegistry
+    function hasLateInputs(uint256) external pure returns (bool) {
+        return false;
     }
 
     /// @notice Revert with OutOfRange unless the deployment admits these terms.

@@ -1,18 +1,23 @@
 // SPDX-License-Identifier: MIT
 pragma solidity 0.8.28;
 
+import {ERC20Burnable} from "@openzeppelin/contracts/token/ERC20/extensions/ERC20Burnable.sol";
+import {SafeERC20} from "@openzeppelin/contracts/token/ERC20/utils/SafeERC20.sol";
+import {ECDSA} from "@openzeppelin/contracts/utils/cryptography/ECDSA.sol";
+import {MessageHashUtils} from "@openzeppelin/contracts/utils/cryptography/MessageHashUtils.sol";
 import {Bounds} from "./base/Bounds.sol";
 import {Controlled} from "./base/Controlled.sol";
+import {Committees} from "./Committees.sol";
 import {IRegistry} from "./interfaces/IRegistry.sol";
 import {Job, JobEscrow, JobTerms, Kind, State} from "./JobEscrow.sol";
 import {Role, StakeManager} from "./StakeManager.sol";
 import {Result} from "./Voting.sol";
 
-/// @param ratePerSample Wei for a verified sample.
+/// @param ratePerSample Wei for a certified sample.
 /// @param stake Wei that each trainer allocates, and loses if it cheats.
-/// @param segmentSteps Steps between two posts of a trainer.
-/// @param stallSeconds How long validators wait for further posts before they open a round.
-/// @param minTrainers The minimum size of the first view.
+/// @param segmentSteps The most steps that validators check before they propose a certificate.
+/// @param stallSeconds How long validators wait for a new step before they restart.
+/// @param minTrainers The minimum size of the first roster.
 struct TrainingTerms {
     uint96 ratePerSample;
     uint96 stake;
@@ -30,26 +35,98 @@ struct Trainer {
     bool banned;
 }
 
-/// @title Trainers, their stake and their posts
-contract TrainingRegistry is IRegistry, Controlled {
-    uint256 public constant MAX_MEMBERS = 256;
+/// @notice The committee's statement that it has checked the steps from the head up to `step`.
+/// @param step The number of certified steps afterwards.
+/// @param record The digest of the last step's record.
+/// @param state The digest of the state after that step.
+/// @param segmentCid The file with the records of the new steps.
+struct Certificate {
+    uint32 step;
+    bytes32 record;
+    bytes32 state;
+    string segmentCid;
+}
 
+/// @notice The committee's order to continue from the head, without the uncertified steps.
+/// @param roster The trainers that begin.
+/// @param expelled Trainers that a replay has convicted.
+/// @param opensAt Other trainers may take part once this many steps are certified.
+struct Attempt {
+    address[] roster;
+    address[] expelled;
+    uint32 opensAt;
+}
+
+/// @notice Where the committee's moves have led.
+/// @param step The number of certified steps.
+/// @param attempt Counts from one; zero before the first restart.
+/// @param link The digest of the latest move, which covers all earlier ones; zero at first.
+struct Head {
+    uint32 step;
+    uint32 attempt;
+    bytes32 link;
+}
+
+/// @param bonded Whether the bond is still allocated.
+struct Accusation {
+    address accuser;
+    Role role;
+    bool bonded;
+}
+
+/// @notice How far rounds have got with a job's accusations, which are numbered from zero.
+/// @param count How many were made.
+/// @param heard How many preceded the latest round.
+/// @param judged How many preceded the latest final round.
+/// @param period The number of final rounds. Quotas begin anew with each.
+/// @param heardUntil When the latest round opened.
+/// @param judgedUntil When the latest final round opened.
+/// @param closed Whether a closing round is final, so that no more are accepted.
+struct Docket {
+    uint32 count;
+    uint32 heard;
+    uint32 judged;
+    uint32 period;
+    uint40 heardUntil;
+    uint40 judgedUntil;
+    bool closed;
+}
+
+/// @title Trainers and their stake, the committee's moves, and accusations
+/// @notice Implements docs/explanation/audit.md. Holds no funds between transactions.
+contract TrainingRegistry is IRegistry, Controlled {
+    using SafeERC20 for ERC20Burnable;
+
+    enum Move {
+        Certify,
+        Restart
+    }
+
+    uint256 public constant MAX_ROSTER = 64;
+    uint256 public constant MAX_EXPELLED = 256;
+    /// @notice Accusations between two final rounds: for each committee member, and for all others together.
+    uint256 public constant ACCUSATION_QUOTA = 16;
+    /// @dev A bond, and an accuser's reward, is the trainer stake divided by this.
+    uint96 private constant STAKE_DIVISOR = 4;
+    /// @dev Half of the fee must pay for two closing rounds.
+    uint256 private constant MIN_FEE_MULTIPLE = 4;
+    address private constant OUTSIDERS = address(0);
+
+    ERC20Burnable public immutable token;
     StakeManager public immutable stakes;
     JobEscrow public immutable escrow;
+    Committees public immutable committees;
     uint96 public immutable minTrainerStake;
     uint96 public immutable maxTrainerStake;
 
     /// @notice The peer key that a wallet bound last.
     mapping(address wallet => bytes32) public peerOf;
-    /// @notice How many final results have ordered a rollback.
-    mapping(uint256 jobId => uint256) public rollbacks;
-    /// @notice When the latest of them became final.
-    mapping(uint256 jobId => uint40) public rolledBackAt;
-    /// @notice When the latest final round opened.
-    mapping(uint256 jobId => uint40) public settledUntil;
     mapping(uint256 => TrainingTerms) private _terms;
     mapping(uint256 => mapping(address => Trainer)) private _trainers;
-    mapping(uint256 => mapping(address => mapping(bytes32 => bool))) private _posted;
+    mapping(uint256 => Head) private _heads;
+    mapping(uint256 => Docket) private _dockets;
+    mapping(uint256 jobId => mapping(uint256 number => Accusation)) private _accusations;
+    mapping(uint256 jobId => mapping(uint32 period => mapping(address holder => uint256))) private _quotaUsed;
 
     /// @dev Ed25519 is too expensive on chain. Readers verify `signature` over "hydra-peer:" chainId ":" registry ":"
     /// wallet, with lowercase hex addresses, and ignore an invalid binding.
@@ -61,10 +138,14 @@ contract TrainingRegistry is IRegistry, Controlled {
     event TrainerJoined(uint256 indexed jobId, address indexed trainer, bytes32 indexed peerKey);
     event TrainerLeft(uint256 indexed jobId, address indexed trainer);
     event TrainerBanned(uint256 indexed jobId, address indexed trainer, uint256 slashed);
-    /// @notice A journal segment of the steps from `firstStep` to `lastStep`, inclusive.
-    event RecordPosted(
-        uint256 indexed jobId, address indexed trainer, uint32 firstStep, uint32 lastStep, bytes32 digest, string cid
-    );
+    /// @param signers How many members signed.
+    event Certified(uint256 indexed jobId, uint32 attempt, Certificate certificate, uint16 signers, bytes32 link);
+    /// @param step The head from which attempt `number` begins.
+    event Restarted(uint256 indexed jobId, uint32 number, uint32 step, Attempt attempt, bytes32 link);
+    event Accused(uint256 indexed jobId, uint32 number, address indexed accuser, uint256 bond, string cid);
+    event AccuserRewarded(uint256 indexed jobId, uint32 number, address indexed accuser, uint256 amount);
+    event BondForfeited(uint256 indexed jobId, uint32 number, address indexed accuser, uint256 amount);
+    event BondReleased(uint256 indexed jobId, uint32 number);
 
     error InvalidPeerBinding(bytes32 peerKey, uint256 signatureLength);
     error NotRunning(uint256 jobId);
@@ -72,14 +153,24 @@ contract TrainingRegistry is IRegistry, Controlled {
     error AlreadyJoined(uint256 jobId, address trainer);
     /// @notice The account has not joined, has left or is banned.
     error NotTrainer(uint256 jobId, address account);
-    error DuplicateRecord(uint256 jobId, address trainer, bytes32 digest);
     error NothingToRelease(uint256 jobId, address trainer);
+    error NoAttempt(uint256 jobId);
+    error AccusationsClosed(uint256 jobId);
+    error QuotaExhausted(uint256 jobId, address accuser);
+    error BondNotReleasable(uint256 jobId, uint32 number);
 
-    constructor(StakeManager stakes_, JobEscrow escrow_, uint96 minTrainerStake_, uint96 maxTrainerStake_, address admin)
-        Controlled(admin)
-    {
-        Bounds.check("minTrainerStake", minTrainerStake_, 1, maxTrainerStake_);
-        (stakes, escrow, minTrainerStake, maxTrainerStake) = (stakes_, escrow_, minTrainerStake_, maxTrainerStake_);
+    constructor(
+        ERC20Burnable token_,
+        StakeManager stakes_,
+        JobEscrow escrow_,
+        Committees committees_,
+        uint96 minTrainerStake_,
+        uint96 maxTrainerStake_,
+        address admin
+    ) Controlled(admin) {
+        Bounds.check("minTrainerStake", minTrainerStake_, STAKE_DIVISOR, maxTrainerStake_);
+        (token, stakes, escrow, committees) = (token_, stakes_, escrow_, committees_);
+        (minTrainerStake, maxTrainerStake) = (minTrainerStake_, maxTrainerStake_);
     }
 
     /// @notice Bind an Ed25519 peer key to the caller. Keys are not exclusive, so that nobody can squat on one.
@@ -104,7 +195,7 @@ contract TrainingRegistry is IRegistry, Controlled {
 
     /// @notice Join a job whose committee has formed, allocating its stake.
     function join(uint256 jobId) external {
-        if (requireRunning(jobId).cancelledAt != 0) revert NotRunning(jobId);
+        if (_requireRunning(jobId).cancelledAt != 0) revert NotRunning(jobId);
         bytes32 peerKey = peerOf[msg.sender];
         if (peerKey == 0) revert NoPeerBound(msg.sender);
         if (_trainers[jobId][msg.sender].peerKey != 0) revert AlreadyJoined(jobId, msg.sender);
@@ -115,8 +206,9 @@ contract TrainingRegistry is IRegistry, Controlled {
 
     /// @notice Leave a job. Before work has begun, this releases the stake and allows joining again.
     function leave(uint256 jobId) external {
-        requireTrainer(jobId, msg.sender);
-        _trainers[jobId][msg.sender].leftAt = uint40(block.timestamp);
+        Trainer storage entry = _trainers[jobId][msg.sender];
+        if (entry.allocation == 0 || entry.leftAt != 0) revert NotTrainer(jobId, msg.sender);
+        entry.leftAt = uint40(block.timestamp);
         emit TrainerLeft(jobId, msg.sender);
         if (escrow.job(jobId).hasWork) return;
         _release(jobId, msg.sender);
@@ -129,63 +221,133 @@ contract TrainingRegistry is IRegistry, Controlled {
         _release(jobId, account);
     }
 
-    /// @notice Post the digest of a journal segment.
-    /// @dev Digests are unique per trainer only; otherwise copying a pending one would block its author.
-    function postRecord(uint256 jobId, uint32 firstStep, uint32 lastStep, bytes32 digest, string calldata cid) external {
-        if (!requireRunning(jobId).hasWork) revert NotRunning(jobId);
-        requireTrainer(jobId, msg.sender);
-        Bounds.check("lastStep", lastStep, firstStep, _terms[jobId].steps - 1);
+    /// @notice Extend the head. Certifying the last step ends the work. Anyone may send a signed move.
+    /// @param signatures EIP-191 signatures of the move's digest by a quorum, in ascending order of signer.
+    function certify(uint256 jobId, Certificate calldata certificate, bytes[] calldata signatures) external {
+        _requireRunning(jobId);
+        Head storage head_ = _heads[jobId];
+        uint32 steps = _terms[jobId].steps;
+        if (head_.attempt == 0) revert NoAttempt(jobId);
+        Bounds.check("step", certificate.step, uint256(head_.step) + 1, steps);
+        Bounds.checkCid(certificate.segmentCid);
+        bytes32 link = _move(jobId, Move.Certify, keccak256(abi.encode(certificate)), signatures);
+        head_.step = certificate.step;
+        emit Certified(jobId, head_.attempt, certificate, uint16(signatures.length), link);
+        if (certificate.step == steps) escrow.endWork(jobId);
+    }
+
+    /// @notice Begin the next attempt from the head. The contract does not check whom the committee names.
+    /// @param signatures As for `certify`.
+    function restart(uint256 jobId, Attempt calldata attempt, bytes[] calldata signatures) external {
+        Job memory job = _requireRunning(jobId);
+        Bounds.check("roster length", attempt.roster.length, 1, MAX_ROSTER);
+        Bounds.check("expelled length", attempt.expelled.length, 0, MAX_EXPELLED);
+        bytes32 link = _move(jobId, Move.Restart, keccak256(abi.encode(attempt)), signatures);
+        Head storage head_ = _heads[jobId];
+        head_.attempt += 1;
+        emit Restarted(jobId, head_.attempt, head_.step, attempt, link);
+        if (!job.hasWork) escrow.recordWork(jobId);
+    }
+
+    /// @notice Accuse a step of being false. This allocates `bondOf(jobId)` of the caller's stake in `role`.
+    /// @param cid The file with the step's record and the state before it.
+    function accuse(uint256 jobId, Role role, string calldata cid) external {
+        Docket storage docket_ = _dockets[jobId];
+        bool begun = _heads[jobId].attempt != 0;
+        if (!begun || docket_.closed || escrow.job(jobId).state != State.Active) revert AccusationsClosed(jobId);
         Bounds.checkCid(cid);
-        if (_posted[jobId][msg.sender][digest]) revert DuplicateRecord(jobId, msg.sender, digest);
-        _posted[jobId][msg.sender][digest] = true;
-        emit RecordPosted(jobId, msg.sender, firstStep, lastStep, digest, cid);
+        address holder = committees.weightOf(jobId, msg.sender) == 0 ? OUTSIDERS : msg.sender;
+        if (_quotaUsed[jobId][docket_.period][holder] == ACCUSATION_QUOTA) revert QuotaExhausted(jobId, msg.sender);
+        _quotaUsed[jobId][docket_.period][holder] += 1;
+        uint32 number = docket_.count;
+        docket_.count += 1;
+        _accusations[jobId][number] = Accusation(msg.sender, role, true);
+        emit Accused(jobId, number, msg.sender, bondOf(jobId), cid);
+        stakes.allocate(role, msg.sender, jobId, bondOf(jobId));
+    }
+
+    /// @notice Release an accuser's bond once it `isBondReleasable`. Anyone may call this.
+    function releaseBond(uint256 jobId, uint32 number) external {
+        if (!isBondReleasable(jobId, number)) revert BondNotReleasable(jobId, number);
+        Accusation storage accusation_ = _accusations[jobId][number];
+        accusation_.bonded = false;
+        emit BondReleased(jobId, number);
+        stakes.release(accusation_.role, accusation_.accuser, jobId, bondOf(jobId));
     }
 
     /// @inheritdoc IRegistry
-    function applyResult(uint256 jobId, Result calldata result, uint40 cutoff) external onlyRole(CONTROLLER_ROLE) {
-        settledUntil[jobId] = cutoff;
-        if (result.rollback) (rollbacks[jobId], rolledBackAt[jobId]) = (rollbacks[jobId] + 1, uint40(block.timestamp));
+    function cutOff(uint256 jobId) external onlyRole(CONTROLLER_ROLE) {
+        Docket storage docket_ = _dockets[jobId];
+        (docket_.heard, docket_.heardUntil) = (docket_.count, uint40(block.timestamp));
+    }
+
+    /// @inheritdoc IRegistry
+    function applyResult(uint256 jobId, Result calldata result, bool closing) external onlyRole(CONTROLLER_ROLE) {
+        Docket storage docket_ = _dockets[jobId];
         for (uint256 i = 0; i < result.penalties.length; ++i) {
-            address account = address(uint160(result.penalties[i]));
-            Trainer storage cheat = _trainers[jobId][account];
-            if (cheat.peerKey == 0 || cheat.banned) continue;
-            uint96 amount = cheat.allocation;
-            (cheat.banned, cheat.allocation) = (true, 0);
-            emit TrainerBanned(jobId, account, amount);
-            stakes.slash(Role.Trainer, account, jobId, amount, address(escrow));
-            escrow.addSlashed(jobId, amount);
+            uint256 number = result.penalties[i] >> 160;
+            address culprit = address(uint160(result.penalties[i]));
+            if (number >= docket_.heard) continue;
+            if (culprit != address(0)) _convict(jobId, uint32(number), culprit);
+            // A bond that an earlier round has spared is no longer at risk.
+            else if (number >= docket_.judged) _dismiss(jobId, uint32(number));
         }
+        (docket_.judged, docket_.judgedUntil) = (docket_.heard, docket_.heardUntil);
+        docket_.period += 1;
+        docket_.closed = closing;
+    }
+
+    /// @inheritdoc IRegistry
+    function hasLateInputs(uint256 jobId) external view returns (bool) {
+        return _dockets[jobId].count > _dockets[jobId].heard;
     }
 
     /// @notice Revert with OutOfRange unless the deployment admits these terms.
     function checkTerms(JobTerms calldata job, TrainingTerms calldata terms_) public view {
         escrow.checkTerms(job);
+        uint256 minFee = MIN_FEE_MULTIPLE * escrow.limits().minValidatorFee;
+        uint256 maxFeePercent = escrow.MAX_FEE_PERCENT();
+        Bounds.check("reward", job.reward, minFee * 100 / maxFeePercent, type(uint96).max);
+        Bounds.check("validatorFee", job.validatorFee, minFee, job.reward * maxFeePercent / 100);
         Bounds.check("stake", terms_.stake, minTrainerStake, maxTrainerStake);
         Bounds.check("steps", terms_.steps, 1, type(uint32).max);
         Bounds.check("segmentSteps", terms_.segmentSteps, 1, type(uint32).max);
         Bounds.check("stallSeconds", terms_.stallSeconds, 1, job.window);
-        Bounds.check("minTrainers", terms_.minTrainers, 1, MAX_MEMBERS);
+        Bounds.check("minTrainers", terms_.minTrainers, 1, MAX_ROSTER);
     }
 
-    /// @notice Whether the job has ended, or a final round opened at least a window after the trainer left.
+    /// @notice Whether the job has ended, or else a final round opened at least a window after the trainer left and
+    /// every accusation is judged.
     function isReleasable(uint256 jobId, address account) public view returns (bool) {
         (Job memory job, Trainer storage entry) = (escrow.job(jobId), _trainers[jobId][account]);
-        bool audited = entry.leftAt != 0 && settledUntil[jobId] >= entry.leftAt + job.window;
-        return entry.allocation != 0 && (job.endedAt != 0 || audited);
+        if (entry.allocation == 0) return false;
+        if (job.endedAt != 0) return true;
+        Docket storage docket_ = _dockets[jobId];
+        bool audited = entry.leftAt != 0 && docket_.judgedUntil >= entry.leftAt + job.window;
+        return audited && docket_.judged == docket_.count;
     }
 
-    /// @notice Return a training job between its start and the end of work, and revert otherwise.
-    function requireRunning(uint256 jobId) public view returns (Job memory job) {
-        job = escrow.job(jobId);
-        if (job.kind != Kind.Training || job.state != State.Active || block.timestamp >= job.workEnd) {
-            revert NotRunning(jobId);
-        }
+    /// @notice Whether a bond is still allocated, although a final round has covered it or the job has ended.
+    function isBondReleasable(uint256 jobId, uint32 number) public view returns (bool) {
+        if (!_accusations[jobId][number].bonded) return false;
+        return number < _dockets[jobId].judged || escrow.job(jobId).endedAt != 0;
     }
 
-    /// @notice Revert unless the account's stake backs further work in the job.
-    function requireTrainer(uint256 jobId, address account) public view {
-        Trainer storage entry = _trainers[jobId][account];
-        if (entry.allocation == 0 || entry.leftAt != 0) revert NotTrainer(jobId, account);
+    /// @notice The stake that an accusation allocates, in wei.
+    function bondOf(uint256 jobId) public view returns (uint96) {
+        return _terms[jobId].stake / STAKE_DIVISOR;
+    }
+
+    function head(uint256 jobId) external view returns (Head memory) {
+        return _heads[jobId];
+    }
+
+    function docket(uint256 jobId) external view returns (Docket memory) {
+        return _dockets[jobId];
+    }
+
+    function accusation(uint256 jobId, uint32 number) external view returns (Accusation memory) {
+        return _accusations[jobId][number];
     }
 
     function trainer(uint256 jobId, address account) external view returns (Trainer memory) {
@@ -194,6 +356,54 @@ contract TrainingRegistry is IRegistry, Controlled {
 
     function terms(uint256 jobId) external view returns (TrainingTerms memory) {
         return _terms[jobId];
+    }
+
+    /// @dev Checks a move's signatures and makes its digest the new link. The digest covers the previous link, so
+    /// signatures are valid once, and only directly after the move that their signers saw last.
+    function _move(uint256 jobId, Move kind, bytes32 content, bytes[] calldata signatures) private returns (bytes32 link) {
+        Head storage head_ = _heads[jobId];
+        link = keccak256(abi.encode(block.chainid, address(this), jobId, head_.link, kind, content));
+        head_.link = link;
+        bytes32 message = MessageHashUtils.toEthSignedMessageHash(link);
+        address[] memory signers = new address[](signatures.length);
+        for (uint256 i = 0; i < signers.length; ++i) {
+            signers[i] = ECDSA.recover(message, signatures[i]);
+        }
+        committees.requireQuorum(jobId, signers);
+    }
+
+    /// @dev The accuser may be the culprit, so most of the stake is burned.
+    function _convict(uint256 jobId, uint32 number, address culprit) private {
+        Trainer storage entry = _trainers[jobId][culprit];
+        if (entry.peerKey == 0 || entry.banned) return;
+        uint96 amount = entry.allocation;
+        (entry.banned, entry.allocation) = (true, 0);
+        emit TrainerBanned(jobId, culprit, amount);
+        if (amount == 0) return;
+        address accuser = _accusations[jobId][number].accuser;
+        uint96 reward = amount / STAKE_DIVISOR;
+        emit AccuserRewarded(jobId, number, accuser, reward);
+        stakes.slash(Role.Trainer, culprit, jobId, amount, address(this));
+        token.safeTransfer(accuser, reward);
+        token.burn(amount - reward);
+    }
+
+    function _dismiss(uint256 jobId, uint32 number) private {
+        Accusation storage accusation_ = _accusations[jobId][number];
+        if (!accusation_.bonded) return;
+        accusation_.bonded = false;
+        uint96 bond = bondOf(jobId);
+        emit BondForfeited(jobId, number, accusation_.accuser, bond);
+        stakes.slash(accusation_.role, accusation_.accuser, jobId, bond, address(this));
+        token.burn(bond);
+    }
+
+    /// @dev Returns a training job between its start and the end of work, and reverts otherwise.
+    function _requireRunning(uint256 jobId) private view returns (Job memory job) {
+        job = escrow.job(jobId);
+        if (job.kind != Kind.Training || job.state != State.Active || block.timestamp >= job.workEnd) {
+            revert NotRunning(jobId);
+        }
     }
 
     function _release(uint256 jobId, address account) private {

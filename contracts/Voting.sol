@@ -1,24 +1,21 @@
 // SPDX-License-Identifier: MIT
 pragma solidity 0.8.28;
 
-import {SignedMath} from "@openzeppelin/contracts/utils/math/SignedMath.sol";
 import {Bounds} from "./base/Bounds.sol";
 import {Controlled} from "./base/Controlled.sol";
 import {Committee, Committees} from "./Committees.sol";
 import {StakeManager} from "./StakeManager.sol";
 
 /// @notice The outcome of a round. Voters agree only if all fields are equal.
-/// @param total Cumulative rewards under `root`, in wei, of which `compensation` is paid from slashed stake.
-/// @param last Whether the job ends. Implied for a round that opened after the end of work.
-/// @param rollback Whether training must resume from the verified state.
-/// @param penalties For training, the addresses to slash. For a campaign, a bitmap of the unavailable submissions.
+/// @param total Cumulative rewards under `root`, in wei.
+/// @param last In an interim round, whether the work ends. `RoundSettled` shows instead whether the job has ended.
+/// @param penalties For training, `accusation << 160 | culprit`, where culprit zero dismisses the accusation. For a
+/// campaign, a bitmap of the unavailable submissions.
 /// @param evidenceCid The evidence document. A ballot without one is an abstention.
 struct Result {
     bytes32 root;
     uint96 total;
-    uint96 compensation;
     bool last;
-    bool rollback;
     uint256[] penalties;
     string evidenceCid;
 }
@@ -33,7 +30,6 @@ struct Ballot {
 
 /// @notice A vote. Each phase begins when the previous one ends; the counts are sums of weights.
 /// @param snapshot The time at which a jury's weights are read; zero for a committee.
-/// @param fullWindows Whether phases keep their length after a quorum has acted.
 /// @param contested The hash of the result under appeal, if any.
 /// @param winner The hash of the result with a quorum, if any.
 struct Vote {
@@ -44,7 +40,6 @@ struct Vote {
     uint40 commitEnd;
     uint40 revealEnd;
     uint40 snapshot;
-    bool fullWindows;
     uint96 total;
     uint96 quorum;
     uint96 reported;
@@ -69,13 +64,11 @@ struct Voter {
 /// @notice Holds no funds. `Settlements` opens votes and acts on their outcome.
 contract Voting is Controlled {
     uint256 public constant MAX_REPORT_BYTES = 32_768;
-    uint256 public constant MAX_PENALTIES = 64;
-    /// @notice Two witnesses agree if they differ by at most this.
-    uint256 public constant WITNESS_TOLERANCE = 1000;
+    uint256 public constant MAX_PENALTIES = 128;
 
     StakeManager public immutable stakes;
     Committees public immutable committees;
-    /// @notice Once a quorum has acted, a phase lasts for its elapsed time plus this, at most.
+    /// @notice Once a quorum of a committee has acted, a phase lasts for its elapsed time plus this, at most.
     uint40 public immutable graceSeconds;
 
     /// @notice The ID of the latest vote; IDs start at one.
@@ -111,7 +104,7 @@ contract Voting is Controlled {
         voteId = ++voteCount;
         Vote storage vote_ = _votes[voteId];
         (vote_.jobId, vote_.window, vote_.contested) = (uint64(jobId), window, contested);
-        (vote_.openedAt, vote_.fullWindows) = (uint40(block.timestamp), attempt > 1);
+        vote_.openedAt = uint40(block.timestamp);
         vote_.reportEnd = vote_.openedAt + window;
         vote_.commitEnd = vote_.reportEnd + window;
         vote_.revealEnd = vote_.commitEnd + window;
@@ -235,9 +228,11 @@ contract Voting is Controlled {
     }
 
     /// @dev An upper bound on the end of a phase that began at `start`, in which the weight `acted` has acted.
+    /// A quorum that has acted may consist mostly of attackers, so it never hurries a jury, which nobody can overrule.
     function _phaseEnd(Vote storage vote_, uint40 start, bool complete, uint256 acted) private view returns (uint40) {
         if (complete) return uint40(block.timestamp);
-        if (vote_.fullWindows || acted < vote_.quorum) return type(uint40).max;
+        bool isJury = vote_.snapshot != 0;
+        if (isJury || acted < vote_.quorum) return type(uint40).max;
         return 2 * uint40(block.timestamp) - start + graceSeconds;
     }
 
@@ -245,9 +240,9 @@ contract Voting is Controlled {
         return vote_.snapshot == 0 ? committees.committee(vote_.jobId).accepted : vote_.total;
     }
 
-    function _disagreeing(Voter[] memory voters, int256 witness) private pure returns (uint256 weight) {
+    function _disagreeing(Voter[] memory voters, int64 witness) private pure returns (uint256 weight) {
         for (uint256 i = 0; i < voters.length; ++i) {
-            if (SignedMath.abs(voters[i].witness - witness) > WITNESS_TOLERANCE) weight += voters[i].weight;
+            if (voters[i].witness != witness) weight += voters[i].weight;
         }
     }
 }

@@ -26,7 +26,6 @@ const SHIPPED = [
   "SubmissionRegistry",
   "TrainingRegistry",
   "Settlements",
-  "ViewArbiter",
 ];
 const MAX_RUNTIME_BYTES = 24576; // EIP-170
 const RUNTIME_OUTPUT = ["evm.deployedBytecode.object", "evm.deployedBytecode.immutableReferences"];

@@ -31,28 +31,24 @@ FUNCTIONS = {
     "Committees": "collateral_percent members quorum required_stake tickets",
     "HydraToken": "allowance approve balance_of nonces permit total_supply transfer transfer_from",
     "JobEscrow": "claim claimed job job_count ledger limits opening_fee",
-    "Settlements": "advance appeal appeal_fee cancel is_due round",
+    "Settlements": "advance appeal appeal_fee cancel is_due next_round_at round",
     "StakeManager": "account_of maturity_seconds request_withdraw stake stake_of take_seat validators_at withdraw",
     "SubmissionRegistry": (
         "check_terms commit deadlines nonces open_campaign reveal revoke settle_bond submission "
         "submission_count submission_fee terms"
     ),
     "TrainingRegistry": (
-        "announce_peer bind_peer check_terms is_releasable join leave open_training peer_of post_record release "
-        "terms trainer"
-    ),
-    "ViewArbiter": (
-        "anchor_time anchor_view bond cancel_takeover complete_takeover propose_takeover record_view takeover "
-        "takeover_seconds weight_of"
+        "accuse announce_peer bind_peer bond_of certify check_terms is_bond_releasable is_releasable join leave "
+        "open_training peer_of release release_bond restart terms trainer"
     ),
     "Voting": "vote weight_of",
 }
 KEYED = {
+    "accuse",
     "commit",
     "open_campaign",
     "open_training",
     "permit",
-    "post_record",
     "reveal",
     "stake",
     "transfer",
@@ -60,14 +56,16 @@ KEYED = {
 }
 """The functions whose callers pass an idempotency key."""
 EVENTS = {
-    "Committees": "Accepted Attested CommitteeDrawn Declined DrawRequested",
+    "Committees": "Accepted CommitteeDrawn Declined DrawRequested",
     "HydraToken": "Transfer",
     "JobEscrow": "Claimed JobEnded JobOpened JobUpdated",
     "Settlements": "AppealDecided Appealed FeePaid ResultProposed RoundFailed RoundOpened RoundSettled",
     "StakeManager": "Allocated Released SeatChanged Slashed Staked WithdrawRequested Withdrawn",
     "SubmissionRegistry": "BondSettled CampaignOpened Committed Revealed Revoked",
-    "TrainingRegistry": "PeerAnnounced PeerBound RecordPosted TrainerBanned TrainerJoined TrainerLeft TrainingOpened",
-    "ViewArbiter": "TakeoverCancelled TakeoverCompleted TakeoverProposed ViewRecorded",
+    "TrainingRegistry": (
+        "Accused AccuserRewarded BondForfeited BondReleased Certified PeerAnnounced PeerBound Restarted TrainerBanned "
+        "TrainerJoined TrainerLeft TrainingOpened"
+    ),
     "Voting": "BallotCommitted BallotRevealed Reported VoteOpened VoteRescheduled",
 }
 _WIDTH = 120

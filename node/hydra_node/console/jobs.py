@@ -51,7 +51,7 @@ def list_jobs(client: ChainClient, kind: Kind) -> dict[int, tuple[Any, ...]]:
     projection, now = project_events(client.history.all()), chain_time(client.rpc)
 
     def row(number: int) -> tuple[Any, ...]:
-        job, phase = projection.jobs[number], phase_of(client.history, projection, now, number)
+        job, phase = projection.jobs[number], phase_of(projection, now, number)
         ledger, state = client.escrow.ledger(number), Labeled(job.state.name.lower(), str(phase))
         return state, job.reward, ledger.total + ledger.fee_spent, ledger.refunded, job.sponsor
 

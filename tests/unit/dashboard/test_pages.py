@@ -96,7 +96,7 @@ def test_campaign_phase(now: int, phase: dict[str, Any]) -> None:
 def test_job_phase(changed: dict[str, Any], stage: Stage, posted: int, label: str) -> None:
     history: Any = FakeHistory(*snapshot().history.all(), make_event(RecordPosted, job_id=1, last_step=posted))
     held = Projection({1: job(Kind.TRAINING, **changed)}, trainings={1: TRAINING}, rounds={1: Round(stage, 1, 300)})
-    assert str(phases.phase_of(history, held, 100, 1)) == label
+    assert str(phases.phase_of(held, 100, 1)) == label
     seen = snapshot(history=history, projection=held, now=100)
     assert label.startswith(PAGES["training"](seen)["jobs"][0]["phase"])
 

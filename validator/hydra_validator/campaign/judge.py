@@ -364,7 +364,7 @@ class CampaignJudge(Judge):
         await self._keep(cid)
         bitmap = sum(submission_bit(reveal.id) for reveal in reveals if reveal not in included)
         penalties = [bitmap >> shift & (2**256 - 1) for shift in range(0, bitmap.bit_length(), 256)]
-        return Result(tree.root, tree.total, 0, last=True, rollback=False, penalties=penalties, evidence_cid=str(cid))
+        return Result(tree.root, tree.total, last=True, penalties=penalties, evidence_cid=str(cid))
 
     async def _is_at_fault(self, contested: Proposal) -> bool:
         """Return whether a result is false on its own inputs, by more than another library release could explain."""

@@ -47,7 +47,12 @@ def encode_call(contract: str, function: str, args: Sequence[Any]) -> bytes:
 def encode_values(prefix: Sequence[str], contract: str, function: str, values: Sequence[Any]) -> bytes:
     """Return `abi.encode` of values that have the types `prefix`, followed by those of a function's parameters."""
     params: list[Any] = [*({"name": "", "type": kind} for kind in prefix), *load(contract).function(function)["inputs"]]
-    return offline_web3().codec.encode([collapse_if_tuple(each) for each in params], to_abi(params, values, function))
+    return encode_params(params, values, function)
+
+
+def encode_params(params: Sequence[Any], values: Sequence[Any], where: str) -> bytes:
+    """Return `abi.encode` of values for ABI parameters. Raises `InvalidArgumentError`, prefixed with `where`."""
+    return offline_web3().codec.encode([collapse_if_tuple(each) for each in params], to_abi(params, values, where))
 
 
 def encode_deployment(contract: str, args: Sequence[Any]) -> bytes:

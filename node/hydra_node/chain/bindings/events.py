@@ -16,6 +16,21 @@ class Accepted(JobEvent):
 
 
 @dataclass(frozen=True, slots=True)
+class Accused(JobEvent):
+    number: int
+    accuser: str
+    bond: int
+    cid: str
+
+
+@dataclass(frozen=True, slots=True)
+class AccuserRewarded(JobEvent):
+    number: int
+    accuser: str
+    amount: int
+
+
+@dataclass(frozen=True, slots=True)
 class Allocated(JobEvent):
     role: Role
     operator: str
@@ -37,14 +52,6 @@ class Appealed(JobEvent):
 
 
 @dataclass(frozen=True, slots=True)
-class Attested(JobEvent):
-    validator: str
-    first: int
-    posts: int
-    post_block_hash: bytes
-
-
-@dataclass(frozen=True, slots=True)
 class BallotCommitted(Event):
     vote_id: int
     validator: str
@@ -60,6 +67,18 @@ class BallotRevealed(Event):
 
 
 @dataclass(frozen=True, slots=True)
+class BondForfeited(JobEvent):
+    number: int
+    accuser: str
+    amount: int
+
+
+@dataclass(frozen=True, slots=True)
+class BondReleased(JobEvent):
+    number: int
+
+
+@dataclass(frozen=True, slots=True)
 class BondSettled(JobEvent):
     submission_id: int
     payer: str
@@ -70,6 +89,14 @@ class BondSettled(JobEvent):
 @dataclass(frozen=True, slots=True)
 class CampaignOpened(JobEvent):
     terms: structs.CampaignTerms
+
+
+@dataclass(frozen=True, slots=True)
+class Certified(JobEvent):
+    attempt: int
+    certificate: structs.Certificate
+    signers: int
+    link: bytes
 
 
 @dataclass(frozen=True, slots=True)
@@ -119,7 +146,6 @@ class JobEnded(JobEvent):
     sponsor: str
     state: State
     refund: int
-    burned: int
 
 
 @dataclass(frozen=True, slots=True)
@@ -150,15 +176,6 @@ class PeerBound(Event):
 
 
 @dataclass(frozen=True, slots=True)
-class RecordPosted(JobEvent):
-    trainer: str
-    first_step: int
-    last_step: int
-    digest: bytes
-    cid: str
-
-
-@dataclass(frozen=True, slots=True)
 class Released(JobEvent):
     role: Role
     operator: str
@@ -171,6 +188,14 @@ class Reported(Event):
     validator: str
     weight: int
     holdings: bytes
+
+
+@dataclass(frozen=True, slots=True)
+class Restarted(JobEvent):
+    number: int
+    step: int
+    attempt: structs.Attempt
+    link: bytes
 
 
 @dataclass(frozen=True, slots=True)
@@ -209,7 +234,6 @@ class RoundOpened(JobEvent):
     round: int
     closing: bool
     opener: str
-    fee: int
 
 
 @dataclass(frozen=True, slots=True)
@@ -241,28 +265,6 @@ class Staked(Event):
 
 
 @dataclass(frozen=True, slots=True)
-class TakeoverCancelled(JobEvent):
-    proposer: str
-    pardoned: bool
-
-
-@dataclass(frozen=True, slots=True)
-class TakeoverCompleted(JobEvent):
-    epoch: int
-    number: int
-    members_hash: bytes
-
-
-@dataclass(frozen=True, slots=True)
-class TakeoverProposed(JobEvent):
-    epoch: int
-    number: int
-    proposer: str
-    members: list[str]
-    effective_at: int
-
-
-@dataclass(frozen=True, slots=True)
 class TrainerBanned(JobEvent):
     trainer: str
     slashed: int
@@ -289,13 +291,6 @@ class Transfer(Event):
     from_: str
     to: str
     value: int
-
-
-@dataclass(frozen=True, slots=True)
-class ViewRecorded(JobEvent):
-    epoch: int
-    number: int
-    members: list[str]
 
 
 @dataclass(frozen=True, slots=True)

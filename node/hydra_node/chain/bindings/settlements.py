@@ -25,5 +25,8 @@ class Settlements(Contract):
     def is_due(self, job_id: int) -> bool:
         return cast(bool, self.view("isDue", job_id))
 
+    def next_round_at(self, job_id: int) -> int:
+        return cast(int, self.view("nextRoundAt", job_id))
+
     def round(self, job_id: int) -> structs.Round:
         return cast("structs.Round", self.view("round", job_id))

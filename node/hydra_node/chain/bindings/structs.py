@@ -50,9 +50,7 @@ class Job:
 class Result:
     root: bytes
     total: int
-    compensation: int
     last: bool
-    rollback: bool
     penalties: list[int]
     evidence_cid: str
 
@@ -63,6 +61,21 @@ class CampaignTerms:
     max_items: int
     max_submissions: int
     bond: int
+
+
+@dataclass(frozen=True, slots=True)
+class Certificate:
+    step: int
+    record: bytes
+    state: bytes
+    segment_cid: str
+
+
+@dataclass(frozen=True, slots=True)
+class Attempt:
+    roster: list[str]
+    expelled: list[str]
+    opens_at: int
 
 
 @dataclass(frozen=True, slots=True)
@@ -91,7 +104,6 @@ class Vote:
     commit_end: int
     reveal_end: int
     snapshot: int
-    full_windows: bool
     total: int
     quorum: int
     reported: int
@@ -107,8 +119,6 @@ class Ledger:
     root: bytes
     total: int
     claimed: int
-    slashed: int
-    compensation: int
     fee_spent: int
     refunded: int
 
@@ -165,11 +175,3 @@ class Trainer:
     allocation: int
     left_at: int
     banned: bool
-
-
-@dataclass(frozen=True, slots=True)
-class Takeover:
-    proposer: str
-    effective_at: int
-    weight: int
-    members_hash: bytes

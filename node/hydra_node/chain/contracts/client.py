@@ -14,7 +14,6 @@ from hydra_node.chain.bindings.settlements import Settlements
 from hydra_node.chain.bindings.stake_manager import StakeManager
 from hydra_node.chain.bindings.submission_registry import SubmissionRegistry
 from hydra_node.chain.bindings.training_registry import TrainingRegistry
-from hydra_node.chain.bindings.view_arbiter import ViewArbiter
 from hydra_node.chain.bindings.voting import Voting
 from hydra_node.chain.contracts.base import Contract, NoWalletError
 from hydra_node.chain.deployment import Deployment, chain_name
@@ -124,10 +123,6 @@ class ChainClient:
     @cached_property
     def settlements(self) -> Settlements:
         return self._at(Settlements)
-
-    @cached_property
-    def arbiter(self) -> ViewArbiter:
-        return self._at(ViewArbiter)
 
     def _require_sender(self) -> Sender:
         if self.sender is None:

@@ -5,11 +5,9 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
-from hydra_node.chain.bindings.events import RecordPosted, RoundSettled
 from hydra_node.chain.contracts.lifecycle import opening
 from hydra_node.chain.contracts.projection import Projection, project_events
 from hydra_node.chain.enums import Kind, Stage, State
-from hydra_node.chain.events.store import EventStore
 from hydra_node.chain.rpc.clock import chain_time, format_timestamp
 
 if TYPE_CHECKING:
@@ -36,25 +34,25 @@ def current_phase(client: ChainClient, number: int) -> Phase:
     """Return a job's phase at the latest block. Blocking. Raises UnknownJobError."""
     client.history.refresh()
     opening(client.history, number)
-    return phase_of(client.history, project_events(client.history.all()), chain_time(client.rpc), number)
+    return phase_of(project_events(client.history.all()), chain_time(client.rpc), number)
 
 
-def phase_of(history: EventStore, projection: Projection, now: int, number: int) -> Phase:
-    """Return a job's phase at chain time `now`, given `history` and its projection."""
+def phase_of(projection: Projection, now: int, number: int) -> Phase:
+    """Return a job's phase at chain time `now`, given the projection of all events."""
     job = projection.jobs[number]
     if job.ended_at:
         unsettled = "canceled" if job.cancelled_at else "ended without a result"
         return Phase("settled" if job.state == State.SETTLED else unsettled)
     if job.state == State.FORMING:
         return Phase("waiting for validators to accept", job.form_by)
-    if now < job.work_end and (working := _work_phase(history, projection, now, number)):
-        return working
+    if now < job.work_end:
+        return _work_phase(projection, now, number)
     if not job.has_work:
         return Phase("ended without submissions" if job.kind == Kind.CAMPAIGN else "ended without trainers")
     return _round_phase(projection, number)
 
 
-def _work_phase(history: EventStore, projection: Projection, now: int, number: int) -> Phase | None:
+def _work_phase(projection: Projection, now: int, number: int) -> Phase:
     job = projection.jobs[number]
     if job.kind == Kind.CAMPAIGN:
         commit_end = projection.campaigns[number].commit_end
@@ -63,11 +61,9 @@ def _work_phase(history: EventStore, projection: Projection, now: int, number: i
         return Phase("data is being revealed", job.work_end)
     if not job.has_work:
         return Phase("waiting for trainers")
-    posts = history.find(RecordPosted, job_id=number, last_step=projection.trainings[number].steps - 1)
-    rollbacks = [event for event in history.find(RoundSettled, job_id=number) if event.result.rollback]
-    if posts and (not rollbacks or posts[-1].block > rollbacks[-1].block):
-        return None
-    return Phase("canceled; waiting for the last posts", job.work_end) if job.cancelled_at else Phase("training")
+    if job.cancelled_at:
+        return Phase("canceled; waiting for the last steps", job.work_end)
+    return Phase("training")
 
 
 def _round_phase(projection: Projection, number: int) -> Phase:

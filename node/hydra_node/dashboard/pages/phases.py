@@ -10,5 +10,5 @@ from hydra_node.dashboard.snapshot import Snapshot
 
 def phase_of(snapshot: Snapshot, number: int) -> dict[str, Any]:
     """Return the `phase` description and its deadline `until` in chain time (None if unknown)."""
-    phase = phases.phase_of(snapshot.history, snapshot.projection, snapshot.now, number)
+    phase = phases.phase_of(snapshot.projection, snapshot.now, number)
     return {"phase": phase.label, "until": phase.until}

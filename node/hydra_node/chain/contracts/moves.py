@@ -1,0 +1,60 @@
+"""The digests and signatures of a committee's moves, computed as `TrainingRegistry` does, without a request.
+
+A member signs `move_digest(...)` with `ChainClient.sign_message`. Whoever has collected a quorum sends the signatures,
+in ascending order of signer, to `certify` or `restart`. The digest then becomes the job's `link`, which the next
+move's digest covers. So two moves that follow the same link cannot both succeed.
+"""
+
+from enum import IntEnum
+
+from eth_hash.auto import keccak
+
+from hydra_node.chain.abi.artifacts import load
+from hydra_node.chain.abi.codec import encode_params, offline_web3
+from hydra_node.chain.bindings.structs import Attempt, Certificate
+from hydra_node.chain.deployment import Deployment
+from hydra_node.chain.wallet.signatures import SIGNATURE_BYTES, recover_signer
+
+Move = Certificate | Attempt
+FIRST_LINK = bytes(32)
+"""The link of a job before its first move."""
+
+_REGISTRY = "TrainingRegistry"
+_DIGEST_TYPES = ("uint256", "address", "uint256", "bytes32", "uint8", "bytes32")
+_CURVE_ORDER = 0xFFFFFFFFFFFFFFFFFFFFFFFFFFFFFFFEBAAEDCE6AF48A03BBFD25E8CD0364141  # of secp256k1
+_RECOVERY_IDS = (27, 28)
+
+
+class _Kind(IntEnum):
+    """The contract's `Move`. Each name is also that of the function that makes the move."""
+
+    CERTIFY = 0
+    RESTART = 1
+
+
+def move_digest(deployment: Deployment, job_id: int, link: bytes, move: Move) -> bytes:
+    """Return what members sign to make `move` directly after the move whose digest is `link`.
+
+    Raises:
+        InvalidArgumentError: A field of the move does not fit its Solidity type.
+    """
+    kind = _Kind.CERTIFY if isinstance(move, Certificate) else _Kind.RESTART
+    function = kind.name.lower()
+    _, struct, _ = load(_REGISTRY).function(function)["inputs"]
+    content = keccak(encode_params([struct], [move], function))
+    values = (deployment.chain_id, deployment.address(_REGISTRY), job_id, link, int(kind), content)
+    return keccak(offline_web3().codec.encode(_DIGEST_TYPES, values))
+
+
+def signer_of(digest: bytes, signature: bytes) -> str | None:
+    """Return the checksummed signer of a digest, or None unless the contract would accept the signature.
+
+    A signature has several encodings, and the contract accepts only the canonical one (EIP-2). A member that sent
+    another could otherwise make the whole move revert.
+    """
+    if len(signature) != SIGNATURE_BYTES:
+        return None
+    s = int.from_bytes(signature[32:64])
+    if s > _CURVE_ORDER // 2 or signature[64] not in _RECOVERY_IDS:
+        return None
+    return recover_signer(digest, signature)
