@@ -73,7 +73,6 @@ def create(
         _training("--local-steps", "Optimizer steps per all-reduce; 1 is synchronous. Default: from --links.", min=1),
     ] = None,
     browsers: Annotated[bool, _training("--browsers", "Admit browsers, through gateways. Steps take longer.")] = False,
-    segment_steps: Annotated[int | None, _training("--segment-steps", "Steps per on-chain post.", min=1, max=1000)] = None,
     spec: Annotated[
         Path | None, _training("--spec", "JSON file with spec fields to override, such as the optimizer.")
     ] = None,

@@ -4,7 +4,7 @@ import asyncio
 import contextlib
 import math
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from datetime import timedelta
 from typing import Any, Literal
 
@@ -30,6 +30,7 @@ from hydra_node.jobs.planning.links import Links
 from hydra_node.jobs.planning.options import TrainingOptions, check_overrides
 from hydra_node.jobs.planning.planner import Plan
 from hydra_node.storage.kubo.client import IpfsClient
+from hydra_node.training.config.deterrence import describe_guarantee
 from hydra_node.training.config.spec import describe_model, vector_format
 from hydra_node.training.engine.profiler import state_bytes
 
@@ -91,7 +92,8 @@ class JobCreation:
             self.provisional.add(spec.program)
             del draft  # its weights are about to be loaded again, as a trainer would load them
             release_freed_memory()
-            await asyncio.to_thread(quote, self.client, self.payment, spec, math.inf, 0)  # fail before the slow part
+            # Fail before the slow part. The segments can only be checked once the codec is known.
+            await asyncio.to_thread(quote, self.client, replace(self.payment, segment_steps=1), spec, math.inf, 0)
             with waiting_for("the first gradient"):
                 plan = await asyncio.to_thread(planner.finalize, host.ipfs, spec, links, overrides)
         release_freed_memory()
@@ -117,6 +119,7 @@ class JobCreation:
             samples_per_s=plan.samples_per_s,
             rate_wei=price.terms.rate_per_sample,
             cost_wei=price.cost,
+            stall_seconds=price.terms.stall_seconds,
             window_seconds=price.offer.window,
             duration_seconds=price.offer.duration,
             retention_days=RETENTION_DAYS,
@@ -170,9 +173,6 @@ def _describe(plan: Plan, price: Quote) -> dict[str, str]:
     exchange = "synchronous"
     if spec.local:
         exchange = f"DiLoCo: {pluralize(spec.steps, 'outer step')} of {spec.inner_steps} local steps"
-    audits = "none"
-    if spec.audit_rate:
-        audits = f"at least {100 * spec.audit_rate:g}% of the work is recomputed and must match bit for bit"
     lines = {
         "model": describe_model(spec),
         "data": f"{plan.train:,} training and {plan.validation:,} validation samples; all rows become public",
@@ -180,7 +180,9 @@ def _describe(plan: Plan, price: Quote) -> dict[str, str]:
         f"({epochs:.3g} epochs) in micro-batches of {plan.micro_batch}, learning rate {spec.optimizer.lr:g}",
         "gradient": f"the first one has the digest {spec.first_gradient[:16]} on every machine",
         "exchange": f"{exchange}, {spec.codec} vectors of {decimal(vector_format(spec).width)}",
-        "audits": audits,
+        "audits": describe_guarantee(spec, price.terms.rate_per_sample, price.terms.stake),
+        "segments": f"validators certify {pluralize(spec.segment_steps, 'step')} at a time, and restart a swarm that "
+        f"is idle for {timedelta(seconds=price.terms.stall_seconds)}",
         "time": f"{timedelta(seconds=needs.lan_seconds)} on a LAN, {timedelta(seconds=needs.slow_link_seconds)} at "
         f"{spec.min_link_speed * 8 / 1e6:g} Mbit/s, with {pluralize(spec.min_trainers, 'trainer')} as fast as one "
         f"core here ({plan.samples_per_s:,.1f} samples/s)",

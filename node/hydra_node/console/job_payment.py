@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import math
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Annotated, Any, NamedTuple
 
@@ -20,7 +19,6 @@ if TYPE_CHECKING:
     from hydra_node.training.config.spec import TrainingSpec
 
 JOIN_SECONDS = 24 * 3600  # added to the default duration, for trainers to find the job
-DEFAULT_POST_SECONDS = 60
 
 
 def _option(name: str, text: str, **more: Any) -> Any:
@@ -33,29 +31,35 @@ class PaymentOptions:
 
     Attributes:
         reward: The total to escrow. What is not spent is refunded.
-        rate: Pay per verified sample. Default: the reward, less the validator fee, divided by the samples.
+        rate: Pay per certified sample. Default: the reward, less the validator fee, divided by the samples.
         validator_fee: The validators' part of the reward. Default: 5%.
         min_stake: Stake per trainer, lost for cheating.
-        audit_rate: Fraction of the work to audit. Default: enough to deter cheating.
+        audit_rate: Fraction of the steps that each validator replays. Default: enough to deter cheating.
+        segment_steps: Steps that validators certify at once. Default: about a minute, if the stake covers that.
         window: Seconds per phase of a vote. Default: by the job's size.
         duration: Time limit in seconds. Default: by the job's size.
-        stall_seconds: Grace period for posting a round. Default: 60, or `window` if that is shorter.
+        stall_seconds: Time without a step after which validators restart the swarm. Default: by the job's size.
     """
 
     reward: Annotated[str, _option("--reward", "Total reward to escrow.")] = "2000 HYDRA"
-    rate: Annotated[str, _option("--rate", "Pay per verified sample. Default: from --reward.")] = ""
+    rate: Annotated[str, _option("--rate", "Pay per certified sample. Default: from --reward.")] = ""
     validator_fee: Annotated[str, _option("--validator-fee", "The validators' part of --reward. Default: 5%.")] = ""
     min_stake: Annotated[str, _option("--min-stake", "Stake per trainer, lost for cheating.")] = "100 HYDRA"
-    audit_rate: Annotated[float | None, _option("--audit-rate", "Fraction of work to audit.", min=0, max=1)] = None
+    audit_rate: Annotated[
+        float | None, _option("--audit-rate", "Fraction of steps that each validator replays.", min=0, max=1)
+    ] = None
+    segment_steps: Annotated[
+        int | None, _option("--segment-steps", "Steps certified at once. Default: about a minute.", min=1, max=1000)
+    ] = None
     window: Annotated[int | None, _option("--window", "Seconds per phase of a vote. Default: by size.", min=1)] = None
     duration: Annotated[int | None, _option("--duration", "Time limit in seconds. Default: by size.", min=1)] = None
     stall_seconds: Annotated[
-        int | None, _option("--stall-seconds", "Grace period for posting a round. Default: 60, or --window.", min=1)
+        int | None, _option("--stall-seconds", "Idle time until a restart. Default: by size.", min=1)
     ] = None
 
 
 class Quote(NamedTuple):
-    """A spec with its final audit rate, its checked terms, what a trainer needs for it, and its cost in wei."""
+    """The final spec, its checked terms, what a trainer needs for it, and its cost in wei."""
 
     spec: TrainingSpec
     offer: Offer
@@ -85,6 +89,7 @@ def quote(
     Raises:
         InvalidOptionError: An amount is invalid, or the reward leaves no pay for trainers.
         InvalidTermsError: The reward does not cover the job, or the deployment does not admit the terms.
+        InvalidSpecError: The chosen segments are too long.
         InsufficientDeterrenceError: Cheating would be profitable.
     """
     from hydra_node.campaigns.terms import Offer, check_training, default_fee, default_window
@@ -101,8 +106,9 @@ def quote(
             expected=f"more than the validator fee of {format_hydra(fee, 'up')}",
             remedy="raise --reward",
         )
-    spec = _with_audit_rate(spec, payment.audit_rate, rate, stake)
-    stall_seconds = payment.stall_seconds or min(DEFAULT_POST_SECONDS, payment.window or DEFAULT_POST_SECONDS)
+    spec = _with_audits(spec, payment, samples_per_s, rate, stake)
+    chain_id = client.deployment.chain_id
+    stall_seconds = payment.stall_seconds or estimate.default_stall_seconds(chain_id, spec, samples_per_s)
     terms = TrainingTerms(rate, stake, spec.steps, spec.segment_steps, stall_seconds, spec.min_trainers)
 
     limits = client.escrow.limits()
@@ -115,7 +121,7 @@ def quote(
 
     samples = spec.steps * spec.global_batch
     check_training(client, offer, terms, samples)
-    deterrence.check(rate, spec.global_batch, stake, spec.audit_rate)
+    deterrence.check(spec, rate, stake)
     return Quote(spec, offer, terms, needs, samples * rate, client.escrow.opening_fee(reward))
 
 
@@ -125,13 +131,18 @@ def count_auditors(client: ChainClient) -> int:
     return min(sum(weight > 0 for weight in weights), client.committees.tickets())
 
 
-def _with_audit_rate(spec: TrainingSpec, chosen: float | None, rate: int, stake: int) -> TrainingSpec:
+def _with_audits(
+    spec: TrainingSpec, payment: PaymentOptions, samples_per_s: float, rate: int, stake: int
+) -> TrainingSpec:
+    """Return the spec with the audit rate and segment length that the sponsor chose, or with ones that deter."""
+    from hydra_node.jobs.planning.estimate import default_segment_steps
     from hydra_node.jobs.planning.links import LOCAL_AUDIT_RATE
-    from hydra_node.training.config import deterrence
+    from hydra_node.training.config.deterrence import lowest_audit_rate
     from hydra_node.training.config.spec import make
 
-    if chosen is None:
-        needed = deterrence.required_rate(rate * spec.global_batch, stake)
+    audit_rate = payment.audit_rate
+    if audit_rate is None:
         usual = LOCAL_AUDIT_RATE if spec.local else spec.audit_rate
-        chosen = max(usual, math.ceil(100 * needed) / 100)
-    return make(**spec.model_dump() | {"audit_rate": chosen})
+        audit_rate = max(usual, lowest_audit_rate(rate * spec.global_batch, stake))
+    segment_steps = payment.segment_steps or default_segment_steps(spec, samples_per_s, rate, stake)
+    return make(**spec.model_dump() | {"audit_rate": audit_rate, "segment_steps": min(segment_steps, spec.steps)})

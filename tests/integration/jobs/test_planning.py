@@ -348,5 +348,5 @@ def test_default_rate_spends_almost_the_whole_budget(draft):
 
 def test_audit_window_covers_slow_machines_and_large_inputs(draft):
     spec = draft("mlp", TABLE)
-    assert estimate.audit_window(spec, 0.01) >= spec.audit_rate * spec.steps * spec.global_batch / 0.01
+    assert estimate.audit_window(spec, 0.01) >= spec.global_batch / 0.01
     assert estimate.audit_window(spec, 1e9, 10**10) >= 10**10 / spec.min_link_speed

@@ -3,7 +3,7 @@ from types import SimpleNamespace
 import pytest
 
 from hydra_node.chain import ceilings
-from hydra_node.jobs.planning.estimate import estimate
+from hydra_node.jobs.planning.estimate import validator_disk_bytes
 from hydra_node.storage.blockstore.store import BlockStore
 from hydra_node.training.engine.profiler import state_bytes
 from hydra_validator.committee import resources
@@ -13,9 +13,9 @@ PUBLIC, DEVNET = 1, 1337
 
 
 def test_the_ceilings_admit_a_full_fine_tune_of_135m_parameters():
-    job = spec(parameters=135_000_000, steps=1000, segment_steps=20, audit_rate=0.1)
+    job = spec(parameters=135_000_000, steps=1000, segment_steps=1, audit_rate=0.1)
     assert state_bytes(job) >= 14 * 4 * 135e6
-    activations, disk = 10**10, estimate(job, 1.0, 10**10, 0).disk_bytes
+    activations, disk = 10**10, validator_disk_bytes(job, 10**10)
     ceilings.check_job(PUBLIC, "", memory=state_bytes(job) + activations, disk=disk)
 
 

@@ -1,4 +1,4 @@
-"""Estimates of a job's time, traffic and disk use, and its default window and pay."""
+"""Estimates of a job's time, traffic and disk use, and the defaults that follow from them."""
 
 import math
 import shutil
@@ -6,20 +6,28 @@ from pathlib import Path
 from typing import NamedTuple
 
 from hydra_node.chain.ceilings import check_job
+from hydra_node.chain.finality import LOCAL_CHAINS
 from hydra_node.errors import HydraError
 from hydra_node.jobs.planning.links import LATENCY_SECONDS
-from hydra_node.training.config.deterrence import PERIOD_DRAWS
-from hydra_node.training.config.spec import TrainingSpec, vector_format
+from hydra_node.training.config import deterrence
+from hydra_node.training.config.spec import SgdSpec, TrainingSpec, max_segment_steps, vector_format
 
 LAN_SPEED = 100e6  # bytes per second
 PARAMETERS_PER_SECOND = 6e6  # that one process exchanges, hashes, stores and updates
 TIME_MARGIN = 4  # trainers and validators may be this much slower than the sponsor
-_BACKLOG_STEPS = 20  # by which posting and deletion typically lag behind training
-_STATE_VECTORS = 8  # the resumable state and the pinned checkpoints
+SEGMENT_SECONDS = 60  # shorter segments cost more gas, and longer ones lose more work in a restart
+MIN_SEGMENTS = 4  # so that validators check one part of a short job while trainers compute the next
+MIN_STALL_SECONDS = 300
+MIN_DEVNET_STALL_SECONDS = 30
+
+_EVALUATED_SHARE = 1 / 8  # held-out samples that a validator evaluates for each trained one
+_ACCUSATIONS = 4  # that a validator is expected to hold, or to judge in one round
+_RECORD_BYTES_PER_TRAINER = 1024  # its part of a step's record, and its vote
+_LARGE_SWARM = 64
 
 
 class InsufficientDiskError(HydraError):
-    """The disk cannot hold a job's inputs and audit evidence."""
+    """The disk cannot hold a job's inputs, checkpoints and results."""
 
 
 class Estimate(NamedTuple):
@@ -29,7 +37,7 @@ class Estimate(NamedTuple):
         lan_seconds: Duration at LAN_SPEED, without settlement.
         slow_link_seconds: Duration at the spec's `min_link_speed`.
         download_bytes: Initial weights and data.
-        upload_bytes: All-reduce and audit traffic.
+        upload_bytes: The all-reduce, and the results that validators fetch.
         disk_bytes: Peak disk use.
     """
 
@@ -42,31 +50,85 @@ class Estimate(NamedTuple):
 
 def estimate(spec: TrainingSpec, samples_per_s: float, input_bytes: int, validators: int) -> Estimate:
     """Estimate a job's needs from one trainer's throughput and the size of the job's weights and data."""
-    trainers, size, drawn = spec.min_trainers, spec.parameters, _drawn(spec)
-    width = vector_format(spec).width
-    # Reduce-scatter and all-gather each send (n - 1) / n of the vector. Validators fetch every step's result.
-    upload = (spec.steps * 2 * (trainers - 1) / trainers + validators * (spec.steps / trainers + drawn)) * width
-    disk = input_bytes + (spec.steps + drawn + 5 * _backlog(spec)) * width + _STATE_VECTORS * 4 * size
-    compute = spec.steps * (spec.global_batch / (samples_per_s * trainers) + size / PARAMETERS_PER_SECOND)
-    links = (LAN_SPEED, 0.0), (spec.min_link_speed, LATENCY_SECONDS)
-    durations = (compute + (upload + input_bytes) / speed + spec.steps * latency for speed, latency in links)
-    return Estimate(*map(math.ceil, (*durations, input_bytes, upload, disk)))
+    trainers = spec.min_trainers
+    # Reduce-scatter and all-gather each send (n - 1) / n of the vector. Each validator fetches it from one trainer.
+    vectors_per_step = (2 * (trainers - 1) + validators) / trainers
+    upload = spec.steps * vectors_per_step * vector_format(spec).width
+    traffic = input_bytes + upload
+    # Trainers wait for validators that fall behind.
+    compute = max(spec.steps * _step_seconds(spec, samples_per_s, trainers), audit_seconds(spec, samples_per_s))
+    return Estimate(
+        lan_seconds=math.ceil(compute + traffic / LAN_SPEED),
+        slow_link_seconds=math.ceil(compute + traffic / spec.min_link_speed + spec.steps * LATENCY_SECONDS),
+        download_bytes=input_bytes,
+        upload_bytes=math.ceil(upload),
+        disk_bytes=trainer_disk_bytes(spec, input_bytes),
+    )
+
+
+def checkpoint_bytes(spec: TrainingSpec) -> int:
+    """Return the size of the full state: the trainable parameters and the optimizer's vectors, in float32."""
+    # With local steps only the outer optimizer has a state, since the inner one starts anew in every step.
+    keeps_only_momentum = spec.local is not None or isinstance(spec.optimizer, SgdSpec)
+    optimizer_vectors = 1 if keeps_only_momentum else 2
+    return 4 * spec.parameters * (1 + optimizer_vectors)
+
+
+def trainer_disk_bytes(spec: TrainingSpec, input_bytes: int) -> int:
+    """Return a trainer's peak disk use, which does not depend on the number of steps.
+
+    It keeps a certified checkpoint, a newer one, and the results since the first: up to two certified segments and two
+    uncertified ones.
+    """
+    results = 4 * spec.segment_steps
+    return input_bytes + 2 * checkpoint_bytes(spec) + results * vector_format(spec).width
+
+
+def validator_disk_bytes(spec: TrainingSpec, input_bytes: int) -> int:
+    """Return a validator's peak disk use. Only the records grow with the number of steps."""
+    states = 5 + _ACCUSATIONS  # an accusation holds the state before its step
+    uncertified_steps = 2 * spec.segment_steps
+    steps_between_checkpoints = max(16, 2 * spec.segment_steps)
+    results = 2 * steps_between_checkpoints + uncertified_steps
+    records = _record_bytes(spec, _LARGE_SWARM)
+    return input_bytes + states * checkpoint_bytes(spec) + results * vector_format(spec).width + records
+
+
+def audit_seconds(spec: TrainingSpec, samples_per_s: float) -> float:
+    """Return how long a validator computes for the whole job: it replays some steps, applies all, and evaluates."""
+    samples = (spec.audit_rate + _EVALUATED_SHARE) * spec.steps * spec.global_batch
+    return samples / samples_per_s + spec.steps * spec.parameters / PARAMETERS_PER_SECOND
 
 
 def audit_window(spec: TrainingSpec, samples_per_s: float, input_bytes: int = 0) -> int:
     """Return the seconds that a validator with this throughput needs for the longest phase of a vote.
 
-    One round may have to replay the whole job. Evidence is prefetched, so only the inputs, a checkpoint and the
-    latest steps remain to be downloaded.
+    Steps are checked while the job runs. A voter that has seen none of them, such as a juror, fetches the inputs, the
+    records and a checkpoint, and replays only the steps that are accused.
     """
-    size = input_bytes + _backlog(spec) * vector_format(spec).width + _STATE_VECTORS * 4 * spec.parameters
-    return math.ceil(max(audit_seconds(spec, samples_per_s), size / spec.min_link_speed))
+    download = input_bytes + _record_bytes(spec, spec.min_trainers) + checkpoint_bytes(spec)
+    replays = _ACCUSATIONS * _step_seconds(spec, samples_per_s, trainers=1)
+    return math.ceil(download / spec.min_link_speed + replays)
 
 
-def audit_seconds(spec: TrainingSpec, samples_per_s: float) -> float:
-    """Return the computation time of all of a job's audits."""
-    samples = _drawn(spec) * spec.global_batch
-    return samples / samples_per_s + spec.steps * spec.parameters / PARAMETERS_PER_SECOND
+def default_segment_steps(spec: TrainingSpec, samples_per_s: float, rate_per_sample: int, stake: int) -> int:
+    """Return the steps of about a minute, or fewer if the job's length, its results' size or its stake demand that."""
+    by_time = math.ceil(SEGMENT_SECONDS / _step_seconds(spec, samples_per_s, spec.min_trainers))
+    by_length = max(1, spec.steps // MIN_SEGMENTS)
+    by_stake = deterrence.longest_segment(rate_per_sample * spec.global_batch, stake)
+    return min(by_time, by_length, by_stake, max_segment_steps(spec))
+
+
+def default_stall_seconds(chain_id: int, spec: TrainingSpec, samples_per_s: float) -> int:
+    """Return how long validators should wait for a step before they restart the swarm.
+
+    After a restart, an honest trainer may have to download a checkpoint over the slowest link and compute a step alone.
+    """
+    # The all-reduce sends up to two vectors, and a validator fetches a third.
+    transfer = (checkpoint_bytes(spec) + 3 * vector_format(spec).width) / spec.min_link_speed
+    step = _step_seconds(spec, samples_per_s, trainers=1) + spec.browser_wait + LATENCY_SECONDS
+    minimum = MIN_DEVNET_STALL_SECONDS if chain_id in LOCAL_CHAINS else MIN_STALL_SECONDS
+    return max(minimum, math.ceil(TIME_MARGIN * (transfer + step)))
 
 
 def with_margin(seconds: int, limit: int) -> int:
@@ -76,7 +138,7 @@ def with_margin(seconds: int, limit: int) -> int:
 
 def check_disk(spec: TrainingSpec, input_bytes: int, folder: Path) -> None:
     """Raise InsufficientDiskError unless `folder` has room for a trainer's files."""
-    require_space(folder, estimate(spec, math.inf, input_bytes, 0).disk_bytes)
+    require_space(folder, trainer_disk_bytes(spec, input_bytes))
 
 
 def check_ceilings(chain_id: int, spec: TrainingSpec, input_bytes: int = 0, working_bytes: int = 0) -> None:
@@ -91,23 +153,19 @@ def check_ceilings(chain_id: int, spec: TrainingSpec, input_bytes: int = 0, work
     from hydra_node.training.engine.profiler import state_bytes  # imports the kernels
 
     memory = state_bytes(spec) + working_bytes
-    disk = estimate(spec, math.inf, 2 * input_bytes, 0).disk_bytes
+    disk = validator_disk_bytes(spec, 2 * input_bytes)  # a campaign's dataset also links to rejected items
     check_job(chain_id, "choose a smaller model, --lora, shorter samples or fewer steps", memory=memory, disk=disk)
 
 
 def require_space(folder: Path, needed: int) -> None:
     """Raise InsufficientDiskError unless `folder` has `needed` bytes free."""
-    if needed > (free := shutil.disk_usage(folder).free):
+    free = shutil.disk_usage(folder).free
+    if needed > free:
         raise InsufficientDiskError(
             f"{folder} has {free / 1e9:,.1f} GB free",
-            expected=f"{needed / 1e9:,.1f} GB for the job's model, data and audit evidence",
+            expected=f"{needed / 1e9:,.1f} GB for the job's model, data and checkpoints",
             remedy="free up space, choose another --data-dir, or choose a smaller job",
         )
-
-
-def rounds(spec: TrainingSpec) -> int:
-    """Return the number of segments that a trainer posts if it takes part in every step."""
-    return math.ceil(spec.steps / spec.segment_steps)
 
 
 def sample_rate(spec: TrainingSpec, budget: int) -> int:
@@ -117,9 +175,9 @@ def sample_rate(spec: TrainingSpec, budget: int) -> int:
     return wei - wei % unit
 
 
-def _drawn(spec: TrainingSpec) -> float:
-    return min(spec.steps, 2 * spec.audit_rate * spec.steps + PERIOD_DRAWS * rounds(spec)) if spec.audit_rate else 0
+def _step_seconds(spec: TrainingSpec, samples_per_s: float, trainers: int) -> float:
+    return spec.global_batch / (samples_per_s * trainers) + spec.parameters / PARAMETERS_PER_SECOND
 
 
-def _backlog(spec: TrainingSpec) -> int:
-    return min(max(spec.segment_steps, _BACKLOG_STEPS), spec.steps)
+def _record_bytes(spec: TrainingSpec, trainers: int) -> int:
+    return spec.steps * trainers * _RECORD_BYTES_PER_TRAINER

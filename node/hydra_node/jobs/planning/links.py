@@ -16,7 +16,7 @@ LATENCY_SECONDS = 1.0  # of one step's message rounds between homes
 COMPUTE_RATIO = 15  # of computation to communication, which leaves 90% utilization to somewhat faster trainers
 MIN_OUTER_STEPS = 20  # fewer cost too much accuracy
 MIN_LOCAL_STEPS, MAX_LOCAL_STEPS = 20, 500  # the minimum sends 100 times less than synchronous float32
-LOCAL_AUDIT_RATE = 0.02  # with the draws of pay periods, auditors then need under 5% of a long job's computation
+LOCAL_AUDIT_RATE = 0.02  # outer steps are long, so few replays add up to much computation
 OUTER_OPTIMIZER = {"lr": 1.0, "momentum": 0.7}
 INNER_BETA1 = 0.5  # AdamW restarts at every outer step, so 0.9 would overweight its first batches and waste the last
 INNER_EPS = 1e-5  # keeps a restarted AdamW from turning vanishing gradients into full-size updates
@@ -73,5 +73,9 @@ def with_local_steps(spec: TrainingSpec, count: int) -> TrainingSpec:
     steps = math.ceil(spec.steps / count)
     if not isinstance(spec.optimizer, SgdSpec):
         fields["optimizer"] |= {"eps": max(spec.optimizer.eps, INNER_EPS), "beta1": INNER_BETA1}
-    changes = {"steps": steps, "global_batch": spec.global_batch * count, "segment_steps": min(spec.segment_steps, steps)}
+    changes = {
+        "steps": steps,
+        "global_batch": spec.global_batch * count,
+        "segment_steps": min(spec.segment_steps, steps),
+    }
     return make(**fields | changes | {"local": {"steps": count, **OUTER_OPTIMIZER}})

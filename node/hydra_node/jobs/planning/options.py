@@ -44,7 +44,6 @@ class TrainingOptions:
     max_length: int | None = None
     image_size: int | None = None
     validation_split: float | None = None
-    segment_steps: int | None = None
     min_trainers: int = 2
     seed: int = 1
     browsers: bool = False
@@ -152,7 +151,7 @@ def schedule(
         "max_grad_norm": 1.0,
         "global_batch": batch,
         "steps": steps,
-        "segment_steps": options.segment_steps or min(steps, 200, max(20, math.ceil(steps / 10))),
+        "segment_steps": 1,  # until the job is priced, since the stake limits it
         # The half keeps `int(samples * validation_split)` from rounding down to one less.
         "validation_split": (validation + 0.5) / samples if validation else 0.0,
         "audit_rate": AUDIT_RATE,

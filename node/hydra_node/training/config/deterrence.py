@@ -1,29 +1,87 @@
-"""Conditions under which cheating is unprofitable (see docs/explanation/threat-model.md).
+"""The conditions under which cheating loses money (see docs/explanation/audit.md).
 
-Each contribution is audited with probability q or more. A cheater gains g per forged contribution until one is
-audited, then loses the penalty P and all unsettled rewards. However often it cheats, it is paid for at most (1 - q) / q
-forged contributions in expectation, so cheating is unprofitable if P > g (1 - q) / q.
+A convicted trainer loses its stake. It can win a quarter back by accusing itself, so its *penalty* is the other three
+quarters. That must outweigh two things:
 
-A cheater can avoid P by withholding a drawn contribution, but then forfeits the whole pay period. Every post is
-followed by k = 2 draws over the W samples of its period so far. Forging x samples in that post thus leaves an expected
-pay of at most W (1 - x / W)^k < W - x: less than for not claiming them, however the trainer cuts or times its posts.
+- The pay of two segments. Trainers work that far ahead of the head, so one false step can make others lose that much.
+- The pay of one step divided by the audit rate q. A validator replays each step with probability q, so a cheater is
+  paid for fewer than 1 / q false steps in expectation, even if it is assigned every sample of them.
 """
 
 import math
+from fractions import Fraction
 
+from hydra_node.chain.amounts import format_hydra
 from hydra_node.errors import HydraError
+from hydra_node.training.config.spec import TrainingSpec
 
-PERIOD_DRAWS = 2
-AUDITS_PER_PERIOD = 8  # expected at the audit rate; longer periods amortize the extra draws but delay pay
+PENALTY_SHARE = Fraction(3, 4)
+UNCERTIFIED_SEGMENTS = 2
 
 
 class InsufficientDeterrenceError(HydraError):
     """The job's terms make cheating profitable in expectation."""
 
 
-def period_steps(rate: float) -> int:
-    """Return the number of posted steps after which a trainer's pay period closes."""
-    return max(1, round(AUDITS_PER_PERIOD * (1 - rate) / max(rate, 1e-9))) if rate else 1
+def check(spec: TrainingSpec, rate_per_sample: int, stake: int) -> None:
+    """Raise InsufficientDeterrenceError unless the stake deters cheating. Validators call this before they accept.
+
+    An audit rate of 0 is for trainers who trust each other, and only has to meet the first condition.
+
+    Args:
+        spec: The job.
+        rate_per_sample: Its pay, in wei.
+        stake: The stake of each trainer, in wei.
+    """
+    step_pay = rate_per_sample * spec.global_batch
+    uncertified_pay = step_pay * min(UNCERTIFIED_SEGMENTS * spec.segment_steps, spec.steps)
+    if penalty(stake) < uncertified_pay:
+        raise InsufficientDeterrenceError(
+            f"a stake of {format_hydra(stake)} does not cover the work that a false step can spoil",
+            expected=f"at least {_describe_stake_for(uncertified_pay)}",
+            remedy="raise --min-stake, or lower --segment-steps or the pay",
+        )
+    if spec.audit_rate == 0:
+        return
+    # The rate counts as the decimal number in the spec, which a float only approximates.
+    pay_until_caught = step_pay / Fraction(str(spec.audit_rate))
+    if penalty(stake) < pay_until_caught:
+        raise InsufficientDeterrenceError(
+            f"cheating is profitable at an audit rate of {spec.audit_rate:g}",
+            expected=f"a stake of at least {_describe_stake_for(pay_until_caught)}",
+            remedy="raise --audit-rate or --min-stake, or lower the pay",
+        )
+
+
+def penalty(stake: int) -> Fraction:
+    """Return what a convicted trainer loses even if it is its own accuser, in wei."""
+    return PENALTY_SHARE * stake
+
+
+def lowest_audit_rate(step_pay: int, stake: int) -> float:
+    """Return the lowest audit rate in whole percents that `check` accepts, or 1 if it accepts none."""
+    percent = math.ceil(100 * step_pay / penalty(stake))
+    return min(percent, 100) / 100
+
+
+def longest_segment(step_pay: int, stake: int) -> int:
+    """Return the most steps per segment that `check` accepts in a long job, or 1 if it accepts none."""
+    return max(1, penalty(stake) // (UNCERTIFIED_SEGMENTS * step_pay))
+
+
+def describe_guarantee(spec: TrainingSpec, rate_per_sample: int, stake: int) -> str:
+    """Return one sentence that tells a sponsor what the audit rate of a job that passes `check` guarantees."""
+    if spec.audit_rate == 0:
+        return "validators sample no steps, so nothing is guaranteed unless you replay the job yourself"
+    if spec.audit_rate == 1:
+        return "every validator that signs replays every step, so no false update passes an honest committee"
+    accepted = (1 - spec.audit_rate) / spec.audit_rate
+    gain = math.ceil(accepted * rate_per_sample * spec.global_batch)
+    return (
+        f"each validator replays {100 * spec.audit_rate:g}% of the steps, so cheating loses money but is not excluded: "
+        f"on average at most {accepted:,.1f} false steps, which pay {format_hydra(gain, 'up')}, "
+        f"enter the model before their signer loses {format_hydra(int(penalty(stake)))} or more"
+    )
 
 
 def required_rate(gain: float, penalty: float) -> float:
@@ -31,30 +89,5 @@ def required_rate(gain: float, penalty: float) -> float:
     return gain / (gain + penalty) if gain else 0.0
 
 
-def expected_profit(gain: float, penalty: float, rate: float) -> float:
-    """Return an upper bound on the expected profit of cheating over honest work in a job of unlimited length."""
-    return math.inf if rate == 0 else gain * (1 - rate) / rate - penalty
-
-
-def contributions_until_caught(rate: float, certainty: float = 0.99) -> int:
-    """Return the number of forged contributions after which a cheater is caught with probability `certainty`."""
-    return 1 if rate >= 1 else math.ceil(math.log(1 - certainty) / math.log(1 - rate))
-
-
-def rounds_until_caught(rate: float, false_per_round: int, certainty: float = 0.99) -> int:
-    """Return the number of settlement rounds after which a cheater is caught with probability `certainty`."""
-    return math.ceil(contributions_until_caught(rate, certainty) / false_per_round)
-
-
-def check(rate_per_sample: int, global_batch: int, penalty: int, audit_rate: float) -> None:
-    """Raise InsufficientDeterrenceError unless the terms (in wei) deter a trainer assigned the whole global batch.
-
-    An audit rate of 0 is accepted: such jobs are for trainers who trust each other.
-    """
-    needed = required_rate(rate_per_sample * global_batch, penalty)
-    if 0 < audit_rate < needed:
-        raise InsufficientDeterrenceError(
-            f"cheating is profitable at an audit rate of {audit_rate:g}",
-            expected=f"at least {needed:.3f}, or a higher stake",
-            remedy="raise --audit-rate or --min-stake, or lower --rate",
-        )
+def _describe_stake_for(loss: Fraction | int) -> str:
+    return format_hydra(math.ceil(loss / PENALTY_SHARE), "up")

@@ -14,7 +14,9 @@ from hydra_node.errors import HydraError, first_validation_error
 MAX_SPEC_BYTES = 64 * 1024
 MAX_EPOCHS = 100_000
 MAX_GLOBAL_BATCH = 1 << 20
-MAX_SEGMENT_STEPS = 1000  # a round of large records is posted in several segments
+MAX_SEGMENT_STEPS = 1000
+MAX_SEGMENT_BYTES = 256 << 20
+"""Of the results of one segment. Trainers and validators keep a few segments, so this bounds their disks."""
 UNKNOWN_DIGEST = "0" * 64
 """The `first_gradient` of a draft, until the sponsor has computed it."""
 
@@ -111,16 +113,17 @@ class TrainingSpec(FrozenConfig):
         steps: Number of steps (outer steps with DiLoCo).
         seed: Seed for shuffling, dropout and the validation split.
         local: DiLoCo settings, or None to all-reduce every gradient.
-        segment_steps: Steps per settlement round. Each trainer posts one journal segment per round.
+        segment_steps: Steps that the committee certifies at once; at most `max_segment_steps`. Trainers work at most
+            two segments ahead of the last certified step.
         min_trainers: Trainers required to start; more can join later.
-        audit_rate: Fraction of contributions that auditors recompute.
+        audit_rate: Probability with which each validator replays a step before it certifies it.
         min_link_speed: Slowest supported uplink in bytes per second, shared by the all-reduce and all validators.
-            Deadlines for evidence follow from it.
+            Default time limits follow from it.
         shares: Policy that sizes the local batches.
         validation_split: Fraction of the dataset that is used for evaluation and never trained on.
-        codec: Quantization of vectors on the wire and in evidence; "int8" and "int4" need 1/4 and 1/8 of the bytes.
-        max_grad_norm: Limit on the L2 norm of each step's aggregated gradient; 0 disables it. Auditors apply it too, so
-            it bounds what one false step can do even if all trainers collude. With DiLoCo it limits each inner
+        codec: Quantization of vectors on the wire and on disk; "int8" and "int4" need 1/4 and 1/8 of the bytes.
+        max_grad_norm: Limit on the L2 norm of each step's aggregated gradient; 0 disables it. Validators apply it too,
+            so it bounds what one false step can do even if all trainers collude. With DiLoCo it limits each inner
             gradient, and the pseudo-gradient is limited to what the inner steps can add up to.
         clip: Maximum contribution norm as a multiple of the median, adjusted for local batch size; 0 disables clipping.
         browser_wait: Seconds that a gateway may wait for its browsers in each step; 0 admits no browsers.
@@ -154,6 +157,11 @@ class TrainingSpec(FrozenConfig):
     def _check_consistency(self) -> Self:
         if self.browser_wait and self.local is not None:
             raise ValueError("browsers compute single gradients: remove local steps or browser_wait")
+        longest = max_segment_steps(self)
+        if self.segment_steps > longest:
+            raise ValueError(
+                f"segment_steps must be at most {longest} for {self.parameters:,} parameters in {self.codec}"
+            )
         return self
 
     @property
@@ -234,6 +242,12 @@ def parse_published(document: bytes, spec_hash: bytes) -> TrainingSpec:
 def vector_format(spec: TrainingSpec) -> VectorFormat:
     """Return the format of the job's contributions and results."""
     return VectorFormat(spec.parameters, CODECS[spec.codec])
+
+
+def max_segment_steps(spec: TrainingSpec) -> int:
+    """Return the length of the longest segment whose results fit MAX_SEGMENT_BYTES. One step is always allowed."""
+    fitting = MAX_SEGMENT_BYTES // vector_format(spec).width
+    return max(1, min(fitting, MAX_SEGMENT_STEPS))
 
 
 def total_parameter_count(spec: TrainingSpec) -> int:

@@ -1,36 +1,52 @@
-"""Deterrence formulas and their table in the threat model."""
+"""The conditions that validators check before they accept a job."""
 
-from __future__ import annotations
-
-import numpy as np
 import pytest
+from hypothesis import given
+from hypothesis import strategies as st
 
 from hydra_node.training.config import deterrence
-from tests.support.paths import ROOT
+from hydra_node.training.config.deterrence import InsufficientDeterrenceError
+from tests.support.training.digits import digits_spec
 
-PAGE = ROOT / "docs/explanation/threat-model.md"
-
-
-def test_threat_model_table_matches_formulas() -> None:
-    for rate in (0.01, 0.02, 0.04, 0.1, 0.3):
-        penalty = (1 - rate) / rate
-        caught = deterrence.contributions_until_caught(rate)
-        rounds = deterrence.rounds_until_caught(rate, false_per_round=10)
-        assert f"| {rate:g} | {penalty:.2g} | {caught} | {rounds} |" in PAGE.read_text()
-        assert deterrence.required_rate(1, penalty) == pytest.approx(rate)
+HYDRA = 10**18
+RATE = HYDRA // 100  # one HYDRA for a step of 100 samples
 
 
-@pytest.mark.parametrize("false_per_round", [1, 3, 10])
-def test_expected_profit_bounds_any_cheating_frequency(false_per_round: int) -> None:
-    rate, penalty, rng = 0.1, 9.0, np.random.default_rng(1)
-    undrawn_rounds = rng.geometric(1 - (1 - rate) ** false_per_round, 20_000) - 1
-    profit = undrawn_rounds.mean() * false_per_round - penalty
-    assert profit <= deterrence.expected_profit(1, penalty, rate) + 0.3
-    assert deterrence.expected_profit(1, penalty, rate) == pytest.approx(0)
+@pytest.mark.parametrize(
+    ("fields", "stake", "complaint"),
+    [
+        ({"segment_steps": 30, "audit_rate": 1.0}, 80, "can spoil"),
+        ({"segment_steps": 30, "audit_rate": 0.0}, 80, "can spoil"),
+        ({"segment_steps": 30, "audit_rate": 1.0, "steps": 45}, 60, "can spoil"),
+        ({"segment_steps": 1, "audit_rate": 0.3, "global_batch": 900}, 40, "cheating is profitable"),
+    ],
+)
+def test_the_smallest_sufficient_stake_is_accepted_and_named(fields: dict, stake: int, complaint: str) -> None:
+    spec = digits_spec(**{"global_batch": 100, **fields})
+    deterrence.check(spec, RATE, stake * HYDRA)
+    with pytest.raises(InsufficientDeterrenceError, match=f"(?s){complaint}.*at least {stake} HYDRA"):
+        deterrence.check(spec, RATE, stake * HYDRA - 1)
 
 
-def test_rejects_terms_that_make_cheating_profitable() -> None:
-    deterrence.check(rate_per_sample=15, global_batch=128, penalty=100_000, audit_rate=0.02)  # as `job create` does
-    with pytest.raises(deterrence.InsufficientDeterrenceError, match="cheating is profitable"):
-        deterrence.check(rate_per_sample=2, global_batch=128, penalty=2000, audit_rate=0.04)
-    deterrence.check(rate_per_sample=2, global_batch=128, penalty=0, audit_rate=0.0)
+@given(rate=st.integers(1, 10**20), steps_covered=st.integers(3, 1000), rest=st.integers(0, 100))
+def test_the_defaults_pass_the_check(rate: int, steps_covered: int, rest: int) -> None:
+    step_pay = 100 * rate
+    stake = steps_covered * step_pay + rest
+    spec = digits_spec(
+        steps=10_000,
+        global_batch=100,
+        audit_rate=deterrence.lowest_audit_rate(step_pay, stake),
+        segment_steps=deterrence.longest_segment(step_pay, stake),
+    )
+    deterrence.check(spec, rate, stake)
+
+
+def test_the_guarantee_has_the_figures_of_the_job() -> None:
+    def sentence(audit_rate: float) -> str:
+        return deterrence.describe_guarantee(digits_spec(global_batch=100, audit_rate=audit_rate), RATE, 100 * HYDRA)
+
+    assert "replays 20%" in sentence(0.2)
+    assert "4.0 false steps, which pay 4 HYDRA" in sentence(0.2)
+    assert "loses 75 HYDRA" in sentence(0.2)
+    assert "no false update passes" in sentence(1)
+    assert "nothing is guaranteed" in sentence(0)
