@@ -14,6 +14,7 @@ import numpy as np
 
 from hydra_node.chain.wallet.signatures import recover_signer
 from hydra_node.errors import HydraError
+from hydra_node.exact.execution_trace import TRACE_SIZE
 from hydra_node.gateway.ledger import BrowserId
 from hydra_node.training.engine.compute import Gradient
 from hydra_node.training.engine.program import MicroBatch
@@ -21,7 +22,7 @@ from hydra_node.training.optim.optimizers import Vector
 
 MAX_HELLO_BYTES = 512
 _ASSIGNMENT = struct.Struct("<III")  # number, samples and parameter count; then the parameters and the micro-batch
-_RESULT = struct.Struct("<I65s3x")  # number and signature; then the gradient and the loss, in float32
+_RESULT = struct.Struct("<I65s3x")  # number and signature; then the gradient, trace and loss, in float32
 
 
 class InvalidMessageError(HydraError):
@@ -71,18 +72,19 @@ def assignment_message(number: int, batch: MicroBatch, parameters: Vector | None
 
 def result_bytes(parameters: int) -> int:
     """Return the size of a result for a model with this many trainable parameters."""
-    return _RESULT.size + 4 * (parameters + 1)
+    return _RESULT.size + 4 * (parameters + TRACE_SIZE + 1)
 
 
 def result_digest(result: Gradient) -> str:
-    """Return the SHA-256 of a gradient and its loss. A browser signs it, and the gateway compares it with its own."""
+    """Return the SHA-256 of a gradient, its trace and its loss. A browser signs it, and a check compares it."""
     digest = hashlib.sha256(result.vector.data)
+    digest.update(result.trace.data)
     digest.update(np.float32(result.loss).tobytes())
     return f"0x{digest.hexdigest()}"
 
 
 def read_result(data: bytes, text: str, signer: str, number: int, parameters: int) -> Gradient:
-    """Return the gradient and the loss in a result.
+    """Return the gradient, the loss and the trace in a result.
 
     Args:
         data: The message.
@@ -98,7 +100,7 @@ def read_result(data: bytes, text: str, signer: str, number: int, parameters: in
         raise InvalidMessageError(f"a result has {len(data)} bytes", expected=str(result_bytes(parameters)))
     answered, signature = _RESULT.unpack_from(data)
     values = np.frombuffer(data, np.float32, offset=_RESULT.size)
-    result = Gradient(values[:-1], float(values[-1]))
+    result = Gradient(values[:parameters], float(values[-1]), values[parameters:-1])
     signed = f"{text}:{number}:{result_digest(result)}"
     if answered != number or (recover_signer(signed.encode(), signature) or "").lower() != signer:
         raise InvalidMessageError("the result is not this browser's signed answer to its assignment")

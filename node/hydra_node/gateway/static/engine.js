@@ -6,6 +6,8 @@ import { sizeOf } from "./exact/view.js";
 import { createStore, delMany, get, keys, set } from "./vendor/idb-keyval.js";
 import { sha256 } from "./vendor/viem.js";
 
+const TRACE_SIZE = 8; // as in exact/execution_trace.py
+
 /**
  * Check this device's arithmetic, and then download a job's program or read it from the cache.
  *
@@ -30,15 +32,15 @@ export async function loadEngine(summary, base, onProgress = () => {}) {
 
   return {
     /**
-     * Return a micro-batch's flat gradient, followed by its loss.
+     * Return a micro-batch's flat gradient, followed by its execution trace and its loss.
      *
      * @param {Float32Array} parameters The flat trainable weights.
      * @param {Uint8Array} encoded The result of `protocol.encode_micro_batch`.
      */
     async gradient(parameters, encoded) {
       const { bucket, inputs } = decodeMicroBatch(await gunzip(encoded));
-      const result = new Float32Array(parameters.length + 1);
-      const totals = new Map([["loss", result.subarray(-1)]]);
+      const result = new Float32Array(parameters.length + TRACE_SIZE + 1);
+      const totals = new Map([["trace", result.subarray(parameters.length, -1)], ["loss", result.subarray(-1)]]);
       let start = 0;
       for (const [name, size] of contents.parameters) {
         inputs.set(`state/${name}`, parameters.subarray(start, start + size));

@@ -10,7 +10,7 @@ from hydra_node.collective.member import Member
 from hydra_node.errors import HydraError
 from hydra_node.testing.adversaries.members import PROTOCOL_ATTACKS
 from hydra_node.training.data.samples import Samples, SampleSource
-from hydra_node.training.engine.compute import FlatModel, Gradient
+from hydra_node.training.engine.compute import FlatModel, Gradient, empty_trace
 from hydra_node.training.engine.diloco import contribution, inner_batches
 from hydra_node.training.optim.optimizers import Vector
 
@@ -40,6 +40,11 @@ class StepInputs:
         return self.compute(self.parameters, self.samples)
 
 
+def _made_up(vector: Vector) -> Gradient:
+    """Pass off a vector as a gradient. Whoever has not computed it knows neither the loss nor the trace."""
+    return Gradient(vector, 0.0, empty_trace())
+
+
 def _scaled(factor: float) -> Callable[[StepInputs], Gradient]:
     def attack(inputs: StepInputs) -> Gradient:
         honest = inputs.honest()
@@ -50,7 +55,7 @@ def _scaled(factor: float) -> Callable[[StepInputs], Gradient]:
 
 def _random(inputs: StepInputs) -> Gradient:
     noise = np.random.default_rng(inputs.step).normal(size=len(inputs.parameters))
-    return Gradient((noise / np.linalg.norm(noise)).astype(np.float32), 0.0)
+    return _made_up((noise / np.linalg.norm(noise)).astype(np.float32))
 
 
 def _label_flip(inputs: StepInputs) -> Gradient:
@@ -71,7 +76,7 @@ def _skip_steps(inputs: StepInputs) -> Gradient:
     computed = len(inner_batches(model.program.spec, len(inputs.samples))) * 9 // 10
 
     def gradient(batch: Samples) -> Gradient:
-        return model.gradient(batch) if next(calls) < computed else Gradient(np.zeros_like(inputs.parameters), 0.0)
+        return model.gradient(batch) if next(calls) < computed else _made_up(np.zeros_like(inputs.parameters))
 
     return contribution(model, inputs.samples, inputs.step, gradient)
 
@@ -96,7 +101,7 @@ ATTACKS: dict[str, Callable[[StepInputs], Gradient]] = {
     "random": _random,
     "stale": lambda inputs: inputs.compute(inputs.stale_parameters, inputs.samples),
     "label-flip": _label_flip,
-    "lazy": lambda inputs: Gradient(inputs.average, 0.0),
+    "lazy": lambda inputs: _made_up(inputs.average),
     "partial-batch": _partial_batch,
     "skip-steps": _skip_steps,
     "low-precision": _low_precision,

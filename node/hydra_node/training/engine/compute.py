@@ -10,6 +10,7 @@ from blake3 import blake3
 from hydra_node.collective.tensor.vectors import raw
 from hydra_node.errors import HydraError
 from hydra_node.exact import execution, self_test
+from hydra_node.exact.execution_trace import TRACE_SIZE
 from hydra_node.exact.graph import Array
 from hydra_node.training.data.samples import Samples, SampleSource
 from hydra_node.training.engine.program import MicroBatch, Program
@@ -28,10 +29,22 @@ class GradientMismatchError(HydraError):
 
 
 class Gradient(NamedTuple):
-    """Flat float32 gradient, in the order of the trainable parameters, and loss, both averaged over the samples."""
+    """The result of a forward and backward pass.
+
+    Attributes:
+        vector: The flat float32 gradient, in the order of the trainable parameters, averaged over the samples.
+        loss: The mean loss.
+        trace: The execution trace, float32 (TRACE_SIZE,). It proves the work, so it is never sent to other trainers.
+    """
 
     vector: Vector
     loss: float
+    trace: Vector
+
+
+def empty_trace() -> Vector:
+    """Return the execution trace of no samples, in a new array."""
+    return np.zeros(TRACE_SIZE, np.float32)
 
 
 class Score(NamedTuple):
@@ -121,12 +134,13 @@ class FlatModel:
         vector = np.zeros(self.size, np.float32)
         totals = self.program.unflatten(vector, "gradient/")
         totals["loss"] = np.zeros((), np.float32)
+        totals["trace"] = empty_trace()
         for batch in batches:
             cancellation_check.get()()
             graph = self.program.graphs[batch.bucket].gradient
             self._executor.accumulate(graph, self.inputs(batch), totals)
             self.gradient_operations += graph.operations
-        return Gradient(vector, float(totals["loss"]))
+        return Gradient(vector, float(totals["loss"]), totals["trace"])
 
 
 def gradient(model: FlatModel, parameters: Vector, samples: Samples) -> Gradient:
@@ -139,12 +153,15 @@ def add_gradients(size: int, terms: Iterable[Gradient]) -> Gradient:
     """Add the results of `FlatModel.micro_gradient`, which must come in the order of `Program.micro_batches`."""
     vector = np.zeros(size, np.float32)
     loss = np.float32(0)
+    trace = empty_trace()
     with np.errstate(all="ignore"):
         for term in terms:
             vector += term.vector
             loss += np.float32(term.loss)
+            trace += term.trace
     canonicalize(vector)
-    return Gradient(vector, float(loss))
+    canonicalize(trace)
+    return Gradient(vector, float(loss), trace)
 
 
 def first_gradient(model: FlatModel, samples: SampleSource) -> str:

@@ -13,9 +13,9 @@ import numpy as np
 from hydra_node.training.config.spec import TrainingSpec
 from hydra_node.training.data.sampler import Indices, Sampler
 from hydra_node.training.data.samples import Samples, SampleSource
-from hydra_node.training.engine.compute import FlatModel, Gradient
+from hydra_node.training.engine.compute import FlatModel, Gradient, empty_trace
 from hydra_node.training.optim import optimizers
-from hydra_node.training.optim.optimizers import Optimizer, norm
+from hydra_node.training.optim.optimizers import Optimizer, canonicalize, norm
 
 TYPICAL_TRAINERS = 4
 
@@ -49,8 +49,9 @@ def contribution(
         gradient: Computes the gradient at the model's parameters. Defaults to `model.gradient`.
 
     Returns:
-        A float32 vector of shape (model.size,), and the mean loss. The vector is zero if any element would not be
-        finite: the all-reduce drops such contributions, so a program could otherwise have its trainers work unpaid.
+        A float32 vector of shape (model.size,), the mean loss, and the sum of all execution traces. The vector is
+        zero if any element would not be finite: the all-reduce drops such contributions, so a program could otherwise
+        have its trainers work unpaid.
     """
     gradient = gradient or model.gradient
     if model.program.spec.local and len(samples):
@@ -71,16 +72,20 @@ def _pseudo_gradient(
     inner = build_inner(model, first_step)
     initial = model.vector()
     loss = 0.0
+    trace = empty_trace()
     try:
         for index, batch in enumerate(inner_batches(spec, len(samples))):
             computed = gradient(samples.take(batch))
             inner.update(first_step + index, model.parameters, computed.vector)
             loss += computed.loss * len(batch) / len(samples)
+            with np.errstate(all="ignore"):
+                trace += computed.trace
         with np.errstate(all="ignore"):
             change = initial - model.parameters
     finally:
         model.load(initial)
-    return Gradient(change, loss)
+    canonicalize(trace)
+    return Gradient(change, loss, trace)
 
 
 def build_inner(model: FlatModel, first_step: int) -> Optimizer:

@@ -16,6 +16,7 @@ from pydantic import ValidationError
 
 from hydra_node.datasets.columns import Column, Row
 from hydra_node.errors import HydraError, first_validation_error
+from hydra_node.exact.execution_trace import TRACE_SIZE, with_trace
 from hydra_node.exact.graph import Array, DType, Graph, InvalidGraphError, TensorType
 from hydra_node.training.config.spec import MuonSpec, TrainingSpec
 from hydra_node.training.data.feeds import Feed, collate
@@ -63,6 +64,7 @@ class Graphs(NamedTuple):
 
     Attributes:
         gradient: Computes "gradient/<name>" for each parameter, and the weighted sum "loss" of shape ().
+            `write_program` adds the execution trace, "trace".
         evaluation: Computes "loss", and optionally "correct" and "targets", each of shape (micro_batch,).
     """
 
@@ -293,7 +295,7 @@ def write_program(
         raise _manifest_error(error) from None
     (folder / MANIFEST_FILE).write_bytes(manifest.model_dump_json().encode())
     for bucket, pair in graphs.items():
-        (folder / gradient_file(bucket)).write_bytes(pair.gradient.to_bytes())
+        (folder / gradient_file(bucket)).write_bytes(with_trace(pair.gradient).to_bytes())
         (folder / evaluation_file(bucket)).write_bytes(pair.evaluation.to_bytes())
     return Counts(_write_tensors(folder, TRAINABLE_PREFIX, trainable), _write_tensors(folder, FROZEN_PREFIX, frozen))
 
@@ -403,6 +405,7 @@ def _check_inputs(graph: Graph, supplied: Mapping[str, TensorType], frozen_types
 def _check_outputs(manifest: Manifest, graphs: Graphs) -> None:
     expected = {f"gradient/{parameter.name}": parameter.shape for parameter in manifest.parameters}
     expected["loss"] = ()
+    expected["trace"] = (TRACE_SIZE,)
     outputs = graphs.gradient.output_types
     if outputs.keys() != expected.keys():
         name = min(outputs.keys() ^ expected.keys())

@@ -348,7 +348,7 @@ class TrainingWorkload:
             computed = contribution(self._model, samples, step, partial(options.remote, step, self._model))
         else:
             computed = contribution(self._model, samples, step)
-        return Gradient(quantize(computed.vector, self._format.codec, rounding_key(step, ranges)), computed.loss)
+        return computed._replace(vector=quantize(computed.vector, self._format.codec, rounding_key(step, ranges)))
 
     def _require_open(self) -> None:
         if self._closed:

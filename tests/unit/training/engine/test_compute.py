@@ -81,7 +81,7 @@ def test_threads_the_reference_and_separate_micro_batches_give_the_same_bits() -
         reference.gradient(samples),
         add_gradients(model.size, map(model.micro_gradient, program.micro_batches(samples))),
     ]
-    assert len({(result.vector.tobytes(), result.loss) for result in results}) == 1
+    assert len({(result.vector.tobytes(), result.loss, result.trace.tobytes()) for result in results}) == 1
 
 
 def test_first_gradient_notices_one_wrong_bit_but_not_the_schedule() -> None:
