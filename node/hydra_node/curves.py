@@ -1,11 +1,10 @@
-"""Learning curves from the metrics that trainers report. No audit checks them, and they affect no payment.
+"""Learning curves: the losses that trainers sign with their contributions, and the committee's evaluations.
 
 Values are integers in millionths, so that all validators compute identical curves.
 """
 
 import math
-from collections.abc import Iterable, Mapping
-from statistics import median_high, median_low
+from collections.abc import Mapping, Sequence
 from typing import Annotated, Self
 
 from msgspec import Meta, Struct
@@ -30,10 +29,11 @@ class Evaluation(Struct, frozen=True, array_like=True):
         return cls(step, to_fixed(loss), to_fixed(accuracy, SCALE))
 
 
-class StepMetrics(Struct, frozen=True, array_like=True):
-    """The loss of a trainer's local batch in one step, and its latest evaluation."""
+class StepMetrics(Struct, frozen=True):
+    """The mean `loss` of the samples of the zero-based `step`, and the `evaluation` that followed it, if any."""
 
-    loss: _Value | None = None
+    step: int
+    loss: int | None
     evaluation: Evaluation | None = None
 
 
@@ -55,30 +55,18 @@ class Curves(Struct, frozen=True):
     validation_loss: _Series = ()
     validation_accuracy: _Series = ()
 
-    def extend(self, reports: Iterable[tuple[str, int, StepMetrics]], steps: int) -> "Curves":
-        """Append the median over trainers of each later step.
+    def extend(self, metrics: Sequence[StepMetrics], steps: int) -> "Curves":
+        """Append later steps, in ascending order.
 
         Args:
-            reports: Each trainer's name, a zero-based step and its metrics. A trainer counts once per step.
+            metrics: One for each step.
             steps: The job's total, which is divided into `MAX_POINTS` intervals of one point each.
         """
-        by_step = dict[int, dict[str, StepMetrics]]()
-        for trainer, step, metrics in reports:
-            if 0 <= step < steps:
-                by_step.setdefault(step + 1, {}).setdefault(trainer, metrics)
-        loss, validation_loss, accuracy = (dict[int, list[int | None]]() for _ in range(3))
-        for done, votes in sorted(by_step.items()):
-            loss[done] = [each.loss for each in votes.values()]
-            # All of a step's trainers vote on where the point lies too, or one could add points of its own.
-            latest = [found for each in votes.values() if (found := each.evaluation) and 0 < found.step <= done]
-            if 2 * len(latest) >= len(votes):
-                at = median_low(each.step for each in latest)
-                validation_loss.setdefault(at, [each.loss for each in latest])
-                accuracy.setdefault(at, [each.accuracy for each in latest])
+        evaluations = [each.evaluation for each in metrics if each.evaluation is not None]
         return Curves(
-            _append(self.loss, loss, steps),
-            _append(self.validation_loss, validation_loss, steps),
-            _append(self.validation_accuracy, accuracy, steps),
+            _append(self.loss, {each.step + 1: each.loss for each in metrics}, steps),
+            _append(self.validation_loss, {each.step: each.loss for each in evaluations}, steps),
+            _append(self.validation_accuracy, {each.step: each.accuracy for each in evaluations}, steps),
         )
 
 
@@ -87,14 +75,18 @@ def to_fixed(value: float | None, limit: int = _MAX_VALUE) -> int | None:
     return round(min(max(0.0, value * SCALE), limit)) if value is not None and math.isfinite(value) else None
 
 
-def _append(series: tuple[Point, ...], values: Mapping[int, list[int | None]], steps: int) -> tuple[Point, ...]:
+def _append(series: tuple[Point, ...], values: Mapping[int, int | None], steps: int) -> tuple[Point, ...]:
+    def interval(step: int) -> int:
+        return (step - 1) * MAX_POINTS // steps
+
     points = list(series)
-    for step in sorted(step for step in values if not series or step > series[-1].step):
-        if not (known := [value for value in values[step] if value is not None]):
+    for step, value in values.items():
+        if value is None:
             continue
-        total, count = (median_low(known) + median_high(known)) // 2, 1
-        if points and (points[-1].step - 1) * MAX_POINTS // steps == (step - 1) * MAX_POINTS // steps:
+        total, count = value, 1
+        if points and interval(points[-1].step) == interval(step):
             last = points.pop()
-            total, count = total + last.value * last.count, count + last.count
+            total += last.value * last.count
+            count += last.count
         points.append(Point(step, (total + count // 2) // count, count))
     return tuple(points[:MAX_POINTS])

@@ -2,11 +2,10 @@
 
 import contextlib
 from collections.abc import Iterator
-from typing import Annotated, Any
+from typing import Any
 
 import msgspec
 
-from hydra_node.chain.amounts import format_hydra
 from hydra_node.chain.bindings.events import ResultProposed, RoundSettled
 from hydra_node.chain.bindings.structs import Result
 from hydra_node.chain.contracts.lifecycle import RETENTION_DAYS, retained_until
@@ -19,8 +18,6 @@ from hydra_node.storage.errors import ContentNotFoundError, InvalidCidError, Mal
 from hydra_node.storage.ipld.cid import Cid
 from hydra_node.storage.kubo.client import IpfsClient
 
-MAX_CARRYOVER_BYTES = 1 << 29
-
 
 class InvalidSettlementError(HydraError):
     """A result's document is malformed or contradicts the result."""
@@ -31,85 +28,42 @@ class ResultUnavailableError(ContentNotFoundError):
 
 
 class TrainerStatement(msgspec.Struct, frozen=True):
-    """A trainer's cumulative entry in a settlement.
-
-    `unpaid` counts samples by a key of `REASONS`, `verdicts` contributions, and `left_out` the steps in which each
-    leader excluded its work. Its first `posts` posts have been processed, and the first `confirmed` need no
-    attestation. `for_browsers` is the wei of a gateway's pay that went to its browsers or is withheld for them.
-    """
+    """A trainer's `samples` in certified records so far, all of which are paid, and its `offence`, if any."""
 
     account: str
     peer: str = ""
     samples: int = 0
-    samples_paid: int = 0
-    unpaid: dict[str, int] = {}
     offence: str = ""
-    posts: int = 0
-    confirmed: int = 0
-    verdicts: dict[str, int] = {}
-    left_out: dict[str, int] = {}
-    for_browsers: Annotated[str, msgspec.Meta(pattern=r"^[0-9]{0,78}\Z")] = ""
 
     def summary(self) -> dict[str, Any]:
         """Return the fields for JSON output."""
-        return {name: getattr(self, name) for name in ("account", "samples", "samples_paid", "unpaid", "offence")}
+        return {"account": self.account, "samples": self.samples, "offence": self.offence}
 
-    def explain(self, *, last: bool) -> str:
-        """Say what was paid, why the rest was not, and what to do about it."""
-        parts = [f"{self.samples_paid} of {self.samples} samples paid"]
-        if self.for_browsers:
-            parts.append(
-                f"{format_hydra(int(self.for_browsers))} of that {'went to' if last else 'is for'} its browsers"
-            )
-        if self.offence:
-            parts.append(f"banned and slashed: {self.offence}")
-        for key, (reason, remedy) in REASONS.items():
-            if count := self.unpaid.get(key):
-                parts.append(f"{count} {'forfeited' if last else 'not paid yet'}: {reason} ({remedy})")
-        return "; ".join(parts)
-
-
-_STAY_ONLINE = "no stake is at risk; keep the trainer running with the same data directory until a job is settled"
-REASONS = {
-    "pending": ("their pay period is still open", "no action is needed"),
-    "unposted": ("they were not posted on chain", _STAY_ONLINE),
-    "missing": ("validators could not fetch the evidence", _STAY_ONLINE),
-    "unverified": ("the step's record lacks a valid signature for them", "no stake is at risk"),
-    "misled": ("work in their pay period began from a wrong state", "no stake is lost; a peer may have sent it"),
-    "forwarded": ("their pay period includes a false result of a browser", "no stake is lost; raise --check-rate"),
-    "vetoed": ("jurors found a false gradient in an unfinished audit", "no stake is lost; run: hydra-node doctor"),
-    "banned": ("a ban voids unsettled work", "to check or appeal, see: hydra-validator verify --help"),
-    "uncleared": ("validators could not confirm posted steps that the swarm abandoned", _STAY_ONLINE),
-    "voided": ("a rollback voided them", "no stake is lost; a convicted trainer's stake, if any, compensates for them"),
-}
-
-
-class _Retention(msgspec.Struct):
-    retained: list[tuple[str, str]]
+    def explain(self) -> str:
+        """Say what was paid, and why stake was lost."""
+        paid = f"{self.samples:,} certified samples paid"
+        return f"{paid}; slashed: it {self.offence}" if self.offence else paid
 
 
 class SettlementDocument(msgspec.Struct, frozen=True):
-    """The evidence document of a training round.
+    """The evidence document of a training round. Everything in it is cumulative.
 
     Attributes:
         leaves: The leaves of the rewards tree.
-        steps: The number of verified steps.
-        checkpoint: CID of the training state after them; empty at step 0 and in the last result.
-        carryover: CID of the auditors' state; empty in the last result.
-        model: CID of the parameters, once all steps are verified or the job ends.
-        ejected: Lowercase wallets that may take no further part, but are not slashed for that.
-        rollback: The reason for a rollback.
-        curves: The metrics that trainers reported for the verified steps. The values are not audited.
+        trainers: Everyone who has certified samples or an offence.
+        steps: The number of steps that are paid.
+        segments: The number of certificates that cover them.
+        model: CID of the parameters after them. Only a closing round names it.
+        false_steps: The steps among them that an accusation has proved false. The model includes their updates.
+        curves: The losses that trainers signed, and the committee's evaluations.
     """
 
     leaves: list[Any]
     trainers: tuple[TrainerStatement, ...] = ()
     steps: int = 0
-    checkpoint: str = ""
-    carryover: str = ""
+    segments: int = 0
     model: str = ""
-    ejected: tuple[str, ...] = ()
-    rollback: str = ""
+    false_steps: tuple[int, ...] = ()
     curves: Curves = Curves()
 
     def statement(self, account: str) -> TrainerStatement:
@@ -122,16 +76,6 @@ class SettlementDocument(msgspec.Struct, frozen=True):
     def tree(self, settled: RoundSettled | ResultProposed) -> RewardTree:
         """Return the reward tree. Raises InvalidRewardsError unless it has the settled root."""
         return RewardTree.from_document(settled.job_id, {"leaves": self.leaves}, settled.result.root)
-
-    def retained(self, ipfs: IpfsClient) -> set[str]:
-        """Return the CIDs of processed files that later rounds may need. Blocking; raises StorageError."""
-        if not self.carryover:
-            return set()
-        try:
-            carried = msgspec.msgpack.decode(ipfs.cat(Cid.parse(self.carryover), MAX_CARRYOVER_BYTES), type=_Retention)
-        except (msgspec.DecodeError, RecursionError) as error:
-            raise InvalidSettlementError(f"invalid carryover {self.carryover}: {error}") from error
-        return {cid for _, cid in carried.retained}
 
 
 def settled_rounds(history: EventStore, job_id: int) -> list[RoundSettled]:

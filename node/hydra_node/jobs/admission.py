@@ -1,9 +1,11 @@
 """Admission control: a trainer needs a mutual on-chain binding of peer key and wallet, and must not be banned."""
 
-from collections.abc import Collection, Iterable
-from dataclasses import dataclass
+from collections.abc import Collection, Iterable, Mapping
+from dataclasses import dataclass, field
+from functools import lru_cache
 
 from hydra_node.chain.bindings import events
+from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.events.base import Event, JobEvent
 from hydra_node.p2p.identity import Identity, PeerId, peer_id_of, verify
 
@@ -20,6 +22,7 @@ def sign_binding(identity: Identity, chain_id: int, registry: str, wallet: str) 
     return identity.sign(binding_message(chain_id, registry, wallet), domain=_DOMAIN)
 
 
+@lru_cache(maxsize=4096)  # agents read the same bindings at every poll
 def verify_binding(peer_key: bytes, signature: bytes, chain_id: int, registry: str, wallet: str) -> bool:
     """Return whether `peer_key` (raw Ed25519, 32 bytes) signed a binding to `wallet`."""
     message = binding_message(chain_id, registry, wallet)
@@ -36,59 +39,86 @@ def bound_peers(bindings: Iterable[events.PeerBound], chain_id: int, registry: s
 
 
 @dataclass(frozen=True, slots=True)
-class Roster:
-    """A job's trainers and banned trainers, each mapping peer IDs to payout wallets.
+class Enrollment:
+    """Everyone who has joined a job, whether or not they may still work.
 
-    `inactive` holds the wallets among `trainers` that have left or that a pending result accuses. Their past work
-    counts, but they get no more.
+    Attributes:
+        wallets: The wallet of each trainer's peer, in the order in which they joined.
+        joined_in: The attempt during which each wallet joined; 0 before the first.
+        left_at: The chain time at which a wallet left.
+        barred: The wallets that the committee has expelled or that a round has slashed.
     """
 
-    trainers: dict[PeerId, str]
-    banned: dict[PeerId, str]
-    inactive: frozenset[str] = frozenset()
+    wallets: Mapping[str, str] = field(default_factory=dict)
+    joined_in: Mapping[str, int] = field(default_factory=dict)
+    left_at: Mapping[str, int] = field(default_factory=dict)
+    barred: frozenset[str] = frozenset()
 
-    def active(self, ejected: Collection[str] = ()) -> dict[PeerId, str]:
-        """Return the trainers that may work, given the wallets that the latest settlement `ejected`."""
-        excluded = {wallet.lower() for wallet in (*self.inactive, *ejected)}
-        return {peer: wallet for peer, wallet in self.trainers.items() if wallet.lower() not in excluded}
+    def active(self) -> dict[str, str]:
+        """Return the part of `wallets` that may work."""
+        inactive = self.barred.union(self.left_at)
+        return {peer: wallet for peer, wallet in self.wallets.items() if wallet not in inactive}
+
+    def liable(self, now: int, window: int) -> set[str]:
+        """Return the peers whose stake an accusation at the chain time `now` would still reach.
+
+        A trainer that leaves stays liable for the job's `window`, so its last steps can be certified.
+        """
+        gone = {wallet for wallet, time in self.left_at.items() if now >= time + window}
+        return {peer for peer, wallet in self.wallets.items() if wallet not in gone and wallet not in self.barred}
+
+    def peers(self, wallets: Collection[str]) -> frozenset[str]:
+        """Return the peers of some of the trainers."""
+        return frozenset(peer for peer, wallet in self.wallets.items() if wallet in wallets)
 
 
-def roster(history: Iterable[Event], job_id: int, chain_id: int, registry: str) -> Roster:
-    """Build a job's roster from events in chain order.
+def enrollment(history: Iterable[Event], job_id: int, chain_id: int, registry: str) -> Enrollment:
+    """Build a job's enrollment from events in chain order.
 
     The contract cannot verify Ed25519 signatures, so anyone can claim any key. A trainer is admitted only if its
     wallet has a valid binding to the key it joined with.
     """
-    bound: set[tuple[str, bytes]] = set()
-    joined: dict[PeerId, str] = {}
-    banned: set[str] = set()
-    left: set[str] = set()
-    accused: Collection[int] = ()
-    began = False
+    bindings: dict[tuple[str, bytes], list[bytes]] = {}
+    wallets: dict[str, str] = {}
+    joined_in: dict[str, int] = {}
+    left_at: dict[str, int] = {}
+    barred: set[str] = set()
+    attempt = 0
     for event in history:
         if isinstance(event, JobEvent) and event.job_id != job_id:
             continue
         match event:
-            case events.PeerBound() if verify_binding(
-                event.peer_key, event.signature, chain_id, registry, event.wallet
-            ):
-                bound.add((event.wallet, event.peer_key))
-            case events.TrainerJoined() if (event.trainer, event.peer_key) in bound:
-                joined.setdefault(peer_id_of(event.peer_key), event.trainer)
-            case events.ViewRecorded():
-                began = True
-            case events.TrainerLeft() if began:
-                left.add(event.trainer)
-            case events.TrainerLeft():  # the wallet may join again, with any key
-                joined = {peer: wallet for peer, wallet in joined.items() if wallet != event.trainer}
+            case events.PeerBound():
+                bindings.setdefault((event.wallet, event.peer_key), []).append(event.signature)
+            case events.TrainerJoined():
+                signatures = bindings.get((event.trainer, event.peer_key), ())
+                if any(verify_binding(event.peer_key, each, chain_id, registry, event.trainer) for each in signatures):
+                    wallets.setdefault(peer_id_of(event.peer_key), event.trainer)
+                    joined_in[event.trainer] = attempt
+            case events.Restarted():
+                attempt = event.number
+                barred.update(event.attempt.expelled)
+            case events.TrainerLeft() if attempt:
+                left_at[event.trainer] = event.timestamp
+            case events.TrainerLeft():  # before the work begins, the wallet may join again, with any key
+                wallets = {peer: wallet for peer, wallet in wallets.items() if wallet != event.trainer}
             case events.TrainerBanned():
-                banned.add(event.trainer)
-            case events.ResultProposed():
-                accused = event.result.penalties
-            case events.RoundSettled() | events.RoundFailed():
-                accused = ()
-    return Roster(
-        {peer: wallet for peer, wallet in joined.items() if wallet not in banned},
-        {peer: wallet for peer, wallet in joined.items() if wallet in banned},
-        frozenset(wallet for wallet in joined.values() if wallet in left or int(wallet, 16) in accused),
-    )
+                barred.add(event.trainer)
+    return Enrollment(wallets, joined_in, left_at, frozenset(barred))
+
+
+def enrollment_of(client: ChainClient, job_id: int, before: Event | None = None) -> Enrollment:
+    """Return a job's enrollment as of the last refresh of the client's history, or just `before` one of its events."""
+    history = client.history.all()
+    if before is not None:
+        history = [event for event in history if event.position() < before.position()]
+    return enrollment(history, job_id, client.deployment.chain_id, client.training.address)
+
+
+def committee_peers(client: ChainClient, job_id: int) -> dict[str, PeerId]:
+    """Return the peer of each member of a job's committee that has bound one, by wallet."""
+    history = client.history
+    draw = len(history.find(events.DrawRequested, job_id=job_id))
+    members = {event.validator for event in history.find(events.Accepted, job_id=job_id, draw=draw)}
+    bindings = [event for event in history.find(events.PeerBound) if event.wallet in members]
+    return bound_peers(bindings, client.deployment.chain_id, client.training.address)

@@ -1,7 +1,6 @@
 """Keep a node within its disk quota, which covers the block store and the trainer's files."""
 
 import contextlib
-import json
 import re
 import shutil
 from collections.abc import Callable
@@ -11,7 +10,6 @@ from hydra_node.jobs.planning.estimate import InsufficientDiskError
 from hydra_node.storage.blockstore import tags
 from hydra_node.storage.blockstore.store import BlockStore
 from hydra_node.storage.errors import NotPinnedError
-from hydra_node.storage.ipld.cid import Cid
 
 GRACE_SECONDS = 600.0  # for blocks that another download has not pinned yet
 _INPUT_TAG = re.compile("training/([0-9]+)/")
@@ -50,9 +48,7 @@ def require_quota(store: BlockStore, needed: int) -> None:
 def discard_job(store: BlockStore, training: Path, job_id: int) -> None:
     """Delete all that a trainer keeps for a job, except its metrics. Blocking, and safe to repeat after a crash."""
     folder = training / f"job-{job_id}"
-    for index in folder.rglob("checkpoints.json"):
-        store.discard(*map(Cid.parse, json.loads(index.read_bytes()).values()))
-    tags.discard(store, lambda name: name.startswith((f"journal/{job_id}/", f"training/{job_id}/")))
+    tags.discard(store, lambda name: name.startswith(f"training/{job_id}/"))
     for path in folder.glob("*"):
         if path.is_dir():
             shutil.rmtree(path)

@@ -135,9 +135,10 @@ def open_samples(ipfs: IpfsClient, program: Program) -> SampleSource:
     return samples
 
 
-def swarm_id(chain_id: int, registry: str, job_id: int, rollbacks: int = 0) -> bytes:
-    """Return the 32-byte swarm ID that domain-separates the records and signatures of one log of a job."""
-    return hashlib.sha256(f"hydra-swarm:{chain_id}:{registry.lower()}:{job_id}:{rollbacks}".encode()).digest()
+def swarm_id(client: ChainClient, job_id: int, attempt: int) -> bytes:
+    """Return the 32-byte ID of an attempt's swarm. Every signature covers it, so none is valid in another attempt."""
+    name = f"hydra-swarm:{client.deployment.chain_id}:{client.training.address.lower()}:{job_id}:{attempt}"
+    return hashlib.sha256(name.encode()).digest()
 
 
 def load_spec(
@@ -156,8 +157,8 @@ def load_spec(
     pin(ipfs, cid, MAX_SPEC_DAG_BYTES, tag, "spec")
     if (spec.steps, spec.segment_steps, spec.min_trainers) != (terms.steps, terms.segment_steps, terms.min_trainers):
         raise InvalidJobError(
-            f"job {job_id}: the spec has {spec.steps} steps in rounds of {spec.segment_steps}"
+            f"job {job_id}: the spec has {spec.steps} steps in segments of {spec.segment_steps}"
             f" for {spec.min_trainers} or more trainers",
-            expected=f"the terms on chain: {terms.steps} in rounds of {terms.segment_steps} for {terms.min_trainers}",
+            expected=f"the terms: {terms.steps} in segments of {terms.segment_steps} for {terms.min_trainers}",
         )
     return spec, terms

@@ -1,7 +1,5 @@
 """On-chain trainer registration: stake, bind the peer key to the wallet and join a job. All calls block."""
 
-from functools import partial
-
 from hydra_node.chain.amounts import format_hydra
 from hydra_node.chain.bindings import events
 from hydra_node.chain.bindings.structs import Job
@@ -14,10 +12,10 @@ from hydra_node.chain.rpc.clock import chain_time
 from hydra_node.collective.options import MAX_FIRST_VIEW
 from hydra_node.errors import HydraError
 from hydra_node.jobs.admission import sign_binding
-from hydra_node.jobs.rulings import arbiter_state
+from hydra_node.jobs.head import head_of
 from hydra_node.p2p.identity import Identity
 
-POST_MARGIN_SECONDS = 60
+CERTIFY_MARGIN_SECONDS = 60
 
 
 class RegistrationError(HydraError):
@@ -63,8 +61,8 @@ def has_joined(client: ChainClient, job_id: int) -> bool:
 
 
 def seconds_left(job: Job, now: int) -> int:
-    """Return how long training may continue, leaving time to post before the end of work."""
-    margin = min(job.duration // 10, POST_MARGIN_SECONDS + job.window // 10)
+    """Return how long training may continue, leaving time for a certificate before the end of work."""
+    margin = min(job.duration // 10, CERTIFY_MARGIN_SECONDS + job.window // 10)
     return 0 if job.ended_at or job.cancelled_at else max(0, job.work_end - margin - now)
 
 
@@ -97,7 +95,7 @@ def require_feasible(client: ChainClient, job_id: int, samples: int) -> None:
 
 
 def require_worthwhile(client: ChainClient, job_id: int, batch: int, samples_per_s: float, min_pay: int) -> None:
-    """Raise RegistrationError unless this machine earns `min_pay` wei per hour and has time for a round of steps."""
+    """Raise RegistrationError unless this machine earns `min_pay` wei per hour and has time for a segment."""
     terms, remedy = client.training.terms(job_id), f"to join it anyway, pass --job {job_id}"
     if (pay := int(3600 * samples_per_s * terms.rate_per_sample)) < min_pay:
         raise RegistrationError(
@@ -107,7 +105,7 @@ def require_worthwhile(client: ChainClient, job_id: int, batch: int, samples_per
         )
     needed = min(terms.steps, terms.segment_steps) * batch / terms.min_trainers / samples_per_s
     if (left := seconds_left(client.escrow.job(job_id), chain_time(client.rpc))) < needed:
-        raise RegistrationError(f"it ends in {left} s", expected=f"{needed:.0f} s for a round of steps", remedy=remedy)
+        raise RegistrationError(f"it ends in {left} s", expected=f"{needed:.0f} s for a segment", remedy=remedy)
 
 
 def join(client: ChainClient, identity: Identity, job_id: int) -> bool:
@@ -143,23 +141,21 @@ def leave(client: ChainClient, job_id: int) -> None:
         client.training.leave(job_id)
 
 
-def release_ended(client: ChainClient) -> int:
-    """Recover this wallet's stake and takeover bonds from jobs that have ended or that it has left.
-
-    The jobs follow from the cached history. Returns the sum of the bonds, in wei.
-    """
-    history, me, bonds = client.history, client.address, 0
+def release_ended(client: ChainClient) -> None:
+    """Recover this wallet's stake from jobs that have ended or that it has left, and its judged accusations' bonds."""
+    history, me = client.history, client.address
     for job_id in {event.job_id for event in history.find(events.TrainerJoined, trainer=me)}:
-        find, ended = partial(history.find, job_id=job_id), job_state(history, job_id).ended_at
-        if ended and find(events.TakeoverProposed, proposer=me) and client.arbiter.takeover(job_id).proposer == me:
-            client.arbiter.complete_takeover(job_id)
-            bonds += client.arbiter.bond()
-        allocated = len(find(events.TrainerJoined, trainer=me)) > len(
-            find(events.Released, role=Role.TRAINER, operator=me)
-        )
-        if allocated and (ended or find(events.TrainerLeft, trainer=me)) and client.training.is_releasable(job_id, me):
+        is_over = job_state(history, job_id).ended_at or history.find(events.TrainerLeft, job_id=job_id, trainer=me)
+        if is_over and client.training.is_releasable(job_id, me):
             client.training.release(job_id, me)
-    return bonds
+    release_bonds(client)
+
+
+def release_bonds(client: ChainClient) -> None:
+    """Recover the bonds of this wallet's accusations that a final round has not dismissed."""
+    for accused in client.history.find(events.Accused, accuser=client.address):
+        if client.training.is_bond_releasable(accused.job_id, accused.number):
+            client.training.release_bond(accused.job_id, accused.number)
 
 
 def require_stake(client: ChainClient, job_id: int, planned: int = 0) -> None:
@@ -188,20 +184,16 @@ def open_jobs(client: ChainClient, identity: Identity) -> list[int]:
 
 
 def needs_trainers(client: ChainClient, job_id: int) -> bool:
-    """Return whether this wallet has joined a job, or the job has started and its swarm has not finished."""
-    history = client.history
-    if not job_state(history, job_id).started_at:
+    """Return whether this wallet has joined a job, or the job has started and has uncertified steps."""
+    if not job_state(client.history, job_id).started_at:
         return False
-    if has_joined(client, job_id):
-        return True
-    members = arbiter_state(history.all(), job_id).members
-    last = history.find(events.RecordPosted, job_id=job_id, last_step=client.training.terms(job_id).steps - 1)
-    return not any(post.trainer in members for post in last)
+    return has_joined(client, job_id) or _has_steps_left(client, job_id)
 
 
 def _is_in_progress(client: ChainClient, identity: Identity, job_id: int) -> bool:
-    """Return whether this peer has joined the job but not posted its last step."""
-    if client.training.trainer(job_id, client.address).peer_key != identity.public_key:
-        return False
-    last = client.training.terms(job_id).steps - 1
-    return not client.history.find(events.RecordPosted, job_id=job_id, trainer=client.address, last_step=last)
+    has_joined_here = client.training.trainer(job_id, client.address).peer_key == identity.public_key
+    return has_joined_here and _has_steps_left(client, job_id)
+
+
+def _has_steps_left(client: ChainClient, job_id: int) -> bool:
+    return head_of(client.history, job_id).step < client.training.terms(job_id).steps

@@ -15,6 +15,10 @@ class Event:
     log_index: int
     timestamp: int
 
+    def position(self) -> tuple[int, int, int]:
+        """Return the sort key that puts events in chain order."""
+        return self.block, self.tx_index, self.log_index
+
 
 @dataclass(frozen=True, slots=True)
 class JobEvent(Event):

@@ -1,7 +1,6 @@
 """Deterministic shuffling with random access."""
 
 import hashlib
-from typing import Self
 
 import numpy as np
 import numpy.typing as npt
@@ -39,11 +38,6 @@ class Sampler:
         self.size = size
         self._half = np.uint64(max(1, ((size - 1).bit_length() + 1) // 2))
         self._mask = np.uint64((1 << int(self._half)) - 1)
-
-    @classmethod
-    def after_rollbacks(cls, seed: int, size: int, rollbacks: int) -> Self:
-        """Return a job's order. Each rollback changes it, so that the public gradients of voided steps are useless."""
-        return cls((seed + rollbacks * 0x9E3779B97F4A7C15) % 2**63, size)
 
     def __getitem__(self, position: int) -> tuple[int, int]:
         """Return the (epoch, sample index) at `position`."""

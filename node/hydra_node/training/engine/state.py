@@ -18,6 +18,8 @@ from hydra_node.training.optim import optimizers
 from hydra_node.training.optim.optimizers import Optimizer, Vector, canonicalize
 
 _HEADER = "hydra"
+_MAX_VECTORS = 3  # the parameters and two optimizer slots
+_MAX_HEADER_BYTES = 16 << 20
 
 
 class InvalidStateError(HydraError):
@@ -38,6 +40,12 @@ class TrainState:
         """Return the initial state, given a newly built `model`."""
         optimizer = optimizers.build(spec, model.program.hidden_matrices(), model.threads)
         return cls(0, model.vector(), optimizer, SamplerState())
+
+    @classmethod
+    def initial(cls, program: Program, threads: int = 1) -> Self:
+        """Return the initial state, reading the weights from the program's files."""
+        optimizer = optimizers.build(program.spec, program.hidden_matrices(), threads)
+        return cls(0, program.read_parameters(), optimizer, SamplerState())
 
     def apply(self, gradient: Vector, sampler_state: SamplerState) -> None:
         """Take one optimizer step with the aggregated `gradient`."""
@@ -88,6 +96,11 @@ class TrainState:
 
     def _vectors(self) -> dict[str, Vector]:
         return {"parameters": self.parameters, **self.optimizer.slots}
+
+
+def max_state_bytes(spec: TrainingSpec) -> int:
+    """Return an upper bound on the size of a job's serialized state."""
+    return 4 * _MAX_VECTORS * spec.parameters + _MAX_HEADER_BYTES
 
 
 class _Header(msgspec.Struct):

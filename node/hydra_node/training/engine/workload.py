@@ -1,12 +1,10 @@
 """The collective's workload for a training spec: plan, compute and apply each step."""
 
 import asyncio
-import contextlib
-import logging
 import math
 import threading
 import time
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Mapping
 from concurrent.futures import CancelledError, ThreadPoolExecutor
 from dataclasses import dataclass
 from functools import partial
@@ -16,34 +14,26 @@ import numpy as np
 
 from hydra_node.batching.telemetry import Telemetry
 from hydra_node.collective.member import Member
-from hydra_node.collective.protocol import certificate as certificates
-from hydra_node.collective.protocol import record as records
-from hydra_node.collective.protocol.log import Entry
-from hydra_node.collective.protocol.record import Ranges, ViewRecord
+from hydra_node.collective.protocol.record import Ranges
 from hydra_node.collective.protocol.workload import CommittedStep, Contribution
 from hydra_node.collective.tensor.packing import quantize, rounding_key
-from hydra_node.collective.tensor.vectors import from_bytes
-from hydra_node.curves import Evaluation, StepMetrics, to_fixed
 from hydra_node.errors import HydraError
 from hydra_node.training.config.spec import vector_format
 from hydra_node.training.data.sampler import Sampler
 from hydra_node.training.data.sampler_state import InvalidPlanError, length
 from hydra_node.training.data.samples import Samples, SampleSource
-from hydra_node.training.engine.compute import FlatModel, Gradient, Score, cancellation_check
+from hydra_node.training.engine.attachments import attachment
+from hydra_node.training.engine.compute import FlatModel, Gradient, cancellation_check
 from hydra_node.training.engine.diloco import contribution, inner_batches, local_batch
-from hydra_node.training.engine.evaluate import EvalResult
 from hydra_node.training.engine.planner import Planner, SamplerPlanValidator
 from hydra_node.training.engine.profiler import build_model_within_memory
 from hydra_node.training.engine.program import Program
 from hydra_node.training.engine.state import InvalidStateError, TrainState
-from hydra_node.training.journal.journal import InvalidJournalError, Journal, JournalEntry, JournalView
 from hydra_node.training.optim.optimizers import Vector
 
-FREE_EVALUATION = 1 << 36  # operations, a few seconds, so that a trainer that has just joined can evaluate
 MAX_LOCAL_OVERHEAD = 0.9  # of the time that a contribution of local steps takes
 
 _T = TypeVar("_T")
-_log = logging.getLogger(__name__)
 
 
 class StepMismatchError(HydraError):
@@ -140,9 +130,13 @@ Observer = Callable[[StepReport], None]  # called for each committed step; must 
 class TrainingWorkload:
     """`Workload` that trains a program on `samples`. Use it as a context manager, since it owns a worker thread.
 
-    Gradient computation, optimizer steps and journal writes run in that thread to keep the event loop responsive.
-    `computed` counts the samples of its contributions, whether committed or not. The caller may set `evaluation`,
-    which is journaled with the following steps.
+    Gradients and optimizer steps run in that thread, to keep the event loop responsive.
+
+    Attributes:
+        training: The current state.
+        swarm: The ID of the swarm that it works for, which its execution hashes cover.
+        omitted: The samples that it has computed for steps that were committed without them.
+        on_applied: Called in the worker thread with each committed step and the state after it.
     """
 
     def __init__(
@@ -152,28 +146,24 @@ class TrainingWorkload:
         me: str,
         *,
         options: WorkerOptions | None = None,
-        journal: Journal | None = None,
         observer: Observer | None = None,
-        rollbacks: int = 0,
     ) -> None:
         self.spec = spec = program.spec
-        self.lineage: Callable[[], Sequence[Entry]] = tuple
         self._format = vector_format(spec)
         self._samples = samples
         self._me = me
         self._options = options or WorkerOptions()
-        self._journal = journal
-        self._journal_failed = self._closed = False
+        self._closed = False
         self._observer = observer
-        self._sampler = Sampler.after_rollbacks(spec.seed, len(samples), rollbacks)
+        self._sampler = Sampler(spec.seed, len(samples))
         self._planner = Planner(spec.shares, spec.global_batch)
         self._model = build_model_within_memory(
             program, self._options.device, self._options.memory_limit, threads=self._options.threads
         )
         self.training = TrainState.start(spec, self._model)
-        self.computed = 0
-        self.evaluation: Evaluation | None = None
-        self._evaluation_operations = 0
+        self.swarm = b""
+        self.omitted = 0
+        self.on_applied: Callable[[CommittedStep, TrainState], None] = lambda _committed, _state: None
         self._digest = b""
         self._losses: dict[int, float] = {}
         self._timings: dict[int, Timing] = {}
@@ -211,14 +201,13 @@ class TrainingWorkload:
         count = length(ranges)
         computed, timing = await self._in_thread(partial(self._compute_timed, ranges))
         if count:
-            await self._in_thread(lambda: self._save_contribution(step, computed.vector))
             await asyncio.sleep(self._options.pause_after(timing.cpu))
             if self._options.adversary is not None:
                 await asyncio.sleep(self._options.adversary.pause(step))
             self._losses, self._timings = {step: computed.loss}, {step: timing}
-            self.computed += count
         self._contributed_at = time.monotonic()
-        return Contribution(computed.vector, count, self._telemetry(count, self._contributed_at - started, timing))
+        telemetry = self._telemetry(count, self._contributed_at - started, timing)
+        return Contribution(computed.vector, count, telemetry, attachment(computed, self.swarm, step, self._me))
 
     def _telemetry(self, count: int, spent: float, timing: Timing) -> Telemetry:
         """Describe a contribution of `count` samples that took `spent` seconds, so that the leader can size the next.
@@ -239,57 +228,21 @@ class TrainingWorkload:
         return Telemetry(padded, spent - overhead, self._wait_seconds, self._apply_seconds + overhead)
 
     async def apply(self, committed: CommittedStep) -> bytes:
-        """Apply and journal a committed step, and return the new state digest."""
+        """Apply a committed step, and return the new state digest."""
         self._expect(committed.step)
         started = time.monotonic()
         self._digest = await self._in_thread(lambda: self._apply(committed))
         now = time.monotonic()
         self._apply_seconds = now - started
         self._wait_seconds = now - self._contributed_at
+        if committed.step in self._losses and self._me not in committed.record.contributors:
+            self.omitted += length(committed.record.ranges.get(self._me, ()))
         if self._observer is not None:
             self._observer(self._report(committed, now - self._applied_at))
         # Another member may plan the next step.
         self._planner.expected = {}
         self._applied_at = now
         return self._digest
-
-    async def snapshot(self) -> tuple[int, Vector]:
-        """Return the next step and a copy of the parameters. Safe to call during a step."""
-        return await self._in_thread(lambda: (self.training.step, self.training.parameters.copy()))
-
-    async def reserve_evaluation(self, samples: SampleSource) -> bool:
-        """Return whether to evaluate on `samples`, and if so, count their cost.
-
-        Evaluation is unpaid and the sponsor chooses its graphs, so the gradients so far limit its total cost.
-        """
-        program = self._model.program
-
-        def count() -> int:
-            batches = samples.batches(program.manifest.micro_batch)
-            buckets = (micro_batch.bucket for batch in batches for micro_batch in program.micro_batches(batch))
-            return sum(program.graphs[bucket].evaluation.operations for bucket in buckets)
-
-        total = self._evaluation_operations + await self._in_thread(count)
-        if total > FREE_EVALUATION + self._model.gradient_operations:
-            return False
-        self._evaluation_operations = total
-        return True
-
-    async def evaluate(self, parameters: Vector, samples: SampleSource) -> EvalResult:
-        """Evaluate `parameters` on the training model, one micro-batch at a time so that steps can run in between."""
-        batches = samples.batches(self._model.program.manifest.micro_batch)
-
-        def score_next() -> Score | None:
-            batch = next(batches, None)
-            if batch is None:
-                return None
-            self._model.load(parameters)
-            return self._model.score(batch)
-
-        scores = []
-        while score := await self._in_thread(score_next):
-            scores.append(score)
-        return EvalResult.of(scores)
 
     async def state(self) -> tuple[int, memoryview]:
         """Return the next step and the serialized state, without waiting for a running gradient computation."""
@@ -301,20 +254,24 @@ class TrainingWorkload:
         restored = await self._in_thread(lambda: TrainState.from_bytes(model.program, state, model.threads))
         if restored.step != step:
             raise InvalidStateError(f"received a state for step {restored.step}", expected=f"step {step}")
-        self.training = restored
-        self._digest = await self._in_thread(restored.digest)
-        return self._digest
+        return await self.resume(restored)
 
-    @contextlib.contextmanager
-    def frozen(self) -> Iterator[TrainState]:
-        """Hold off optimizer steps, but not gradient computations, while the state is read. Blocking."""
-        with self._state_lock:
-            yield self.training
+    async def resume(self, state: TrainState) -> bytes:
+        """Continue from `state`, which may precede the current one, and return its digest."""
+
+        def replace() -> bytes:
+            self.training = state
+            return state.digest()
+
+        self._losses, self._timings = {}, {}
+        # In the worker thread, because a step whose task was canceled may still be running there.
+        self._digest = await self._in_thread(replace)
+        return self._digest
 
     def _copy(self) -> tuple[int, memoryview]:
         # A step whose task was canceled may still be running.
-        with self.frozen() as state:
-            return state.step, state.to_bytes()
+        with self._state_lock:
+            return self.training.step, self.training.to_bytes()
 
     def _warm_up(self) -> None:
         """Load the kernels, then measure what a contribution costs apart from its micro-batches."""
@@ -354,73 +311,15 @@ class TrainingWorkload:
         if self._closed:
             raise CancelledError
 
-    def _save_contribution(self, step: int, vector: Vector) -> None:
-        """Keep a contribution, because the swarm may commit it after this trainer is killed or disconnected."""
-        if self._journal is not None:
-            self._digest = self._digest or self.training.digest()
-            with contextlib.suppress(OSError):  # `_write` reports a full disk
-                self._journal.unconfirmed.save(step, self._digest, self._format.pack(vector))
-
     def _apply(self, committed: CommittedStep) -> bytes:
         record, training = committed.record, self.training
-        before = self._digest or training.digest()
         sampler_state = training.sampler_state.after(record.ranges, record.contributors, self.spec.global_batch)
         with self._state_lock:
             training.apply(committed.vector, sampler_state)
         if self._options.adversary is not None:
             self._options.adversary.learn(committed.vector)
-        after = training.digest()
-        if self._journal is not None:
-            entry = JournalEntry(
-                step=record.step,
-                record=committed.record_bytes,
-                certificate=committed.certificate_bytes,
-                contribution=self._format.pack(from_bytes(committed.contribution)),
-                result=self._format.pack(committed.vector),
-                pre_digest=before,
-                post_digest=after,
-                metrics=StepMetrics(to_fixed(self._losses.get(record.step)), self.evaluation),
-            )
-            # A restarted trainer may replay a step that includes a contribution of its previous process.
-            complete = bool(committed.contribution) or self._me not in record.contributors
-            samples = length(record.ranges.get(self._me, ())) if committed.contribution else 0
-            self._write(self._journal, entry, samples, complete=complete)
-        return after
-
-    def _write(self, journal: Journal, entry: JournalEntry, samples: int, *, complete: bool) -> None:
-        """Append a step to the journal. Training continues if the write fails."""
-        try:
-            self._journal_views(journal)
-            journal.append(entry, samples)
-            if complete:
-                journal.unconfirmed.discard(entry.step)
-            self._journal_failed = False
-        except InvalidJournalError as error:
-            # A majority can fork the log. Exiting would leave this trainer's earlier evidence unavailable.
-            _log.warning("step %d is not posted and not paid: %s", entry.step, error)
-        except OSError as error:
-            if not self._journal_failed:
-                _log.warning(
-                    "cannot write the journal (%s): training continues, but steps from %d on are not posted "
-                    "and not paid until writes succeed again. Free up disk space",
-                    error,
-                    entry.step,
-                )
-            self._journal_failed = True
-            journal.mark_missed(entry.step)
-
-    def _journal_views(self, journal: Journal) -> None:
-        lineage = self.lineage()
-        if lineage:
-            journal.reset_if_restarted(records.encode(lineage[0].record))
-        for entry in lineage:
-            view = entry.record
-            if not isinstance(view, ViewRecord) or view.next.number <= journal.last_view:
-                continue
-            if view.takes_over:
-                journal.roll_back(view.step)
-            record, certificate = records.encode(view), certificates.encode(entry.certificate)
-            journal.append_view(JournalView(view.next.number, record, certificate))
+        self.on_applied(committed, training)
+        return training.digest()
 
     def _report(self, committed: CommittedStep, seconds: float) -> StepReport:
         record = committed.record
@@ -443,5 +342,5 @@ class TrainingWorkload:
             raise StepMismatchError(f"step {step} was requested out of order", expected=f"step {self.training.step}")
 
     async def _in_thread(self, work: Callable[[], _T]) -> _T:
-        # Shielded so that a canceled step still completes and the state and journal stay consistent.
+        # Shielded so that a canceled step still completes and the state stays consistent.
         return await asyncio.shield(asyncio.get_running_loop().run_in_executor(self._thread, work))

@@ -1,0 +1,112 @@
+"""Accusations: a file with one signed step and the state before it, named on chain against a bond."""
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+
+import msgspec
+
+from hydra_node.chain.bindings.events import Accused
+from hydra_node.chain.contracts.client import ChainClient
+from hydra_node.chain.enums import Role
+from hydra_node.collective.protocol import record as records
+from hydra_node.jobs.admission import enrollment_of
+from hydra_node.jobs.head import head_of
+from hydra_node.jobs.job import Job, swarm_id
+from hydra_node.jobs.replay import Offence, replay
+from hydra_node.jobs.segments import (
+    MAX_STEP_BYTES,
+    InvalidEvidenceError,
+    InvalidStepError,
+    SignedStep,
+    check_signed,
+    read_evidence,
+)
+from hydra_node.storage.blockstore import tags
+from hydra_node.storage.kubo.client import IpfsClient
+from hydra_node.training.config.spec import TrainingSpec
+from hydra_node.training.engine.compute import FlatModel
+from hydra_node.training.engine.state import InvalidStateError, TrainState, max_state_bytes
+
+_LENGTH_BYTES = 8
+
+
+@dataclass(frozen=True, slots=True)
+class Judgment:
+    """The outcome of an accusation. One without culprits is dismissed.
+
+    Attributes:
+        culprits: The offence of each convicted trainer, by wallet.
+        step: The number of the accused step.
+        record: The digest of its record, which may or may not be a certified one.
+    """
+
+    culprits: Mapping[str, Offence] = field(default_factory=dict)
+    step: int = 0
+    record: bytes = b""
+
+
+def evidence_limit(spec: TrainingSpec) -> int:
+    """Return the most bytes that an accusation's file may have."""
+    return _LENGTH_BYTES + MAX_STEP_BYTES + max_state_bytes(spec)
+
+
+def publish_evidence(ipfs: IpfsClient, step: SignedStep, state: TrainState, tag: str) -> str:
+    """Store the file that proves a step false, keep it under `tag`, and return its CID. Blocking."""
+    header = msgspec.msgpack.encode(SignedStep(step.record, step.chunks), order="deterministic")
+    prefix = memoryview(len(header).to_bytes(_LENGTH_BYTES) + header)
+    cid = ipfs.add([prefix, *state.buffers()], pin=False)
+    ipfs.put_node(tags.node(f"{tag}/{cid}", cid))
+    return str(cid)
+
+
+def accuse(client: ChainClient, job_id: int, role: Role, cid: str) -> Accused | None:
+    """Accuse the step in a published file. Blocking. The caller must serve the file until validators have it.
+
+    Args:
+        client: The accuser's client.
+        job_id: The job.
+        role: The role whose unallocated stake pays the bond.
+        cid: The result of `publish_evidence`.
+
+    Returns:
+        The event, or None if the chain already names this file.
+
+    Raises:
+        RevertedError: The stake does not cover the bond, the quota is used up, or accusations have closed.
+    """
+    client.history.refresh()
+    if client.history.find(Accused, job_id=job_id, cid=cid):
+        return None
+    return client.training.accuse(job_id, role, cid).event(Accused)
+
+
+def judge(client: ChainClient, ipfs: IpfsClient, job: Job, model: FlatModel, accused: Accused) -> Judgment:
+    """Replay an accused step. Every machine that has the file reaches the same judgment. Blocking.
+
+    Raises:
+        StorageError: No peer provides the file, or the local store failed.
+    """
+    wallets = enrollment_of(client, job.job_id, before=accused).wallets
+    attempts = head_of(client.history, job.job_id, before=accused).attempt
+    swarms = {swarm_id(client, job.job_id, attempt) for attempt in range(1, attempts + 1)}
+    try:
+        step, state = _parse(read_evidence(ipfs, accused.cid, evidence_limit(job.spec)), model)
+        check_signed(step, swarms, wallets, model.size)
+        verdict = replay(model, job.samples, state, step)
+    except (InvalidEvidenceError, InvalidStepError):
+        return Judgment()
+    culprits = {wallets[peer]: offence for peer, offence in verdict.culprits.items()}
+    return Judgment(culprits, step.record.step, records.digest(step.record))
+
+
+def _parse(data: bytes, model: FlatModel) -> tuple[SignedStep, TrainState]:
+    header_bytes = int.from_bytes(data[:_LENGTH_BYTES])
+    if header_bytes > MAX_STEP_BYTES:
+        raise InvalidEvidenceError(f"the accused step has {header_bytes:,} bytes")
+    body = memoryview(data)[_LENGTH_BYTES:]
+    try:
+        step = msgspec.msgpack.decode(body[:header_bytes], type=SignedStep)
+        state = TrainState.from_bytes(model.program, body[header_bytes:])
+    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError, InvalidStateError) as error:
+        raise InvalidEvidenceError(f"the accusation's file is malformed: {error}") from error
+    return step, state

@@ -1,0 +1,114 @@
+"""A job's head: how far its committee has certified the training, and which attempt continues from there.
+
+The committee moves the head in two ways, by certifying steps and by restarting (see docs/explanation/audit.md). This
+module reads those moves from the chain's events.
+"""
+
+from dataclasses import dataclass
+from typing import NamedTuple
+
+from hydra_node.chain.bindings.events import Certified, Restarted
+from hydra_node.chain.bindings.structs import Attempt, Certificate
+from hydra_node.chain.events.base import Event
+from hydra_node.chain.events.store import EventStore
+
+LEAD_SEGMENTS = 2
+"""How far trainers work ahead of the head. It bounds what a restart costs them."""
+
+
+class Restart(NamedTuple):
+    """The beginning of an attempt, with the number of steps that were certified before it."""
+
+    step: int
+    attempt: Attempt
+
+
+class Certification(NamedTuple):
+    """The steps from `first_step` up to `certificate.step`, which `signers` members certified in attempt `attempt`."""
+
+    attempt: int
+    first_step: int
+    certificate: Certificate
+    signers: int
+
+
+@dataclass(frozen=True, slots=True)
+class Head:
+    """All moves of a job's committee so far. Trainers are named by their wallets.
+
+    Attributes:
+        restarts: One for each attempt, in order.
+        certifications: One for each segment, in order.
+        link: The digest of the latest move, which the next one must name.
+    """
+
+    restarts: tuple[Restart, ...] = ()
+    certifications: tuple[Certification, ...] = ()
+    link: bytes = bytes(32)
+
+    @property
+    def step(self) -> int:
+        """The number of certified steps."""
+        return self.certifications[-1].certificate.step if self.certifications else 0
+
+    @property
+    def record(self) -> bytes:
+        """The digest of the last certified record; empty at step 0."""
+        return self.certifications[-1].certificate.record if self.certifications else b""
+
+    @property
+    def state(self) -> bytes:
+        """The digest of the state after the certified steps; empty at step 0, where the program defines it."""
+        return self.certifications[-1].certificate.state if self.certifications else b""
+
+    @property
+    def attempt(self) -> int:
+        """The number of the current attempt; 0 before the first."""
+        return len(self.restarts)
+
+    @property
+    def first_step(self) -> int:
+        """The step at which the current attempt began."""
+        return self.restarts[-1].step if self.restarts else 0
+
+    @property
+    def roster(self) -> tuple[str, ...]:
+        """The first members of the current attempt."""
+        return tuple(self.restarts[-1].attempt.roster) if self.restarts else ()
+
+    @property
+    def expelled(self) -> frozenset[str]:
+        """The trainers that the committee has convicted. Only a final round slashes them."""
+        return frozenset(wallet for restart in self.restarts for wallet in restart.attempt.expelled)
+
+    def is_open_to(self, wallet: str) -> bool:
+        """Return whether the current attempt takes a trainer in, or is reserved for another one's turn."""
+        if not self.restarts:
+            return False
+        return wallet in self.roster or self.step >= self.restarts[-1].attempt.opens_at
+
+    def step_limit(self, segment_steps: int) -> int:
+        """Return the first step that trainers must not begin yet."""
+        return self.step + LEAD_SEGMENTS * segment_steps
+
+
+def head_of(history: EventStore, job_id: int, before: Event | None = None) -> Head:
+    """Return a job's head as of the last refresh of `history`, or just `before` one of its events."""
+    moves: list[Certified | Restarted] = [
+        *history.find(Certified, job_id=job_id),
+        *history.find(Restarted, job_id=job_id),
+    ]
+    restarts: list[Restart] = []
+    certifications: list[Certification] = []
+    step = 0
+    link = Head().link
+    for move in sorted(moves, key=Event.position):
+        if before is not None and move.position() >= before.position():
+            break
+        if isinstance(move, Restarted):
+            restarts.append(Restart(move.step, move.attempt))
+        else:
+            certifications.append(Certification(move.attempt, step, move.certificate, move.signers))
+            step = move.certificate.step
+        link = move.link
+    return Head(tuple(restarts), tuple(certifications), link)

@@ -1,0 +1,234 @@
+"""Trainers and validators read each other's journals: a status, and ranges of files.
+
+Validators follow a job in this way, and anyone who lacks the state at the head downloads it. A server only reads its
+disk, and a client checks what it gets against signatures or the chain.
+"""
+
+import asyncio
+import contextlib
+import os
+import random
+import tempfile
+import time
+from collections import defaultdict
+from collections.abc import AsyncIterator, Callable, Collection, Iterator
+from enum import Enum
+from pathlib import Path
+from typing import Annotated
+
+import msgspec
+
+from hydra_node.errors import HydraError
+from hydra_node.host import Host
+from hydra_node.jobs.journal import FILE_NAME, Journal, state_file, step_file
+from hydra_node.jobs.segments import MAX_STEP_BYTES
+from hydra_node.p2p.errors import MalformedFrameError, PeerError
+from hydra_node.p2p.identity import PeerId
+from hydra_node.p2p.transport.frames import Message
+from hydra_node.training.config.spec import TrainingSpec, vector_format
+from hydra_node.training.engine.program import Program
+from hydra_node.training.engine.state import TrainState, max_state_bytes
+
+RANGE_BYTES = 1 << 20
+POLL_SECONDS = 0.5
+OFFLINE_POLL_SECONDS = 2.0
+TIMEOUT_SECONDS = 15.0  # of a request, in addition to its transfer
+LINK_SHARE = 8  # a transfer may get only this part of the slowest uplink
+FAILURE_SECONDS = 10.0  # charged to a peer that sends nothing or something invalid
+
+_Count = Annotated[int, msgspec.Meta(ge=0, lt=2**48)]
+
+
+class UnavailableError(HydraError):
+    """A peer did not deliver a file of its journal."""
+
+
+class Activity(Enum):
+    """What a peer does for the job."""
+
+    TRAINING = "training"
+    """It is a member of a swarm that has a quorum, or is about to found one."""
+    WAITING = "waiting"
+    """It would take part in a new attempt."""
+    SERVING = "serving"
+    """It only serves its journal: a validator, or a trainer that has paused or is exiting."""
+
+
+class Status(msgspec.Struct, frozen=True):
+    """A peer's claim about itself: its journal holds the first `steps` steps, the latest from `attempt`."""
+
+    activity: Activity = Activity.SERVING
+    attempt: _Count = 0
+    steps: _Count = 0
+    states: Annotated[tuple[_Count, ...], msgspec.Meta(max_length=8)] = ()
+
+
+class _Request(msgspec.Struct, frozen=True):
+    """Asks for a range of a file, or for the status if `name` is empty."""
+
+    name: str = ""
+    offset: _Count = 0
+
+
+def protocol_of(swarm: bytes) -> str:
+    """Return the name of a job's journal protocol, given `swarm_id` for its attempt 0."""
+    return f"journal/1/{swarm.hex()}"
+
+
+def step_limit(spec: TrainingSpec) -> int:
+    """Return the most bytes that the file of a step may have."""
+    return MAX_STEP_BYTES + vector_format(spec).width
+
+
+@contextlib.contextmanager
+def serve_journal(
+    host: Host, protocol: str, journal: Journal, status: Callable[[], Status], admits: Callable[[PeerId], bool]
+) -> Iterator[None]:
+    """Answer the peers that `admits` accepts while the context is active. The journal fills in `Status.states`."""
+
+    async def respond(peer: PeerId, message: Message) -> Message:
+        try:
+            request = msgspec.msgpack.decode(message.body, type=_Request)
+        except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
+            raise MalformedFrameError(f"malformed journal request: {error}") from error
+        if not admits(peer):
+            raise MalformedFrameError("this journal is served only to the job's trainers and committee")
+        if not request.name:
+            current = msgspec.structs.replace(status(), states=tuple(journal.states()[-8:]))
+            return Message(msgspec.msgpack.encode(current))
+        size, data = await asyncio.to_thread(_read_range, journal.folder, request)
+        await host.exchange.uploads.acquire(peer, len(data))
+        return Message(msgspec.msgpack.encode(size), data)
+
+    unregister = host.node.handle(protocol, respond)
+    try:
+        yield
+    finally:
+        unregister()
+
+
+def _read_range(folder: Path, request: _Request) -> tuple[int, bytes]:
+    """Return a file's size and the requested range; a size of 0 if there is no such file."""
+    if not FILE_NAME.fullmatch(request.name):
+        return 0, b""
+    try:
+        with (folder / request.name).open("rb") as file:
+            file.seek(request.offset)
+            return os.fstat(file.fileno()).st_size, file.read(RANGE_BYTES)
+    except FileNotFoundError:
+        return 0, b""
+
+
+class Sources:
+    """The journals of a job's other peers.
+
+    The next source is always the one on which the least time has been spent. That spreads the load by speed, and a
+    peer that stalls or lies is asked again only after every other one has taken as long.
+
+    Attributes:
+        statuses: The latest status of each peer that is online.
+    """
+
+    def __init__(self, host: Host, protocol: str, spec: TrainingSpec) -> None:
+        self.statuses: dict[str, Status] = {}
+        self._node = host.node
+        self._protocol = protocol
+        self._spec = spec
+        self._spent: defaultdict[str, float] = defaultdict(float)
+
+    async def watch(self, peers: Callable[[], Collection[str]]) -> None:
+        """Keep `statuses` current for `peers`, until canceled."""
+        polls: dict[str, asyncio.Task[None]] = {}
+        async with asyncio.TaskGroup() as group:
+            while True:
+                wanted = set(peers()) - {self._node.peer_id}
+                self.statuses = {peer: status for peer, status in self.statuses.items() if peer in wanted}
+                for peer in wanted:
+                    if peer not in polls or polls[peer].done():
+                        polls[peer] = group.create_task(self.poll(peer))
+                await asyncio.sleep(max(POLL_SECONDS, len(wanted) / 50))
+
+    async def poll(self, peer: str) -> None:
+        """Update one peer's status. For a peer that is offline, this returns only after a pause."""
+        try:
+            response = await self._ask(peer, _Request(), TIMEOUT_SECONDS)
+            self.statuses[peer] = msgspec.msgpack.decode(response.body, type=Status)
+        except (UnavailableError, msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+            self.statuses.pop(peer, None)
+            await asyncio.sleep(OFFLINE_POLL_SECONDS)
+
+    def choose(self, has_it: Callable[[Status], bool]) -> str | None:
+        """Return the peer to ask next among those that claim to have something."""
+        candidates = [peer for peer, status in self.statuses.items() if has_it(status)]
+        random.shuffle(candidates)
+        return min(candidates, key=self._spent.__getitem__, default=None)
+
+    def blame(self, peer: str) -> None:
+        """Prefer other sources, because this one has failed."""
+        self._spent[peer] += FAILURE_SECONDS
+
+    async def read(self, peer: str, name: str, limit: int) -> memoryview:
+        """Return a file of at most `limit` bytes. Raises UnavailableError."""
+        data = bytearray()
+        async for part in self._ranges(peer, name, limit):
+            data += part
+        return memoryview(data)
+
+    async def download_state(
+        self, program: Program, step: int, digest: bytes, journal: Journal, threads: int = 1
+    ) -> TrainState | None:
+        """Try one peer for the state after `step` steps, and save it in `journal`.
+
+        Returns:
+            The state, which has the given `digest`, or None if no peer claims to have it or the chosen one failed.
+        """
+        peer = self.choose(lambda status: status.steps >= step or step in status.states)
+        if peer is None:
+            return None
+        base = max((each for each in self.statuses[peer].states if each <= step), default=0)
+        journal.folder.mkdir(parents=True, exist_ok=True)
+        with tempfile.TemporaryDirectory(dir=journal.folder.parent, prefix="download-") as folder:
+            copy = Journal(Path(folder))
+            try:
+                if base:
+                    await self._copy(peer, state_file(base), max_state_bytes(self._spec), copy)
+                for each in range(base, step):
+                    await self._copy(peer, step_file(each), step_limit(self._spec), copy)
+            except UnavailableError:
+                state = None
+            else:
+                state = await asyncio.to_thread(copy.rebuild, program, step, digest, threads)
+        if state is None:
+            self.blame(peer)
+        else:
+            await asyncio.to_thread(journal.add_state, state)
+        return state
+
+    async def _copy(self, peer: str, name: str, limit: int, journal: Journal) -> None:
+        with (journal.folder / name).open("wb") as file:
+            async for part in self._ranges(peer, name, limit):
+                await asyncio.to_thread(file.write, part)
+
+    async def _ranges(self, peer: str, name: str, limit: int) -> AsyncIterator[memoryview]:
+        timeout = TIMEOUT_SECONDS + LINK_SHARE * min(limit, RANGE_BYTES) / self._spec.min_link_speed
+        offset, size = 0, 1
+        while offset < size:
+            started = time.monotonic()
+            try:
+                response = await self._ask(peer, _Request(name, offset), timeout)
+                size = msgspec.msgpack.decode(response.body, type=int)
+            except (msgspec.DecodeError, RecursionError) as error:
+                raise UnavailableError(f"{peer} sent a malformed response: {error}") from error
+            finally:
+                self._spent[peer] += time.monotonic() - started
+            if not offset < size <= limit or len(response.payload) != min(RANGE_BYTES, size - offset):
+                raise UnavailableError(f"{peer} does not have {name}")
+            yield memoryview(response.payload)
+            offset += len(response.payload)
+
+    async def _ask(self, peer: str, request: _Request, timeout: float) -> Message:
+        body = msgspec.msgpack.encode(request)
+        try:
+            return await self._node.request(PeerId(peer), self._protocol, body, timeout=timeout)
+        except PeerError as error:
+            raise UnavailableError(f"{peer} did not respond: {error.what}") from error
