@@ -19,6 +19,7 @@ if TYPE_CHECKING:
     from hydra_node.training.config.spec import TrainingSpec
 
 JOIN_SECONDS = 24 * 3600  # added to the default duration, for trainers to find the job
+MIN_FEE_MULTIPLE = 4  # of the deployment's minimum fee, as in TrainingRegistry
 
 
 def _option(name: str, text: str, **more: Any) -> Any:
@@ -98,7 +99,9 @@ def quote(
 
     reward = positive_amount(payment.reward)
     stake = positive_amount(payment.min_stake)
-    fee = positive_amount(payment.validator_fee) if payment.validator_fee else default_fee(client, reward)
+    limits = client.escrow.limits()
+    usual_fee = max(default_fee(client, reward), MIN_FEE_MULTIPLE * limits.min_validator_fee)
+    fee = positive_amount(payment.validator_fee) if payment.validator_fee else usual_fee
     rate = positive_amount(payment.rate) if payment.rate else estimate.sample_rate(spec, reward - fee)
     if not rate:
         raise InvalidOptionError(
@@ -111,7 +114,6 @@ def quote(
     stall_seconds = payment.stall_seconds or estimate.default_stall_seconds(chain_id, spec, samples_per_s)
     terms = TrainingTerms(rate, stake, spec.steps, spec.segment_steps, stall_seconds, spec.min_trainers)
 
-    limits = client.escrow.limits()
     needs = estimate.estimate(spec, samples_per_s, input_bytes, count_auditors(client) or 1)
     audit_seconds = estimate.audit_window(spec, samples_per_s, input_bytes)
     window = default_window(client, estimate.with_margin(audit_seconds, limits.max_window))

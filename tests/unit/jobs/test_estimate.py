@@ -4,7 +4,7 @@ import pytest
 
 from hydra_node.jobs.planning import estimate
 from hydra_node.training.config.spec import TrainingSpec, max_segment_steps
-from hydra_node.training.engine.compute import build_model
+from hydra_node.training.engine.compute import FlatModel
 from hydra_node.training.engine.state import TrainState
 from tests.support.training.digits import digits_spec
 from tests.support.training.programs import digits_program
@@ -43,7 +43,7 @@ def test_a_validator_keeps_no_result_for_long() -> None:
 )
 def test_checkpoint_bytes_match_a_real_state(fields: dict) -> None:
     program = digits_program(**fields)
-    state = TrainState.start(program.spec, build_model(program))
+    state = TrainState.start(program.spec, FlatModel.of(program))
     assert len(state.to_bytes()) == pytest.approx(estimate.checkpoint_bytes(program.spec), abs=1024)
 
 
