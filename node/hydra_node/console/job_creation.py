@@ -119,6 +119,7 @@ class JobCreation:
             samples_per_s=plan.samples_per_s,
             rate_wei=price.terms.rate_per_sample,
             cost_wei=price.cost,
+            stake_wei=price.terms.stake,
             stall_seconds=price.terms.stall_seconds,
             window_seconds=price.offer.window,
             duration_seconds=price.offer.duration,
@@ -193,6 +194,7 @@ def _describe(plan: Plan, price: Quote) -> dict[str, str]:
         f"({format_hydra(price.terms.rate_per_sample, 'exact')} per sample) and "
         f"{format_hydra(offer.validator_fee, 'up')} for audits; the rest is refunded. "
         f"Opening burns another {format_hydra(price.opening_fee, 'up')}",
+        "stake": f"only trainers that stake {format_hydra(price.terms.stake, 'up')} can join",
         "limits": f"training {timedelta(seconds=offer.duration)}; voting phase {timedelta(seconds=offer.window)}",
         "result": f"validators keep the model for {RETENTION_DAYS} days after the job ends",
     }

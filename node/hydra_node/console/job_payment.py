@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import math
 from dataclasses import dataclass
+from fractions import Fraction
 from typing import TYPE_CHECKING, Annotated, Any, NamedTuple
 
 import typer
 
-from hydra_node.chain.amounts import format_hydra
+from hydra_node.chain.amounts import WEI_PER_HYDRA, format_hydra
 from hydra_node.chain.bindings.structs import TrainingTerms
 from hydra_node.chain.rpc.clock import chain_time
 from hydra_node.console.options import InvalidOptionError, positive_amount
@@ -19,6 +21,7 @@ if TYPE_CHECKING:
     from hydra_node.training.config.spec import TrainingSpec
 
 JOIN_SECONDS = 24 * 3600  # added to the default duration, for trainers to find the job
+USUAL_STAKE = 100 * WEI_PER_HYDRA
 MIN_FEE_MULTIPLE = 4  # of the deployment's minimum fee, as in TrainingRegistry
 
 
@@ -34,9 +37,9 @@ class PaymentOptions:
         reward: The total to escrow. What is not spent is refunded.
         rate: Pay per certified sample. Default: the reward, less the validator fee, divided by the samples.
         validator_fee: The validators' part of the reward. Default: 5%.
-        min_stake: Stake per trainer, lost for cheating.
+        min_stake: Stake per trainer, lost for cheating. Default: 100 HYDRA, or more if that cannot deter.
         audit_rate: Fraction of the steps that each validator replays. Default: enough to deter cheating.
-        segment_steps: Steps that validators certify at once. Default: about a minute, if the stake covers that.
+        segment_steps: Steps that validators certify at once. Default: by time, size and stake.
         window: Seconds per phase of a vote. Default: by the job's size.
         duration: Time limit in seconds. Default: by the job's size.
         stall_seconds: Time without a step after which validators restart the swarm. Default: by the job's size.
@@ -45,12 +48,12 @@ class PaymentOptions:
     reward: Annotated[str, _option("--reward", "Total reward to escrow.")] = "2000 HYDRA"
     rate: Annotated[str, _option("--rate", "Pay per certified sample. Default: from --reward.")] = ""
     validator_fee: Annotated[str, _option("--validator-fee", "The validators' part of --reward. Default: 5%.")] = ""
-    min_stake: Annotated[str, _option("--min-stake", "Stake per trainer, lost for cheating.")] = "100 HYDRA"
+    min_stake: Annotated[str, _option("--min-stake", "Stake per trainer. Default: 100 HYDRA, if that deters.")] = ""
     audit_rate: Annotated[
         float | None, _option("--audit-rate", "Fraction of steps that each validator replays.", min=0, max=1)
     ] = None
     segment_steps: Annotated[
-        int | None, _option("--segment-steps", "Steps certified at once. Default: about a minute.", min=1, max=1000)
+        int | None, _option("--segment-steps", "Steps certified at once. Default: by time and stake.", min=1, max=1000)
     ] = None
     window: Annotated[int | None, _option("--window", "Seconds per phase of a vote. Default: by size.", min=1)] = None
     duration: Annotated[int | None, _option("--duration", "Time limit in seconds. Default: by size.", min=1)] = None
@@ -96,9 +99,9 @@ def quote(
     from hydra_node.campaigns.terms import Offer, check_training, default_fee, default_window
     from hydra_node.jobs.planning import estimate
     from hydra_node.training.config import deterrence
+    from hydra_node.training.config.spec import make
 
     reward = positive_amount(payment.reward)
-    stake = positive_amount(payment.min_stake)
     limits = client.escrow.limits()
     usual_fee = max(default_fee(client, reward), MIN_FEE_MULTIPLE * limits.min_validator_fee)
     fee = positive_amount(payment.validator_fee) if payment.validator_fee else usual_fee
@@ -109,8 +112,11 @@ def quote(
             expected=f"more than the validator fee of {format_hydra(fee, 'up')}",
             remedy="raise --reward",
         )
-    spec = _with_audits(spec, payment, samples_per_s, rate, stake)
     chain_id = client.deployment.chain_id
+    stake = positive_amount(payment.min_stake) if payment.min_stake else _default_stake(spec, payment, rate)
+    segment_steps = payment.segment_steps or estimate.default_segment_steps(chain_id, spec, samples_per_s, rate, stake)
+    audit_rate = _default_audit_rate(spec, rate, stake) if payment.audit_rate is None else payment.audit_rate
+    spec = make(**spec.model_dump() | {"audit_rate": audit_rate, "segment_steps": min(segment_steps, spec.steps)})
     stall_seconds = payment.stall_seconds or estimate.default_stall_seconds(chain_id, spec, samples_per_s)
     terms = TrainingTerms(rate, stake, spec.steps, spec.segment_steps, stall_seconds, spec.min_trainers)
 
@@ -133,18 +139,19 @@ def count_auditors(client: ChainClient) -> int:
     return min(sum(weight > 0 for weight in weights), client.committees.tickets())
 
 
-def _with_audits(
-    spec: TrainingSpec, payment: PaymentOptions, samples_per_s: float, rate: int, stake: int
-) -> TrainingSpec:
-    """Return the spec with the audit rate and segment length that the sponsor chose, or with ones that deter."""
-    from hydra_node.jobs.planning.estimate import default_segment_steps
+def _default_stake(spec: TrainingSpec, payment: PaymentOptions, rate: int) -> int:
+    """Return the usual stake, unless no audit rate and segment length that the sponsor left open make it deter."""
+    from hydra_node.training.config.deterrence import lowest_stake
+
+    audit_rate = 1.0 if payment.audit_rate is None else payment.audit_rate
+    strictest = spec.model_copy(update={"audit_rate": audit_rate, "segment_steps": payment.segment_steps or 1})
+    whole_tokens = math.ceil(Fraction(lowest_stake(strictest, rate), WEI_PER_HYDRA))
+    return max(USUAL_STAKE, whole_tokens * WEI_PER_HYDRA)
+
+
+def _default_audit_rate(spec: TrainingSpec, rate: int, stake: int) -> float:
     from hydra_node.jobs.planning.links import LOCAL_AUDIT_RATE
     from hydra_node.training.config.deterrence import lowest_audit_rate
-    from hydra_node.training.config.spec import make
 
-    audit_rate = payment.audit_rate
-    if audit_rate is None:
-        usual = LOCAL_AUDIT_RATE if spec.local else spec.audit_rate
-        audit_rate = max(usual, lowest_audit_rate(rate * spec.global_batch, stake))
-    segment_steps = payment.segment_steps or default_segment_steps(spec, samples_per_s, rate, stake)
-    return make(**spec.model_dump() | {"audit_rate": audit_rate, "segment_steps": min(segment_steps, spec.steps)})
+    usual = LOCAL_AUDIT_RATE if spec.local else spec.audit_rate
+    return max(usual, lowest_audit_rate(rate * spec.global_batch, stake))

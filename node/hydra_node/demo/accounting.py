@@ -22,7 +22,7 @@ _STAKE_COLUMNS = {events.Staked: "deposited", events.Withdrawn: "refunded", even
 class Account:
     """An escrow, stake or bond, in wei: deposited = paid + refunded + slashed + burned + remaining.
 
-    A job's escrow also receives its opening, round and appeal fees, and the stake that is slashed in it.
+    A job's escrow also counts its opening and appeal fees, and the stake that is slashed in it.
     """
 
     contract: str
@@ -111,16 +111,20 @@ def _escrow_amounts(event: JobEvent) -> dict[str, int]:  # noqa: PLR0911  one fo
     match event:
         case events.JobOpened():
             return {"deposited": event.terms.reward + event.opening_fee, "burned": event.opening_fee}
-        case events.RoundOpened():
-            return {"deposited": event.fee, "burned": event.fee}
         case events.Appealed():
             return {"deposited": event.fee}
         case events.Slashed():
             return {"deposited": event.amount}
         case events.FeePaid() if event.account == ZERO_ADDRESS:
             return {"burned": event.amount}
+        case events.TrainerBanned():
+            return {"burned": event.slashed}
+        case events.AccuserRewarded():  # the part of a banned trainer's stake that is not burned
+            return {"paid": event.amount, "burned": -event.amount}
+        case events.BondForfeited():
+            return {"burned": event.amount}
         case events.Claimed() | events.FeePaid():
             return {"paid": event.amount}
         case events.JobEnded():
-            return {"refunded": event.refund, "burned": event.burned}
+            return {"refunded": event.refund}
     return {}

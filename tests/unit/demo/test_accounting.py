@@ -5,7 +5,9 @@ from __future__ import annotations
 from typing import Any
 
 from hydra_node.chain.bindings.events import (
+    AccuserRewarded,
     Appealed,
+    BondForfeited,
     BondSettled,
     CampaignOpened,
     Claimed,
@@ -15,6 +17,7 @@ from hydra_node.chain.bindings.events import (
     JobOpened,
     Slashed,
     Staked,
+    TrainerBanned,
     Transfer,
     Withdrawn,
 )
@@ -38,12 +41,16 @@ def sample_events() -> list[Event]:
         make_event(Committed, job_id=1, fee=1, submission_id=2),
         make_event(BondSettled, job_id=1, bond=7, returned=True),
         make_event(Claimed, job_id=1, account=WORKER, amount=120),
-        make_event(JobEnded, job_id=1, refund=350, burned=30),
+        make_event(JobEnded, job_id=1, refund=350),
         make_event(Appealed, job_id=1, fee=60),
         make_event(FeePaid, job_id=1, account=WORKER, amount=80),
         make_event(FeePaid, job_id=1, account=accounting.ZERO_ADDRESS, amount=10),
         make_event(Staked, role=1, operator=WORKER, amount=90),
-        make_event(Slashed, job_id=1, role=1, operator=WORKER, amount=30),
+        make_event(TrainerBanned, job_id=1, trainer=WORKER, slashed=24),
+        make_event(AccuserRewarded, job_id=1, accuser=SPONSOR, amount=6),
+        make_event(Slashed, job_id=1, role=1, operator=WORKER, amount=24),
+        make_event(BondForfeited, job_id=1, accuser=WORKER, amount=6),
+        make_event(Slashed, job_id=1, role=1, operator=WORKER, amount=6),
         make_event(Withdrawn, role=1, operator=WORKER, amount=20),
     ]
 
@@ -60,7 +67,7 @@ def test_every_wei_is_accounted_for() -> None:
     assert accounts["escrow of job 1"].remaining == 0
     assert accounts["trainer stake of worker"] == accounting.Account("StakeManager", 90, 0, 20, 30)
     assert accounts["bonds of campaign 1"].remaining == 7
-    assert report(sample_events(), HELD)["burned_wei"] == 2 + 2 * 1 + 30 + 10
+    assert report(sample_events(), HELD)["burned_wei"] == 2 + 2 * 1 + 18 + 6 + 10
     assert report(sample_events(), HELD)["balanced"]
 
 

@@ -49,16 +49,17 @@ def test_checkpoint_bytes_match_a_real_state(fields: dict) -> None:
 
 def test_the_default_segment_is_the_shortest_of_four_bounds() -> None:
     spec = digits_spec(steps=10_000, global_batch=100, min_trainers=2)
-    assert estimate.default_segment_steps(spec, 50.0, 1, AMPLE_STAKE) == 60
-    assert estimate.default_segment_steps(spec, 50.0, 1, stake=4000) == 15
-    assert estimate.default_segment_steps(digits_spec(steps=40), 1e6, 1, AMPLE_STAKE) == 10
-    assert estimate.default_segment_steps(digits_spec(steps=2), 1e6, 1, AMPLE_STAKE) == 1
-    assert estimate.default_segment_steps(distilbert(1000), 1e6, 1, AMPLE_STAKE) == 1
+    assert estimate.default_segment_steps(DEVNET, spec, 50.0, 1, AMPLE_STAKE) == 60
+    assert estimate.default_segment_steps(PUBLIC, spec, 50.0, 1, AMPLE_STAKE) == 600
+    assert estimate.default_segment_steps(DEVNET, spec, 50.0, 1, stake=4000) == 15
+    assert estimate.default_segment_steps(DEVNET, digits_spec(steps=40), 1e6, 1, AMPLE_STAKE) == 10
+    assert estimate.default_segment_steps(DEVNET, digits_spec(steps=2), 1e6, 1, AMPLE_STAKE) == 1
+    assert estimate.default_segment_steps(DEVNET, distilbert(1000), 1e6, 1, AMPLE_STAKE) == 1
 
 
 def test_a_swarm_has_time_to_load_a_checkpoint_before_it_counts_as_stalled() -> None:
     assert estimate.default_stall_seconds(DEVNET, digits_spec(), 1e4) == 30
-    assert estimate.default_stall_seconds(PUBLIC, digits_spec(), 1e4) == 300
+    assert estimate.default_stall_seconds(PUBLIC, digits_spec(), 1e4) == 900
     large = distilbert(100)
     assert estimate.default_stall_seconds(PUBLIC, large, 10.0) > 4 * 12 * DISTILBERT / large.min_link_speed
 

@@ -15,9 +15,10 @@ from hydra_node.training.config.spec import SgdSpec, TrainingSpec, max_segment_s
 LAN_SPEED = 100e6  # bytes per second
 PARAMETERS_PER_SECOND = 6e6  # that one process exchanges, hashes, stores and updates
 TIME_MARGIN = 4  # trainers and validators may be this much slower than the sponsor
-SEGMENT_SECONDS = 60  # shorter segments cost more gas, and longer ones lose more work in a restart
+SEGMENT_SECONDS = 600  # shorter segments cost more gas, and longer ones lose more work in a restart
+DEVNET_SEGMENT_SECONDS = 60
 MIN_SEGMENTS = 4  # so that validators check one part of a short job while trainers compute the next
-MIN_STALL_SECONDS = 300
+MIN_STALL_SECONDS = 900
 MIN_DEVNET_STALL_SECONDS = 30
 
 _EVALUATED_SHARE = 1 / 8  # held-out samples that a validator evaluates for each trained one
@@ -111,9 +112,12 @@ def audit_window(spec: TrainingSpec, samples_per_s: float, input_bytes: int = 0)
     return math.ceil(download / spec.min_link_speed + replays)
 
 
-def default_segment_steps(spec: TrainingSpec, samples_per_s: float, rate_per_sample: int, stake: int) -> int:
-    """Return the steps of about a minute, or fewer if the job's length, its results' size or its stake demand that."""
-    by_time = math.ceil(SEGMENT_SECONDS / _step_seconds(spec, samples_per_s, spec.min_trainers))
+def default_segment_steps(
+    chain_id: int, spec: TrainingSpec, samples_per_s: float, rate_per_sample: int, stake: int
+) -> int:
+    """Return the steps of SEGMENT_SECONDS, or fewer if the job's length, its results' size or its stake demand that."""
+    seconds = DEVNET_SEGMENT_SECONDS if chain_id in LOCAL_CHAINS else SEGMENT_SECONDS
+    by_time = math.ceil(seconds / _step_seconds(spec, samples_per_s, spec.min_trainers))
     by_length = max(1, spec.steps // MIN_SEGMENTS)
     by_stake = deterrence.longest_segment(rate_per_sample * spec.global_batch, stake)
     return min(by_time, by_length, by_stake, max_segment_steps(spec))

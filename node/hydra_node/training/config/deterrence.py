@@ -33,24 +33,25 @@ def check(spec: TrainingSpec, rate_per_sample: int, stake: int) -> None:
         rate_per_sample: Its pay, in wei.
         stake: The stake of each trainer, in wei.
     """
-    step_pay = rate_per_sample * spec.global_batch
-    uncertified_pay = step_pay * min(UNCERTIFIED_SEGMENTS * spec.segment_steps, spec.steps)
-    if penalty(stake) < uncertified_pay:
+    needed = _stake_for_segments(spec, rate_per_sample)
+    if stake < needed:
         raise InsufficientDeterrenceError(
             f"a stake of {format_hydra(stake)} does not cover the work that a false step can spoil",
-            expected=f"at least {_describe_stake_for(uncertified_pay)}",
+            expected=f"at least {format_hydra(needed, 'up')}",
             remedy="raise --min-stake, or lower --segment-steps or the pay",
         )
-    if spec.audit_rate == 0:
-        return
-    # The rate counts as the decimal number in the spec, which a float only approximates.
-    pay_until_caught = step_pay / Fraction(str(spec.audit_rate))
-    if penalty(stake) < pay_until_caught:
+    needed = _stake_for_audit_rate(spec, rate_per_sample)
+    if stake < needed:
         raise InsufficientDeterrenceError(
             f"cheating is profitable at an audit rate of {spec.audit_rate:g}",
-            expected=f"a stake of at least {_describe_stake_for(pay_until_caught)}",
+            expected=f"a stake of at least {format_hydra(needed, 'up')}",
             remedy="raise --audit-rate or --min-stake, or lower the pay",
         )
+
+
+def lowest_stake(spec: TrainingSpec, rate_per_sample: int) -> int:
+    """Return the lowest stake that `check` accepts, in wei."""
+    return max(_stake_for_segments(spec, rate_per_sample), _stake_for_audit_rate(spec, rate_per_sample))
 
 
 def penalty(stake: int) -> Fraction:
@@ -89,5 +90,13 @@ def required_rate(gain: float, penalty: float) -> float:
     return gain / (gain + penalty) if gain else 0.0
 
 
-def _describe_stake_for(loss: Fraction | int) -> str:
-    return format_hydra(math.ceil(loss / PENALTY_SHARE), "up")
+def _stake_for_segments(spec: TrainingSpec, rate_per_sample: int) -> int:
+    steps = min(UNCERTIFIED_SEGMENTS * spec.segment_steps, spec.steps)
+    return math.ceil(steps * spec.global_batch * rate_per_sample / PENALTY_SHARE)
+
+
+def _stake_for_audit_rate(spec: TrainingSpec, rate_per_sample: int) -> int:
+    if spec.audit_rate == 0:
+        return 0
+    audit_rate = Fraction(str(spec.audit_rate))  # the decimal number in the spec, which a float only approximates
+    return math.ceil(spec.global_batch * rate_per_sample / audit_rate / PENALTY_SHARE)

@@ -23,6 +23,7 @@ RATE = HYDRA // 100  # one HYDRA for a step of 100 samples
 )
 def test_the_smallest_sufficient_stake_is_accepted_and_named(fields: dict, stake: int, complaint: str) -> None:
     spec = digits_spec(**{"global_batch": 100, **fields})
+    assert deterrence.lowest_stake(spec, RATE) == stake * HYDRA
     deterrence.check(spec, RATE, stake * HYDRA)
     with pytest.raises(InsufficientDeterrenceError, match=f"(?s){complaint}.*at least {stake} HYDRA"):
         deterrence.check(spec, RATE, stake * HYDRA - 1)
