@@ -238,6 +238,11 @@ contract JobEscrow is PausableEntry {
         return total >= _ledgers[jobId].total && total <= job_.reward - job_.validatorFee;
     }
 
+    /// @notice One field of `job`, for callers to which gas matters.
+    function workEndOf(uint256 jobId) external view returns (uint40) {
+        return _jobs[jobId].workEnd;
+    }
+
     function job(uint256 jobId) external view returns (Job memory) {
         if (_jobs[jobId].state == State.None) revert UnknownJob(jobId);
         return _jobs[jobId];

@@ -104,12 +104,13 @@ contract TrainingRegistry is IRegistry, Controlled {
 
     uint256 public constant MAX_ROSTER = 64;
     uint256 public constant MAX_EXPELLED = 256;
-    /// @notice Accusations between two final rounds: for each committee member, and for all others together.
+    /// @notice Accusations between two final rounds: for the sponsor, for each member, and for all others together.
     uint256 public constant ACCUSATION_QUOTA = 16;
     /// @dev A bond, and an accuser's reward, is the trainer stake divided by this.
     uint96 private constant STAKE_DIVISOR = 4;
     /// @dev Half of the fee must pay for two closing rounds.
     uint256 private constant MIN_FEE_MULTIPLE = 4;
+    uint256 private constant SIGNATURE_BYTES = 65;
     address private constant OUTSIDERS = address(0);
 
     ERC20Burnable public immutable token;
@@ -224,10 +225,11 @@ contract TrainingRegistry is IRegistry, Controlled {
     /// @notice Extend the head. Certifying the last step ends the work. Anyone may send a signed move.
     /// @param signatures EIP-191 signatures of the move's digest by a quorum, in ascending order of signer.
     function certify(uint256 jobId, Certificate calldata certificate, bytes[] calldata signatures) external {
-        _requireRunning(jobId);
         Head storage head_ = _heads[jobId];
         uint32 steps = _terms[jobId].steps;
         if (head_.attempt == 0) revert NoAttempt(jobId);
+        // A job with an attempt is a training job, and stays active at least until the end of work.
+        if (block.timestamp >= escrow.workEndOf(jobId)) revert NotRunning(jobId);
         Bounds.check("step", certificate.step, uint256(head_.step) + 1, steps);
         Bounds.checkCid(certificate.segmentCid);
         bytes32 link = _move(jobId, Move.Certify, keccak256(abi.encode(certificate)), signatures);
@@ -252,11 +254,12 @@ contract TrainingRegistry is IRegistry, Controlled {
     /// @notice Accuse a step of being false. This allocates `bondOf(jobId)` of the caller's stake in `role`.
     /// @param cid The file with the step's record and the state before it.
     function accuse(uint256 jobId, Role role, string calldata cid) external {
-        Docket storage docket_ = _dockets[jobId];
+        (Job memory job, Docket storage docket_) = (escrow.job(jobId), _dockets[jobId]);
         bool begun = _heads[jobId].attempt != 0;
-        if (!begun || docket_.closed || escrow.job(jobId).state != State.Active) revert AccusationsClosed(jobId);
+        if (!begun || docket_.closed || job.state != State.Active) revert AccusationsClosed(jobId);
         Bounds.checkCid(cid);
-        address holder = committees.weightOf(jobId, msg.sender) == 0 ? OUTSIDERS : msg.sender;
+        bool hasOwnQuota = msg.sender == job.sponsor || committees.weightOf(jobId, msg.sender) != 0;
+        address holder = hasOwnQuota ? msg.sender : OUTSIDERS;
         if (_quotaUsed[jobId][docket_.period][holder] == ACCUSATION_QUOTA) revert QuotaExhausted(jobId, msg.sender);
         _quotaUsed[jobId][docket_.period][holder] += 1;
         uint32 number = docket_.count;
@@ -312,7 +315,7 @@ contract TrainingRegistry is IRegistry, Controlled {
         Bounds.check("stake", terms_.stake, minTrainerStake, maxTrainerStake);
         Bounds.check("steps", terms_.steps, 1, type(uint32).max);
         Bounds.check("segmentSteps", terms_.segmentSteps, 1, type(uint32).max);
-        Bounds.check("stallSeconds", terms_.stallSeconds, 1, job.window);
+        Bounds.check("stallSeconds", terms_.stallSeconds, 1, job.duration);
         Bounds.check("minTrainers", terms_.minTrainers, 1, MAX_ROSTER);
     }
 
@@ -367,9 +370,16 @@ contract TrainingRegistry is IRegistry, Controlled {
         bytes32 message = MessageHashUtils.toEthSignedMessageHash(link);
         address[] memory signers = new address[](signatures.length);
         for (uint256 i = 0; i < signers.length; ++i) {
-            signers[i] = ECDSA.recover(message, signatures[i]);
+            signers[i] = _signerOf(message, signatures[i]);
         }
         committees.requireQuorum(jobId, signers);
+    }
+
+    /// @dev Reads the signature in place, which is cheaper than copying it to memory for `ECDSA.recover`.
+    function _signerOf(bytes32 message, bytes calldata signature) private pure returns (address) {
+        if (signature.length != SIGNATURE_BYTES) revert ECDSA.ECDSAInvalidSignatureLength(signature.length);
+        (bytes32 r, bytes32 s) = abi.decode(signature, (bytes32, bytes32));
+        return ECDSA.recover(message, uint8(signature[64]), r, s);
     }
 
     /// @dev The accuser may be the culprit, so most of the stake is burned.

@@ -30,6 +30,7 @@ struct Ballot {
 
 /// @notice A vote. Each phase begins when the previous one ends; the counts are sums of weights.
 /// @param snapshot The time at which a jury's weights are read; zero for a committee.
+/// @param attempt Zero for the committee; counts the jury's votes since the committee's failure or the appeal.
 /// @param contested The hash of the result under appeal, if any.
 /// @param winner The hash of the result with a quorum, if any.
 struct Vote {
@@ -40,6 +41,7 @@ struct Vote {
     uint40 commitEnd;
     uint40 revealEnd;
     uint40 snapshot;
+    uint8 attempt;
     uint96 total;
     uint96 quorum;
     uint96 reported;
@@ -64,7 +66,7 @@ struct Voter {
 /// @notice Holds no funds. `Settlements` opens votes and acts on their outcome.
 contract Voting is Controlled {
     uint256 public constant MAX_REPORT_BYTES = 32_768;
-    uint256 public constant MAX_PENALTIES = 128;
+    uint256 public constant MAX_PENALTIES = 64;
 
     StakeManager public immutable stakes;
     Committees public immutable committees;
@@ -104,7 +106,7 @@ contract Voting is Controlled {
         voteId = ++voteCount;
         Vote storage vote_ = _votes[voteId];
         (vote_.jobId, vote_.window, vote_.contested) = (uint64(jobId), window, contested);
-        vote_.openedAt = uint40(block.timestamp);
+        (vote_.openedAt, vote_.attempt) = (uint40(block.timestamp), attempt);
         vote_.reportEnd = vote_.openedAt + window;
         vote_.commitEnd = vote_.reportEnd + window;
         vote_.revealEnd = vote_.commitEnd + window;
@@ -231,8 +233,7 @@ contract Voting is Controlled {
     /// A quorum that has acted may consist mostly of attackers, so it never hurries a jury, which nobody can overrule.
     function _phaseEnd(Vote storage vote_, uint40 start, bool complete, uint256 acted) private view returns (uint40) {
         if (complete) return uint40(block.timestamp);
-        bool isJury = vote_.snapshot != 0;
-        if (isJury || acted < vote_.quorum) return type(uint40).max;
+        if (vote_.attempt != 0 || acted < vote_.quorum) return type(uint40).max;
         return 2 * uint40(block.timestamp) - start + graceSeconds;
     }
 

@@ -67,7 +67,7 @@ contract AttacksTest is Coalition {
     function test_huge_job_without_a_fee() public {
         _baseline();
         _rejected(JobTerms("spec", CID, REWARD, REWARD / 100 - 1, DURATION, WINDOW));
-        (offer.reward, offer.validatorFee, trainingTerms.steps) = (50 ether, 10 ether, type(uint32).max);
+        (offer.reward, offer.validatorFee, trainingTerms.steps) = (200 ether, 40 ether, type(uint32).max);
         id = open(Kind.Training, EVE);
         invite(id);
         reach(jobOf(id).formBy);
@@ -105,14 +105,33 @@ contract AttacksTest is Coalition {
         cancel(id, EVE);
         reach(jobOf(id).workEnd - 1);
         openRound(id, EVE);
-        // Two rounds, each appealed at the last second, with a failed jury vote and every transition a window late.
-        for (uint256 i = 0; i < 2; ++i) {
+        // Three rounds, each appealed at the last second, with a failed jury vote and every transition a window late.
+        for (uint256 i = 0; i < 3; ++i) {
+            if (i == 1) accuse(id, EVE);
             _slowVote(ALL);
             reach(roundOf(id).appealEnd - 1);
             appeal(id, EVE);
             _slowVote(CORRUPT);
             _slowVote(ALL);
         }
+        require(jobOf(id).state == State.Settled && roundOf(id).number == 3);
+        _judge();
+    }
+
+    /// @notice The smallest job, for as long as possible, with as many rounds as anyone can cause.
+    function test_rounds_burn_the_gas_of_validators() public {
+        offer = JobTerms("spec", CID, 200 ether, 40 ether, 90 days, 1 hours);
+        _begin(Kind.Training, EVE, 1);
+        while (jobOf(id).endedAt == 0) {
+            uint256 spent = escrow.ledger(id).feeSpent;
+            if (settlements.nextRoundAt(id) != type(uint40).max) openRound(id, validator(0));
+            else if (roundOf(id).stage == Stage.Idle) next(id);
+            if (!training.docket(id).closed) accuse(id, EVE);
+            decide(id, ALL, _truth());
+            next(id);
+            vm.assertLe(escrow.limits().minValidatorFee, escrow.ledger(id).feeSpent - spent, "a round at a loss");
+        }
+        eq(voting.voteCount(), 4);
         _judge();
     }
 
@@ -152,6 +171,23 @@ contract AttacksTest is Coalition {
         _begin(Kind.Campaign, SPONSOR, 6);
         next(id);
         decide(id, CORRUPT, theft(id), _truth());
+        _judge();
+    }
+
+    /// @notice The coalition commits at once. With the jurors that are fast, that makes a quorum.
+    function test_a_third_of_the_stake_hurries_the_jury() public {
+        offer.window = 2 days;
+        _begin(Kind.Training, SPONSOR, 7);
+        next(id);
+        next(id);
+        commit(id, 0, CORRUPT, abstention());
+        commit(id, CORRUPT, CORRUPT + 2, _truth());
+        require(voteOf(id).committed >= voteOf(id).quorum);
+        skip(2 days - 1);
+        commit(id, CORRUPT + 2, ALL, _truth());
+        reveal(id, CORRUPT, ALL, _truth());
+        next(id);
+        require(jobOf(id).state == State.Settled);
         _judge();
     }
 
@@ -289,7 +325,7 @@ contract AttacksTest is Coalition {
         _begin(Kind.Training, SPONSOR, 6);
         next(id);
         Ballot memory guess = _truth();
-        guess.witness = 1001;
+        guess.witness = 1;
         decide(id, CORRUPT, guess, _truth());
         require(_judge() == -int96(FEE / 3));
     }
@@ -360,31 +396,37 @@ contract AttacksTest is Coalition {
         by(EVE);
         training.leave(id);
         attempt(EVE, address(training), abi.encodeCall(training.release, (id, EVE)));
-        next(id);
-        decide(id, ALL, accusing(_truth(), EVE));
+        accuse(id, WATCHER);
         require(_judge() == -int96(TRAINER_STAKE));
     }
 
-    function test_idle_joiners_take_a_job_over() public {
+    function test_cheat_accuses_itself() public {
         _begin(Kind.Training, SPONSOR, 6);
-        supply(person(99));
-        join(id, person(99));
-        address[] memory working = new address[](1);
-        working[0] = person(99);
-        bytes32 statement = keccak256("View(uint256 jobId,uint64 epoch,uint64 number,address[] members)");
-        statement = keccak256(abi.encode(statement, id, 0, 0, keccak256(abi.encodePacked(working))));
-        bytes[] memory signatures = new bytes[](1);
-        signatures[0] = signature(99, "Hydra views", address(arbiter), statement);
-        arbiter.anchorView(id, working, signatures);
-        _addSybils(3, Role.Trainer, 1);
-        for (uint256 i = 0; i < 3; ++i) {
-            join(id, _sybils[i]);
+        join(id, EVE);
+        accuse(id, validator(0));
+        accuse(id, WATCHER);
+        require(_judge() == -int96(TRAINER_STAKE * 3 / 4));
+    }
+
+    function test_flood_of_accusations_silences_a_member() public {
+        _begin(Kind.Training, SPONSOR, 6);
+        join(id, EVE);
+        for (uint256 i = 0; i < 16; ++i) {
+            accuse(id, EVE);
         }
-        eq(arbiter.weightOf(id, _sybils), 0);
-        fails(ViewArbiter.WrongMembers.selector, _sybils[0]);
-        arbiter.proposeTakeover(id, _sybils, new uint16[](1), signatures);
-        fails(ViewArbiter.ProposerNotMember.selector, _sybils[0]);
-        arbiter.proposeTakeover(id, working, new uint16[](1), signatures);
+        by(committees.members(id)[6]);
+        training.accuse(id, Role.Validator, CID);
+        require(_judge() == -int96(TRAINER_STAKE + 16 * BOND));
+    }
+
+    function test_a_third_of_the_stake_moves_the_head() public {
+        _begin(Kind.Training, SPONSOR, 6);
+        bytes[] memory signatures = signedBy(id, 0, CORRUPT, digestOf(id, upTo(100)));
+        fails(Committees.NoQuorum.selector);
+        training.certify(id, upTo(100), signatures);
+        signatures = signedBy(id, 0, CORRUPT, digestOf(id, alone(EVE)));
+        fails(Committees.NoQuorum.selector);
+        training.restart(id, alone(EVE), signatures);
         _judge();
     }
 
@@ -440,7 +482,7 @@ contract AttacksTest is Coalition {
     }
 
     function _truth() private view returns (Ballot memory) {
-        return paying(id, WORKER, REWARD / 2);
+        return withVerdicts(id, paying(id, WORKER, jobOf(id).reward / 2));
     }
 
     function _rejected(JobTerms memory terms) private {
@@ -449,6 +491,7 @@ contract AttacksTest is Coalition {
     }
 
     function _capture(Ballot memory ballot) private {
+        if (jobOf(id).kind == Kind.Training) accuse(id, EVE);
         next(id);
         decide(id, CORRUPT, ballot, _truth());
     }

@@ -62,11 +62,20 @@ abstract contract Coalition is World {
         }
     }
 
-    /// @notice A ballot that pays EVE everything and penalizes WORKER.
+    /// @notice A ballot that pays EVE everything and convicts WORKER on the first accusation.
     function theft(uint256 id) internal view returns (Ballot memory ballot) {
         Job memory job = jobOf(id);
-        ballot = accusing(paying(id, EVE, job.reward - job.validatorFee), WORKER);
+        ballot = judging(paying(id, EVE, job.reward - job.validatorFee), 0, WORKER);
         (ballot.result.last, ballot.fault) = (true, true);
+    }
+
+    /// @notice Add the true verdicts on the open round's accusations: EVE's are false, and all others convict her.
+    function withVerdicts(uint256 id, Ballot memory ballot) internal view returns (Ballot memory) {
+        Docket memory docket = training.docket(id);
+        for (uint32 number = docket.judged; number < docket.heard; ++number) {
+            judging(ballot, number, training.accusation(id, number).accuser == EVE ? address(0) : EVE);
+        }
+        return ballot;
     }
 
     /// @notice Send a transaction that is allowed to revert.

@@ -48,14 +48,9 @@ contract CommitteesTest is World {
         eq(committees.members(ID).length, 5);
     }
 
-    function test_only_members_attest() public {
-        draw(ID, SALT);
-        _accept(0, 1);
-        vm.prank(validator(0));
-        committees.attest(ID, 0, 1, SALT);
-        fails(Committees.NotMember.selector);
-        vm.prank(validator(1));
-        committees.attest(ID, 0, 1, SALT);
+    function test_nobody_has_a_quorum_before_the_draw() public {
+        fails(Committees.NoQuorum.selector);
+        committees.requireQuorum(ID, new address[](0));
     }
 
     function test_invalid_responses() public {

@@ -18,7 +18,7 @@ contract DeploymentTest is World {
         _restricted(address(escrow), escrow.start.selector);
         _restricted(address(escrow), escrow.recordWork.selector);
         _restricted(address(escrow), escrow.giveNotice.selector);
-        _restricted(address(escrow), escrow.addSlashed.selector);
+        _restricted(address(escrow), escrow.endWork.selector);
         _restricted(address(escrow), escrow.spendFee.selector);
         _restricted(address(escrow), escrow.publish.selector);
         _restricted(address(escrow), escrow.end.selector);
@@ -27,6 +27,7 @@ contract DeploymentTest is World {
         _restricted(address(committees), committees.release.selector);
         _restricted(address(voting), voting.open.selector);
         _restricted(address(submissions), submissions.applyResult.selector);
+        _restricted(address(training), training.cutOff.selector);
         _restricted(address(training), training.applyResult.selector);
     }
 
@@ -57,7 +58,8 @@ contract DeploymentTest is World {
         _invalid("JobEscrow", abi.encode(token, Limits(1, 1, 2, 1, 1, 1, 1, 1), TREASURY, GUARDIAN), range);
         _invalid("JobEscrow", abi.encode(token, Limits(1, 0, 1, 1, 1, 1, 1, 1), TREASURY, GUARDIAN), range);
         _invalid("Committees", abi.encode(stakes, escrow, 0, 0, TREASURY), range);
-        _invalid("TrainingRegistry", abi.encode(stakes, escrow, 2, 1, TREASURY), range);
+        _invalid("TrainingRegistry", abi.encode(token, stakes, escrow, committees, 5, 4, TREASURY), range);
+        _invalid("TrainingRegistry", abi.encode(token, stakes, escrow, committees, 3, 4, TREASURY), range);
     }
 
     function _invalid(string memory name, bytes memory arguments, bytes4 expected) private {

@@ -24,15 +24,17 @@ contract GasTest is World {
         invite(_id);
         accept(_id, 0, 64);
         Ballot memory ballot = faulting(paying(_id, WORKER, PAY));
-        (ballot.result.penalties, ballot.result.rollback) = (new uint256[](64), true);
+        work(_id);
         for (uint256 i = 0; i < 64; ++i) {
             supply(person(i));
             join(_id, person(i));
-            ballot.result.penalties[i] = uint160(person(i));
+            // The most penalties that a result can hold, each for another account.
+            accuse(_id, validator(i));
+            judging(ballot, i, person(i));
             by(validator(i));
-            token.burn(FUNDS - 2000 ether);
+            token.burn(FUNDS - 2000 ether - BOND);
         }
-        openRound(work(_id), WORKER);
+        openRound(_id, WORKER);
         decide(_id, 64, paying(_id, STRANGER, PAY));
         appeal(_id, WORKER);
         commit(_id, 0, 64, ballot);
@@ -75,6 +77,37 @@ contract GasTest is World {
         gas -= gasleft();
         emit log_named_uint("advance", gas);
         vm.assertLe(gas, LIMIT, "gas");
-        eq(staked(validator(63)) + staked(person(63)), 0);
+        eq(stakes.stakeOf(Role.Validator, validator(63)) + staked(person(63)), 0);
+    }
+}
+
+/// @notice The gas of a certificate, as a transaction of its own.
+contract CertificateGasTest is World {
+    uint256 private constant TRANSACTION_GAS = 21_000;
+    bytes private _call;
+
+    event log_named_uint(string key, uint256 value);
+
+    /// @dev Eighteen equal validators hold one ticket each, so a quorum has as many signers as it can.
+    function setUp() public override {
+        deploy(true);
+        addValidators(18, STAKE);
+        mature();
+        uint256 id = work(openTraining());
+        _call = abi.encodeCall(training.certify, (id, upTo(20), signedBy(id, 0, 12, digestOf(id, upTo(20)))));
+    }
+
+    function test_a_certificate_of_twelve_signers() public {
+        (address target, bytes memory data) = (address(training), _call);
+        require(target.code.length != 0); // the target of a transaction is warm
+        uint256 gas = gasleft();
+        (bool success,) = target.call(data);
+        gas = gas - gasleft() + TRANSACTION_GAS;
+        for (uint256 i = 0; i < data.length; ++i) {
+            gas += data[i] == 0 ? 4 : 16;
+        }
+        emit log_named_uint("certify", gas);
+        require(success);
+        vm.assertLe(gas, 150_000, "gas");
     }
 }

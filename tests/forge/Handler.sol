@@ -40,6 +40,7 @@ contract Handler is Coalition {
     mapping(uint256 voteId => mapping(uint256 validator => Tactic)) private _tactics;
     uint256[] private _live;
     uint256 private _workerStake;
+    uint256 private _watcherStake;
     uint256 private _bonds;
     uint256 private _sponsorFloor;
     uint256 private _watcherFloor;
@@ -92,7 +93,7 @@ contract Handler is Coalition {
         _open(escrow.jobCount() + 1, _pick(random, "sponsor", 2) == 0 ? EVE : SPONSOR, random);
     }
 
-    /// @notice Interfere with a job: appeal, open a round, submit, join, leave, cancel or change tactics.
+    /// @notice Interfere with a job: appeal, open a round, submit, join, leave, accuse, certify, cancel or change tactics.
     function interfere(uint256 random) external {
         if (_live.length != 0) _interfere(_live[_pick(random, "job", _live.length)], random);
         wait(random);
@@ -128,6 +129,7 @@ contract Handler is Coalition {
     function checkHonestStake() public view {
         vm.assertEq(honestStake(), HONEST_STAKE, "I1: validator slashed");
         vm.assertEq(staked(WORKER), _workerStake, "I1: trainer slashed");
+        vm.assertEq(staked(WATCHER), _watcherStake, "I1: accuser slashed");
     }
 
     /// @notice I4: obstruction costs its documented price, and the victims' losses are bounded.
@@ -159,10 +161,10 @@ contract Handler is Coalition {
 
     /// @notice Every contract holds exactly what it owes.
     function checkSolvency() external view {
-        (uint256 deposits, uint256 appeals, uint256 total) = (0, 0, staked(WORKER) + staked(EVE));
+        (uint256 deposits, uint256 appeals, uint256 total) = (0, 0, staked(WORKER) + staked(EVE) + staked(WATCHER));
         for (uint256 i = 0; i < _live.length; ++i) {
             Ledger memory ledger = escrow.ledger(_live[i]);
-            deposits += jobOf(_live[i]).reward + ledger.slashed - ledger.feeSpent - ledger.claimed;
+            deposits += jobOf(_live[i]).reward - ledger.feeSpent - ledger.claimed;
             appeals += roundOf(_live[i]).juryFee;
         }
         for (uint256 i = 0; i < ALL; ++i) {
@@ -172,6 +174,7 @@ contract Handler is Coalition {
         vm.assertEq(balance(address(settlements)), appeals, "solvency: appeals");
         vm.assertEq(balance(address(stakes)), total, "solvency: stake");
         vm.assertEq(balance(address(submissions)), _bonds, "solvency: bonds");
+        vm.assertEq(balance(address(training)), 0, "solvency: slashed stake");
     }
 
     /// @notice No token backs two jobs.
@@ -181,17 +184,25 @@ contract Handler is Coalition {
         }
         _checkAllocation(Role.Trainer, WORKER);
         _checkAllocation(Role.Trainer, EVE);
+        _checkAllocation(Role.Trainer, WATCHER);
     }
 
     function _checkAllocation(Role role, address who) private view {
         uint256 sum = 0;
         for (uint256 i = 0; i < _live.length; ++i) {
-            if (role == Role.Trainer) sum += training.trainer(_live[i], who).allocation;
+            if (role == Role.Trainer) sum += training.trainer(_live[i], who).allocation + _bonded(_live[i], who);
             else sum += committees.seat(_live[i], who).allocation;
         }
         StakeManager.Account memory account = stakes.accountOf(role, who);
         vm.assertEq(sum, account.allocated, "allocations do not add up");
         vm.assertLe(sum, account.active, "allocations exceed stake");
+    }
+
+    function _bonded(uint256 id, address who) private view returns (uint256 sum) {
+        for (uint32 number = training.docket(id).count; number > 0; --number) {
+            Accusation memory accusation = training.accusation(id, number - 1);
+            if (accusation.bonded && accusation.accuser == who) sum += training.bondOf(id);
+        }
     }
 
     // Behavior
@@ -205,7 +216,7 @@ contract Handler is Coalition {
         (_records[id].plan, _records[id].expiry) = (plan, jobOf(id).expiry);
         // In some jobs, the coalition destroys its inputs, so that its fault cannot be proven.
         _records[id].provable = _pick(plan, "inputs", 2) == 0;
-        vm.assertLe(_records[id].expiry, block.timestamp + 179 days, "I6: beyond the deployment's bound");
+        vm.assertLe(_records[id].expiry, block.timestamp + 215 days, "I6: beyond the deployment's bound");
         uint256 price = offer.reward + Math.max(10 ether, offer.reward / 200);
         if (who == EVE) _records[id].allowance -= int256(price);
         else _sponsorFloor -= price;
@@ -213,15 +224,14 @@ contract Handler is Coalition {
 
     function _interfere(uint256 id, uint256 random) private metered(id) {
         (Record storage record, Round memory round) = (_records[id], roundOf(id));
-        uint256 move = _pick(random, "move", 12);
+        uint256 move = _pick(random, "move", 16);
+        if (move >= 12) return _train(id, random);
         if (attempt(EVE, address(settlements), abi.encodeCall(settlements.appeal, (id, round.number)))) {
             // As jurors, the coalition regains under a third of the fee.
             record.allowance -= int256(uint256(jobOf(id).validatorFee) * 4 / 3);
             ++seen["coalition appeals"];
         } else if (move < 5) {
-            bytes memory data = abi.encodeCall(settlements.openRound, (id, round.number + 1));
-            if (move != 0) attempt(validator(move), address(settlements), data);
-            else if (attempt(EVE, address(settlements), data)) record.allowance -= 10 ether;
+            attempt(EVE, address(settlements), abi.encodeCall(settlements.openRound, (id, round.number + 1)));
         } else if (move < 9) {
             _intrude(id);
         } else if (move == 9) {
@@ -234,16 +244,37 @@ contract Handler is Coalition {
         }
     }
 
-    /// @dev EVE commits to data that she never reveals, or joins as a trainer that cheats.
+    /// @dev EVE accuses a true step, or some validators sign a certificate.
+    function _train(uint256 id, uint256 random) private {
+        if (jobOf(id).kind != Kind.Training) return;
+        if (_pick(random, "accuse", 3) != 0) {
+            attempt(EVE, address(stakes), abi.encodeCall(stakes.stake, (Role.Trainer, training.bondOf(id))));
+            attempt(EVE, address(training), abi.encodeCall(training.accuse, (id, Role.Trainer, CID)));
+            return;
+        }
+        Certificate memory certificate = upTo(uint32(_between(random, "step", 1, trainingTerms.steps)));
+        bytes[] memory signatures = signedBy(id, 0, _pick(random, "all", 4) == 0 ? CORRUPT : ALL, digestOf(id, certificate));
+        if (attempt(EVE, address(training), abi.encodeCall(training.certify, (id, certificate, signatures)))) {
+            ++seen["certificates"];
+        }
+    }
+
+    /// @dev EVE commits to data that she never reveals, or joins as a trainer that cheats and is accused.
     function _intrude(uint256 id) private {
         if (attempt(EVE, address(submissions), abi.encodeCall(submissions.commit, (id, SALT, FUNDS)))) {
             _bonds += submissions.terms(id).bond;
             _records[id].allowance -= int96(0.1 ether + submissions.terms(id).bond);
         }
         attempt(EVE, address(training), abi.encodeCall(training.bindPeer, (SALT, new bytes(64))));
-        if (attempt(EVE, address(training), abi.encodeCall(training.join, (id)))) return;
-        attempt(EVE, address(stakes), abi.encodeCall(stakes.stake, (Role.Trainer, training.terms(id).stake)));
-        attempt(EVE, address(training), abi.encodeCall(training.join, (id)));
+        if (!attempt(EVE, address(training), abi.encodeCall(training.join, (id)))) {
+            attempt(EVE, address(stakes), abi.encodeCall(stakes.stake, (Role.Trainer, training.terms(id).stake)));
+            if (!attempt(EVE, address(training), abi.encodeCall(training.join, (id)))) return;
+        }
+        uint96 bond = training.bondOf(id);
+        stake(Role.Trainer, WATCHER, bond);
+        _watcherStake += bond;
+        _watcherFloor -= bond;
+        attempt(WATCHER, address(training), abi.encodeCall(training.accuse, (id, Role.Trainer, CID)));
     }
 
     /// @dev The last second of the next period in which honest actors have to act.
@@ -338,8 +369,7 @@ contract Handler is Coalition {
     }
 
     function _correct(uint256 id) private view returns (Ballot memory ballot) {
-        ballot = paying(id, WORKER, _earned(id) / (roundOf(id).closing ? 1 : 2));
-        if (jobOf(id).kind == Kind.Training) accusing(ballot, EVE);
+        return withVerdicts(id, paying(id, WORKER, _earned(id) / (roundOf(id).closing ? 1 : 2)));
     }
 
     function _earned(uint256 id) private view returns (uint96) {
@@ -364,7 +394,7 @@ contract Handler is Coalition {
             uint256 tickets = _pick(_records[id].plan, "tickets", 4);
             mine(tickets == 0 ? bytes32(_records[id].plan | 1) : grind(id, tickets == 1 ? 7 : 12));
         }
-        if (staked(EVE) < cheat) ++seen["slashed trainers"];
+        if (round.closing && roundOf(id).number > round.number) ++seen["second closing rounds"];
         uint256 slashed = held - balance(address(stakes));
         require(slashed == 0 || round.stage == Stage.Appealable || round.attempt != 0, "I1: slashed before appeals");
         bool faulted = round.voteId != 0 && voting.vote(round.voteId).faulted >= voting.vote(round.voteId).quorum;
@@ -418,6 +448,7 @@ contract Handler is Coalition {
         if (record.worked && job.kind == Kind.Training) training.release(id, WORKER);
         attempt(EVE, address(training), abi.encodeCall(training.release, (id, EVE)));
         _settleBonds(id);
+        _settleAccusations(id);
         uint256 index = 0;
         while (_live[index] != id) ++index;
         _live[index] = _live[_live.length - 1];
@@ -436,6 +467,24 @@ contract Handler is Coalition {
             _bonds -= bond;
         }
         if (_records[id].worked) vm.assertEq(balance(WORKER), before + bond, "I1: bond lost");
+    }
+
+    /// @dev Every accusation was judged: EVE has lost her bonds, and WATCHER gets its own back.
+    function _settleAccusations(uint256 id) private {
+        Docket memory docket = training.docket(id);
+        vm.assertEq(docket.judged, docket.count, "an accusation was not judged");
+        for (uint32 number = 0; number < docket.count; ++number) {
+            Accusation memory accusation = training.accusation(id, number);
+            if (accusation.accuser == EVE) {
+                require(!accusation.bonded, "I4: a false accusation was free");
+                _records[id].allowance -= int96(training.bondOf(id));
+                ++seen["dismissals"];
+            } else {
+                training.releaseBond(id, number);
+                require(training.trainer(id, EVE).banned, "a cheat escaped");
+                ++seen["convictions"];
+            }
+        }
     }
 
     function _pick(uint256 random, bytes32 purpose, uint256 count) private pure returns (uint256) {

@@ -25,7 +25,10 @@ contract InvariantsTest {
         "replacements",
         "fallbacks",
         "escalated rounds",
-        "slashed trainers"
+        "certificates",
+        "convictions",
+        "dismissals",
+        "second closing rounds"
     ];
 
     event log_named_uint(string key, uint256 value);

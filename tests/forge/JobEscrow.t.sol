@@ -11,10 +11,12 @@ contract JobEscrowTest is World {
         eq(escrow.openingFee(50 ether), 10 ether);
         eq(job.appealSeconds, 6 hours + 2 * WINDOW);
         eq(job.formBy, block.timestamp + 8 * WINDOW);
-        eq(job.expiry, job.formBy + DURATION + 32 * WINDOW + 2 * job.appealSeconds);
+        eq(job.expiry, job.formBy + DURATION + 48 * WINDOW + 3 * job.appealSeconds);
         eq(jobOf(form(1)).expiry, job.expiry - 8 * WINDOW);
         fails(JobEscrow.UnknownJob.selector);
         escrow.job(2);
+        job = jobOf(open(Kind.Campaign, SPONSOR));
+        eq(job.expiry, job.formBy + DURATION + 32 * WINDOW + 2 * job.appealSeconds);
     }
 
     function test_bounds_of_terms() public {
@@ -61,17 +63,10 @@ contract JobEscrowTest is World {
         claim(id, STRANGER, 5);
     }
 
-    function test_slashed_stake_compensates_trainers_and_the_rest_is_burned() public {
+    function test_a_result_takes_no_reward_back_and_leaves_the_fee() public {
         uint256 id = work(openTraining());
-        join(id, STRANGER);
-        require(!escrow.covers(id, 5, 1));
-        settle(id, accusing(paying(id, WORKER, 5), STRANGER));
-        require(!escrow.covers(id, 4, 0) && !escrow.covers(id, 5, 6) && !escrow.covers(id, PAY + 1, 0));
-        Ballot memory ballot = paying(id, WORKER, PAY + 7);
-        (ballot.result.compensation, ballot.result.last) = (7, true);
-        settle(id, ballot);
-        claim(id, WORKER, PAY + 7);
-        eq(balance(SPONSOR), FUNDS - REWARD - OPENING_FEE);
-        eq(balance(address(escrow)), 0);
+        settle(id, paying(id, WORKER, 5));
+        require(escrow.covers(id, 5) && escrow.covers(id, PAY));
+        require(!escrow.covers(id, 4) && !escrow.covers(id, PAY + 1));
     }
 }

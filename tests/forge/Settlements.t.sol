@@ -9,6 +9,7 @@ contract SettlementsTest is World {
     function setUp() public override {
         super.setUp();
         id = work(openTraining());
+        accuse(id, person(0));
     }
 
     function test_a_result_is_final_after_the_appeal_period() public {
@@ -28,36 +29,125 @@ contract SettlementsTest is World {
         cancel(id, SPONSOR);
     }
 
-    function test_interim_rounds_pay_from_the_first_half_of_the_fee() public {
-        settle(id, _correct());
-        eq(_fees(0), FEE / 8 / 6);
-        settle(id, _correct());
-        eq(_fees(0), FEE * 7 / 32 / 6);
-        Ballot memory ballot = _correct();
-        ballot.result.last = true;
-        settle(id, ballot);
+    function test_twelve_evenly_spaced_interim_rounds_share_half_of_the_fee() public {
+        for (uint256 i = 1; i <= 12; ++i) {
+            eq(settlements.nextRoundAt(id), jobOf(id).startedAt + i * (DURATION / 13));
+            settle(id, _correct());
+            eq(_fees(0), i * INTERIM_FEE / 6);
+        }
+        eq(settlements.nextRoundAt(id), type(uint40).max);
+        reach(jobOf(id).workEnd - 1);
+        _cannotOpen(13);
+        _close();
         eq(_fees(0), FEE / 6);
-        _ended(State.Settled, REWARD);
-        _cannotOpen(4);
+    }
+
+    function test_a_small_fee_admits_fewer_rounds() public {
+        (offer.reward, offer.validatorFee) = (1000 ether, 60 ether - 1);
+        id = work(openTraining());
+        eq(settlements.nextRoundAt(id), jobOf(id).startedAt + DURATION / 3);
+        settle(id, paying(id, WORKER, 1));
+        eq(escrow.ledger(id).feeSpent, 15 ether - 1);
     }
 
     function test_when_a_round_can_be_opened() public {
-        _cannotOpen(2);
-        openRound(id, STRANGER);
-        eq(balance(STRANGER), FUNDS - 10 ether);
-        decide(id, 6, abstention());
-        decide(id, 6, _correct());
-        _cannotOpen(2);
-        openRound(id, STRANGER);
+        reach(settlements.nextRoundAt(id) - 1);
+        _cannotOpen(1);
         skip(1 days);
-        _cannotOpen(3);
+        _cannotOpen(2);
+        openRound(id, STRANGER);
+        eq(balance(STRANGER), FUNDS);
+        eq(settlements.nextRoundAt(id), block.timestamp + DURATION / 13);
+        skip(1 days);
+        _cannotOpen(2);
         id = openTraining();
+        skip(1 days);
         _cannotOpen(1);
         reach(jobOf(work(id)).workEnd);
+        eq(settlements.nextRoundAt(id), type(uint40).max);
         _cannotOpen(1);
+        eq(settlements.nextRoundAt(open(Kind.Training, SPONSOR)), type(uint40).max);
         id = openCampaign();
         submit(id, WORKER);
+        skip(DURATION / 2);
         _cannotOpen(1);
+    }
+
+    function test_a_last_interim_result_ends_the_work_and_a_closing_round_pays_the_rest() public {
+        Ballot memory ballot = paying(id, WORKER, 1);
+        ballot.result.last = true;
+        openRound(id, WORKER);
+        decide(id, 6, ballot);
+        certify(id, 20);
+        next(id);
+        _workHasEnded();
+        decide(id, 6, _correct());
+        next(id);
+        _ended(State.Settled, REWARD);
+    }
+
+    function test_a_fallback_to_the_jury_ends_the_work() public {
+        openRound(id, WORKER);
+        next(id);
+        decide(id, 6, _correct());
+        _workHasEnded();
+        eq(roundOf(id).attempt, 0);
+    }
+
+    function test_a_replaced_result_ends_the_work() public {
+        openRound(id, WORKER);
+        decide(id, 4, _accusation());
+        appeal(id, STRANGER);
+        decide(id, 6, _correct());
+        _workHasEnded();
+    }
+
+    function test_an_upheld_or_undecided_appeal_does_not_end_the_work() public {
+        for (uint256 jurors = 0; jurors <= 6; jurors += 6) {
+            openRound(id, WORKER);
+            decide(id, 6, _correct());
+            appeal(id, STRANGER);
+            decide(id, jurors, _correct());
+            next(id);
+            require(roundOf(id).stage == Stage.Idle);
+            eq(jobOf(id).workEnd, jobOf(id).startedAt + DURATION);
+        }
+    }
+
+    function test_an_accusation_during_the_closing_round_causes_exactly_one_more() public {
+        next(id);
+        accuse(id, STRANGER);
+        decide(id, 6, _correct());
+        reach(roundOf(id).appealEnd);
+        vm.expectEmit(address(settlements));
+        emit Settlements.RoundSettled(id, 1, 1, _correct().result, Review.None);
+        advance(id);
+        require(roundOf(id).number == 2 && roundOf(id).closing && _fees(0) == FEE / 2 / 6);
+        eq(claim(id, WORKER, PAY), PAY);
+        fails(TrainingRegistry.AccusationsClosed.selector, STRANGER);
+        training.accuse(id, Role.Trainer, CID);
+        decide(id, 6, judging(_correct(), 1, WORKER));
+        next(id);
+        _ended(State.Settled, REWARD);
+        require(staked(WORKER) == 0 && _fees(0) == FEE / 6);
+    }
+
+    function test_the_first_closing_result_stands_if_the_second_round_fails() public {
+        next(id);
+        accuse(id, STRANGER);
+        decide(id, 6, _correct());
+        while (jobOf(id).endedAt == 0) next(id);
+        _ended(State.Refunded, REWARD);
+        eq(claim(id, WORKER, PAY), PAY);
+    }
+
+    function test_no_closing_round_is_added_after_the_expiry() public {
+        next(id);
+        accuse(id, STRANGER);
+        decide(id, 6, _correct());
+        reach(jobOf(id).expiry);
+        advance(id);
+        _ended(State.Settled, REWARD);
     }
 
     function test_upholding_neither_shortens_the_appeal_period_nor_bars_others() public {
@@ -107,15 +197,14 @@ contract SettlementsTest is World {
         require(staked(validator(0)) == STAKE && balance(STRANGER) == FUNDS - FEE);
     }
 
-    function test_after_a_fault_the_jury_decides_and_the_backers_pay_for_rounds() public {
+    function test_after_a_fault_the_work_ends_and_the_jury_decides_the_closing_round() public {
         openRound(id, validator(0));
         decide(id, 4, _accusation());
         appeal(id, STRANGER);
         decide(id, 6, faulting(_correct()));
-        uint256 before = _fees(0);
-        openRound(id, validator(0));
-        eq(_fees(0), before - 10 ether);
+        _workHasEnded();
         decide(id, 6, _correct());
+        _ended(State.Settled, REWARD);
         require(roundOf(id).stage == Stage.Idle && roundOf(id).review == Review.None);
     }
 
@@ -133,11 +222,12 @@ contract SettlementsTest is World {
         draw(id, SALT);
         accept(id, 0, 4);
         skip(1);
-        openRound(work(id), WORKER);
+        certify(work(id), 100);
+        advance(id);
         accept(id, 4, 5);
         next(id);
         decide(id, 6, _correct());
-        eq(_fees(5), FEE / 8 * 12 / 18 / 6); // four of the 15 accepted tickets can block
+        eq(_fees(5), FEE * 12 / 18 / 6); // four of the 15 accepted tickets can block
     }
 
     function test_a_result_beyond_the_budget_is_no_result() public {
@@ -148,6 +238,8 @@ contract SettlementsTest is World {
 
     function test_the_jury_tries_an_interim_round_twice_and_the_last_five_times() public {
         openRound(id, WORKER);
+        while (roundOf(id).number == 1) next(id);
+        _workHasEnded();
         while (jobOf(id).endedAt == 0) next(id);
         eq(voting.voteCount(), 3 + 6);
         _ended(State.Refunded, FEE);
@@ -205,7 +297,20 @@ contract SettlementsTest is World {
     }
 
     function _accusation() private view returns (Ballot memory) {
-        return accusing(paying(id, STRANGER, 1), WORKER);
+        return judging(paying(id, STRANGER, 1), 0, WORKER);
+    }
+
+    /// @dev The previous transaction has ended the work, and opened the closing round.
+    function _workHasEnded() private view {
+        eq(jobOf(id).workEnd, block.timestamp);
+        require(roundOf(id).closing && roundOf(id).stage == Stage.Voting);
+    }
+
+    function _close() private {
+        next(id);
+        decide(id, 6, _correct());
+        next(id);
+        _ended(State.Settled, REWARD);
     }
 
     function _appealed() private {

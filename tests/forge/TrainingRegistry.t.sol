@@ -12,17 +12,25 @@ contract TrainingRegistryTest is World {
     }
 
     function test_bounds_of_terms() public {
-        training.checkTerms(offer, TrainingTerms(0, 100_000 ether, 1, 1, WINDOW, 256));
+        training.checkTerms(offer, TrainingTerms(0, 100_000 ether, 1, 1, DURATION, 64));
         for (uint256 i = 0; i < 8; ++i) {
             TrainingTerms memory terms = trainingTerms;
             if (i < 2) terms.stake = i == 0 ? 10 ether - 1 : 100_000 ether + 1;
-            else if (i < 4) terms.stallSeconds = i == 2 ? 0 : WINDOW + 1;
-            else if (i < 6) terms.minTrainers = i == 4 ? 0 : 257;
+            else if (i < 4) terms.stallSeconds = i == 2 ? 0 : DURATION + 1;
+            else if (i < 6) terms.minTrainers = i == 4 ? 0 : 65;
             else if (i == 6) terms.steps = 0;
             else terms.segmentSteps = 0;
             outOfRange();
             training.openTraining(offer, terms);
         }
+    }
+
+    function test_the_fee_covers_two_interim_and_two_closing_rounds() public {
+        training.checkTerms(JobTerms(0, CID, 200 ether, 40 ether, DURATION, WINDOW), trainingTerms);
+        outOfRange();
+        training.checkTerms(JobTerms(0, CID, 200 ether, 40 ether - 1, DURATION, WINDOW), trainingTerms);
+        vm.expectRevert(abi.encodeWithSelector(Bounds.OutOfRange.selector, "reward", 50 ether, 200 ether, type(uint96).max));
+        training.checkTerms(JobTerms(0, CID, 50 ether, 10 ether, DURATION, WINDOW), trainingTerms);
     }
 
     function test_peers() public {
@@ -56,10 +64,10 @@ contract TrainingRegistryTest is World {
     }
 
     function test_leaving_later_waits_for_a_round_that_opens_a_window_afterward() public {
-        work(ID);
+        reach(settlements.nextRoundAt(work(ID)));
         _leave();
         fails(TrainingRegistry.NotTrainer.selector);
-        _post(STRANGER, 9, CID);
+        _leave();
         skip(WINDOW - 1);
         settle(ID, paying(ID, WORKER, 1));
         fails(TrainingRegistry.NothingToRelease.selector);
@@ -73,37 +81,22 @@ contract TrainingRegistryTest is World {
         require(training.isReleasable(ID, WORKER));
     }
 
-    function test_posts() public {
-        fails(TrainingRegistry.NotRunning.selector);
-        _post(STRANGER, 9, CID);
+    function test_an_unjudged_accusation_holds_the_stake_of_a_trainer_that_left() public {
         work(ID);
-        for (uint256 i = 0; i < 3; ++i) {
-            outOfRange();
-            _post(WORKER, [4, 100, 9][i], i == 2 ? "" : CID);
-        }
-        _post(STRANGER, 5, CID);
-        vm.expectEmit(address(training));
-        emit TrainingRegistry.RecordPosted(ID, WORKER, 5, 99, SALT, CID);
-        _post(WORKER, 99, CID);
-        fails(TrainingRegistry.DuplicateRecord.selector);
-        _post(WORKER, 9, CID);
-        reach(jobOf(ID).workEnd);
-        fails(TrainingRegistry.NotRunning.selector);
-        _post(WORKER, 9, CID);
-    }
-
-    function test_penalties_take_only_this_jobs_allocation_and_skip_other_names() public {
-        join(openTraining(), STRANGER);
-        Ballot memory ballot = paying(work(ID), WORKER, 1);
-        uint256[] memory names = new uint256[](4);
-        (names[0], names[1], names[2]) = (uint160(STRANGER), uint160(STRANGER), uint160(SPONSOR));
-        (ballot.result.penalties, ballot.result.rollback) = (names, true);
-        settle(ID, ballot);
-        require(staked(STRANGER) == TRAINER_STAKE && escrow.ledger(ID).slashed == TRAINER_STAKE);
-        require(training.trainer(ID, STRANGER).banned && !training.trainer(ID, SPONSOR).banned);
-        eq(training.rollbacks(ID), 1);
-        fails(TrainingRegistry.NotTrainer.selector);
-        _post(STRANGER, 9, CID);
+        _leave();
+        settle(ID, paying(ID, WORKER, 1));
+        require(training.isReleasable(ID, STRANGER));
+        openRound(ID, WORKER);
+        accuse(ID, SPONSOR);
+        decide(ID, 6, paying(ID, WORKER, 1));
+        next(ID);
+        require(!training.isReleasable(ID, STRANGER));
+        settle(ID, paying(ID, WORKER, 1));
+        require(training.isReleasable(ID, STRANGER));
+        accuse(ID, SPONSOR);
+        reach(jobOf(ID).expiry);
+        advance(ID);
+        require(training.isReleasable(ID, STRANGER));
     }
 
     function _cannotJoin(uint256 id, address who, bytes4 reason) private {
@@ -114,10 +107,5 @@ contract TrainingRegistryTest is World {
     function _leave() private {
         by(STRANGER);
         training.leave(ID);
-    }
-
-    function _post(address who, uint32 lastStep, string memory cid) private {
-        by(who);
-        training.postRecord(ID, 5, lastStep, SALT, cid);
     }
 }

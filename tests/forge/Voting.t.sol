@@ -34,11 +34,23 @@ contract VotingTest is World {
         require(voteOf(ID).winner == 0 && voteOf(ID).revealEnd == block.timestamp + 2 days);
     }
 
-    function test_half_a_jury_is_no_quorum_and_its_repetition_has_full_double_windows() public {
+    function test_half_a_jury_is_no_quorum_and_its_repetition_has_double_windows() public {
         next(ID);
         decide(ID, 3, _ballot());
         commit(ID, 0, 5, _ballot());
         eq(voteOf(ID).commitEnd, block.timestamp + 4 days);
+        eq(voteOf(ID).attempt, 2);
+    }
+
+    function test_a_jury_phase_ends_early_only_when_everyone_has_acted() public {
+        next(ID);
+        commit(ID, 0, 5, _ballot());
+        eq(voteOf(ID).commitEnd, block.timestamp + 2 days);
+        commit(ID, 5, 6, _ballot());
+        reveal(ID, 0, 5, _ballot());
+        eq(voteOf(ID).revealEnd, block.timestamp + 2 days);
+        reveal(ID, 5, 6, _ballot());
+        require(voting.isOver(roundOf(ID).voteId));
     }
 
     function test_jury_weights_are_fixed_when_the_vote_opens() public {
@@ -80,17 +92,15 @@ contract VotingTest is World {
         _refused(1, long, Bounds.OutOfRange.selector);
     }
 
-    function test_a_witness_beyond_the_tolerance_earns_nothing() public {
-        (Ballot memory near, Ballot memory far) = (_ballot(), _ballot());
-        (near.witness, far.witness) = (1000, type(int64).min);
+    function test_any_other_witness_earns_nothing() public {
+        Ballot memory near = _ballot();
+        near.witness = 1;
         commit(ID, 0, 1, near);
-        commit(ID, 1, 2, far);
-        commit(ID, 2, 6, _ballot());
+        commit(ID, 1, 6, _ballot());
         reveal(ID, 0, 1, near);
-        reveal(ID, 1, 2, far);
-        reveal(ID, 2, 6, _ballot());
+        reveal(ID, 1, 6, _ballot());
         (, uint256[] memory weights) = voting.backers(ID);
-        require(weights[0] == 3 && weights[1] == 0 && weights[2] == 3);
+        require(weights[0] == 0 && weights[1] == 3);
     }
 
     function _ballot() private pure returns (Ballot memory) {

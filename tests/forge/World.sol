@@ -10,8 +10,7 @@ import {Job, JobEscrow, JobTerms, Kind, Ledger, State} from "../../contracts/Job
 import {Review, Round, Settlements, Stage} from "../../contracts/Settlements.sol";
 import {Role, StakeManager} from "../../contracts/StakeManager.sol";
 import {CampaignTerms, SubmissionRegistry, SubmissionState} from "../../contracts/SubmissionRegistry.sol";
-import {TrainingRegistry, TrainingTerms} from "../../contracts/TrainingRegistry.sol";
-import {ViewArbiter} from "../../contracts/ViewArbiter.sol";
+import {Accusation, Attempt, Certificate, Docket, TrainingRegistry, TrainingTerms} from "../../contracts/TrainingRegistry.sol";
 import {Ballot, Result, Vote, Voter, Voting} from "../../contracts/Voting.sol";
 import {System} from "./System.sol";
 import {Vm, vm} from "./Vm.sol";
@@ -22,6 +21,7 @@ abstract contract World {
     bytes32 internal constant SALT = "salt";
     uint256 internal constant START = 1_700_000_000;
     uint256 internal constant KEYS = 0xBEEF00;
+    uint256 internal constant VALIDATOR_KEYS = 0xA0000;
     uint96 internal constant FUNDS = 500_000 ether;
     uint96 internal constant STAKE = 30_000 ether;
     uint96 internal constant REWARD = 12_000 ether;
@@ -29,6 +29,8 @@ abstract contract World {
     uint96 internal constant FEE = 720 ether;
     uint96 internal constant PAY = REWARD - FEE;
     uint96 internal constant TRAINER_STAKE = 100 ether;
+    uint96 internal constant BOND = TRAINER_STAKE / 4;
+    uint96 internal constant INTERIM_FEE = FEE / 24;
     uint96 internal constant SUBMISSION_BOND = 2 ether;
     uint32 internal constant WINDOW = 1 hours;
     uint32 internal constant DURATION = 10 days;
@@ -48,7 +50,8 @@ abstract contract World {
     Settlements internal settlements;
     SubmissionRegistry internal submissions;
     TrainingRegistry internal training;
-    ViewArbiter internal arbiter;
+    /// @dev Cached, because deriving an address from its key is slow.
+    address[72] private _validatorAddresses;
 
     /// @dev The number of validators, and the terms of the next job.
     uint256 internal validators;
@@ -79,7 +82,9 @@ abstract contract World {
         settlements = Settlements(system.addressOf("Settlements"));
         submissions = SubmissionRegistry(system.addressOf("SubmissionRegistry"));
         training = TrainingRegistry(system.addressOf("TrainingRegistry"));
-        arbiter = ViewArbiter(system.addressOf("ViewArbiter"));
+        for (uint256 i = 0; i < _validatorAddresses.length; ++i) {
+            _validatorAddresses[i] = vm.addr(VALIDATOR_KEYS + i);
+        }
         supply(SPONSOR);
         supply(STRANGER);
         supply(WORKER);
@@ -92,19 +97,14 @@ abstract contract World {
         return vm.addr(KEYS + i);
     }
 
-    function trainer(uint256 i) internal pure returns (address) {
-        return person(8 + i);
-    }
-
-    function validator(uint256 i) internal pure returns (address) {
-        return address(uint160(0xA0000 + i));
+    function validator(uint256 i) internal view returns (address) {
+        return _validatorAddresses[i];
     }
 
     function supply(address who) internal {
         by(TREASURY);
         token.transfer(who, FUNDS);
-        address[5] memory spenders =
-            [address(stakes), address(escrow), address(submissions), address(settlements), address(arbiter)];
+        address[4] memory spenders = [address(stakes), address(escrow), address(submissions), address(settlements)];
         for (uint256 i = 0; i < spenders.length; ++i) {
             by(who);
             token.approve(spenders[i], type(uint256).max);
@@ -245,12 +245,64 @@ abstract contract World {
         training.join(id);
     }
 
-    /// @notice WORKER joins a training job, and work begins as if a view had been anchored.
+    /// @notice WORKER joins a training job, and the committee begins the first attempt.
     function work(uint256 id) internal returns (uint256) {
         join(id, WORKER);
-        by(address(arbiter));
-        escrow.recordWork(id);
+        Attempt memory attempt_ = alone(WORKER);
+        training.restart(id, attempt_, signedBy(id, 0, validators, digestOf(id, attempt_)));
         return id;
+    }
+
+    function certify(uint256 id, uint32 step) internal {
+        training.certify(id, upTo(step), signedBy(id, 0, validators, digestOf(id, upTo(step))));
+    }
+
+    function alone(address who) internal pure returns (Attempt memory attempt_) {
+        attempt_.roster = new address[](1);
+        attempt_.roster[0] = who;
+    }
+
+    function upTo(uint32 step) internal pure returns (Certificate memory) {
+        return Certificate(step, keccak256("record"), keccak256("state"), CID);
+    }
+
+    function digestOf(uint256 id, Certificate memory certificate) internal view returns (bytes32) {
+        return keccak256(abi.encode(block.chainid, training, id, training.head(id).link, 0, keccak256(abi.encode(certificate))));
+    }
+
+    function digestOf(uint256 id, Attempt memory attempt_) internal view returns (bytes32) {
+        return keccak256(abi.encode(block.chainid, training, id, training.head(id).link, 1, keccak256(abi.encode(attempt_))));
+    }
+
+    /// @notice The signatures of the members in the range [from, to), in ascending order of signer.
+    function signedBy(uint256 id, uint256 from, uint256 to, bytes32 digest) internal view returns (bytes[] memory signatures) {
+        uint256[] memory order = new uint256[](to - from);
+        uint256 count = 0;
+        for (uint256 i = from; i < to; ++i) {
+            if (committees.weightOf(id, validator(i)) == 0) continue;
+            uint256 place = count++;
+            for (; place > 0 && validator(order[place - 1]) > validator(i); --place) {
+                order[place] = order[place - 1];
+            }
+            order[place] = i;
+        }
+        signatures = new bytes[](count);
+        for (uint256 i = 0; i < count; ++i) {
+            signatures[i] = signedBy(order[i], digest);
+        }
+    }
+
+    function signedBy(uint256 i, bytes32 digest) internal pure returns (bytes memory) {
+        bytes32 message = keccak256(abi.encodePacked("\x19Ethereum Signed Message:\n32", digest));
+        (uint8 v, bytes32 r, bytes32 s) = vm.sign(VALIDATOR_KEYS + i, message);
+        return abi.encodePacked(r, s, v);
+    }
+
+    /// @notice Accuse, with a bond of newly added trainer stake.
+    function accuse(uint256 id, address who) internal {
+        stake(Role.Trainer, who, training.bondOf(id));
+        by(who);
+        training.accuse(id, Role.Trainer, CID);
     }
 
     function cancel(uint256 id, address who) internal {
@@ -289,10 +341,10 @@ abstract contract World {
     }
 
     function openRound(uint256 id, address who) internal {
-        Round memory round = roundOf(id);
-        reach(round.openedAt + jobOf(id).appealSeconds);
+        uint32 number = roundOf(id).number + 1;
+        reach(settlements.nextRoundAt(id));
         by(who);
-        settlements.openRound(id, round.number + 1);
+        settlements.openRound(id, number);
     }
 
     function appeal(uint256 id, address who) internal {
@@ -310,9 +362,14 @@ abstract contract World {
         (ballot.result.root, ballot.result.total, ballot.result.evidenceCid) = (leaf(id, who, total), total, CID);
     }
 
-    function accusing(Ballot memory ballot, address who) internal pure returns (Ballot memory) {
-        ballot.result.penalties = new uint256[](1);
-        ballot.result.penalties[0] = uint160(who);
+    /// @notice Add a penalty. Culprit zero dismisses the accusation.
+    function judging(Ballot memory ballot, uint256 number, address culprit) internal pure returns (Ballot memory) {
+        uint256[] memory earlier = ballot.result.penalties;
+        ballot.result.penalties = new uint256[](earlier.length + 1);
+        for (uint256 i = 0; i < earlier.length; ++i) {
+            ballot.result.penalties[i] = earlier[i];
+        }
+        ballot.result.penalties[earlier.length] = number << 160 | uint160(culprit);
         return ballot;
     }
 
@@ -398,6 +455,4 @@ abstract contract World {
     function eq(uint256 left, uint256 right) internal pure {
         vm.assertEq(left, right);
     }
-
-    function none() internal pure returns (address[] memory) {}
 }

@@ -104,6 +104,7 @@ class Vote:
     commit_end: int
     reveal_end: int
     snapshot: int
+    attempt: int
     total: int
     quorum: int
     reported: int
