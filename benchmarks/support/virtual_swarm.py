@@ -332,7 +332,7 @@ class Swarm:
                 samples = sum(stop - start for start, stop in ranges)
                 seconds = samples * machine.device.per_sample
                 work = Contribution(self._vector.values, samples, Telemetry(samples, max(seconds, 1e-6)))
-                event = ev.Contributed(step, ranges, work, self._vector)
+                event = ev.Contributed(step, ranges, work, self._vector, machine.member.context.state_digest)
             case ev.Apply(committed):
                 machine.step = committed.step + 1
                 self._note(committed.record.contributors, committed.record.samples, committed.step)

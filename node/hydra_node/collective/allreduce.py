@@ -15,7 +15,7 @@ from hydra_node.collective.protocol.contribution_buffer import BufferedContribut
 from hydra_node.collective.protocol.events import Contributed, ResultPosition, Sum
 from hydra_node.collective.protocol.log import Log
 from hydra_node.collective.protocol.messages import Plan, Report, Shard, ShardReceipt
-from hydra_node.collective.protocol.record import Commitment, Range, StepRecord, View, commitment_message
+from hydra_node.collective.protocol.record import Commitment, Range, StepRecord, View, commitment_message, count_samples
 from hydra_node.collective.tensor import vectors
 from hydra_node.collective.tensor.piece import Piece, join
 from hydra_node.collective.tensor.vectors import Vector
@@ -297,7 +297,7 @@ class Round:
         signatures = tuple(part.signature for part in parts)
         digest = vectors.combine(record.size, digests)
         record = msgspec.structs.replace(record, result_digest=digest, sum_signatures=signatures)
-        # A part may be signed for another offset. Voters are liable, so they check exactly as an auditor does.
+        # A part may be signed for another offset. Voters check exactly as a validator does.
         unsigned = unsigned_shards(record, digests, self._context.keys.verify)
         for owner in unsigned:
             del self.parts[owner]
@@ -332,17 +332,23 @@ class Round:
                 speeds.observe(owner, late * record.size / (stop - start) / max(1, len(record.members) - 1))
 
     def build_record(self, log: Log) -> StepRecord | None:
-        """Choose the step's contributors, weights and clip factors; return None if the vector size is unknown.
+        """Choose the step's contributors, weights and clip factors; return None if the size or state is unknown.
 
         A contribution is included if it reached all its owners with the same digest, is finite, has the common size and
         was computed from the common state.
         """
         context = self._context
         arrived, rejected = self._arrived(log.view)
-        state = _most_common((r.state_digest for r in self.reports.values() if r.state_digest), context.state_digest)
+        if context.roster is None:
+            reported = (report.state_digest for report in self.reports.values() if report.state_digest)
+            state = _most_common(reported, context.state_digest)
+        elif context.synced:
+            state = context.state_digest
+        else:
+            return None
         for peer in list(arrived):
-            if arrived[peer].state not in {b"", state}:
-                rejected[peer] = "computed from a different state"
+            if reason := self._objection(arrived[peer], state):
+                rejected[peer] = reason
                 del arrived[peer]
         sizes = (held.size for report in self.reports.values() for held in report.received)
         size = context.constraints.size if context.constraints is not None else 0
@@ -373,12 +379,22 @@ class Round:
             clip_factors=vectors.clip_factors(norms, samples, context.options.clip_slack),
             contribution_digests=tuple(received.digest for received in signed),
             contribution_signatures=tuple(received.signature for received in signed),
+            attachments=tuple(received.attachment for received in signed),
             rejected=rejected,
             owners=self.plan.owners,
             shares=self.plan.shares,
             state_digest=state,
             previous_digest=log.head,
         )
+
+    def _objection(self, receipt: ShardReceipt, state: bytes) -> str:
+        """Return why voters would refuse a step from `state` with this contribution, or an empty string."""
+        is_strict = self._context.roster is not None
+        if receipt.state != state and (receipt.state or is_strict):
+            return "computed from a different state"
+        if is_strict and receipt.samples != count_samples(self.plan.ranges.get(receipt.peer, ())):
+            return "not the assigned number of samples"
+        return ""
 
     def _arrived(self, view: View) -> tuple[dict[str, ShardReceipt], dict[str, str]]:
         """Return a signed receipt per fully delivered contribution in view order, and the rejection reasons."""
@@ -406,7 +422,9 @@ class Round:
         """Return whether the contributor has signed what an owner's receipt says about its contribution."""
         peer, context = receipt.peer, self._context
         work = (self._view.incarnation(peer) or 0, self.plan.ranges.get(peer, ()), receipt.samples, receipt.digest)
-        message = commitment_message(context.swarm, self.plan.step, peer, *work, receipt.state, norm=receipt.norm)
+        message = commitment_message(
+            context.swarm, self.plan.step, peer, *work, receipt.state, norm=receipt.norm, attachment=receipt.attachment
+        )
         return context.keys.verify(peer, message, receipt.signature)
 
 
@@ -417,7 +435,9 @@ def sign_contribution(context: Context, done: Contributed, waited: float) -> Sig
     bare = Commitment(
         context.swarm, step, context.me, context.incarnation, ranges, work.samples, len(vector), vector.digests
     )
-    bare = msgspec.structs.replace(bare, state=context.state_digest, norm=math.sqrt(sum(vector.norms)))
+    bare = msgspec.structs.replace(
+        bare, state=done.state_digest, norm=math.sqrt(sum(vector.norms)), attachment=work.attachment
+    )
     commitment = msgspec.structs.replace(bare, signature=context.keys.sign(bare.message()))
     return SignedContribution(step, ranges, commitment, vector, telemetry)
 

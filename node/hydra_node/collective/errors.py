@@ -27,5 +27,9 @@ class InvalidPlannedRangesError(CollectiveError):
     """The workload's plan contains invalid sample ranges."""
 
 
+class UnknownStateError(CollectiveError):
+    """A member of a swarm with a roster was not told the digest of its state."""
+
+
 class EjectedError(CollectiveError):
     """This peer is banned from the job and was removed from the swarm."""

@@ -22,20 +22,25 @@ from hydra_node.collective.membership.cold_restart import ColdRestart
 from hydra_node.collective.membership.failure_detector import FailureDetector
 from hydra_node.collective.membership.heartbeats import watched_peers
 from hydra_node.collective.membership.leader_watchdog import LeaderWatchdog
-from hydra_node.collective.membership.quorum_recovery import STAND_IN_VIEW, QuorumRecovery
-from hydra_node.collective.membership.takeover import STRANDED
+from hydra_node.collective.membership.quorum_recovery import QuorumRecovery
 from hydra_node.collective.options import Options
-from hydra_node.collective.protocol import certificate as certificates
 from hydra_node.collective.protocol import events as ev
 from hydra_node.collective.protocol import messages as msg
-from hydra_node.collective.protocol.context import Context
+from hydra_node.collective.protocol.context import Context, always, never
 from hydra_node.collective.protocol.contribution_buffer import ContributionBuffer
 from hydra_node.collective.protocol.events import Action, Event, Role
 from hydra_node.collective.protocol.keys import Keys
 from hydra_node.collective.protocol.log import Entry, Log
 from hydra_node.collective.protocol.messages import Message
-from hydra_node.collective.protocol.record import EPOCH_VIEWS, Ranges, StepRecord, ViewRecord, validly_signed
-from hydra_node.collective.protocol.ruling import RulingProvider, no_chain
+from hydra_node.collective.protocol.record import (
+    EPOCH_VIEWS,
+    STAND_IN_VIEW,
+    Ranges,
+    StepRecord,
+    ViewRecord,
+    validly_signed,
+)
+from hydra_node.collective.protocol.roster import Roster
 from hydra_node.collective.protocol.workload import UNCONSTRAINED, CommittedStep, StepConstraints
 from hydra_node.collective.recovery.anti_entropy import AntiEntropy
 from hydra_node.collective.recovery.donor import Donor
@@ -75,8 +80,12 @@ class Member:
         *,
         is_banned: Callable[[str], bool] = lambda peer: False,
         until: int | None = None,
-        get_ruling: RulingProvider = no_chain,
+        roster: Roster | None = None,
+        may_start: Callable[[int], bool] = always,
+        absent_are_gone: Callable[[], bool] = never,
         constraints: StepConstraints = UNCONSTRAINED,
+        state_digest: bytes = b"",
+        has_state: bool = True,
     ) -> None:
         self.context = Context(
             me,
@@ -91,8 +100,12 @@ class Member:
             self._request_sum,
             ContributionBuffer(swarm, keys),
             until=until,
-            get_ruling=get_ruling,
-            constraints=constraints,
+            roster=roster,
+            may_start=may_start,
+            absent_are_gone=absent_are_gone,
+            constraints=constraints if has_state else None,
+            state_digest=state_digest,
+            synced=has_state,
         )
         self.log: Log | None = None
         self.voter = VoterState(self.context)
@@ -116,7 +129,6 @@ class Member:
         self.ignored: set[str] = set()
         self._warned_of_restart = False
         self._leaving = False
-        self._lease_valid = True
         self._reported_down: tuple[str, ...] = ()
 
     # status
@@ -135,20 +147,17 @@ class Member:
             return Role.LEFT if self._leaving else Role.FORMING
         if self._leaving and (not self._is_member() or len(self.log.view.members) == 1):
             return Role.LEFT
-        if not self._was_member():
+        if not self._is_member():
             return Role.RESTARTED if self.cold_restart.is_alone(self.detector.now) else Role.LEARNING
         alive = sum(peer not in context.down for peer in self.log.view.members)
-        # The takeover's founder may have failed too, in which case the former voters must choose another.
-        if self._taken_over or alive < self.log.view.majority:
-            return Role.WAITING
-        return Role.MEMBER if self._lease_valid else Role.LEASE_EXPIRED
+        return Role.MEMBER if alive >= self.log.view.majority else Role.WAITING
 
     @property
     def missing(self) -> tuple[str, ...]:
         """Members of the view that are down. Only they can restore its quorum, using their original keys."""
         if self.log is None:
             return ()
-        if self.slot is None and not self._has_chain:
+        if self.slot is None and self.context.roster is None:
             return self.recovery.absent(self.log, self.detector.now)
         return tuple(peer for peer in self.log.view.members if peer in self.context.down)
 
@@ -159,9 +168,9 @@ class Member:
 
     @property
     def is_settled(self) -> bool:
-        """Whether this member need not look for peers. Without a chain, the leader still looks for rival swarms."""
+        """Whether this member need not look for peers. Without a roster, the leader still looks for rival swarms."""
         leads = self.log is not None and self.log.view.members[0] == self.context.me
-        return self.role is Role.MEMBER and (self._has_chain or not leads)
+        return self.role is Role.MEMBER and (self.context.roster is not None or not leads)
 
     @property
     def done(self) -> bool:
@@ -181,7 +190,6 @@ class Member:
         """Process one event and return the resulting actions."""
         self.detector.advance_clock(now)
         self._actions = []
-        self._apply_ruling(now)
         if isinstance(event, ev.Received):
             self._receive_guarded(event, now)
         else:
@@ -284,7 +292,7 @@ class Member:
                 self._receive(self.context.me, self._local.pop(0), now)
                 continue
             slot, proposer = self.voter.slot, self.voter.proposer
-            if slot is None or proposer is None or not self._lease_valid:
+            if slot is None or proposer is None:
                 return
             entry = slot.drive(now)
             if entry is not None and self.log is not None:
@@ -325,8 +333,6 @@ class Member:
 
     def _on_bootstrap_message(self, sender: str, message: BootstrapMessage, now: float) -> None:
         """Handle a bootstrap message or, once a log exists, a quorum recovery message."""
-        if self.context.get_ruling().anchor == frozenset():
-            return  # The sender has read the anchor first, and will retransmit.
         if isinstance(message, msg.Hello):
             self._on_hello(sender, message, now)
         elif self.log is not None:
@@ -338,6 +344,8 @@ class Member:
             self._finish_bootstrap(now)
         else:
             self._start_log(message.entry, now)
+            if self.log is not None:
+                self.transfer.fetch_first_state(sender, now)
 
     def _on_catch_up_message(self, sender: str, message: CatchUpMessage, now: float) -> None:
         match message:
@@ -348,9 +356,7 @@ class Member:
             case msg.Behind():
                 if self.log is not None:
                     self.learner.observe(sender, message.height, self.log, grew=True, now=now)
-                if self._taken_over:
-                    self.transfer.request((sender,), now)
-                elif self.log is not None and message.height > self.log.height:
+                if self.log is not None and message.height > self.log.height:
                     self.transfer.request((sender, *self._peers()), now)
 
     def _on_snapshot_message(self, sender: str, message: SnapshotMessage, local_log: Log, now: float) -> None:
@@ -440,8 +446,7 @@ class Member:
     def _start_log(self, entry: Entry, now: float) -> None:
         """Start the log from the genesis entry. A peer outside that view becomes a learner."""
         try:
-            context = self.context
-            self.log = Log(context.swarm, context.keys, context.options.history_bytes, entry, context.get_ruling)
+            self.log = self.context.log_from_proof([entry])
         except (InvalidRecordError, InvalidCertificateError) as error:
             log.warning("rejected a peer's genesis entry: %s", error)
             return
@@ -508,7 +513,7 @@ class Member:
             log.warning("contribution to step %d was rejected: %s", record.step, record.rejected[context.me])
         if context.me in record.contributors and signed is not None and signed.step == record.step:
             sent = (context.me, signed.commitment.message(), signed.commitment.signature)
-            if validly_signed(record, lambda *claim: claim == sent):
+            if validly_signed(record, lambda *claim: claim == sent, allow_unknown_state=True):
                 own = raw(signed.vector.values)
                 self._waited = max(0.0, now - self._contributed_at)
         if context.constraints is not None:
@@ -543,10 +548,6 @@ class Member:
             self.context.needs_repair = True
 
     def _is_member(self) -> bool:
-        return self._was_member() and not self._taken_over
-
-    def _was_member(self) -> bool:
-        """Return whether this incarnation is in the latest known view, even if its epoch has ended."""
         return self.log is not None and self.log.view.incarnation(self.context.me) == self.context.incarnation
 
     def _stands_in(self) -> bool:
@@ -555,17 +556,14 @@ class Member:
         This is safe only in a two-member view: the other member is in every quorum, so it knows every value that may
         have been committed. Without it, a single crash would halt the swarm.
         """
-        if self.log is None or len(self.log.view.members) != STAND_IN_VIEW or self._leaving or self._taken_over:
+        if self.log is None or len(self.log.view.members) != STAND_IN_VIEW or self._leaving:
             return False
         earlier = self.log.view.incarnation(self.context.me)
         return earlier is not None and earlier < self.context.incarnation
 
     def _may_serve(self) -> bool:
-        """Return whether this member may serve its log. A stand-in may, since it can restart ahead of its peer.
-
-        With a chain a stand-in stays silent, or peers would consider it active and wait instead of taking over.
-        """
-        return self._is_member() or (self._stands_in() and not self._has_chain)
+        """Return whether this member may serve its log. A stand-in may, since it can restart ahead of its peer."""
+        return self._is_member() or self._stands_in()
 
     def _in_view(self, peer: str) -> bool:
         return self.log is not None and peer in self.log.view.members
@@ -573,37 +571,10 @@ class Member:
     def _leaving_alone(self) -> bool:
         return self._leaving and self.log is not None and len(self.log.view.members) == 1
 
-    # on-chain rulings
-
-    def _apply_ruling(self, now: float) -> None:
-        """Check the lease and apply any takeover: the founder starts the epoch alone and all others rejoin."""
-        ruling, me = self.context.get_ruling(), self.context.me
-        self._lease_valid = now < ruling.until
-        if self.log is None or not self._taken_over:
-            return
-        if ruling.founders[-1] != me or not (self._was_member() or self.cold_restart.may_start_epoch(ruling.epoch)):
-            if self.slot is not None:
-                self._open_slot(now)
-            return
-        record = self.log.takeover(ruling.epoch, me, self.context.incarnation)
-        entry = Entry(record, certificates.sign_takeover(record, me, self.context.keys))
-        self.log.append(entry)
-        self._begin_epoch(entry, now)
-
     def _begin_epoch(self, entry: Entry, now: float) -> None:
         # Pending join requests belong to the previous epoch.
         self.context.joining.clear()
         self._advance(entry, now)
-
-    @property
-    def _has_chain(self) -> bool:
-        return self.context.get_ruling().has_chain
-
-    @property
-    def _taken_over(self) -> bool:
-        """Whether this member's view belongs to an epoch that has ended."""
-        ruling = self.context.get_ruling()
-        return bool(ruling.founders) and self.log is not None and ruling.epoch > self.log.view.epoch
 
     # heartbeats
 
@@ -630,12 +601,12 @@ class Member:
                 self._send(sorted(self.discovered - set(self.log.view.members)), self._own_status())
         elif not self._leaving:
             self.learner.on_heartbeat(self.log, self.discovered, self._own_status(), now)
-            if self.anti_entropy.is_idle and self.context.synced and not self._has_chain:
+            if self.anti_entropy.is_idle and self.context.synced and self.context.roster is None:
                 self._send(sorted(self.discovered | set(self._peers())), self._own_status())
-        gone = self.context.get_ruling().gone and self.role in STRANDED
+        gone = self.context.absent_are_gone() and self.role in {Role.WAITING, Role.RESTARTED}
         if not self._leaving and self.recovery.is_due(self.log, self.discovered, now, excuse_absent=gone):
             self.recovery.propose(self.log, now)
-        self.transfer.on_heartbeat(now)
+        self.transfer.on_heartbeat(self._peers(), now)
         self.snapshots.on_heartbeat(now)
 
     def _send_status(self, now: float) -> bool:
@@ -656,12 +627,13 @@ class Member:
         if self.log is None:
             return
         if status.genesis != self.log.genesis:
-            self._on_genesis_mismatch(status)
+            self._on_genesis_mismatch(sender, status)
             return
         self.recovery.observe(sender, status, now)
         epoch = status.view // EPOCH_VIEWS
         if epoch != self.log.view.epoch:
-            self._on_epoch_mismatch(sender, status, epoch, self.log, now)
+            if self.context.roster is None:
+                self._on_epoch_mismatch(sender, status, epoch, self.log, now)
             return
         self.detector.observe_incarnation(self.log.view, sender, status.incarnation)
         self.anti_entropy.observe(sender, status.height)
@@ -678,7 +650,9 @@ class Member:
         admitted = status.view > self.log.view.number and not self._leaving
         answers = status.ping and (not self.detector.is_watched(sender) if self._is_member() else admitted)
         if status.ask:
-            self.donor.send_entries(self.log, sender, status.height, self._may_serve())
+            # Two stand-ins with equal logs must not take each other for an active swarm.
+            is_needless = self.context.roster is not None and not self._is_member() and status.height >= self.log.height
+            self.donor.send_entries(self.log, sender, status.height, self._may_serve() and not is_needless)
         elif status.height < self.log.height or answers:
             self._send((sender,), self._own_status())
         if status.height > self.log.height and self._is_member() and not status.ready and not status.ask:
@@ -693,27 +667,28 @@ class Member:
     def _on_epoch_mismatch(self, sender: str, status: msg.Status, epoch: int, local_log: Log, now: float) -> None:
         """Handle a status from another epoch. Entries past a takeover are void, so the stale side needs a snapshot.
 
-        Without a chain it learns of the takeover from this exchange and receives the proof with the snapshot.
+        It learns of the takeover from this exchange and receives the proof with the snapshot.
         """
         if epoch > local_log.view.epoch:
-            if not self._has_chain:
-                self.transfer.change_epoch(epoch, sender, now)
+            self.transfer.change_epoch(epoch, sender, now)
         elif status.ask:
             self._send((sender,), msg.Behind(height=local_log.height))
-        elif not self._has_chain:
+        else:
             self._send((sender,), self._own_status())
 
-    def _on_genesis_mismatch(self, status: msg.Status) -> None:
+    def _on_genesis_mismatch(self, sender: str, status: msg.Status) -> None:
         """Resolve competing genesis views: one that has no commits and no quorum yields."""
         assert self.log is not None
         if self.role is Role.RESTARTED and not self._warned_of_restart:
             self._warned_of_restart = True
             log.warning("other peers restarted this job from scratch; delete the local checkpoint to join them")
-        if self.log.height == 1 and status.height > 1 and self.role not in {Role.MEMBER, Role.LEASE_EXPIRED}:
+        if self.log.height == 1 and status.height > 1 and self.role is not Role.MEMBER:
             log.warning("a competing genesis view has made progress; joining it")
             self.bootstrap.abandon(self.log.genesis)
             self.log = None
             self.voter.close()
+        elif self.context.roster is not None and status.height == 1 < self.log.height:
+            self._send((sender,), self._own_status())
 
     # catch-up
 
@@ -728,7 +703,7 @@ class Member:
             self._open_slot(now)
 
     def _catch_up(self, sender: str, message: msg.Committed, now: float) -> None:
-        if self.log is None or self._taken_over:
+        if self.log is None:
             return
         before = self.log.height
         for entry in msg.unpack_entries(message.payload):
@@ -736,8 +711,6 @@ class Member:
                 self.learner.on_received(sender, now)
             if entry.record.height != self.log.height:
                 continue
-            if isinstance(entry.record, ViewRecord) and self._is_unknown_epoch(entry.record.next.epoch):
-                return
             try:
                 self.log.append(entry)
             except (InvalidRecordError, InvalidCertificateError) as error:
@@ -749,10 +722,6 @@ class Member:
             self.learner.observe(sender, message.height, self.log, self.log.height > before, now)
             self.learner.advance(self.log, self._own_status(), now)
 
-    def _is_unknown_epoch(self, epoch: int) -> bool:
-        """Return whether this member has yet to see the takeover for `epoch` on chain."""
-        return self._has_chain and epoch > self.context.get_ruling().epoch
-
     def _install_snapshot(self, sender: str, snapshot_log: Log, state: memoryview, now: float) -> None:
         """Install a downloaded snapshot, whose last chunk came from `sender`."""
         self.transfer.begin_update()
@@ -760,8 +729,8 @@ class Member:
         self.context.requested = None
         self._actions.append(ev.Restore(snapshot_log.step, state))
         assert self.log is not None
-        # Rolling back discards votes, and audits hold an incarnation liable for the states that it has computed.
-        rejoins = snapshot_log.height < self.log.height or (self._has_chain and snapshot_log.step <= self.log.step)
+        # Rolling back discards votes. With a roster, a member also must not vote on the word of its donor.
+        rejoins = snapshot_log.height < self.log.height or (self.context.roster is not None and self._is_member())
         if rejoins or snapshot_log is not self.log:
             self.context.contribution = self.context.constraints = None
             self.context.incarnation += rejoins

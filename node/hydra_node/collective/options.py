@@ -27,6 +27,7 @@ class Options:
         grace: Seconds that the slowest acceptable member needs to compute and send one vector. No timeout for a vector
             is shorter, and a connected member may be silent this long, up to twice `failure_timeout`. If it is set, a
             leader that stalls or censors is replaced.
+        trusted: Whether members trust each other, so that the founder of an epoch needs no signatures as proof.
     """
 
     min_members: int = 1
@@ -40,6 +41,7 @@ class Options:
     encrypted: bool = True
     codec: CodecName = "fp32"
     grace: float = 0.0
+    trusted: bool = False
 
     def straggler_timeout(self, elapsed: float) -> float:
         """Return the seconds to wait for stragglers after a phase that took `elapsed` seconds."""

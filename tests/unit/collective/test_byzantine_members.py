@@ -9,7 +9,8 @@ import pytest
 
 from hydra_node.collective.allreduce import Round, SignedSum, sum_message
 from hydra_node.collective.consensus.proposer import Proposal, Proposer
-from hydra_node.collective.consensus.slot import INVALID_PROPOSAL, MAX_BALLOTS, Slot
+from hydra_node.collective.consensus.slot import MAX_BALLOTS, Slot
+from hydra_node.collective.consensus.validity import INVALID_PROPOSAL
 from hydra_node.collective.member import Member
 from hydra_node.collective.options import Options
 from hydra_node.collective.protocol import messages as msg

@@ -77,12 +77,13 @@ def test_contribution_from_an_abandoned_state_is_excluded(peers: int) -> None:
 
 
 def test_half_of_a_paid_swarm_cannot_force_its_state() -> None:
-    sim = Simulator(Schedule(seed=1, peers=2, steps=3, chain=True, limit=20.0))
+    sim = Simulator(Schedule(seed=1, peers=2, steps=3, has_roster=True, limit=20.0))
     one, odd = sim.machines.values()
     odd.parameters += np.float32(1)
+    odd.member.context.state_digest = odd.reported_digest = odd.digest()
     with pytest.raises(InvariantViolationError, match="no progress"):
         sim.run()
-    assert one.step == odd.step == 1 and np.allclose(odd.parameters, one.parameters + 1), "states must not merge"
+    assert one.step == odd.step == 0 and np.allclose(odd.parameters, one.parameters + 1), "states must not merge"
 
 
 def test_a_member_that_hears_of_a_new_epoch_from_a_learner_catches_up() -> None:

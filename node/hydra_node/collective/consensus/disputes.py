@@ -118,7 +118,7 @@ class Disputes:
 
 
 def _signed(receipt: ShardReceipt) -> tuple[object, ...]:
-    return receipt.digest, receipt.samples, receipt.state, receipt.norm
+    return receipt.digest, receipt.samples, receipt.state, receipt.norm, receipt.attachment
 
 
 def _agree(reported: ShardReceipt, expected: ShardReceipt) -> bool:

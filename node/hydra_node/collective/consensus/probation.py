@@ -1,4 +1,4 @@
-"""Admission to an anchored swarm: peers that have never contributed hold at most half of a view's votes."""
+"""Admission to a swarm with a roster: peers that have never contributed hold at most half of a view's votes."""
 
 from collections.abc import Sequence
 
@@ -11,10 +11,10 @@ PROBATION_STEPS = 16
 
 def next_members(context: Context, log: Log, remaining: Sequence[str], joining: Sequence[str]) -> tuple[str, ...]:
     """Return the next view, given the current members that may stay and the candidates in order of arrival."""
-    anchor, limit = context.get_ruling().anchor, context.options.max_members
-    if anchor is None:
+    roster, limit = context.roster, context.options.max_members
+    if roster is None:
         return (*remaining, *sorted(joining))[:limit]
-    candidates, proven = [*remaining, *joining], {*anchor, *context.contributors, *remaining[:1]}
+    candidates, proven = [*remaining, *joining], {*roster.members, *context.contributors, *remaining[:1]}
     unproven = [peer for peer in candidates if peer not in proven]
     count = len(candidates) - len(unproven)
     seats = max(0, min(count, limit - count))

@@ -14,7 +14,8 @@ from hydra_node.collective.allreduce import Round
 from hydra_node.collective.consensus.acceptor import MAX_ATTEMPT_GAP
 from hydra_node.collective.consensus.disputes import MAX_UNPROVEN_RETRIES, Disputes
 from hydra_node.collective.consensus.probation import next_members
-from hydra_node.collective.consensus.slot import BANNED, DOWN, IDLE, INVALID_PROPOSAL, LEFT, Slot
+from hydra_node.collective.consensus.slot import Slot
+from hydra_node.collective.consensus.validity import BANNED, DOWN, IDLE, INVALID_PROPOSAL, LEFT
 from hydra_node.collective.protocol import aliases
 from hydra_node.collective.protocol import record as records
 from hydra_node.collective.protocol.context import Context
@@ -209,7 +210,7 @@ class Proposer:
             return
         elif (change := self._build_view_change(proposal)) is not None:
             self._propose(proposal, change)
-        elif self.rank == 0:
+        elif self.rank == 0 and self.context.may_start(self.slot.log.step):
             self._plan(proposal)
 
     def _voted_value(self, proposal: Proposal) -> StepRecord | ViewRecord | None:

@@ -8,6 +8,7 @@ import logging
 from collections.abc import Iterable, Mapping
 
 from hydra_node.collective.allreduce import ReduceSpec, Round, SignedSum, sum_message, unsigned_shards
+from hydra_node.collective.consensus import validity
 from hydra_node.collective.consensus.acceptor import Acceptor
 from hydra_node.collective.consensus.early_messages import EarlyMessages
 from hydra_node.collective.errors import InvalidRecordError
@@ -109,20 +110,6 @@ class Slot:
             log.warning("invalid proposal for step %d from %s", self.log.step, sender)
             self.context.faulty_proposers.add(sender)
 
-    def _is_auditable(self, record: StepRecord, attempt: int) -> bool:
-        """Return whether an audit would pay every contributor, and the record belongs to this attempt."""
-        if not (record.attempt < attempt if record.result_digest else record.attempt == attempt):
-            return False
-
-        def verify(peer: str, message: bytes, signature: bytes) -> bool:
-            ranges = record.ranges.get(peer, ())
-            held = self.context.contributions.find(record.step, peer, self.view.incarnation(peer), ranges)
-            verified = (held.commitment.message(), held.commitment.signature) if held and not held.fault else None
-            return verified == (message, signature) or self.context.keys.verify(peer, message, signature)
-
-        signed = len(records.validly_signed(record, verify)) == len(record.contributors)
-        return signed and record.is_clipped_correctly(self.context.options.clip_slack)
-
     def _on_part(self, sender: str, part: msg.Part) -> None:
         """Store a reduced shard. Any member may relay one that its owner has signed."""
         current = self.round
@@ -167,7 +154,7 @@ class Slot:
             return
         if isinstance(record, StepRecord) and self._reject_invalid(sender, record.ranges, record.size):
             return
-        if isinstance(record, StepRecord) and not self._is_auditable(record, message.attempt):
+        if isinstance(record, StepRecord) and not validity.is_faithful(self.context, record, message.attempt):
             self._distrust(sender)
             return
         self.acceptor.promise(message.attempt)
@@ -244,7 +231,8 @@ class Slot:
         """Advance the slot and return its entry once committed."""
         self.wake_at = float("inf")
         self._handle_deferred_prepare()
-        if self.round is not None:
+        self._check_state()
+        if self.round is not None and self.context.may_start(self.log.step):
             self._contribute(self.round, now)
             self._reduce_shard(self.round, now)
             self._stage(self.round)
@@ -366,37 +354,28 @@ class Slot:
         self.context.send(self._others(), self._own_vote)
 
     def _acceptable(self, record: Record) -> bool:
-        """Return whether the record is consistent with the local state, options and ban list."""
-        context = self.context
         if isinstance(record, StepRecord):
-            return (
-                record.codec == context.options.codec
-                and not self._state_differs(record)
-                and context.can_apply(self.log, record.ranges, record.size)
-            )
-        banned = [peer for peer, reason in record.removed.items() if reason == BANNED]
-        return (
-            all(context.is_banned(peer) for peer in banned)
-            and not any(context.is_banned(peer) for peer in record.next.members)
-            and len(record.next.members) <= context.options.max_members
-            and record.next.epoch == self.view.epoch
-            and record.next.incarnation(context.me) in {None, self.view.incarnation(context.me), context.incarnation}
-        )
+            return validity.may_vote_for_step(self.context, self.log, record)
+        return validity.may_vote_for_view(self.context, self.view, record)
 
-    def _state_differs(self, record: StepRecord) -> bool:
-        mine = self.context.state_digest if self.context.synced else b""
-        return bool(mine and record.state_digest) and record.state_digest != mine
+    def _check_state(self) -> None:
+        """Give up on a proposer that names another state. With a roster, honest voters all hold the same one."""
+        if self.context.roster is None or self.proposal is None:
+            return
+        attempt, record = self.proposal
+        if isinstance(record, StepRecord) and validity.state_differs(self.context, record):
+            self._distrust(self.view.proposer(attempt))
 
     def outvoted_by(self) -> tuple[str, ...]:
         """Return the voters for a step from a different state, if they make up at least half of the view.
 
         They need this member's vote, so it must adopt their state. Fewer could be lying; more commit without it. This
-        is disabled in paid jobs, where honest members never diverge and half of a view could force a forged model.
+        is disabled with a roster, where honest members never diverge and half of a view could force a forged model.
         """
-        if self.proposal is None:
+        if self.proposal is None or self.context.roster is not None:
             return ()
         attempt, record = self.proposal
-        if not isinstance(record, StepRecord) or not self._state_differs(record) or self.context.get_ruling().has_chain:
+        if not isinstance(record, StepRecord) or not validity.state_differs(self.context, record):
             return ()
         voters = tuple(self._votes.get((attempt, records.digest(record)), ()))
         return voters if 2 * len(voters) >= len(self.view.members) else ()
@@ -505,10 +484,3 @@ class Slot:
 
     def _ballot(self, attempt: int, digest: bytes) -> bytes:
         return certificates.ballot(self.context.swarm, self.view.number, self.log.height, attempt, digest)
-
-
-BANNED = "banned"
-DOWN = "gone"
-IDLE = "idle"
-INVALID_PROPOSAL = "invalid proposal"
-LEFT = "left"

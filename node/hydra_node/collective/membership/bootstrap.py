@@ -4,11 +4,12 @@ A peer signs for one proposer at a time, until that proposer times out. Two side
 when they reconnect, the one without commits yields. If `min_members` is at least two thirds of all eligible peers, at
 most one of two genesis views can have a quorum, because too many members of the other have signed again.
 
-Without an anchor, nobody proposes before it has looked up the other peers and heard from each. Peers announce
-themselves before that lookup, so of any two, at least one waits for the other.
+Nobody proposes before it has looked up the other peers and heard from each. Peers announce themselves before that
+lookup, so of any two, at least one waits for the other. A peer that knows of a swarm answers with its genesis entry.
 
-An anchored view was signed by all its members on chain, so one that then defects must not block it: they take turns to
-propose, and a majority of signatures suffices after a timeout.
+A roster fixes the members, and one that defects must not block the rest: they take turns to propose, and a majority of
+signatures suffices after a timeout. A restarted member could then help to found a second swarm beside the first. So it
+also waits for those answers before it signs, and never signs if it lacks the state at the roster's first step.
 """
 
 import logging
@@ -20,13 +21,14 @@ from hydra_node.collective.protocol.context import Context
 from hydra_node.collective.protocol.log import Entry, is_genesis
 from hydra_node.collective.protocol.messages import Genesis, GenesisVote, Hello, Welcome
 from hydra_node.collective.protocol.record import GENESIS_VIEW, ViewRecord
+from hydra_node.collective.protocol.roster import Roster
 
 log = logging.getLogger(__name__)
 
 ANSWER_TIMEOUTS = 6
 """How long a discovered peer that is reachable but silent delays a proposal, in multiples of `failure_timeout`."""
 TURN_TIMEOUTS = 4
-"""Length of an anchored member's turn to propose, in multiples of `failure_timeout`."""
+"""Length of a roster member's turn to propose, in multiples of `failure_timeout`."""
 
 
 class Bootstrap:
@@ -66,8 +68,10 @@ class Bootstrap:
 
     def on_discovered(self, peers: Sequence[str], now: float) -> None:
         """Greet the new peers that a lookup has found, which may be none."""
+        if self._context.roster is None or not self._looked_up:
+            # Strangers could otherwise hold up a roster for good, by announcing themselves one after another.
+            self._awaited |= dict.fromkeys(peers, now)
         self._looked_up = True
-        self._awaited |= dict.fromkeys(peers, now)
         self._context.send(peers, self.make_hello())
 
     def on_hello(self, sender: str, message: Hello, now: float) -> None:
@@ -97,7 +101,9 @@ class Bootstrap:
         view = record.next
         if busy or view.members[0] != sender or view.incarnation(self._me) != self._context.incarnation:
             return
-        if not is_genesis(record, self._context.swarm, self._context.get_ruling()):
+        if not is_genesis(record, self._context.swarm, self._context.roster):
+            return
+        if self._context.roster is not None and not self._may_found(now):
             return
         self._signed = (sender, now)
         digest = self._signed_digest = records.digest(record)
@@ -131,7 +137,7 @@ class Bootstrap:
         stale = now - self._options.failure_timeout
         self._last_seen = {peer: known for peer, known in self._last_seen.items() if known[1] >= stale}
         if self._proposed is not None and self._proposed[1] < stale:
-            self._complete(self._proposed[0], majority=self._context.get_ruling().anchor is not None)
+            self._complete(self._proposed[0], majority=self._context.roster is not None)
             self._proposed = None
         if self._proposed is not None:
             self._context.send(self._others(self._proposed[0]), Genesis(record=self._proposed[0]))
@@ -140,12 +146,16 @@ class Bootstrap:
     def _propose(self, now: float) -> None:
         if self._proposed is not None or self.entry is not None or self._signed_for_other(self._me, now):
             return
+        if not self._may_found(now):
+            return
         present = {self._me: self._context.incarnation} | {peer: known[0] for peer, known in self._last_seen.items()}
-        ruling = self._context.get_ruling()
-        if not (chosen := self._choose(set(present), ruling.anchor, now)) or chosen[0] != self._me:
+        roster = self._context.roster
+        chosen = self._choose_lowest(set(present)) if roster is None else self._take_turns(roster, set(present), now)
+        if not chosen or chosen[0] != self._me:
             return
         incarnations = tuple(present.get(peer, 0) for peer in chosen)
-        record = records.genesis(self._context.swarm, chosen, incarnations, self._attempt, ruling.first_step)
+        first_step = 0 if roster is None else roster.first_step
+        record = records.genesis(self._context.swarm, chosen, incarnations, self._attempt, first_step)
         self._attempt += 1
         self._proposed = (record, now)
         self._signed = (self._me, now)
@@ -154,19 +164,29 @@ class Bootstrap:
         self._context.send(self._others(record), Genesis(record=record))
         self._complete(record)
 
-    def _choose(self, present: set[str], anchor: frozenset[str] | None, now: float) -> tuple[str, ...]:
-        """Return the view to propose now, if any, beginning with its proposer."""
-        if anchor is None:
-            size = max(1, self._options.min_members)
-            since = now - ANSWER_TIMEOUTS * self._options.failure_timeout
-            silent = {peer for peer, found in self._awaited.items() if found > since} - self._incompatible
-            return tuple(sorted(present)[:size]) if self._looked_up and not silent and len(present) >= size else ()
-        if 2 * len(anchor & present) <= len(anchor):
+    def _may_found(self, now: float) -> bool:
+        """Return whether this peer has the first state, and has given everyone time to tell it of a running swarm."""
+        since = now - ANSWER_TIMEOUTS * self._options.failure_timeout
+        silent = {peer for peer, found in self._awaited.items() if found > since} - self._incompatible
+        return self._context.synced and self._looked_up and not silent
+
+    def _choose_lowest(self, present: set[str]) -> tuple[str, ...]:
+        """Return the view to propose without a roster, if any, beginning with its proposer."""
+        size = max(1, self._options.min_members)
+        return tuple(sorted(present)[:size]) if len(present) >= size else ()
+
+    def _take_turns(self, roster: Roster, present: set[str], now: float) -> tuple[str, ...]:
+        """Return the roster beginning with the member whose turn it is, or nothing while too many are absent."""
+        if 2 * len(roster.members & present) <= len(roster.members):
             return ()
-        self._quorum_since = now if self._quorum_since is None else self._quorum_since
+        if self._quorum_since is None:
+            self._quorum_since = now
         turn = int((now - self._quorum_since) / (TURN_TIMEOUTS * self._options.failure_timeout))
-        members, first = sorted(anchor), turn % len(anchor)
-        return (*members[first:], *members[:first]) if turn or anchor <= present else ()
+        if turn == 0 and not roster.members <= present:
+            return ()
+        members = sorted(roster.members)
+        first = turn % len(members)
+        return (*members[first:], *members[:first])
 
     def _signed_for_other(self, proposer: str, now: float) -> bool:
         signed = self._signed

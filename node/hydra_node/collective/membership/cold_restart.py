@@ -1,7 +1,7 @@
 """Restart from a local checkpoint after all members have failed.
 
 A restarted peer has lost its votes, so it cannot vote. If the swarm is active it joins as a learner. Otherwise the
-restarted peers resume through a takeover, which starts an epoch in which old votes do not count.
+restarted peers resume through `quorum_recovery`, or, if the swarm has a roster, wait for it to be replaced.
 """
 
 import logging
@@ -20,26 +20,23 @@ class ColdRestart:
 
     def __init__(self, context: Context) -> None:
         self._context = context
-        self._epoch: int | None = None
+        self._resumed = False
         self._last_seen = float("-inf")
 
     def load(self, checkpoint: Buffer, now: float) -> tuple[Log, memoryview] | None:
         """Return a checkpoint's log and state, or None if it is invalid."""
-        context = self._context
         try:
             proof, state = msg.unpack_state((memoryview(checkpoint),))
-            restored = Log.from_proof(
-                context.swarm, context.keys, context.options.history_bytes, proof, context.get_ruling
-            )
+            restored = self._context.log_from_proof(proof)
         except (InvalidRecordError, InvalidCertificateError, MalformedMessageError) as error:
             log.warning("ignoring invalid local checkpoint: %s", error)
             return None
-        self._epoch, self._last_seen = context.get_ruling().epoch, now
+        self._resumed, self._last_seen = True, now
         return restored, state
 
     def abandon(self) -> None:
         """Continue as a fresh peer, because the workload could not restore the checkpoint."""
-        self._epoch = None
+        self._resumed = False
 
     def observe(self, sender: str, message: msg.Message, local_log: Log, now: float) -> None:
         """Record evidence of an active member. Other restarted peers send only heartbeats and requests."""
@@ -53,8 +50,4 @@ class ColdRestart:
 
     def is_alone(self, now: float) -> bool:
         """Return whether this incarnation resumed from a checkpoint and sees no active member."""
-        return self._epoch is not None and now >= self._last_seen + self._context.options.failure_timeout
-
-    def may_start_epoch(self, epoch: int) -> bool:
-        """Return whether it is certain that no previous incarnation of this peer already started `epoch`."""
-        return self._epoch is not None and self._epoch < epoch
+        return self._resumed and now >= self._last_seen + self._context.options.failure_timeout

@@ -52,9 +52,9 @@ class LeaderWatchdog:
         return {peer for peer, count in votes.items() if count >= view.majority} - {self._context.me}
 
     def on_heartbeat(self, slot: Slot | None, now: float) -> None:
-        """Suspect the acting leader if a step is overdue. `slot` is None while this member lacks a quorum or lease."""
+        """Suspect the acting leader if a step is overdue. `slot` is None while this member lacks a quorum."""
         context, options = self._context, self._context.options
-        if slot is None or not options.grace or context.finished(slot.log):
+        if slot is None or not options.grace or context.finished(slot.log) or not context.may_start(slot.log.step):
             self._since = now
             self._context.suspects.clear()
             return

@@ -1,8 +1,8 @@
-"""Recovery without a chain after a majority of members restarted and lost their votes.
+"""Recovery without a roster after a majority of members restarted and lost their votes.
 
-No arbiter can declare a peer permanently failed. But once every member of the view reports its incarnation, all can see
-that the view will never reach a quorum again. The most up-to-date peer then starts an epoch, as in an on-chain
-takeover, certified by the signatures of all members.
+Nobody can declare a peer permanently failed. But once every member of the view reports its incarnation, all can see
+that the view will never reach a quorum again. The most up-to-date peer then starts an epoch, in which old votes do
+not count. This *takeover* is certified by the signatures of all members.
 """
 
 from collections.abc import Iterable
@@ -13,10 +13,8 @@ from hydra_node.collective.protocol.certificate import Certificate, founding_bal
 from hydra_node.collective.protocol.context import Context
 from hydra_node.collective.protocol.log import Entry, Log
 from hydra_node.collective.protocol.messages import Genesis, GenesisVote, Status
-from hydra_node.collective.protocol.record import EPOCH_VIEWS, Record, ViewRecord
+from hydra_node.collective.protocol.record import EPOCH_VIEWS, STAND_IN_VIEW, Record, ViewRecord
 
-STAND_IN_VIEW = 2
-"""View size at which a new incarnation may vote for its predecessor, provided the other member has not restarted."""
 DISCOVERY_TIMEOUT_FACTOR = 24
 """Multiple of `failure_timeout` for which a restarted member waits for discovered peers that have not responded."""
 MINUTE = 60 * 10**9
@@ -62,7 +60,7 @@ class QuorumRecovery:
         context, view = self._context, log.view
         absent = self.absent(log, now)
         self._excused = absent if excuse_absent else ()
-        if context.get_ruling().has_chain or not context.synced or absent != self._excused:
+        if context.roster is not None or not context.synced or absent != self._excused:
             return False
         statuses = self._present(now)
         incarnations = {peer: status.incarnation for peer, status in statuses.items()}
@@ -93,7 +91,7 @@ class QuorumRecovery:
 
     def on_proposal(self, sender: str, record: Record, log: Log) -> GenesisVote | None:
         """Vote for `sender` as founder if its log is at least as up to date, for at most one record per epoch."""
-        if self._context.get_ruling().has_chain or not isinstance(record, ViewRecord) or not record.takes_over:
+        if self._context.roster is not None or not isinstance(record, ViewRecord) or not record.takes_over:
             return None
         records.check_well_formed(record)
         view, digest = record.next, records.digest(record)
@@ -117,7 +115,7 @@ class QuorumRecovery:
         if not set(members) <= {*self._votes, *self._excused}:
             return None
         self._proposed = None
-        if self._context.get_ruling().trusted:
+        if self._context.options.trusted:
             return Entry(record, sign_takeover(record, self._context.me, self._context.keys))
         return Entry(record, Certificate(message.digest, record.height, record.view, record.attempt, self._votes))
 

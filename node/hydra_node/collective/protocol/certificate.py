@@ -61,13 +61,13 @@ def check(
     view: View,
     keys: Keys,
     *,
-    founder_signs: bool = True,
-    anchored: bool = False,
+    founder_signs: bool = False,
+    has_roster: bool = False,
 ) -> None:
     """Raise InvalidCertificateError unless a quorum of `view` signed `record`.
 
-    The genesis entry needs all members unless it is `anchored`, as does a takeover (`quorum_recovery`) unless only its
-    `founder_signs`: members then trust each other, or `log.Log` checks it against the on-chain ruling.
+    The genesis entry needs all members, unless the swarm `has_roster`. So does a takeover (`quorum_recovery`), unless
+    members trust each other and only its `founder_signs`.
     """
     wanted = record_digest(record)
     if (certificate.digest, certificate.height, certificate.view) != (wanted, record.height, record.view):
@@ -75,7 +75,7 @@ def check(
     voters, needed = view.members, view.majority
     if isinstance(record, ViewRecord):
         if record.view == GENESIS_VIEW:
-            needed = needed if anchored else len(voters)
+            needed = needed if has_roster else len(voters)
         elif record.takes_over:
             voters, needed = (record.next.members, 1) if founder_signs else (voters, len(voters))
     if record.view not in {GENESIS_VIEW, view.number}:

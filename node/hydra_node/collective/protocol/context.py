@@ -1,6 +1,6 @@
 """State shared by the state machines of one member."""
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 
 from hydra_node.batching.telemetry import MAX_SECONDS, Telemetry
@@ -8,15 +8,25 @@ from hydra_node.collective.options import Options
 from hydra_node.collective.protocol.contribution_buffer import ContributionBuffer
 from hydra_node.collective.protocol.events import Sum
 from hydra_node.collective.protocol.keys import Keys
-from hydra_node.collective.protocol.log import Log
+from hydra_node.collective.protocol.log import Entry, Log
 from hydra_node.collective.protocol.messages import Message
 from hydra_node.collective.protocol.record import Commitment, Ranges
-from hydra_node.collective.protocol.ruling import RulingProvider, no_chain
+from hydra_node.collective.protocol.roster import Roster
 from hydra_node.collective.protocol.upload import Upload
 from hydra_node.collective.protocol.workload import StepConstraints
 from hydra_node.collective.tensor.piece import Piece
 from hydra_node.collective.tensor.sharding import LinkSpeeds
 from hydra_node.errors import HydraError
+
+
+def always(step: int) -> bool:
+    """Let every step start: the default for `may_start`."""
+    return True
+
+
+def never() -> bool:
+    """Keep waiting for absent members: the default for `absent_are_gone`."""
+    return False
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,7 +50,8 @@ class Context:
     step's `constraints` (None if unknown). `assignment` is the latest plan: (step, ranges by peer). `synced` means that
     the workload is at the log's step, with `state_digest` (empty if unknown). `needs_repair` triggers anti-entropy.
     `contributors` have had samples in a step that this member applied. `suspects` seem to stall or censor.
-    `send_seconds` is the measured upload time of the latest contribution.
+    `send_seconds` is the measured upload time of the latest contribution. `may_start` and `absent_are_gone` are the
+    callbacks of `Collective`. `is_state_confirmed` is false from a snapshot until a committed step names the state.
     """
 
     me: str
@@ -70,9 +81,17 @@ class Context:
     constraints: StepConstraints | None = None
     state_digest: bytes = b""
     synced: bool = True
+    is_state_confirmed: bool = True
     needs_repair: bool = False
     until: int | None = None
-    get_ruling: RulingProvider = no_chain
+    roster: Roster | None = None
+    may_start: Callable[[int], bool] = always
+    absent_are_gone: Callable[[], bool] = never
+
+    def log_from_proof(self, proof: Sequence[Entry]) -> Log:
+        """Return the log that `proof` leads to; raise InvalidRecordError or InvalidCertificateError."""
+        options = self.options
+        return Log.from_proof(self.swarm, self.keys, options.history_bytes, proof, self.roster, trusted=options.trusted)
 
     @property
     def pace(self) -> float:

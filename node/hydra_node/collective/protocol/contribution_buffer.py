@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 import numpy as np
 
 from hydra_node.collective.protocol.keys import Keys
-from hydra_node.collective.protocol.record import Commitment, Ranges
+from hydra_node.collective.protocol.record import Commitment, Ranges, count_samples
 from hydra_node.collective.tensor import vectors
 from hydra_node.collective.tensor.piece import EMPTY_PIECE, Piece
 from hydra_node.collective.tensor.vectors import Vector
@@ -82,7 +82,7 @@ class ContributionBuffer:
 
     def _check_commitment(self, commitment: Commitment) -> str:
         """Return why the commitment is invalid, or an empty string."""
-        samples = sum(max(0, stop - start) for start, stop in commitment.ranges)
+        samples = count_samples(commitment.ranges)
         if commitment.swarm != self._swarm:
             return "contribution is for a different swarm"
         if not 0 < commitment.size <= vectors.MAX_SIZE or not 0 <= commitment.samples <= samples:

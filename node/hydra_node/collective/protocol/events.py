@@ -66,12 +66,16 @@ class Planned:
 
 @dataclass(frozen=True, slots=True)
 class Contributed:
-    """Response to `RequestContribution`; `measured` is the quantized and hashed vector."""
+    """Response to `RequestContribution`; `measured` is the quantized and hashed vector.
+
+    `state_digest` is that of the state from which the workload computed it, and is what the member signs.
+    """
 
     step: int
     ranges: Ranges
     contribution: Contribution
     measured: Piece
+    state_digest: bytes
 
 
 @dataclass(frozen=True, slots=True)
@@ -228,6 +232,5 @@ class Role(Enum):
     MEMBER = "member"
     WAITING = "waiting for a majority"
     RESTARTED = "waiting for other members to restart"
-    LEASE_EXPIRED = "waiting for the chain"
     LEFT = "left"
     EJECTED = "ejected"

@@ -13,7 +13,7 @@ from hydra_node.collective.protocol import record as records
 from hydra_node.collective.protocol.certificate import Certificate
 from hydra_node.collective.protocol.keys import Keys
 from hydra_node.collective.protocol.record import EPOCH_VIEWS, TAKEOVER_ATTEMPT, StepRecord, View, ViewRecord
-from hydra_node.collective.protocol.ruling import Ruling, RulingProvider, no_chain
+from hydra_node.collective.protocol.roster import Roster
 from hydra_node.collective.tensor.vectors import from_bytes, vector_digest
 
 MAX_RETAINED = 1024
@@ -41,11 +41,13 @@ class CommitPoint(msgspec.Struct, frozen=True):
     last: Entry
 
 
-def is_genesis(record: ViewRecord, swarm: bytes, ruling: Ruling) -> bool:
+def is_genesis(record: ViewRecord, swarm: bytes, roster: Roster | None) -> bool:
     """Return whether `record` may begin the swarm's log."""
     view = record.next
-    expected = records.genesis(swarm, view.members, view.incarnations, record.attempt, ruling.first_step)
-    return record == expected and ruling.anchor in (None, frozenset(view.members))
+    if roster is not None and roster.members != frozenset(view.members):
+        return False
+    first_step = 0 if roster is None else roster.first_step
+    return record == records.genesis(swarm, view.members, view.incarnations, record.attempt, first_step)
 
 
 class Log:
@@ -54,15 +56,26 @@ class Log:
     `height` and `step` are the next to commit, and `head` is the latest record's digest. `lineage` holds all view
     entries. `genesis`, the digest of the first, distinguishes swarms with the same ID.
     `needed_from` is the lowest height that a learner still needs.
+
+    With a `roster`, views are numbered 1, 2, 3 and so on. Without one, a takeover may start a new epoch: all members
+    must sign it, or only its founder if they are `trusted`.
     """
 
     def __init__(
-        self, swarm: bytes, keys: Keys, history_bytes: int, first: Entry, get_ruling: RulingProvider = no_chain
+        self,
+        swarm: bytes,
+        keys: Keys,
+        history_bytes: int,
+        first: Entry,
+        roster: Roster | None = None,
+        *,
+        trusted: bool = False,
     ) -> None:
         self._swarm = swarm
         self._keys = keys
         self._budget = history_bytes
-        self._get_ruling = get_ruling
+        self._roster = roster
+        self._trusted = trusted
         self._retained: deque[Entry] = deque()
         self._retained_bytes = 0
         self._commit_points: dict[int, CommitPoint] = {}
@@ -70,9 +83,9 @@ class Log:
         if not isinstance(record, ViewRecord):
             raise InvalidRecordError("the first log entry must be a view record, got a step record")
         records.check_well_formed(record)
-        if not is_genesis(record, swarm, get_ruling()):
+        if not is_genesis(record, swarm, roster):
             raise InvalidRecordError("the first log entry is not a genesis record of this swarm")
-        certificates.check(first.certificate, record, record.next, keys, anchored=get_ruling().anchor is not None)
+        certificates.check(first.certificate, record, record.next, keys, has_roster=roster is not None)
         self.view: View = record.next
         self.height = 1
         self.step = record.step
@@ -104,8 +117,7 @@ class Log:
                 raise InvalidRecordError(f"result of step {record.step} does not match the digest in its record")
 
     def _check_proof(self, entry: Entry) -> None:
-        founder_signs = self._get_ruling().has_chain or self._get_ruling().trusted
-        certificates.check(entry.certificate, entry.record, self.view, self._keys, founder_signs=founder_signs)
+        certificates.check(entry.certificate, entry.record, self.view, self._keys, founder_signs=self._trusted)
 
     def check_follows(self, record: StepRecord | ViewRecord) -> None:
         """Raise InvalidRecordError unless the record extends the log."""
@@ -127,15 +139,10 @@ class Log:
             raise InvalidRecordError(f"members of step {record.step} do not match view {self.view.number}")
 
     def _check_next(self, view: View) -> None:
-        """Raise InvalidRecordError unless `view` succeeds the current view or starts an epoch recorded on chain.
-
-        Without a chain any peer may start an epoch, because the certificate proves unanimous agreement.
-        """
-        if view.epoch > self.view.epoch:
-            get_ruling = self._get_ruling()
-            founder = get_ruling.founder(view.epoch) if get_ruling.has_chain else view.members[0]
-            if (view.number, view.members) != (view.epoch * EPOCH_VIEWS, (founder,)):
-                raise InvalidRecordError(f"no takeover by {', '.join(view.members)} is recorded on chain")
+        """Raise InvalidRecordError unless `view` succeeds the current view, or starts an epoch with its founder."""
+        if self._roster is None and view.epoch > self.view.epoch:
+            if view.number != view.epoch * EPOCH_VIEWS or len(view.members) != 1:
+                raise InvalidRecordError(f"view {view.number} cannot start an epoch", expected="one founder")
         elif view.number != self.view.number + 1:
             raise InvalidRecordError(f"view {view.number} cannot follow view {self.view.number}")
 
@@ -202,12 +209,19 @@ class Log:
 
     @classmethod
     def from_proof(
-        cls, swarm: bytes, keys: Keys, history_bytes: int, proof: Sequence[Entry], get_ruling: RulingProvider = no_chain
+        cls,
+        swarm: bytes,
+        keys: Keys,
+        history_bytes: int,
+        proof: Sequence[Entry],
+        roster: Roster | None = None,
+        *,
+        trusted: bool = False,
     ) -> "Log":
         """Rebuild a log from a snapshot's proof; raise InvalidRecordError or InvalidCertificateError."""
         if not proof:
             raise InvalidRecordError("snapshot proof is empty")
-        log = cls(swarm, keys, history_bytes, proof[0], get_ruling)
+        log = cls(swarm, keys, history_bytes, proof[0], roster, trusted=trusted)
         for entry in proof[1:]:
             record = entry.record
             if record.swarm != swarm or record.view != log.view.number or record.height < log.height:

@@ -226,11 +226,12 @@ class ShardReceipt(msgspec.Struct, frozen=True, array_like=True):
     state: ShortBytes
     norm: float
     fault: str = ""
+    attachment: ShortBytes = b""
 
     @classmethod
     def of(cls, commitment: Commitment, squared_norm: float, fault: str = "") -> Self:
         signed = (commitment.peer, commitment.samples, commitment.size, commitment.digest, commitment.signature)
-        return cls(*signed, squared_norm, commitment.state, commitment.norm, fault)
+        return cls(*signed, squared_norm, commitment.state, commitment.norm, fault, commitment.attachment)
 
 
 class Report(_Fenced, frozen=True, tag=True, kw_only=True):

@@ -17,16 +17,19 @@ Range = tuple[int, int]
 Ranges = tuple[Range, ...]
 Count = Annotated[int, msgspec.Meta(ge=0, lt=2**62)]
 ShortBytes = Annotated[bytes, msgspec.Meta(max_length=64)]
-"""A digest or a signature."""
+"""A digest, a signature or an attachment."""
 
 GENESIS_VIEW = 0
 EPOCH_VIEWS = 2**32
 """Each epoch numbers its views from its own multiple of this, so view numbers are ordered across epochs."""
 TAKEOVER_ATTEMPT = -1
 """Reserved: never used by Paxos."""
+STAND_IN_VIEW = 2
+"""View size at which a new incarnation may vote for its predecessor, provided the other member has not restarted."""
 NO_DIGEST = b""
+MAX_ATTACHMENT_BYTES = 64
 _SIGNATURE_BYTES = 64
-_BASE_BYTES, _MEMBER_BYTES = 8192, 640  # bound a record, so that a leader cannot make segments too large to post
+_BASE_BYTES, _MEMBER_BYTES = 8192, 704  # bound a record, so that a leader cannot make segments arbitrarily large
 
 
 class View(msgspec.Struct, frozen=True, array_like=True):
@@ -41,7 +44,7 @@ class View(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def epoch(self) -> int:
-        """The takeover epoch of this view (see `ruling.Ruling`)."""
+        """The epoch of this view, which only quorum recovery increases."""
         return self.number // EPOCH_VIEWS
 
     @property
@@ -61,7 +64,7 @@ class View(msgspec.Struct, frozen=True, array_like=True):
 class StepRecord(msgspec.Struct, frozen=True, tag="step", kw_only=True):
     """A committed step: the single source of truth for sampling, audits and payment.
 
-    `contributors` is in summation order, as are `samples`, `clip_factors`, `contribution_digests` and
+    `contributors` is in summation order, as are `samples`, `clip_factors`, `contribution_digests`, `attachments` and
     `contribution_signatures` (see `Commitment`). `ranges` also covers members that did not contribute, and `rejected`
     gives the reason for each rejection. `state_digest` identifies the state before the step (empty if unknown).
     `norms` holds the signed L2 norm of each contribution, from which the clip factors follow; if empty, all are zero.
@@ -92,6 +95,7 @@ class StepRecord(msgspec.Struct, frozen=True, tag="step", kw_only=True):
     norms: tuple[float, ...] = ()
     shares: tuple[int, ...] = ()
     sum_signatures: tuple[bytes, ...] = ()
+    attachments: tuple[bytes, ...] = ()
 
     @property
     def shards(self) -> Mapping[str, Range]:
@@ -106,6 +110,10 @@ class StepRecord(msgspec.Struct, frozen=True, tag="step", kw_only=True):
     def norm_of(self, peer: str) -> float:
         """Return the norm that a contributor declared."""
         return self.norms[self.contributors.index(peer)] if self.norms else 0.0
+
+    def has_assigned_samples(self) -> bool:
+        """Return whether each contributor counts exactly the samples that it was assigned."""
+        return self.samples == tuple(count_samples(self.ranges.get(peer, ())) for peer in self.contributors)
 
     def is_clipped_correctly(self, slack: float) -> bool:
         """Return whether the clip factors follow from the norms, so that the leader did not choose them."""
@@ -134,6 +142,11 @@ Record = StepRecord | ViewRecord
 
 _encoder = msgspec.msgpack.Encoder(order="deterministic")
 _decoder = msgspec.msgpack.Decoder(StepRecord | ViewRecord)
+
+
+def count_samples(ranges: Ranges) -> int:
+    """Return the number of samples in `ranges`."""
+    return sum(max(0, stop - start) for start, stop in ranges)
 
 
 def encode(record: Record) -> bytes:
@@ -206,6 +219,10 @@ def _check_step(record: StepRecord) -> None:
         raise InvalidRecordError(
             "a step record must describe each contributor once", expected=f"{count} of each column"
         )
+    if len(record.attachments) != count or any(len(each) > MAX_ATTACHMENT_BYTES for each in record.attachments):
+        raise InvalidRecordError(
+            "a step record needs an attachment for each contributor", expected=f"at most {MAX_ATTACHMENT_BYTES} bytes"
+        )
     if not are_valid_owners(record.owners, record.shares, record.members):
         raise InvalidRecordError("the shard owners of a step must be a non-empty subset of its members, with shares")
     added = (record.result_digest, *record.sum_signatures)
@@ -220,11 +237,11 @@ def _check_step(record: StepRecord) -> None:
 
 
 class Commitment(msgspec.Struct, frozen=True, array_like=True):
-    """Signed commitment to a contribution, made before sending it. Two different ones for a step prove equivocation.
+    """Signed commitment to a contribution, made before sending it.
 
     `chunks` holds the chunk digests. `state` is the digest of the state it was computed from (empty if unknown). It is
     signed, so that a correct gradient of a planted or forked state cannot pass for a false gradient of the true one.
-    The L2 `norm` is signed so that nobody else can have the contribution clipped.
+    The L2 `norm` is signed so that nobody else can have the contribution clipped. The `attachment` is the workload's.
     """
 
     swarm: bytes
@@ -239,6 +256,7 @@ class Commitment(msgspec.Struct, frozen=True, array_like=True):
     signature: ShortBytes = b""
     state: ShortBytes = b""
     norm: float = 0.0
+    attachment: ShortBytes = b""
 
     @property
     def digest(self) -> bytes:
@@ -248,7 +266,7 @@ class Commitment(msgspec.Struct, frozen=True, array_like=True):
     def message(self) -> bytes:
         """Return the signed bytes, which can be reconstructed from the step record."""
         fields = (self.swarm, self.step, self.peer, self.incarnation, self.ranges, self.samples, self.digest)
-        return commitment_message(*fields, self.state, norm=self.norm)
+        return commitment_message(*fields, self.state, norm=self.norm, attachment=self.attachment)
 
 
 def commitment_message(  # noqa: PLR0917 - the order is the one in which the fields are signed
@@ -262,26 +280,34 @@ def commitment_message(  # noqa: PLR0917 - the order is the one in which the fie
     state: bytes,
     *,
     norm: float = 0.0,
+    attachment: bytes = b"",
 ) -> bytes:
     """Return the bytes that `peer` signs to commit to a contribution."""
     return _encoder.encode(
-        ("hydra-contribution/3", swarm, step, peer, incarnation, ranges, samples, digest, state, norm)
+        ("hydra-contribution/4", swarm, step, peer, incarnation, ranges, samples, digest, state, norm, attachment)
     )
 
 
-def validly_signed(record: StepRecord, verify: Callable[[str, bytes, bytes], bool]) -> set[str]:
-    """Return the contributors that signed their contribution for the record's state, or for an unknown state.
+def validly_signed(
+    record: StepRecord, verify: Callable[[str, bytes, bytes], bool], *, allow_unknown_state: bool = False
+) -> set[str]:
+    """Return the contributors that signed what a well-formed record says about them, including its state.
 
     Args:
         verify: Checks a peer's signature, given the peer, the message and the signature.
+        allow_unknown_state: Also accept contributions that name no state, for workloads that do not always know it.
     """
+    states = (record.state_digest, NO_DIGEST) if allow_unknown_state else (record.state_digest,)
     signers = set()
-    columns = (record.contributors, record.samples, record.contribution_digests, record.contribution_signatures)
-    norms = record.norms or (0.0,) * len(record.contributors)
-    for peer, samples, vector, signature, norm in zip(*columns, norms, strict=True):
+    for index, peer in enumerate(record.contributors):
         incarnation = record.incarnations[record.members.index(peer)]
-        fields = (record.swarm, record.step, peer, incarnation, record.ranges.get(peer, ()), samples, vector)
-        messages = (commitment_message(*fields, state, norm=norm) for state in (record.state_digest, b""))
-        if any(verify(peer, message, signature) for message in messages):
-            signers.add(peer)
+        work = (record.ranges.get(peer, ()), record.samples[index], record.contribution_digests[index])
+        norm, attachment = record.norm_of(peer), record.attachments[index]
+        for state in states:
+            message = commitment_message(
+                record.swarm, record.step, peer, incarnation, *work, state, norm=norm, attachment=attachment
+            )
+            if verify(peer, message, record.contribution_signatures[index]):
+                signers.add(peer)
+                break
     return signers

@@ -21,11 +21,13 @@ class Contribution:
         vector: Mean gradient, float32 of shape `(n,)`. Not copied: do not modify it until the step is applied.
         samples: Local batch size, which weights the vector in the mean.
         telemetry: Timings that the leader uses to plan later steps.
+        attachment: At most 64 opaque bytes, which are signed with the contribution and kept in the step's record.
     """
 
     vector: Vector
     samples: int
     telemetry: Telemetry
+    attachment: bytes = b""
 
 
 @dataclass(frozen=True, slots=True)

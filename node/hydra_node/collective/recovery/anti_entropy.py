@@ -12,7 +12,7 @@ from hydra_node.collective.protocol.log import Log
 IDLE_HEARTBEATS = 6
 """Heartbeats at one height before a member probes peers outside its view."""
 PROBE_HEARTBEATS = 20
-"""Heartbeats between unconditional probes when there is no chain to announce new epochs."""
+"""Heartbeats between unconditional probes in a swarm without a roster, where a new epoch may have begun."""
 
 
 class AntiEntropy:
@@ -47,7 +47,7 @@ class AntiEntropy:
     @property
     def should_probe(self) -> bool:
         """Whether to send this heartbeat to non-members as well."""
-        return self.is_idle or (not self._context.get_ruling().has_chain and self._heartbeats % PROBE_HEARTBEATS == 0)
+        return self.is_idle or (self._context.roster is None and self._heartbeats % PROBE_HEARTBEATS == 0)
 
     def enter(self) -> None:
         self._grace = None

@@ -9,6 +9,7 @@ import msgspec
 from hydra_node.collective.protocol.context import Context
 from hydra_node.collective.protocol.log import Log
 from hydra_node.collective.protocol.messages import Status
+from hydra_node.collective.protocol.record import STAND_IN_VIEW
 
 MIN_TIMEOUT_HEARTBEATS = 4
 MAX_TIMEOUT_HEARTBEATS = 600
@@ -38,9 +39,9 @@ class Learner:
 
     def on_heartbeat(self, log: Log, discovered: Iterable[str], status: Status, now: float) -> None:
         """Poll the donor, which renews the subscription, and switch donors after a timeout."""
-        if (epoch := max(self._context.get_ruling().epoch, log.view.epoch)) != self._epoch:
+        if log.view.epoch != self._epoch:
             # A new epoch has an active member, so reset the backoff.
-            self._epoch, self._previous, self._donor = epoch, None, None
+            self._epoch, self._previous, self._donor = log.view.epoch, None, None
             self._timeout = self._min_timeout
         receiving = self._donor in self._receiving
         # The donor's uplink is shared with its transfers to every other member.
@@ -62,9 +63,18 @@ class Learner:
         if missing > 0:
             self._request_entries(status, now)
         near = missing <= 0 or missing * self._result_seconds <= self._context.options.min_timeout
-        if near and self._context.synced and not self._sent_ready:
+        if near and self._has_usable_state(log) and not self._sent_ready:
             self._sent_ready = True
             self._context.send(sorted(self._leaders(log)), msgspec.structs.replace(status, ready=True))
+
+    def _has_usable_state(self, log: Log) -> bool:
+        """Return whether this learner could vote. With a roster, no donor may plant a state in a voter.
+
+        A view of two cannot commit the step that would confirm a snapshot until its missing member is back.
+        """
+        context = self._context
+        is_awaited = len(log.view.members) == STAND_IN_VIEW and context.me in log.view.members
+        return context.synced and (context.roster is None or context.is_state_confirmed or is_awaited)
 
     def on_receiving(self, peer: str) -> None:
         """Record that entries from `peer` are in transit; requesting them elsewhere would only delay them."""
@@ -129,10 +139,6 @@ class Learner:
         order = [*shuffle_peers(me, others), leader, *shuffle_peers(me, non_members)]
         order = [peer for peer in order if peer not in self._context.distrusted and peer != me]
         order = [peer for peer in order if peer not in self._context.down] or order
-        ruling = self._context.get_ruling()
-        if ruling.epoch > log.view.epoch:
-            # Only the founder is certain to be in the new epoch.
-            order = [ruling.founders[-1], *(peer for peer in order if peer != ruling.founders[-1])]
         index = order.index(self._previous) + 1 if self._previous in order else 0
         self._previous = self._donor = order[index % len(order)] if order else None
         self._head = self._requested_at = None

@@ -74,11 +74,19 @@ class StateTransfer:
         if mine and agreed and mine != agreed:
             log.warning("local state diverged before step %d; fetching a snapshot", step)
             self.resync(members, now)
+        if mine and agreed:
+            self._context.is_state_confirmed = mine == agreed
 
     def resync(self, peers: Iterable[str], now: float) -> None:
         """Mark the local state as diverged and request a snapshot from one of `peers`."""
         self._diverged = True
         self.request(peers, now)
+
+    def fetch_first_state(self, peer: str, now: float) -> None:
+        """Request a snapshot from `peer` if the workload has no usable state and is not about to get one."""
+        if not self._context.synced and not self._pending_updates:
+            self._restore_failed = True
+            self.resync((peer,), now)
 
     def change_epoch(self, epoch: int, peer: str, now: float) -> None:
         """Request a snapshot from the peers seen in a newer epoch, resetting the backoff once per epoch."""
@@ -110,10 +118,10 @@ class StateTransfer:
         self._invited = {donor}
         self._context.send((donor,), msg.StateRequest())
 
-    def on_heartbeat(self, now: float) -> None:
-        """Retry timed-out requests and add donors to a slow download."""
+    def on_heartbeat(self, members: Iterable[str], now: float) -> None:
+        """Retry timed-out requests, also with the current `members`, and add donors to a slow download."""
         if (self._requested or self._restore_failed) and now >= self._deadline:
-            self.request(self._peers, now)
+            self.request(dict.fromkeys((*self._peers, *members)) if self._restore_failed else self._peers, now)
         elif self._download is not None:
             self._speed_up(self._download, now)
 
@@ -162,6 +170,7 @@ class StateTransfer:
         if selected is None:
             return None
         self._donor = sender if download.suppliers == {sender} else None
+        self._context.is_state_confirmed = False
         self._tried.clear()
         self._diverged = self._donors_conflict = False
         self._deadline, self._timeout = float("-inf"), self._min_timeout
@@ -225,10 +234,9 @@ class StateTransfer:
 
     def _verify_offer(self, offer: msg.StateOffer) -> Log | None:
         """Return the log proven by an offer, or None if the proof is invalid."""
-        context = self._context
         try:
             proof = msg.unpack_entries(offer.payload)
-            return Log.from_proof(context.swarm, context.keys, context.options.history_bytes, proof, context.get_ruling)
+            return self._context.log_from_proof(proof)
         except (InvalidRecordError, InvalidCertificateError, MalformedMessageError) as error:
             log.warning("rejected a snapshot proof: %s", error)
             return None

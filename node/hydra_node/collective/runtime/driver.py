@@ -14,17 +14,17 @@ from contextvars import copy_context
 
 import msgspec
 
-from hydra_node.collective.errors import EjectedError, MalformedMessageError
+from hydra_node.collective.errors import EjectedError, MalformedMessageError, UnknownStateError
 from hydra_node.collective.member import Member
-from hydra_node.collective.membership.takeover import MemberProgress
 from hydra_node.collective.options import Options
 from hydra_node.collective.protocol import events as ev
 from hydra_node.collective.protocol import messages as msg
+from hydra_node.collective.protocol.context import always, never
 from hydra_node.collective.protocol.events import Role
 from hydra_node.collective.protocol.keys import IdentityKeys
 from hydra_node.collective.protocol.log import Entry, Log
 from hydra_node.collective.protocol.record import View
-from hydra_node.collective.protocol.ruling import RulingProvider, no_chain
+from hydra_node.collective.protocol.roster import Roster
 from hydra_node.collective.protocol.workload import CommittedStep, Workload
 from hydra_node.collective.runtime import validation
 from hydra_node.collective.runtime.rendezvous import Rendezvous
@@ -62,10 +62,13 @@ class Collective:
         node: Running peer node.
         identity: The node's signing key.
         swarm_id: Job identifier, identical on all members. Only peers that know it can reach the swarm.
-        workload: Training callbacks, at the state before step 0.
+        workload: Training callbacks, at the state before the first step.
         options: Limits and timeouts; defaults to `Options()`.
         on_commit: Called after each step is applied. Must not block.
-        get_ruling: Returns the cached on-chain takeover ruling. Called frequently; must not block.
+        roster: The first view, if members do not trust each other.
+        may_start: Returns whether a step may begin. Until then this member neither plans, computes nor votes for it,
+            and does everything else as usual. Polled at least once per heartbeat; must not block.
+        absent_are_gone: Returns whether quorum recovery may proceed without the members that are absent.
         uploads: Scheduler for large uploads.
         member_class: State machine to run; devnets substitute adversarial ones.
     """
@@ -79,7 +82,9 @@ class Collective:
         options: Options | None = None,
         *,
         on_commit: OnCommit | None = None,
-        get_ruling: RulingProvider = no_chain,
+        roster: Roster | None = None,
+        may_start: Callable[[int], bool] = always,
+        absent_are_gone: Callable[[], bool] = never,
         uploads: UploadScheduler | None = None,
         member_class: type[Member] = Member,
     ) -> None:
@@ -89,7 +94,9 @@ class Collective:
         self._workload = workload
         self._options = options or Options()
         self._on_commit = on_commit
-        self._get_ruling = get_ruling
+        self._roster = roster
+        self._may_start = may_start
+        self._absent_are_gone = absent_are_gone
         self._uploads = uploads
         self._member_class = member_class
         self._rendezvous = Rendezvous(node, swarm_id)
@@ -107,7 +114,10 @@ class Collective:
         self._timer_at = float("inf")
         self._changed = asyncio.Event()
         self._role = Role.FORMING
-        self._stopped = self._restore_failed = False
+        self._stopped = False
+        # Only the task that runs the workload changes these, so they describe the state that its next call will see.
+        self._has_state = True
+        self._state_digest = b""
         self._status_log = StatusLog()
         self._context = copy_context()
 
@@ -131,13 +141,6 @@ class Collective:
     def view(self) -> View | None:
         """The current view, or None before bootstrap."""
         return None if self._log is None else self._log.view
-
-    @property
-    def progress(self) -> MemberProgress:
-        """This member's epoch, log height and role, used to choose the founder of a takeover."""
-        if self._log is None:
-            return MemberProgress(0, 0, self._role)
-        return MemberProgress(self._log.view.epoch, self._log.height, self._role)
 
     async def checkpoint(self) -> msg.Buffers | None:
         """Serialize the workload's state with the proof of its commit point.
@@ -166,6 +169,7 @@ class Collective:
         eject: Callable[[str], bool] = lambda peer: False,
         checkpoint: Buffer | None = None,
         state_digest: bytes = b"",
+        has_state: bool = True,
     ) -> None:
         """Discover peers through the DHT, form or join the swarm, and train until finished or `leave` is called.
 
@@ -176,10 +180,17 @@ class Collective:
             eject: Returns whether a peer ID is banned from the job. Called frequently; must not block.
             checkpoint: Output of `checkpoint()` in a previous process, to resume from if all members have failed.
             state_digest: Of the workload's initial state. Without it, the first step's state is not checked.
+            has_state: If False, the workload's state is unusable. Unless `checkpoint` replaces it, this member founds
+                no swarm, but joins one as a learner and takes a snapshot.
 
         Raises:
             EjectedError: If `eject` returns True for this peer.
+            UnknownStateError: If the swarm has a roster and the initial state has no `state_digest`.
         """
+        if self._roster is not None and has_state and not state_digest:
+            raise UnknownStateError("the initial state has no digest", remedy="pass state_digest or has_state=False")
+        self._state_digest = state_digest
+        self._has_state = has_state
         self._eject = eject
         bind_context(step=lambda: self._log.step if self._log else None)
         self._context = copy_context()
@@ -192,10 +203,13 @@ class Collective:
             self._options,
             is_banned=eject,
             until=until_step,
-            get_ruling=self._get_ruling,
+            roster=self._roster,
+            may_start=self._may_start,
+            absent_are_gone=self._absent_are_gone,
             constraints=self._workload.constraints,
+            state_digest=state_digest,
+            has_state=has_state,
         )
-        self._member.context.state_digest = state_digest
         undo = [self._node.handle(self._protocol, self._receive), self._node.on_disconnect(self._disconnected)]
         self._loop = asyncio.get_running_loop()
         payloads = BulkTransport.start(
@@ -394,9 +408,9 @@ class Collective:
         except Exception:
             # Untrusted bytes in user code can raise anything.
             log.warning("failed to restore the snapshot before step %d", step, exc_info=True)
-            self._restore_failed = True
+            self._has_state = False
             return ev.RestoreFailed()
-        self._restore_failed = False
+        self._has_state, self._state_digest = True, digest
         return ev.Restored(step, digest, self._workload.constraints)
 
     async def _perform(self, action: ev.Action) -> ev.Event:
@@ -409,15 +423,15 @@ class Collective:
                 vector, key = contribution.vector, rounding_key(step, ranges)
                 self._results.size = len(vector)
                 measured = await asyncio.to_thread(lambda: measure(quantize(vector, self._codec, key), len(vector)))
-                return ev.Contributed(step, ranges, contribution, measured)
-            case ev.Apply() if self._restore_failed:
+                return ev.Contributed(step, ranges, contribution, measured, self._state_digest)
+            case ev.Apply() if not self._has_state:
                 return ev.RestoreFailed()
             case ev.Apply(committed):
                 async with self._state_lock:
-                    digest = await workload.apply(committed)
+                    self._state_digest = await workload.apply(committed)
                 if self._on_commit is not None:
                     self._on_commit(committed)
-                return ev.Applied(committed.step, digest, workload.constraints)
+                return ev.Applied(committed.step, self._state_digest, workload.constraints)
             case ev.Restore(step, state):
                 async with self._state_lock:
                     return await self._restore(step, memoryview(state))

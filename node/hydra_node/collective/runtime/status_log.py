@@ -18,7 +18,7 @@ class StatusLog:
     def role_changed(self, member: Member) -> None:
         if member.role is Role.WAITING and not self._stalled and not member.done:
             self._stalled = True
-            hint = "; if they are gone for good, see Swarm.take_over" * member.context.get_ruling().trusted
+            hint = "; if they are gone for good, see Swarm.take_over" * member.context.options.trusted
             log.warning("quorum lost: training is paused; missing: %s%s", ", ".join(member.missing), hint)
         elif member.role is Role.MEMBER and self._stalled:
             self._stalled = False
@@ -28,12 +28,12 @@ class StatusLog:
         """Log why the member has not joined yet, given the number of peers `found` by discovery."""
         if member.role in self._explained:
             return
-        if member.role is Role.FORMING and member.context.get_ruling().anchor:
-            log.warning("no swarm yet: waiting for the anchored trainers; validators replace them if they stall")
+        if member.role is Role.FORMING and member.context.roster is not None:
+            log.warning("no swarm yet: waiting for the trainers on the roster; validators replace them if they stall")
         elif member.role is Role.FORMING:
             required = member.context.options.min_members
             text = "no swarm yet: found %d other peers with the same settings; %d members are required to start"
-            hint = ". Check the name, invitation and bootstrap of the job" * member.context.get_ruling().trusted
+            hint = ". Check the name, invitation and bootstrap of the job" * member.context.options.trusted
             log.warning(text + hint, found, required)
         elif member.role is Role.RESTARTED and member.missing:
             missing = ", ".join(member.missing)

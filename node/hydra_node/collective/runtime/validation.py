@@ -8,7 +8,7 @@ from typing import SupportsIndex
 import numpy as np
 
 from hydra_node.collective.errors import InvalidContributionError, InvalidPlannedRangesError
-from hydra_node.collective.protocol.record import Ranges
+from hydra_node.collective.protocol.record import MAX_ATTACHMENT_BYTES, Ranges
 from hydra_node.collective.protocol.workload import Contribution
 from hydra_node.collective.tensor.vectors import DTYPE, MAX_SIZE
 
@@ -26,6 +26,11 @@ def validate_contribution(given: Contribution, step: int) -> Contribution:
         raise InvalidContributionError(
             f"the contribution to step {step} has shape {shape} and type {kind}",
             expected="a non-empty 1-D float32 array",
+        )
+    if len(given.attachment) > MAX_ATTACHMENT_BYTES:
+        raise InvalidContributionError(
+            f"the contribution to step {step} has an attachment of {len(given.attachment)} bytes",
+            expected=f"at most {MAX_ATTACHMENT_BYTES}",
         )
     try:
         samples, reported = _count(given.samples), _count(given.telemetry.samples)

@@ -36,8 +36,10 @@ def equivocate(first: int) -> type[Member]:
         def _send_shards(self, signed: SignedContribution, owner: str, pieces: Iterable[Range]) -> None:
             if self.log.step >= first and self.view.members.index(owner) % 2:
                 opposite = -signed.vector.values
-                work = Contribution(opposite, signed.commitment.samples, signed.telemetry)
-                done = Contributed(signed.step, signed.ranges, work, measure(opposite, len(opposite)))
+                work = Contribution(opposite, signed.commitment.samples, signed.telemetry, signed.commitment.attachment)
+                done = Contributed(
+                    signed.step, signed.ranges, work, measure(opposite, len(opposite)), signed.commitment.state
+                )
                 signed = sign_contribution(self.context, done, 0.0)
             super()._send_shards(signed, owner, pieces)
 

@@ -68,7 +68,6 @@ class InvariantChecker:
         self._done: set[tuple[str, int, int, bytes, Ranges]] = set()
         self._committed: dict[tuple[int, int], tuple[bytes, memoryview]] = {}
         self._heads: dict[tuple[int, int], bytes] = {}
-        self._epoch = 0
 
     def contributed(self, name: str, work: tuple[int, int, bytes, Ranges], vector: Vector, *, honest: bool) -> None:
         """Check that no honest member repeats the same `work`: (incarnation, step, state digest, ranges)."""
@@ -83,16 +82,9 @@ class InvariantChecker:
         self._states.setdefault(digest, set()).add(work[2])
 
     def committed(self, name: str, committed: CommittedStep) -> None:
-        """Check that a step has one certified result, which is exactly the mean of its recorded contributions.
-
-        A takeover may void only steps committed before it took effect. Without a chain, a member may still learn of
-        surviving earlier steps afterward.
-        """
+        """Check that a step has one certified result per epoch: exactly the mean of its recorded contributions."""
         record, result = committed.record, committed.result
         epoch = record.view // EPOCH_VIEWS
-        if epoch < self._epoch and self._schedule.chain:
-            self._fail(f"{name} applies step {record.step} of a superseded epoch")
-        self._epoch = max(epoch, self._epoch)
         seen = self._committed.get((epoch, record.step))
         digest = records.digest(record)
         if seen is not None and seen != (digest, result):

@@ -37,7 +37,7 @@ class Partition:
 class Schedule:
     """All inputs of a simulation. Times are virtual seconds; rates are per-message probabilities.
 
-    `chain` enables on-chain takeovers, and `offline` lists the periods in which a peer cannot reach the chain.
+    With `has_roster`, the first view is fixed: it consists of all peers that are not `late`.
     """
 
     seed: int
@@ -52,8 +52,7 @@ class Schedule:
     pauses: tuple[Pause, ...] = ()
     partitions: tuple[Partition, ...] = ()
     bad: tuple[int, ...] = ()
-    chain: bool = False
-    offline: tuple[Pause, ...] = ()
+    has_roster: bool = False
     limit: float = 120.0
 
     @classmethod

@@ -21,13 +21,12 @@ import numpy as np
 from hydra_node.batching.telemetry import Telemetry
 from hydra_node.collective.errors import MalformedMessageError
 from hydra_node.collective.member import Member
-from hydra_node.collective.membership.takeover import STRANDED, MemberProgress, rank_candidates, restart_quorum
 from hydra_node.collective.options import Options
 from hydra_node.collective.protocol import events as ev
 from hydra_node.collective.protocol import messages as msg
 from hydra_node.collective.protocol.events import Action, Event, Role
 from hydra_node.collective.protocol.record import Ranges, View
-from hydra_node.collective.protocol.ruling import Ruling, no_chain
+from hydra_node.collective.protocol.roster import Roster
 from hydra_node.collective.protocol.workload import CommittedStep, Contribution
 from hydra_node.collective.runtime.result_buffer import reduce_shard
 from hydra_node.collective.tensor.codec import CODECS
@@ -36,15 +35,10 @@ from hydra_node.collective.tensor.piece import measure
 from hydra_node.collective.tensor.vectors import DTYPE, Vector, from_bytes, raw
 from hydra_node.testing.collective.invariants import SIZE, BatchConstraints, FakeKeys, InvariantChecker, gradient, plan
 from hydra_node.testing.collective.schedule import Crash, Schedule
-from hydra_node.testing.collective.simulated_chain import WINDOW, SimulatedChain
 
 SWARM = b"simulated swarm"
 NOTHING_SENT: msg.Message = msg.StateRequest()
-CHAIN_POLL_SECONDS = 0.5
-"""Chain polling interval."""
 CHECKPOINT_STEPS = 5
-TAKEOVER_DELAY = 3.0
-"""Seconds without a quorum before a member considers a takeover."""
 
 
 class InvariantViolationError(AssertionError):
@@ -72,12 +66,12 @@ class Machine:
     until: int
     alive: bool = True
     restore_failed: bool = False
+    reported_digest: bytes = b""
     sent: int = 0
     step: int = 0
     parameters: Vector = field(default_factory=lambda: np.zeros(SIZE, dtype="<f4"))
     busy_until: float = 0.0
     woken_for: float = float("inf")
-    waiting_since: float | None = None
 
     @property
     def constraints(self) -> BatchConstraints:
@@ -92,7 +86,7 @@ class Simulator:
 
     gradient_seconds = (0.01, 0.3)
     uses_checkpoints = False
-    """Whether members restart from a checkpoint even without a chain."""
+    """Whether members restart from a checkpoint."""
     checkpoint_steps = CHECKPOINT_STEPS
 
     def __init__(self, schedule: Schedule, member_class: type[Member] = Member, options: Options | None = None) -> None:
@@ -112,12 +106,11 @@ class Simulator:
         self._queue: list[tuple[float, int, Callable[[], None]]] = []
         self._order = itertools.count()
         self.incarnations = itertools.count(1000, 1000)
-        self.chain = SimulatedChain()
-        self._rulings: dict[str, Ruling] = {}
         self._disks: dict[str, bytes] = {}
         self._invariants = InvariantChecker(schedule, self._codec, self._fail)
         self._crashes = {self._name(crash.peer): crash for crash in schedule.crashes}
         self._names = [self._name(index) for index in range(schedule.peers + schedule.late)]
+        self.roster = Roster(frozenset(self._names[: schedule.peers])) if schedule.has_roster else None
         for index in range(schedule.peers):
             self._start(index)
         for index in range(schedule.peers, schedule.peers + schedule.late):
@@ -187,8 +180,6 @@ class Simulator:
 
     def _start(self, index: int) -> None:
         name, incarnation = self._name(index), next(self.incarnations)
-        self._rulings[name] = Ruling(until=0.0)
-        get_ruling = (lambda: self._rulings[name]) if self.schedule.chain else no_chain
         member = self._member_class(
             name,
             incarnation,
@@ -196,15 +187,16 @@ class Simulator:
             FakeKeys(name),
             self.options,
             until=self.schedule.steps,
-            get_ruling=get_ruling,
+            roster=self.roster,
+            may_start=partial(self._may_start, name),
             constraints=BatchConstraints(SIZE),
         )
         machine = Machine(name, index, member, self.schedule.steps)
+        if self.roster is not None:
+            member.context.state_digest = machine.reported_digest = machine.digest()
         self.machines[name] = machine
         others = tuple(peer for peer in self._names if peer != name)
-        if self.schedule.chain:
-            self._at(0.0, lambda: self._read_chain(machine))
-        if name in self._disks and (self.schedule.chain or self.uses_checkpoints):
+        if name in self._disks and self.uses_checkpoints:
             self._at(0.0, lambda: self._feed(machine, ev.CheckpointLoaded(self._disks[name])))
         self._at(0.0, lambda: self._feed(machine, ev.Discovered(others)))
 
@@ -241,43 +233,10 @@ class Simulator:
             machine.woken_for = float("inf")
             self._feed(machine, ev.Tick())
 
-    # chain
-
-    def _read_chain(self, machine: Machine) -> None:
-        """Poll the chain; propose a takeover after a long stall, or object to an unjustified one."""
-        if not machine.alive:
-            return
-        self._at(CHAIN_POLL_SECONDS, lambda: self._read_chain(machine))
-        if any(off.peer == machine.index and off.start <= self.now < off.stop for off in self.schedule.offline):
-            return
-        name, role = machine.name, machine.member.role
-        self._rulings[name] = self.chain.read(self.now, self._rulings[name])
-        if role not in STRANDED or self.chain.pending is not None:
-            machine.waiting_since = None
-        elif machine.waiting_since is None:
-            machine.waiting_since = self.now
-        elif self.now >= machine.waiting_since + TAKEOVER_DELAY * 2**self.chain.objections:
-            peer_progress, peers = self._peer_progress(machine), self._names[: self.schedule.peers]
-            absent = sum(peer not in peer_progress for peer in peers)
-            required = restart_quorum(len(peers), absent, self.now - machine.waiting_since, WINDOW)
-            candidates = rank_candidates(peer_progress, required)
-            if candidates and candidates[0] == name:
-                self.chain.propose(self.now, candidates)
-        if self.chain.pending is not None and role is Role.MEMBER and name not in self.chain.pending[1]:
-            self.chain.object()
-
-    def _peer_progress(self, machine: Machine) -> dict[str, MemberProgress]:
-        """Return the progress of every peer reachable from `machine`."""
-        return {
-            other.name: MemberProgress(log.view.epoch, log.height, other.member.role)
-            for other in self.machines.values()
-            if other.alive
-            and (log := other.member.log) is not None
-            and not self._is_partitioned(machine.index, other.name)
-            and not self._is_partitioned(other.index, machine.name)
-        }
-
     # workload
+
+    def _may_start(self, name: str, step: int) -> bool:
+        return True
 
     def _perform(self, machine: Machine, action: Action) -> None:
         match action:
@@ -323,6 +282,8 @@ class Simulator:
                 event = ev.Restored(step, machine.digest(), machine.constraints)
             case ev.Send() | ev.Sum():
                 return
+        if isinstance(event, ev.Applied | ev.Restored):
+            machine.reported_digest = event.state_digest
         self._feed(machine, event)
 
     def _reduce_shard(self, work: ev.Sum) -> Event:
@@ -342,7 +303,7 @@ class Simulator:
         work = (machine.member.context.incarnation, step, machine.digest(), ranges)
         self._invariants.contributed(machine.name, work, sent.values, honest=machine.name not in self.byzantine)
         contribution = Contribution(sent.values, samples, Telemetry(samples, 0.1))
-        return ev.Contributed(step, ranges, contribution, sent)
+        return ev.Contributed(step, ranges, contribution, sent, machine.reported_digest)
 
     def _save_checkpoint(self, machine: Machine) -> None:
         """Periodically save a checkpoint for cold restarts."""

@@ -8,11 +8,9 @@ import shutil
 import threading
 from collections.abc import Iterator
 from concurrent.futures import Future
-from dataclasses import replace
 from pathlib import Path
 
 from hydra_node.collective.options import Options
-from hydra_node.collective.protocol.ruling import Ruling
 from hydra_node.collective.runtime.driver import Collective
 from hydra_node.host import bootstrap_hosts, default_listen_address, lock_directory, parse_listen
 from hydra_node.p2p import event_loop
@@ -30,7 +28,6 @@ LEAVE_TIMEOUT_SECONDS = 5.0
 START_TIMEOUT_SECONDS = 60.0
 MIN_CHECKPOINT_INTERVAL_SECONDS = 1.0
 MAX_CHECKPOINT_BYTES_PER_SECOND = 20 * 1024**2  # limits disk traffic: larger states are saved less often
-_TRUSTED = Ruling(has_chain=False, trusted=True)
 
 
 class NetworkThread:
@@ -43,7 +40,8 @@ class NetworkThread:
     def __init__(self, job: SwarmJob, listen: str, folder: Path | None) -> None:
         self._identity = Identity.generate() if folder is None else Identity.load_or_create(folder / "peer.key")
         self.peer_id, self.address = self._identity.peer_id, ""
-        self._job, self._folder, self._ruling = job, folder, _TRUSTED
+        self._job, self._folder = job, folder
+        self._absent_are_gone = threading.Event()
         self._bootstrap = [PeerAddress.parse(text) for text in job.bootstrap]
         self.senders = [str(each.peer_id) for each in self._bootstrap] or [str(self.peer_id)]
         name = hashlib.sha256(job.secret + repr(job.describe()).encode()).hexdigest()[:16]
@@ -53,7 +51,7 @@ class NetworkThread:
         # A member that knows of peers must wait for one, or it would start alone before discovering them.
         members = max(job.min_trainers, 2 if known_hosts else 1)
         # Clipping contributions protects against liars, but would change the gradient of members that trust each other.
-        self._options = Options(min_members=members, codec=job.codec, clip_slack=0)
+        self._options = Options(min_members=members, codec=job.codec, clip_slack=0, trusted=True)
         self._until = 1 + job.rounds
         self._started: Future[None] = Future()
         self._ready: Future[tuple[LoopWorkload, Setup]] = Future()
@@ -71,7 +69,7 @@ class NetworkThread:
         self._ready.set_result((workload, setup))
 
     def take_over(self) -> None:
-        self._ruling = replace(_TRUSTED, gone=True)
+        self._absent_are_gone.set()
 
     def leave(self) -> None:
         self._leaving.set_result(None)
@@ -127,14 +125,14 @@ class NetworkThread:
                 workload,
                 self._options,
                 on_commit=self._on_commit,
-                get_ruling=lambda: self._ruling,
+                absent_are_gone=self._absent_are_gone.is_set,
             )
             check = SetupCheck(node, self._job.secret, setup, lambda: collective.view is not None)
             with check.serving():
                 await self._train(collective, check, self._open_checkpoint(swarm_id))
 
     def _on_commit(self, _: object) -> None:
-        self._ruling = _TRUSTED
+        self._absent_are_gone.clear()
 
     def _open_checkpoint(self, swarm_id: bytes) -> LocalCheckpoint | None:
         if self._job_dir is None:

@@ -11,7 +11,6 @@ from hydra_node.collective.options import Options
 from hydra_node.collective.protocol import events as ev
 from hydra_node.collective.protocol import messages as msg
 from hydra_node.collective.protocol.record import View
-from hydra_node.collective.protocol.ruling import Ruling
 from hydra_node.testing.adversaries.members import PROTOCOL_ATTACKS
 from hydra_node.testing.collective.schedule import Schedule
 from hydra_node.testing.collective.simulator import Simulator
@@ -82,29 +81,26 @@ def test_slow_links_and_long_steps_replace_nobody() -> None:
 def test_idle_joiners_hold_no_majority_and_do_not_keep_a_worker_out() -> None:
     idle = {"peer02", "peer03", "peer04"}
 
-    class Anchored(Member):
-        def __init__(self, *args: Any, **options: Any) -> None:
-            super().__init__(*args, **options | {"get_ruling": lambda: Ruling(anchor=frozenset({LEADER, WITNESS}))})
-
+    class JoinsLate(Member):
         def handle(self, event: ev.Event, now: float) -> list[ev.Action]:
-            if self.context.me == "peer05" and now < 2 and isinstance(event, ev.Received):
+            if self.context.me == "peer05" and now < 5 and isinstance(event, ev.Received):
                 event = ev.Tick()
             return super().handle(event, now)
 
-    found = views(Simulator(Schedule(seed=1, peers=6, steps=40, bad=(2, 3, 4)), Anchored, Options(min_members=2)))
+    schedule = Schedule(seed=1, peers=2, late=4, steps=60, bad=(2, 3, 4), has_roster=True)
+    found = views(Simulator(schedule, JoinsLate))
     assert found[0].members == (LEADER, WITNESS) and "peer05" in found[-1].members
     assert all(len(idle & set(view.members)) < view.majority for view in found)
 
 
 @pytest.mark.parametrize("defector", [LEADER, VICTIM])
 @pytest.mark.parametrize("sent", [msg.Hello, ()], ids=["greets", "silent"])
-def test_an_anchored_member_cannot_block_the_genesis(defector: str, sent: Any) -> None:
+def test_a_roster_member_cannot_block_the_genesis(defector: str, sent: Any) -> None:
     class Defects(Member):
         def handle(self, event: ev.Event, now: float) -> list[ev.Action]:
-            self.context.get_ruling = lambda: Ruling(anchor=frozenset({LEADER, WITNESS, VICTIM}))
             actions = super().handle(event, now)
             return [a for a in actions if self.context.me != defector or isinstance(getattr(a, "message", 0), sent)]
 
-    sim = Simulator(Schedule(seed=1, peers=3, steps=2, limit=200.0), Defects, OPTIONS)
+    sim = Simulator(Schedule(seed=1, peers=3, steps=2, has_roster=True, limit=200.0), Defects, OPTIONS)
     sim.byzantine.add(defector)
     assert len(views(sim)[0].members) == 3

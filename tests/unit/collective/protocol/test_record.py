@@ -177,7 +177,7 @@ def test_history_is_bounded_and_reports_compaction() -> None:
     assert [entry.record.height for entry in log.since(log.height - 2, 10**6) or ()] == [19, 20]
 
 
-@pytest.mark.parametrize(("state", "valid"), [(b"same", True), (b"", True), (b"other", False)])
+@pytest.mark.parametrize(("state", "valid"), [(b"same", True), (b"", False), (b"other", False)])
 def test_contributions_are_signed_by_their_senders_for_one_state(state: bytes, valid: bool) -> None:
     peer = NAMES[0]
     message = records.commitment_message(SWARM, 0, peer, 1, ((0, 4),), 4, b"d" * 32, state)
@@ -190,6 +190,9 @@ def test_contributions_are_signed_by_their_senders_for_one_state(state: bytes, v
         clip_factors=(1.0,),
         contribution_digests=(b"d" * 32,),
         contribution_signatures=(signature,),
+        attachments=(b"",),
         state_digest=b"same",
     )
-    assert records.validly_signed(record, IdentityKeys(IDENTITIES[peer]).verify) == ({peer} if valid else set())
+    verify = IdentityKeys(IDENTITIES[peer]).verify
+    assert records.validly_signed(record, verify) == ({peer} if valid else set())
+    assert records.validly_signed(record, verify, allow_unknown_state=True) == (set() if state == b"other" else {peer})

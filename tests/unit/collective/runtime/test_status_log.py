@@ -6,19 +6,18 @@ from typing import Any
 import pytest
 
 from hydra_node.collective.protocol.events import Role
-from hydra_node.collective.protocol.ruling import no_chain
 from hydra_node.collective.runtime.status_log import StatusLog
 
 
 def member(role: Role, *, done: bool = False, synced: bool = True) -> Any:
-    context = SimpleNamespace(synced=synced, options=SimpleNamespace(min_members=2), get_ruling=no_chain)
+    context = SimpleNamespace(synced=synced, options=SimpleNamespace(min_members=2, trusted=False), roster=None)
     log = SimpleNamespace(view=SimpleNamespace(members=("ada", "bob")))
     return SimpleNamespace(role=role, done=done, missing=("bob",), context=context, log=log)
 
 
 def test_quorum_loss_and_recovery_are_logged_once(caplog: pytest.LogCaptureFixture) -> None:
     waiting = StatusLog()
-    for role in (Role.MEMBER, Role.WAITING, Role.LEASE_EXPIRED, Role.WAITING, Role.MEMBER, Role.MEMBER):
+    for role in (Role.MEMBER, Role.WAITING, Role.LEARNING, Role.WAITING, Role.MEMBER, Role.MEMBER):
         waiting.role_changed(member(role))
     assert [text.split(":")[0] for text in caplog.messages] == [
         "quorum lost",
