@@ -13,8 +13,7 @@ from hydra_node.chain.finality import LOCAL_CHAINS
 from hydra_node.chain.rpc.clock import format_timestamp
 from hydra_node.chain.wallet.secrets import SecretStore
 from hydra_node.errors import HydraError
-from hydra_node.jobs import rendezvous
-from hydra_validator.audit.judge import TrainingJudge
+from hydra_node.jobs import registration, rendezvous
 from hydra_validator.campaign.judge import CampaignJudge
 from hydra_validator.committee import resources, retention
 from hydra_validator.committee.agent import JobAgent
@@ -60,6 +59,8 @@ class Validator:
             HydraError: An unrecoverable chain error, such as a deployment mismatch.
         """
         await asyncio.to_thread(self._top_up)
+        # The other members of a committee find this validator by its key.
+        await asyncio.to_thread(registration.bind_peer, self.services.watch.client, self.services.host.identity)
         if self.announce:
             await asyncio.to_thread(self._announce)
         watch, appealing = self.services.watch, asyncio.Lock()
@@ -134,7 +135,11 @@ class Validator:
 def judge_for(services: Services, job_id: int) -> Judge:
     """Return the judge for a job's kind. Raises UnknownJobError."""
     kind = lifecycle.job_state(services.watch.client.history, job_id).kind
-    return CampaignJudge(services, job_id) if kind == Kind.CAMPAIGN else TrainingJudge(services, job_id)
+    if kind == Kind.CAMPAIGN:
+        return CampaignJudge(services, job_id)
+    from hydra_validator.audit.judge import TrainingJudge  # loads the kernels, which an idle validator does not need
+
+    return TrainingJudge(services, job_id)
 
 
 async def verify(services: Services, job_id: int) -> tuple[ResultProposed | RoundSettled, Check]:

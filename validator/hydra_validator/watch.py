@@ -9,7 +9,7 @@ from typing import Any, TypeVar
 
 from hydra_node.chain.bindings.events import Accepted, DrawRequested
 from hydra_node.chain.contracts.client import ChainClient
-from hydra_node.chain.events.base import E, Event
+from hydra_node.chain.events.base import E
 from hydra_node.chain.finality import finality_depth
 from hydra_node.chain.rpc.clock import chain_time
 from hydra_node.chain.rpc.errors import RpcError, RpcUnavailableError
@@ -89,8 +89,3 @@ class Watch:
     async def until_time(self, timestamp: int) -> None:
         """Wait until chain time has reached `timestamp`."""
         await self.until(lambda: self.now >= timestamp or None, "a time")
-
-
-def position(event: Event) -> tuple[int, int, int]:
-    """Return the sort key that puts events in chain order."""
-    return event.block, event.tx_index, event.log_index

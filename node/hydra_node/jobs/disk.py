@@ -45,6 +45,13 @@ def require_quota(store: BlockStore, needed: int) -> None:
         )
 
 
+def discard_journal(training: Path, job_id: int) -> None:
+    """Delete the journal of a job that has ended. Blocking."""
+    journal = training / f"job-{job_id}" / "journal"
+    if journal.exists():
+        shutil.rmtree(journal)
+
+
 def discard_job(store: BlockStore, training: Path, job_id: int) -> None:
     """Delete all that a trainer keeps for a job, except its metrics. Blocking, and safe to repeat after a crash."""
     folder = training / f"job-{job_id}"

@@ -66,11 +66,11 @@ class Journal:
 
     def add_step(self, attempt: int, views: Sequence[Entry], entry: Entry) -> None:
         """Store a step, after those of the attempt's `views` that are new. They are given from the first on."""
-        for number in range(len(views), 0, -1):
-            name = view_file(attempt, number)
-            if (self.folder / name).exists():
-                break
-            self.write(name, messages.pack_entries([views[number - 1]]))
+        stored = len(views)
+        while stored and not (self.folder / view_file(attempt, stored)).exists():
+            stored -= 1
+        for number, view in enumerate(views[stored:], start=stored + 1):
+            self.write(view_file(attempt, number), messages.pack_entries([view]))
         self.write(step_file(entry.record.step), messages.pack_entries([entry]))
 
     def add_state(self, state: TrainState) -> None:
@@ -103,14 +103,14 @@ class Journal:
 
     def begin_attempt(self, head: Head) -> None:
         """Delete the uncertified work of earlier attempts and the remains of a crash, unless that was done before."""
-        if (self.folder / view_file(head.attempt, 1)).exists():
-            return
-        self.rewind(head.first_step)
+        if not (self.folder / view_file(head.attempt, 1)).exists():
+            self._delete(state_file(step) for step in self.states() if step > head.first_step)
+            self.forget_log(head.first_step)
 
-    def rewind(self, step: int) -> None:
-        """Delete all views, and whatever follows the first `step` steps."""
-        needed = {state_file(each) for each in self.states() if each <= step}
-        needed |= {step_file(each) for each in self._numbers("step") if each < step}
+    def forget_log(self, first: int) -> None:
+        """Delete all views, and the steps from `first` on, because they may belong to another branch."""
+        needed = {state_file(step) for step in self.states()}
+        needed |= {step_file(step) for step in self._numbers("step") if step < first}
         self._delete(name for name in self._names() if name not in needed)
 
     def entry(self, name: str) -> Entry:

@@ -14,7 +14,7 @@ from collections import defaultdict
 from collections.abc import AsyncIterator, Callable, Collection, Iterator
 from enum import Enum
 from pathlib import Path
-from typing import Annotated
+from typing import Annotated, NoReturn
 
 import msgspec
 
@@ -136,7 +136,7 @@ class Sources:
         self._spec = spec
         self._spent: defaultdict[str, float] = defaultdict(float)
 
-    async def watch(self, peers: Callable[[], Collection[str]]) -> None:
+    async def watch(self, peers: Callable[[], Collection[str]]) -> NoReturn:
         """Keep `statuses` current for `peers`, until canceled."""
         polls: dict[str, asyncio.Task[None]] = {}
         async with asyncio.TaskGroup() as group:
@@ -147,6 +147,7 @@ class Sources:
                     if peer not in polls or polls[peer].done():
                         polls[peer] = group.create_task(self.poll(peer))
                 await asyncio.sleep(max(POLL_SECONDS, len(wanted) / 50))
+        raise AssertionError("only cancellation ends the loop")
 
     async def poll(self, peer: str) -> None:
         """Update one peer's status. For a peer that is offline, this returns only after a pause."""

@@ -1,6 +1,7 @@
 """Signed steps, which are all the evidence of a job, and the files in which the committee certifies them."""
 
-from collections.abc import Collection, Sequence
+from collections import Counter
+from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass
 from typing import Self
 
@@ -140,6 +141,15 @@ def fetch_segment(ipfs: IpfsClient, certification: Certification) -> list[Signed
     if not is_complete or records.digest(steps[-1].record) != certificate.record:
         raise InvalidEvidenceError(f"the segment {certificate.segment_cid} does not hold the certified steps")
     return steps
+
+
+def certified_samples(ipfs: IpfsClient, certifications: Iterable[Certification]) -> Counter[str]:
+    """Return each peer's samples in certified segments, without checking signatures. Raises like `fetch_segment`."""
+    samples = Counter[str]()
+    for certification in certifications:
+        for step in fetch_segment(ipfs, certification):
+            samples.update(dict(zip(step.record.contributors, step.record.samples, strict=False)))
+    return samples
 
 
 def read_evidence(ipfs: IpfsClient, cid: str, limit: int) -> bytes:

@@ -1,4 +1,4 @@
-"""The trainer's lifecycle: register for a job, train, post the journal and claim the reward."""
+"""The trainer's lifecycle: register for a job, train and claim the reward."""
 
 import asyncio
 import math
@@ -14,49 +14,40 @@ from typing import Protocol
 from hydra_node import settlements
 from hydra_node.allocator import release_freed_memory
 from hydra_node.chain.amounts import format_hydra, pluralize
-from hydra_node.chain.bindings.events import ResultProposed, RoundSettled, TrainerBanned
+from hydra_node.chain.bindings.events import ResultProposed, RoundOpened, RoundSettled, TrainerBanned
 from hydra_node.chain.contracts import lifecycle
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.enums import Role
 from hydra_node.chain.events.base import Event
 from hydra_node.chain.rewards.tree import RewardTree, claim
-from hydra_node.chain.rpc.clock import chain_time, format_timestamp, wait_until
+from hydra_node.chain.rpc.clock import format_timestamp
 from hydra_node.datasets.errors import INVALID_DATA
 from hydra_node.errors import HydraError
 from hydra_node.host import Host
 from hydra_node.jobs import disk, registration
+from hydra_node.jobs.head import head_of
 from hydra_node.jobs.job import Job, input_bytes, load, load_spec
 from hydra_node.jobs.planning.estimate import check_disk, estimate
+from hydra_node.jobs.segments import InvalidEvidenceError, certified_samples
 from hydra_node.logs import bind_context
 from hydra_node.p2p.tasks import race
 from hydra_node.storage.errors import StorageError
 from hydra_node.trainer.availability import Availability
 from hydra_node.trainer.monitor import JobMonitor
-from hydra_node.trainer.posting import (
-    JournalInfo,
-    PostRefusedError,
-    Reporter,
-    SegmentPoster,
-    discard_evidence,
-    discard_settled,
-)
+from hydra_node.trainer.reporting import Reporter
 from hydra_node.trainer.rpc_retry import CHAIN_OUTAGES, POLL_SECONDS, retry_rpc
 from hydra_node.trainer.session import TrainingSession
-from hydra_node.training.config.spec import TrainingSpec, describe_model, vector_format
+from hydra_node.training.config.spec import TrainingSpec, describe_model
 from hydra_node.training.data.samples import InvalidSamplesError
 from hydra_node.training.engine import profiler
 from hydra_node.training.engine.compute import check_first_gradient
 from hydra_node.training.engine.workload import RemoteGradient, StepReport, WorkerOptions
-from hydra_node.training.journal.journal import Journal
-from hydra_node.training.journal.payroll import payroll_path
 
 JOB_RETRY_SECONDS = 20.0  # before retrying a job that failed to load
 MAX_RETRY_SECONDS = 3600.0
 FORMATION_SECONDS = 600.0  # that a following trainer waits for a job's other trainers
 STALL_SECONDS = 3600.0  # that it waits once work has begun, when leaving is final
 MIN_UTILIZATION = 0.1  # the fraction of `min_pay` below which a job counts as stalled
-HANDOVER_SECONDS = 60.0  # on interruption, to post, and again to serve evidence in addition to its transfer time
-QUIET_SECONDS = 10.0  # without an upload, after which validators presumably have the evidence
 
 
 class BannedError(HydraError):
@@ -133,13 +124,12 @@ class SharedState:
 
 @dataclass(frozen=True, slots=True)
 class TrainerResult:
-    """The result of `Trainer.run`; `claimed` (in wei) and the sample counts are totals for the job."""
+    """The result of `Trainer.run`; the certified `steps`, `claimed` (in wei) and the paid `samples` are totals for the job."""
 
     job_id: int
     steps: int
     claimed: int
     samples: int
-    samples_paid: int
 
 
 class Trainer:
@@ -177,8 +167,7 @@ class Trainer:
         self._on_step = on_step
         self._history = client.history
         self._banned = self._stalled = False
-        self._journal_folder: Path | None = None
-        self._steps = self._credited = 0
+        self._credited = 0
         self._claiming = threading.Lock()
         self._explained: RoundSettled | None = None
         self._samples_per_s = float("inf")
@@ -187,7 +176,7 @@ class Trainer:
         """Register, train, wait for settlement and claim. Safe to cancel at any time; the next call resumes.
 
         Returns:
-            The job ID, the number of steps applied and the amount claimed.
+            The job ID, the number of certified steps and the amount claimed.
 
         Raises:
             NoOpenJobError: No job opened within `job_timeout`.
@@ -215,7 +204,7 @@ class Trainer:
         try:
             await race(self._work(job, monitor), self._follow_results(monitor), monitor.run(), self._await_end(job_id))
         except asyncio.CancelledError:
-            await self._hand_over(job)
+            await self._say_goodbye(job_id)
             raise
         return await retry_rpc(lambda: self._conclude(job_id), self._report)
 
@@ -347,119 +336,69 @@ class Trainer:
         return profiler.measure(model, job.samples)
 
     async def _work(self, job: Job, monitor: JobMonitor) -> None:
-        """Train whenever the job and the machine allow it, until canceled. A rollback can undo the last step."""
+        """Train whenever the job and the machine allow it, and serve the journal until canceled."""
         job_id = job.job_id
-
-        def assignment() -> int | None:
-            """Return the number of the log that this trainer may extend, if any."""
-            active = self._host.peer_id in monitor.active and not self._stalled
-            return monitor.arbiter.rollbacks if active and not monitor.closed else None
-
+        folder = self._options.folder / f"job-{job_id}"
+        session = TrainingSession(
+            self._host, monitor, job, folder, samples_per_s=self._samples_per_s, on_step=self._observe
+        )
         await monitor.wait()
-        while True:
-            folder, rollbacks = self._options.folder / f"job-{job_id}", monitor.arbiter.rollbacks
-            self._journal_folder = folder = folder / f"rollback-{rollbacks}" if rollbacks else folder
-            async with self._shared.compute:
-                finished = assignment() is not None and await self._train_until_paused(job, monitor, folder)
-            await self._post_partial_round(job)
+        with session.serving():
+            try:
+                while session.has_work and not self._stalled and await self._train_until_paused(job, session):
+                    release_freed_memory()
+            except asyncio.CancelledError:
+                if not await session.hand_over():
+                    text = "validators have not certified the last steps; rerun soon, or they will not be paid"
+                    self._report("handover_failed", text, {"job": job_id})
+                raise
             if self._stalled:
                 await self._leave(job_id)
-            release_freed_memory()
-            idle = {None, rollbacks} if finished else {None}
-            if assignment() in idle:
-                text = (
-                    f"job {job_id}: waiting for the settlement; keep this process running so that validators can fetch"
-                    f" your work. Check progress with: hydra-node job show {job_id}"
-                )
-                self._report("awaiting_settlement", text, {"job": job_id})
-            while assignment() in idle:
-                self.idle = True
-                await monitor.wait()
-            self.idle = False
+            if self._client.address in monitor.head.expelled:
+                text = f"job {job_id}: validators found a false step by this trainer and expelled it"
+                self._report("expelled", f"{text}; check this machine with: hydra-node doctor", {"job": job_id})
+            text = f"job {job_id}: waiting for the settlement. Check progress with: hydra-node job show {job_id}"
+            self._report("awaiting_settlement", text, {"job": job_id})
+            self.idle = True
+            await asyncio.Event().wait()
 
-    async def _train_until_paused(self, job: Job, monitor: JobMonitor, folder: Path) -> bool:
-        """Run a session, or wait for the machine to become available; return whether no work is left for it."""
-        availability = self._options.availability
+    async def _train_until_paused(self, job: Job, session: TrainingSession) -> bool:
+        """Train, or wait for the machine to become available. Return False if the job cannot be trained further."""
+        options, availability = self._options, self._options.availability
         if reason := availability.current_pause_reason():
             self._report("paused", f"paused: {reason}", {"reason": reason})
             await availability.until(allowed=True)
             self._report("resumed", "resumed", {})
-            return False
-        options = self._options
-        async with options.remote.serving(job) if options.remote else nullcontext() as remote:
-            with TrainingSession(
-                self._host,
-                monitor,
-                job,
-                folder,
-                worker=replace(options.worker, remote=remote),
-                samples_per_s=self._samples_per_s,
-                ledger=payroll_path(options.folder, job.job_id),
-                on_step=self._observe,
-            ) as session:
-                try:
-                    stops = availability.until(allowed=False), self._until_stalled(job)
-                    finished = await race(session.run(), *stops) == job.spec.steps
-                except (InvalidSamplesError, *INVALID_DATA) as error:
-                    # Exiting would let the sponsor keep the pay for this trainer's earlier work.
-                    text = f"job {job.job_id} cannot be trained further: {error}"
-                    self._report("job_failed", text, {"job": job.job_id})
-                    return True
-        self._steps = job.spec.steps if finished else self._steps
-        return finished
-
-    async def _hand_over(self, job: Job) -> None:
-        """Post the remaining work before exiting and serve its evidence, without which its pay period is blocked."""
-        spec, fields = job.spec, {"job": job.job_id}
-        try:
-            if not lifecycle.job_state(self._history, job.job_id).has_work and await asyncio.to_thread(
-                registration.leave_if_unused, self._client, job.job_id
-            ):
-                self._report("left", f"left job {job.job_id} before it began; the stake is unallocated again", fields)
-                return
-            option = "" if self._options.follow else f" with --job {job.job_id}"  # the two cannot be combined
-            text = (
-                f"to resume, rerun this command{option} before the job ends. Work is paid only if"
-                f" validators have its evidence: check with `hydra-node job show {job.job_id}`, rerun if any is"
-                " unposted or missing, and collect with `hydra-node claim`"
-            )
-            self._report("interrupted", text, fields)
-            # Before Python 3.11.3, `asyncio.timeout` raises CancelledError in a task that is being canceled.
-            posted = await asyncio.wait_for(self._post_partial_round(job), HANDOVER_SECONDS)
-            if posted:
-                self._report("handing_over", "serving the last steps to validators before exiting", fields)
-                transfer = 2 * vector_format(spec).width * spec.segment_steps / spec.min_link_speed
-                await asyncio.wait_for(self._serve_until_quiet(), HANDOVER_SECONDS + transfer)
-        except (HydraError, OSError) as error:  # includes TimeoutError
-            text = f"the last steps may not have reached validators ({str(error) or 'timed out'}); rerun to be paid"
-            self._report("handover_failed", text, fields)
-
-    async def _serve_until_quiet(self) -> None:
-        """Wait for the block that seeds the audit, then for uploads to stop. Validators send no acknowledgment."""
-        rpc, uploads, sent = self._client.rpc, self._host.exchange.uploads, -1
-        await wait_until(rpc, await asyncio.to_thread(chain_time, rpc) + 1, HANDOVER_SECONDS)
-        while sent != uploads.sent:
-            sent = uploads.sent
-            await asyncio.sleep(QUIET_SECONDS)
-
-    async def _post_partial_round(self, job: Job) -> bool:
-        """Post an interrupted session's work, because the job may end before the next; return whether there was any."""
-        if self._journal_folder is None:
-            return False
-        info = JournalInfo.of(
-            job.job_id, str(self._host.peer_id), job.spec, payroll_path(self._options.folder, job.job_id)
-        )
-        with await asyncio.to_thread(Journal, self._journal_folder / "journal") as journal:
-            pending = journal.unposted(info.segment_steps, ended=True) or journal.unconfirmed.up_to(info.steps)
+            return True
+        async with self._shared.compute, options.remote.serving(job) if options.remote else nullcontext() as remote:
+            training = session.run(replace(options.worker, remote=remote))
             try:
-                await SegmentPoster(self._host.ipfs, self._client, journal, info, self._report).finish("")
-            except PostRefusedError as error:
-                self._report("post_refused", str(error), {"job": job.job_id})
+                await race(training, availability.until(allowed=False), self._until_stalled(job))
+            except (InvalidSamplesError, *INVALID_DATA) as error:
+                # This trainer stays, to claim the pay for its earlier work.
+                self._report("job_failed", f"job {job.job_id} cannot be trained further: {error}", {"job": job.job_id})
                 return False
-        return bool(pending)
+        return True
+
+    async def _say_goodbye(self, job_id: int) -> None:
+        """After an interruption, leave a job that has not begun, and otherwise say how to resume."""
+        fields = {"job": job_id}
+        try:
+            has_begun = lifecycle.job_state(self._history, job_id).has_work
+            if not has_begun and await asyncio.to_thread(registration.leave_if_unused, self._client, job_id):
+                self._report("left", f"left job {job_id} before it began; the stake is unallocated again", fields)
+                return
+        except (HydraError, OSError) as error:
+            self._report("leave_failed", f"could not leave job {job_id}: {error}", fields)
+        option = "" if self._options.follow else f" with --job {job_id}"  # the two cannot be combined
+        text = (
+            f"to resume, rerun this command{option} before the job ends. Certified work is paid in any case: check"
+            f" with `hydra-node job show {job_id}`, and collect with `hydra-node claim`"
+        )
+        self._report("interrupted", text, fields)
 
     def _observe(self, step: StepReport) -> None:
-        self._steps, self._credited = step.step + 1, step.credited
+        self._credited = step.credited
         if self._on_step is not None:
             self._on_step(step)
 
@@ -471,9 +410,7 @@ class Trainer:
             try:
                 for event in (monitor.proposed, *settlements.settled_rounds(self._history, job_id)[-1:]):
                     if event is not None and event not in seen:
-                        await (
-                            self._review(event) if isinstance(event, ResultProposed) else self._apply(event, monitor)
-                        )
+                        await (self._review(event) if isinstance(event, ResultProposed) else self._apply(event))
                         seen = [*seen[-2:], event]
             except (HydraError, OSError) as error:
                 self._report("settlement_unavailable", f"job {job_id}: {error}", {"job": job_id})
@@ -481,13 +418,13 @@ class Trainer:
 
     async def _review(self, proposed: ResultProposed) -> None:
         """Warn of a result that slashes or underpays this trainer, while it can be appealed."""
-        me = self._client.address
-        if int(me, 16) in proposed.result.penalties:
-            problem = "slashes this trainer, which is suspended meanwhile"
+        culprits = {penalty % 2**160 for penalty in proposed.result.penalties}
+        if int(self._client.address, 16) in culprits:
+            problem = "slashes this trainer"
         else:
             try:
                 problem = await asyncio.to_thread(self._underpayment, proposed)
-            except (StorageError, settlements.InvalidSettlementError) as error:
+            except (StorageError, settlements.InvalidSettlementError, InvalidEvidenceError) as error:
                 problem = f"could not be checked ({error.what})"
         if problem:
             text = (
@@ -497,21 +434,20 @@ class Trainer:
             self._report("result_adverse", text, {"job": proposed.job_id, "appeal_end": proposed.appeal_end})
 
     def _underpayment(self, proposed: ResultProposed) -> str:
-        """Describe any shortfall. Later rounds may pay for more samples, so only the last one must pay for all."""
+        """Describe how a result falls short of the certified steps, or of the pay for this trainer's samples."""
         document, me = settlements.read(self._host.ipfs, proposed), self._client.address
-        mine, reward = document.statement(me), document.tree(proposed).reward_of(me)
-        samples = max(mine.samples, self._credited) if proposed.result.last else mine.samples_paid
-        paid = (reward.cumulative if reward else 0) + int(mine.for_browsers or 0)
+        (opened,) = self._history.find(RoundOpened, job_id=proposed.job_id, round=proposed.round)
+        head = head_of(self._history, proposed.job_id, before=opened)
+        if document.steps < head.step:
+            return f"pays for {document.steps:,} of {head.step:,} certified steps"
+        samples = certified_samples(self._host.ipfs, head.certifications)[self._host.peer_id]
+        paid = document.rewards().get(me.lower(), 0)
         earned = samples * self._client.training.terms(proposed.job_id).rate_per_sample
         return f"pays this trainer {format_hydra(paid)} instead of {format_hydra(earned)}" if paid < earned else ""
 
-    async def _apply(self, settled: RoundSettled, monitor: JobMonitor) -> None:
-        """Follow a final result's ejections, delete the evidence that is no longer needed, and claim."""
-        job_id, me, document = monitor.job_id, self._client.address.lower(), await self._explain(settled)
-        if me in document.ejected and me not in monitor.ejected:
-            self._report("ejected", f"job {job_id} gives this trainer no more work; no stake is lost", {"job": job_id})
-        monitor.ejected, monitor.confirmed = document.ejected, document.statement(me).confirmed
-        await asyncio.to_thread(discard_settled, self._host, self._client, job_id, document)
+    async def _apply(self, settled: RoundSettled) -> None:
+        """Report a final result, and claim."""
+        document = await self._explain(settled)
         await asyncio.to_thread(self._claim, document.tree(settled))
 
     def _claim(self, tree: RewardTree) -> None:
@@ -530,7 +466,7 @@ class Trainer:
         if settled != self._explained:
             self._explained = settled
             fields = {"job": job_id, "round": number, "last": last, **mine.summary()}
-            self._report("round_settled", f"job {job_id}, round {number}: {mine.explain(last=last)}", fields)
+            self._report("round_settled", f"job {job_id}, round {number}: {mine.explain()}", fields)
         return document
 
     async def _await_end(self, job_id: int) -> None:
@@ -552,7 +488,7 @@ class Trainer:
             await asyncio.to_thread(self._claim, document.tree(rounds[-1]))
             paid = await asyncio.to_thread(client.escrow.claimed, job_id, client.address)
             self._report("claimed", f"{format_hydra(paid)} claimed", {"job": job_id, "amount_wei": paid})
-        await asyncio.to_thread(discard_evidence, self._host.store, job_id)
+        await asyncio.to_thread(disk.discard_journal, self._options.folder, job_id)
         if not self._options.follow:  # a follower deletes them
             await asyncio.to_thread(disk.unpin_inputs, self._host.store, lambda each: each == job_id)
         if self._banned:
@@ -560,4 +496,4 @@ class Trainer:
                 f"{client.address} was banned from job {job_id} and slashed: it {mine.offence or 'failed an audit'}",
                 remedy="check this machine's hardware; withdraw the remaining stake with: " + client.command("unstake"),
             )
-        return TrainerResult(job_id, self._steps, paid, mine.samples, mine.samples_paid)
+        return TrainerResult(job_id, head_of(self._history, job_id).step, paid, mine.samples)

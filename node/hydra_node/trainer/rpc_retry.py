@@ -6,7 +6,7 @@ from typing import TypeVar
 
 from hydra_node.chain.events.logs import ChainUnsettledError
 from hydra_node.chain.rpc.errors import RpcError, RpcUnavailableError
-from hydra_node.trainer.posting import Reporter
+from hydra_node.trainer.reporting import Reporter
 
 POLL_SECONDS = 1.0
 CHAIN_OUTAGES = (RpcUnavailableError, RpcError, ChainUnsettledError)

@@ -9,7 +9,7 @@ from hydra_node.errors import HydraError
 from hydra_node.host import Host
 from hydra_node.jobs import disk
 from hydra_node.trainer.agent import JOB_RETRY_SECONDS, BannedError, SharedState, Trainer, TrainerOptions
-from hydra_node.trainer.posting import Reporter
+from hydra_node.trainer.reporting import Reporter
 from hydra_node.trainer.requests import clear_requests, take_request
 from hydra_node.trainer.rpc_retry import POLL_SECONDS
 
@@ -33,8 +33,8 @@ async def train(
             result = await trainer.run()
             if options.follow:
                 await asyncio.to_thread(disk.discard_job, host.store, options.folder, result.job_id)
-            samples = {"samples": result.samples, "samples_paid": result.samples_paid}
-            report("done", "", {"job": result.job_id, "steps": result.steps, "claimed_wei": result.claimed, **samples})
+            totals = {"steps": result.steps, "claimed_wei": result.claimed, "samples": result.samples}
+            report("done", "", {"job": result.job_id, **totals})
         except HydraError as error:
             if options.follow or chosen is not options:
                 report("job_failed", f"job {trainer.job_id}: {error}", {"job": trainer.job_id})

@@ -1,40 +1,43 @@
-"""One training session: from swarm discovery until the last step, the end of the job, a rollback, a ban or a pause."""
+"""A trainer's work on one job: wait for an attempt, return to the head, train with its swarm, and repeat."""
 
 import asyncio
+import contextlib
+import logging
 import math
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from dataclasses import asdict
 from pathlib import Path
-from typing import Any, Self
 
-from hydra_node import settlements
 from hydra_node.batching.low_share import LowShareMonitor
 from hydra_node.chain.amounts import pluralize
-from hydra_node.chain.bindings.events import RecordPosted, RoundSettled
 from hydra_node.collective.errors import EjectedError
 from hydra_node.collective.member import Member
 from hydra_node.collective.options import Options
+from hydra_node.collective.protocol import messages
+from hydra_node.collective.protocol import record as records
 from hydra_node.collective.protocol.events import Role
+from hydra_node.collective.protocol.log import Entry
+from hydra_node.collective.protocol.roster import Roster
+from hydra_node.collective.protocol.workload import CommittedStep
 from hydra_node.collective.runtime.driver import Collective
-from hydra_node.errors import HydraError
 from hydra_node.host import Host
+from hydra_node.jobs.head import LEAD_SEGMENTS, Head
 from hydra_node.jobs.job import Job, swarm_id
-from hydra_node.storage.errors import StorageError
-from hydra_node.storage.ipld.cid import Cid
-from hydra_node.trainer.arbitration import Arbitration
-from hydra_node.trainer.checkpoints import CheckpointManager
-from hydra_node.trainer.exposure import Exposure
+from hydra_node.jobs.journal import Journal
+from hydra_node.jobs.journal_sync import Activity, Sources, Status, protocol_of, serve_journal
+from hydra_node.p2p.tasks import race
 from hydra_node.trainer.monitor import JobMonitor
-from hydra_node.trainer.posting import JournalInfo, PostRefusedError, SegmentPoster
-from hydra_node.trainer.rpc_retry import retry_rpc
 from hydra_node.training.config.spec import TrainingSpec, vector_format
 from hydra_node.training.engine import metrics
-from hydra_node.training.engine.local_checkpoint import LocalCheckpoint
+from hydra_node.training.engine.state import TrainState
 from hydra_node.training.engine.workload import StepReport, TrainingWorkload, WorkerOptions
-from hydra_node.training.journal.journal import Journal
 
-MAX_SAMPLER_BYTES = 64 << 20
 LEAVE_SECONDS = 20.0  # to leave the swarm, in addition to the time needed to finish the current step
+HANDOVER_SECONDS = 60.0  # that the swarm's last member waits for a certificate, in addition to the transfer
+OMITTED_FRACTION = 0.1  # of its credited samples that a swarm may leave out, beyond one segment
+PAUSE_SECONDS = 300.0  # after which a trainer that was left out tries again; it doubles each time
+
+_log = logging.getLogger(__name__)
 
 
 def grace_seconds(spec: TrainingSpec, samples_per_s: float) -> float:
@@ -43,12 +46,21 @@ def grace_seconds(spec: TrainingSpec, samples_per_s: float) -> float:
     The other members' arrival times are no substitute: an empty local batch or a forged gradient takes no time.
     """
     compute = math.ceil(spec.global_batch / spec.min_trainers) / samples_per_s
-    upload = vector_format(spec).width / (spec.min_link_speed / 2)  # evidence may take half of the uplink
+    upload = vector_format(spec).width / (spec.min_link_speed / 2)  # validators may take half of the uplink
     return Options().straggler_factor * compute + upload + spec.browser_wait
 
 
 class TrainingSession:
-    """A context manager that owns the files in `folder`, from which the next session resumes."""
+    """Trains a job for as long as it has work for this trainer. Its journal in `folder` outlasts the process.
+
+    Args:
+        host: The running peer.
+        monitor: The job's state on chain; it must be running.
+        job: The job.
+        folder: The job's directory.
+        samples_per_s: This machine's measured throughput.
+        on_step: Called on the event loop after each committed step; must not block.
+    """
 
     def __init__(
         self,
@@ -57,227 +69,242 @@ class TrainingSession:
         job: Job,
         folder: Path,
         *,
-        worker: WorkerOptions,
         samples_per_s: float,
-        ledger: Path | None = None,
-        on_step: Callable[[StepReport], None] | None = None,
+        on_step: Callable[[StepReport], None] = lambda _: None,
     ) -> None:
         self._host = host
+        self._me = host.peer_id
         self._monitor = monitor
-        self._rollbacks = monitor.arbiter.rollbacks
-        self._client = client = monitor.client
         self._job = job
-        self._worker = worker
-        self._grace = grace_seconds(job.spec, samples_per_s)
-        self._report = report = monitor.report
-        self._on_step = on_step
-        self._history = client.history
-        self._registry = client.deployment.address("TrainingRegistry")
-        info = JournalInfo.of(job.job_id, str(host.peer_id), job.spec, ledger)
+        self._folder = folder
         self._journal = Journal(folder / "journal")
-        self._last_reported = self._journal.last
-        self._applied: int | None = None  # the latest step of this session
-        self._metrics = metrics.Metrics(folder)
+        self._protocol = protocol_of(swarm_id(monitor.client, job.job_id, 0))
+        self._grace = grace_seconds(job.spec, samples_per_s)
+        self._on_step = on_step
         self._low_share = LowShareMonitor(host.peer_id)
-        self._checkpoints = CheckpointManager(host.ipfs, job, folder, report, host.store.discard)
-        self._local_checkpoint = LocalCheckpoint(folder / "state", job.spec.segment_steps)
-        self._poster = SegmentPoster(host.ipfs, client, self._journal, info, report)
+        self._is_willing = self._is_training = self._is_founding = self._journal_failed = False
+        self._collective: Collective | None = None
+        self._attempt = self._steps = self._credited = 0
+        self._records: dict[int, bytes] = {}  # the digests of this attempt's uncertified steps
+        self._omitted_before = 0
+        self._pause_seconds = PAUSE_SECONDS
 
-    def __enter__(self) -> Self:
-        return self
+    @contextlib.contextmanager
+    def serving(self) -> Iterator[None]:
+        """Serve the journal to the committee and the other trainers while the context is active."""
 
-    def __exit__(self, *_: object) -> None:
-        self._metrics.close()
-        self._journal.close()
+        def admits(peer: str) -> bool:
+            return peer in self._monitor.validators or peer in self._monitor.active
 
-    async def run(self) -> int:
-        """Train and return the number of steps applied. On cancellation, leave the swarm gracefully."""
-        job = self._job
-        if self._poster.ended or self._checkpoints.finished:
-            # A previous process exited after the last step but before posting it.
-            await self._post_remaining(self._checkpoints.finished)
-            return job.spec.steps
-        workload = await asyncio.to_thread(
-            TrainingWorkload,
-            job.program,
-            job.samples,
-            self._host.peer_id,
-            options=self._worker,
-            journal=self._journal,
-            observer=self._observe,
-            rollbacks=self._rollbacks,
-        )
-        with workload:
-            if self._rollbacks and not await self._restore_verified(workload):
-                return 0
-            saving = asyncio.create_task(self._checkpoints.run(workload), name="checkpoints")
-            try:
-                await self._run_tasks(workload)
-                self._local_checkpoint.delete()
-            finally:
-                saving.cancel()
-                await asyncio.wait([saving])
-            return workload.training.step
+        with serve_journal(self._host, self._protocol, self._journal, self._status, admits):
+            yield
 
     @property
-    def _is_current(self) -> bool:
-        return not self._monitor.closed and self._monitor.arbiter.rollbacks == self._rollbacks
+    def has_work(self) -> bool:
+        """Whether the job has uncertified steps that this trainer may work on."""
+        monitor = self._monitor
+        return not monitor.closed and self._me in monitor.active and monitor.head.step < self._job.spec.steps
 
-    def _rollback_event(self) -> RoundSettled:
-        settled = self._history.find(RoundSettled, job_id=self._job.job_id)
-        return [event for event in settled if event.result.rollback][self._rollbacks - 1]
+    async def run(self, worker: WorkerOptions) -> None:
+        """Train until `has_work` is false. When canceled, leave the swarm gracefully."""
+        job, monitor = self._job, self._monitor
+        with metrics.Metrics(self._folder) as log:
 
-    async def _restore_verified(self, workload: TrainingWorkload) -> bool:
-        """Load the checkpoint that the latest rollback names; return False if it became obsolete first."""
-        ipfs, job_id = self._host.ipfs, self._job.job_id
-        limit = sum(buffer.nbytes for buffer in workload.training.buffers()) + MAX_SAMPLER_BYTES
-        while self._is_current:
-            try:
-                document = await asyncio.to_thread(settlements.read, ipfs, self._rollback_event())
-                if document.checkpoint:
-                    state = bytearray(await asyncio.to_thread(ipfs.cat, Cid.parse(document.checkpoint), limit))
-                    await workload.restore(document.steps, memoryview(state))
-            except StorageError as error:
-                self._report("settlement_unavailable", f"job {job_id}: {error}", {"job": job_id})
-                await self._monitor.wait()
-            else:
-                text = f"job {job_id} was rolled back; resuming after {pluralize(document.steps, 'verified step')}"
-                self._report("rolled_back", text, {"job": job_id, "steps": document.steps})
-                return True
-        return False
+            def observe(step: StepReport) -> None:
+                self._observe(step, log)
 
-    def _observe(self, step: StepReport) -> None:
-        self._applied = step.step
-        self._poster.wake()
-        self._checkpoints.on_step(step.step)
-        self._local_checkpoint.on_step(step.step)
-        if step.step <= self._last_reported:
-            # This step is replayed during catch-up; a previous process already reported it.
-            return
-        fields = metrics.step_metrics(step)
-        self._metrics.write(fields | self._checkpoints.metrics)
-        self._report("step", "", fields)
-        notice = self._low_share.observe(step.shares, step.contributors)
-        if notice is not None:
-            self._report("low_share", f"job {self._job.job_id}: {notice}", {"job": self._job.job_id, **asdict(notice)})
-        if self._on_step is not None:
-            self._on_step(step)
-
-    async def _run_tasks(self, workload: TrainingWorkload) -> None:
-        """Run the collective and the poster until both finish, one fails or the job ends on chain."""
-        arbitration = await retry_rpc(
-            lambda: asyncio.to_thread(
-                Arbitration, self._host.node, self._monitor, workload.training.step, lambda: collective
-            ),
-            self._report,
-        )
-        if not self._is_current:
-            return
-        arbitration.read()
-        collective = self._build_collective(workload, arbitration)
-        workload.lineage = lambda: collective.lineage
-        training = asyncio.create_task(self._run_collective(collective, workload), name="training")
-        persisting = asyncio.create_task(self._local_checkpoint.run(collective, workload), name="local checkpoint")
-        # Store the model without waiting for earlier rounds to be posted, so that a crash meanwhile cannot lose it.
-        model = asyncio.create_task(self._finish(workload), name="model")
-        posting = asyncio.create_task(self._post(collective, model), name="posting")
-        watch = asyncio.create_task(self._watch(arbitration, collective, workload), name="watch")
-        # Either may finish first: the collective keeps helping peers catch up, and the poster may have a backlog.
-        both = asyncio.gather(training, posting)
-        ends: list[asyncio.Future[Any]] = [both, watch]
-        try:
-            with arbitration.serving():
-                await asyncio.wait(ends, return_when=asyncio.FIRST_COMPLETED)
-        except asyncio.CancelledError:
-            step_seconds = self._grace if collective.role is Role.MEMBER else 0.0
-            collective.leave()
-            await asyncio.wait(
-                [training, watch], timeout=LEAVE_SECONDS + step_seconds, return_when=asyncio.FIRST_COMPLETED
+            workload = await asyncio.to_thread(
+                TrainingWorkload, job.program, job.samples, self._me, options=worker, observer=observe
             )
-            await self._local_checkpoint.save_in_place(collective, workload)
+            self._is_willing, self._omitted_before = True, 0
+            try:
+                with workload:
+                    while self.has_work:
+                        await monitor.until(lambda: self._me in monitor.admitted or not self.has_work)
+                        if self.has_work:
+                            await self._take_part(monitor.head, workload, worker)
+            finally:
+                self._is_willing = self._is_training = False
+
+    async def hand_over(self) -> bool:
+        """Wait a while until this trainer's steps are certified, if no other member holds them. Return if they are."""
+        spec, head = self._job.spec, self._monitor.head
+        view = self._collective.view if self._collective is not None else None
+        has_successors = view is not None and self._me not in view.members
+        if has_successors or head.attempt != self._attempt:
+            return True
+        transfer = LEAD_SEGMENTS * spec.segment_steps * vector_format(spec).width / spec.min_link_speed
+
+        def is_over() -> bool:
+            return self._monitor.head.step >= self._steps or self._monitor.head.attempt != self._attempt
+
+        with contextlib.suppress(TimeoutError):
+            # Before Python 3.11.3, `asyncio.timeout` raises CancelledError in a task that is being canceled.
+            await asyncio.wait_for(self._monitor.until(is_over), HANDOVER_SECONDS + transfer)
+        return self._monitor.head.step >= self._steps
+
+    async def _take_part(self, head: Head, workload: TrainingWorkload, worker: WorkerOptions) -> None:
+        """Train in the attempt of `head`, until it is superseded or leaves out too much of this trainer's work."""
+        monitor = self._monitor
+        if head.attempt != self._attempt:
+            text = f"job {self._job.job_id}: attempt {head.attempt} continues after {pluralize(head.step, 'step')}"
+            fields = {"job": self._job.job_id, "attempt": head.attempt, "steps": head.step}
+            monitor.report("attempt", text if head.attempt > 1 else "", fields)
+        self._attempt, self._steps, self._records, self._collective = head.attempt, head.step, {}, None
+        self._is_founding = head.step == head.first_step and monitor.client.address in head.roster
+
+        def is_over() -> bool:
+            return self._is_superseded(head) or self._is_left_out(workload)
+
+        self._is_training = True
+        await race(self._train(head, workload, worker), monitor.until(is_over))
+        self._is_training = False
+        if self._is_left_out(workload):
+            await self._back_off(head, workload)
+        elif self._has_left_branch():
+            await asyncio.to_thread(self._journal.forget_log, 0)
+
+    def _is_superseded(self, head: Head) -> bool:
+        return not self.has_work or self._monitor.head.restarts != head.restarts or self._has_left_branch()
+
+    def _has_left_branch(self) -> bool:
+        """Return whether the committee has certified other steps than those of this trainer's swarm."""
+        head = self._monitor.head
+        return head.attempt == self._attempt and self._records.get(head.step - 1, head.record) != head.record
+
+    def _is_left_out(self, workload: TrainingWorkload) -> bool:
+        spec = self._job.spec
+        tolerated = spec.segment_steps * spec.global_batch + OMITTED_FRACTION * self._credited
+        return workload.omitted - self._omitted_before > tolerated
+
+    async def _back_off(self, head: Head, workload: TrainingWorkload) -> None:
+        """Stop computing for a swarm that does not credit it, until the next attempt or for a growing time."""
+        text = (
+            f"job {self._job.job_id}: the swarm left out {workload.omitted:,} samples that this trainer computed, so it"
+            f" pauses for up to {self._pause_seconds / 60:.0f} min; check its link"
+        )
+        self._monitor.report("work_omitted", text, {"job": self._job.job_id, "omitted": workload.omitted})
+        await race(self._monitor.until(lambda: self._is_superseded(head)), asyncio.sleep(self._pause_seconds))
+        self._omitted_before = workload.omitted
+        self._pause_seconds *= 2
+
+    async def _train(self, head: Head, workload: TrainingWorkload, worker: WorkerOptions) -> None:
+        """Return to the head and run the swarm's protocol. Afterward, wait to be canceled."""
+        await asyncio.to_thread(self._journal.begin_attempt, head)
+        state = await self._state_at(head, worker.threads)
+        workload.swarm = swarm_id(self._monitor.client, self._job.job_id, head.attempt)
+        self._collective = collective = self._build_collective(head, workload, worker)
+        workload.on_applied = lambda committed, after: self._record(head.attempt, collective, committed, after)
+
+        # With the head's place in the log, this trainer catches up by steps. Without it, it needs a snapshot.
+        proof = await asyncio.to_thread(self._journal.proof, head)
+        digest, checkpoint = b"", None
+        if state is not None and (proof or head.step == head.first_step):
+            digest = await workload.resume(state)
+            checkpoint = await asyncio.to_thread(_pack, proof, state) if proof else None
+        running = asyncio.create_task(
+            collective.run(
+                self._job.spec.steps,
+                eject=lambda peer: peer not in self._monitor.admitted,
+                checkpoint=checkpoint,
+                state_digest=digest,
+                has_state=bool(digest),
+            )
+        )
+        del state, checkpoint  # each is several times the model's size
+        try:
+            await asyncio.shield(running)
+        except EjectedError:
+            pass  # the monitor has seen the reason, and ends this attempt
+        except asyncio.CancelledError:
+            if not self._is_superseded(head):
+                step_seconds = self._grace if collective.role is Role.MEMBER else 0.0
+                collective.leave()
+                await asyncio.wait([running], timeout=LEAVE_SECONDS + step_seconds)
             raise
         finally:
-            # Cancel each task: once a child of `both` has failed, canceling `both` no longer reaches the other.
-            for task in (training, persisting, model, posting, watch):
-                task.cancel()
-            results = await asyncio.gather(both, training, persisting, model, posting, watch, return_exceptions=True)
-        for result in results:
-            if isinstance(result, BaseException) and not isinstance(result, asyncio.CancelledError | EjectedError):
-                raise result
+            running.cancel()
+            await asyncio.gather(running, return_exceptions=True)
+        self._is_training = False
+        await asyncio.Event().wait()
 
-    def _build_collective(self, workload: TrainingWorkload, arbitration: Arbitration) -> Collective:
-        spec, adversary = self._job.spec, self._worker.adversary
+    async def _state_at(self, head: Head, threads: int) -> TrainState | None:
+        """Return the state at the head. Only a founder of the swarm downloads it; others get a snapshot from the swarm."""
+        program, monitor = self._job.program, self._monitor
+        state = await asyncio.to_thread(self._journal.rebuild, program, head.step, head.state, threads)
+        if state is not None or not self._is_founding:
+            return state
+        text = f"job {self._job.job_id}: downloading the checkpoint after {pluralize(head.step, 'step')}"
+        monitor.report("fetching_checkpoint", text, {"job": self._job.job_id, "steps": head.step})
+        sources = Sources(self._host, self._protocol, self._job.spec)
+
+        async def download() -> TrainState:
+            while True:
+                found = await sources.download_state(program, head.step, head.state, self._journal, threads)
+                if found is not None:
+                    return found
+                await monitor.wait()
+
+        return await race(download(), sources.watch(lambda: monitor.validators.union(monitor.active)))
+
+    def _build_collective(self, head: Head, workload: TrainingWorkload, worker: WorkerOptions) -> Collective:
+        spec, monitor = self._job.spec, self._monitor
         return Collective(
             self._host.node,
             self._host.identity,
-            swarm_id(self._client.deployment.chain_id, self._registry, self._job.job_id, self._rollbacks),
+            workload.swarm,
             workload,
-            Options(min_members=spec.min_trainers, clip_slack=spec.clip, codec=spec.codec, grace=self._grace),
-            get_ruling=lambda: arbitration.ruling,
+            Options(clip_slack=spec.clip, codec=spec.codec, grace=self._grace),
+            roster=Roster(monitor.enrollment.peers(head.roster), head.first_step),
+            may_start=lambda step: step < monitor.head.step_limit(spec.segment_steps),
             uploads=self._host.exchange.uploads,
-            member_class=adversary.member_class() if adversary is not None else Member,
+            member_class=worker.adversary.member_class() if worker.adversary is not None else Member,
         )
 
-    async def _run_collective(self, collective: Collective, workload: TrainingWorkload) -> None:
-        # No local variable holds the checkpoint, so that its memory is freed once a snapshot replaces it.
-        await collective.run(
-            self._job.spec.steps,
-            eject=lambda peer: peer not in self._monitor.active,
-            state_digest=await asyncio.to_thread(workload.training.digest),
-            checkpoint=await asyncio.to_thread(self._local_checkpoint.read),
-        )
-        if workload.training.step == self._job.spec.steps:
-            self._poster.end()
-
-    async def _watch(self, arbitration: Arbitration, collective: Collective, workload: TrainingWorkload) -> None:
-        """Follow the arbiter and the attestations until the job closes or is rolled back.
-
-        A ban of this trainer is handled by the collective, which first helps its peers commit a view without it.
-        """
-        job_id, exposure = self._job.job_id, Exposure(self._monitor, self._job.spec)
-        while self._is_current:
-            exposure.count(workload.computed, self._journal.credited)
-            if self._poster.flush(exposure.update(self._applied)):
-                self._local_checkpoint.request()  # a restart must not resume before a posted step
-            arbitration.read(paused=exposure.paused)
-            try:
-                # A takeover would void the last steps, for which other trainers are owed rewards.
-                if not self._monitor.arbiter.members or not self._is_left_behind(collective.role):
-                    await arbitration.act()
-            except HydraError as error:
-                # Either another trainer won the race, or the next poll retries.
-                self._report("arbiter_refused", f"arbiter transaction failed: {error}", {"job": job_id})
-            await self._monitor.wait()
-
-    def _is_left_behind(self, role: Role) -> bool:
-        """Return whether this trainer has found no swarm, or the swarm finished without it."""
-        last = self._job.spec.steps - 1
-        since = self._rollback_event().block if self._rollbacks else 0
-        posts = self._history.find(RecordPosted, job_id=self._job.job_id, last_step=last)
-        finished = any(post.block > since and post.trainer in self._monitor.arbiter.members for post in posts)
-        return role is Role.FORMING or (role is not Role.MEMBER and finished)
-
-    async def _post(self, collective: Collective, model: asyncio.Task[str]) -> None:
+    def _record(self, attempt: int, collective: Collective, committed: CommittedStep, state: TrainState) -> None:
+        """Write a step to the journal. Runs in the worker thread; training continues if the disk is full."""
+        if attempt != self._attempt:
+            return
+        head = self._monitor.head
+        uncertified = {step: digest for step, digest in self._records.items() if step >= head.step - 1}
+        self._records = uncertified | {committed.step: records.digest(committed.record)}
         try:
-            await self._poster.run(lambda: self._is_left_behind(collective.role))
-            await self._post_remaining(await model)
-        except PostRefusedError as refused:
-            # `_watch` will see the ban or the end of the job and stop the session.
-            self._report("post_refused", str(refused), {"job": self._job.job_id})
-            await asyncio.Event().wait()
+            entry = Entry(committed.record, committed.certificate, committed.result)
+            self._journal.add_step(attempt, collective.lineage, entry)
+            self._steps = state.step
+            self._journal.checkpoint(state, head.step, self._job.spec.segment_steps)
+        except OSError as error:
+            if not self._journal_failed:
+                _log.warning("cannot write the journal (%s); validators now depend on the other trainers", error)
+            self._journal_failed = True
+        else:
+            self._journal_failed = False
 
-    async def _finish(self, workload: TrainingWorkload) -> str:
-        """Store the final model after the last step and return its CID."""
-        await self._poster.wait_trained()
-        job_id, training = self._job.job_id, workload.training
-        cid = await asyncio.to_thread(self._checkpoints.finish, training)
-        digest = await asyncio.to_thread(training.digest)
-        fields = {"job": job_id, "steps": training.step, "checkpoint": cid, "digest": digest.hex()}
-        self._report("trained", f"job {job_id}: {pluralize(training.step, 'step')}, model {cid}", fields)
-        return cid
+    def _status(self) -> Status:
+        role = self._collective.role if self._collective is not None else Role.FORMING
+        has_swarm = role is Role.MEMBER or (role is Role.FORMING and self._is_founding)
+        if not self._is_willing:
+            activity = Activity.SERVING
+        elif self._is_training and has_swarm:
+            activity = Activity.TRAINING
+        else:
+            activity = Activity.WAITING
+        return Status(activity, self._attempt, self._steps)
 
-    async def _post_remaining(self, model: str) -> None:
-        try:
-            await self._poster.finish(model)
-        except PostRefusedError as error:
-            self._report("post_refused", f"failed to post the last steps: {error}", {"job": self._job.job_id})
+    def _observe(self, step: StepReport, log: metrics.Metrics) -> None:
+        job_id, report = self._job.job_id, self._monitor.report
+        self._credited = step.credited
+        fields = metrics.step_metrics(step) | {"attempt": self._attempt}
+        log.write(fields)
+        report("step", "", fields)
+        notice = self._low_share.observe(step.shares, step.contributors)
+        if notice is not None:
+            report("low_share", f"job {job_id}: {notice}", {"job": job_id, **asdict(notice)})
+        if step.step + 1 == self._job.spec.steps:
+            done = {"job": job_id, "steps": step.step + 1, "digest": step.digest.hex()}
+            report("trained", f"job {job_id}: trained {pluralize(step.step + 1, 'step')}", done)
+        self._on_step(step)
+
+
+def _pack(proof: list[Entry], state: TrainState) -> bytearray:
+    return bytearray().join(messages.pack_state(proof, *state.buffers()))

@@ -129,7 +129,7 @@ class CampaignJudge(Judge):
         self.retained_bytes = capacity.disk_bytes + payload_limit(capacity.schema, campaign.reference_items)
         return capacity.compute_seconds
 
-    async def prefetch(self) -> None:
+    async def follow(self) -> None:
         payloads = (await self._load()).payloads
         while True:
             await self._watch.until(lambda: set(self._reveals()) - payloads.held or None, "a reveal")

@@ -1,4 +1,4 @@
-"""One validator's duties in one job: accept, attest, report, commit, reveal, appeal, and advance the job.
+"""One validator's duties in one job: accept, follow, report, commit, reveal, appeal, and advance the job.
 
 The next duty always follows from the chain, so the agent resumes after a restart or a reorg. Its only state on disk is
 a ballot between commit and reveal, and the disk space that it has reserved.
@@ -17,7 +17,7 @@ from hydra_node.chain.bindings.structs import Ballot, Job
 from hydra_node.chain.contracts import actions, lifecycle
 from hydra_node.chain.contracts.base import Contract
 from hydra_node.chain.enums import Review, Role
-from hydra_node.chain.events.base import E
+from hydra_node.chain.events.base import E, Event
 from hydra_node.chain.finality import LOCAL_CHAINS
 from hydra_node.chain.wallet.secrets import SecretStore
 from hydra_node.errors import HydraError
@@ -26,7 +26,6 @@ from hydra_validator.committee import retention
 from hydra_validator.committee.judge import Check, Inputs, Judge, Proposal, UnsuitableJobError
 from hydra_validator.committee.policy import Policy
 from hydra_validator.committee.votes import ABSTENTION, SealedBallot, inputs_of, proposal_of, schedule
-from hydra_validator.watch import position
 
 RETRY_SECONDS, MAX_RETRY_SECONDS = 0.25, 15.0
 MARGIN = 0.1  # of a phase, left for the transaction
@@ -70,7 +69,7 @@ class JobAgent:
         async with asyncio.TaskGroup() as group:
             group.create_task(self._retry(self._judge.run, permanent=()))
             if not ended():
-                loops = (self._act, self._advance, self._prefetch, self._attest)
+                loops = (self._act, self._advance, self._follow)
                 tasks = [group.create_task(self._repeat(loop)) for loop in loops]
                 await self._watch.until(lambda: ended() or None, "the end of the job")
                 for task in tasks:
@@ -102,7 +101,7 @@ class JobAgent:
         """Return the `VoteOpened` event of a running vote, the `ResultProposed` of an appealable result, or None."""
         stages: list[_InRound] = [*self._find(events.VoteOpened), *self._find(events.ResultProposed)]
         stages += [*self._find(events.RoundSettled), *self._find(events.RoundFailed)]
-        latest = max(stages, key=position, default=None)
+        latest = max(stages, key=Event.position, default=None)
         if latest is None or isinstance(latest, events.RoundSettled | events.RoundFailed):
             return None
         return (
@@ -111,13 +110,9 @@ class JobAgent:
             else latest
         )
 
-    async def _prefetch(self) -> None:
+    async def _follow(self) -> None:
         if self._job.started_at and self._watch.is_member(self._job_id):
-            await self._judge.prefetch()
-
-    async def _attest(self) -> None:
-        for attestation in self._judge.attestations() if self._watch.is_member(self._job_id) else ():
-            await self._send(self._client.committees, "attest", self._job_id, *attestation)
+            await self._judge.follow()
 
     async def _advance(self) -> None:
         job, stage = self._job, self._stage()
@@ -182,6 +177,9 @@ class JobAgent:
         if required > account.active - account.allocated:
             raise StakeAllocatedError(f"{needs}, of which other jobs hold {format_hydra(account.allocated)}")
         seconds = await self._assess()
+        if required + self._judge.spare_stake > account.active - account.allocated:
+            bond = format_hydra(self._judge.spare_stake, "up")
+            raise StakeAllocatedError(f"{needs}, and {bond} more for the bond of an accusation")
         self._policy.check_fee(fee, required, self._job.duration, seconds, self._judge.retained_bytes)
         await asyncio.to_thread(retention.reserve, self._judge.services, self._job_id, self._judge.pending_bytes)
         return required
@@ -198,11 +196,14 @@ class JobAgent:
         return await work()
 
     async def _open_round(self) -> None:
-        job, opened = self._job, self._find(events.RoundOpened)
-        earliest = opened[-1].timestamp + job.appeal_seconds if opened else 0
-        allowed = job.has_work and earliest <= self._watch.now < job.work_end and self._watch.is_member(self._job_id)
-        if allowed and await self._judge.wants_round():
-            await self._send(self._client.settlements, "openRound", self._job_id, len(opened) + 1, gas=4 * _GAS)
+        job = self._job
+        is_running = job.has_work and self._watch.now < job.work_end and self._watch.is_member(self._job_id)
+        if not is_running or not await self._judge.wants_round():
+            return
+        if self._watch.now >= await self._read(self._client.settlements.next_round_at):
+            await self._stagger()
+            number = len(self._find(events.RoundOpened)) + 1
+            await self._send(self._client.settlements, "openRound", self._job_id, number, gas=4 * _GAS)
 
     async def _may_vote(self, opened: events.VoteOpened) -> bool:
         if not opened.vote.snapshot:

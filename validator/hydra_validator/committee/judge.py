@@ -12,7 +12,6 @@ from hydra_node.chain.bindings.structs import Ballot, Result
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.errors import HydraError
 from hydra_node.host import Host
-from hydra_node.jobs.attestations import Attestation
 from hydra_validator.committee.workers import Workers
 from hydra_validator.rewards import split
 from hydra_validator.watch import Report, Watch
@@ -87,21 +86,22 @@ class Services:
 
 
 class Judge(ABC):
-    """Computes the results of one job, without sending transactions.
+    """Computes the results of one job.
 
     Any method may be the first one called, may be canceled at a deadline, and is retried after an exception other than
-    UnsuitableJobError. So a judge that cannot check raises. Only `run`, `prefetch` and `attestations` overlap
-    with other calls. Deadlines are in chain time.
+    UnsuitableJobError. So a judge that cannot check raises. Only `run` and `follow` overlap with other calls.
+    Deadlines are in chain time.
 
     Attributes:
         retained_bytes: The disk space that the job may occupy until its data expires. Set by `assess`.
         pending_bytes: The most that the job may store after `assess`, which sets it.
+        spare_stake: The wei that must stay unallocated, for the bond of an accusation. Set by `assess`.
     """
 
     def __init__(self, services: Services, job_id: int) -> None:
         self.services = services
         self.job_id = job_id
-        self.retained_bytes = self.pending_bytes = 0
+        self.retained_bytes = self.pending_bytes = self.spare_stake = 0
 
     @abstractmethod
     async def run(self) -> None:
@@ -119,16 +119,12 @@ class Judge(ABC):
         """Free the memory that `assess` has filled, because this validator has not joined the committee."""
 
     @abstractmethod
-    async def prefetch(self) -> None:
-        """Fetch inputs as soon as they appear, until canceled. Runs on committee members only."""
+    async def follow(self) -> None:
+        """Do a committee member's work between votes, such as fetching inputs as they appear, until canceled."""
 
     async def wants_round(self) -> bool:
         """Return whether an interim round would settle anything new. Polled while no round is open."""
         return False
-
-    def attestations(self) -> list[Attestation]:
-        """Return the attestations that this member should send now. Polled while the job is active."""
-        return []
 
     @abstractmethod
     async def holdings(self, opened: RoundOpened, deadline: int) -> bytes:

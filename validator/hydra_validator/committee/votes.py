@@ -13,7 +13,7 @@ from hydra_node.chain.events.store import EventStore
 from hydra_node.chain.wallet.secrets import SecretStore
 from hydra_validator.committee.judge import Inputs, Proposal
 
-ABSTENTION = Ballot(Result(bytes(32), 0, 0, last=False, rollback=False, penalties=[], evidence_cid=""), 0, fault=False)
+ABSTENTION = Ballot(Result(bytes(32), 0, last=False, penalties=[], evidence_cid=""), 0, fault=False)
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,7 +51,9 @@ def inputs_of(history: EventStore, vote_id: int) -> Inputs:
     (opened,) = history.find(events.RoundOpened, job_id=vote.job_id, round=vote.round)
     reports = ((event.weight, event.holdings) for event in history.find(events.Reported, vote_id=vote_id))
     terms = vote.vote
-    last_resort = opened.closing and terms.full_windows and not any(terms.contested)
+    votes = history.find(events.VoteOpened, job_id=vote.job_id, round=vote.round)
+    undecided = [each for each in votes if each.vote_id < vote_id and not any(each.vote.contested)]
+    last_resort = opened.closing and len(undecided) >= 2 and not any(terms.contested)
     return Inputs(opened, vote_id, terms.quorum, tuple(each for each in reports if each[1]), last_resort)
 
 

@@ -1,0 +1,231 @@
+"""When a committee member certifies steps, and when it restarts. Sans-IO: observations and time in, decisions out.
+
+`now` is in seconds on the member's own monotonic clock, so its downtime never counts as the trainers' stall.
+"""
+
+import itertools
+from collections.abc import Collection, Mapping
+from dataclasses import dataclass
+from typing import NamedTuple
+
+from hydra_node.chain.bindings.structs import Attempt, TrainingTerms
+from hydra_node.collective.options import MAX_FIRST_VIEW
+from hydra_node.jobs.head import Head, Restart
+
+RECOVERY_SECONDS = 8.0
+"""For which no trainer must have had a quorum before a restart."""
+GATHER_SECONDS = 10.0
+"""For which the first attempt waits for trainers that have joined but are not online."""
+FAILURES_BEFORE_TURNS = 2
+MAX_DOUBLINGS = 20
+MAX_EXPELLED = 256  # that the contract accepts in one restart
+
+
+class Checked(NamedTuple):
+    """A position in the log that this member has checked: the digests of the last record and of the state after it."""
+
+    step: int
+    record: bytes
+    state: bytes
+
+
+@dataclass(frozen=True, slots=True)
+class Trainers:
+    """What a member sees of the trainers, by wallet.
+
+    Attributes:
+        active: Those that may work, in the order in which they joined, each with the attempt during which it did.
+        online: Those that would take part in a new attempt.
+        has_swarm: Whether any claims to be training in the current attempt, or to hold steps that are not checked yet.
+        barred: Those that are already expelled or slashed.
+    """
+
+    active: Mapping[str, int]
+    online: frozenset[str] = frozenset()
+    has_swarm: bool = False
+    barred: frozenset[str] = frozenset()
+
+
+class Certifier:
+    """One member's view of a job, from which it proposes and endorses moves.
+
+    Args:
+        terms: The job's terms.
+        duration: The job's seconds of work.
+        now: The current time.
+
+    Attributes:
+        head: The latest head on chain.
+        is_checking: Set while this member computes, because its own delay is not the trainers' fault.
+    """
+
+    def __init__(self, terms: TrainingTerms, duration: int, now: float) -> None:
+        self.head = Head()
+        self.is_checking = False
+        self._terms = terms
+        # A swarm that needs longer for a segment cannot meet the deadline, however steadily it works.
+        self._segment_seconds = terms.stall_seconds + duration * min(1.0, terms.segment_steps / terms.steps)
+        self._checked: dict[int, Checked] = {}
+        self._convicted: set[str] = set()
+        self._trainers = Trainers({})
+        self._target: int | None = None
+        self._moved_at = self._checked_at = self._swarm_seen_at = self._too_few_at = now
+        self._segment_from, self._segment_began_at = 0, now
+
+    # observations
+
+    def on_head(self, head: Head, now: float) -> None:
+        """Follow the chain."""
+        if head.link == self.head.link:
+            return
+        is_new_attempt = head.restarts != self.head.restarts
+        if is_new_attempt:
+            self._checked.clear()
+            self._swarm_seen_at = now
+        if is_new_attempt or head.step >= self._segment_from + self._terms.segment_steps:
+            self._segment_from, self._segment_began_at = head.step, now
+        self._checked = {step: each for step, each in self._checked.items() if step >= head.step}
+        self.head, self._target, self._moved_at = head, None, now
+
+    def on_trainers(self, trainers: Trainers, now: float) -> None:
+        self._trainers = trainers
+        if trainers.has_swarm:
+            self._swarm_seen_at = now
+        if len(trainers.online) < self._terms.min_trainers:
+            self._too_few_at = now
+
+    def on_resumed(self, position: Checked) -> None:
+        """Forget all uncertified steps, because this member continues from `position`, which is the head."""
+        self._checked = {position.step: position}
+        self._target = None
+
+    def on_checked(self, position: Checked, now: float) -> None:
+        """Note that the next step has passed this member's checks, including its replay if it was drawn."""
+        self._checked[position.step] = position
+        self._checked_at = now
+
+    def on_convicted(self, wallets: Collection[str]) -> None:
+        """Note the culprits of a replay on this machine."""
+        self._convicted.update(wallets)
+
+    # following
+
+    @property
+    def culprits(self) -> list[str]:
+        """The convicted trainers that no restart has expelled yet. While there are any, nothing is certified."""
+        return sorted(self._convicted - self.head.expelled - self._trainers.barred)[:MAX_EXPELLED]
+
+    @property
+    def is_on_head(self) -> bool:
+        """Whether the steps that this member has checked pass through the head."""
+        own = self._checked.get(self.head.step)
+        return own is not None and (own.record, own.state) == (self.head.record, self.head.state)
+
+    def may_check(self, step: int) -> bool:
+        """Return whether the zero-based `step` could be certified, and is therefore worth checking."""
+        limit = min(self._terms.steps, self.head.step_limit(self._terms.segment_steps))
+        return step < limit and not self.culprits
+
+    # certifying
+
+    def certifiable(self, step: int) -> Checked | None:
+        """Return the position after `step` steps, if this member would sign a certificate for it."""
+        if step <= self.head.step or not self.is_on_head or self.culprits:
+            return None
+        return self._checked.get(step)
+
+    def step_to_certify(self, now: float) -> int | None:
+        """Return how far to propose a certificate. The answer stays until the head moves, so others can catch up."""
+        if self.certifiable(self._tip) is None:
+            return None
+        if self._target is None:
+            self._target = self._choose_target(now)
+        return self._target
+
+    def _choose_target(self, now: float) -> int | None:
+        tip, terms = self._tip, self._terms
+        boundary = tip - tip % terms.segment_steps
+        if tip == terms.steps:
+            return tip
+        if boundary > self.head.step:
+            return boundary
+        is_old = now >= self._moved_at + terms.stall_seconds
+        # What is checked should be certified before a restart drops it.
+        may_restart = now >= self._checked_at + terms.stall_seconds / 2 or not self._trainers.has_swarm
+        return tip if is_old or may_restart else None
+
+    @property
+    def _tip(self) -> int:
+        return max(self._checked, default=self.head.step)
+
+    # restarting
+
+    def attempt_to_start(self, now: float, also_online: Collection[str] = ()) -> Attempt | None:
+        """Return the attempt to propose, if one is due.
+
+        Args:
+            now: The current time.
+            also_online: Trainers that other members see. A member endorses only an attempt that considers all that it
+                sees, so a proposer adds what refusals name until everybody agrees.
+        """
+        if not self._is_restart_due(now):
+            return None
+        culprits = self.culprits
+        seen = self._trainers.online.union(also_online).difference(culprits)
+        candidates = {wallet: joined for wallet, joined in self._trainers.active.items() if wallet in seen}
+        if len(candidates) < (1 if self.head.attempt else self._terms.min_trainers):
+            return None
+        roster, opens_at = choose_roster(self.head, candidates, culprits, self._terms.segment_steps)
+        return Attempt(roster, culprits, min(opens_at, self._terms.steps))
+
+    def endorses(self, attempt: Attempt, now: float) -> bool:
+        """Return whether this member would sign another one's proposal."""
+        return attempt == self.attempt_to_start(now, attempt.roster)
+
+    def _is_restart_due(self, now: float) -> bool:
+        if self.head.step == self._terms.steps:
+            return False
+        if not self.head.attempt:
+            everyone_is_here = self._trainers.online.issuperset(self._trainers.active)
+            return everyone_is_here or now >= self._too_few_at + GATHER_SECONDS
+        if self.culprits:
+            return True
+        if self.is_checking:
+            return False
+        has_lost_quorum = now >= self._swarm_seen_at + RECOVERY_SECONDS and self._tip == self.head.step
+        has_stalled = now >= max(self._moved_at, self._checked_at) + self._terms.stall_seconds
+        is_too_slow = now >= self._segment_began_at + self._segment_seconds
+        return has_lost_quorum or has_stalled or is_too_slow
+
+
+def choose_roster(
+    head: Head, candidates: Mapping[str, int], culprits: list[str], segment_steps: int
+) -> tuple[list[str], int]:
+    """Choose who begins the next attempt.
+
+    Usually that is everybody. The committee cannot tell who has stalled a swarm, so after repeated failures the
+    trainers take turns alone, from a queue. Each successful turn doubles the next, so those who stall can force only
+    a logarithmic number of passes through that queue.
+
+    Args:
+        head: The job's head.
+        candidates: The online trainers in the order in which they joined, each with the attempt during which it did.
+        culprits: Those whom this restart expels. An attempt that ends in a conviction has not failed.
+        segment_steps: The job's steps per segment.
+
+    Returns:
+        The roster, and the step from which other trainers may join it.
+    """
+    queued_in = dict(candidates)
+    failures = successful_turns = 0
+    following = Restart(head.step, Attempt([], culprits, 0))
+    for number, (began, ended) in enumerate(itertools.pairwise([*head.restarts, following]), start=1):
+        has_failed = ended.step - began.step < segment_steps and not ended.attempt.expelled
+        failures = failures + 1 if has_failed else 0
+        if began.attempt.opens_at > began.step:
+            successful_turns += ended.step >= began.attempt.opens_at
+            queued_in.update((wallet, number) for wallet in began.attempt.roster if wallet in queued_in)
+    if failures < FAILURES_BEFORE_TURNS:
+        return list(candidates)[:MAX_FIRST_VIEW], head.step
+    first_in_queue = min(queued_in, key=queued_in.__getitem__)
+    return [first_in_queue], head.step + segment_steps * 2 ** min(successful_turns, MAX_DOUBLINGS)

@@ -1,0 +1,176 @@
+"""Check a job's steps one by one: always their signatures and their place in the log, and at random their arithmetic."""
+
+import math
+import secrets
+from collections.abc import Collection, Sequence
+from dataclasses import dataclass
+
+from hydra_node.collective.protocol.roster import Roster
+
+from hydra_node.collective.errors import CollectiveError
+from hydra_node.collective.protocol import record as records
+from hydra_node.collective.protocol.log import Entry, Log
+from hydra_node.collective.protocol.record import StepRecord
+from hydra_node.collective.tensor.vectors import from_bytes
+from hydra_node.curves import Evaluation
+from hydra_node.jobs.job import Job
+from hydra_node.jobs.replay import Offence, replay, sampler_after
+from hydra_node.jobs.segments import InvalidStepError, SignedStep, Verifier, check_signed, claims_assigned_samples
+from hydra_node.training.data.sampler_state import SamplerState
+from hydra_node.training.data.samples import SampleSource
+from hydra_node.training.engine.compute import FlatModel
+from hydra_node.training.engine.evaluate import EvalResult
+from hydra_node.training.engine.state import TrainState
+
+EVALUATED_SHARE = 8  # a segment's evaluation covers one held-out sample for this many trained ones
+MIN_EVALUATED = 64
+EMPTY_STEPS = 8  # that a job may have beyond half of its steps
+
+
+@dataclass(frozen=True, slots=True)
+class FalseStep:
+    """A step that a replay has refuted, with the offence of each culprit's peer."""
+
+    step: SignedStep
+    culprits: dict[str, Offence]
+
+
+class Follower:
+    """A validator's copy of one attempt's log and state. Blocking and not thread-safe.
+
+    Args:
+        job: The job.
+        model: Runs its program.
+        state: The state at the head, which the follower takes over.
+        swarm: The attempt's swarm ID.
+        roster: Its first members and first step.
+
+    Attributes:
+        views: The attempt's views so far, each signed by the one before it.
+    """
+
+    def __init__(self, job: Job, model: FlatModel, state: TrainState, swarm: bytes, roster: Roster) -> None:
+        self.state = state
+        self.views: list[Entry] = []
+        self._job = job
+        self._model = model
+        self._swarm = swarm
+        self._roster = roster
+        self._last: Entry | None = None
+        self._log: Log | None = None
+
+    @property
+    def needs_previous(self) -> bool:
+        """Whether the follower began within the attempt, and must first be given the step before its state."""
+        return self._last is None and self.state.step > self._roster.first_step
+
+    def locate(self, views: Sequence[Entry], previous: Entry, digest: bytes) -> None:
+        """Take up the log after the certified step `previous`, whose record has `digest`. Raises InvalidStepError."""
+        if records.digest(previous.record) != digest:
+            raise InvalidStepError("a peer sent another step than the certified one")
+        last = Entry(previous.record, previous.certificate)
+        self._open_log([*views, last])
+        self.views, self._last = list(views), last
+
+    def check(
+        self, new_views: Sequence[Entry], entry: Entry, trainers: Collection[str], rate: float
+    ) -> SignedStep | FalseStep:
+        """Check the next step, and apply it unless it is false.
+
+        Args:
+            new_views: The views that were committed since the last step.
+            entry: The step, with its votes and its result.
+            trainers: The peers whose stake backs their signatures.
+            rate: The probability with which to replay the step.
+
+        Returns:
+            The step as a segment holds it, or what is false about it. Only in the first case has the state advanced.
+
+        Raises:
+            InvalidStepError: The step cannot be certified, though nobody has provably lied. Nothing has changed.
+        """
+        spec, record = self._job.spec, entry.record
+        if not isinstance(record, StepRecord):
+            raise InvalidStepError("a peer sent a view in place of a step")
+        log = self._extended_log(new_views, entry)
+        result = from_bytes(entry.result)
+        step = SignedStep.of(record, result)
+        check_signed(step, {self._swarm}, trainers, self._model.size)
+        sampler = sampler_after(spec, self.state, record)
+
+        # Nobody can know this draw, and the record is already signed.
+        is_drawn = secrets.SystemRandom().random() < rate
+        if is_drawn or not claims_assigned_samples(record):
+            verdict = replay(self._model, self._job.samples, self.state, step)
+            if verdict.culprits:
+                return FalseStep(step, verdict.culprits)
+        self._check_terms(record, sampler)
+
+        self.state.apply(result, sampler)
+        self.views += new_views
+        self._last, self._log = Entry(record, entry.certificate), log
+        if self.state.step % spec.segment_steps and self.state.step < spec.steps:
+            return step
+        return SignedStep(record, step.chunks, self._evaluate())
+
+    def _extended_log(self, new_views: Sequence[Entry], entry: Entry) -> Log:
+        """Check that the step continues the swarm's log, so that no minority of trainers can take its work."""
+        following = [*new_views, entry]
+        log, self._log = self._log, None  # appending changes it, and the step may yet be refused
+        if log is None:
+            log = self._open_log([following.pop(0)] if self._last is None else [*self.views, self._last])
+        try:
+            for each in following:
+                log.append(each)
+        except CollectiveError as error:
+            raise InvalidStepError(f"step {entry.record.step} does not continue the log: {error.what}") from error
+        return log
+
+    def _open_log(self, proof: Sequence[Entry]) -> Log:
+        try:
+            return Log.from_proof(self._swarm, Verifier(), 0, proof, self._roster)
+        except CollectiveError as error:
+            raise InvalidStepError(f"the views are not those of this attempt: {error.what}") from error
+
+    def _check_terms(self, record: StepRecord, sampler: SamplerState) -> None:
+        """Refuse true steps that would use up the job without training it."""
+        spec = self._job.spec
+        if record.codec != spec.codec or not record.is_clipped_correctly(spec.clip):
+            raise InvalidStepError(f"step {record.step} has another codec or other clip factors than the job")
+        trained = sum(sampler.credited.values())
+        if 2 * trained < (record.step + 1 - 2 * EMPTY_STEPS) * spec.global_batch:
+            raise InvalidStepError(f"the steps up to {record.step} leave out more than half of their samples")
+
+    def _evaluate(self) -> Evaluation | None:
+        samples = evaluated_samples(self._job)
+        if not len(samples):
+            return None
+        self._model.load(self.state.parameters)
+        batches = samples.batches(self._job.program.manifest.micro_batch)
+        quality = EvalResult.of(self._model.score(batch) for batch in batches)
+        return Evaluation.of(self.state.step, quality.loss, quality.accuracy)
+
+
+def evaluated_samples(job: Job) -> SampleSource:
+    """Return the held-out samples on which validators evaluate each segment."""
+    spec = job.spec
+    return job.validation.head(max(MIN_EVALUATED, spec.segment_steps * spec.global_batch // EVALUATED_SHARE))
+
+
+class LossAlarm:
+    """Decides when a held-out loss is suspicious enough to replay everything. It is local policy and convicts nobody.
+
+    Each alarm doubles the jump that the next one needs, so a sponsor's noisy loss cannot multiply a validator's work.
+    """
+
+    def __init__(self) -> None:
+        self._previous = math.inf
+        self._tolerance = 0.25
+
+    def rings(self, evaluation: Evaluation) -> bool:
+        loss = math.inf if evaluation.loss is None else evaluation.loss
+        has_jumped = loss > (1 + self._tolerance) * self._previous
+        self._previous = loss
+        if has_jumped:
+            self._tolerance *= 2
+        return has_jumped

@@ -1,0 +1,372 @@
+"""What a committee member does for a training job between its rounds: follow, certify, restart and accuse."""
+
+import asyncio
+import time
+from collections import Counter
+from functools import partial
+
+from hydra_node.collective.protocol.roster import Roster
+
+from hydra_node.chain.bindings.events import Accused, RoundOpened, RoundSettled
+from hydra_node.chain.bindings.structs import Attempt, Certificate, TrainingTerms
+from hydra_node.chain.contracts.lifecycle import job_state
+from hydra_node.chain.contracts.moves import Move
+from hydra_node.chain.enums import Role
+from hydra_node.chain.finality import LOCAL_CHAINS
+from hydra_node.collective.protocol import record as records
+from hydra_node.collective.protocol.log import Entry
+from hydra_node.errors import HydraError
+from hydra_node.jobs import accusations
+from hydra_node.jobs.admission import Enrollment, committee_peers, enrollment_of
+from hydra_node.jobs.head import Head, head_of
+from hydra_node.jobs.job import Job, swarm_id
+from hydra_node.jobs.journal import parse_entry, step_file, view_file
+from hydra_node.jobs.journal_sync import Activity, Status, UnavailableError, serve_journal, step_limit
+from hydra_node.jobs.segments import MAX_STEP_BYTES, InvalidStepError, SignedStep, encode_segment
+from hydra_node.storage.blockstore import tags
+from hydra_node.training.engine.compute import FlatModel
+from hydra_validator.audit.certifier import Certifier, Checked, Trainers
+from hydra_validator.audit.follower import FalseStep, Follower, LossAlarm
+from hydra_validator.audit.moves import Moves
+from hydra_validator.audit.workbench import Workbench
+
+CHECKPOINT_STEPS = 16  # at least; a checkpoint must outlive its download by a validator that has fallen behind
+MAX_VIEWS = 4096  # of one attempt
+MAX_DRAFTS = 4  # different certificates that one member may have this one store for one head
+RETRY_SECONDS = 15
+
+
+class CommitteeMember:
+    """Moves a job's head together with the other members. Everything that it needs after a crash is in its journal."""
+
+    follower_class: type[Follower] = Follower
+
+    def __init__(self, bench: Workbench, terms: TrainingTerms) -> None:
+        self._bench = bench
+        self._job_id = bench.job_id
+        self._watch = bench.services.watch
+        self._client = self._watch.client
+        self._sources = bench.sources
+        self._job = job_state(self._client.history, self._job_id)
+        self._certifier = Certifier(terms, self._job.duration, time.monotonic())
+        self._stall_seconds = terms.stall_seconds
+        self._moves = Moves(bench.services, self._job_id, f"{bench.protocol}/moves")
+        self._enrollment = Enrollment()
+        self._follower: Follower | None = None
+        self._followed = Head()  # the head at which the follower resumed
+        self._steps: dict[int, SignedStep] = {}
+        self._drafts: dict[tuple[bytes, int], Certificate] = {}
+        self._drafts_for = Counter[str]()
+        self._alarm = LossAlarm()
+        self._replay_all_until = 0
+        self._unsent: asyncio.Queue[str] = asyncio.Queue()
+
+    async def run(self) -> None:
+        """Work until canceled."""
+        bench = self._bench
+        self._observe()
+        with (
+            serve_journal(bench.services.host, bench.protocol, bench.journal, self._status, lambda _: True),
+            self._moves.answering(self._endorses, lambda: self._trainers().online),
+        ):
+            async with asyncio.TaskGroup() as group:
+                group.create_task(self._sources.watch(self._peers))
+                for duty in (self._keep_observing, self._follow, self._move_head, self._judge_all, self._accuse):
+                    group.create_task(duty())
+
+    # observing
+
+    async def _keep_observing(self) -> None:
+        while True:
+            await self._watch.next_update()
+            self._observe()
+
+    def _observe(self) -> None:
+        """Tell the certifier what the chain and the trainers say now."""
+        head, now = head_of(self._client.history, self._job_id), time.monotonic()
+        if head.link != self._certifier.head.link:
+            self._drafts.clear()
+            self._drafts_for.clear()
+            self._steps = {number: step for number, step in self._steps.items() if number >= head.step}
+        self._job = job_state(self._client.history, self._job_id)
+        self._enrollment = enrollment_of(self._client, self._job_id)
+        self._certifier.on_head(head, now)
+        self._certifier.on_trainers(self._trainers(), now)
+
+    def _trainers(self) -> Trainers:
+        head, active, online = self._certifier.head, self._enrollment.active(), self._sources.statuses
+        statuses = {wallet: online[peer] for peer, wallet in active.items() if peer in online}
+        current = [status for status in statuses.values() if status.attempt == head.attempt]
+        checked = self._status().steps
+        return Trainers(
+            active={wallet: self._enrollment.joined_in[wallet] for wallet in active.values()},
+            online=frozenset(wallet for wallet, each in statuses.items() if each.activity is not Activity.SERVING),
+            has_swarm=any(each.activity is Activity.TRAINING or each.steps > checked for each in current),
+            barred=self._enrollment.barred,
+        )
+
+    def _peers(self) -> set[str]:
+        if self._watch.now >= self._job.work_end:
+            return set(committee_peers(self._client, self._job_id).values())
+        trainers = self._enrollment.liable(self._watch.now, self._job.window)
+        return trainers.union(committee_peers(self._client, self._job_id).values())
+
+    def _status(self) -> Status:
+        if self._follower is None:
+            return Status()
+        return Status(Activity.SERVING, self._followed.attempt, self._follower.state.step)
+
+    # following
+
+    async def _follow(self) -> None:
+        """Check step after step, and return to the head whenever this member's copy of the log is not on it."""
+        while True:
+            head, follower = self._certifier.head, self._follower
+            if not head.attempt:
+                advanced = False
+            elif follower is None or self._has_left_head(follower):
+                advanced = await self._resume(head)
+            elif self._certifier.may_check(follower.state.step):
+                advanced = await self._check_next(follower)
+                is_behind = follower.state.step < self._certifier.head.step
+                if is_behind and not advanced:  # the others have deleted that step, or it is on a rival branch
+                    advanced = await self._resume(self._certifier.head)
+            else:
+                advanced = False
+            if not advanced:
+                await self._watch.next_update()
+
+    def _has_left_head(self, follower: Follower) -> bool:
+        head = self._certifier.head
+        has_reached_it = follower.state.step >= head.step
+        return head.restarts != self._followed.restarts or (has_reached_it and not self._certifier.is_on_head)
+
+    async def _resume(self, head: Head) -> bool:
+        """Continue from the state at `head`; return False if it is not available now."""
+        bench = self._bench
+        await bench.compute(lambda *_: bench.journal.begin_attempt(head))
+        state = await bench.state_at(head)
+        if state is None:
+            return False
+        swarm = swarm_id(self._client, self._job_id, head.attempt)
+        roster = Roster(self._enrollment.peers(head.roster), head.first_step)
+        self._follower = await bench.compute(lambda job, model: self.follower_class(job, model, state, swarm, roster))
+        self._followed = head
+        self._steps.clear()
+        self._certifier.on_resumed(Checked(head.step, head.record, head.state))
+        return True
+
+    async def _check_next(self, follower: Follower) -> bool:
+        """Fetch and check the next step from one source, first this member's own journal; return whether it passed."""
+        journal = self._bench.journal
+        wanted = follower.state.step - 1 if follower.needs_previous else follower.state.step
+        source = None
+        if not (journal.folder / step_file(wanted)).exists():
+            source = self._sources.choose(lambda each: each.attempt == self._followed.attempt and each.steps > wanted)
+            if source is None:
+                return False
+        try:
+            views, entry = await self._fetch(source, wanted, len(follower.views))
+            if follower.needs_previous:
+                await self._bench.compute(lambda *_: self._locate(follower, views, entry))
+            else:
+                await self._check(follower, views, entry)
+        except Exception as error:  # noqa: BLE001  nor must a stranger's step
+            if not isinstance(error, UnavailableError | InvalidStepError):
+                self._follower = None  # it may have stopped halfway through the step
+            if source is None:
+                await self._bench.compute(lambda *_: journal.forget_log(wanted))
+            else:
+                self._sources.blame(source)
+            if not isinstance(error, UnavailableError):
+                self._report("step_refused", f"step {wanted} is not accepted: {error}", step=wanted, peer=source)
+            return False
+        return True
+
+    async def _fetch(self, source: str | None, step: int, known_views: int) -> tuple[list[Entry], Entry]:
+        """Return the views after the first `known_views`, and the step that follows them. No source is the journal."""
+
+        async def read(name: str, limit: int) -> Entry:
+            if source is not None:
+                return await asyncio.to_thread(parse_entry, await self._sources.read(source, name, limit))
+            try:
+                return await asyncio.to_thread(self._bench.journal.entry, name)
+            except FileNotFoundError as error:
+                raise UnavailableError(f"the journal lacks {name}") from error
+
+        entry = await read(step_file(step), step_limit(self._bench.spec))
+        if entry.record.view > MAX_VIEWS:
+            raise InvalidStepError(f"the attempt has more than {MAX_VIEWS} views")
+        numbers = range(known_views + 1, entry.record.view + 1)
+        return [await read(view_file(self._followed.attempt, number), MAX_STEP_BYTES) for number in numbers], entry
+
+    def _locate(self, follower: Follower, views: list[Entry], entry: Entry) -> None:
+        follower.locate(views, entry, self._followed.record)
+        self._bench.journal.add_step(self._followed.attempt, views, entry)
+
+    async def _check(self, follower: Follower, views: list[Entry], entry: Entry) -> None:
+        bench, attempt, number = self._bench, self._followed.attempt, follower.state.step
+        trainers, rate = self._enrollment.liable(self._watch.now, self._job.window), bench.spec.audit_rate
+        if number < self._certifier.head.step:  # this member is only catching up
+            trainers, rate = set(self._enrollment.wallets), 0.0
+        elif number < self._replay_all_until:
+            rate = 1.0
+        floor, keep = self._needed_states()
+
+        def work(_job: Job, _model: FlatModel) -> tuple[SignedStep | FalseStep, bytes]:
+            outcome = follower.check(views, entry, trainers, rate)
+            if isinstance(outcome, SignedStep):
+                bench.journal.add_step(attempt, follower.views, entry)
+                bench.journal.checkpoint(follower.state, floor, max(CHECKPOINT_STEPS, bench.spec.segment_steps), keep)
+            return outcome, follower.state.digest()
+
+        self._certifier.is_checking = True
+        try:
+            outcome, digest = await bench.compute(work)
+        finally:
+            self._certifier.is_checking = False
+        if isinstance(outcome, FalseStep):
+            await self._convict(outcome, follower)
+        elif outcome.evaluation is not None and self._alarm.rings(outcome.evaluation) and rate < 1:
+            self._report("alarm", f"the held-out loss jumped at step {number}; replaying all uncertified steps")
+            self._replay_all_until, self._follower = number + 1, None
+        elif self._certifier.head.restarts == self._followed.restarts:
+            self._steps[number] = outcome
+            self._certifier.on_checked(Checked(number + 1, records.digest(entry.record), digest), time.monotonic())
+
+    def _needed_states(self) -> tuple[int, list[int]]:
+        """Return the earliest step that the journal must reach, and the checkpoint of the latest round, if any."""
+        head = self._certifier.head
+        for opened in self._watch.find(RoundOpened, job_id=self._job_id)[-1:]:
+            step = head_of(self._client.history, self._job_id, before=opened).step
+            is_settled = self._watch.find(RoundSettled, job_id=self._job_id, round=opened.round)
+            is_safe = is_settled or step in self._bench.journal.states()
+            return (head.step if is_safe else step), [step]
+        return head.step, []
+
+    # accusing
+
+    async def _convict(self, false: FalseStep, follower: Follower) -> None:
+        bench = self._bench
+        publish = partial(accusations.publish_evidence, bench.services.host.ipfs, false.step, follower.state, bench.tag)
+        self._unsent.put_nowait(await bench.transfer(publish))
+        offences = {self._enrollment.wallets[peer]: offence.value for peer, offence in false.culprits.items()}
+        self._certifier.on_convicted(offences)
+        for wallet, offence in offences.items():
+            number = false.step.record.step
+            self._report("convicted", f"step {number} is false: {wallet} {offence}", step=number, trainer=wallet)
+
+    async def _accuse(self) -> None:
+        """Put this member's findings on chain, so that the others replay them too."""
+        while True:
+            cid = await self._unsent.get()
+            try:
+                await self._watch.call(accusations.accuse, self._client, self._job_id, Role.VALIDATOR, cid)
+            except HydraError as error:
+                self._report("accusation_delayed", f"cannot accuse yet: {error}")
+                self._unsent.put_nowait(cid)
+                await self._watch.until_time(self._watch.now + RETRY_SECONDS)
+
+    async def _judge_all(self) -> None:
+        """Replay each accusation as it appears, unless a final round has already judged it."""
+        seen: set[tuple[int, str]] = set()
+        async with asyncio.TaskGroup() as group:
+            while True:
+                for accused in self._bench.open_accusations():
+                    if (accused.number, accused.cid) not in seen:
+                        seen.add((accused.number, accused.cid))
+                        group.create_task(self._judge(accused))
+                await self._watch.next_update()
+
+    async def _judge(self, accused: Accused) -> None:
+        while accused in self._bench.open_accusations():
+            try:
+                judgment = await self._bench.judgment(accused)
+            except Exception as error:  # noqa: BLE001  a stranger's file must not stop this member's other duties
+                self._report("input_missing", f"could not check accusation {accused.number}: {error}")
+                await self._watch.until_time(self._watch.now + RETRY_SECONDS)
+                continue
+            self._certifier.on_convicted(judgment.culprits)
+            outcome = f"convicts {', '.join(judgment.culprits)}" if judgment.culprits else "proves nothing"
+            self._report("judged", f"accusation {accused.number} {outcome}", culprits=list(judgment.culprits))
+            return
+
+    # moving the head
+
+    async def _move_head(self) -> None:
+        """Propose whatever is due. Members wait their turn, so that usually only one pays for the transaction."""
+        link, due_at = b"", None
+        while True:
+            await self._watch.next_update()
+            self._observe()
+            head, now = self._certifier.head, time.monotonic()
+            move = await self._due_move(now)
+            if move is None or head.link != link:
+                link, due_at = head.link, None
+            if move is None:
+                continue
+            if due_at is None:
+                due_at = now + self._turn_seconds(head)
+            try:
+                if now >= due_at and await self._moves.propose(head.link, move):
+                    self._announce(head, move)
+            except HydraError as error:
+                self._report("move_failed", f"could not move the head: {error}")
+
+    async def _due_move(self, now: float) -> Move | None:
+        if self._watch.now >= self._job.work_end:
+            return None
+        attempt = self._certifier.attempt_to_start(now, self._moves.also_online)
+        if attempt is not None:
+            return attempt
+        step = self._certifier.step_to_certify(now)
+        return None if step is None else await self._draft(step)
+
+    def _turn_seconds(self, head: Head) -> float:
+        rank = self._moves.rank(len(head.restarts) + len(head.certifications))
+        seconds = 2 if self._client.deployment.chain_id in LOCAL_CHAINS else 30
+        return min(rank * seconds, self._stall_seconds / 4 * rank / (rank + 2))
+
+    async def _endorses(self, proposer: str, link: bytes, move: Move) -> bool:
+        head = self._certifier.head
+        if link != head.link:
+            return False
+        if isinstance(move, Attempt):
+            return self._certifier.endorses(move, time.monotonic())
+        if self._certifier.certifiable(move.step) is None:
+            return False
+        if (link, move.step) not in self._drafts:
+            self._drafts_for[proposer] += 1
+            if self._drafts_for[proposer] > MAX_DRAFTS:
+                return False
+        return move == await self._draft(move.step)
+
+    async def _draft(self, step: int) -> Certificate | None:
+        """Return the certificate up to `step`, after storing its segment: whoever signs one must be able to serve it."""
+        head, position = self._certifier.head, self._certifier.certifiable(step)
+        if position is None:
+            return None
+        known = self._drafts.get((head.link, step))
+        if known is not None and known.record == position.record:
+            return known
+        data = encode_segment([self._steps[number] for number in range(head.step, step)])
+        ipfs = self._bench.services.host.ipfs
+
+        def store() -> str:
+            cid = ipfs.add(data, pin=False)
+            ipfs.put_node(tags.node(f"{self._bench.tag}/{cid}", cid))
+            return str(cid)
+
+        certificate = Certificate(step, position.record, position.state, await self._bench.transfer(store))
+        self._drafts[head.link, step] = certificate
+        return certificate
+
+    def _announce(self, head: Head, move: Move) -> None:
+        if isinstance(move, Certificate):
+            self._report("certified", f"certified {move.step:,} of {self._bench.spec.steps:,} steps", steps=move.step)
+        else:
+            text = f"attempt {head.attempt + 1} begins at step {head.step:,}"
+            self._report("restarted", text, attempt=head.attempt + 1, roster=move.roster, expelled=move.expelled)
+
+    def _report(self, kind: str, text: str, /, **fields: object) -> None:
+        self._bench.services.report(kind, f"job {self._job_id}: {text}", {"job": self._job_id, **fields})

@@ -1,0 +1,220 @@
+"""One round of a training job: the inputs that the chain names for it, and how a validator reads them."""
+
+import asyncio
+from collections import Counter
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from typing import NamedTuple
+
+import msgspec
+
+from hydra_node import settlements
+from hydra_node.chain.bindings.events import RoundOpened, RoundSettled
+from hydra_node.collective.protocol import record as records
+from hydra_node.jobs.accusations import Judgment
+from hydra_node.jobs.admission import committee_peers, enrollment_of
+from hydra_node.jobs.head import Certification, head_of
+from hydra_node.jobs.job import Job, swarm_id
+from hydra_node.jobs.segments import InvalidStepError, SignedStep, check_signed, claims_assigned_samples
+from hydra_node.storage.blockstore import tags
+from hydra_node.storage.errors import ContentNotFoundError
+from hydra_node.training.data.sampler import Sampler
+from hydra_node.training.engine.compute import FlatModel, Gradient
+from hydra_node.training.engine.evaluate import checkpoint_buffers
+from hydra_node.training.engine.state import TrainState
+from hydra_validator.audit.settlement import PaidSegment, RoundInputs
+from hydra_validator.audit.workbench import Workbench
+from hydra_validator.committee.judge import Inputs
+
+
+class Holdings(msgspec.Struct, frozen=True, array_like=True):
+    """The inputs of a round that a voter holds, or that a vote includes.
+
+    Attributes:
+        segments: How many of the new segments, from the first on.
+        accusations: The numbers of the accusations.
+        has_state: Whether the state at the round's head is among them.
+    """
+
+    segments: int = 0
+    accusations: frozenset[int] = frozenset()
+    has_state: bool = False
+
+    def encode(self) -> bytes:
+        return msgspec.msgpack.encode(self, order="deterministic")
+
+    @staticmethod
+    def decode(data: bytes) -> "Holdings | None":
+        try:
+            return msgspec.msgpack.decode(data, type=Holdings)
+        except (msgspec.DecodeError, RecursionError):
+            return None
+
+    def covers(self, other: "Holdings") -> bool:
+        """Return whether these holdings include all of `other`."""
+        has_files = self.segments >= other.segments and self.accusations >= other.accusations
+        return has_files and (self.has_state or not other.has_state)
+
+
+class AtHead(NamedTuple):
+    """What follows from the state at a round's head: the model's CID in a closing round, and the common draw."""
+
+    model: str
+    drawn: Gradient
+
+
+@dataclass(frozen=True, slots=True)
+class Segment:
+    """A valid segment: what it pays, and the digests of its records."""
+
+    paid: PaidSegment
+    records: frozenset[bytes]
+
+
+class Round:
+    """A round as the chain stood when it opened. Its methods fetch inputs, and raise StorageError if they cannot."""
+
+    def __init__(self, bench: Workbench, opened: RoundOpened, previous: settlements.SettlementDocument) -> None:
+        client = bench.services.watch.client
+        self.opened = opened
+        self.previous = previous
+        self.head = head_of(client.history, bench.job_id, before=opened)
+        self.certifications = self.head.certifications[previous.segments :]
+        self.accusations = bench.open_accusations(before=opened)
+        self._bench = bench
+        self._wallets = enrollment_of(client, bench.job_id, before=opened).wallets
+        self._segments: dict[int, Segment | None] = {}
+        self._at_head: AtHead | None = None
+
+    @classmethod
+    async def load(cls, bench: Workbench, opened: RoundOpened) -> "Round":
+        """Fetch the document of the final round before `opened`, and return the round."""
+        settled = bench.services.watch.find(RoundSettled, job_id=bench.job_id)
+        earlier = [event for event in settled if event.round < opened.round]
+        if not earlier:
+            return cls(bench, opened, settlements.SettlementDocument([]))
+        return cls(bench, opened, await bench.transfer(lambda: settlements.read(bench.services.host.ipfs, earlier[-1])))
+
+    def included(self, vote: Inputs) -> Holdings:
+        """Return the inputs of a vote: all, except those that a quorum has reported missing."""
+        excluded = vote.exclusion(Holdings.decode)
+
+        def lacks_segment(index: int) -> Callable[[Holdings], bool]:
+            return lambda held: held.segments <= index
+
+        def lacks_accusation(number: int) -> Callable[[Holdings], bool]:
+            return lambda held: number not in held.accusations
+
+        return Holdings(
+            segments=sum(not excluded(lacks_segment(index)) for index in range(len(self.certifications))),
+            accusations=frozenset(
+                each.number for each in self.accusations if not excluded(lacks_accusation(each.number))
+            ),
+            has_state=not excluded(lambda held: not held.has_state),
+        )
+
+    async def inputs(self, vote: Inputs, rate: int) -> RoundInputs:
+        """Read what a vote includes. A last resort runs no model, so that no accusation or state can hold up pay."""
+        included = self.included(vote)
+        segments = []
+        for index in range(self.previous.segments, self.previous.segments + included.segments):
+            segment = await self.segment(index)
+            if segment is None:
+                break
+            segments.append(segment.paid)
+
+        judgments = {}
+        for accused in [] if vote.last_resort else self.accusations:
+            is_included = accused.number in included.accusations
+            judgments[accused.number] = await self._bench.judgment(accused) if is_included else Judgment()
+
+        names_model = self.opened.closing and self.head.step and included.has_state and not vote.last_resort
+        return RoundInputs(
+            job_id=self._bench.job_id,
+            steps=self._bench.spec.steps,
+            rate=rate,
+            wallets=self._wallets,
+            previous=self.previous,
+            segments=segments,
+            is_cut_short=len(segments) < len(self.certifications),
+            judgments=judgments,
+            false_steps=await self._certified(list(judgments.values()), self.previous.segments + len(segments)),
+            model=(await self.at_head()).model if names_model else "",
+        )
+
+    async def segment(self, index: int) -> Segment | None:
+        """Return the job's segment number `index`, or None if the committee has certified something invalid."""
+        if index not in self._segments:
+            certification = self.head.certifications[index]
+            steps = await self._bench.segment(certification)
+            self._segments[index] = await self._bench.transfer(lambda: self._validate(certification, steps))
+        return self._segments[index]
+
+    def _validate(self, certification: Certification, steps: list[SignedStep] | None) -> Segment | None:
+        if steps is None:
+            return None
+        spec = self._bench.spec
+        swarm = swarm_id(self._bench.services.watch.client, self._bench.job_id, certification.attempt)
+        samples = Counter[str]()
+        for step in steps:
+            record = step.record
+            try:
+                check_signed(step, {swarm}, self._wallets, spec.parameters)
+            except InvalidStepError:
+                return None
+            if not claims_assigned_samples(record) or sum(record.samples) > spec.global_batch:
+                return None
+            samples.update(dict(zip(record.contributors, record.samples, strict=True)))
+        paid = PaidSegment(samples, [step.metrics() for step in steps])
+        return Segment(paid, frozenset(records.digest(step.record) for step in steps))
+
+    async def _certified(self, judgments: Sequence[Judgment], paid_segments: int) -> list[int]:
+        """Return the steps that were proved false although one of the first `paid_segments` segments holds them."""
+        steps = []
+        for judgment in (each for each in judgments if each.culprits):
+            for index, certification in enumerate(self.head.certifications[:paid_segments]):
+                if certification.first_step <= judgment.step < certification.certificate.step:
+                    segment = await self.segment(index)
+                    if segment is not None and judgment.record in segment.records:
+                        steps.append(judgment.step)
+        return steps
+
+    async def at_head(self) -> AtHead:
+        """Obtain the state at the head, keep it for the other voters, and compute what depends on it."""
+        if self._at_head is not None:
+            return self._at_head
+        bench = self._bench
+        state = await self._state()
+
+        def work(job: Job, model: FlatModel) -> AtHead:
+            if state.step and state.step not in bench.journal.states():
+                bench.journal.add_state(state)
+            # The round's block did not exist when the head was certified.
+            positions = job.spec.steps * job.spec.global_batch
+            position = int.from_bytes(self.opened.block_hash) % positions
+            stop = min(position + job.program.manifest.micro_batch, positions)
+            model.load(state.parameters)
+            drawn = model.gradient(job.samples.draw(Sampler(job.spec.seed, len(job.samples)), [(position, stop)]))
+            drawn = drawn._replace(vector=drawn.vector[:0].copy())  # only its trace is needed
+            if not self.opened.closing:
+                return AtHead("", drawn)
+            ipfs = bench.services.host.ipfs
+            cid = ipfs.add(checkpoint_buffers(job.program, state.parameters, state.step), pin=False)
+            ipfs.put_node(tags.node(f"{bench.tag}/{cid}", cid))
+            return AtHead(str(cid), drawn)
+
+        self._at_head = await bench.compute(work)
+        return self._at_head
+
+    async def _state(self) -> TrainState:
+        bench = self._bench
+        state = await bench.state_at(self.head)
+        if state is not None:
+            return state
+        members = committee_peers(bench.services.watch.client, bench.job_id).values()
+        await asyncio.gather(*map(bench.sources.poll, members))
+        for _ in members:
+            state = await bench.state_at(self.head)
+            if state is not None:
+                return state
+        raise ContentNotFoundError(f"no member provided the state after {self.head.step} steps")

@@ -1,0 +1,124 @@
+"""The result of a training job's round: who is paid, who is slashed, and which accusations fail. A pure function."""
+
+from collections import Counter
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+
+import msgspec
+
+from hydra_node.chain.bindings.structs import Result
+from hydra_node.chain.rewards.tree import Reward, RewardTree
+from hydra_node.curves import StepMetrics
+from hydra_node.jobs.accusations import Judgment
+from hydra_node.settlements import SettlementDocument, TrainerStatement
+from hydra_node.storage.ipld import dag
+from hydra_node.storage.ipld.cid import Cid, Codec
+
+MAX_PENALTIES = 128  # that the contract accepts in one result
+MAX_FALSE_STEPS = 1024  # that a document names
+_ADDRESS_BITS = 160
+
+
+@dataclass(frozen=True, slots=True)
+class PaidSegment:
+    """What a round needs of a valid segment: each peer's samples, and the metrics of each step."""
+
+    samples: Mapping[str, int]
+    metrics: Sequence[StepMetrics]
+
+
+@dataclass(frozen=True, slots=True)
+class RoundInputs:
+    """Everything that a round's result depends on.
+
+    Attributes:
+        job_id: The job.
+        steps: Its number of steps.
+        rate: Its wei per sample.
+        wallets: The wallet of each trainer's peer.
+        previous: The document of the latest final round.
+        segments: The segments certified since then, up to the first that is unavailable or invalid.
+        is_cut_short: Whether there is such a one, which ends the job.
+        judgments: The judgment of each new accusation, by its number.
+        false_steps: The accused steps that are false and certified.
+        model: The CID of the model at the head, if the round names one.
+    """
+
+    job_id: int
+    steps: int
+    rate: int
+    wallets: Mapping[str, str]
+    previous: SettlementDocument
+    segments: Sequence[PaidSegment]
+    is_cut_short: bool
+    judgments: Mapping[int, Judgment]
+    false_steps: Sequence[int]
+    model: str
+
+
+def rewards(inputs: RoundInputs) -> dict[str, int]:
+    """Return the cumulative pay in wei, by lowercase wallet: the job's rate for each sample in a certified record."""
+    total = Counter(inputs.previous.rewards())
+    for wallet, samples in _new_samples(inputs).items():
+        total[wallet] += samples * inputs.rate
+    return dict(total)
+
+
+def penalties(judgments: Mapping[int, Judgment]) -> list[int]:
+    """Return a result's penalties: each culprit with the first accusation that names it, then each dismissal."""
+    accused_by: dict[str, int] = {}
+    for number in sorted(judgments):
+        for wallet in sorted(judgments[number].culprits):
+            accused_by.setdefault(wallet, number)
+    convictions = [number << _ADDRESS_BITS | int(wallet, 16) for wallet, number in accused_by.items()]
+    dismissals = [number << _ADDRESS_BITS for number in sorted(judgments) if not judgments[number].culprits]
+    return (convictions + dismissals)[:MAX_PENALTIES]
+
+
+def settle(inputs: RoundInputs, pay: Mapping[str, int]) -> tuple[Result, bytes]:
+    """Return a round's result and its dag-cbor document. `pay` is `rewards`, less what a challenger is reimbursed."""
+    previous, statements = inputs.previous, _statements(inputs)
+    samples = {statement.account: statement.samples for statement in statements}
+    leaves = (Reward(wallet, wei, samples.get(wallet, 0).to_bytes(32)) for wallet, wei in pay.items())
+    tree = RewardTree(inputs.job_id, leaves)
+    metrics = [step for segment in inputs.segments for step in segment.metrics]
+    document = SettlementDocument(
+        leaves=tree.leaves(),
+        trainers=statements,
+        steps=previous.steps + len(metrics),
+        segments=previous.segments + len(inputs.segments),
+        model="" if inputs.is_cut_short else inputs.model or previous.model,
+        false_steps=tuple(sorted({*previous.false_steps, *inputs.false_steps})[:MAX_FALSE_STEPS]),
+        curves=previous.curves.extend(metrics, inputs.steps),
+    )
+    block = dag.encode(msgspec.msgpack.decode(msgspec.msgpack.encode(document)))
+    cid = str(Cid.of(Codec.DAG_CBOR, block))
+    return Result(tree.root, tree.total, inputs.is_cut_short, penalties(inputs.judgments), cid), block
+
+
+def _new_samples(inputs: RoundInputs) -> Counter[str]:
+    samples = Counter[str]()
+    for segment in inputs.segments:
+        for peer, count in segment.samples.items():
+            samples[inputs.wallets[peer].lower()] += count
+    return samples
+
+
+def _statements(inputs: RoundInputs) -> tuple[TrainerStatement, ...]:
+    offences: dict[str, str] = {}
+    for number in sorted(inputs.judgments):
+        judgment = inputs.judgments[number]
+        for wallet, offence in judgment.culprits.items():
+            offences.setdefault(wallet.lower(), f"{offence.value} in step {judgment.step}")
+
+    new_samples = _new_samples(inputs)
+    before = {statement.account: statement for statement in inputs.previous.trainers}
+    statements = []
+    for peer, wallet in sorted(inputs.wallets.items()):
+        account = wallet.lower()
+        earlier = before.get(account, TrainerStatement(account))
+        samples = earlier.samples + new_samples[account]
+        offence_text = earlier.offence or offences.get(account, "")
+        if samples or offence_text:
+            statements.append(TrainerStatement(account, str(peer), samples, offence_text))
+    return tuple(statements)
