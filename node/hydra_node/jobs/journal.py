@@ -9,7 +9,6 @@ A journal is a folder with three kinds of file, each written atomically:
 Nothing in it is trusted. A state that is rebuilt from it counts only if it has the digest that the chain names.
 """
 
-import os
 import re
 from collections.abc import Collection, Iterable, Sequence
 from pathlib import Path
@@ -156,7 +155,7 @@ class Journal:
         state.apply(from_bytes(entry.result), sampler)
 
     def _names(self) -> list[str]:
-        return os.listdir(self.folder) if self.folder.is_dir() else []
+        return [file.name for file in self.folder.iterdir()] if self.folder.is_dir() else []
 
     def _numbers(self, kind: str) -> list[int]:
         names = (name for name in self._names() if name.startswith(f"{kind}-") and FILE_NAME.fullmatch(name))

@@ -22,7 +22,6 @@ from hydra_node.storage.errors import InvalidCidError, MalformedNodeError, TooLa
 from hydra_node.storage.ipld.cid import Cid
 from hydra_node.storage.ipld.unixfs import cid_of
 from hydra_node.storage.kubo.client import IpfsClient
-from hydra_node.training.data.sampler_state import length
 
 MAX_STEP_BYTES = 256 << 10
 """Bounds a signed step, or a record with its votes, in a swarm of the largest size."""
@@ -105,12 +104,6 @@ def check_signed(step: SignedStep, swarms: Collection[bytes], trainers: Collecti
         raise InvalidStepError(f"the chunks of step {record.step} are not those of its result")
     if unsigned_shards(record, step.chunks, Verifier().verify):
         raise InvalidStepError(f"step {record.step} lacks the signature of a shard's owner")
-
-
-def claims_assigned_samples(record: StepRecord) -> bool:
-    """Return whether each contributor claims pay for exactly the samples that it was assigned."""
-    assigned = tuple(length(record.ranges.get(peer, ())) for peer in record.contributors)
-    return record.samples == assigned
 
 
 def encode_segment(steps: Sequence[SignedStep]) -> bytes:

@@ -124,7 +124,7 @@ class SharedState:
 
 @dataclass(frozen=True, slots=True)
 class TrainerResult:
-    """The result of `Trainer.run`; the certified `steps`, `claimed` (in wei) and the paid `samples` are totals for the job."""
+    """The totals of a job: its certified `steps`, and this trainer's `claimed` wei and paid `samples`."""
 
     job_id: int
     steps: int

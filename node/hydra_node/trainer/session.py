@@ -199,9 +199,10 @@ class TrainingSession:
         # With the head's place in the log, this trainer catches up by steps. Without it, it needs a snapshot.
         proof = await asyncio.to_thread(self._journal.proof, head)
         digest, checkpoint = b"", None
-        if state is not None and (proof or head.step == head.first_step):
+        if state is not None and proof:
+            checkpoint = await asyncio.to_thread(_pack, proof, state)
+        if state is not None and head.step == head.first_step:
             digest = await workload.resume(state)
-            checkpoint = await asyncio.to_thread(_pack, proof, state) if proof else None
         running = asyncio.create_task(
             collective.run(
                 self._job.spec.steps,
@@ -229,7 +230,7 @@ class TrainingSession:
         await asyncio.Event().wait()
 
     async def _state_at(self, head: Head, threads: int) -> TrainState | None:
-        """Return the state at the head. Only a founder of the swarm downloads it; others get a snapshot from the swarm."""
+        """Return the state at the head. Only a founder downloads it; others get a snapshot from the swarm."""
         program, monitor = self._job.program, self._monitor
         state = await asyncio.to_thread(self._journal.rebuild, program, head.step, head.state, threads)
         if state is not None or not self._is_founding:

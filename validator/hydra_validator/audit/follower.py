@@ -1,4 +1,4 @@
-"""Check a job's steps one by one: always their signatures and their place in the log, and at random their arithmetic."""
+"""Check a job's steps: always their signatures and their place in the log, and at random their arithmetic."""
 
 import math
 import secrets
@@ -15,7 +15,7 @@ from hydra_node.collective.tensor.vectors import from_bytes
 from hydra_node.curves import Evaluation
 from hydra_node.jobs.job import Job
 from hydra_node.jobs.replay import Offence, replay, sampler_after
-from hydra_node.jobs.segments import InvalidStepError, SignedStep, Verifier, check_signed, claims_assigned_samples
+from hydra_node.jobs.segments import InvalidStepError, SignedStep, Verifier, check_signed
 from hydra_node.training.data.sampler_state import SamplerState
 from hydra_node.training.data.samples import SampleSource
 from hydra_node.training.engine.compute import FlatModel
@@ -100,7 +100,7 @@ class Follower:
 
         # Nobody can know this draw, and the record is already signed.
         is_drawn = secrets.SystemRandom().random() < rate
-        if is_drawn or not claims_assigned_samples(record):
+        if is_drawn or not record.has_assigned_samples():
             verdict = replay(self._model, self._job.samples, self.state, step)
             if verdict.culprits:
                 return FalseStep(step, verdict.culprits)

@@ -15,7 +15,7 @@ from hydra_node.jobs.accusations import Judgment
 from hydra_node.jobs.admission import committee_peers, enrollment_of
 from hydra_node.jobs.head import Certification, head_of
 from hydra_node.jobs.job import Job, swarm_id
-from hydra_node.jobs.segments import InvalidStepError, SignedStep, check_signed, claims_assigned_samples
+from hydra_node.jobs.segments import InvalidStepError, SignedStep, check_signed
 from hydra_node.storage.blockstore import tags
 from hydra_node.storage.errors import ContentNotFoundError
 from hydra_node.training.data.sampler import Sampler
@@ -162,7 +162,7 @@ class Round:
                 check_signed(step, {swarm}, self._wallets, spec.parameters)
             except InvalidStepError:
                 return None
-            if not claims_assigned_samples(record) or sum(record.samples) > spec.global_batch:
+            if not record.has_assigned_samples() or sum(record.samples) > spec.global_batch:
                 return None
             samples.update(dict(zip(record.contributors, record.samples, strict=True)))
         paid = PaidSegment(samples, [step.metrics() for step in steps])
