@@ -12,14 +12,12 @@ from typing import Any, Self
 import numpy as np
 from sklearn.datasets import load_digits
 
-from hydra_node.chain.bindings.structs import JobTerms, Result, TrainingTerms
+from hydra_node.chain.bindings.structs import JobTerms, TrainingTerms
 from hydra_node.chain.contracts import actions
 from hydra_node.chain.contracts.client import ChainClient, connect
 from hydra_node.chain.contracts.deploy import Funds, Parameters, fund
 from hydra_node.chain.deployment import Deployment
-from hydra_node.chain.enums import Role
 from hydra_node.chain.events.base import E
-from hydra_node.chain.rewards.tree import Reward, RewardTree
 from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.tx.sender import Sender
 from hydra_node.chain.wallet.keystore import Wallet
@@ -29,7 +27,6 @@ from hydra_node.devnet.embedded.accounts import dev_accounts
 from hydra_node.host import Host
 from hydra_node.storage.blockstore.store import BlockStore
 from hydra_node.training.config.spec import TrainingSpec
-from tests.support.chain.committee import decide, form_committee
 from tests.support.chain.history import wait_for_event
 from tests.support.chain.snapshots import deployed_chain
 from tests.support.training.programs import digits_program, publish
@@ -41,6 +38,9 @@ B, C = A + 1, A + 2
 STAKE = 100 * HYDRA
 SEGMENT_STEPS = 20
 PROGRAM = Path(__file__).with_name("trainer_process.py")
+VALIDATOR_PROGRAM = Path(__file__).with_name("validator_process.py")
+VALIDATOR_STAKE = 15 * STAKE
+STALL_SECONDS = 60
 HUNG_SECONDS = 300.0
 """Timeout long enough to indicate a hang even on the slowest machine."""
 
@@ -141,7 +141,6 @@ class World:
             await asyncio.to_thread(fund, sender, deployment, grants)
             async with Host.start(folder / "sponsor") as host:
                 world = cls(folder, chain.rpc_url, path, host)
-                await asyncio.to_thread(actions.stake, world.client(VALIDATOR), Role.VALIDATOR, 5 * STAKE)
                 try:
                     yield world
                 finally:
@@ -172,39 +171,27 @@ class World:
         manifest = dataset.Manifest(schema=schema, licence="CC0-1.0", rule="all", entries=(entry,))
         return str(self.host.ipfs.put_node(manifest.to_node()))
 
-    def open_job(self, spec: TrainingSpec, spec_cid: str = "", *, accept: bool = True, **changes: int) -> int:
-        """Open a job and, with `accept`, form its committee (blocking). `spec_cid` and `changes` override its terms."""
+    def open_job(
+        self, spec: TrainingSpec, spec_cid: str = "", *, stall_seconds: int = STALL_SECONDS, **changes: int
+    ) -> int:
+        """Open a job (blocking). `spec_cid` and `changes` override its terms. It starts once validators accept it."""
         cid = spec_cid or str(self.host.ipfs.add(spec.canonical_bytes()))
         offer = JobTerms(
             spec.digest(), cid, 1_000 * HYDRA, 50 * HYDRA, **{"duration": 86_400, "window": 600, **changes}
         )
-        rate = min(HYDRA // 100, 950 * HYDRA // (spec.steps * spec.global_batch))
-        terms = TrainingTerms(rate, STAKE, spec.steps, spec.segment_steps, 5, spec.min_trainers)
-        job = actions.open_job(self.client(SPONSOR), offer, terms)
-        if accept:
-            form_committee(self.client(VALIDATOR), job)
-        return job
+        terms = TrainingTerms(rate_of(spec), STAKE, spec.steps, spec.segment_steps, stall_seconds, spec.min_trainers)
+        return actions.open_job(self.client(SPONSOR), offer, terms)
 
-    def settle(
-        self,
-        job: int,
-        paid: dict[int, int],
-        *,
-        cheats: tuple[int, ...] = (),
-        last: bool = True,
-        rollback: bool = False,
-        **fields: Any,
-    ) -> None:
-        """Vote for the accounts' rewards as the only validator (blocking), adding `fields` to the document."""
-        client = self.client(VALIDATOR)
-        tree = RewardTree(job, [Reward(wallet(who).address.lower(), wei, bytes(32)) for who, wei in paid.items()])
-        cid = self.host.ipfs.put_node({"leaves": tree.leaves(), **fields})
-        named = tuple(sorted(int(wallet(who).address, 16) for who in cheats))
-        decide(client, job, Result(tree.root, tree.total, 0, last, rollback, named, str(cid)))
+    async def validate(self, account: int = VALIDATOR, **options: Any) -> TrainerProcess:
+        """Start or restart an account's validator."""
+        return await self._start(VALIDATOR_PROGRAM, "validator", account, {"stake": VALIDATOR_STAKE, **options})
 
     async def train(self, account: int, **options: Any) -> TrainerProcess:
         """Start or restart an account's trainer."""
-        folder = self.folder / f"trainer-{account}"
+        return await self._start(PROGRAM, "trainer", account, options)
+
+    async def _start(self, program: Path, role: str, account: int, options: dict[str, Any]) -> TrainerProcess:
+        folder = self.folder / f"{role}-{account}"
         folder.mkdir(exist_ok=True)
         (folder / "options.json").write_text(
             json.dumps(
@@ -219,7 +206,7 @@ class World:
                 }
             )
         )
-        trainer = await launch(PROGRAM, folder)
+        trainer = await launch(program, folder)
         self.trainers.append(trainer)
         return trainer
 
@@ -235,6 +222,11 @@ def wallet(account: int) -> Wallet:
     return Wallet.from_key(dev_accounts(chains.DEV_MNEMONIC, account + 1)[account].key)
 
 
+def rate_of(spec: TrainingSpec) -> int:
+    """Return the wei per sample of a job that `World.open_job` opens."""
+    return min(HYDRA // 100, 950 * HYDRA // (spec.steps * spec.global_batch))
+
+
 def job_spec(world: World, steps: int, **fields: Any) -> TrainingSpec:
     """Add a digits dataset and a program to the sponsor's store, and return the spec of a job on them."""
     defaults = {"seed": 4, "steps": steps, "segment_steps": SEGMENT_STEPS, "global_batch": 60}
@@ -242,11 +234,13 @@ def job_spec(world: World, steps: int, **fields: Any) -> TrainingSpec:
 
 
 async def begin(world: World, steps: int, *accounts: int, **options: Any) -> tuple[int, list[TrainerProcess]]:
-    """Start trainers, open a job once they are waiting, and return its ID and the trainers."""
+    """Start a validator and trainers, open a job once they are waiting, and return its ID and the trainers."""
+    validator = await world.validate()
     spec = await asyncio.to_thread(job_spec, world, steps, min_trainers=len(accounts))
     trainers = [await world.train(account, **options) for account in accounts]
     for trainer in trainers:
         await trainer.wait_for(is_("waiting"))
+    await validator.wait_for(is_("staked"))
     return await asyncio.to_thread(world.open_job, spec), trainers
 
 

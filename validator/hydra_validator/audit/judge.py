@@ -176,7 +176,7 @@ class TrainingJudge(Judge):
         return await round_.inputs(vote, terms.rate_per_sample)
 
     async def _witness(self, round_: Round, vote: Inputs) -> int:
-        """Return the ballot's hash of the common draw. A voter that cannot compute it loses its fee, but still votes."""
+        """Return the ballot's hash of the common draw. A voter without it loses its fee, but still votes."""
         if vote.last_resort or not round_.included(vote).has_state:
             return 0
         try:
@@ -189,10 +189,8 @@ class TrainingJudge(Judge):
     async def _publish(self, inputs: RoundInputs, pay: dict[str, int]) -> Result:
         bench, _ = await self._load()
         result, block = settlement.settle(inputs, pay)
-        host = self.services.host
-        await bench.transfer(
-            lambda: keep(host, self.job_id, host.ipfs.put_block(Cid.parse(result.evidence_cid), block))
-        )
+        host, cid = self.services.host, Cid.parse(result.evidence_cid)
+        await bench.transfer(lambda: keep(host, self.job_id, host.ipfs.put_block(cid, block)))
         steps = inputs.previous.steps + sum(len(segment.metrics) for segment in inputs.segments)
         text = f"{pluralize(steps, 'certified step')}, {pluralize(len(inputs.judgments), 'accusation')}"
         self._report("audited", text, steps=steps, penalties=len(result.penalties))

@@ -342,7 +342,7 @@ class CommitteeMember:
         return move == await self._draft(move.step)
 
     async def _draft(self, step: int) -> Certificate | None:
-        """Return the certificate up to `step`, after storing its segment: whoever signs one must be able to serve it."""
+        """Return the certificate up to `step`, after storing its segment: a signer must be able to serve it."""
         head, position = self._certifier.head, self._certifier.certifiable(step)
         if position is None:
             return None

@@ -14,7 +14,7 @@ from hydra_node.settlements import SettlementDocument, TrainerStatement
 from hydra_node.storage.ipld import dag
 from hydra_node.storage.ipld.cid import Cid, Codec
 
-MAX_PENALTIES = 128  # that the contract accepts in one result
+MAX_PENALTIES = 64  # that the contract accepts in one result
 MAX_FALSE_STEPS = 1024  # that a document names
 _ADDRESS_BITS = 160
 
