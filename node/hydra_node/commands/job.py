@@ -8,9 +8,10 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from hydra_node.chain.bindings.events import RoundSettled, TrainerJoined
+from hydra_node.chain.bindings.events import Accused, RoundSettled, TrainerJoined
 from hydra_node.chain.enums import Kind
 from hydra_node.commands.job_create import create
+from hydra_node.commands.job_verify import verify
 from hydra_node.console import session
 from hydra_node.console.account_options import ChainOptions, SignerOptions
 from hydra_node.console.groups import Commands
@@ -40,6 +41,7 @@ app = Commands(no_args_is_help=True, help="Create and manage training jobs.")
 NumberArgument = Annotated[int, typer.Argument(min=1, help="Job ID.")]
 
 app.command()(create)
+app.command()(verify)
 
 
 @app.command()
@@ -79,11 +81,11 @@ def leave(number: NumberArgument, signer: SignerOptions, output: InteractiveOutp
     """
     client = signer.client()
     require_job(client, number, Kind.TRAINING)
-    question = f"Leave job {number}? If training has begun, you cannot rejoin or post further work."
+    question = f"Leave job {number}? If training has begun, you cannot rejoin."
     output.confirm(question)
     client.training.leave(number)
     allocated = client.training.trainer(number, client.address).allocation
-    when = "after a later audit; keep serving your evidence until then to be paid" if allocated else "now"
+    when = "once a later round is final" if allocated else "now"
     output.event("left", f"left job {number}; you can unstake {when}", job=number, allocated_wei=allocated)
 
 
@@ -101,10 +103,12 @@ def list_training(chain: ChainOptions, output: Output) -> None:
 
 @app.command()
 def show(number: NumberArgument, chain: ChainOptions, swarm: SwarmOptions, output: Output) -> None:
-    """Show a job's model, dataset, escrow, terms and trainers.
+    """Show a job's model, dataset, escrow, terms, progress and trainers.
 
     Example: hydra-node job show 2
     """
+    from hydra_node.jobs.accusation_outcome import outcome_of
+    from hydra_node.jobs.head import head_of
     from hydra_node.jobs.job import load_spec
     from hydra_node.training.config.spec import describe_model
 
@@ -112,11 +116,20 @@ def show(number: NumberArgument, chain: ChainOptions, swarm: SwarmOptions, outpu
     fields = require_job(client, number, Kind.TRAINING)
     terms = client.training.terms(number)
     joined = dict.fromkeys(event.trainer for event in client.history.find(TrainerJoined, job_id=number))
+    head = head_of(client.history, number)
+    accusations = client.history.find(Accused, job_id=number)
     fields |= {
         "rate_per_sample_wei": terms.rate_per_sample,
         "min_stake_wei": terms.stake,
         "steps": terms.steps,
         "segment_steps": terms.segment_steps,
+        "stall_seconds": terms.stall_seconds,
+        "certified_steps": head.step,
+        "certified_state": head.state.hex() or None,
+        "attempt": head.attempt,
+        "roster": list(head.roster),
+        "expelled": sorted(head.expelled),
+        "accusations": [f"{each.number} {outcome_of(client.history, each)}" for each in accusations],
         "settled_rounds": len(client.history.find(RoundSettled, job_id=number)),
         "trainers": [account for account in joined if any(client.training.trainer(number, account).peer_key)],
     }
@@ -151,7 +164,7 @@ def show(number: NumberArgument, chain: ChainOptions, swarm: SwarmOptions, outpu
 
 
 def _pay(client: ChainClient, ipfs: IpfsClient, number: int, trainers: list[str]) -> list[dict[str, object]]:
-    """Return each trainer's pay in the latest settlement, with the reasons for unpaid work."""
+    """Return each trainer's pay in the latest settlement."""
     from hydra_node import settlements
 
     if not (rounds := settlements.settled_rounds(client.history, number)):
@@ -160,8 +173,7 @@ def _pay(client: ChainClient, ipfs: IpfsClient, number: int, trainers: list[str]
         document = settlements.read(ipfs, rounds[-1], FETCH_TIMEOUT)
     except HydraError as error:
         return [{"account": account.lower(), "explanation": str(error)} for account in trainers]
-    last = rounds[-1].result.last
-    return [each.summary() | {"explanation": each.explain(last=last)} for each in document.trainers]
+    return [each.summary() | {"explanation": each.explain()} for each in document.trainers]
 
 
 @app.command()

@@ -90,16 +90,18 @@ def unstake(
 
 
 def _require_unallocated(client: ChainClient, role: Role, wei: int) -> None:
-    """Release the stake of finished jobs. Raises InvalidOptionError if less than `wei` is then free."""
+    """Release the stake and bonds that can be. Raises InvalidOptionError if less than `wei` is then free."""
     from hydra_node.chain.contracts.lifecycle import advance
+    from hydra_node.jobs.registration import release_ended
 
     client.history.refresh()
     for job in {event.job_id for event in client.history.find(Allocated, role=role, operator=client.address)}:
         advance(client, job)
-        if client.training.is_releasable(job, client.address):
-            client.training.release(job, client.address)
+    client.history.refresh()
+    release_ended(client)
     account = client.stakes.account_of(role, client.address)
-    if wei > (free := account.active - account.allocated):
+    free = account.active - account.allocated
+    if wei > free:
         raise InvalidOptionError(
             f"of {format_hydra(account.active)} staked, {format_hydra(account.allocated)} is allocated to running jobs",
             expected=f"at most {format_hydra(free)} to unbond",
@@ -180,12 +182,11 @@ def format_withdrawal(role: str, wallet: str, amount: int, ready_at: int, now: i
 
 
 def claim(signer: SignerOptions, swarm: SwarmOptions, output: Output) -> None:
-    """Claim your rewards from all campaigns and jobs, and recover the bonds and trainer stake of ended ones.
+    """Claim your rewards from all campaigns and jobs, and release the stake and bonds that they no longer need.
 
     Example: hydra-node claim --wallet me
     """
     from hydra_node.campaigns.claims import claim_everything
-    from hydra_node.jobs.registration import release_ended
 
     client = signer.client()
 
@@ -197,16 +198,29 @@ def claim(signer: SignerOptions, swarm: SwarmOptions, output: Output) -> None:
         for job, amount in paid.amounts.items():
             text = f"{job_name(client, job)}: {format_hydra(amount)}"
             output.event("claimed", text, job=job, amount_wei=amount)
-        if bonds := await asyncio.to_thread(release_ended, client):
-            output.event("bonds_returned", f"takeover bonds: {format_hydra(bonds)}", amount_wei=bonds)
+        released = await asyncio.to_thread(_release_stake, client)
+        if released:
+            output.event("released", f"{format_hydra(released)} of stake is free again", amount_wei=released)
         for each in await asyncio.to_thread(_pending_results, client, client.address):
             output.event("pending", each["message"], **each)
         if paid.unreadable:
             raise RewardsUnreadableError(_fetch_failure(client, paid.unreadable), remedy="claim again in a minute")
-        if not (paid.amounts or bonds):
+        if not (paid.amounts or released):
             output.event("nothing_to_claim", "nothing to claim")
 
     session.run(main())
+
+
+def _release_stake(client: ChainClient) -> int:
+    """Release the stake of finished jobs and the bonds of judged accusations, and return their sum in wei."""
+    from hydra_node.jobs.registration import release_ended
+
+    def allocated() -> int:
+        return sum(client.stakes.account_of(role, client.address).allocated for role in Role)
+
+    before = allocated()
+    release_ended(client)
+    return max(0, before - allocated())  # a running trainer may have joined another job meanwhile
 
 
 def _pending_results(client: ChainClient, address: str) -> list[dict[str, Any]]:

@@ -52,7 +52,7 @@ def stake_and_train(
 ) -> None:
     """Stake, join a training job and earn rewards.
 
-    Trains with the job's other trainers and claims the rewards for audited work. On Ctrl-C or SIGTERM, finishes the
+    Trains with the job's other trainers and claims the rewards for certified work. On Ctrl-C or SIGTERM, finishes the
     current step and leaves gracefully. Rerun the same command to resume. If this wallet already
     trains, the job is queued for that process.
 

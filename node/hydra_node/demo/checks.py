@@ -58,9 +58,9 @@ def _checks(report: Report) -> Sequence[NamedCheck]:
         ],
         ("honest validators revealed and were paid", _validators_paid),
         ("the accepted items became a dataset in the store", _dataset),
-        ("every step of the training was committed once, from 0 to the last", _steps),
+        ("every step of the training was certified once, from 0 to the last", _steps),
         ("the training was never restarted from step 0", _no_restart),
-        ("members ended bit-identical", _identical),
+        ("members began the last step bit-identical", _identical),
         ("the learned policy sized the local batches", _learned_policy),
         *[
             (f"trainer {name}: rejoined and resumed training after SIGKILL", partial(_rejoined, name))
@@ -77,14 +77,14 @@ def _checks(report: Report) -> Sequence[NamedCheck]:
         ],
         *[
             (
-                f"trainer {name}: forged gradients were detected, stake slashed, later work unpaid",
+                f"trainer {name}: was expelled and slashed for forged gradients",
                 partial(_caught, name),
             )
             for name, participant in _of_kind(report, "trainer")
             if participant["adversary"]
         ],
         ("no honest trainer was accused", _no_honest_trainer_accused),
-        ("every trainer's claim equals its verified samples times the rate", _claims_match),
+        ("every trainer's claim equals its certified samples times the rate", _claims_match),
         ("all published rewards were claimed", _all_claimed),
         ("test accuracy is at least 0.93", _accuracy),
         ("test accuracy is within 3 points of the single-process baseline", _accuracy_loss),
@@ -170,16 +170,13 @@ def _steps(report: Report) -> Result:
 
 
 def _no_restart(report: Report) -> Result:
-    model = report["model"]
-    passed = model["restarted_from_step_0"] is False and model["steps"] > 0
-    return passed, "one chain of step records" if passed else "no single chain of step records from step 0"
+    began_at = report["model"]["attempts_began_at"]
+    return began_at.count(0) == 1, f"attempts began at the steps {began_at}"
 
 
 def _identical(report: Report) -> Result:
-    digests = report["model"]["final_digests"]
-    different = len(set(digests.values()))
-    outcome = "ended with the same model" if different == 1 else f"ended with {different} different models"
-    return len(digests) >= 2 and different == 1, f"{len(digests)} members {outcome}"
+    signers = report["model"]["signers_of_last_state"]
+    return signers >= 2, f"{signers} members signed the same state"
 
 
 def _learned_policy(report: Report) -> Result:
@@ -201,21 +198,20 @@ def _kept_working(name: str, report: Report) -> Result:
 
 def _caught(name: str, report: Report) -> Result:
     facts = report["trainers"][name]
-    passed = facts["banned"] and facts["slashed_wei"] > 0 and facts["samples_verified"] < facts["samples"]
-    detail = f"banned {facts['banned']}, slashed {format_hydra(facts['slashed_wei'])}, "
-    return passed, detail + f"{facts['samples_verified']} of {facts['samples']} samples paid"
+    passed = facts["expelled"] and facts["slashed_wei"] > 0 and bool(facts["offence"])
+    return passed, f"expelled {facts['expelled']}, slashed {format_hydra(facts['slashed_wei'])}: {facts['offence']}"
 
 
 def _no_honest_trainer_accused(report: Report) -> Result:
     honest = [name for name, participant in _of_kind(report, "trainer") if not participant["adversary"]]
-    accused = [n for n in honest if report["trainers"][n]["banned"] or report["trainers"][n]["slashed_wei"]]
+    accused = [n for n in honest if report["trainers"][n]["expelled"] or report["trainers"][n]["slashed_wei"]]
     return bool(honest) and not accused, f"accused: {accused}" if accused else f"{len(honest)} honest trainers"
 
 
 def _claims_match(report: Report) -> Result:
     rate, trainers = report["training"]["rate_per_sample_wei"], report["trainers"]
-    wrong = [name for name, facts in trainers.items() if facts["paid_wei"] != facts["samples_verified"] * rate]
-    samples = sum(facts["samples_verified"] for facts in trainers.values())
+    wrong = [name for name, facts in trainers.items() if facts["paid_wei"] != facts["samples"] * rate]
+    samples = sum(facts["samples"] for facts in trainers.values())
     return samples > 0 and not wrong, f"wrong: {wrong}" if wrong else f"{samples} samples at {format_hydra(rate)}"
 
 

@@ -55,7 +55,7 @@ class Node:
 
 @dataclass(frozen=True, slots=True)
 class Account:
-    """A participant's samples in committed steps, their price (`owed`), and its payment and penalty, in wei."""
+    """A participant's samples in certified steps, their price (`owed`), and its payment and penalty, in wei."""
 
     samples: int
     owed: int
@@ -65,7 +65,7 @@ class Account:
 
 @dataclass(frozen=True, slots=True)
 class Outcome:
-    """A settled job: its committed steps in order, and accounts by name."""
+    """A settled job: its certified steps in order, and accounts by name."""
 
     job: int
     steps: list[StepRecord]
@@ -131,7 +131,6 @@ class Cluster(Supervisor):
             self.env |= {"HYDRA_RPC": rpc_url, "HYDRA_BOOTSTRAP": peer["address"]}
             network_file.write(self.folder, rpc_url, (peer["address"],))
             api = read_api_address(self.folder / "serve")
-            await stack.enter_async_context(facts.archiving(self.client.history, api))
             with IpfsClient(api) as self.ipfs:
                 yield self
 
@@ -211,7 +210,7 @@ class Cluster(Supervisor):
         sources = facts.Sources(self.client, self.ipfs, {})
         sources.history.refresh()
         job = sources.job(Kind.TRAINING)
-        steps = list(facts.step_records(facts.posted_segments(sources, job)).values())
+        steps = list(facts.step_records(sources, job).values())
         terms = self.client.training.terms(job)
         if len(steps) != terms.steps:
             raise facts.MissingDataError(f"job {job} ended with the records of {len(steps)} of {terms.steps} steps")

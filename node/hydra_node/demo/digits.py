@@ -22,7 +22,8 @@ from hydra_node.devnet.supervisor import Event, Participant, ParticipantFailedEr
 from hydra_node.devnet.time_warp import TimeWarp
 
 STEPS = 180
-CHEAT_FROM_STEP = 40
+SEGMENT_STEPS = 20
+CHEAT_FROM_STEP = 2 * SEGMENT_STEPS  # by then a segment is certified, from which the others will continue
 VALIDATOR_STAKE = "300 HYDRA"
 TRAINER_STAKE = "120 HYDRA"
 LICENSE = "--licence=CC0-1.0"
@@ -43,13 +44,12 @@ JOB_TERMS = (
     "--batch=512",
     "--lr=3e-3",
     "--validation-split=0",  # the sponsor has a test set of its own
-    "--segment-steps=30",
-    "--reward=2000 HYDRA",
-    "--rate=0.01 HYDRA",
+    f"--segment-steps={SEGMENT_STEPS}",
+    "--reward=500 HYDRA",
+    "--rate=0.002 HYDRA",
     "--min-stake=100 HYDRA",
     "--validator-fee=90 HYDRA",
     "--audit-rate=0.1",  # higher than deterrence requires, so that the cheat is caught within this short job
-    "--stall-seconds=4",
     "--window=120",
 )
 

@@ -2,36 +2,33 @@
 
 from __future__ import annotations
 
-import asyncio
-import contextlib
 import itertools
-from collections import defaultdict
-from collections.abc import AsyncIterator, Mapping, Sequence
+from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
 import numpy as np
 
+from hydra_node import settlements
 from hydra_node.campaigns.scores import read_scores
 from hydra_node.chain.bindings import events
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.enums import Kind, Role
 from hydra_node.chain.events.store import EventStore
-from hydra_node.collective.protocol import record as records
 from hydra_node.collective.protocol.record import StepRecord
 from hydra_node.datasets.sharded import open_dataset
 from hydra_node.errors import HydraError
+from hydra_node.jobs.admission import enrollment_of
+from hydra_node.jobs.head import head_of
 from hydra_node.jobs.job import load_spec
-from hydra_node.storage.errors import ContentNotFoundError
+from hydra_node.jobs.segments import fetch_segment
 from hydra_node.storage.ipld.cid import Cid
 from hydra_node.storage.kubo.client import IpfsClient
 from hydra_node.training.data.samples import Samples
-from hydra_node.training.journal.journal import MAX_SEGMENT, SegmentDocument, read_segment
 
 ParticipantInfo = Mapping[str, Mapping[str, Any]]
 BUCKETS = 64
-ARCHIVE_TIMEOUT = 5.0
 MAX_PIXEL = 16  # of the digits
 
 
@@ -82,7 +79,7 @@ class Sources:
         return self.ipfs.get_node(Cid.parse(self.settlement(job).result.evidence_cid))
 
     def paid(self, address: str) -> int:
-        """Return the rewards and fees paid to an address, in wei."""
+        """Return the rewards and fees paid to an address, in wei, without those for accusations."""
         payments = self.history.find(events.Claimed) + self.history.find(events.FeePaid)
         return sum(e.amount for e in payments if _same(e.account, address))
 
@@ -166,82 +163,30 @@ def claim_facts(sources: Sources) -> dict[str, Any]:
     return {str(job): {"published_wei": e.total, "claimed_wei": e.claimed} for job, e in ledgers.items() if e.total}
 
 
-@contextlib.asynccontextmanager
-async def archiving(history: EventStore, api: str) -> AsyncIterator[None]:
-    """Copy posted segments to the node at `api`, because validators delete them and trainers exit after the job."""
-    stored: set[str] = set()
-
-    async def follow(ipfs: IpfsClient) -> None:
-        while True:
-            await asyncio.to_thread(history.refresh)
-            for cid in {event.cid for event in history.find(events.RecordPosted)} - stored:
-                with contextlib.suppress(ContentNotFoundError):  # retried on the next pass
-                    data = await asyncio.to_thread(ipfs.cat, Cid.parse(cid), MAX_SEGMENT, timeout=ARCHIVE_TIMEOUT)
-                    await asyncio.to_thread(ipfs.add, data)
-                    stored.add(cid)
-            await asyncio.sleep(1)
-
-    with IpfsClient(api) as ipfs:
-        task = asyncio.create_task(follow(ipfs))
-        try:
-            yield
-        finally:
-            task.cancel()
-            await asyncio.wait([task])
-            if not task.cancelled():
-                task.result()
-
-
-def posted_segments(sources: Sources, job: int) -> dict[str, list[SegmentDocument]]:
-    """Return the posted journal segments by lowercase trainer address, each verified against its digest.
-
-    Unavailable segments are skipped: the trainer crashed before serving them and was not paid for them.
-    """
-    segments: dict[str, list[SegmentDocument]] = defaultdict(list)
-    for event in sources.history.find(events.RecordPosted, job_id=job):
-        try:
-            data = sources.ipfs.cat(Cid.parse(event.cid), MAX_SEGMENT)
-        except ContentNotFoundError:
-            continue
-        segments[event.trainer.lower()].append(read_segment(data, event.digest))
-    return segments
-
-
-def step_records(segments: Mapping[str, Sequence[SegmentDocument]]) -> dict[int, StepRecord]:
-    """Return the record of each step. Raises MissingDataError on conflicting records."""
-    found: dict[int, bytes] = {}
-    for entry in (entry for posted in segments.values() for segment in posted for entry in segment.entries):
-        if found.setdefault(entry.step, entry.record) != entry.record:
-            raise MissingDataError(f"two trainers posted conflicting records for step {entry.step}")
-    parsed = {step: records.decode(raw) for step, raw in sorted(found.items())}
-    return {step: record for step, record in parsed.items() if isinstance(record, StepRecord)}
+def step_records(sources: Sources, job: int) -> dict[int, StepRecord]:
+    """Return the record of each certified step. Raises StorageError or InvalidEvidenceError."""
+    segments = (fetch_segment(sources.ipfs, each) for each in head_of(sources.history, job).certifications)
+    return {step.record.step: step.record for segment in segments for step in segment}
 
 
 def trainer_facts(sources: Sources) -> dict[str, Any]:
-    """Return each trainer's work, restarts, local batch sizes over time, payment and slashed stake."""
+    """Return each trainer's certified work, restarts, payment and punishment."""
     job = sources.job(Kind.TRAINING)
-    steps = step_records(posted_segments(sources, job))
-    settled = {entry["account"]: entry for entry in sources.latest_evidence(job)["trainers"]}
+    steps = step_records(sources, job)
+    document = settlements.read(sources.ipfs, sources.settlement(job))
+    peers = {wallet: peer for peer, wallet in enrollment_of(sources.client, job).wallets.items()}
+    expelled = head_of(sources.history, job).expelled
     facts = {}
     for name, address in sources.of_kind("trainer"):
-        work = settled.get(address.lower(), {})
-        peer = str(work.get("peer", ""))
+        statement = document.statement(address)
         facts[name] = {
-            **_work_of(peer, steps),
-            "samples_verified": int(work.get("samples_paid", 0)),
-            "verdicts": dict(work.get("verdicts", {})),
+            **_work_of(peers.get(address, ""), steps),
+            "offence": statement.offence,
             "paid_wei": sources.paid(address),
             "slashed_wei": sources.slashed(Role.TRAINER, address),
-            "banned": sources.client.training.trainer(job, address).banned,
+            "expelled": address in expelled,
         }
     return facts
-
-
-def step_continuity(steps: Mapping[int, StepRecord], planned: int) -> dict[str, Any]:
-    """Count the steps and check that they form one run: starting at step 0, with increasing heights."""
-    heights = [record.height for _step, record in sorted(steps.items())]
-    rising = all(a < b for a, b in itertools.pairwise(heights))
-    return {"steps": len(steps), "planned_steps": planned, "restarted_from_step_0": not (0 in steps and rising)}
 
 
 def _work_of(peer: str, steps: Mapping[int, StepRecord]) -> dict[str, Any]:
@@ -258,16 +203,6 @@ def _work_of(peer: str, steps: Mapping[int, StepRecord]) -> dict[str, Any]:
         "samples": sum(samples.values()),
         "restarts": len(rejoins),
         "steps_after_restart": sum(step >= rejoins[-1] for step in worked) if rejoins else 0,
-    }
-
-
-def final_checkpoints(sources: Sources, segments: Mapping[str, Sequence[SegmentDocument]]) -> dict[str, str]:
-    """Return the CID of each trainer's final checkpoint, by name."""
-    return {
-        sources.name_of(wallet): segment.checkpoint
-        for wallet, posted in segments.items()
-        for segment in posted
-        if segment.checkpoint
     }
 
 

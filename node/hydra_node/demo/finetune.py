@@ -63,7 +63,7 @@ async def run(folder: Path, model: str, data: str, given: Sequence[str], screen:
     async with Cluster.start(folder, trainers, [Node("validator")], screen.event, cleanup=True) as cluster:
         schedule, options = await finetune_job.fit_job(cluster, ["--data", source, *options], TRAINING_SECONDS)
         screen.stage(f"opening a job with {schedule.steps} steps of {schedule.batch} samples")
-        await cluster.open_job("--stall-seconds", "5", "--segment-steps", str(min(schedule.steps, 100)), *options)
+        await cluster.open_job(*options)
         outcome = await cluster.finish()
         screen.stage("exporting and evaluating the model")
         used = await finetune_job.export(cluster, outcome)

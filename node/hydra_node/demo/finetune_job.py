@@ -5,7 +5,6 @@ import asyncio
 import json
 import math
 import os
-import shutil
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Literal, NamedTuple
@@ -35,7 +34,6 @@ from hydra_node.training.data.samples import Samples
 ModelKind = Literal["encoder", "decoder", "vision"]
 
 MIN_STEPS, MAX_STEPS, MAX_EPOCHS = 8, 60, 4
-DISK_BYTES_PER_PARAMETER = 10  # per process and step, while audits lag behind training
 _ANY_IMAGE_SIZE = ("dinov", "resnet", "convnext", "regnet", "mobilenet")
 
 
@@ -110,11 +108,10 @@ async def fit_job(
 def _schedule(cluster: Cluster, plan: Event, given: argparse.Namespace, seconds: float, passes: int) -> Schedule:
     trainers, rows = len(cluster.trainers), plan["train_samples"] + plan["validation_samples"]
     budget = seconds * min(trainers, os.cpu_count() or 1)
-    # Every process handles and stores a vector per step. This may take half of the time and 60% of the free disk.
+    # Every process handles and stores a vector per step. This may take half of the time.
     elements = plan["spec"]["parameters"] * (trainers + len(cluster.validators))
     step_cost, min_batch = elements / PARAMETERS_PER_SECOND, 2 * trainers
-    disk_steps = 0.6 * shutil.disk_usage(cluster.folder).free / (DISK_BYTES_PER_PARAMETER * elements)
-    limit = min(MAX_STEPS, 0.5 * budget / step_cost, disk_steps)
+    limit = min(MAX_STEPS, 0.5 * budget / step_cost)
     samples = min((budget - limit * step_cost) * plan["samples_per_s"] / passes, MAX_EPOCHS * rows)
     split = given.validation_split or min(0.2, max(16, samples / 6) / rows)
     if given.epochs:

@@ -20,17 +20,21 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
+from hydra_node import settlements
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.deployment import Deployment
 from hydra_node.chain.enums import Kind
 from hydra_node.chain.rpc.client import Rpc
+from hydra_node.collective.protocol.record import validly_signed
 from hydra_node.demo import accounting, facts
 from hydra_node.demo.checks import evaluate
 from hydra_node.demo.facts import MissingDataError, Sources
 from hydra_node.devnet import network_file
 from hydra_node.errors import HydraError
 from hydra_node.host import Host
+from hydra_node.jobs.head import head_of
 from hydra_node.jobs.job import load
+from hydra_node.jobs.segments import Verifier
 from hydra_node.storage.ipld.cid import Cid
 from hydra_node.storage.kubo.client import IpfsClient
 from hydra_node.training.engine.baseline import train_single
@@ -92,15 +96,20 @@ def _books(sources: Sources) -> dict[str, Any]:
 def _model(test_set: Path, sources: Sources) -> dict[str, Any]:
     """Describe the run and its final model, and compare it with the same job trained in this process alone."""
     job = load(sources.client, sources.ipfs, sources.job(Kind.TRAINING))
-    segments = facts.posted_segments(sources, job.job_id)
-    finals = facts.final_checkpoints(sources, segments)
-    if not finals:
-        raise MissingDataError("no trainer posted a model after the last step")
-    checkpoint = sources.ipfs.cat(Cid.parse(next(iter(finals.values()))), MAX_CHECKPOINT)
+    steps = facts.step_records(sources, job.job_id)
+    document = settlements.read(sources.ipfs, sources.settlement(job.job_id))
+    if not steps or not document.model:
+        raise MissingDataError("the job ended without a model")
+    checkpoint = sources.ipfs.cat(Cid.parse(document.model), MAX_CHECKPOINT)
     test = facts.test_samples(test_set)
     return {
-        **facts.step_continuity(facts.step_records(segments), job.spec.steps),
-        "final_digests": finals,
+        "cid": document.model,
+        "steps": len(steps),
+        "planned_steps": job.spec.steps,
+        "attempts_began_at": [restart.step for restart in head_of(sources.history, job.job_id).restarts],
+        "false_steps": document.false_steps,
+        # Each of them has signed the digest of the state from which it started.
+        "signers_of_last_state": len(validly_signed(steps[max(steps)], Verifier().verify)),
         "test_accuracy": accuracy(job.program, read_checkpoint(job.program, checkpoint), test),
         "single_process_accuracy": train_single(job.program, job.samples, test).test_accuracy,
     }

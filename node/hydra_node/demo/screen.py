@@ -115,7 +115,7 @@ _ROW = "{:<12} {:<12} {:<28} {:>13} {:>10}"
 _RESULTS = {
     "contributors": "{accepted} of {items} items accepted",
     "validators": "{reveals} of {commits} votes revealed",
-    "trainers": "{samples_verified} of {samples} samples paid",
+    "trainers": "{samples} samples certified",
 }
 
 

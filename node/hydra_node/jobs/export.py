@@ -4,12 +4,16 @@ import asyncio
 import json
 import logging
 import tempfile
+from collections.abc import Sequence
 from pathlib import Path
 from typing import NamedTuple
 
+from hydra_node import settlements
+from hydra_node.chain.amounts import pluralize
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.datasets import columns, sharded
 from hydra_node.jobs.final_checkpoint import audit_warnings, checkpoint_limit, pin_model
+from hydra_node.jobs.head import Certification, head_of
 from hydra_node.jobs.inference import RECIPE_KEY, WEIGHTS_FILE
 from hydra_node.jobs.job import load_spec, open_program, open_samples
 from hydra_node.jobs.planning.recipe import (
@@ -38,22 +42,25 @@ Metrics = dict[str, dict[str, float]]
 
 
 class TrainedModel(NamedTuple):
-    """A finished job's spec, the CID of its trained parameters and the audit's warnings."""
+    """A finished job's spec, the CID of its trained parameters, the audit's warnings and its certificates."""
 
     job_id: int
     spec: TrainingSpec
     checkpoint: Cid
     warnings: tuple[str, ...] = ()
+    certifications: tuple[Certification, ...] = ()
 
 
 async def find_model(client: ChainClient, ipfs: IpfsClient, job_id: int) -> TrainedModel:
     """Download and pin a job's model. Raises InvalidJobError and the errors of `pin_model`."""
     checkpoint = await pin_model(client, ipfs, job_id)
     spec, _ = await asyncio.to_thread(load_spec, client, ipfs, job_id)
-    warnings = await asyncio.to_thread(audit_warnings, client, ipfs, job_id)
+    document = await asyncio.to_thread(settlements.read, ipfs, settlements.settled_rounds(client.history, job_id)[-1])
+    warnings = audit_warnings(document, spec.steps)
     for warning in warnings:
         _log.warning("job %d: %s", job_id, warning)
-    return TrainedModel(job_id, spec, checkpoint, warnings)
+    certifications = head_of(client.history, job_id).certifications[: document.segments]
+    return TrainedModel(job_id, spec, checkpoint, warnings, certifications)
 
 
 def read_recipe(program: Program) -> Recipe:
@@ -168,6 +175,30 @@ def _metrics_section(recipe: Recipe, metrics: Metrics) -> list[str]:
     return lines
 
 
+def describe_coverage(audit_rate: float, certifications: Sequence[Certification]) -> str:
+    """Say what share of the certified steps at least one signer replayed, if each sampled them independently."""
+    if not certifications:
+        return "No step was certified."
+    replayed = 0.0
+    for each in certifications:
+        missed_by_all = (1 - audit_rate) ** each.signers
+        replayed += (each.certificate.step - each.first_step) * (1 - missed_by_all)
+    share = replayed / certifications[-1].certificate.step
+    fewest = min(each.signers for each in certifications)
+    return (
+        f"Each step was certified by at least {pluralize(fewest, 'validator')}, and each of them replays "
+        f"{100 * audit_rate:g}% of the steps at random. In expectation, {share:.1%} of the work was replayed."
+    )
+
+
+def _verification_section(trained: TrainedModel) -> list[str]:
+    lines = [describe_coverage(trained.spec.audit_rate, trained.certifications), ""]
+    for warning in trained.warnings:
+        lines += [f"**Warning:** {warning}.", ""]
+    command = f"hydra-node job verify {trained.job_id}"
+    return [*lines, "To replay all of it on any machine, while a peer has the job's records:", "", f"    {command}"]
+
+
 def _model_card(trained: TrainedModel, recipe: Recipe, data_license: str, metrics: Metrics) -> str:
     spec, origin = trained.spec, trained.spec.provenance
     header = {"license": origin.model_license, "base_model": origin.model if origin.revision else ""}
@@ -183,8 +214,6 @@ def _model_card(trained: TrainedModel, recipe: Recipe, data_license: str, metric
         "Training": f"{spec.steps * spec.inner_steps:,} steps of {spec.global_batch // spec.inner_steps:,} samples"
         + (f", averaged every {spec.inner_steps:,} steps (DiLoCo)" if spec.local else ""),
         "Optimizer": f"{spec.optimizer.name}, learning rate {spec.optimizer.lr:g}",
-        "Audit rate": f"{spec.audit_rate:g}",
-        "Audit warnings": "; ".join(trained.warnings),
         "Program CID (graphs and initial weights)": spec.program,
         "Arithmetic": f"exact, version {spec.arithmetic}",
         "Trained parameters CID": trained.checkpoint,
@@ -196,6 +225,8 @@ def _model_card(trained: TrainedModel, recipe: Recipe, data_license: str, metric
         [f"- {name}: {value}" for name, value in facts.items() if value],
         ["## Metrics"],
         _metrics_section(recipe, metrics),
+        ["## Verification"],
+        _verification_section(trained),
         ["## Usage"],
         ["```python", _usage(recipe), "```"],
     ]

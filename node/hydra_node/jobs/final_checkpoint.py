@@ -1,12 +1,14 @@
-"""Retrieve a finished job's model: the checkpoint at which the validators' replay arrived."""
+"""Retrieve a finished job's model: the parameters that its closing round names."""
 
 import asyncio
 
 from hydra_node import settlements
+from hydra_node.chain.amounts import pluralize
 from hydra_node.chain.contracts import lifecycle
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.errors import HydraError
 from hydra_node.jobs.job import PROGRAM_EXTRA_BYTES, load_spec, pin, program_files
+from hydra_node.settlements import SettlementDocument
 from hydra_node.storage.ipld.cid import MAX_BLOCK_BYTES, Cid
 from hydra_node.storage.kubo.client import IpfsClient
 from hydra_node.training.config.spec import TrainingSpec
@@ -17,20 +19,21 @@ class NoModelError(HydraError):
 
 
 async def final_checkpoint(client: ChainClient, ipfs: IpfsClient, job_id: int) -> Cid:
-    """Return the CID of the audited model. Raises NoModelError, ResultUnavailableError, StorageError."""
+    """Return the CID of the certified model. Raises NoModelError, ResultUnavailableError, StorageError."""
     await asyncio.to_thread(client.history.refresh)
     for settled in settlements.settled_rounds(client.history, job_id)[-1:]:
         with settlements.fetching_result(client.history, job_id, f"the result that would name job {job_id}'s model"):
-            if model := (await asyncio.to_thread(settlements.read, ipfs, settled)).model:
-                return Cid.parse(model)
+            document = await asyncio.to_thread(settlements.read, ipfs, settled)
+        if document.model:
+            return Cid.parse(document.model)
     if lifecycle.job_state(client.history, job_id).ended_at:
         raise NoModelError(
-            f"job {job_id} ended without an audited model: {lifecycle.end_reason(client.history, job_id)}",
+            f"job {job_id} ended without a certified model: {lifecycle.end_reason(client.history, job_id)}",
             remedy=f"see: hydra-node job show {job_id}",
         )
     raise NoModelError(
-        f"job {job_id} has no audited model yet",
-        expected="a final result that verifies its last step or ends it",
+        f"job {job_id} has no certified model yet",
+        expected="a final closing round",
         remedy=f"wait for the validators; see: hydra-node job show {job_id}",
     )
 
@@ -45,7 +48,7 @@ async def pin_model(client: ChainClient, ipfs: IpfsClient, job_id: int, *, tag: 
         The CID of the checkpoint.
 
     Raises:
-        NoModelError: The job has no audited model, or none yet.
+        NoModelError: The job has no certified model, or none yet.
         ResultUnavailableError: No peer provided a part. Calling again resumes the download.
         StorageError: A part is larger than the spec warrants, or the local store failed.
     """
@@ -61,7 +64,7 @@ async def pin_model(client: ChainClient, ipfs: IpfsClient, job_id: int, *, tag: 
         pin(ipfs, Cid.parse(spec.program), size + PROGRAM_EXTRA_BYTES, tag, "program")
 
     with settlements.fetching_result(
-        client.history, job_id, f"job {job_id} has the audited model {checkpoint}, but it"
+        client.history, job_id, f"job {job_id} has the certified model {checkpoint}, but it"
     ):
         await asyncio.to_thread(download)
     return checkpoint
@@ -72,15 +75,15 @@ def checkpoint_limit(spec: TrainingSpec) -> int:
     return 4 * spec.parameters + PROGRAM_EXTRA_BYTES
 
 
-def audit_warnings(client: ChainClient, ipfs: IpfsClient, job_id: int) -> tuple[str, ...]:
-    """Return the reasons why an audited model may be incomplete or contain false work. Blocking."""
-    settled = settlements.settled_rounds(client.history, job_id)[-1]
-    document, steps = settlements.read(ipfs, settled), client.training.terms(job_id).steps
-    unchecked = any(each.unpaid.keys() - {"banned", "voided", "pending"} for each in document.trainers)
-    false = any(each.offence or "false sum" in each.verdicts for each in document.trainers)
-    warnings = {
-        f"the job ended after {document.steps:,} of {steps:,} steps": document.steps < steps,
-        "validators could not check some of the work that the model includes": unchecked,
-        "the model includes the work that cheating trainers contributed before their ban": false,
-    }
-    return tuple(text for text, applies in warnings.items() if applies)
+def audit_warnings(document: SettlementDocument, planned_steps: int) -> tuple[str, ...]:
+    """Return the reasons why the model that a closing round names is incomplete or contains false work."""
+    warnings = []
+    if document.steps < planned_steps:
+        warnings.append(f"the job ended after {document.steps:,} of {planned_steps:,} steps")
+    if document.false_steps:
+        steps = ", ".join(str(step) for step in document.false_steps)
+        warnings.append(f"the model includes false steps that were found only after their certification: {steps}")
+    convicted = sum(1 for each in document.trainers if each.offence and each.samples)
+    if convicted:
+        warnings.append(f"the model includes earlier work of {pluralize(convicted, 'trainer')} convicted of cheating")
+    return tuple(warnings)

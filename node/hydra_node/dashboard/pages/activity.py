@@ -23,6 +23,10 @@ _TEMPLATES: dict[type[Event], str] = {
     events.Revealed: "{contributor} revealed {item_count} items for {job}",
     events.Revoked: "{contributor} revoked submission {submission_id}",
     events.TrainerJoined: "{trainer} joined {job}",
+    events.Restarted: "Validators began attempt {number} of {job} at step {step}",
+    events.Accused: "{accuser} accused a step of {job}",
+    events.BondForfeited: "{accuser} lost a bond of {amount} for a wrong accusation",
+    events.AccuserRewarded: "{accuser} earned {amount} for an accusation",
     events.TrainerBanned: "{trainer} was banned from {job} for cheating",
     events.RoundOpened: "Validators opened round {round} of {job}",
     events.ResultProposed: "The committee agreed on round {round} of {job}",
@@ -35,14 +39,13 @@ _TEMPLATES: dict[type[Event], str] = {
     events.Claimed: "{account} was paid {amount}",
 }
 _ROUTINE: dict[type[Event], str] = {
-    events.RecordPosted: "{trainer} posted steps {first_step} to {last_step}",
-    events.Attested: "{validator} attested posted steps",
+    events.Certified: "Validators certified {certificate.step} steps",
     events.TrainerLeft: "{trainer} left",
     events.FeePaid: "A fee of {amount} went to {account}",
 }
 """Events that only a job's own page lists."""
 MAX_TRANSACTIONS = 200
-_ACCOUNTS = {"sponsor", "validator", "contributor", "trainer", "challenger", "operator", "account"}
+_ACCOUNTS = {"sponsor", "validator", "contributor", "trainer", "challenger", "accuser", "operator", "account"}
 
 
 def recent_activity(snapshot: Snapshot, limit: int) -> list[dict[str, Any]]:

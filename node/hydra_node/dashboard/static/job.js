@@ -5,18 +5,6 @@ import { account, amount, count, size, until, when } from "./format.js";
 import { campaignFacts, escrowBar, named, nothing, phase } from "./pages.js";
 import { plot, short } from "./plot.js";
 
-const VERDICTS = {
-  verified: "replayed to the signed digest",
-  undrawn: "not drawn for an audit",
-  unauditable: "could not be recomputed",
-  contradicted: "replayed to another digest",
-  misled: "computed from a wrong state",
-  forwarded: "false, from a gateway's browsers",
-  unposted: "never posted",
-  forfeited: "after an offence",
-  vetoed: "found false by jurors in an unfinished audit",
-  "false sum": "signed a false sum",
-};
 const REASONS = {
   "out-of-distribution": "Unlike the sponsor's reference data.",
   "label-mismatch": "Closer to another class than to its label.",
@@ -61,7 +49,7 @@ export function job(page) {
   if (page.kind === "training") {
     part("curves", page.curves, () => curves(page));
     part("model", [page.model, page.export], () => page.model && model(page));
-    part("audits", page.audits, () => audits(page.audits));
+    part("audits", [page.audits, page.attempts], () => [audits(page.audits), page.attempts.length > 0 && attempts(page.attempts)]);
     part("configuration", page.configuration, () => configuration(page.configuration));
   } else {
     part("audits", page.submissions, () => submissions(page));
@@ -81,27 +69,28 @@ function summary(page) {
   ];
   const hint = !page.ended && nothing(`To cancel as the sponsor, run: hydra-node job cancel ${number}`);
   if (!progress) return [head, h("dl", { class: "numbers" }, tile("submissions", count(page.count)), spent), hint];
-  const { steps, verified, posted } = progress;
+  const { steps, certified, attempt } = progress;
   const [loss, accuracy] = [page.curves.loss.at(-1), page.curves.validation_accuracy.at(-1)];
   const bar = h("div", { class: "bar", "aria-hidden": "true" }, h("span", { class: "part-1" }), h("span", { class: "part-1 faint" }));
-  [verified, posted - verified].forEach((each, index) => (bar.children[index].style.width = `${(100 * each) / steps}%`));
+  const settled = Math.min(page.curves.settled, certified);
+  [settled, certified - settled].forEach((each, index) => (bar.children[index].style.width = `${(100 * each) / steps}%`));
   const tiles = [
-    tile(`of ${count(steps)} steps posted`, percent(posted / steps)),
+    tile(`of ${count(steps)} steps certified`, percent(certified / steps)),
     progress.end_at && tile("estimated", until(progress.end_at)),
-    progress.stalled_at && tile(["no post since ", when(progress.stalled_at)], "stalled"),
-    loss && tile("loss, unverified", short(loss[1])),
-    accuracy && tile("accuracy, unverified", percent(accuracy[1])),
+    progress.stalled_at && tile(["no certificate since ", when(progress.stalled_at)], "stalled"),
+    loss && tile("loss", short(loss[1])),
+    accuracy && tile("validation accuracy", percent(accuracy[1])),
     spent,
   ];
-  const counts = `Validators have replayed ${count(verified)} steps` + (posted > verified ? `; ${count(posted - verified)} more are posted and unverified.` : ".");
+  const counts = attempt ? `Validators have certified ${count(certified)} steps, and settled the pay for ${count(settled)}.` : "Training has not begun.";
   return [head, h("dl", { class: "numbers" }, tiles), bar, nothing(counts), hint];
 }
 
 function curves({ curves: all, progress: { steps } }) {
   const split = (name, color, points) => {
     const settled = points.filter(([step]) => step <= all.settled);
-    const posted = points.slice(settled.length);
-    const tail = { name: `${name}, unsettled`, color, dashed: true, points: posted.length ? [...settled.slice(-1), ...posted] : [] };
+    const later = points.slice(settled.length);
+    const tail = { name: `${name}, unsettled`, color, dashed: true, points: later.length ? [...settled.slice(-1), ...later] : [] };
     return [{ name, color, points: settled }, tail];
   };
   const accuracy = all.validation_accuracy.map(([step, value]) => [step, 100 * value]);
@@ -110,10 +99,10 @@ function curves({ curves: all, progress: { steps } }) {
     plot({ id: "accuracy-table", title: "Validation accuracy", unit: "%", steps, lines: split("accuracy", 1, accuracy) }),
   ].filter(Boolean);
   return panel(
-    ["Learning curves ", h("span", { class: "tag" }, "unverified")],
-    nothing(figures.length ? "The median of what trainers report. Audits check their gradients, not these values." : "Curves appear after the first post."),
+    "Learning curves",
+    nothing(figures.length ? "Trainers sign each loss, and a replay checks it. Validators compute the validation values." : "Curves appear after the first certificate."),
     h("div", { class: "columns" }, figures),
-    all.missing > 0 && nothing(`${count(all.missing)} posts could not be read.`),
+    all.missing > 0 && nothing(`${count(all.missing)} segments could not be read.`),
   );
 }
 
@@ -133,7 +122,7 @@ function model({ number, model: cid, export: status }) {
   ];
   return panel(
     "Model",
-    facts(["audited parameters", h("code", {}, cid)]),
+    facts(["certified parameters", h("code", {}, cid)], ["to replay the job", h("code", {}, `hydra-node job verify ${number}`)]),
     measured.length > 0 && table("Measured metrics", columns, measured),
     status.warnings?.map((text) => h("p", { class: "bad" }, `Warning: ${text}.`)),
     status.error && h("p", { class: "bad", role: "alert" }, status.error),
@@ -148,26 +137,40 @@ function model({ number, model: cid, export: status }) {
   );
 }
 
-function audits({ final, error, rollback, trainers }) {
+function audits({ final, error, false_steps: falseSteps, trainers, accusations }) {
   const line = (text, kind) => h("div", { class: kind }, text);
-  const verdicts = (who) => [
-    who.offence && line(`Banned: ${who.offence}`, "bad"),
-    who.verdicts.map(([name, times]) => line(`${count(times)} ${lookUp(VERDICTS, name) || name}`)),
-    who.unpaid.map(([samples, reason]) => line(`${count(samples)} samples unpaid: ${reason}`, "quiet")),
-    !who.verdicts.length && !who.offence && line("not audited yet", "quiet"),
-  ];
+  const conduct = (who) => {
+    if (who.offence) return line(`It ${who.offence}`, "bad");
+    return who.expelled ? line("Expelled after a replay", "bad") : line("No offence found", "quiet");
+  };
   const columns = [
     ["Trainer", (who) => account(who.name, who.account)],
-    ["Contributions", verdicts],
-    ["Samples paid", (who) => `${count(who.samples_paid)} of ${count(who.samples)}`, "number"],
+    ["Conduct", conduct],
+    ["Samples paid", (who) => count(who.samples), "number"],
     ["Earned", (who) => [amount(who.earned_wei), who.slashed_wei && line([amount(who.slashed_wei), " slashed"], "bad")], "number"],
+  ];
+  const accusationColumns = [
+    ["Accuser", (row) => account(row.name, row.account)],
+    ["Time", (row) => when(row.at)],
+    ["Outcome", (row) => `It ${row.outcome}`],
   ];
   return panel(
     ["Audits ", !final && h("span", { class: "tag" }, "not final: can be appealed")],
     error && nothing(`The latest result is unavailable: ${error}`),
-    rollback && h("p", { class: "bad" }, `Rolled back: ${rollback}`),
+    falseSteps.length > 0 && h("p", { class: "bad" }, `These false steps were certified, and are part of the model: ${falseSteps.join(", ")}.`),
     trainers.length ? table("Trainers", columns, trainers) : nothing("No trainers have joined."),
+    accusations.length > 0 && table("Accusations", accusationColumns, accusations),
   );
+}
+
+function attempts(rows) {
+  const columns = [
+    ["Attempt", (row) => count(row.number), "number"],
+    ["From step", (row) => count(row.step), "number"],
+    ["First trainers", (row) => row.roster.join(", ")],
+    ["Expelled", (row) => row.expelled.join(", ")],
+  ];
+  return panel("Attempts", nothing("After a stall or a false step, validators restart from the last certified step."), table("Attempts", columns, rows));
 }
 
 function configuration({ spec, rate_wei: rate, stake_wei: stake }) {
