@@ -17,7 +17,7 @@ from hydra_node.campaigns.scores import ScoredSubmission, Scores, read_scores
 from hydra_node.campaigns.submit import fetch_policy, wait_for_committee
 from hydra_node.campaigns.terms import Offer, check_campaign, check_training
 from hydra_node.chain.amounts import format_hydra, pluralize
-from hydra_node.chain.bindings.events import JobEnded, RecordPosted, Revealed, Revoked
+from hydra_node.chain.bindings.events import JobEnded, Revealed, Revoked
 from hydra_node.chain.bindings.structs import CampaignTerms, Job, Result, TrainingTerms
 from hydra_node.chain.contracts import actions, lifecycle
 from hydra_node.chain.contracts.client import ChainClient
@@ -28,6 +28,7 @@ from hydra_node.chain.rpc.clock import chain_time
 from hydra_node.datasets import dataset, items
 from hydra_node.errors import HydraError
 from hydra_node.host import Host
+from hydra_node.jobs.head import head_of
 from hydra_node.settlements import fetching_result
 from hydra_node.storage.ipld.cid import MAX_BLOCK_BYTES, Cid
 
@@ -201,17 +202,18 @@ class Sponsor:
         self._report("job_settled", f"{display_name(Kind.TRAINING, job)}: {phase}", fields)
 
     async def _follow(self, job: int) -> None:
-        """Report each change of a training job's phase and of its posted steps, until it has ended."""
+        """Report each change of a training job's phase and of its certified steps, until it has ended."""
         seen, shown = 0, ""
 
         def news(state: Job) -> bool:
             return bool(state.ended_at) or len(self._history.all()) != seen
 
         while not lifecycle.job_state(self._history, job).ended_at:
-            seen, posts = len(self._history.all()), self._history.find(RecordPosted, job_id=job)
+            seen = len(self._history.all())
+            steps = head_of(self._history, job).step
             text = str(await asyncio.to_thread(current_phase, self.client, job))
-            if steps := max((post.last_step + 1 for post in posts), default=0):
-                text += f"; {pluralize(steps, 'step')} posted"
+            if steps:
+                text += f"; {pluralize(steps, 'step')} certified"
             if text != shown:
                 self._report("progress", f"{display_name(Kind.TRAINING, job)}: {text}", {"job": job, "steps": steps})
                 shown = text

@@ -116,7 +116,7 @@ def segment_limit(certification: Certification) -> int:
     return (certification.certificate.step - certification.first_step) * MAX_STEP_BYTES
 
 
-def fetch_segment(ipfs: IpfsClient, certification: Certification) -> list[SignedStep]:
+def fetch_segment(ipfs: IpfsClient, certification: Certification, timeout: float | None = None) -> list[SignedStep]:
     """Return the steps that a certificate names. Their signatures remain to be checked. Blocking.
 
     Raises:
@@ -124,7 +124,7 @@ def fetch_segment(ipfs: IpfsClient, certification: Certification) -> list[Signed
         StorageError: No peer provides the file, or the local store failed.
     """
     certificate = certification.certificate
-    data = read_evidence(ipfs, certificate.segment_cid, segment_limit(certification))
+    data = read_evidence(ipfs, certificate.segment_cid, segment_limit(certification), timeout)
     try:
         steps = msgspec.msgpack.decode(data, type=list[SignedStep])
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
@@ -145,10 +145,10 @@ def certified_samples(ipfs: IpfsClient, certifications: Iterable[Certification])
     return samples
 
 
-def read_evidence(ipfs: IpfsClient, cid: str, limit: int) -> bytes:
+def read_evidence(ipfs: IpfsClient, cid: str, limit: int, timeout: float | None = None) -> bytes:
     """Return a file of at most `limit` bytes that a stranger named. Raises InvalidEvidenceError or StorageError."""
     try:
-        data = ipfs.cat(Cid.parse(cid), limit)
+        data = ipfs.cat(Cid.parse(cid), limit, timeout=timeout)
     except (InvalidCidError, MalformedNodeError, TooLargeError) as error:
         raise InvalidEvidenceError(f"invalid file {cid!r}: {error.what}") from error
     # Padded blocks could take far more disk space than the limit.

@@ -55,10 +55,10 @@ class Scene:
 
 
 def plan_job(host: Host, dataset: str) -> TrainingSpec:
-    options = TrainingOptions(steps=100, batch=64, segment_steps=10, validation_split=0.25)
+    options = TrainingOptions(steps=100, batch=64, validation_split=0.25)
     draft = planner.draft(host.ipfs, "mlp", Cid.parse(dataset), options, print)
     spec = planner.finalize(host.ipfs, planner.store(host.ipfs, draft, options)).spec
-    return spec.model_copy(update={"audit_rate": 0.1})
+    return spec.model_copy(update={"audit_rate": 0.1, "segment_steps": 10})
 
 
 @contextlib.asynccontextmanager
@@ -79,7 +79,7 @@ async def training(world: World) -> AsyncIterator[Host]:
             spec = await asyncio.to_thread(plan_job, host, data)
             cid = await asyncio.to_thread(host.ipfs.add, spec.canonical_bytes())
             await validator.wait_for("staked")
-            terms = TrainingTerms(HYDRA // 50, trainers.STAKE, spec.steps, spec.segment_steps, 5, 2)
+            terms = TrainingTerms(HYDRA // 50, trainers.STAKE, spec.steps, spec.segment_steps, 30, 2)
             await asyncio.to_thread(actions.open_job, sponsor, JobTerms(spec.digest(), str(cid), *OFFER), terms)
             yield host
         finally:
@@ -106,9 +106,11 @@ def test_follow_a_job_and_download_its_model(scene: Scene, width: int, tmp_path:
     expect(page.locator("#job-curves canvas")).to_have_count(2, timeout=TIMEOUT_MS)
     page.screenshot(path=SCREENSHOTS / f"job-early-{width}.png", full_page=True)
     expect(page.locator("#job-title")).to_contain_text("settled", timeout=2 * TIMEOUT_MS)
-    expect(page.locator("#job-summary")).to_contain_text("replayed 100 steps.", timeout=TIMEOUT_MS)
+    expect(page.locator("#job-summary")).to_contain_text(
+        "certified 100 steps, and settled the pay for 100.", timeout=TIMEOUT_MS
+    )
     expect(page.locator("#job-summary")).to_contain_text("128 HYDRA")
-    expect(page.locator("#job-audits")).to_contain_text("replayed to the signed digest")
+    expect(page.locator("#job-audits")).to_contain_text("No offence found")
     expect(page.locator("#job-curves canvas")).to_have_count(2)
     expect(page.locator("#job-curves")).not_to_contain_text("unsettled")
     page.screenshot(path=SCREENSHOTS / f"job-top-{width}.png")

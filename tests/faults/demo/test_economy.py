@@ -58,8 +58,8 @@ RPC_FAULTS = 0.01
 REQUIRED_CHECKS = (
     *(f"contributor {role.name}" for role in of_kind(ROLES, "contributor")),
     "accounts balance",
-    "equals its verified samples times the rate",
-    "committed once",
+    "equals its certified samples times the rate",
+    "certified once",
     "never restarted",
     "bit-identical",
     "no honest trainer was accused",

@@ -8,7 +8,7 @@ from unittest.mock import AsyncMock, MagicMock
 import pytest
 
 from hydra_node.campaigns.claims import Rewards
-from hydra_node.chain.bindings.events import TakeoverProposed, TrainerJoined
+from hydra_node.chain.bindings.events import Accused, TrainerJoined
 from hydra_node.commands import node, tokens
 from hydra_node.console import session
 from hydra_node.console.account_options import SignerOptions
@@ -16,24 +16,27 @@ from hydra_node.console.background import NodeError
 from hydra_node.console.node_options import StoreOptions, SwarmOptions
 from hydra_node.console.output import Output
 from hydra_node.jobs import registration
-from tests.support.events import make_event
+from tests.support.events import FakeHistory, make_event
 
 
-def test_claim_recovers_the_takeover_bond_and_the_stake_of_an_ended_job(
+def test_claim_recovers_a_bond_and_the_stake_of_an_ended_job(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    client, events = MagicMock(address="0xMe"), (TrainerJoined, TakeoverProposed)
-    client.history.find = lambda kind, **_: [make_event(kind, job_id=3)] if kind in events else []
-    client.arbiter.takeover(3).proposer, client.settlements.round(3).appeal_end = "0xMe", 0
-    client.arbiter.bond.return_value = 50 * 10**18
+    client = MagicMock(address="0xMe")
+    client.history = FakeHistory(
+        make_event(TrainerJoined, job_id=3, trainer="0xMe"), make_event(Accused, job_id=3, number=7, accuser="0xMe")
+    )
+    client.settlements.round(3).appeal_end = 0
+    allocated = (0, 125 * 10**18, 0, 0)  # by role, before and after
+    client.stakes.account_of.side_effect = [SimpleNamespace(allocated=wei) for wei in allocated]
     monkeypatch.setattr(session, "open_chain", lambda *_, **__: client)
     monkeypatch.setattr(SwarmOptions, "ephemeral_host", lambda *_: contextlib.nullcontext(MagicMock()))
     monkeypatch.setattr("hydra_node.campaigns.claims.claim_everything", AsyncMock(return_value=Rewards({}, ())))
     monkeypatch.setattr(registration, "job_state", lambda *_: SimpleNamespace(ended_at=1))
     tokens.claim(signer=SignerOptions(), swarm=SwarmOptions(), output=Output())
-    client.arbiter.complete_takeover.assert_called_once_with(3)
+    client.training.release_bond.assert_called_once_with(3, 7)
     client.training.release.assert_called_once_with(3, "0xMe")
-    assert capsys.readouterr().out == "takeover bonds: 50 HYDRA\n"
+    assert capsys.readouterr().out == "125 HYDRA of stake is free again\n"
 
 
 def test_a_missing_log_is_explained(tmp_path: Path) -> None:

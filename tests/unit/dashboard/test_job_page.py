@@ -1,4 +1,4 @@
-"""A job's page, from hostile posts and submissions."""
+"""A job's page, from its events and from hostile submissions."""
 
 import io
 import threading
@@ -14,33 +14,40 @@ from PIL import Image
 
 from hydra_node.campaigns.documents import DocumentCache, Loaded
 from hydra_node.campaigns.policy import CampaignPolicy, ItemSchema
-from hydra_node.chain.bindings.events import JobUpdated, RecordPosted, Revealed, ViewRecorded
+from hydra_node.chain.bindings.events import Accused, BondForfeited, Certified, JobUpdated, Restarted, Revealed
+from hydra_node.chain.bindings.structs import Attempt, Certificate
 from hydra_node.chain.enums import Kind, SubmissionState
+from hydra_node.chain.events.base import Event
 from hydra_node.chain.rewards.tree import NO_ROOT
 from hydra_node.curves import StepMetrics
 from hydra_node.dashboard.pages import examples, job
 from hydra_node.datasets import items
 from hydra_node.datasets.errors import MalformedSubmissionError
 from hydra_node.errors import HydraError
+from hydra_node.jobs.head import Certification
 from hydra_node.storage.ipld.unixfs import cid_of
 from tests.support.events import make_event
 from tests.unit.dashboard import test_pages
 from tests.unit.dashboard.test_pages import ADA, BOB, RESULT, TRAINING, committed, snapshot
 
 
-def training_page(posts: list[tuple[int, int]], now: int, load: Any = lambda *_: Loaded(), result: Any = None) -> Any:
-    """Return the page of a job of 1,000 steps that began at time 100, given each post's last step and time."""
-    args = {"job_id": 1, "trainer": ADA, "first_step": 0, "digest": b""}
+def certified(step: int, at: int) -> Event:
+    certificate = Certificate(step, b"", b"", "")
+    return make_event(Certified, job_id=1, attempt=1, certificate=certificate, block=at, timestamp=at)
+
+
+def training_page(later: list[Event], now: int, load: Any = lambda *_: Loaded(), result: Any = None) -> Any:
+    """Return the page of a job of 1,000 steps that began at time 100, given its later events."""
     seen = snapshot(
-        make_event(ViewRecorded, job_id=1, number=0),
-        *(replace(make_event(RecordPosted, **args, last_step=last, cid=last), timestamp=at) for last, at in posts),
+        make_event(Restarted, job_id=1, number=1, step=0, attempt=Attempt([ADA, BOB], [], 0)),
+        *later,
         make_event(JobUpdated, job_id=1, job=test_pages.job()),
         now=now,
         load=load,
     )
     seen.projection.jobs[1], seen.projection.trainings[1] = (
         test_pages.job(Kind.TRAINING, work_end=5000, window=600),
-        replace(TRAINING, steps=1000),
+        replace(TRAINING, steps=1000, stall_seconds=100),
     )
     seen.projection.rewards.clear()
     if result:
@@ -49,13 +56,22 @@ def training_page(posts: list[tuple[int, int]], now: int, load: Any = lambda *_:
 
 
 @pytest.mark.parametrize(("now", "end_at", "stalled_at"), [(310, 1100, None), (700, None, 300)])
-def test_time_left_follows_from_the_posts(now: int, end_at: int | None, stalled_at: int | None) -> None:
-    progress = training_page([(99, 200), (199, 300)], now)["progress"]
-    assert progress == {"steps": 1000, "verified": 0, "posted": 200, "end_at": end_at, "stalled_at": stalled_at}
+def test_time_left_follows_from_the_certificates(now: int, end_at: int | None, stalled_at: int | None) -> None:
+    progress = training_page([certified(100, 200), certified(200, 300)], now)["progress"]
+    assert progress == {"steps": 1000, "certified": 200, "attempt": 1, "end_at": end_at, "stalled_at": stalled_at}
 
 
-def test_an_unconfirmed_post_does_not_pass_for_progress_for_long() -> None:
-    assert [training_page([(999, 200)], now)["progress"]["posted"] for now in (300, 900)] == [1000, 0]
+def test_restarts_and_accusations_are_listed() -> None:
+    later = [
+        certified(100, 200),
+        *(make_event(Accused, job_id=1, number=number, accuser=BOB, block=210) for number in range(2)),
+        make_event(Restarted, job_id=1, number=2, step=100, attempt=Attempt([BOB], [ADA], 0), block=220),
+        make_event(BondForfeited, job_id=1, number=1, accuser=BOB, amount=25, block=230),
+    ]
+    page = training_page(later, 300)
+    assert page["attempts"][-1] == {"number": 2, "step": 100, "roster": ["0xbbbb…bbbb"], "expelled": ["ada"]}
+    outcomes = [each["outcome"] for each in page["audits"]["accusations"]]
+    assert outcomes == ["awaits a final round", "was dismissed, and its bond burned"]
 
 
 @pytest.mark.timeout(60)
@@ -79,15 +95,15 @@ def test_unavailable_documents_do_not_starve_a_new_one(monkeypatch: pytest.Monke
             released.set()
 
 
-def test_a_flood_of_posts_causes_few_fetches() -> None:
+def test_a_long_job_causes_few_fetches() -> None:
     fetched = []
 
-    def load(_read: object, step: int, _digest: bytes) -> Loaded:
-        fetched.append(step)
-        return Loaded([(step, StepMetrics(500_000))])
+    def load(_read: object, certification: Certification) -> Loaded:
+        fetched.append(certification)
+        return Loaded([StepMetrics(certification.first_step, 500_000)])
 
-    curves = training_page([(step, 200) for step in range(1, 900)], 200, load)["curves"]
-    assert len(fetched) <= 17 and curves["loss"][-1] == (900, 0.5) and curves["settled"] == 0
+    curves = training_page([certified(step, 200 + step) for step in range(1, 901)], 2000, load)["curves"]
+    assert len(fetched) <= 33 and curves["loss"][-1] == (900, 0.5) and curves["settled"] == 0
 
 
 @pytest.mark.timeout(60)
@@ -95,9 +111,9 @@ def test_a_final_result_alone_provides_the_curve_and_the_model() -> None:
     document = {"leaves": [], "steps": 1000, "model": "bafy", "curves": {"loss": [[1000, 250_000, 1]]}}
     result = replace(RESULT, root=NO_ROOT, total=0, penalties=[], evidence_cid=str(cid_of(b"")))
     with closing(DocumentCache(SimpleNamespace(get_node=lambda *_, **__: document))) as cache:
-        while not (page := training_page([], 200, cache.load, result))["model"]:
+        while not (page := training_page([certified(1000, 150)], 200, cache.load, result))["model"]:
             assert not page["audits"]["error"]
-    assert (page["curves"]["loss"], page["progress"]["verified"]) == ([(1000, 0.25)], 1000)
+    assert (page["curves"]["loss"], page["progress"]["certified"]) == ([(1000, 0.25)], 1000)
 
 
 def render(schema: dict[str, Any], item: items.Item, root: bytes = b"") -> examples.Example:

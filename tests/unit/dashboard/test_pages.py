@@ -16,7 +16,6 @@ from hydra_node.chain.bindings.events import (
     Committed,
     JobEnded,
     JobOpened,
-    RecordPosted,
     Slashed,
 )
 from hydra_node.chain.bindings.structs import CampaignTerms, Job, JobTerms, Result, TrainingTerms
@@ -35,7 +34,7 @@ HYDRA = 10**18
 ADA, BOB = "0x" + "a" * 40, "0x" + "b" * 40
 TERMS = CampaignTerms(100, 100, 64, HYDRA)
 TRAINING = TrainingTerms(1, 1, 8, 4, 5, 1)
-RESULT = Result(b"root", 30 * HYDRA, 0, True, False, (), "")
+RESULT = Result(b"root", 30 * HYDRA, True, (), "")
 
 
 def job(kind: Kind = Kind.CAMPAIGN, **changed: Any) -> Job:
@@ -83,21 +82,20 @@ def test_campaign_phase(now: int, phase: dict[str, Any]) -> None:
 
 
 @pytest.mark.parametrize(
-    ("changed", "stage", "posted", "label"),
+    ("changed", "stage", "label"),
     [
-        ({"state": State.FORMING}, Stage.IDLE, 0, f"waiting for validators to accept until {format_timestamp(480)}"),
-        ({"has_work": False}, Stage.IDLE, 0, "waiting for trainers"),
-        ({}, Stage.APPEALABLE, 3, "training"),
-        ({}, Stage.IDLE, 7, "waiting for validators"),
-        ({}, Stage.APPEALABLE, 7, f"result can be appealed until {format_timestamp(300)}"),
-        ({"state": State.REFUNDED, "ended_at": 50}, Stage.IDLE, 0, "ended without a result"),
+        ({"state": State.FORMING}, Stage.IDLE, f"waiting for validators to accept until {format_timestamp(480)}"),
+        ({"has_work": False}, Stage.IDLE, "waiting for trainers"),
+        ({}, Stage.APPEALABLE, "training"),
+        ({"work_end": 90}, Stage.IDLE, "waiting for validators"),
+        ({"work_end": 90}, Stage.APPEALABLE, f"result can be appealed until {format_timestamp(300)}"),
+        ({"state": State.REFUNDED, "ended_at": 50}, Stage.IDLE, "ended without a result"),
     ],
 )
-def test_job_phase(changed: dict[str, Any], stage: Stage, posted: int, label: str) -> None:
-    history: Any = FakeHistory(*snapshot().history.all(), make_event(RecordPosted, job_id=1, last_step=posted))
+def test_job_phase(changed: dict[str, Any], stage: Stage, label: str) -> None:
     held = Projection({1: job(Kind.TRAINING, **changed)}, trainings={1: TRAINING}, rounds={1: Round(stage, 1, 300)})
     assert str(phases.phase_of(held, 100, 1)) == label
-    seen = snapshot(history=history, projection=held, now=100)
+    seen = snapshot(projection=held, now=100)
     assert label.startswith(PAGES["training"](seen)["jobs"][0]["phase"])
 
 
@@ -105,11 +103,10 @@ def committed(contributor: str) -> Event:
     return make_event(Committed, submission_id=7, job_id=1, contributor=contributor, commitment=b"commitment")
 
 
-@pytest.mark.parametrize(("ended_at", "expected"), [(0, [10, 20, 25, 0, 450]), (300, [10, 20, 25, 450, 0])])
+@pytest.mark.parametrize(("ended_at", "expected"), [(0, [10, 20, 25, 0, 445]), (300, [10, 20, 25, 445, 0])])
 def test_escrow_parts_add_up(ended_at: int, expected: list[int]) -> None:
-    seen = snapshot(make_event(JobEnded, job_id=1, refund=450 * HYDRA))
+    seen = snapshot(make_event(JobEnded, job_id=1, refund=445 * HYDRA))
     seen.projection.jobs[1] = job(ended_at=ended_at)
-    seen.projection.rewards[1] = replace(RESULT, compensation=5 * HYDRA)
     (row,) = money.page(seen)["jobs"]
     assert [int(row[f"{part}_wei"]) / HYDRA for part in ("paid", "reserved", "fee", "refunded", "left")] == expected
     assert int(row["deposited_wei"]) == sum(expected) * HYDRA
@@ -117,7 +114,8 @@ def test_escrow_parts_add_up(ended_at: int, expected: list[int]) -> None:
 
 def test_activity_templates_match_the_contracts() -> None:
     for kind, template in (activity._TEMPLATES | activity._ROUTINE).items():
-        used = {"job_id" if key in {"job", "reward"} else key for _, key, _, _ in Formatter().parse(template) if key}
+        keys = [key.partition(".")[0] for _, key, _, _ in Formatter().parse(template) if key]
+        used = {"job_id" if key in {"job", "reward"} else key for key in keys}
         assert used <= {field.name for field in dataclasses.fields(kind)}, kind
 
 

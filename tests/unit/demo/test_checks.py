@@ -17,13 +17,13 @@ def participant(kind: str, adversary: str = "", cpu_limit: float = 1.0, fate: st
 def trainer(**facts: Any) -> dict[str, Any]:
     base = {
         "samples": 100,
-        "samples_verified": 100,
+        "offence": "",
         "steps": 10,
         "restarts": 0,
         "steps_after_restart": 0,
         "paid_wei": 200,
         "slashed_wei": 0,
-        "banned": False,
+        "expelled": False,
     }
     return {**base, **facts}
 
@@ -67,7 +67,7 @@ def good_report() -> dict[str, Any]:
             "steady": trainer(),
             "slow": trainer(steps=3),
             "killed": trainer(restarts=1, steps_after_restart=4),
-            "cheat": trainer(samples_verified=40, paid_wei=80, slashed_wei=9, banned=True),
+            "cheat": trainer(samples=40, paid_wei=80, slashed_wei=9, expelled=True, offence="signed a false gradient"),
         },
         "claims": {"1": {"published_wei": 6, "claimed_wei": 6}, "2": {"published_wei": 6, "claimed_wei": 6}},
         "model": {
@@ -75,8 +75,8 @@ def good_report() -> dict[str, Any]:
             "single_process_accuracy": 0.97,
             "steps": 10,
             "planned_steps": 10,
-            "restarted_from_step_0": False,
-            "final_digests": {"steady": "aa", "slow": "aa", "killed": "aa"},
+            "attempts_began_at": [0, 4],
+            "signers_of_last_state": 3,
         },
         "books": {"accounts": {"escrow of job 1": escrow, "escrow of job 2": escrow}, "balanced": True},
     }
@@ -102,13 +102,15 @@ BROKEN: list[tuple[tuple[str, ...], Any, str]] = [
     (("validators", "va", "paid_wei"), 0, "honest validators"),
     (("dataset", "items"), 104, "the accepted items became"),
     (("model", "steps"), 9, "every step of the training"),
-    (("model", "restarted_from_step_0"), True, "the training was never restarted"),
-    (("model", "final_digests"), {"a": "x", "b": "y"}, "members ended bit-identical"),
-    (("model", "final_digests"), {"a": "x"}, "members ended bit-identical"),
+    (("model", "attempts_began_at"), [0, 0], "the training was never restarted"),
+    (("model", "signers_of_last_state"), 1, "members began the last step bit-identical"),
     (("trainers", "killed", "restarts"), 0, "trainer killed"),
     (("trainers", "killed", "steps_after_restart"), 0, "trainer killed"),
     (("trainers", "slow", "steps"), 1, "trainer slow"),
-    (("trainers", "cheat", "banned"), False, "trainer cheat"),
+    (("trainers", "cheat", "expelled"), False, "trainer cheat"),
+    (("trainers", "cheat", "offence"), "", "trainer cheat"),
+    (("trainers", "cheat", "paid_wei"), 0, "every trainer's claim"),
+    (("trainers", "steady", "expelled"), True, "no honest trainer was accused"),
     (("trainers", "cheat", "slashed_wei"), 0, "trainer cheat"),
     (("trainers", "steady", "slashed_wei"), 1, "no honest trainer was accused"),
     (("trainers", "steady", "paid_wei"), 199, "every trainer's claim"),
@@ -143,6 +145,6 @@ def test_missing_section_fails_a_check(part: str) -> None:
 def test_missing_section_reports_the_reason() -> None:
     report = good_report()
     del report["model"]
-    report["missing"] = {"model": "MissingDataError: no trainer posted a model after the last step"}
+    report["missing"] = {"model": "MissingDataError: the job ended without a model"}
     failed = [check.detail for check in evaluate(report) if not check.passed]
-    assert failed and set(failed) == {"missing: MissingDataError: no trainer posted a model after the last step"}
+    assert failed and set(failed) == {"missing: MissingDataError: the job ended without a model"}

@@ -54,7 +54,7 @@ def test_last_line_counts_failed_checks(failed: int, words: str) -> None:
 
 @pytest.mark.parametrize("passed", [True, False])
 def test_summary_fits_one_screen(passed: bool) -> None:
-    counts = dict.fromkeys(("items", "accepted", "commits", "reveals", "samples", "samples_verified"), 25869)
+    counts = dict.fromkeys(("items", "accepted", "commits", "reveals", "samples"), 25869)
     facts = {**counts, "paid_wei": 494336583449408907460, "slashed_wei": 10**20}
     report: dict = {
         f"{kind}s": {role.name: facts for role in of_kind(PARTICIPANTS, kind)}

@@ -8,7 +8,10 @@ from unittest.mock import MagicMock
 import pytest
 
 from hydra_node import settlements
+from hydra_node.chain.bindings.structs import Certificate
+from hydra_node.jobs.export import describe_coverage
 from hydra_node.jobs.final_checkpoint import NoModelError, audit_warnings, final_checkpoint
+from hydra_node.jobs.head import Certification
 from hydra_node.storage.errors import ContentNotFoundError
 from hydra_node.storage.ipld.unixfs import cid_of
 
@@ -19,7 +22,6 @@ MODEL = cid_of(b"a model")
 def client(monkeypatch: pytest.MonkeyPatch) -> Any:
     """A chain whose final results are the documents in `settled`."""
     client = MagicMock(settled=[])
-    client.training.terms().steps = 10
     client.history.find()[-1].job.ended_at = 0
     monkeypatch.setattr(settlements, "settled_rounds", lambda *_: client.settled)
     monkeypatch.setattr(settlements, "read", lambda _ipfs, document: document)
@@ -43,8 +45,19 @@ async def test_an_unreadable_result_is_not_taken_for_one_without_a_model(
         await final_checkpoint(client, client, 2)
 
 
-@pytest.mark.parametrize("steps", [4, 10])
-@pytest.mark.parametrize("unpaid", [{}, {"missing": 4}, {"unposted": 4}])
-def test_unchecked_work_and_an_early_end_are_reported(client: Any, unpaid: dict[str, int], steps: int) -> None:
-    client.settled = [settlements.SettlementDocument([], (settlements.TrainerStatement("eve", unpaid=unpaid),), steps)]
-    assert len(audit_warnings(client, client, 2)) == len(unpaid) + (steps < 10)
+def test_an_early_end_and_false_work_are_reported() -> None:
+    def warnings(**fields: Any) -> str:
+        return "; ".join(audit_warnings(settlements.SettlementDocument([], **{"steps": 10, **fields}), 10))
+
+    eve = settlements.TrainerStatement("eve", samples=4, offence="signed a false sum")
+    assert warnings(trainers=(settlements.TrainerStatement("ann", samples=4),)) == ""
+    assert warnings(steps=4) == "the job ended after 4 of 10 steps"
+    assert warnings(false_steps=(3, 7)).endswith("after their certification: 3, 7")
+    assert "1 trainer convicted" in warnings(trainers=(eve,))
+
+
+def test_the_share_that_was_replayed_grows_with_the_signers() -> None:
+    first = Certification(1, 0, Certificate(30, b"", b"", ""), signers=1)
+    second = Certification(1, 30, Certificate(40, b"", b"", ""), signers=2)
+    text = describe_coverage(0.5, [first, second])
+    assert "at least 1 validator," in text and "56.2% of the work" in text

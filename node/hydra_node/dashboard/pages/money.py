@@ -31,17 +31,17 @@ def page(snapshot: Snapshot) -> dict[str, Any]:
 
 
 def escrow(snapshot: Snapshot, number: int) -> dict[str, Any]:
-    """Split a job's funds, which include slashed stake that was awarded as compensation."""
+    """Split a job's reward into what was paid, awarded, spent on fees, refunded and left."""
     job, result = snapshot.projection.jobs[number], snapshot.projection.rewards.get(number)
-    funds, awarded = (job.reward + result.compensation, result.total) if result else (job.reward, 0)
+    awarded = result.total if result else 0
     paid = sum(amount for (key, _), amount in snapshot.projection.claimed.items() if key == number)
     refunded = snapshot.history.find(JobEnded, job_id=number)[0].refund if job.ended_at else 0
-    rest = funds - awarded - refunded
+    rest = job.reward - awarded - refunded
     fee = rest if job.ended_at else job.validator_fee
     return {
         "number": number,
         "kind": job.kind.name.lower(),
-        "deposited_wei": str(funds),
+        "deposited_wei": str(job.reward),
         "paid_wei": str(paid),
         "reserved_wei": str(awarded - paid),
         "fee_wei": str(fee),
