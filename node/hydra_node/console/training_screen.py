@@ -45,9 +45,8 @@ class TrainingScreen:
             self._live.console.print(text, markup=False, soft_wrap=True)
         if kind == "joined":
             self._status = {"steps": fields["steps"], "rate_wei": fields["rate_wei"]}
-        if kind in {"step", "checkpoint"}:
-            # A checkpoint carries the index of the next step, which is out of range after the last one.
-            self._status |= fields if kind == "step" else {**fields, "step": fields["step"] - 1}
+        if kind == "step":
+            self._status |= fields
             self._show_status()
 
     def _show_status(self) -> None:
@@ -62,14 +61,14 @@ class TrainingScreen:
 
 
 def status_cells(status: dict[str, Any]) -> dict[str, str]:
-    """Format the status. Earnings are provisional until the audits pass."""
+    """Format the status. Earnings are provisional until validators certify the steps."""
     loss = status.get("loss")
     return {
         "step": f"{status.get('step', 0) + 1} of {status.get('steps', '?')}",
         "loss": "-" if loss is None else f"{loss:.4f}",
-        "validation": f"{status['validation_accuracy']:.1%}" if "validation_accuracy" in status else "-",
+        "attempt": str(status.get("attempt", 1)),
         "local batch": f"{status.get('share', 0)} of {status.get('samples', 0)}",
         "peers": str(status.get("peers", 0)),
         "samples/s": f"{status.get('samples_per_s', 0):.1f}",
-        "earned (unaudited)": format_hydra(status.get("credited", 0) * status.get("rate_wei", 0)),
+        "earned (if certified)": format_hydra(status.get("credited", 0) * status.get("rate_wei", 0)),
     }

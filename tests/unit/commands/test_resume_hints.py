@@ -93,7 +93,7 @@ def test_submission_status(state: SubmissionState, now: int, penalties: list[int
     held = Projection(campaigns={3: Campaign(terms, commit_end=100, reveal_end=200)})
     held.submissions[9] = Submission(3, "0x", state)
     if penalties is not None:
-        held.rewards[3] = Result(bytes(32), 0, 0, last=True, rollback=False, penalties=penalties, evidence_cid="")
+        held.rewards[3] = Result(bytes(32), 0, last=True, penalties=penalties, evidence_cid="")
     assert submission_status(held, 9, now) == word
 
 
