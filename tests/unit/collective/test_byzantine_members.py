@@ -16,6 +16,7 @@ from hydra_node.collective.options import Options
 from hydra_node.collective.protocol import messages as msg
 from hydra_node.collective.protocol.events import Action, Contributed, Event, Send, SnapshotTaken, Tick
 from hydra_node.collective.protocol.record import Ranges, Record, StepRecord
+from hydra_node.collective.replication.status_exchange import StatusExchange
 from hydra_node.collective.tensor.piece import measure
 from hydra_node.testing.collective.schedule import Crash, Schedule
 from hydra_node.testing.collective.simulator import SWARM, Simulator
@@ -83,10 +84,10 @@ def test_leader_with_an_invalid_record_is_replaced(tamper: dict[str, object]) ->
 
 def test_wrong_size_contribution_is_rejected_even_if_it_is_the_only_one() -> None:
     class Short(Member):
-        def _on_contributed(self, event: Contributed, now: float) -> None:
-            if self.context.me == OTHER:
+        def handle(self, event: Event, now: float) -> list[Action]:
+            if self.context.me == OTHER and isinstance(event, Contributed):
                 event = dataclasses.replace(event, measured=measure(event.measured.values[:5], 5))
-            super()._on_contributed(event, now)
+            return super().handle(event, now)
 
     sim = Simulator(Schedule(seed=1, peers=3, steps=3, bad=(0, 1), limit=60.0), Short)
     assert sim.run().views == 1
@@ -161,10 +162,10 @@ def test_sender_of_a_message_that_raises_is_ignored(monkeypatch: pytest.MonkeyPa
 
 
 def test_exception_outside_message_handling_propagates(monkeypatch: pytest.MonkeyPatch) -> None:
-    def raise_error(member: Member, now: float) -> None:
+    def raise_error(statuses: StatusExchange, now: float) -> None:
         raise ZeroDivisionError
 
-    monkeypatch.setattr(Member, "_heartbeat", raise_error)
+    monkeypatch.setattr(StatusExchange, "beat", raise_error)
     with pytest.raises(ZeroDivisionError):
         Simulator(Schedule(seed=1, peers=3, steps=3)).run()
 

@@ -183,10 +183,10 @@ def test_owner_cannot_open_one_dispute_after_another() -> None:
 
 def test_leader_does_not_relay_an_oversized_vector() -> None:
     class Oversized(Member):
-        def _on_contributed(self, event: ev.Contributed, now: float) -> None:
-            if self.context.me == ATTACKER:
+        def handle(self, event: ev.Event, now: float) -> list[ev.Action]:
+            if self.context.me == ATTACKER and isinstance(event, ev.Contributed):
                 event = dataclasses.replace(event, measured=measure(np.ones(100 * SIZE, "<f4"), 100 * SIZE))
-            super()._on_contributed(event, now)
+            return super().handle(event, now)
 
         def _send(self, to: Iterable[str], message: msg.Message) -> None:
             assert not getattr(message, "relayed", False)

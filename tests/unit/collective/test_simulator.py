@@ -21,6 +21,7 @@ from hydra_node.collective.protocol.events import Action, Applied, Apply, Event,
 from hydra_node.collective.protocol.log import Log
 from hydra_node.collective.protocol.record import StepRecord, ViewRecord
 from hydra_node.collective.protocol.workload import CommittedStep
+from hydra_node.collective.replication.replica import Replica
 from hydra_node.collective.tensor import sharding, vectors
 from hydra_node.collective.tensor.vectors import raw
 from hydra_node.testing.collective.schedule import Crash, Partition, Pause, Schedule
@@ -385,10 +386,11 @@ class Recomputes(Slot):
         context.contribution = context.requested = None
 
 
-class VotesAfterRestart(Member):
+class VotesAfterRestart(Replica):
     """Votes after a restart despite having lost its earlier votes."""
 
-    def _is_member(self) -> bool:
+    @property
+    def is_member(self) -> bool:
         return self.log is not None and self.context.me in self.log.view.members
 
 
@@ -410,7 +412,7 @@ BUGS = {
     "two leaders": with_proposer(TwoLeaders),
     "another set for one shard": with_slot(OwnSet),
     "work thrown away with the view": with_slot(Recomputes),
-    "votes after a restart": VotesAfterRestart,
+    "votes after a restart": type("Buggy", (Member,), {"replica_class": VotesAfterRestart}),
 }
 
 

@@ -19,6 +19,7 @@ from hydra_node.collective.consensus.validity import BANNED, DOWN, IDLE, INVALID
 from hydra_node.collective.protocol import aliases
 from hydra_node.collective.protocol import record as records
 from hydra_node.collective.protocol.context import Context
+from hydra_node.collective.protocol.events import RequestPlan
 from hydra_node.collective.protocol.messages import Accept, Plan, Prepare, Promise, Report, Resend, Status
 from hydra_node.collective.protocol.record import Ranges, Record, StepRecord, View, ViewRecord
 
@@ -144,7 +145,7 @@ class Proposer:
         return all(self.context.should_remove(peer) for peer in earlier)
 
     def _count_alive(self) -> int:
-        """Count the live voters, including a stand-in in a two-member view (`Member._stands_in`)."""
+        """Count the live voters, including a stand-in in a two-member view (`Replica.stands_in`)."""
         down = self.context.down
         if len(self.view.members) == 2:
             down = down - set(self.context.joining)
@@ -218,7 +219,7 @@ class Proposer:
 
         A committed value has a quorum of votes, which its voters still report. A value that falls short even counting
         all non-responders was not committed, so one Byzantine member cannot force it. In a two-member view a vote may
-        have been lost in a restart (`Member._stands_in`), so every vote counts.
+        have been lost in a restart (`Replica.stands_in`), so every vote counts.
         """
         votes = [(promise.voted_attempt, promise.voted) for promise in proposal.promises.values() if promise.voted]
         counts = Counter(records.digest(record) for _, record in votes)
@@ -279,7 +280,8 @@ class Proposer:
         if ranges is None:
             if context.synced and not self._plan_requested:
                 self._plan_requested = True
-                context.request_plan(step)
+                known = {peer: context.telemetry[peer] for peer in self.view.members if peer in context.telemetry}
+                context.request(RequestPlan(step, self.view.members, known))
             return
         participants = tuple(peer for peer in self.view.members if peer not in context.down)
         candidates = tuple(peer for peer in participants if peer not in self._late)

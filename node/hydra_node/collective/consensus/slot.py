@@ -18,7 +18,7 @@ from hydra_node.collective.protocol import messages as msg
 from hydra_node.collective.protocol import record as records
 from hydra_node.collective.protocol.certificate import Certificate
 from hydra_node.collective.protocol.context import Context, SignedContribution
-from hydra_node.collective.protocol.events import Sum
+from hydra_node.collective.protocol.events import RequestContribution, Sum
 from hydra_node.collective.protocol.log import Entry, Log
 from hydra_node.collective.protocol.record import Range, Ranges, Record, StepRecord, ViewRecord
 from hydra_node.collective.tensor import vectors
@@ -249,7 +249,7 @@ class Slot:
             # Validate a plan that arrived while the constraints were unknown.
             if context.requested != (plan.step, ranges) and not self._reject_invalid(self.view.members[0], plan.ranges):
                 context.requested = (plan.step, ranges)
-                context.request_contribution(plan.step, ranges)
+                context.request(RequestContribution(plan.step, ranges))
             return
         current.shards_sent = True
         for owner in plan.owners:
@@ -274,7 +274,7 @@ class Slot:
         work = current.build_sum(spec, self._summation_order(current, spec)) if spec is not None else None
         if work is not None:
             current.summing = work.spec_id
-            self.context.request_sum(work)
+            self.context.request(work)
 
     def summed(self, work: Sum, total: Piece) -> None:
         """Distribute this member's reduced shard."""

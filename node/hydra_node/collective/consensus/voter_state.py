@@ -22,8 +22,8 @@ class VoterState:
     def close(self) -> None:
         self.slot = self.proposer = None
 
-    def open(self, slot: Slot, proposer: Proposer) -> None:
-        self.slot, self.proposer = slot, proposer
+    def open(self, proposer: Proposer) -> None:
+        self.slot, self.proposer = proposer.slot, proposer
 
     def receive(self, sender: str, message: msg.Fenced, local_log: Log, now: float) -> None:
         """Route a message to the current slot; buffer those for the next heights and drop stale ones."""

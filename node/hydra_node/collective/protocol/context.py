@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 from hydra_node.batching.telemetry import MAX_SECONDS, Telemetry
 from hydra_node.collective.options import Options
 from hydra_node.collective.protocol.contribution_buffer import ContributionBuffer
-from hydra_node.collective.protocol.events import Sum
+from hydra_node.collective.protocol.events import Action
 from hydra_node.collective.protocol.keys import Keys
 from hydra_node.collective.protocol.log import Entry, Log
 from hydra_node.collective.protocol.messages import Message
@@ -45,6 +45,8 @@ class SignedContribution:
 class Context:
     """This member's identity and the state that outlives a slot.
 
+    `request` hands work to the driver.
+
     Peers are `down` if suspected, `joining` (with their incarnation) if caught up and awaiting admission, `leaving` if
     they asked to leave, `distrusted` if they served invalid data, and `faulty_proposers` if they violated the next
     step's `constraints` (None if unknown). `assignment` is the latest plan: (step, ranges by peer). `synced` means that
@@ -61,10 +63,9 @@ class Context:
     options: Options
     is_banned: Callable[[str], bool]
     send: Callable[[Iterable[str], Message], None]
-    request_plan: Callable[[int], None]
-    request_contribution: Callable[[int, Ranges], None]
-    request_sum: Callable[[Sum], None]
+    request: Callable[[Action], None]
     contributions: ContributionBuffer
+    discovered: set[str] = field(default_factory=set)
     down: set[str] = field(default_factory=set)
     joining: dict[str, int] = field(default_factory=dict)
     leaving: set[str] = field(default_factory=set)

@@ -22,7 +22,8 @@ class AntiEntropy:
         self._context = context
         self._heights: dict[str, int] = {}
         self._requested = False
-        self._grace: float | None = None
+        self._grace = 0.0
+        self._grace_height = 0
         self._deadline = 0.0
         self._heartbeats = 0
         self._idle_heartbeats = 0
@@ -48,9 +49,6 @@ class AntiEntropy:
     def should_probe(self) -> bool:
         """Whether to send this heartbeat to non-members as well."""
         return self.is_idle or (self._context.roster is None and self._heartbeats % PROBE_HEARTBEATS == 0)
-
-    def enter(self) -> None:
-        self._grace = None
 
     def status(self, log: Log, slot: Slot | None, now: float) -> msg.Status:
         """Build a `Status` with this member's log position and missing data."""
@@ -84,7 +82,8 @@ class AntiEntropy:
         if self._requested:
             return
         if height == log.height + 1:
-            if self._grace is None:
+            if self._grace_height != log.height:
+                self._grace_height = log.height
                 current = slot.round if slot is not None else None
                 seconds = 0.0
                 if current is not None:

@@ -23,10 +23,10 @@ def responses(to: Member, sender: Member, message: msg.Message) -> list[msg.Mess
 def test_codec_mismatch_prevents_joining_and_warns_on_both_sides(count: int, caplog: pytest.LogCaptureFixture) -> None:
     inside, outside = member("a", "fp32", count), member("b", "int8", 2)
     inside.handle(ev.Discovered(()), 0.0)
-    hello = outside.bootstrap.make_hello()
+    hello = outside.formation.bootstrap.make_hello()
     answers = responses(inside, outside, hello) + responses(inside, outside, hello)
     assert all(isinstance(answer, msg.Hello) for answer in answers)
-    assert responses(outside, inside, inside.bootstrap.make_hello()) == []
+    assert responses(outside, inside, inside.formation.bootstrap.make_hello()) == []
     assert outside.log is None and (inside.log is None) == (count == 2)
     warnings = [record.getMessage() for record in caplog.records if "codec" in record.getMessage()]
     assert [text.split()[0] for text in warnings] == ["b", "a"], "each side warns once"
@@ -39,7 +39,7 @@ def proposals(actions: list[ev.Action]) -> list[msg.Message]:
 def test_a_slow_first_member_joins_the_swarm_that_formed_without_it() -> None:
     first, second, third = member("a", "fp32", 1), member("b", "fp32", 2), member("c", "fp32", 2)
     second.handle(ev.Discovered(("c",)), 0.0)
-    (proposal,) = proposals(second.handle(ev.Received("c", third.bootstrap.make_hello()), 0.0))
+    (proposal,) = proposals(second.handle(ev.Received("c", third.formation.bootstrap.make_hello()), 0.0))
     responses(second, third, *responses(third, second, proposal))
     assert second.log is not None
 
@@ -48,13 +48,13 @@ def test_a_slow_first_member_joins_the_swarm_that_formed_without_it() -> None:
     first.handle(ev.Discovered(("b", "c")), 0.0)
     first.handle(ev.Tick(), 20.0)
     assert first.log is None, "the others have not answered yet"
-    first.handle(ev.Received("b", *responses(second, first, first.bootstrap.make_hello())), 20.0)
+    first.handle(ev.Received("b", *responses(second, first, first.formation.bootstrap.make_hello())), 20.0)
     assert first.log is not None and first.log.genesis == second.log.genesis
 
 
 @pytest.mark.parametrize(("event", "time"), [(ev.PeerDown("a"), 21.0), (ev.Tick(), 31.0)], ids=["down", "silent"])
 def test_newcomers_wait_for_a_discovered_peer_until_it_is_gone(event: ev.Event, time: float) -> None:
-    second, hello = member("b", "fp32", 2), member("c", "fp32", 2).bootstrap.make_hello()
+    second, hello = member("b", "fp32", 2), member("c", "fp32", 2).formation.bootstrap.make_hello()
     second.handle(ev.Discovered(("a", "c")), 0.0)
     assert not proposals(second.handle(ev.Received("c", hello), 20.0)), "a may be training already"
     assert proposals(second.handle(event, time) + second.handle(ev.Received("c", hello), time))

@@ -61,7 +61,7 @@ def test_a_restarted_peer_signs_no_genesis_until_everyone_has_answered() -> None
     roster = Roster(frozenset("ab"))
     first, second = (Member(name, 1, b"swarm", FakeKeys(name), PAID, roster=roster) for name in "ab")
     first.handle(ev.Discovered(("b",)), 0.0)
-    sent = first.handle(ev.Received("b", second.bootstrap.make_hello()), 0.0)
+    sent = first.handle(ev.Received("b", second.formation.bootstrap.make_hello()), 0.0)
     proposal = next(ev.Received("a", each.message) for each in sent if isinstance(each.message, msg.Genesis))
 
     def signs(now: float) -> bool:
@@ -69,7 +69,7 @@ def test_a_restarted_peer_signs_no_genesis_until_everyone_has_answered() -> None
 
     assert not signs(0.0), "it has not looked for a running swarm"
     second.handle(ev.Discovered(("a", "c")), 0.0)
-    second.handle(ev.Received("a", first.bootstrap.make_hello()), 0.0)
+    second.handle(ev.Received("a", first.formation.bootstrap.make_hello()), 0.0)
     assert not signs(1.0), "c may be training"
     second.handle(ev.PeerDown("c"), 1.0)
     assert signs(1.0)
