@@ -172,7 +172,7 @@ def test_a_file_of_another_or_a_reset_chain_is_refused(accounts, path):
 
 def test_finished_contracts_cannot_be_wired_to_others(accounts, copied):
     record = json.loads(copied.read_text())
-    del record["addresses"]["ViewArbiter"]
+    del record["addresses"]["Settlements"]
     copied.write_text(json.dumps(record))
     refused(copied, accounts[0], PARAMETERS, "JobEscrow at .* was wired to other contracts")
 

@@ -35,8 +35,6 @@ from world import (
 
 TABLE = Path(__file__).parents[2] / "docs/reference/gas.md"
 COMMIT = "Commit(uint256 jobId,address contributor,bytes32 commitment,uint256 nonce,uint256 deadline)"
-VIEW = "View(uint256 jobId,uint64 epoch,uint64 number,address[] members)"
-TAKEOVER = "Takeover(uint256 jobId,uint64 epoch,uint64 number,uint256 cancelled,address[] members)"
 
 
 def rewards(job, amounts):
@@ -94,62 +92,60 @@ def test_an_appeal_pays_a_sponsored_contributor_and_slashes_the_committee(world,
 
 @pytest.fixture
 def job(world):
-    """A training job with an anchored view of all trainers."""
+    """A training job in its first attempt, with all trainers."""
     job = world.start("open a training job", world.training.openTraining, TRAINING)
     for trainer in world.trainers:
         world.send("join a job", trainer, world.training.join, job)
-    members = [each.address for each in world.trainers]
-    signatures = sign(world.trainers, world.arbiter, VIEW, job, 0, 0, members)
-    world.send("view, anchor", world.stranger, world.arbiter.anchorView, job, members, signatures)
+    world.move("restart", "restart", job, ([each.address for each in world.trainers], [], 0))
     return job
 
 
-def test_a_canceled_job_pays_for_work_done_and_a_cheater_pays_for_repeated_work(world, job):
-    honest, _, cheater = world.trainers
+def test_a_canceled_job_pays_for_certified_work_and_a_cheater_pays_its_accuser(world, job):
+    honest, other, cheater = world.trainers
+    accuser = world.validators[0]
     paid = (honest, world.sponsor, *world.validators)
     before, supply = world.balances(*paid), world.token.totalSupply()
-    world.send("record", honest, world.training.postRecord, job, 0, 19, HASH, CID)
-    world.send("attest up to 256 posts", world.validators[0], world.committees.attest, job, 0, 1, HASH)
+    world.move("certify", "certify", job, (20, HASH, HASH, CID))
+    world.send("accuse", accuser, world.training.accuse, job, VALIDATOR, CID)
+    world.move("restart", "restart", job, ([honest.address, other.address], [cheater.address], 0))
+    wait_until(world.settlements.nextRoundAt(job))
     world.send("open an interim round", world.validators[0], world.settlements.openRound, job, 1)
     first = rewards(job, {honest: 50 * HYDRA})
-    penalties = (int(cheater.address, 16),)
-    world.settle("finalize a round", job, Result(first.root, first.total, rollback=True, penalties=penalties))
+    world.settle("finalize a round", job, Result(first.root, first.total, penalties=(int(cheater.address, 16),)))
     world.claim("claim, first", job, first, honest)
-    assert world.arbiter.newestView(job) == (1, 0, "0x00"), "the rollback voids the view"
+    world.send("release an accuser's bond", accuser, world.training.releaseBond, job, 0)
 
     world.send("cancel with notice", world.sponsor, world.settlements.cancel, job)
     with reverts(revert_pattern="NothingDue: .*"):
         world.settlements.advance.call(job)
     wait_until(now() + DAY + HOUR)
     world.advance("open the last round", job)
-    last, compensation = rewards(job, {honest: 130 * HYDRA}), 30 * HYDRA
-    world.settle("finalize and end the job", job, Result(last.root, last.total, compensation))
+    last = rewards(job, {honest: 130 * HYDRA})
+    world.settle("finalize and end the job", job, Result(last.root, last.total))
     world.claim("claim, later", job, last, honest)
     world.send("release a trainer's stake", honest, world.training.release, job, honest)
 
     gains = [after - earlier for after, earlier in zip(world.balances(*paid), before, strict=True)]
-    assert gains == [last.total, REWARD - FEE - last.total + compensation, *[FEE // 3] * 3]
-    assert supply - world.token.totalSupply() == TRAINER_STAKE - compensation
+    assert gains == [last.total, REWARD - FEE - last.total, FEE // 3 + TRAINER_STAKE // 4, FEE // 3, FEE // 3]
+    assert supply - world.token.totalSupply() == TRAINER_STAKE * 3 // 4
     assert [world.stakes.accountOf(TRAINER, each)[:2] for each in (honest, cheater)] == [(TRAINER_STAKE, 0), (0, 0)]
     assert (world.escrow.job(job)["state"], world.token.balanceOf(world.escrow)) == (SETTLED, 0)
 
 
-def test_a_survivor_takes_over_after_the_delay_and_the_bond_returns(world, job):
-    arbiter, members = world.arbiter, [each.address for each in world.trainers]
-    signatures = [*sign(world.trainers[:2], arbiter, VIEW, job, 0, 1, members), b""]
-    world.send("view, record", world.stranger, arbiter.recordView, job, 1, members, members, signatures)
-    survivor = world.trainers[2]
-    world.fund(survivor, arbiter)
-    before = world.token.balanceOf(survivor)
-    signatures = sign([survivor], arbiter, TAKEOVER, job, 0, 1, 0, members[2:])
-    world.send("takeover, propose", survivor, arbiter.proposeTakeover, job, members, [2], signatures)
-    assert world.token.balanceOf(survivor) == before - arbiter.bond()
-    with reverts(revert_pattern="TakeoverPending: .*"):
-        arbiter.completeTakeover.call(job, {"from": world.stranger})
-    wait_until(now() + arbiter.takeoverSeconds())
-    world.send("takeover, complete", world.stranger, arbiter.completeTakeover, job)
-    assert arbiter.newestView(job)["epoch"] == 1
-    assert world.token.balanceOf(survivor) == before
+def test_a_false_accusation_during_the_closing_round_costs_its_bond_and_delays_no_pay(world, job):
+    trainer, accuser = world.trainers[0], world.validators[0]
+    before = world.token.balanceOf(trainer)
+    world.move("certify the last step", "certify", job, (100, HASH, HASH, CID))
+    world.advance("open the last round", job)
+    world.send("accuse", accuser, world.training.accuse, job, VALIDATOR, CID)
+    earned = rewards(job, {trainer: 130 * HYDRA})
+    world.settle("finalize and open a second closing round", job, Result(earned.root, earned.total))
+    world.claim("claim, first", job, earned, trainer)
+    assert world.token.balanceOf(trainer) == before + earned.total
+
+    world.settle("finalize and end the job", job, Result(earned.root, earned.total, penalties=(0,)))
+    assert world.stakes.accountOf(VALIDATOR, accuser)[:2] == (VALIDATOR_STAKE - TRAINER_STAKE // 4, 0)
+    assert (world.escrow.job(job)["state"], world.token.balanceOf(world.escrow)) == (SETTLED, 0)
 
 
 def test_the_guardian_pauses_deposits_but_no_refund_or_withdrawal(world):

@@ -5,6 +5,7 @@ from typing import NamedTuple
 from brownie import chain, web3
 from eth_abi import encode
 from eth_account import Account
+from eth_account.messages import encode_defunct
 from eth_utils import keccak
 
 HYDRA, HOUR, DAY = 10**18, 3600, 86_400
@@ -19,15 +20,14 @@ JOB = (HASH, CID, REWARD, FEE, 10 * DAY, HOUR)
 CAMPAIGN = (DAY, 1000, 64, BOND)
 TRAINING = (HYDRA // 100, TRAINER_STAKE, 100, 20, 60, 3)
 CONTENT = (HASH, 40, CID, HASH, HASH, HASH)  # the arguments of a submission's reveal
-BALLOT = "((bytes32,uint96,uint96,bool,bool,uint256[],string),int64,bool)"
+BALLOT = "((bytes32,uint96,bool,uint256[],string),int64,bool)"
+MOVES = {"certify": (0, "(uint32,bytes32,bytes32,string)"), "restart": (1, "(address[],address[],uint32)")}
 
 
 class Result(NamedTuple):
     root: bytes
     total: int
-    compensation: int = 0
     last: bool = False
-    rollback: bool = False
     penalties: tuple[int, ...] = ()
     evidence_cid: str = CID
 
@@ -42,14 +42,16 @@ class World:
         self.token, self.stakes, self.escrow = (contracts[name] for name in ("HydraToken", "StakeManager", "JobEscrow"))
         self.committees, self.voting = contracts["Committees"], contracts["Voting"]
         self.submissions, self.training = contracts["SubmissionRegistry"], contracts["TrainingRegistry"]
-        self.settlements, self.arbiter = contracts["Settlements"], contracts["ViewArbiter"]
-        self.treasury, self.sponsor, self.stranger, *self.validators = accounts[:6]
-        self.contributor, *trainers = (accounts.add(keccak(bytes([number]))) for number in range(4))
-        self.trainers = sorted(trainers, key=lambda each: each.address.lower())
+        self.settlements = contracts["Settlements"]
+        self.treasury, self.sponsor, self.stranger = accounts[:3]
+        self.contributor, *others = (accounts.add(keccak(bytes([number]))) for number in range(7))
+        self.trainers = others[:3]
+        self.validators = sorted(others[3:], key=lambda each: each.address.lower())
         self.gas = {}
         self.fund(self.sponsor, self.escrow, self.submissions)
         self.fund(self.stranger, self.submissions, self.settlements)
         for validator in self.validators:
+            self.treasury.transfer(validator, "1 ether")
             self.fund(validator, self.stakes)
             self.send("stake, validator", validator, self.stakes.stake, VALIDATOR, VALIDATOR_STAKE)
         for trainer in self.trainers:
@@ -84,6 +86,17 @@ class World:
         for validator in self.validators:
             self.send("accept a seat", validator, self.committees.accept, job, 1)
         return job
+
+    def move(self, action, function, job, content):
+        """Have all validators sign a certificate or an attempt, and send it to the function of this name."""
+        kind, struct = MOVES[function]
+        link = self.training.head(job)["link"]
+        values = [chain.id, self.training.address, job, link, kind, keccak(encode([struct], [content]))]
+        digest = keccak(encode(["uint256", "address", "uint256", "bytes32", "uint8", "bytes32"], values))
+        signatures = [
+            Account.sign_message(encode_defunct(digest), each.private_key).signature for each in self.validators
+        ]
+        self.send(action, self.stranger, getattr(self.training, function), job, content, signatures)
 
     def vote(self, job, result, voters=None, fault=False):
         """Run the three phases of a job's current vote."""

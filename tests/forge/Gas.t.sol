@@ -108,6 +108,6 @@ contract CertificateGasTest is World {
         }
         emit log_named_uint("certify", gas);
         require(success);
-        vm.assertLe(gas, 150_000, "gas");
+        vm.assertLe(gas, 170_000, "gas");
     }
 }

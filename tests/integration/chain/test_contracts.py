@@ -173,7 +173,6 @@ def test_the_client_has_every_contract(network: Network) -> None:
             client.training,
             client.voting,
             client.settlements,
-            client.arbiter,
         )
     }
     assert reached == set(names()) - {"BlockhashBeacon"}

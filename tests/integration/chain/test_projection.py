@@ -37,11 +37,7 @@ def test_projection_and_phase_follow_a_campaign(network: Network) -> None:
     assert current_phase(client, campaign).label == "being scored"
     assert_projection_matches_contracts(client)
 
-    decide(
-        network.treasury,
-        campaign,
-        Result(b"r" * 32, HYDRA, 0, last=True, rollback=False, penalties=[], evidence_cid="bafy"),
-    )
+    decide(network.treasury, campaign, Result(b"r" * 32, HYDRA, last=True, penalties=[], evidence_cid="bafy"))
     skip_time(client, client.escrow.job(campaign).appeal_seconds)
     advance(client, campaign)
     assert current_phase(client, campaign).label == "settled"

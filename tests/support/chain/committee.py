@@ -1,9 +1,12 @@
 """A committee of one validator that is driven by direct calls, for tests without a validator process."""
 
-from hydra_node.chain.bindings.structs import Ballot, CampaignTerms, JobTerms, Result
+from hydra_node.chain.bindings.structs import Ballot, CampaignTerms, Certificate, JobTerms, Result
 from hydra_node.chain.contracts import actions, lifecycle
 from hydra_node.chain.contracts.client import ChainClient
+from hydra_node.chain.contracts.moves import Move, move_digest
 from hydra_node.chain.enums import Role, Stage
+from hydra_node.chain.rpc.clock import chain_time
+from hydra_node.chain.tx.transactions import Receipt
 
 MAX_BLOCKS = 20
 JOB = JobTerms(bytes(range(32)), "bafy", reward=20 * 10**18, validator_fee=10**18, duration=7200, window=600)
@@ -30,12 +33,24 @@ def form_committee(validator: ChainClient, job_id: int) -> None:
     committees.send("accept", job_id, committees.view("committee", job_id).draw)
 
 
+def make_move(validator: ChainClient, job_id: int, move: Move) -> Receipt:
+    """Sign a certificate or an attempt as the whole committee, and send it."""
+    _, _, link = validator.training.view("head", job_id)
+    signatures = [validator.sign_message(move_digest(validator.deployment, job_id, link, move))]
+    if isinstance(move, Certificate):
+        return validator.training.certify(job_id, move, signatures)
+    return validator.training.restart(job_id, move, signatures)
+
+
 def decide(validator: ChainClient, job_id: int, result: Result) -> None:
-    """Open a round unless one is open, vote for `result` and tally. It is final at once without an appeal period."""
+    """Wait for a round unless one is open, vote for `result` and tally. Without an appeal period, it is then final."""
     settlements, voting = validator.settlements, validator.voting
     lifecycle.advance(validator, job_id)
     if (latest := settlements.round(job_id)).stage == Stage.IDLE:
-        settlements.send("openRound", job_id, latest.number + 1)
+        opens_at = min(settlements.next_round_at(job_id), validator.escrow.job(job_id).work_end)
+        skip_time(validator, max(0, opens_at - chain_time(validator.rpc)))
+        if not lifecycle.advance(validator, job_id):
+            settlements.send("openRound", job_id, latest.number + 1)
     vote_id, ballot, salt = settlements.round(job_id).vote_id, Ballot(result, 0, fault=False), bytes(32)
     voting.send("report", vote_id, b"")
     voting.send("commit", vote_id, voting.view("commitmentOf", vote_id, validator.address, ballot, salt))

@@ -60,5 +60,5 @@ def test_plan_references_resolve_in_order() -> None:
         names = {entry.get("name") for entry in artifact(grant["contract"])["abi"]}
         assert grant["role"] in names
         assert grant["to"] in deployed
-    ownerless = {"HydraToken", "BlockhashBeacon", "Settlements", "ViewArbiter"}
+    ownerless = {"HydraToken", "BlockhashBeacon", "Settlements"}
     assert set(PLAN["renounce"]) == set(deployed) - ownerless
