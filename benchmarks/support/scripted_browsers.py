@@ -6,7 +6,7 @@ import hashlib
 import json
 import math
 import struct
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, NamedTuple, cast
@@ -27,7 +27,8 @@ from hydra_node.training.engine.program import MicroBatch, Program
 from hydra_node.training.engine.workload import RemoteGradient
 
 GATEWAY = Wallet.from_key(b"\1" * 32)
-JOB_ID, RATE = 1, 10**15
+JOB_ID = 1
+RATE = 10**15
 
 
 class ScriptedBrowser:
@@ -55,7 +56,8 @@ class ScriptedBrowser:
         self._model.load(self._parameters)
         result = self._model.micro_gradient(_decode(assignment[12 + 4 * size :], samples))
         signature = self.wallet.sign_message(f"{self._session}:{number}:{protocol.result_digest(result)}")
-        return struct.pack("<I65s3x", number, signature) + result.vector.tobytes() + struct.pack("<f", result.loss)
+        header = struct.pack("<I65s3x", number, signature)
+        return header + result.vector.tobytes() + result.trace.tobytes() + struct.pack("<f", result.loss)
 
     async def work(self, socket: Any) -> None:
         """Answer assignments until the socket closes."""
@@ -83,17 +85,26 @@ class Served(NamedTuple):
 
 
 @contextlib.asynccontextmanager
-async def served(program: Program, samples: Samples, folder: Path) -> AsyncIterator[Served]:
-    """Offer a job on loopback, with the default commission and check rate."""
+async def served(
+    program: Program,
+    samples: Samples,
+    folder: Path,
+    *,
+    rate: int = RATE,
+    stake: int = 10 * RATE,
+    certified_samples: Callable[[], int] = lambda: 10**9,
+) -> AsyncIterator[Served]:
+    """Offer a job on loopback, with the default commission. `rate` and `stake` are in wei."""
     client = SimpleNamespace(
         address=GATEWAY.address,
         sign_message=GATEWAY.sign_message,
         deployment=SimpleNamespace(chain_id=1),
         escrow=SimpleNamespace(address="0xe5c0"),
-        history=SimpleNamespace(find=lambda *_, **__: []),
     )
-    service = ComputeService(cast(ChainClient, client), folder, ComputeOptions(), lambda *_: None)
-    job = Job(JOB_ID, program, TrainingTerms(RATE, 1, program.spec.steps, 1, 1, 1), samples, samples)
+    service = ComputeService(
+        cast(ChainClient, client), folder, ComputeOptions(), lambda _: certified_samples(), lambda *_: None
+    )
+    job = Job(JOB_ID, program, TrainingTerms(rate, stake, program.spec.steps, 1, 1, 1), samples, samples)
     server = Gateway(service.routes(), behind_proxy=True)
     async with server.running("127.0.0.1", 0) as port, service.serving(job) as remote:
         yield Served(f"http://127.0.0.1:{port}", remote)

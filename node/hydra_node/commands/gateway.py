@@ -40,13 +40,13 @@ def gateway(
     ] = "",
     job: Annotated[int, _compute("--job", "Train only this job.", min=0, show_default=False)] = 0,
     commission: Annotated[
-        float, _compute("--commission", "Percentage of the browsers' pay to keep.", min=0, max=100)
-    ] = 15.0,
+        float, _compute("--commission", "Percentage of the pay for browsers' samples to keep.", min=0, max=100)
+    ] = 50.0,
     check_rate: Annotated[
-        float, _compute("--check-rate", "Fraction of a trusted browser's results to recompute.", min=0.01, max=1)
-    ] = 0.08,
+        float, _compute("--check-rate", "Lowest fraction of the browsers' results to recompute.", min=0, max=1)
+    ] = 0.0,
     min_payout: Annotated[
-        str, _compute("--min-payout", "Smallest pay for which to spend gas on a browser's claim.")
+        str, _compute("--min-payout", "Smallest pay for which to spend gas on a transfer to a browser.")
     ] = "0.001 HYDRA",
     *,
     node: WorkerNodeOptions,
@@ -66,7 +66,7 @@ def gateway(
     from hydra_node.gateway.budget import Cost
     from hydra_node.gateway.compute import ComputeOptions, ComputeService
     from hydra_node.gateway.data import DataApi
-    from hydra_node.gateway.payouts import Payouts
+    from hydra_node.gateway.payouts import Payouts, ledger_folder
     from hydra_node.gateway.relayer import Relayer
     from hydra_node.gateway.server import Gateway, link, load_certificate
     from hydra_node.host import Host, parse_listen
@@ -81,12 +81,14 @@ def gateway(
     (address, port), tls = parse_listen(web), load_certificate(certificate, key)
     budget = Cost(parse_hydra(relay_budget), round(gas_budget * 10**18), disk_budget * 2**20)
     client = node.client()
-    wei, folder = confirm_stake(client, Role.TRAINER, stake, output), node.folder / "training"
-    least, screen = positive_amount(min_payout), TrainingScreen(output)
-    compute = ComputeService(client, folder, ComputeOptions(round(100 * commission), check_rate), screen.report)
-    trainer = TrainerOptions(folder, job or None, wei, follow=not job, remote=compute)
+    wei = confirm_stake(client, Role.TRAINER, stake, output)
+    least = positive_amount(min_payout)
+    terms = ComputeOptions(round(100 * commission), check_rate)
+    ledgers = ledger_folder(client, node.folder)
+    screen = TrainingScreen(output)
 
-    async def work(host: Host, me: Registration) -> None:
+    async def work(host: Host, compute: ComputeService, me: Registration) -> None:
+        trainer = TrainerOptions(node.folder / "training", job or None, wei, follow=not job, remote=compute)
         if wei or job:
             with screen:
                 await train(host, client, trainer, screen.report, lambda jobs: me.update(attending=tuple(jobs)))
@@ -99,6 +101,8 @@ def gateway(
             node.host(client, on_register=registrations.append) as host,
             Relayer(host, client, budget, campaign).running() as relayer,
         ):
+            payouts = Payouts(client, host.ipfs, str(host.peer_id), ledgers, min_payout=least, report=screen.report)
+            compute = ComputeService(client, ledgers, terms, payouts.certified_samples, screen.report)
             routes: list[AbstractRouteDef] = [*DataApi(relayer).routes(), *compute.routes()]
             server = Gateway(routes, public_url=public_url, behind_proxy=behind_proxy)
             async with server.running(address, port, tls) as chosen:
@@ -109,6 +113,6 @@ def gateway(
                 if "://127." in url or "://[::1]" in url:
                     text += f"\nonly this computer can open it; for phones, pass --web 0.0.0.0:{chosen}"
                 output.event("gateway", text, url=url, port=chosen, peer=str(host.address))
-                await race(work(host, *registrations), Payouts(client, host.ipfs, folder, least, screen.report).run())
+                await race(work(host, compute, *registrations), payouts.run())
 
     session.run(main())

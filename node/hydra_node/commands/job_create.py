@@ -114,7 +114,7 @@ def create(
         creation.require_funds()
     given: dict[str, Any] = context.params | {"task": task}
     options = TrainingOptions(**{field.name: given[field.name] for field in fields(TrainingOptions)})
-    network = creation.links(links, 1 if browsers else local_steps)
+    network = creation.links(links, (local_steps or 1) if browsers else local_steps)
 
     async def make_draft(ipfs: IpfsClient) -> Draft:
         return await _draft(context, creation, ipfs, columns, options)
@@ -132,7 +132,7 @@ def create(
 
 def _check_options(context: typer.Context) -> None:
     given = context.params
-    for name, other in (("lora", "head_only"), ("steps", "epochs"), ("browsers", "local_steps")):
+    for name, other in (("lora", "head_only"), ("steps", "epochs")):
         if given[name]:
             reject_conflicts(context, f"--{name}", other)
     if not (given["model"] and given["data"]):

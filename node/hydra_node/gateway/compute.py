@@ -4,9 +4,9 @@ import asyncio
 import contextlib
 import secrets
 from collections import Counter
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from dataclasses import dataclass, field
-from functools import lru_cache
+from functools import lru_cache, partial
 from pathlib import Path
 from typing import Any, NoReturn
 
@@ -14,22 +14,20 @@ import msgspec
 from aiohttp import WSCloseCode, WSMsgType, web
 
 from hydra_node.chain.amounts import format_hydra, pluralize
-from hydra_node.chain.bindings.events import Claimed
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.errors import HydraError
 from hydra_node.gateway import protocol
 from hydra_node.gateway.download import Download, check_fits, prepare_download
-from hydra_node.gateway.ledger import BrowserId, Ledger, LedgerState, saved_ledgers
+from hydra_node.gateway.ledger import BrowserId, Ledger, LedgerState, ledger_path, saved_jobs
+from hydra_node.gateway.payouts import read_transfers
 from hydra_node.gateway.pool import Assignment, Browser, BrowserPool
 from hydra_node.gateway.server import client_subnet
 from hydra_node.jobs.job import Job
 from hydra_node.p2p.tasks import TaskOwner, race
 from hydra_node.p2p.transport.rate_limit import subnet_to_evict
-from hydra_node.trainer.posting import Reporter
-from hydra_node.training.config.deterrence import period_steps
+from hydra_node.trainer.reporting import Reporter
 from hydra_node.training.config.spec import TrainingSpec, describe_model
 from hydra_node.training.engine.workload import RemoteGradient
-from hydra_node.training.journal.payroll import Payroll, payroll_path
 
 MAX_BROWSERS = 256
 MAX_PER_SUBNET = 64
@@ -53,12 +51,12 @@ class ComputeOptions:
     """A gateway's terms.
 
     Attributes:
-        commission: Its share of the browsers' pay, in basis points.
-        check_rate: The lowest fraction of a trusted browser's results that it recomputes.
+        commission: Its share of the pay for its browsers' samples, in basis points.
+        check_rate: The lowest fraction of the results that it recomputes, however much pay a browser has at stake.
     """
 
-    commission: int = 1500
-    check_rate: float = 0.08
+    commission: int = 5000
+    check_rate: float = 0.0
 
 
 @dataclass(eq=False)
@@ -95,13 +93,25 @@ class ComputeService:
 
     Args:
         client: Chain client with the trainer's wallet, which signs the receipts.
-        folder: The trainer's folder.
+        folder: Holds the ledgers.
         options: Commission and check rate.
+        certified_samples: Returns how many of the gateway's samples a job has certified. Must not block.
         report: Receives progress events.
     """
 
-    def __init__(self, client: ChainClient, folder: Path, options: ComputeOptions, report: Reporter) -> None:
-        self._client, self._folder, self._options, self._report = client, folder, options, report
+    def __init__(
+        self,
+        client: ChainClient,
+        folder: Path,
+        options: ComputeOptions,
+        certified_samples: Callable[[int], int],
+        report: Reporter,
+    ) -> None:
+        self._client = client
+        self._folder = folder
+        self._options = options
+        self._certified_samples = certified_samples
+        self._report = report
         self._offer: _Offer | None = None
         self._sign = lru_cache(maxsize=4 * MAX_BROWSERS)(client.sign_message)
         self._read = lru_cache(maxsize=2 * RECEIPT_JOBS)(lambda path, _version: LedgerState.read(path))
@@ -124,13 +134,12 @@ class ComputeService:
 
     @contextlib.asynccontextmanager
     async def serving(self, job: Job) -> AsyncIterator[RemoteGradient]:
-        spec, options = job.spec, self._options
-        deposit = (period_steps(spec.audit_rate) + spec.segment_steps) * spec.global_batch  # the longest pay period
-        terms = Payroll(commission=options.commission, deposit=min(deposit, spec.steps * spec.global_batch))
-        path = payroll_path(self._folder, job.job_id)
-        ledger = await asyncio.to_thread(Ledger, path, terms, job.terms.rate_per_sample, options.check_rate)
+        path = ledger_path(self._folder, job.job_id)
+        terms = LedgerState(str(job.terms.rate_per_sample), str(job.terms.stake), self._options.commission)
+        certified_samples = partial(self._certified_samples, job.job_id)
+        ledger = await asyncio.to_thread(Ledger.open, path, terms, certified_samples, self._options.check_rate)
         download = await asyncio.to_thread(prepare_download, job.program)
-        offer = self._offer = _Offer(job, download, BrowserPool(spec, ledger))
+        offer = self._offer = _Offer(job, download, BrowserPool(job.spec, ledger))
         tasks = TaskOwner()
         tasks.start(self._report_progress(offer))
         try:
@@ -142,29 +151,33 @@ class ComputeService:
             await tasks.close()
 
     async def _report_progress(self, offer: _Offer) -> None:
-        state, job_id, shown = offer.pool.ledger.state, offer.job.job_id, ""
+        state = offer.pool.ledger.state
+        job_id = offer.job.job_id
+        shown = ""
         while True:
             await asyncio.sleep(REPORT_SECONDS)
-            connected, owed = len(offer.pool.browsers), sum(each.released + each.held for each in state.payroll.payees)
+            connected = len(offer.pool.browsers)
+            accounts = list(state.accounts.values())  # the training thread adds to them
+            owed = sum(account.samples for account in accounts if not account.banned)
             text = (
                 f"job {job_id}: {pluralize(connected, 'browser')} connected; {state.delegated:,} samples delegated,"
-                f" {state.checked:,} checked; {format_hydra(state.payroll.pay(owed, int(state.rate)))} of the earnings"
-                " goes to browsers"
+                f" {state.checked:,} checked; {format_hydra(state.wage(owed))} of the earnings goes to browsers"
             )
             if text != shown:
-                self._report("browsers", shown := text, {"job": job_id, "connected": connected, "samples": owed})
+                self._report("browsers", text, {"job": job_id, "connected": connected, "samples": owed})
+                shown = text
 
     async def _describe(self, _request: web.Request) -> web.StreamResponse:
         if (offer := self._offer) is None:
             return web.json_response(None)
-        job, payroll = offer.job, offer.pool.ledger.state.payroll
+        job, state = offer.job, offer.pool.ledger.state
         return web.json_response(
             {
                 "job": job.job_id,
                 "gateway": self._client.address.lower(),
                 "model": describe_model(job.spec),
-                "wei_per_sample": str(payroll.pay(1, job.terms.rate_per_sample)),
-                "commission": payroll.commission,
+                "wei_per_sample": str(state.wage(1)),
+                "commission": state.commission,
                 "summary": msgspec.to_builtins(offer.download.summary),
             }
         )
@@ -186,22 +199,29 @@ class ComputeService:
         return web.json_response(await asyncio.to_thread(self._receipts_of, request.match_info["signer"]))
 
     def _receipts_of(self, signer: str) -> list[dict[str, Any]]:
-        """Sign what the saved ledgers, and therefore the gateway's posts, owe for a key's work."""
-        client, receipts = self._client, []
-        escrow = f"{client.deployment.chain_id}:{client.escrow.address}"
-        for job_id, path in saved_ledgers(self._folder)[-RECEIPT_JOBS:]:
+        """Sign what the saved ledgers owe for a key's work, which is what the gateway pays when a job ends."""
+        receipts = []
+        for job_id in saved_jobs(self._folder)[-RECEIPT_JOBS:]:
+            path = ledger_path(self._folder, job_id)
             status = path.stat()
             state = self._read(path, (status.st_ino, status.st_mtime_ns))
-            for browser in (each for each in state.accounts if each.signer == signer):
-                account = state.accounts[browser]
-                samples = account.released + account.held
-                wei = state.payroll.pay(samples, int(state.rate))
-                text = protocol.receipt(escrow, job_id, browser, samples, wei)
-                claims = client.history.find(Claimed, job_id=job_id)
-                paid = sum(each.amount for each in claims if each.account.lower() == browser.payout)
-                fields = {"gateway": client.address, "paid": str(paid), "banned": account.banned}
-                receipts.append({"text": text, "signature": f"0x{self._sign(text.encode()).hex()}", **fields})
+            receipts += [self._receipt(job_id, state, each) for each in state.accounts if each.signer == signer]
         return receipts
+
+    def _receipt(self, job_id: int, state: LedgerState, browser: BrowserId) -> dict[str, Any]:
+        client = self._client
+        account = state.accounts[browser]
+        samples = 0 if account.banned else account.samples
+        escrow = f"{client.deployment.chain_id}:{client.escrow.address}"
+        text = protocol.receipt(escrow, job_id, browser, samples, state.wage(samples))
+        transfers = read_transfers(self._folder, job_id) or {}
+        return {
+            "text": text,
+            "signature": f"0x{self._sign(text.encode()).hex()}",
+            "gateway": client.address,
+            "paid": str(transfers.get(browser.payout, 0)),
+            "banned": account.banned,
+        }
 
     async def _socket(self, request: web.Request) -> web.StreamResponse:
         if (offer := self._offer) is None or offer.job.job_id != int(request.match_info["job"]):

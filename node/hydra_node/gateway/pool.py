@@ -17,13 +17,10 @@ from hydra_node.training.config.spec import TrainingSpec
 from hydra_node.training.data.samples import Samples
 from hydra_node.training.engine.compute import FlatModel, Gradient, add_gradients, cancellation_check
 from hydra_node.training.engine.program import MicroBatch
-from hydra_node.training.optim.optimizers import Vector, norm
+from hydra_node.training.optim.optimizers import Vector
 
 PROBATION_SHARE = 0.25  # of the micro-batches, because the gateway pays for those and also computes them
-NORM_SLACK = 2.0  # beyond the range of recent correct results
-MAX_USUAL_LOSS = 1e4
 MAX_WAITING_BYTES = 1 << 30  # of results that wait for their turn to be added
-_NORM_HISTORY = 32
 _CANCEL_SECONDS = 0.2
 _log = logging.getLogger(__name__)
 
@@ -34,7 +31,7 @@ class Assignment(NamedTuple):
     Attributes:
         number: Identifies the assignment in the browser's signature.
         batch: The samples.
-        parameters: The weights. All assignments of a step share this array.
+        parameters: The weights. All assignments of a gradient share this array.
         expected: For a browser on probation, the digest of the gateway's own result.
     """
 
@@ -78,7 +75,6 @@ class _Step:
 
     model: FlatModel
     parameters: Vector
-    samples: int
     unassigned: deque[MicroBatch]
     delegated: deque[_Delegation] = field(default_factory=deque)  # in the job's order
     awaited: dict[Browser, _Delegation] = field(default_factory=dict)
@@ -99,7 +95,6 @@ class BrowserPool:
         self._spec = spec
         self._random = draws or random.SystemRandom()
         self._busy: list[Browser] = []  # those with an assignment
-        self._norms = deque[float](maxlen=_NORM_HISTORY)
         self._numbers = itertools.count()
         self._news = threading.Event()
 
@@ -124,12 +119,12 @@ class BrowserPool:
     def gradient(self, step: int, model: FlatModel, samples: Samples) -> Gradient:
         """Return `model.gradient(samples)`, to the bit unless a browser's lie escapes the checks.
 
-        Blocks for at most the spec's `browser_wait` beyond the gateway's own computations.
+        The calls of one step, of which there is one for each local step, wait at most `browser_wait` for browsers.
         """
-        work = _Step(model, model.vector(), len(samples), deque(model.program.micro_batches(samples)))
+        work = _Step(model, model.vector(), deque(model.program.micro_batches(samples)))
         self._judge_answers(work)
         newcomers = deque[Browser]()
-        if step + 1 < self._spec.steps:  # after the last step, no post could pay for an answer
+        if step + 1 < self._spec.steps:  # an answer after the last step would never be judged or paid
             newcomers.extend(self._choose_newcomers(len(work.unassigned)))
         total = add_gradients(model.size, self._terms(work, newcomers))
         self._save_ledger()
@@ -145,7 +140,7 @@ class BrowserPool:
                 self._send(work, newcomers.popleft(), batch, result_digest(term))
             yield term
             self._judge_answers(work)
-        deadline = time.monotonic() + self._spec.browser_wait
+        deadline = time.monotonic() + self._spec.browser_wait / self._spec.inner_steps
         while work.delegated:
             yield self._collect(work, work.delegated.popleft(), deadline)
 
@@ -185,7 +180,6 @@ class BrowserPool:
     def _compute(self, work: _Step, batch: MicroBatch) -> Gradient:
         term = work.model.micro_gradient(batch)
         self.ledger.state.computed += batch.samples
-        self._norms.append(_scaled_norm(work, batch, term))
         return term
 
     def _collect(self, work: _Step, delegation: _Delegation, deadline: float) -> Gradient:
@@ -222,10 +216,10 @@ class BrowserPool:
                 self._accept(work, work.awaited.pop(browser), result)
 
     def _accept(self, work: _Step, delegation: _Delegation, result: Gradient) -> None:
-        """Take a trusted browser's result for the step, unless it is unusual or drawn for a check."""
+        """Take a trusted browser's result for the step, unless it is drawn for a check."""
         browser, batch = delegation.browser, delegation.batch
-        drawn = self._random.random() < self.ledger.check_probability(browser.id, batch.samples)
-        if drawn or not self._is_usual(work, batch, result):
+        # Drawn only now, so that nothing that the browser saw before it answered depends on the draw.
+        if self._random.random() < self.ledger.check_probability(browser.id, batch.samples):
             term = self._compute(work, batch)
             self._compare(work, browser, batch, result, result_digest(term))
             delegation.term = term
@@ -233,26 +227,19 @@ class BrowserPool:
             self._credit(browser, batch)
             delegation.term = result
 
-    def _is_usual(self, work: _Step, batch: MicroBatch, result: Gradient) -> bool:
-        """Return whether a result is so like recent ones that it would do little harm if it were false."""
-        if not self._norms or not abs(result.loss) <= MAX_USUAL_LOSS:
-            return False
-        length = _scaled_norm(work, batch, result)
-        return math.isfinite(length) and min(self._norms) / NORM_SLACK <= length <= max(self._norms) * NORM_SLACK
-
     def _compare(self, work: _Step, browser: Browser, batch: MicroBatch, result: Gradient, expected: str) -> None:
         """Pay for a result that has the digest of the gateway's own, and ban the browser otherwise."""
         self.ledger.state.checked += batch.samples
         if result_digest(result) == expected:
             self._credit(browser, batch)
             return
-        _log.info("browser %s returned a false gradient and forfeits its unsettled pay", browser.id.signer)
+        _log.info("browser %s returned a false gradient and forfeits its pay", browser.id.signer)
         self.ledger.state.delegated += batch.samples
         self.ledger.ban(browser.id)
-        browser.reject("A result of this device was wrong, so its unsettled pay is forfeited.")
+        browser.reject("A result of this device was wrong, so its pay for this job is forfeited.")
         for delegation in work.delegated:
             if delegation.browser.id == browser.id:
-                delegation.term = None  # its unchecked results of this step are computed again
+                delegation.term = None  # its unchecked results for this gradient are computed again
 
     def _credit(self, browser: Browser, batch: MicroBatch) -> None:
         self.ledger.state.delegated += batch.samples
@@ -269,8 +256,3 @@ class BrowserPool:
 
     def _is_connected(self, browser: Browser) -> bool:
         return self.browsers.get(browser.id) is browser
-
-
-def _scaled_norm(work: _Step, batch: MicroBatch, term: Gradient) -> float:
-    """Return a term's L2 norm, scaled so that its noise depends on the size of neither the step nor the micro-batch."""
-    return norm(term.vector) * work.samples / math.sqrt(batch.samples)

@@ -14,7 +14,7 @@ from hydra_node.gateway import compute
 from hydra_node.gateway.protocol import result_digest
 from hydra_node.training.engine.compute import FlatModel
 from hydra_node.training.engine.program import Program
-from tests.support.validator.training_round import program, samples
+from tests.support.browser_job import program, samples
 
 DATA = samples(18)
 
@@ -65,7 +65,7 @@ async def test_a_browser_gets_a_signed_receipt_for_its_samples_less_the_commissi
     await scene.train_until((working := asyncio.create_task(work())).done)
     await working
     (receipt,) = await scene.receipts(phone)
-    assert receipt["text"].endswith(f"{phone.address}:{sum(counts)}:{sum(counts) * RATE * 85 // 100}")
+    assert receipt["text"].endswith(f"{phone.address}:{sum(counts)}:{sum(counts) * RATE // 2}")
     assert recover_signer(receipt["text"].encode(), bytes.fromhex(receipt["signature"][2:])) == GATEWAY.address
     assert await scene.receipts(browser(2)) == []
 

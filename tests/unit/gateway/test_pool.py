@@ -3,21 +3,22 @@
 import random
 from collections.abc import Callable
 from concurrent.futures import CancelledError
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 import numpy as np
 import pytest
 
-from hydra_node.gateway.ledger import PROBATION, BrowserAccount, BrowserId, Ledger, select_deployment
+from hydra_node.gateway.ledger import PROBATION, BrowserAccount, BrowserId, Ledger, LedgerState
 from hydra_node.gateway.pool import Assignment, Browser, BrowserPool
 from hydra_node.gateway.protocol import result_digest
-from hydra_node.training.engine.compute import FlatModel, cancellation_check
-from hydra_node.training.journal.payroll import MAX_PAYEES, Payroll, payroll_path, read_payroll
-from hydra_node.training.optim.optimizers import Vector
-from tests.support.validator.training_round import program, samples
+from hydra_node.training.engine.compute import FlatModel, Gradient, cancellation_check
+from hydra_node.training.engine.diloco import contribution
+from tests.support.browser_job import program, samples
 
 DATA, BATCH = samples(), 15  # three micro-batches and a partly filled one
+RATE, STAKE = 10, 400
 
 
 def identity(number: int) -> BrowserId:
@@ -29,7 +30,7 @@ class Phone:
 
     def __init__(self, swarm: "Gateway", number: int) -> None:
         self.swarm, self.rejected, self.sizes = swarm, "", list[int]()
-        self.behavior: Callable[[Vector], Vector | None] = lambda vector: vector
+        self.behavior: Callable[[Gradient], Gradient | None] = lambda result: result
         self.browser = Browser(identity(number), "", self._receive, self._reject)
         swarm.pool.connect(self.browser)
 
@@ -39,15 +40,15 @@ class Phone:
 
     @property
     def samples(self) -> int:
-        return self.account.released + self.account.held
+        return 0 if self.account.banned else self.account.samples
 
     def _receive(self, assignment: Assignment) -> None:
         self.sizes.append(assignment.batch.samples)
         self.swarm.remote_model.load(assignment.parameters)
         computed = self.swarm.remote_model.micro_gradient(assignment.batch)
-        vector = self.behavior(computed.vector)
-        if vector is not None:
-            self.swarm.pool.deliver(self.browser, computed._replace(vector=vector))
+        result = self.behavior(computed)
+        if result is not None:
+            self.swarm.pool.deliver(self.browser, result)
 
     def _reject(self, reason: str) -> None:
         self.rejected = reason
@@ -62,11 +63,12 @@ class Gateway:
         made = program(**{"browser_wait": 0.05, "steps": 1000, **changes})
         self.path, self.rng, self.step = folder / "ledger", np.random.default_rng(1), 0
         self.model, self.remote_model = (FlatModel.of(made) for _ in range(2))
-        self.pool = BrowserPool(made.spec, Ledger(self.path, Payroll(commission=1000), 10, 0.08), random.Random(1))
+        ledger = Ledger.open(self.path, LedgerState(str(RATE), str(STAKE), 1000), lambda: self.step * BATCH)
+        self.pool = BrowserPool(made.spec, ledger, random.Random(1))
         self.phones = [Phone(self, number + 1) for number in range(phones)]
 
     def train(self, steps: int) -> list[bool]:
-        """Return whether each step's gradient and loss have the same bits as when computed alone."""
+        """Return whether each step's gradient, loss and trace have the same bits as when computed alone."""
         exact = []
         for _ in range(steps):
             batch = DATA.take(self.rng.integers(0, len(DATA), BATCH))
@@ -76,44 +78,45 @@ class Gateway:
         return exact
 
 
-def flip_last_bit(vector: Vector) -> Vector:
-    vector.view(np.int32)[-1] ^= 1
-    return vector
+def scaled(factor: float) -> Callable[[Gradient], Gradient]:
+    return lambda result: result._replace(vector=(result.vector + np.float32(1e-30)) * np.float32(factor))
+
+
+def flip_last_bit(result: Gradient, part: str) -> Gradient:
+    values = np.array(getattr(result, part), np.float32, ndmin=1)
+    values.view(np.int32)[-1] ^= 1
+    return result._replace(**{part: float(values[0]) if part == "loss" else values})
 
 
 def test_honest_browsers_are_paid_for_every_sample_and_rarely_checked(tmp_path: Path) -> None:
     gateway = Gateway(tmp_path)
     assert all(gateway.train(300))
     assert [phone.samples for phone in gateway.phones] == [sum(phone.sizes) for phone in gateway.phones]
-    state, posted = gateway.pool.ledger.state, read_payroll(gateway.path)
+    state = LedgerState.read(gateway.path)
     assert 0.05 < state.checked / state.delegated < 0.15
-    assert posted and sum(each.released + each.held for each in posted.payees) == state.delegated > 200 * BATCH
+    assert sum(state.payments(300 * BATCH * RATE).values()) == state.wage(state.delegated) > state.wage(200 * BATCH)
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("factor", [0.0, -1.0, 1.1, 1e9, np.nan])
 def test_a_newcomer_that_lies_earns_nothing_and_changes_nothing(tmp_path: Path, factor: float) -> None:
     gateway = Gateway(tmp_path)
-    gateway.phones[0].behavior = lambda vector: vector * np.float32(factor)
+    gateway.phones[0].behavior = scaled(factor)
     assert all(gateway.train(60))
     assert gateway.phones[0].sizes and not gateway.phones[0].samples and gateway.phones[1].samples
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("factor", "noticed"), [(0.0, True), (100.0, True), (np.inf, True), (-1.0, False)])
-def test_a_trusted_liar_forfeits_its_pay_and_outliers_never_reach_the_swarm(
-    tmp_path: Path, factor: float, noticed: bool
-) -> None:
+@pytest.mark.parametrize("factor", [0.0, 100.0, np.inf, -1.0])
+def test_a_trusted_liar_forfeits_all_its_pay(tmp_path: Path, factor: float) -> None:
     gateway = Gateway(tmp_path)
     gateway.train(60)
     liar = gateway.phones[0]
-    liar.behavior, earned = lambda vector: (vector + np.float32(1e-30)) * np.float32(factor), liar.samples
+    liar.behavior = scaled(factor)
+    assert liar.samples
     exact = gateway.train(100)
-    assert liar.rejected and not liar.samples and liar.account.forfeited >= earned > 0
-    assert all(exact[-10:]) and (all(exact) or not noticed)
-    restarted = Ledger(gateway.path, Payroll(), 10, 0.08)
-    assert not restarted.admits(liar.browser.id, "") and restarted.state.payroll.commission == 1000
-    assert liar.browser.id.payout not in {each.account for each in restarted.state.payroll.payees}
+    assert liar.rejected and all(exact[-10:])
+    assert liar.browser.id.payout not in LedgerState.read(gateway.path).payments(160 * BATCH * RATE)
 
 
 def test_a_vanished_tab_loses_only_its_unfinished_samples(tmp_path: Path) -> None:
@@ -147,33 +150,22 @@ def test_results_are_added_in_the_jobs_order_whichever_arrives_first(tmp_path: P
     assert gateway.pool.ledger.state.delegated - before == 20 * (BATCH - 4), "the gateway keeps one micro-batch"
 
 
-@pytest.mark.parametrize("sizes", [(10,), (1, 1, 1, 1, 1, 1, 1, 1, 1, 1000), (1000, 1)])
-def test_a_faked_result_always_pays_less_than_no_result(tmp_path: Path, sizes: tuple[int, ...]) -> None:
-    ledger, browser = Ledger(tmp_path / "ledger", Payroll(), 10, 0.08), identity(1)
-    for size in sizes * 50:
-        risk, account = ledger.check_probability(browser, size), ledger.state.accounts.get(browser, BrowserAccount())
-        assert (1 - risk) * size <= risk * account.held / 2 + 1e-9
-        ledger.credit(browser, "", size)
+def test_browsers_take_part_in_local_steps_without_changing_a_bit(tmp_path: Path) -> None:
+    gateway = Gateway(tmp_path, local={"steps": 5})
+    gateway.train(60)
+    before = gateway.pool.ledger.state.delegated
+    shared = contribution(gateway.model, DATA, 0, partial(gateway.pool.gradient, 0, gateway.model))
+    assert result_digest(shared) == result_digest(contribution(gateway.model, DATA, 0))
+    assert gateway.pool.ledger.state.delegated - before > len(DATA) / 2
 
 
-def test_only_a_caught_trusted_browser_doubles_the_price_of_an_unchecked_lie(tmp_path: Path) -> None:
-    ledger = Ledger(tmp_path / "ledger", Payroll(), 10, 0.08)
-    for number, price in enumerate((2, 4, 8, 16, 32, 64, 64), 1):
-        ledger.ban(identity(100 + number))
-        for _ in range(PROBATION):
-            assert not ledger.is_trusted(identity(number))
-            ledger.credit(identity(number), "", 1)
-        risk = ledger.check_probability(identity(number), 1)
-        assert risk / (1 - risk) * PROBATION == pytest.approx(price)
-        ledger.ban(identity(number))
-
-
-def test_one_wrong_bit_ends_in_a_ban(tmp_path: Path) -> None:
+@pytest.mark.parametrize("part", ["vector", "loss", "trace"])
+def test_one_wrong_bit_ends_in_a_ban(tmp_path: Path, part: str) -> None:
     gateway = Gateway(tmp_path, phones=1)
     gateway.train(20)
     (liar,) = gateway.phones
     assert gateway.pool.ledger.is_trusted(liar.browser.id)
-    liar.behavior = flip_last_bit
+    liar.behavior = partial(flip_last_bit, part=part)
     gateway.train(30)
     assert liar.rejected and not liar.samples
 
@@ -203,26 +195,3 @@ def test_waiting_for_a_browser_can_be_canceled(tmp_path: Path) -> None:
     with pytest.raises(CancelledError):
         gateway.train(1)
     cancellation_check.reset(token)
-
-
-def test_one_subnet_cannot_fill_the_ledger_and_all_together_only_what_can_be_paid(tmp_path: Path) -> None:
-    ledger, opened = Ledger(tmp_path / "ledger", Payroll(), 10, 0.08), []
-    for subnet in map(str, range(100)):
-        while ledger.admits(browser := identity(len(ledger.state.accounts) + 1), subnet):
-            ledger.credit(browser, subnet, 1)
-        opened.append(len(ledger.state.accounts))
-    ledger.save()
-    assert (opened[0], opened[-1]) == (125, MAX_PAYEES) and opened[20] < MAX_PAYEES and ledger.admits(identity(1), "0")
-    assert read_payroll(tmp_path / "ledger") == ledger.state.payroll
-
-
-def test_a_job_on_another_chain_does_not_pay_the_browsers_of_its_namesake(tmp_path: Path) -> None:
-    path = payroll_path(tmp_path, 1)
-    select_deployment(tmp_path, "old")
-    ledger = Ledger(path, Payroll(), 10, 0.08)
-    ledger.credit(identity(1), "", 5)
-    ledger.save()
-    select_deployment(tmp_path, "new")
-    assert read_payroll(path) is None
-    select_deployment(tmp_path, "old")
-    assert read_payroll(path) == ledger.state.payroll

@@ -11,6 +11,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
+from hydra_node.chain.abi.reverts import RevertedError
 from hydra_node.chain.bindings.events import Claimed
 from hydra_node.chain.rewards import merkle
 from hydra_node.errors import HydraError
@@ -92,7 +93,12 @@ def claim(client: ChainClient, tree: RewardTree, account: str) -> int:
     reward = tree.reward_of(account)
     if reward is None or client.escrow.claimed(tree.job_id, account) >= reward.cumulative:
         return 0
-    receipt = client.escrow.claim(tree.job_id, account, reward.cumulative, reward.evidence, tree.proof(account))
+    try:
+        receipt = client.escrow.claim(tree.job_id, account, reward.cumulative, reward.evidence, tree.proof(account))
+    except RevertedError as error:
+        if error.error_name == "NothingToClaim":  # anyone may have claimed for the account in the meantime
+            return 0
+        raise
     return receipt.event(Claimed).amount
 
 

@@ -30,9 +30,9 @@ let [samples, traffic] = [0, 0];
 
 export function mount(section) {
   const trust = [
-    "The gateway hands out the work, checks it and reports your samples to the job, which then pays your address. It could report too few. Its signed receipts prove that, but no contract enforces them.",
-    "You are paid out of what the gateway earns, before the gateway itself. If it fails audits, your pay can fall short.",
-    "Your latest results are paid when the job ends. A wrong result forfeits all pay that is not settled yet.",
+    "The gateway hands out the work, checks it, is paid by the job and then pays your address. It could pay too little. Its signed receipts prove that, but no contract enforces them.",
+    "You are paid out of what the gateway earns, before the gateway itself. If the job does not pay it, your pay can fall short. It does not send amounts that are too small for the gas.",
+    "You are paid when the job ends, even if you have left by then. A wrong result forfeits all your pay for the job.",
   ];
   section.setAttribute("aria-labelledby", "compute-title");
   section.append(
@@ -179,7 +179,7 @@ async function storeReceipts(received) {
 function showReceipts() {
   const rows = Object.values(stored()).map((each) => {
     const { job, payout, count, wei } = fieldsOf(each);
-    const earned = each.banned ? "unsettled pay forfeited for a wrong result" : `${plural(count)} accepted, ${hydra(wei)} earned`;
+    const earned = each.banned ? "pay forfeited for a wrong result" : `${plural(count)} accepted, ${hydra(wei)} earned`;
     return h("li", {}, `Job ${job}: ${earned}; ${hydra(each.paid)} paid to ${payout.slice(0, 8)}… so far.`);
   });
   receipts.replaceChildren(...rows);

@@ -69,7 +69,7 @@ function connect() {
 async function answer(buffer, session) {
   const header = new DataView(buffer);
   const [number, count, size] = [0, 4, 8].map((offset) => header.getUint32(offset, true));
-  if (size > 0) parameters = new Float32Array(buffer, ASSIGNMENT_HEADER, size); // they come once in each step
+  if (size > 0) parameters = new Float32Array(buffer, ASSIGNMENT_HEADER, size); // they come only when they have changed
   const result = await engine.gradient(parameters, new Uint8Array(buffer, ASSIGNMENT_HEADER + 4 * size));
 
   const message = new Uint8Array(RESULT_HEADER + result.byteLength);

@@ -4,6 +4,7 @@ import math
 from typing import Literal, NamedTuple
 
 from hydra_node.training.config.spec import (
+    MAX_BROWSER_WAIT,
     MAX_GLOBAL_BATCH,
     InvalidSpecError,
     SgdSpec,
@@ -76,6 +77,7 @@ def with_local_steps(spec: TrainingSpec, count: int) -> TrainingSpec:
     changes = {
         "steps": steps,
         "global_batch": spec.global_batch * count,
+        "browser_wait": min(spec.browser_wait * count, MAX_BROWSER_WAIT),
         "segment_steps": min(spec.segment_steps, steps),
     }
     return make(**fields | changes | {"local": {"steps": count, **OUTER_OPTIMIZER}})

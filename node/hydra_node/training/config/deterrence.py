@@ -85,11 +85,6 @@ def describe_guarantee(spec: TrainingSpec, rate_per_sample: int, stake: int) -> 
     )
 
 
-def required_rate(gain: float, penalty: float) -> float:
-    """Return the minimum audit rate at which `penalty` outweighs `gain` per forged contribution (same unit)."""
-    return gain / (gain + penalty) if gain else 0.0
-
-
 def _stake_for_segments(spec: TrainingSpec, rate_per_sample: int) -> int:
     steps = min(UNCERTIFIED_SEGMENTS * spec.segment_steps, spec.steps)
     return math.ceil(steps * spec.global_batch * rate_per_sample / PENALTY_SHARE)

@@ -13,6 +13,7 @@ from hydra_node.errors import HydraError, first_validation_error
 
 MAX_SPEC_BYTES = 64 * 1024
 MAX_EPOCHS = 100_000
+MAX_BROWSER_WAIT = 300.0
 MAX_GLOBAL_BATCH = 1 << 20
 MAX_SEGMENT_STEPS = 1000
 MAX_SEGMENT_BYTES = 256 << 20
@@ -151,12 +152,10 @@ class TrainingSpec(FrozenConfig):
     codec: CodecName = "fp32"
     max_grad_norm: Annotated[float, Field(ge=0.0, le=1e6, allow_inf_nan=False)] = 0.0
     clip: Annotated[float, Field(ge=0.0, le=1e6, allow_inf_nan=False)] = 4.0
-    browser_wait: float = Field(default=0.0, ge=0.0, le=300.0, allow_inf_nan=False)
+    browser_wait: float = Field(default=0.0, ge=0.0, le=MAX_BROWSER_WAIT, allow_inf_nan=False)
 
     @model_validator(mode="after")
     def _check_consistency(self) -> Self:
-        if self.browser_wait and self.local is not None:
-            raise ValueError("browsers compute single gradients: remove local steps or browser_wait")
         longest = max_segment_steps(self)
         if self.segment_steps > longest:
             raise ValueError(
