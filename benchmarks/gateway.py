@@ -186,7 +186,7 @@ async def measure(workers: int, steps: int, stake: int, folder: Path) -> Metrics
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
-    parser.add_argument("--workers", type=int, nargs="+", default=[3, 8, 200])
+    parser.add_argument("--workers", type=int, nargs="+", default=[3, 8])
     parser.add_argument("--stake", type=int, nargs="+", default=[100, 17], help="in HYDRA")
     parser.add_argument("--steps", type=int, default=300)
     parser.add_argument("--json", type=Path, help="write the results to this file")
