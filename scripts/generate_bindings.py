@@ -41,7 +41,7 @@ FUNCTIONS = {
         "accuse announce_peer bind_peer bond_of certify check_terms is_bond_releasable is_releasable join leave "
         "open_training peer_of release release_bond restart terms trainer"
     ),
-    "Voting": "max_penalties vote weight_of",
+    "Voting": "vote weight_of",
 }
 KEYED = {
     "accuse",

@@ -225,7 +225,8 @@ def compile_bugs(bugs: list[Bug]) -> Iterator[tuple[Bug, str]]:
 
 def detect(bug: Bug, code: str, suite: str | None) -> str | None:
     """Return a test that fails with the bug, trying the likeliest suites first."""
-    for pattern in [suite] if suite else [f"{bug.contract}|Deployment", "Settlements|Committees", "Attacks", "."]:
+    likeliest = [f"{bug.contract}|Deployment|Moves|Accusations", "Settlements|Committees", "Attacks", "."]
+    for pattern in [suite] if suite else likeliest:
         if test := failing_test(pattern, {f"PLANTED_{bug.contract}": f"0x{code}"}):
             return test
     return None

@@ -16,7 +16,7 @@ ROOT = Path(__file__).resolve().parent.parent
 HOME = ROOT / ".home"
 BUILD = ROOT / "build" / "slither"
 EXCLUDED = {
-    "timestamp": "public windows last 30 minutes or more, far beyond what a block producer can shift",
+    "timestamp": "public windows last an hour or more, far beyond what a block producer can shift",
     "calls-loop": "loops are bounded and call only the protocol's contracts; Gas.t.sol measures the longest",
     "reentrancy-no-eth,reentrancy-benign,reentrancy-events": (
         "callees are fixed at deployment, the token has no hooks, and ERC-1271 signers are called statically"

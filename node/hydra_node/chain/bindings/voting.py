@@ -9,9 +9,6 @@ from hydra_node.chain.contracts.base import Contract
 class Voting(Contract):
     NAME = "Voting"
 
-    def max_penalties(self) -> int:
-        return cast(int, self.view("MAX_PENALTIES"))
-
     def vote(self, vote_id: int) -> structs.Vote:
         return cast("structs.Vote", self.view("vote", vote_id))
 
