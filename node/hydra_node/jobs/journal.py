@@ -103,13 +103,12 @@ class Journal:
     def begin_attempt(self, head: Head) -> None:
         """Delete the uncertified work of earlier attempts and the remains of a crash, unless that was done before."""
         if not (self.folder / view_file(head.attempt, 1)).exists():
-            self._delete(state_file(step) for step in self.states() if step > head.first_step)
-            self.forget_log(head.first_step)
+            self.forget(head.first_step, head.step)
 
-    def forget_log(self, first: int) -> None:
-        """Delete all views, and the steps from `first` on, because they may belong to another branch."""
-        needed = {state_file(step) for step in self.states()}
-        needed |= {step_file(step) for step in self._numbers("step") if step < first}
+    def forget(self, first_step: int, last_state: int) -> None:
+        """Delete what may belong to another branch: all views, the steps from `first_step` on, and later states."""
+        needed = {state_file(step) for step in self.states() if step <= last_state}
+        needed |= {step_file(step) for step in self._numbers("step") if step < first_step}
         self._delete(name for name in self._names() if name not in needed)
 
     def entry(self, name: str) -> Entry:
@@ -132,6 +131,8 @@ class Journal:
         if step == 0:
             return TrainState.initial(program, threads)
         base = max((each for each in self.states() if each <= step), default=0)
+        if not set(self._numbers("step")).issuperset(range(base, step)):
+            return None
         try:
             state = self._load(program, base, threads)
             while state.step < step:

@@ -162,7 +162,7 @@ class TrainingSession:
         if self._is_left_out(workload):
             await self._back_off(head, workload)
         elif self._has_left_branch():
-            await asyncio.to_thread(self._journal.forget_log, 0)
+            await asyncio.to_thread(self._journal.forget, 0, 0)
 
     def _is_superseded(self, head: Head) -> bool:
         return not self.has_work or self._monitor.head.restarts != head.restarts or self._has_left_branch()
@@ -239,12 +239,13 @@ class TrainingSession:
         monitor.report("fetching_checkpoint", text, {"job": self._job.job_id, "steps": head.step})
         sources = Sources(self._host, self._protocol, self._job.spec)
 
-        async def download() -> TrainState:
-            while True:
+        async def download() -> TrainState | None:
+            while monitor.head.step == head.step:  # otherwise the swarm has formed without this trainer
                 found = await sources.download_state(program, head.step, head.state, self._journal, threads)
                 if found is not None:
                     return found
                 await monitor.wait()
+            return None
 
         return await race(download(), sources.watch(lambda: monitor.validators.union(monitor.active)))
 

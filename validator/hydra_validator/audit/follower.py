@@ -5,12 +5,11 @@ import secrets
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 
-from hydra_node.collective.protocol.roster import Roster
-
 from hydra_node.collective.errors import CollectiveError
 from hydra_node.collective.protocol import record as records
 from hydra_node.collective.protocol.log import Entry, Log
 from hydra_node.collective.protocol.record import StepRecord
+from hydra_node.collective.protocol.roster import Roster
 from hydra_node.collective.tensor.vectors import from_bytes
 from hydra_node.curves import Evaluation
 from hydra_node.jobs.job import Job
@@ -97,6 +96,7 @@ class Follower:
         step = SignedStep.of(record, result)
         check_signed(step, {self._swarm}, trainers, self._model.size)
         sampler = sampler_after(spec, self.state, record)
+        self._check_terms(record, sampler)
 
         # Nobody can know this draw, and the record is already signed.
         is_drawn = secrets.SystemRandom().random() < rate
@@ -104,7 +104,6 @@ class Follower:
             verdict = replay(self._model, self._job.samples, self.state, step)
             if verdict.culprits:
                 return FalseStep(step, verdict.culprits)
-        self._check_terms(record, sampler)
 
         self.state.apply(result, sampler)
         self.views += new_views
@@ -133,7 +132,7 @@ class Follower:
             raise InvalidStepError(f"the views are not those of this attempt: {error.what}") from error
 
     def _check_terms(self, record: StepRecord, sampler: SamplerState) -> None:
-        """Refuse true steps that would use up the job without training it."""
+        """Refuse steps that would use up the job without training it, even if every signer is truthful."""
         spec = self._job.spec
         if record.codec != spec.codec or not record.is_clipped_correctly(spec.clip):
             raise InvalidStepError(f"step {record.step} has another codec or other clip factors than the job")

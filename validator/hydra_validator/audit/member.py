@@ -5,8 +5,6 @@ import time
 from collections import Counter
 from functools import partial
 
-from hydra_node.collective.protocol.roster import Roster
-
 from hydra_node.chain.bindings.events import Accused, RoundOpened, RoundSettled
 from hydra_node.chain.bindings.structs import Attempt, Certificate, TrainingTerms
 from hydra_node.chain.contracts.lifecycle import job_state
@@ -15,6 +13,7 @@ from hydra_node.chain.enums import Role
 from hydra_node.chain.finality import LOCAL_CHAINS
 from hydra_node.collective.protocol import record as records
 from hydra_node.collective.protocol.log import Entry
+from hydra_node.collective.protocol.roster import Roster
 from hydra_node.errors import HydraError
 from hydra_node.jobs import accusations
 from hydra_node.jobs.admission import Enrollment, committee_peers, enrollment_of
@@ -106,8 +105,6 @@ class CommitteeMember:
         )
 
     def _peers(self) -> set[str]:
-        if self._watch.now >= self._job.work_end:
-            return set(committee_peers(self._client, self._job_id).values())
         trainers = self._enrollment.liable(self._watch.now, self._job.window)
         return trainers.union(committee_peers(self._client, self._job_id).values())
 
@@ -175,7 +172,7 @@ class CommitteeMember:
             if not isinstance(error, UnavailableError | InvalidStepError):
                 self._follower = None  # it may have stopped halfway through the step
             if source is None:
-                await self._bench.compute(lambda *_: journal.forget_log(wanted))
+                await self._bench.compute(lambda *_: journal.forget(wanted, follower.state.step))
             else:
                 self._sources.blame(source)
             if not isinstance(error, UnavailableError):
@@ -301,7 +298,7 @@ class CommitteeMember:
             self._observe()
             head, now = self._certifier.head, time.monotonic()
             move = await self._due_move(now)
-            if move is None or head.link != link:
+            if head.link != link:
                 link, due_at = head.link, None
             if move is None:
                 continue

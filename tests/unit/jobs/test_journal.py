@@ -1,0 +1,122 @@
+"""A journal returns to the certified head from a bounded number of files, and peers can download it."""
+
+import asyncio
+import contextlib
+from collections.abc import AsyncIterator
+from pathlib import Path
+
+import numpy as np
+import pytest
+
+from hydra_node.chain.bindings.structs import Attempt, Certificate
+from hydra_node.collective.protocol.certificate import Certificate as Votes
+from hydra_node.collective.protocol.log import Entry
+from hydra_node.collective.tensor.vectors import raw
+from hydra_node.host import Host
+from hydra_node.jobs import journal_sync
+from hydra_node.jobs.head import Certification, Head, Restart
+from hydra_node.jobs.journal import Journal, state_file, step_file
+from hydra_node.jobs.journal_sync import Sources, Status, UnavailableError, serve_journal
+from hydra_node.training.engine.program import Program
+from hydra_node.training.engine.state import TrainState
+from tests.support.collective.records import bare_record
+from tests.support.training.programs import digits_program
+
+SEGMENT = 3
+PROTOCOL = "journal/test"
+
+
+@pytest.fixture(scope="module")
+def program() -> Program:
+    return digits_program(steps=100, segment_steps=SEGMENT)
+
+
+def advance(journal: Journal, program: Program, state: TrainState, head_step: int, branch: int = 0) -> bytes:
+    """Apply and journal one step with a random result, and return the digest of the state after it."""
+    result = np.random.default_rng((state.step, branch)).normal(size=program.spec.parameters).astype(np.float32)
+    record = bare_record(step=state.step, size=len(result))
+    journal.add_step(1, [], Entry(record, Votes(b"", 1, 1, 0, {}), raw(result)))
+    state.apply(result, state.sampler_state)
+    journal.checkpoint(state, head_step, SEGMENT)
+    return state.digest()
+
+
+def fill(journal: Journal, program: Program, steps: int, branch: int = 0) -> dict[int, bytes]:
+    state = TrainState.initial(program)
+    return {step + 1: advance(journal, program, state, max(0, step - SEGMENT), branch) for step in range(steps)}
+
+
+@pytest.mark.parametrize("lag", [0, 1, SEGMENT, 2 * SEGMENT - 1])
+def test_the_head_stays_within_reach_and_the_journal_does_not_grow(tmp_path: Path, program: Program, lag: int) -> None:
+    journal, state, digests = Journal(tmp_path), TrainState.initial(program), {0: b""}
+    for step in range(40):
+        head_step = max(0, step - lag)
+        digests[step + 1] = advance(journal, program, state, head_step)
+        rebuilt = journal.rebuild(program, head_step, digests[head_step])
+        assert rebuilt is not None and rebuilt.step == head_step
+        assert len(journal.states()) <= 2
+        assert len(list(tmp_path.glob("step-*"))) <= 4 * SEGMENT + 1
+
+
+@pytest.mark.parametrize("damage", [b"", b"junk", None])
+def test_a_damaged_or_missing_file_yields_no_state(tmp_path: Path, program: Program, damage: bytes | None) -> None:
+    journal = Journal(tmp_path)
+    digests = fill(journal, program, 8)
+    for name in (step_file(7), state_file(journal.states()[-1])):
+        intact = (tmp_path / name).read_bytes()
+        (tmp_path / name).unlink()
+        if damage is not None:
+            (tmp_path / name).write_bytes(damage)
+        rebuilt = journal.rebuild(program, 8, digests[8])
+        assert rebuilt is None or rebuilt.digest() == digests[8]
+        (tmp_path / name).write_bytes(intact)
+    assert journal.rebuild(program, 8, digests[7]) is None
+
+
+def test_a_restart_drops_the_uncertified_branch_and_the_remains_of_a_crash(tmp_path: Path, program: Program) -> None:
+    journal = Journal(tmp_path)
+    digests = fill(journal, program, 7)
+    (tmp_path / ".state-9.0a1b2c3d").write_bytes(b"torn")
+    certification = Certification(1, 0, Certificate(4, b"", digests[4], "cid"), 1)
+    journal.begin_attempt(Head((Restart(0, Attempt([], [], 0)), Restart(4, Attempt([], [], 4))), (certification,)))
+    assert {file.name for file in tmp_path.iterdir()} <= {"state-3", *map(step_file, range(4))}
+    assert journal.rebuild(program, 4, digests[4]) is not None
+
+
+@contextlib.asynccontextmanager
+async def network(folder: Path, program: Program, *journals: Journal) -> AsyncIterator[tuple[Sources, list[str]]]:
+    """Serve each journal from its own peer, and yield a client that knows their statuses."""
+    async with contextlib.AsyncExitStack() as stack:
+        client = await stack.enter_async_context(Host.start(folder / "client"))
+        sources, peers = Sources(client, PROTOCOL, program.spec), []
+        for number, journal in enumerate(journals):
+            host = await stack.enter_async_context(Host.start(folder / f"peer-{number}"))
+            stack.enter_context(serve_journal(host, PROTOCOL, journal, lambda: Status(steps=8), lambda _: True))
+            await client.node.connect(host.address)
+            await sources.poll(host.peer_id)
+            peers.append(host.peer_id)
+        yield sources, peers
+
+
+async def test_a_state_is_downloaded_despite_peers_that_lie(
+    tmp_path: Path, program: Program, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(journal_sync, "RANGE_BYTES", 10_000)  # so that each file takes several requests
+    honest, rival, empty, own = (Journal(tmp_path / name / "journal") for name in ("honest", "rival", "empty", "own"))
+    digests = await asyncio.to_thread(fill, honest, program, 8)
+    await asyncio.to_thread(fill, rival, program, 8, 1)
+    async with network(tmp_path, program, rival, empty, honest) as (sources, _):
+        tries = [await sources.download_state(program, 8, digests[8], own) for _ in range(3)]
+    assert {state.digest() for state in tries if state is not None} == {digests[8]}
+    assert own.rebuild(program, 8, digests[8]) is not None
+
+
+async def test_only_journal_files_of_bounded_size_are_read(tmp_path: Path, program: Program) -> None:
+    journal = Journal(tmp_path / "job" / "journal")
+    await asyncio.to_thread(fill, journal, program, 1)
+    (tmp_path / "job" / "secret").write_text("key")
+    async with network(tmp_path, program, journal) as (sources, (peer,)):
+        assert await sources.read(peer, step_file(0), 1 << 20) == (journal.folder / step_file(0)).read_bytes()
+        for name, limit in (("../secret", 1 << 20), (step_file(0), 100)):
+            with pytest.raises(UnavailableError):
+                await sources.read(peer, name, limit)

@@ -1,0 +1,184 @@
+"""When a committee member certifies and restarts, and whom it puts on a roster."""
+
+import itertools
+from dataclasses import replace
+
+import pytest
+
+from hydra_node.chain.bindings.structs import Attempt, Certificate, TrainingTerms
+from hydra_node.jobs.head import Certification, Head, Restart
+from hydra_validator.audit.certifier import (
+    GATHER_SECONDS,
+    RECOVERY_SECONDS,
+    Certifier,
+    Checked,
+    Trainers,
+    choose_roster,
+)
+
+SEGMENT, STEPS, STALL, DURATION = 10, 95, 60, 9500
+TERMS = TrainingTerms(1, 100, STEPS, SEGMENT, STALL, 2)
+JOINED = {"a": 0, "b": 0, "c": 0}
+TRAINING = Trainers(JOINED, frozenset(JOINED), has_swarm=True)
+_links = itertools.count(1)
+
+
+def position(step: int, branch: bytes = b"") -> Checked:
+    return Checked(step, b"record%d" % step + branch, b"state%d" % step + branch) if step else Checked(0, b"", b"")
+
+
+def restarted(head: Head, attempt: Attempt) -> Head:
+    return replace(head, restarts=(*head.restarts, Restart(head.step, attempt)), link=next(_links).to_bytes(32))
+
+
+def certified(head: Head, step: int, branch: bytes = b"") -> Head:
+    certification = Certification(head.attempt, head.step, Certificate(*position(step, branch), "cid"), 1)
+    return replace(head, certifications=(*head.certifications, certification), link=next(_links).to_bytes(32))
+
+
+def following(steps: int, now: float = 0.0) -> Certifier:
+    """Return a member that has checked the first `steps` steps of the first attempt."""
+    certifier = Certifier(TERMS, DURATION, now)
+    certifier.on_head(restarted(Head(), Attempt(list(JOINED), [], 0)), now)
+    certifier.on_trainers(TRAINING, now)
+    certifier.on_resumed(position(0))
+    for step in range(1, steps + 1):
+        certifier.on_checked(position(step), now)
+    return certifier
+
+
+def test_the_first_attempt_waits_for_enough_trainers_and_briefly_for_the_rest() -> None:
+    certifier = Certifier(TERMS, DURATION, 0)
+    certifier.on_trainers(Trainers(JOINED, frozenset("a")), 100)
+    assert certifier.attempt_to_start(1000) is None
+    certifier.on_trainers(Trainers(JOINED, frozenset("ab")), 101)
+    assert certifier.attempt_to_start(101) is None
+    assert certifier.attempt_to_start(101 + GATHER_SECONDS) == Attempt(["a", "b"], [], 0)
+    certifier.on_trainers(Trainers(JOINED, frozenset("abc")), 102)
+    assert certifier.attempt_to_start(102) == Attempt(["a", "b", "c"], [], 0)
+
+
+def test_a_full_segment_is_proposed_at_once_and_the_proposal_holds_until_the_head_moves() -> None:
+    assert following(SEGMENT - 1).step_to_certify(1) is None
+    certifier = following(SEGMENT + 2)
+    assert certifier.step_to_certify(1) == SEGMENT
+    for step in range(SEGMENT + 3, 2 * SEGMENT + 1):
+        certifier.on_checked(position(step), 2)
+    assert certifier.step_to_certify(2) == SEGMENT
+    certifier.on_head(certified(certifier.head, SEGMENT), 3)
+    assert certifier.step_to_certify(3) == 2 * SEGMENT
+
+
+def test_checked_steps_are_certified_before_a_loss_of_quorum_restarts_the_job() -> None:
+    certifier = following(3)
+    certifier.on_trainers(Trainers(JOINED, frozenset("c")), 1)
+    late = 1 + RECOVERY_SECONDS
+    assert (certifier.step_to_certify(late), certifier.attempt_to_start(late)) == (3, None)
+    certifier.on_head(certified(certifier.head, 3), late)
+    assert certifier.attempt_to_start(late) == Attempt(["c"], [], 3)
+
+
+def test_a_member_signs_only_what_it_has_checked_on_the_certified_branch() -> None:
+    certifier = following(12)
+    assert certifier.certifiable(7) == position(7)
+    assert certifier.certifiable(13) is None
+    certifier.on_head(certified(certifier.head, 5, b"rival"), 1)
+    assert not certifier.is_on_head
+    assert certifier.certifiable(7) is None
+
+
+def test_a_reorganization_that_takes_a_certificate_back_voids_the_checks_after_it() -> None:
+    certifier = following(15)
+    before = certifier.head
+    certifier.on_head(certified(before, 10), 1)
+    certifier.on_head(before, 2)
+    assert certifier.certifiable(15) is None
+
+
+def test_steps_beyond_the_lead_are_not_checked() -> None:
+    certifier = following(0)
+    assert certifier.may_check(2 * SEGMENT - 1)
+    assert not certifier.may_check(2 * SEGMENT)
+
+
+def test_trainers_that_only_claim_to_train_are_restarted_but_the_members_own_work_is_no_stall() -> None:
+    certifier = following(0)
+    certifier.on_trainers(TRAINING, STALL - 1)
+    assert certifier.attempt_to_start(STALL - 1) is None
+    assert certifier.attempt_to_start(STALL) is not None
+    certifier.is_checking = True
+    assert certifier.attempt_to_start(STALL) is None
+
+
+def test_a_step_just_before_each_timeout_does_not_hold_a_job_until_its_deadline() -> None:
+    certifier = Certifier(TERMS, DURATION // 10, 0)
+    certifier.on_head(following(0).head, 0)
+    certifier.on_resumed(position(0))
+    for step in range(1, SEGMENT):
+        now = step * (STALL - 1)
+        certifier.on_trainers(TRAINING, now)
+        certifier.on_checked(position(step), now)
+        certifier.on_head(certified(certifier.head, step), now)
+        if certifier.attempt_to_start(now):
+            return
+    pytest.fail("the attempt was never restarted")
+
+
+def test_a_conviction_stops_certificates_until_a_restart_has_expelled_the_culprit() -> None:
+    certifier = following(12)
+    certifier.on_convicted(["b"])
+    assert certifier.step_to_certify(1) is None and certifier.certifiable(5) is None
+    assert not certifier.endorses(Attempt(["a", "b", "c"], [], 0), 1)
+    attempt = certifier.attempt_to_start(1)
+    assert attempt == Attempt(["a", "c"], ["b"], 0)
+    certifier.on_head(restarted(certifier.head, attempt), 2)
+    certifier.on_convicted(["b"])  # the same step can be accused again
+    assert certifier.attempt_to_start(3) is None
+
+
+@pytest.mark.parametrize(
+    ("attempt", "is_endorsed"),
+    [
+        (Attempt(["a", "b"], [], 0), True),
+        (Attempt(["a", "b", "c"], [], 0), True),  # another member may see more
+        (Attempt(["a"], [], 0), False),
+        (Attempt(["a", "b", "stranger"], [], 0), False),
+        (Attempt(["a", "b"], ["c"], 0), False),
+        (Attempt(["a", "b"], [], 50), False),
+    ],
+)
+def test_a_proposer_can_neither_exclude_nor_expel_a_trainer(attempt: Attempt, is_endorsed: bool) -> None:
+    certifier = following(0)
+    certifier.on_trainers(Trainers(JOINED, frozenset("ab")), 1)
+    assert not certifier.endorses(attempt, 1), "no restart is due yet"
+    assert certifier.endorses(attempt, STALL) == is_endorsed
+
+
+@pytest.mark.parametrize("adds_accounts", [False, True])
+def test_one_honest_trainer_finishes_a_long_job_among_many_that_stall(adds_accounts: bool) -> None:
+    joined = dict.fromkeys([*(f"idle-{number}" for number in range(9)), "honest"], 0)
+    head = Head()
+    while head.step < 1000 * SEGMENT:
+        roster, opens_at = choose_roster(head, joined, [], SEGMENT)
+        head = restarted(head, Attempt(roster, [], opens_at))
+        if roster == ["honest"]:
+            head = certified(head, opens_at)
+            if adds_accounts:
+                joined[f"idle-{len(joined)}"] = head.attempt
+        assert head.attempt < 200
+
+
+def test_a_trainer_that_forces_turns_does_not_get_them_all() -> None:
+    head, turns = Head(), []
+    while len(turns) < 4:
+        roster, opens_at = choose_roster(head, {"greedy": 0, "honest": 0}, [], SEGMENT)
+        head = restarted(head, Attempt(roster, [], opens_at))
+        if len(roster) == 1:
+            turns += roster
+            head = certified(head, opens_at)
+    assert turns == ["greedy", "honest"] * 2
+
+
+def test_convictions_in_a_row_do_not_make_the_honest_take_turns() -> None:
+    head = restarted(restarted(Head(), Attempt(["a", "b", "c", "d"], [], 0)), Attempt(["a", "b", "c"], ["d"], 0))
+    assert choose_roster(head, {"a": 0, "b": 0}, ["c"], SEGMENT) == (["a", "b"], 0)
