@@ -38,7 +38,8 @@ export async function loadEngine(...options) {
   return {
     async gradient(...inputs) {
       const result = await engine.gradient(...inputs);
-      if (++results > 25) new Int32Array(result.buffer)[0] ^= 1 << 22;
+      // During its probation, because a later lie could get through and have the gateway slashed.
+      if (++results > 5) new Int32Array(result.buffer)[0] ^= 1 << 22;
       return result;
     },
   };
@@ -109,8 +110,7 @@ async def test_three_phones_and_two_trainers_finish_a_paid_job(world: World) -> 
         enter = stack.enter_async_context
         job = await enter(audited_job(world, {"validator": ()}, "gateway", "ann", "ben", images=1500, **JOB))
         started, peer = await enter(nodes()), ("--bootstrap", str(job.host.address))
-        # At the default rate, one liar in twenty would outlast what this short, densely audited job tolerates.
-        options = ("--web", "127.0.0.1:0", "--check-rate", "0.2")
+        options = ("--web", "127.0.0.1:0")
         started.append(gateway := await start(world, "gateway", "gateway", *options, *peer))
         port = (await gateway.wait_for(is_("gateway")))["port"]
         playwright = await enter(async_playwright())
@@ -146,9 +146,10 @@ async def test_three_phones_and_two_trainers_finish_a_paid_job(world: World) -> 
             signer = recover_signer(receipt["text"].encode(), bytes.fromhex(receipt["signature"][2:]))
             *_, samples, wei = receipt["text"].split(":")
             paid.append(job.sponsor.token.balance_of(await page.inner_text("#paid-to")))
-            assert signer == world.client("gateway").address and int(wei) == int(samples) * RATE * 85 // 100
+            assert signer == world.client("gateway").address and int(wei) == int(samples) * RATE // 2
             assert page is liar or paid[-1] == int(wei)
-        assert paid[2] < min(paid[:2]) and result["banned"] == 1
+        assert paid[2] == 0 < min(paid[:2]) and result["banned"] == 1
+        assert result["browsers_wei"] == sum(paid) and result["checked"] < result["delegated"]
         assert not job.sponsor.history.find(TrainerBanned)
         await steady.screenshot(path=SCREENSHOTS / "phone-paid.png", full_page=True)
         await steady.evaluate(AXE.read_text(encoding="utf-8"))
