@@ -348,7 +348,8 @@ class Trainer:
                 while session.has_work and not self._stalled and await self._train_until_paused(job, session):
                     release_freed_memory()
             except asyncio.CancelledError:
-                if not await session.hand_over():
+                has_ended = lifecycle.job_state(self._history, job_id).ended_at
+                if not has_ended and not await session.hand_over():
                     text = "validators have not certified the last steps; rerun soon, or they will not be paid"
                     self._report("handover_failed", text, {"job": job_id})
                 raise

@@ -10,34 +10,26 @@ from pathlib import Path
 import numpy as np
 import pytest
 
+from hydra_node.chain.bindings.events import Certified
 from hydra_node.collective.protocol import record as records
+from hydra_node.curves import SCALE
 from hydra_node.jobs.job import load
+from hydra_node.jobs.segments import fetch_segment
 from hydra_node.training.config.spec import AdamWSpec, TrainingSpec
 from hydra_node.training.data.sampler_state import SamplerState
 from hydra_node.training.engine.baseline import train_single
-from hydra_node.training.journal.journal import Journal
+from hydra_validator.audit.follower import evaluated_samples
+from tests.support.chain.history import wait_for_event
 from tests.support.data import mnist
 from tests.support.seeds import SEED
 from tests.support.training.chaos import Trainer, faults
 from tests.support.training.programs import mlp_program, publish, with_spec
-from tests.support.training.trainers import FIRST_TRAINER, World, is_
+from tests.support.training.trainers import FIRST_TRAINER, SEGMENT_STEPS, World, is_
 
 FAULTS = int(os.environ.get("HYDRA_FAULTS", "100"))
 TRAINERS = 6 if FAULTS > 20 else 4
 
 pytestmark = [pytest.mark.timeout(1800 + 60 * FAULTS), pytest.mark.stress]
-
-
-def committed(trainers: list[Trainer]) -> list[records.StepRecord]:
-    """Return all journaled steps in order, checking that the trainers' records agree."""
-    found: dict[int, bytes] = {}
-    for trainer in trainers:
-        with Journal(trainer.journal) as journal:
-            for entry in journal.entries(0, journal.last):
-                assert found.setdefault(entry.step, entry.record) == entry.record, f"step {entry.step} happened twice"
-    assert sorted(found) == list(range(len(found))), "a step is in no journal"
-    decoded = [records.decode(found[step]) for step in range(len(found))]
-    return [record for record in decoded if isinstance(record, records.StepRecord)]
 
 
 def check_samples(spec: TrainingSpec, steps: list[records.StepRecord]) -> None:
@@ -65,11 +57,13 @@ async def test_chaos_loses_no_step_or_sample(tmp_path: Path, monkeypatch: pytest
     async with World.start(tmp_path) as world:
         images, labels = mnist()
         dataset = await asyncio.to_thread(world.add_items, images, labels, 255)
+        validator = await world.validate()
         trainers = [Trainer(world, FIRST_TRAINER + number) for number in range(TRAINERS)]
         for trainer in trainers:
             await trainer.start()
         for trainer in trainers:
             await trainer.processes[0].wait_for(is_("waiting"), 300)
+        await validator.wait_for(is_("staked"))
         # More steps than can finish: the test ends after the last fault.
         program = mlp_program(
             (28, 28),
@@ -82,7 +76,7 @@ async def test_chaos_loses_no_step_or_sample(tmp_path: Path, monkeypatch: pytest
             min_trainers=TRAINERS,
             optimizer=AdamWSpec(name="adamw", lr=1e-3),
             validation_split=0.2,
-            audit_rate=0.0,  # no validator runs, so nothing would be attested
+            segment_steps=SEGMENT_STEPS,
         )
         spec = (await asyncio.to_thread(publish, world.host.ipfs, program)).spec
         job = await asyncio.to_thread(world.open_job, spec)
@@ -91,8 +85,12 @@ async def test_chaos_loses_no_step_or_sample(tmp_path: Path, monkeypatch: pytest
         newest = max(event["step"] for trainer in trainers for event in trainer.steps())
         for trainer in trainers:
             await trainer.processes[-1].wait_for(lambda event: event["event"] == "step" and event["step"] > newest, 300)
-        # With few faults, the first checkpoint is not due yet.
-        await trainers[0].processes[-1].wait_for(is_("checkpoint"), 300)
+        await wait_for_event(
+            world.client(0).history,
+            lambda history: [each for each in history.find(Certified) if each.certificate.step > newest],
+            "a certificate after the last fault",
+            300,
+        )
 
         for trainer in trainers:
             taken = [event["step"] for event in trainer.steps()]
@@ -101,12 +99,16 @@ async def test_chaos_loses_no_step_or_sample(tmp_path: Path, monkeypatch: pytest
         assert len(digests) == len({step for step, _ in digests}), "members differed on the way"
 
         loaded = await asyncio.to_thread(load, world.client(0), world.host.ipfs, job)
+        head = await asyncio.to_thread(world.head, job)
+        assert head.attempt == 1, "the committee restarted although a majority was always running"
+        check_samples(spec, await asyncio.to_thread(world.certified_records, job))
+        segments = [await asyncio.to_thread(fetch_segment, world.host.ipfs, each) for each in head.certifications]
         await world.stop()
-        check_samples(spec, committed(trainers))
-        saved = [event for process in world.trainers for event in process.events if event["event"] == "checkpoint"]
-        model = max(saved, key=lambda event: int(event["step"]))
-        as_long = with_spec(loaded.program, steps=model["step"])
-        alone = await asyncio.to_thread(train_single, as_long, loaded.samples, loaded.validation)
-        together = model["validation_accuracy"]
-        print(f"accuracy after {model['step']} steps {together:.4f}, in one process {alone.test_accuracy:.4f}")
+
+        evaluation = [step.evaluation for segment in segments for step in segment if step.evaluation][-1]
+        as_long = with_spec(loaded.program, steps=evaluation.step)
+        alone = await asyncio.to_thread(train_single, as_long, loaded.samples, evaluated_samples(loaded))
+        assert evaluation.accuracy is not None
+        together = evaluation.accuracy / SCALE
+        print(f"accuracy after {evaluation.step} steps {together:.4f}, in one process {alone.test_accuracy:.4f}")
         assert abs(together - alone.test_accuracy) <= 0.02

@@ -16,12 +16,12 @@ import pytest
 from hydra_node.collective.protocol import record as records
 from hydra_node.collective.tensor.vectors import weighted_mean
 from hydra_node.host import Host
+from hydra_node.jobs.journal import Journal, step_file
 from hydra_node.training.config.spec import TrainingSpec
 from hydra_node.training.data.sampler import Sampler
 from hydra_node.training.data.samples import Samples
 from hydra_node.training.engine.compute import FlatModel, gradient
 from hydra_node.training.engine.state import TrainState
-from hydra_node.training.journal.journal import Journal
 from hydra_node.training.optim.optimizers import Vector
 from tests.support.paths import ROOT
 from tests.support.training.digits import digits_samples, digits_spec
@@ -67,14 +67,13 @@ def replay_in_one_process(spec: TrainingSpec, journal: Path, samples: Samples) -
     model = FlatModel.of(digits_program(**spec.model_dump()))
     state = TrainState.start(spec, model)
     sampler = Sampler(spec.seed, len(samples))
-    with Journal(journal) as steps:
-        for entry in steps.entries(0, spec.steps - 1):
-            record = records.decode(entry.record)
-            assert isinstance(record, records.StepRecord)
-            local_batches = [samples.draw(sampler, record.ranges[peer]) for peer in record.contributors]
-            parts = [gradient(model, state.parameters, local_batch).vector for local_batch in local_batches]
-            mean = weighted_mean(parts, record.samples, record.clip_factors)
-            state.apply(mean, state.sampler_state.after(record.ranges, record.contributors, spec.global_batch))
+    for step in range(spec.steps):
+        record = Journal(journal).entry(step_file(step)).record
+        assert isinstance(record, records.StepRecord)
+        local_batches = [samples.draw(sampler, record.ranges[peer]) for peer in record.contributors]
+        parts = [gradient(model, state.parameters, local_batch).vector for local_batch in local_batches]
+        mean = weighted_mean(parts, record.samples, record.clip_factors)
+        state.apply(mean, state.sampler_state.after(record.ranges, record.contributors, spec.global_batch))
     assert state.step == spec.steps
     return state.parameters
 

@@ -6,7 +6,6 @@ import signal
 import sys
 import time
 from collections.abc import Iterator
-from pathlib import Path
 
 from hydra_node.chain.wallet.keystore import Kdf, WalletStore
 from hydra_node.devnet.chains import DEV_MNEMONIC
@@ -29,11 +28,6 @@ class Trainer:
         key = dev_accounts(DEV_MNEMONIC, account + 1)[account].key
         WalletStore(self._folder / "keystore", kdf=Kdf.LIGHT).import_key("me", key, PASSWORD)
         (self._folder / "password").write_text(PASSWORD)
-
-    @property
-    def journal(self) -> Path:
-        (found,) = (self._folder / "training").glob("job-*/journal")
-        return found
 
     @property
     def running(self) -> bool:

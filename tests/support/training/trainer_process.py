@@ -48,14 +48,14 @@ async def main(options: dict[str, Any]) -> None:
         stake=options["stake"],
         worker=WorkerOptions(options.get("cpu_limit", 1.0), adversary),
         availability=FakeAvailability(folder=folder),
-        job_timeout=120,
+        job_timeout=600,
         follow="patience" in options,
     )
     if trainer.follow:
         agent.FORMATION_SECONDS, agent.STALL_SECONDS = options["patience"]
     async with Host.start(folder, bootstrap=options["bootstrap"]) as host:
         outcome = await Trainer(host, client, trainer, report).run()
-    report("done", "", {"steps": outcome.steps, "claimed": outcome.claimed})
+    report("done", "", {"steps": outcome.steps, "claimed": outcome.claimed, "samples": outcome.samples})
 
 
 if __name__ == "__main__":

@@ -21,10 +21,13 @@ from hydra_node.chain.events.base import E
 from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.tx.sender import Sender
 from hydra_node.chain.wallet.keystore import Wallet
+from hydra_node.collective.protocol.record import StepRecord
 from hydra_node.datasets import dataset, items
 from hydra_node.devnet import chains
 from hydra_node.devnet.embedded.accounts import dev_accounts
 from hydra_node.host import Host
+from hydra_node.jobs.head import Head, head_of
+from hydra_node.jobs.segments import fetch_segment
 from hydra_node.storage.blockstore.store import BlockStore
 from hydra_node.training.config.spec import TrainingSpec
 from tests.support.chain.history import wait_for_event
@@ -79,6 +82,11 @@ class TrainerProcess:
 
     def steps(self) -> list[Event]:
         return [event for event in self.events if event["event"] == "step"]
+
+    async def kill(self) -> None:
+        """Send SIGKILL, and wait until all events are read."""
+        self.process.kill()
+        await self.end()
 
     async def end(self, timeout: float = HUNG_SECONDS) -> int:
         async with asyncio.timeout(timeout):
@@ -210,6 +218,17 @@ class World:
         self.trainers.append(trainer)
         return trainer
 
+    def head(self, job: int) -> Head:
+        """Read a job's head from the chain (blocking)."""
+        history = self.client(0).history
+        history.refresh()
+        return head_of(history, job)
+
+    def certified_records(self, job: int) -> list[StepRecord]:
+        """Fetch the records of all certified steps (blocking). A validator must be running."""
+        segments = (fetch_segment(self.host.ipfs, each) for each in self.head(job).certifications)
+        return [step.record for segment in segments for step in segment]
+
     def store(self, account: int) -> BlockStore:
         """Open the block store of an account's trainer, which may be running."""
         return BlockStore(self.folder / f"trainer-{account}" / "store")
@@ -233,11 +252,13 @@ def job_spec(world: World, steps: int, **fields: Any) -> TrainingSpec:
     return publish(world.host.ipfs, digits_program(world.add_dataset(), **defaults | fields)).spec
 
 
-async def begin(world: World, steps: int, *accounts: int, **options: Any) -> tuple[int, list[TrainerProcess]]:
+async def begin(
+    world: World, steps: int, *accounts: int, segment_steps: int = SEGMENT_STEPS, **options: Any
+) -> tuple[int, list[TrainerProcess]]:
     """Start a validator and trainers, open a job once they are waiting, and return its ID and the trainers."""
     validator = await world.validate()
-    spec = await asyncio.to_thread(job_spec, world, steps, min_trainers=len(accounts))
     trainers = [await world.train(account, **options) for account in accounts]
+    spec = await asyncio.to_thread(job_spec, world, steps, min_trainers=len(accounts), segment_steps=segment_steps)
     for trainer in trainers:
         await trainer.wait_for(is_("waiting"))
     await validator.wait_for(is_("staked"))

@@ -8,13 +8,16 @@ from pathlib import Path
 from typing import Any
 
 from hydra_node.collective.options import Options
+from hydra_node.collective.protocol.log import Entry
+from hydra_node.collective.protocol.workload import CommittedStep
 from hydra_node.collective.runtime.driver import Collective
 from hydra_node.host import Host
+from hydra_node.jobs.journal import Journal
 from hydra_node.training.config.spec import parse
 from hydra_node.training.engine.metrics import step_metrics
 from hydra_node.training.engine.program import load_program
+from hydra_node.training.engine.state import TrainState
 from hydra_node.training.engine.workload import StepReport, TrainingWorkload, WorkerOptions
-from hydra_node.training.journal.journal import Journal
 from tests.support.training.digits import digits_samples
 
 
@@ -42,12 +45,13 @@ async def main(options: dict[str, Any]) -> None:
         Path(options["folder"]), listen=options.get("listen", "127.0.0.1:0"), bootstrap=options["bootstrap"]
     ) as host:
         worker = WorkerOptions(options.get("cpu_limit", 1.0))
-        with (
-            Journal(Path(options["folder"], "journal")) as journal,
-            TrainingWorkload(
-                program, samples, host.peer_id, options=worker, journal=journal, observer=observe
-            ) as workload,
-        ):
+        journal = Journal(Path(options["folder"], "journal"))
+
+        def record(step: CommittedStep, _state: TrainState) -> None:
+            journal.add_step(1, (), Entry(step.record, step.certificate))
+
+        with TrainingWorkload(program, samples, host.peer_id, options=worker, observer=observe) as workload:
+            workload.on_applied = record
             members = Options(
                 min_members=options["members"], clip_slack=spec.clip, min_timeout=60.0, failure_timeout=60.0
             )

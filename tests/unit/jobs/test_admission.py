@@ -1,20 +1,11 @@
 """Only peers with a valid binding of key and wallet are admitted."""
 
-from types import SimpleNamespace
-
 import pytest
 
-from hydra_node.chain.bindings.events import (
-    PeerBound,
-    ResultProposed,
-    RoundSettled,
-    TrainerBanned,
-    TrainerJoined,
-    TrainerLeft,
-    ViewRecorded,
-)
+from hydra_node.chain.bindings.events import PeerBound, Restarted, TrainerBanned, TrainerJoined, TrainerLeft
+from hydra_node.chain.bindings.structs import Attempt
 from hydra_node.chain.events.base import Event
-from hydra_node.jobs.admission import Roster, roster, sign_binding, verify_binding
+from hydra_node.jobs.admission import Enrollment, enrollment, sign_binding, verify_binding
 from hydra_node.p2p.identity import Identity
 from tests.support.events import make_event
 
@@ -36,28 +27,27 @@ def joined(identity: Identity, wallet: str, job: int = 7) -> Event:
     return make_event(TrainerJoined, job_id=job, trainer=wallet, peer_key=identity.public_key)
 
 
-def read(*events: Event) -> Roster:
-    return roster(events, 7, CHAIN, REGISTRY)
+def restarted(number: int, *expelled: str) -> Event:
+    return make_event(Restarted, job_id=7, number=number, attempt=Attempt([], list(expelled), 0))
+
+
+def read(*events: Event) -> Enrollment:
+    return enrollment(events, 7, CHAIN, REGISTRY)
 
 
 def test_a_bound_peer_that_joined_is_a_trainer(peer: Identity) -> None:
-    assert read(bound(peer, ALICE), joined(peer, ALICE)) == Roster({peer.peer_id: ALICE}, {})
+    assert read(bound(peer, ALICE), joined(peer, ALICE)).active() == {peer.peer_id: ALICE}
 
 
 def test_peer_of_another_job_is_not_admitted(peer: Identity) -> None:
-    assert not read(bound(peer, ALICE), joined(peer, ALICE, job=8)).trainers
+    assert not read(bound(peer, ALICE), joined(peer, ALICE, job=8)).wallets
 
 
 def test_a_stolen_key_is_not_admitted(peer: Identity) -> None:
     stolen = sign_binding(peer, CHAIN, REGISTRY, ALICE)
     events = [bound(peer, MALLORY, stolen), joined(peer, MALLORY)]
-    assert not read(*events).trainers
-    assert read(*events, bound(peer, ALICE), joined(peer, ALICE)).trainers == {peer.peer_id: ALICE}
-
-
-def test_banned_trainer_is_removed(peer: Identity) -> None:
-    ban = make_event(TrainerBanned, job_id=7, trainer=ALICE, slashed=1)
-    assert read(bound(peer, ALICE), joined(peer, ALICE), ban) == Roster({}, {peer.peer_id: ALICE})
+    assert not read(*events).wallets
+    assert read(*events, bound(peer, ALICE), joined(peer, ALICE)).wallets == {peer.peer_id: ALICE}
 
 
 @pytest.mark.parametrize(
@@ -75,15 +65,28 @@ def test_malformed_keys_and_signatures_are_rejected(peer: Identity) -> None:
     assert not verify_binding(peer.public_key, b"", CHAIN, REGISTRY, ALICE)
 
 
-def test_leaving_accusations_and_ejection_end_work_but_keep_the_wallet_known(peer: Identity) -> None:
-    start, mine = (bound(peer, ALICE), joined(peer, ALICE)), {peer.peer_id: ALICE}
-    left, anchored = make_event(TrainerLeft, job_id=7, trainer=ALICE), make_event(ViewRecorded, job_id=7)
-    accused = make_event(ResultProposed, job_id=7, result=SimpleNamespace(penalties=[int(ALICE, 16)]))
-    for found in (read(*start, anchored, left), read(*start, accused)):
-        assert found.trainers == mine and not found.active()
-    assert not read(*start).active([ALICE.lower()]) and not read(*start, left).trainers
-    assert (
-        read(*start, left, *start).active()
-        == read(*start, accused, make_event(RoundSettled, job_id=7)).active()
-        == mine
-    )
+@pytest.mark.parametrize("verdict", [restarted(1, ALICE), make_event(TrainerBanned, job_id=7, trainer=ALICE)])
+def test_a_convicted_trainer_may_not_work_but_its_wallet_stays_known(peer: Identity, verdict: Event) -> None:
+    found = read(bound(peer, ALICE), joined(peer, ALICE), verdict)
+    assert found.wallets == {peer.peer_id: ALICE}
+    assert not found.active()
+    assert not found.liable(now=0, window=600)
+
+
+def test_a_trainer_that_left_stays_liable_for_the_window(peer: Identity) -> None:
+    left = make_event(TrainerLeft, job_id=7, trainer=ALICE, timestamp=1000)
+    found = read(bound(peer, ALICE), joined(peer, ALICE), restarted(1), left)
+    assert not found.active()
+    assert found.liable(now=1599, window=600) == {peer.peer_id}
+    assert not found.liable(now=1600, window=600)
+
+
+def test_a_trainer_that_left_before_the_work_began_may_join_with_another_key(peer: Identity) -> None:
+    events = [bound(peer, ALICE), joined(peer, ALICE), make_event(TrainerLeft, job_id=7, trainer=ALICE)]
+    assert not read(*events).wallets
+    other = Identity.generate()
+    assert read(*events, bound(other, ALICE), joined(other, ALICE)).active() == {other.peer_id: ALICE}
+
+
+def test_the_attempt_during_which_a_trainer_joined_is_recorded(peer: Identity) -> None:
+    assert read(restarted(1), restarted(2), bound(peer, ALICE), joined(peer, ALICE)).joined_in == {ALICE: 2}

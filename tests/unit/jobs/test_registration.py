@@ -5,7 +5,8 @@ from typing import Any
 
 import pytest
 
-from hydra_node.chain.bindings.events import JobUpdated, TrainingOpened
+from hydra_node.chain.bindings.events import Certified, JobUpdated, TrainingOpened
+from hydra_node.chain.bindings.structs import Certificate
 from hydra_node.chain.enums import State
 from hydra_node.chain.events.base import Event
 from hydra_node.jobs.registration import (
@@ -23,15 +24,16 @@ STEPS = 100
 
 
 def chain(*, states: dict[int, State], joined: dict[int, bytes], reached: dict[int, int]) -> Any:
-    """Fake a chain from each job's state, the peer key that `joined` it and the step `reached`."""
+    """Fake a chain from each job's state, the peer key that `joined` it and its certified steps (`reached`)."""
 
     def find(kind: type[Event], /, **args: Any) -> list[Any]:
         if kind is TrainingOpened:
             return [make_event(kind, block=job, job_id=job) for job in states]
         if kind is JobUpdated:
             return [make_event(kind, job=SimpleNamespace(state=states[args["job_id"]]))]
-        assert args["trainer"] == "0xMe"
-        return [args] if reached.get(args["job_id"]) == args["last_step"] else []
+        if kind is Certified and args["job_id"] in reached:
+            return [make_event(kind, certificate=Certificate(reached[args["job_id"]], b"", b"", ""))]
+        return []
 
     return SimpleNamespace(
         address="0xMe",
@@ -48,7 +50,7 @@ def test_jobs_in_progress_come_before_newer_jobs() -> None:
     states = dict.fromkeys(range(1, 7), State.ACTIVE) | {3: State.SETTLED}
     stranger = Identity.generate().public_key
     joined = {1: ME.public_key, 2: ME.public_key, 3: ME.public_key, 4: stranger}
-    client = chain(states=states, joined=joined, reached={1: 59, 2: STEPS - 1})
+    client = chain(states=states, joined=joined, reached={1: STEPS - 1, 2: STEPS})
     assert open_jobs(client, ME) == [1, 6, 5, 4, 2]
 
 
@@ -59,7 +61,7 @@ def test_jobs_in_progress_come_before_newer_jobs() -> None:
         ({"min_trainers": 65}, "at most 64"),
         ({"cancelled_at": 1}, "open for trainers"),
         ({"work_end": 60}, "open for trainers"),
-        ({"work_end": 130}, "for a round of steps"),
+        ({"work_end": 130}, "for a segment"),
         ({"rate_per_sample": 0}, "--min-pay"),
         ({"allocated": 1}, "unallocated"),
     ],

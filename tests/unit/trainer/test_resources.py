@@ -1,35 +1,23 @@
-"""Trainer resources and outputs: memory, availability, metrics, progress display and checkpoints."""
+"""Trainer resources and outputs: memory, availability, metrics and progress display."""
 
-import contextlib
 import datetime
-import io
 import json
 from pathlib import Path
 from typing import Any, cast
 
-import numpy as np
 import pytest
 from rich.console import Console
 
-from hydra_node.chain.bindings.structs import TrainingTerms
 from hydra_node.console.output import Output
 from hydra_node.console.training_screen import TrainingScreen
-from hydra_node.jobs.job import Job
-from hydra_node.storage.ipld.cid import Cid
-from hydra_node.storage.ipld.unixfs import cid_of
-from hydra_node.storage.kubo.client import IpfsClient
 from hydra_node.trainer.availability import Availability, InvalidTimeRangeError, TimeRange
-from hydra_node.trainer.checkpoints import MAX_TO_KEEP, CheckpointManager
 from hydra_node.training.engine import profiler
 from hydra_node.training.engine.compute import FlatModel
-from hydra_node.training.engine.evaluate import read_checkpoint
 from hydra_node.training.engine.metrics import Metrics
 from hydra_node.training.engine.profiler import InsufficientMemoryError
-from hydra_node.training.engine.workload import TrainingWorkload
-from tests.support.training.digits import digits_samples, digits_spec
+from tests.support.training.digits import digits_samples
 from tests.support.training.programs import digits_program
 
-SPEC = digits_spec(seed=2, segment_steps=2, validation_split=0.2)
 DATA = digits_samples(0, 200)
 
 
@@ -125,79 +113,3 @@ def test_progress_is_logged_without_a_terminal(capsys: pytest.CaptureFixture[str
             screen.report("step", "", {"step": step, "loss": 0.5})
     [line] = capsys.readouterr().out.splitlines()
     assert line.startswith("step 1 of 100, loss 0.5000")
-
-
-def test_screen_step_count_is_capped() -> None:
-    console = Console(force_terminal=True, width=120, record=True, file=io.StringIO())
-    with TrainingScreen(Output(False), console) as screen:
-        screen.report("joined", "", {"steps": 100, "rate_wei": 1})
-        screen.report("step", "", {"step": 99})
-        screen.report("checkpoint", "", {"step": 100, "validation_accuracy": 0.93})
-    shown = console.export_text()
-    assert "100 of 100" in shown and "93.0%" in shown
-    assert "101 of" not in shown
-
-
-class Killed(Exception):
-    """A simulated crash."""
-
-
-class Store:
-    """An IPFS client's pins, in memory."""
-
-    def __init__(self) -> None:
-        self.held: dict[str, bytes] = {}
-        self.killing = False
-
-    def add(self, parts: list[memoryview]) -> Cid:
-        content = b"".join(parts)
-        cid = cid_of(content)
-        self.held[str(cid)] = content
-        return cid
-
-    def publish(self, cid: Cid) -> None:
-        assert str(cid) in self.held
-
-    def unpin(self, cid: Cid) -> None:
-        del self.held[str(cid)]
-        if self.killing:
-            raise Killed
-
-
-async def test_checkpoints_are_rotated_and_evaluated(tmp_path: Path) -> None:
-    train, validation = DATA.split(SPEC)
-    job = Job(1, digits_program(**SPEC.model_dump()), TrainingTerms(1, 1, 8, 4, 5, 1), train, validation)
-    reported: list[dict[str, Any]] = []
-    store = Store()
-    checkpoints = CheckpointManager(
-        cast(IpfsClient, store), job, tmp_path, lambda kind, text, fields: reported.append(fields), store.unpin
-    )
-    with TrainingWorkload(digits_program(**SPEC.model_dump()), train, "me") as workload:
-        for step in range(MAX_TO_KEEP + 2):
-            workload.training.step = step
-            workload.training.parameters += np.float32(0.01)
-            await checkpoints.save(workload)
-    assert sorted(checkpoints.pinned()) == [2, 3, 4]
-    assert set(checkpoints.pinned().values()) == set(store.held)
-    assert (
-        read_checkpoint(digits_program(**SPEC.model_dump()), store.held[checkpoints.pinned()[4]])
-        == workload.training.parameters
-    ).all()
-    assert 0 <= reported[-1]["validation_accuracy"] == checkpoints.metrics["validation_accuracy"] <= 1
-    assert workload.evaluation.step == MAX_TO_KEEP + 1
-    assert {checkpoints.finish(workload.training)} == set(store.held)
-
-
-async def test_crash_during_unpin_does_not_break_later_checkpoints(tmp_path: Path) -> None:
-    train, validation = DATA.split(SPEC)
-    job = Job(1, digits_program(**SPEC.model_dump()), TrainingTerms(1, 1, 8, 4, 5, 1), train, validation)
-    store = Store()
-    checkpoints = CheckpointManager(cast(IpfsClient, store), job, tmp_path, lambda *_: None, store.unpin)
-    with TrainingWorkload(digits_program(**SPEC.model_dump()), train, "me") as workload:
-        for step in range(MAX_TO_KEEP + 2):
-            workload.training.step = step
-            workload.training.parameters += np.float32(0.01)
-            store.killing = step == MAX_TO_KEEP
-            with pytest.raises(Killed) if store.killing else contextlib.nullcontext():
-                await checkpoints.save(workload)
-    assert set(checkpoints.pinned().values()) == set(store.held)

@@ -1,10 +1,9 @@
-"""A trainer keeps its rewards and keeps serving its work through an RPC outage."""
+"""A trainer keeps waiting for its reward through an RPC outage."""
 
 from __future__ import annotations
 
 import asyncio
 import selectors
-from collections.abc import Iterable
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -13,13 +12,8 @@ from hydra_node.chain.bindings.events import JobUpdated
 from hydra_node.chain.events.base import E
 from hydra_node.chain.events.store import EventStore
 from hydra_node.chain.rpc.errors import RpcUnavailableError
-from hydra_node.collective.tensor.codec import CODECS
-from hydra_node.collective.tensor.packing import VectorFormat
-from hydra_node.storage.ipld.cid import Cid
-from hydra_node.storage.ipld.unixfs import cid_of
 from hydra_node.trainer.agent import Trainer, TrainerOptions
-from hydra_node.trainer.posting import JournalInfo, Reporter, SegmentPoster
-from hydra_node.training.journal.journal import Journal, JournalEntry
+from hydra_node.trainer.reporting import Reporter
 from tests.support.events import make_event
 
 OUTAGE_SECONDS = 600.0
@@ -49,15 +43,10 @@ class Chain:
     def __init__(self) -> None:
         self._loop = asyncio.get_running_loop()
         self._back_at = self._loop.time() + OUTAGE_SECONDS
-        self.posts: list[tuple[int, int]] = []
 
     def answer(self) -> None:
         if self._loop.time() < self._back_at:
             raise RpcUnavailableError("no endpoint answered")
-
-    def post_record(self, _job_id: int, first: int, last: int, *_: Any, **__: Any) -> None:
-        self.answer()
-        self.posts.append((first, last))
 
 
 class History(EventStore):
@@ -77,11 +66,6 @@ class History(EventStore):
         return [make_event(kind, **values)] if self._read else []
 
 
-def stored(data: bytes | Iterable[bytes], **_: Any) -> Cid:
-    """Return the CID of bytes or of a stream of chunks."""
-    return cid_of(data if isinstance(data, bytes) else b"".join(data))
-
-
 def report_to(reported: list[tuple[str, str]]) -> Reporter:
     return lambda kind, text, _facts: reported.append((kind, text))
 
@@ -91,30 +75,6 @@ def make_trainer(folder: Path, reported: list[tuple[str, str]], history: History
     stub: Any = SimpleNamespace(history=history, rpc=rpc, deployment=SimpleNamespace(address=lambda _name: "0x"))
     options = TrainerOptions(folder)
     return Trainer(stub, stub, options, report_to(reported))
-
-
-def test_last_steps_are_posted_after_an_outage(tmp_path: Path) -> None:
-    reported: list[tuple[str, str]] = []
-
-    async def post() -> list[tuple[int, int]]:
-        chain = Chain()
-        client: Any = SimpleNamespace(training=chain, add=stored, put_node=lambda _: None)
-        with Journal(tmp_path / "journal") as journal:
-            journal.append(JournalEntry(0, b"record", b"", b"", b"result", bytes(32), bytes(32)))
-            poster = SegmentPoster(
-                client,
-                client,
-                journal,
-                JournalInfo(7, "12D3", 1, 4, VectorFormat(1, CODECS["fp32"])),
-                report_to(reported),
-            )
-            await poster.finish("bafymodel")
-        return chain.posts
-
-    with asyncio.Runner(loop_factory=FastLoop) as runner:
-        assert runner.run(post()) == [(0, 0)]
-    assert {kind for kind, _ in reported} == {"post_delayed", "record_posted"}
-    assert "no endpoint answered" in reported[0][1]
 
 
 def test_settlement_wait_survives_an_outage(tmp_path: Path) -> None:

@@ -1,28 +1,20 @@
 """TrainingWorkload matches single-process training and handles missing, late and adversarial members."""
 
 import asyncio
-import errno
 import threading
 import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
-from dataclasses import replace
-from functools import partial
-from pathlib import Path
 from typing import Any
 
 import numpy as np
 import pytest
 
 from hydra_node.batching.telemetry import Telemetry
-from hydra_node.collective.protocol import record as records
-from hydra_node.collective.protocol.certificate import Certificate
-from hydra_node.collective.protocol.log import Entry
-from hydra_node.curves import Evaluation
-from hydra_node.exact.builder import Builder, matmul
 from hydra_node.testing.adversaries.gradients import Adversary, UnknownAdversaryError
 from hydra_node.training.config.spec import LocalSteps, MuonSpec
 from hydra_node.training.data.sampler_state import InvalidPlanError
+from hydra_node.training.engine.attachments import attached_loss
 from hydra_node.training.engine.baseline import train_single
 from hydra_node.training.engine.program import Program
 from hydra_node.training.engine.state import InvalidStateError, TrainState
@@ -33,8 +25,6 @@ from hydra_node.training.engine.workload import (
     TrainingWorkload,
     WorkerOptions,
 )
-from hydra_node.training.journal.journal import Journal, read_segment
-from hydra_node.training.journal.wal import WriteAheadLog
 from tests.support.training.digits import digits_samples, digits_spec
 from tests.support.training.in_process_swarm import committed, one_step
 from tests.support.training.programs import digits_program
@@ -116,25 +106,6 @@ async def test_invalid_state_is_rejected_without_side_effects(make: Make) -> Non
         with pytest.raises(InvalidStateError):
             await other.restore(step, data)
     assert other.training.digest() == before
-
-
-async def test_journal_suffices_to_recompute_a_contribution(make: Make, tmp_path: Path) -> None:
-    with Journal(tmp_path / "journal") as journal:
-        peers = {"a": make("a", journal=journal), "b": make("b")}
-        telemetry: dict[str, Telemetry] = {}
-        for step in range(3):
-            await one_step(step, peers, telemetry, missing="a" if step == 1 else "")
-        entries = list(journal.entries(0, 2))
-    assert [entry.step for entry in entries] == [0, 1, 2]
-    assert entries[1].contribution == b""
-    assert entries[0].post_digest == entries[1].pre_digest
-    assert entries[2].post_digest == peers["a"].training.digest()
-    record = records.decode(entries[0].record)
-    assert isinstance(record, records.StepRecord)
-    parameters = TrainingWorkload(program(), SAMPLES, "auditor")
-    repeated = await parameters.contribute(0, record.ranges["a"])
-    sent = np.frombuffer(entries[0].contribution, np.float32)
-    assert repeated.vector.tobytes() == sent.tobytes()
 
 
 async def test_rejects_positions_that_are_not_pending(make: Make) -> None:
@@ -225,66 +196,49 @@ async def test_each_step_is_reported(make: Make) -> None:
     assert report.digest == peers["b"].training.digest()
 
 
-async def test_training_continues_when_the_journal_disk_is_full(
-    make: Make, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
-) -> None:
-    def full(*_: object) -> int:
-        raise OSError(errno.ENOSPC, "No space left on device")
-
-    with Journal(tmp_path / "journal") as journal:
-        peers = {"a": make("a", journal=journal), "b": make("b")}
-        await one_step(0, peers, {})
-        with monkeypatch.context() as patch:
-            patch.setattr(WriteAheadLog, "append", full)
-            for step in (1, 2):
-                assert len(await one_step(step, peers, {})) == 1
-            assert journal.last == 2, "waiting for the last step would hang"
-        await one_step(3, peers, {})
-        assert [entry.step for entry in journal.entries(0, 9)] == [0, 3]
-    assert caplog.text.count("not paid") == 1
+async def test_canceled_step_is_atomic(make: Make) -> None:
+    workload = make("a")
+    journaled: list[int] = []
+    workload.on_applied = lambda step, _state: journaled.append(step.step)
+    ranges = workload.plan(0, ("a",), {})
+    step = committed(0, ("a",), ranges, {"a": await workload.contribute(0, ranges["a"])}, "a")
+    task = asyncio.ensure_future(workload.apply(step))
+    await asyncio.sleep(0)
+    task.cancel()
+    with pytest.raises(asyncio.CancelledError):
+        await task
+    workload.__exit__(None, None, None)
+    assert journaled == list(range(workload.training.step)), "journal and state are inconsistent"
 
 
-async def test_journal_is_reset_when_the_swarm_starts_over(make: Make, tmp_path: Path) -> None:
-    journalled = []
-    for run in (1, 2):
-        first = records.genesis(b"test", ("a", "b"), (run, run), 0)
-        begun = Entry(first, Certificate(records.digest(first), 0, 0, 0, {}))
-        with Journal(tmp_path / "journal") as journal:
-            peers = {"a": make("a", journal=journal), "b": make("b")}
-            peers["a"].lineage = partial(tuple, [begun])
-            for step in range(3 - run):
-                await one_step(step, peers, {}, missing="b" if run == 1 else "")
-        with Journal(tmp_path / "journal") as journal:
-            journalled.append([entry.step for entry in journal.entries(0, 9)])
-            segment = journal.segment(0, 0, job="1", peer="a", results=(), contributions=("sent",))
-        assert [view.record for view in read_segment(segment.document, segment.digest).views] == [records.encode(first)]
-    assert journalled == [[0, 1], [0]]
+async def test_resuming_from_an_earlier_state_repeats_its_steps(make: Make) -> None:
+    peers = {name: make(name) for name in "ab"}
+    await one_step(0, peers, {})
+    _, head = await peers["a"].state()
+    dropped = await one_step(1, peers, {})
+    for workload in peers.values():
+        await workload.resume(TrainState.from_bytes(program(), bytes(head)))
+    assert await one_step(1, peers, {}) == dropped
 
 
-async def test_segments_carry_the_loss_and_the_latest_evaluation(make: Make, tmp_path: Path) -> None:
-    with Journal(tmp_path / "journal") as journal:
-        peers = {"a": make("a", journal=journal), "b": make("b")}
-        await one_step(0, peers, {})
-        peers["a"].evaluation = evaluation = Evaluation.of(1, 2.0, 0.5)
-        await one_step(1, peers, {})
-    with Journal(tmp_path / "journal") as journal:
-        segment = journal.segment(0, 1, job="1", peer="a", results=(), contributions=("sent",))
-    first, second = (entry.metrics for entry in read_segment(segment.document, segment.digest).entries)
-    assert first.loss and second.loss and (first.evaluation, second.evaluation) == (None, evaluation)
+async def test_the_attachment_has_the_loss_and_differs_by_signer_and_swarm(make: Make) -> None:
+    first, other_peer, other_swarm = make("a"), make("b"), make("a")
+    other_swarm.swarm = b"the next attempt"
+    given = [await workload.contribute(0, ((0, 30),)) for workload in (first, other_peer, other_swarm)]
+    assert len({each.vector.tobytes() for each in given}) == 1
+    assert len({each.attachment for each in given}) == 3
+    (loss,) = {attached_loss(each.attachment) for each in given}
+    assert loss > 0
 
 
-async def test_canceled_step_is_atomic(make: Make, tmp_path: Path) -> None:
-    with Journal(tmp_path / "journal") as journal:
-        workload = make("a", journal=journal)
-        ranges = workload.plan(0, ("a",), {})
-        step = committed(0, ("a",), ranges, {"a": await workload.contribute(0, ranges["a"])}, "a")
-        task = asyncio.ensure_future(workload.apply(step))
-        await asyncio.sleep(0)
-        task.cancel()
-        with pytest.raises(asyncio.CancelledError):
-            await task
-        workload.__exit__(None, None, None)
-        assert journal.last == workload.training.step - 1, "journal and state are inconsistent"
+async def test_only_computed_samples_count_as_omitted(make: Make) -> None:
+    peers = {name: make(name) for name in "ab"}
+    await one_step(0, peers, {}, missing="b")
+    assert peers["b"].omitted == 0
+    ranges = peers["a"].plan(1, ("a", "b"), {})
+    wasted = await peers["b"].contribute(1, ranges["b"])
+    await peers["b"].apply(committed(1, ("a", "b"), ranges, {"a": await peers["a"].contribute(1, ranges["a"])}, "b"))
+    assert peers["b"].omitted == wasted.samples > 0
 
 
 async def test_state_is_never_copied_mid_step(make: Make, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -329,25 +283,3 @@ def test_plan_tolerates_invalid_telemetry(make: Make) -> None:
     lies: dict[str, Any] = {"a": Telemetry(5, float("nan")), "b": Telemetry(2**40, 1e-300), "c": Telemetry(-3, 1.0)}
     planned = make("a").plan(0, ("a", "b", "c"), lies)
     assert sum(stop - start for ranges in planned.values() for start, stop in ranges) == SPEC.global_batch
-
-
-async def test_a_contribution_is_on_disk_before_it_is_sent(make: Make, tmp_path: Path) -> None:
-    with Journal(tmp_path / "journal") as journal:
-        peers = {"a": make("a", journal=journal), "b": make("b")}
-        await one_step(0, peers, {})
-        sent = await peers["a"].contribute(1, peers["a"].plan(1, ("a", "b"), {})["a"])
-    with Journal(tmp_path / "journal") as journal:
-        (saved,) = journal.unconfirmed.up_to(9)
-    assert (saved.step, saved.pre_digest) == (1, peers["a"].training.digest())
-    assert saved.path.read_bytes() == sent.vector.tobytes()
-
-
-@pytest.mark.parametrize(("side", "granted"), [(16, 20), (2000, 8), (5000, 0)])
-async def test_a_costly_evaluation_graph_is_not_run_for_free(side: int, granted: int) -> None:
-    builder = Builder()
-    ones = builder.constant(1.0).expand((1, side, side))
-    honest = program()
-    costly = builder.finish({"loss": matmul(ones, ones).reshape((-1,)).narrow(0, 0, honest.manifest.micro_batch)})
-    hostile = replace(honest, graphs={0: honest.graphs[0]._replace(evaluation=costly)})
-    with TrainingWorkload(hostile, SAMPLES, "a") as workload:
-        assert sum([await workload.reserve_evaluation(SAMPLES.head(8)) for _ in range(20)]) == granted
