@@ -1,0 +1,1 @@
+"""Trainers and their committee in virtual time. Start with `simulator`."""
