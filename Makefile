@@ -102,7 +102,8 @@ _slow: install $(CLUSTER) $(SLITHER)
 
 # The schedules run in virtual time, so they yield to tests with real timeouts.
 _schedules: $(DEV)
-	nice -n 19 env $(PYTEST) -n $(WORKERS) -m stress tests/unit/collective/test_many_schedules.py
+	nice -n 19 env $(PYTEST) -n $(WORKERS) -m stress tests/unit/collective/test_many_schedules.py \
+		tests/unit/validator/test_simulated_jobs.py
 
 # --- installation -----------------------------------------------------------------------------------------------------
 

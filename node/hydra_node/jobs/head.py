@@ -87,6 +87,10 @@ class Head:
             return False
         return wallet in self.roster or self.step >= self.restarts[-1].attempt.opens_at
 
+    def is_due(self, step: int, segment_steps: int) -> bool:
+        """Return whether a trainer should work on `step`. A swarm that asks for a certified one is a rival branch."""
+        return self.step <= step < self.step_limit(segment_steps)
+
     def step_limit(self, segment_steps: int) -> int:
         """Return the first step that trainers must not begin yet."""
         return self.step + LEAD_SEGMENTS * segment_steps

@@ -163,6 +163,8 @@ class TrainingSession:
             await self._back_off(head, workload)
         elif self._has_left_branch():
             await asyncio.to_thread(self._journal.forget, 0, 0)
+            self._records = {}
+            await self._pause(head)  # or the same swarm could take this trainer in again, segment after segment
 
     def _is_superseded(self, head: Head) -> bool:
         return not self.has_work or self._monitor.head.restarts != head.restarts or self._has_left_branch()
@@ -178,14 +180,18 @@ class TrainingSession:
         return workload.omitted - self._omitted_before > tolerated
 
     async def _back_off(self, head: Head, workload: TrainingWorkload) -> None:
-        """Stop computing for a swarm that does not credit it, until the next attempt or for a growing time."""
+        """Stop computing for a swarm that does not credit it."""
         text = (
             f"job {self._job.job_id}: the swarm left out {workload.omitted:,} samples that this trainer computed, so it"
             f" pauses for up to {self._pause_seconds / 60:.0f} min; check its link"
         )
         self._monitor.report("work_omitted", text, {"job": self._job.job_id, "omitted": workload.omitted})
-        await race(self._monitor.until(lambda: self._is_superseded(head)), asyncio.sleep(self._pause_seconds))
+        await self._pause(head)
         self._omitted_before = workload.omitted
+
+    async def _pause(self, head: Head) -> None:
+        """Wait for the next attempt, or for a time that grows with each call."""
+        await race(self._monitor.until(lambda: self._is_superseded(head)), asyncio.sleep(self._pause_seconds))
         self._pause_seconds *= 2
 
     async def _train(self, head: Head, workload: TrainingWorkload, worker: WorkerOptions) -> None:
@@ -258,7 +264,7 @@ class TrainingSession:
             workload,
             Options(clip_slack=spec.clip, codec=spec.codec, grace=self._grace),
             roster=Roster(monitor.enrollment.peers(head.roster), head.first_step),
-            may_start=lambda step: step < monitor.head.step_limit(spec.segment_steps),
+            may_start=lambda step: monitor.head.is_due(step, spec.segment_steps),
             uploads=self._host.exchange.uploads,
             member_class=worker.adversary.member_class() if worker.adversary is not None else Member,
         )

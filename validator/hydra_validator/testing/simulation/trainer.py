@@ -21,8 +21,8 @@ from hydra_node.collective.tensor.codec import CODECS
 from hydra_node.collective.tensor.piece import measure
 from hydra_node.collective.tensor.vectors import DTYPE, Vector, from_bytes, raw
 from hydra_node.jobs.head import Head
-from hydra_node.testing.collective.invariants import SIZE, FakeKeys, gradient, plan
-from hydra_validator.testing.simulation.arithmetic import CLIP_SLACK, State
+from hydra_node.testing.collective.invariants import SIZE, BatchConstraints, FakeKeys, gradient, plan
+from hydra_validator.testing.simulation.arithmetic import CLIP_SLACK, INITIAL_STATE, State
 from hydra_validator.testing.simulation.chain import swarm_id
 from hydra_validator.testing.simulation.world import Claim, Journal, Node, StoredStep, World
 
@@ -76,6 +76,7 @@ class Trainer(Node):
             self.session = None
         elif session is not None and self._has_left_branch(session):
             self.session, self._sits_out = None, head.attempt
+            self.journal.steps.clear()
         if self._is_banned(self.name):
             self.session = None
         elif self.session is None and self._sits_out != head.attempt:
@@ -117,7 +118,7 @@ class Trainer(Node):
             until=self.world.schedule.terms.steps,
             roster=Roster(frozenset(head.roster), head.first_step),
             may_start=self._may_start,
-            constraints=State(head.step, np.empty(0, DTYPE)).constraints,
+            constraints=BatchConstraints(SIZE, head.step),
             state_digest=state.digest if state is not None else b"",
             has_state=state is not None,
         )
@@ -212,12 +213,11 @@ class Trainer(Node):
                 vector, samples = self._compute(state, ranges), count_samples(ranges)
                 contribution = Contribution(vector, samples, Telemetry(samples, 0.1))
                 return ev.Contributed(step, ranges, contribution, measure(vector, SIZE), state.digest)
-            case ev.RequestSnapshot() if state is not None:
-                return ev.SnapshotTaken(state.step, raw(state.parameters))
             case ev.RequestSnapshot():
-                return ev.SnapshotTaken(0, b"")
+                state = state or INITIAL_STATE  # a workload always has some state to copy
+                return ev.SnapshotTaken(state.step, raw(state.parameters))
             case _:
-                self.world.fail(f"{self.name} has no state for {type(action).__name__}")
+                raise AssertionError(f"{self.name} has no state for {type(action).__name__}")
 
     def _compute(self, state: State, ranges: Ranges) -> Vector:
         return gradient(state.parameters, state.step, ranges)

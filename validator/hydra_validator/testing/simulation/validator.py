@@ -67,12 +67,17 @@ class Validator(Node):
         head, state = self.certifier.head, self._state
         if not head.attempt:
             return
-        if state is None or head.restarts != self._followed.restarts:
+        if state is None or self._has_left_head(state):
             self._resume(head)
-        elif state.step >= head.step and not self.certifier.is_on_head:
-            self._resume(head)
-        elif self.certifier.may_check(state.step) and not self._check_next(state) and state.step < head.step:
-            self._resume(head)
+        elif self.certifier.may_check(state.step):
+            has_passed = self._check_next(state)
+            if not has_passed and state.step < head.step:
+                self._resume(head)
+
+    def _has_left_head(self, state: State) -> bool:
+        head = self.certifier.head
+        has_reached_it = state.step >= head.step
+        return head.restarts != self._followed.restarts or (has_reached_it and not self.certifier.is_on_head)
 
     def _resume(self, head: Head) -> None:
         state = self.fetch_state(head)

@@ -1,0 +1,117 @@
+"""Trainers and their committee finish a job under faults and attacks, and the simulator notices when they are wrong."""
+
+import dataclasses
+import os
+from collections.abc import Callable
+
+import pytest
+
+from hydra_node.jobs.head import Head
+from hydra_node.testing.collective.simulator import InvariantViolationError
+from hydra_validator.audit import certifier
+from hydra_validator.audit.certifier import Certifier
+from hydra_validator.testing.simulation import validator
+from hydra_validator.testing.simulation.schedule import Attack, Betrayal, JobSchedule, Outage, terms_of
+from hydra_validator.testing.simulation.simulator import simulate
+from tests.support.seeds import SEED
+
+FAST_SCHEDULES = 40
+SCHEDULES = int(os.environ.get("HYDRA_JOB_SCHEDULES", "5000"))
+BLOCK = 100
+FIRST = FAST_SCHEDULES + 100_000 * (SEED - 1)
+COMMITTEE = {"validator0": None, "validator1": None, "validator2": Betrayal.SIGNS_ANYTHING, "validator3": None}
+
+
+def job_with(attack: Attack | None, steps: int = 8) -> JobSchedule:
+    """Return a job without faults, in which two trainers of three play `attack`."""
+    trainers = {"trainer0": attack, "trainer1": attack, "trainer2": None}
+    return JobSchedule(1, terms_of(steps, segment_steps=2, stall_seconds=10), trainers, COMMITTEE, attacks_from=2)
+
+
+@pytest.mark.parametrize("seed", range(FAST_SCHEDULES))
+def test_invariants_hold_under_random_schedules(seed: int) -> None:
+    simulate(JobSchedule.draw(seed))
+
+
+@pytest.mark.stress
+@pytest.mark.timeout(7200)  # it runs at the lowest priority, and may wait for the slow tests to end
+@pytest.mark.parametrize("block", range(SCHEDULES // BLOCK))
+def test_invariants_hold_under_many_schedules(block: int) -> None:
+    first = FIRST + BLOCK * block
+    for seed in range(first, first + BLOCK):
+        simulate(JobSchedule.draw(seed))
+
+
+def test_an_honest_job_needs_one_attempt_although_a_validator_proposes_restarts() -> None:
+    outcome = simulate(job_with(None))
+    assert (outcome.head.attempt, outcome.most_lost) == (1, 0)
+
+
+def test_a_crashed_trainer_of_three_causes_no_restart() -> None:
+    schedule = dataclasses.replace(job_with(None, steps=20), outages=(Outage("trainer0", 5.0, 7.0),))
+    assert simulate(schedule).head.attempt == 1
+
+
+def test_one_trainer_continues_from_the_head_after_a_total_outage() -> None:
+    schedule = job_with(None, steps=20)
+    returning = [Outage(node, 9.0, 20.0, loses_disk=node == "trainer2") for node in (*COMMITTEE, "trainer2")]
+    gone = [Outage(node, 9.0, float("inf")) for node in ("trainer0", "trainer1")]
+    head = simulate(dataclasses.replace(schedule, outages=(*returning, *gone))).head
+    assert head.first_step > 0 and head.roster == ("trainer2",)
+
+
+@pytest.mark.parametrize("attack", [Attack.FALSE_CONTRIBUTION, Attack.FALSE_SUM])
+def test_liars_are_expelled(attack: Attack) -> None:
+    outcome = simulate(job_with(attack))
+    assert outcome.head.expelled == {"trainer0", "trainer1"} and not outcome.false_steps
+
+
+@pytest.mark.parametrize("attack", [Attack.SILENT, Attack.IDLE, Attack.WITHHOLD])
+def test_the_honest_trainer_gets_a_turn_without_a_stalling_majority(attack: Attack) -> None:
+    head = simulate(job_with(attack)).head
+    assert ["trainer2"] in [restart.attempt.roster for restart in head.restarts] and not head.expelled
+
+
+def job_on_a_rival_branch() -> JobSchedule:
+    return dataclasses.replace(job_with(Attack.RIVAL, steps=40), validators={"validator0": None}, attacks_from=3)
+
+
+def test_a_trainer_stops_working_for_a_branch_that_was_not_certified() -> None:
+    outcome = simulate(job_on_a_rival_branch())
+    assert outcome.head.attempt == 1 and outcome.most_lost > 0
+
+
+def works_on_certified_steps(patch: pytest.MonkeyPatch) -> JobSchedule:
+    patch.setattr(Head, "is_due", lambda head, step, segment_steps: step < head.step_limit(segment_steps))
+    return job_on_a_rival_branch()
+
+
+def skips_replays(patch: pytest.MonkeyPatch) -> JobSchedule:
+    patch.setattr(validator, "replay", lambda state, entry: set())
+    return job_with(Attack.FALSE_SUM)
+
+
+def endorses_any_restart(patch: pytest.MonkeyPatch) -> JobSchedule:
+    patch.setattr(Certifier, "endorses", lambda certifier, attempt, now: True)
+    return job_with(None)
+
+
+def takes_no_turns(patch: pytest.MonkeyPatch) -> JobSchedule:
+    patch.setattr(certifier, "FAILURES_BEFORE_TURNS", 10**6)
+    return dataclasses.replace(job_with(Attack.IDLE), limit=150.0)
+
+
+@pytest.mark.parametrize(
+    ("plant", "finding"),
+    [
+        (works_on_certified_steps, "trainer2 lost"),
+        (skips_replays, "certified at a rate of 1"),
+        (endorses_any_restart, "expelled"),
+        (takes_no_turns, "unfinished"),
+    ],
+)
+def test_a_planted_bug_is_found(
+    plant: Callable[[pytest.MonkeyPatch], JobSchedule], finding: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with pytest.raises(InvariantViolationError, match=finding):
+        simulate(plant(monkeypatch))
