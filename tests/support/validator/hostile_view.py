@@ -1,16 +1,14 @@
 """One production trainer in a view whose other members send it arbitrary messages under their own keys."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from contextlib import ExitStack
-from pathlib import Path
 from typing import Any, NamedTuple, Self, TypeVar
 
 import numpy as np
 from msgspec.structs import replace
 
+from hydra_node.collective.allreduce import sum_messages
 from hydra_node.collective.member import Member
 from hydra_node.collective.options import Options
 from hydra_node.collective.protocol import certificate, record
@@ -19,16 +17,18 @@ from hydra_node.collective.protocol import messages as msg
 from hydra_node.collective.protocol.keys import IdentityKeys
 from hydra_node.collective.protocol.log import Entry
 from hydra_node.collective.protocol.record import Commitment, Record, StepRecord, View, ViewRecord
-from hydra_node.collective.protocol.ruling import Ruling
+from hydra_node.collective.protocol.roster import Roster
 from hydra_node.collective.tensor import vectors
 from hydra_node.collective.tensor.codec import CODECS
 from hydra_node.collective.tensor.piece import measure
+from hydra_node.collective.tensor.vectors import Vector
+from hydra_node.jobs.replay import Verdict, replay
+from hydra_node.jobs.segments import SignedStep, check_signed
+from hydra_node.training.engine.compute import FlatModel
 from hydra_node.training.engine.state import InvalidStateError, TrainState
 from hydra_node.training.engine.workload import TrainingWorkload
-from hydra_node.training.journal.journal import Journal, JournalEntry, JournalView, read_segment
-from tests.support.validator.audit_rounds import DAY, Audits
+from tests.support.validator.scripted_swarm import DATA, MEMBERS, PEERS, SWARM, program
 from tests.support.validator.simulated_trainers import run_action
-from tests.support.validator.training_round import Posted, Swarm, Vector, files_of, identities, program, samples
 
 M = TypeVar("M", bound=msg.Message)
 LOCAL_BATCH = 4
@@ -52,28 +52,32 @@ class HostileView:
     `position` is where the attackers continue; assigning an earlier value forks the log. They vote in `attempt`.
     """
 
-    def __init__(self, folder: Path, **changes: Any) -> None:
+    def __init__(self) -> None:
         self._exit, self._now = ExitStack(), 0.0
-        job, data, members = program(**{"steps": 100, "segment_steps": 50, **changes}), samples(), identities(3)
-        self.swarm = Swarm(job, data, members)
-        self._keys = {str(each.peer_id): IdentityKeys(each) for each in members[:2]}
-        self.leader, _, self.victim = self.swarm.peers
+        self._program = program(hidden=(5,), steps=100)
+        self._keys = {str(each.peer_id): IdentityKeys(each) for each in MEMBERS[:2]}
+        self.leader, _, self.victim = PEERS
         self._loop = self._exit.enter_context(asyncio.Runner())
-        self.journal = self._exit.enter_context(Journal(folder / "journal"))
-        self.workload = self._exit.enter_context(TrainingWorkload(job, data, self.victim, journal=self.journal))
-        ruling, keys = Ruling(anchor=frozenset(self.swarm.peers)), IdentityKeys(members[2])
-        self.member = member = Member(
-            self.victim, 1, self.swarm.swarm, keys, Options(), get_ruling=lambda: ruling,
+        self.workload = self._exit.enter_context(TrainingWorkload(self._program, DATA, self.victim))
+        self.workload.swarm = SWARM
+        start = TrainState.initial(self._program)
+        self.member = Member(
+            self.victim,
+            1,
+            SWARM,
+            IdentityKeys(MEMBERS[2]),
+            Options(),
+            roster=Roster(frozenset(PEERS)),
             constraints=self.workload.constraints,
-        )  # fmt: skip
-        self.workload.lineage = lambda: tuple(member.log.lineage) if member.log else ()
+            state_digest=start.digest(),
+        )
         self._inbox: list[ev.Send] = []
         self._signed: list[tuple[Commitment, Vector]] = []
-        self._made: list[Position] = []
-        self.attempt = len(members)
-        genesis = record.genesis(self.swarm.swarm, self.swarm.peers, (1, 1, 1), 0)
-        start = self.swarm.state
+        self._states: dict[bytes, bytes] = {}  # all that the victim has had, by digest
+        self.attempt = len(MEMBERS)
+        genesis = record.genesis(SWARM, PEERS, (1, 1, 1), 0)
         self.position = Position((self._certified(genesis, 0, {}),), bytes(start.to_bytes()))
+        self._feed(ev.Discovered(()))
         self.send(msg.Genesis(record=genesis))
         self.welcome()
 
@@ -119,32 +123,56 @@ class HostileView:
             "ranges": ranges,
         }
         self.send(msg.Plan(**fence, attempt=0, **plan))
-        self._signed += [(each.commitment, np.array(each.payload.values)) for _, each in self._take(msg.Shard)]
 
-    def certify(self, *, with_vote: bool = True, omitting: bool = False, note: str = "", stranger: str = "") -> None:
-        """Certify a step with the victim's latest gradient for it, if any. A `stranger` is named in the plan."""
-        state, view, batch = self._state(), self.position.view, self.swarm.job.global_batch
-        pending = state.sampler_state.is_pending
-        usable = [each for each in self._signed if each[0].step == state.step and pending(each[0].ranges, batch)]
-        included = [] if omitting else usable[-1:]
-        signed = [commitment for commitment, _ in included]
-        result = included[0][1] if included else np.zeros_like(state.parameters)
-        made = StepRecord(
-            **self._header(), members=view.members, incarnations=view.incarnations, size=len(result),
-            ranges={each.peer: each.ranges for each in signed} | ({stranger: ()} if stranger else {}),
-            contributors=tuple(each.peer for each in signed), samples=tuple(each.samples for each in signed),
-            clip_factors=(1.0,) * len(signed), contribution_digests=tuple(each.digest for each in signed),
-            contribution_signatures=tuple(each.signature for each in signed), rejected={self.leader: note},
-            norms=tuple(each.norm for each in signed),
-            owners=(self.leader,), state_digest=state.digest(), result_digest=vectors.vector_digest(result),
-        )  # fmt: skip
+    def certify(self, *, with_vote: bool = True, note: str = "") -> None:
+        """Commit a step with the victim's latest gradient for it, if it is one of the attackers' state."""
+        state, batch = self._state(), self._program.spec.global_batch
+        usable = [each for each in self._signed if each[0].state == state.digest()]
+        made, result = self._step_with(usable[-1:], state)
         state.apply(result, state.sampler_state.after(made.ranges, made.contributors, batch))
-        self._append(made, result, with_vote=with_vote)
+        self._append(replace(made, rejected={self.leader: note}), result, with_vote=with_vote)
         self.position = self.position._replace(state=bytes(state.to_bytes()))
+
+    def accuse_everything(self) -> list[Verdict]:
+        """Replay each contribution that the victim has signed, on the state that it names."""
+        model, verdicts = FlatModel.of(self._program), []
+        for commitment, vector in self._signed:
+            state = TrainState.from_bytes(self._program, bytearray(self._states[commitment.state]))
+            made, result = self._step_with([(commitment, vector)], state)
+            made = replace(made, incarnations=(1, 1, commitment.incarnation))
+            step = SignedStep.of(made, result)
+            check_signed(step, {SWARM}, PEERS, model.size)
+            verdicts.append(replay(model, DATA, state, step))
+        return verdicts
+
+    def _step_with(self, included: list[tuple[Commitment, Vector]], state: TrainState) -> tuple[StepRecord, Vector]:
+        """Return a step with at most one contribution, whose sum the leader signs, and its result."""
+        signed = [commitment for commitment, _ in included]
+        result = included[0][1] if included else np.full_like(state.parameters, -0.0)
+        made = StepRecord(
+            **self._header() | {"step": state.step},
+            members=PEERS,
+            incarnations=self.position.view.incarnations,
+            size=len(result),
+            ranges={each.peer: each.ranges for each in signed},
+            contributors=tuple(each.peer for each in signed),
+            samples=tuple(each.samples for each in signed),
+            clip_factors=(1.0,) * len(signed),
+            contribution_digests=tuple(each.digest for each in signed),
+            contribution_signatures=tuple(each.signature for each in signed),
+            norms=tuple(each.norm for each in signed),
+            attachments=tuple(each.attachment for each in signed),
+            rejected={},
+            owners=(self.leader,),
+            state_digest=state.digest(),
+            result_digest=vectors.vector_digest(result),
+        )
+        message = sum_messages(made, measure(result, len(result)).digests)[self.leader]
+        return replace(made, sum_signatures=(self._keys[self.leader].sign(message),)), result
 
     def change_view(self, incarnation: int = 1, *, note: str = "", with_vote: bool = True) -> None:
         """Certify a view that names this incarnation of the victim."""
-        following = View(self.position.view.number + 1, self.swarm.peers, (1, 1, incarnation))
+        following = View(self.position.view.number + 1, PEERS, (1, 1, incarnation))
         self._append(ViewRecord(**self._header(), next=following, removed={"": note}), EMPTY, with_vote=with_vote)
 
     def _append(self, made: Record, result: Vector, *, with_vote: bool) -> None:
@@ -156,11 +184,10 @@ class HostileView:
         cast = [each.signature for _, each in self._take(msg.Vote) if each.digest == record.digest(made)]
         entry = self._certified(made, self.attempt, {self.victim: cast[0]} if cast else {})
         self.position = self.position._replace(log=(*self.position.log, replace(entry, result=vectors.raw(result))))
-        self._made.append(self.position)
 
     def _header(self) -> dict[str, Any]:
         position = {"step": self._state().step, "previous_digest": record.digest(self.position.log[-1].record)}
-        return {"swarm": self.swarm.swarm, "attempt": 0, **self._fence(), **position}
+        return {"swarm": SWARM, "attempt": 0, **self._fence(), **position}
 
     def announce(self) -> None:
         """Send the victim the entries of the current branch from its height on."""
@@ -190,45 +217,8 @@ class HostileView:
             for donor, each in requests:
                 self.send(msg.Chunk(step=each.step, start=each.start, payload=(data[each.start : each.stop],)), donor)
 
-    def settle(self, *, with_rivals: bool = False) -> Audits:
-        """Post the victim's journal and the current branch, or all branches, and settle the job."""
-        audits = self.audits()
-        self.post_journal(audits)
-        for position in self._made if with_rivals else [self.position]:
-            self.post_branch(audits, position)
-        audits.attest().settle(200)
-        audits.settle(40 * DAY)
-        return audits
-
-    def audits(self, seed: int = 0) -> Audits:
-        audits = Audits.of(self.swarm, seed)
-        audits.attested_only = True
-        return audits
-
-    def post_journal(self, audits: Audits, first: int = 0, last: int | None = None) -> None:
-        last = self.journal.last if last is None else last
-        if (files := files_of(self.journal.entries(first, last))).results:
-            sent = ("contributions",) * bool(files.contributions)
-            made = self.journal.segment(first, last, job="7", peer=self.victim, results=("r",), contributions=sent)
-            audits.post(Posted(read_segment(made.document, made.digest), files))
-
-    def post_branch(self, audits: Audits, position: Position, first: int = 0) -> None:
-        """Post a branch's steps from `first` on as the leader, who claims no contribution."""
-        encoded = [(each, record.encode(each.record), certificate.encode(each.certificate)) for each in position.log]
-        self.swarm.views = [
-            JournalView(each.record.next.number, raw, proof)
-            for each, raw, proof in encoded
-            if isinstance(each.record, ViewRecord)
-        ]
-        steps = [
-            JournalEntry(each.record.step, raw, proof, vectors.raw(EMPTY), each.result, b"", b"")
-            for each, raw, proof in encoded
-            if isinstance(each.record, StepRecord) and each.record.step >= first
-        ]
-        audits.post(self.swarm.posted(self.leader, steps, first, steps[-1].step if steps else first))
-
     def _state(self) -> TrainState:
-        return TrainState.from_bytes(self.swarm.program, bytearray(self.position.state))
+        return TrainState.from_bytes(self._program, bytearray(self.position.state))
 
     def _fence(self) -> dict[str, Any]:
         return {"height": len(self.position.log), "view": self.position.view.number}
@@ -262,7 +252,9 @@ class HostileView:
                 if isinstance(action, ev.Send):
                     self._inbox.append(action)
                     continue
+                self._states[self.workload.training.digest()] = bytes(self.workload.training.to_bytes())
                 try:
                     events.append(self._loop.run(run_action(self.workload, action)))
                 except InvalidStateError:
                     events.append(ev.RestoreFailed())
+        self._signed += [(each.commitment, np.array(each.payload.values)) for _, each in self._take(msg.Shard)]

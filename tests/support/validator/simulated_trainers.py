@@ -1,15 +1,14 @@
-"""Trainers with production members, workloads, journals and keys, on a simulated network and clock."""
-
-from __future__ import annotations
+"""Trainers with production members, workloads and keys, on a simulated network and clock."""
 
 import asyncio
+import copy
 import heapq
 import itertools
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import ExitStack
-from dataclasses import dataclass
-from functools import cache, partial
-from pathlib import Path
+from dataclasses import dataclass, field
+from functools import cache
+from typing import Self
 
 import numpy as np
 
@@ -20,6 +19,8 @@ from hydra_node.collective.protocol import messages as msg
 from hydra_node.collective.protocol.events import Action, Event
 from hydra_node.collective.protocol.keys import DOMAIN, IdentityKeys
 from hydra_node.collective.protocol.log import Entry
+from hydra_node.collective.protocol.roster import Roster
+from hydra_node.collective.protocol.workload import CommittedStep
 from hydra_node.collective.runtime.result_buffer import reduce_shard
 from hydra_node.collective.tensor.codec import CODECS
 from hydra_node.collective.tensor.piece import measure
@@ -27,9 +28,9 @@ from hydra_node.p2p.identity import Identity, verify
 from hydra_node.testing.adversaries.gradients import SLOW_SECONDS, Adversary
 from hydra_node.training.data.samples import Samples
 from hydra_node.training.engine.program import Program
+from hydra_node.training.engine.state import TrainState
 from hydra_node.training.engine.workload import TrainingWorkload, WorkerOptions
-from hydra_node.training.journal.journal import Journal, SegmentDocument, read_segment
-from tests.support.validator.training_round import SegmentFiles, files_of
+from tests.support.validator.scripted_swarm import SWARM, Step
 
 COMPUTE_SECONDS, LATENCY_SECONDS = 0.1, 0.001
 
@@ -58,16 +59,22 @@ class SharedKeys(IdentityKeys):
 
 @dataclass(slots=True)
 class Trainer:
+    """A simulated trainer, and the `steps` that it has applied."""
+
     member: Member
     workload: TrainingWorkload
-    journal: Journal
-    adversary: Adversary | None
+    adversary: VirtualTimeAdversary | None
+    steps: list[Step] = field(default_factory=list)
     wakes: float = float("inf")
     busy_until: float = 0.0
 
-
-def _lineage(member: Member) -> Sequence[Entry]:
-    return () if member.log is None else tuple(member.log.lineage)
+    def record(self, committed: CommittedStep) -> None:
+        """Note a step that the workload is about to apply."""
+        assert self.member.log is not None
+        known = self.steps[-1].record.view if self.steps else 0
+        views = self.member.log.lineage[known : committed.record.view]
+        entry = Entry(committed.record, committed.certificate, memoryview(bytes(committed.result)))
+        self.steps.append(Step(views, entry, copy.deepcopy(self.workload.training)))
 
 
 async def run_action(workload: TrainingWorkload, action: Action) -> Event:
@@ -79,7 +86,8 @@ async def run_action(workload: TrainingWorkload, action: Action) -> Event:
             if workload.training.step != step:
                 return ev.Tick()
             done = await workload.contribute(step, ranges)
-            return ev.Contributed(step, ranges, done, measure(done.vector, len(done.vector)))
+            measured = measure(done.vector, len(done.vector))
+            return ev.Contributed(step, ranges, done, measured, workload.training.digest())
         case ev.Apply(committed):
             return ev.Applied(committed.step, await workload.apply(committed), workload.constraints)
         case ev.RequestSnapshot():
@@ -90,80 +98,68 @@ async def run_action(workload: TrainingWorkload, action: Action) -> Event:
 
 
 class VirtualSwarm:
-    """A simulated swarm, used as a context manager. `banned` stands in for the on-chain ban list."""
+    """One simulated attempt, which begins at `state` or at the initial weights. Use it as a context manager."""
 
     def __init__(
         self,
         program: Program,
         data: Samples,
-        swarm: bytes,
-        identities: list[Identity],
-        folder: Path,
-        cheats: Mapping[str, Adversary],
+        keys: Sequence[Identity],
+        cheats: Mapping[str, VirtualTimeAdversary],
+        state: TrainState | None = None,
     ) -> None:
-        self.banned: set[str] = set()
         self.trainers: dict[str, Trainer] = {}
         self._now = 0.0
         self._queue: list[tuple[float, int, Callable[[], None]]] = []
         self._order = itertools.count()
         self._exit = ExitStack()
         self._loop = self._exit.enter_context(asyncio.Runner())
-        spec = program.spec
-        options = Options(min_members=len(identities), clip_slack=spec.clip, codec=spec.codec)
-        for identity in identities:
-            peer = str(identity.peer_id)
+        spec, state = program.spec, state or TrainState.initial(program)
+        self.roster = Roster(frozenset(str(key.peer_id) for key in keys), state.step)
+        for key in keys:
+            peer = str(key.peer_id)
             adversary = cheats.get(peer)
-            journal = self._exit.enter_context(Journal(folder / peer))
-            worker_options = WorkerOptions(adversary=adversary)
-            workload = self._exit.enter_context(
-                TrainingWorkload(program, data, peer, options=worker_options, journal=journal)
-            )
+            workload = TrainingWorkload(program, data, peer, options=WorkerOptions(adversary=adversary))
+            self._exit.enter_context(workload)
+            workload.swarm = SWARM
+            digest = self._loop.run(workload.resume(copy.deepcopy(state)))
             kind = adversary.member_class() if adversary is not None else Member
             member = kind(
                 peer,
                 1,
-                swarm,
-                SharedKeys(identity),
-                options,
-                is_banned=self.banned.__contains__,
+                SWARM,
+                SharedKeys(key),
+                Options(clip_slack=spec.clip, codec=spec.codec),
                 until=spec.steps,
+                roster=self.roster,
                 constraints=workload.constraints,
+                state_digest=digest,
             )
-            workload.lineage = partial(_lineage, member)
-            self.trainers[peer] = Trainer(member, workload, journal, adversary)
+            self.trainers[peer] = Trainer(member, workload, adversary)
         for peer in self.trainers:
             self._feed(peer, ev.Discovered(tuple(other for other in self.trainers if other != peer)))
 
-    def __enter__(self) -> VirtualSwarm:
+    def __enter__(self) -> Self:
         return self
 
     def __exit__(self, *_: object) -> None:
         self._exit.close()
 
-    def train(self, until: int) -> None:
-        """Run until all unbanned trainers have applied the steps before `until`."""
-        while any(t.workload.training.step < until for peer, t in self.trainers.items() if peer not in self.banned):
+    def next_step(self, observer: str) -> Step:
+        """Run until the trainer `observer` has applied one more step, and return it."""
+        steps = self.trainers[observer].steps
+        known = len(steps)
+        while len(steps) == known:
             self._now, _, action = heapq.heappop(self._queue)
             action()
-
-    def segments(self, first: int, last: int) -> Iterator[tuple[SegmentDocument, SegmentFiles]]:
-        """Yield each unbanned trainer's segment for steps first..last."""
-        for peer, trainer in self.trainers.items():
-            files = files_of(trainer.journal.entries(first, last))
-            if files.results and peer not in self.banned:
-                sent = ("contributions",) if files.contributions else ()
-                posted = trainer.journal.segment(
-                    first, last, job="7", peer=peer, results=("results",), contributions=sent
-                )
-                yield read_segment(posted.document, posted.digest), files
+        return steps[known]
 
     def _feed(self, peer: str, event: Event) -> None:
         trainer = self.trainers[peer]
-        if peer in self.banned and not trainer.member.in_view:
-            return
         for action in trainer.member.handle(event, self._now):
             self._perform(peer, trainer, action)
-        if (wake := trainer.member.wake_at) != trainer.wakes:
+        wake = trainer.member.wake_at
+        if wake != trainer.wakes:
             trainer.wakes = wake
             self._at(max(wake, self._now + LATENCY_SECONDS), lambda: self._wake(peer, wake))
 
@@ -173,26 +169,28 @@ class VirtualSwarm:
             self._feed(peer, ev.Tick())
 
     def _perform(self, peer: str, trainer: Trainer, action: Action) -> None:
+        codec = CODECS[trainer.workload.spec.codec]
+        seconds = 0.0
         match action:
             case ev.Send(to, message):
-                if (codec := trainer.workload.spec.codec) != "fp32" and isinstance(message, msg.VectorMessage):
-                    body, payload = msg.encode(message, CODECS[codec])
-                    message = msg.decode(body, b"".join(payload), CODECS[codec])
+                if trainer.workload.spec.codec != "fp32" and isinstance(message, msg.VectorMessage):
+                    body, payload = msg.encode(message, codec)
+                    message = msg.decode(body, b"".join(payload), codec)
                 self._at(self._now + LATENCY_SECONDS, lambda: self._feed(to, ev.Received(peer, message)))
                 return
             case ev.Sum():
-                total = reduce_shard(action, np.empty(action.length, "<f4"), CODECS[trainer.workload.spec.codec])
+                total = reduce_shard(action, np.empty(action.length, "<f4"), codec)
                 self._at(self._now + LATENCY_SECONDS, lambda: self._feed(peer, ev.Summed(action, total)))
                 return
             case ev.RequestContribution(step):
-                adversary = trainer.adversary
-                seconds = COMPUTE_SECONDS + (
-                    adversary.delay(step) if isinstance(adversary, VirtualTimeAdversary) else 0.0
-                )
-            case _:
-                seconds = 0.0
+                seconds = COMPUTE_SECONDS + (trainer.adversary.delay(step) if trainer.adversary else 0.0)
         trainer.busy_until = max(trainer.busy_until, self._now) + seconds
-        self._at(trainer.busy_until, lambda: self._feed(peer, self._loop.run(run_action(trainer.workload, action))))
+        self._at(trainer.busy_until, lambda: self._work(peer, trainer, action))
+
+    def _work(self, peer: str, trainer: Trainer, action: Action) -> None:
+        if isinstance(action, ev.Apply):
+            trainer.record(action.committed)
+        self._feed(peer, self._loop.run(run_action(trainer.workload, action)))
 
     def _at(self, when: float, action: Callable[[], None]) -> None:
         heapq.heappush(self._queue, (when, next(self._order), action))

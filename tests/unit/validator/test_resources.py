@@ -7,7 +7,7 @@ from hydra_node.jobs.planning.estimate import validator_disk_bytes
 from hydra_node.storage.blockstore.store import BlockStore
 from hydra_node.training.engine.profiler import state_bytes
 from hydra_validator.committee import resources
-from tests.support.validator.training_round import spec
+from tests.support.validator.scripted_swarm import spec
 
 PUBLIC, DEVNET = 1, 1337
 

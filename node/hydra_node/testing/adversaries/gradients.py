@@ -66,6 +66,11 @@ def _label_flip(inputs: StepInputs) -> Gradient:
     return inputs.compute(inputs.parameters, replace(inputs.samples, tensors=tensors))
 
 
+def _copy(inputs: StepInputs) -> Gradient:
+    """Sign the true gradient and loss like one who has seen them in another's messages, which hold no trace."""
+    return inputs.honest()._replace(trace=empty_trace())
+
+
 def _partial_batch(inputs: StepInputs) -> Gradient:
     return inputs.compute(inputs.parameters, inputs.samples.take(np.arange((len(inputs.samples) + 1) // 2)))
 
@@ -102,6 +107,7 @@ ATTACKS: dict[str, Callable[[StepInputs], Gradient]] = {
     "stale": lambda inputs: inputs.compute(inputs.stale_parameters, inputs.samples),
     "label-flip": _label_flip,
     "lazy": lambda inputs: _made_up(inputs.average),
+    "copy": _copy,
     "partial-batch": _partial_batch,
     "skip-steps": _skip_steps,
     "low-precision": _low_precision,

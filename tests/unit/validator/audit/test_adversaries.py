@@ -1,155 +1,94 @@
-"""Whoever cheats ends poorer than whoever works, and is caught as soon as the formula says; without audits it pays.
+"""Every devnet adversary is caught by a replay, and no way of cheating pays in expectation."""
 
-Eight trainers, two of whom cheat alike, sign the same records and so vouch for each other. The training is real; each
-seed is another draw of the blocks that say what is audited.
-"""
+import random
+import secrets
+from typing import Any
 
-from __future__ import annotations
-
-import math
-from functools import cache
-from statistics import mean
-
+import numpy as np
 import pytest
 
-from hydra_node.collective.tensor.codec import CODECS
-from hydra_node.collective.tensor.packing import quantize, rounding_key
+from hydra_node.collective.consensus.slot import Slot
+from hydra_node.collective.member import Member
+from hydra_node.collective.protocol.events import Sum
+from hydra_node.collective.tensor.piece import Piece, measure
+from hydra_node.jobs.replay import Offence
+from hydra_node.jobs.segments import SignedStep
 from hydra_node.testing.adversaries.gradients import ATTACKS, Adversary
 from hydra_node.testing.adversaries.members import PROTOCOL_ATTACKS
-from hydra_node.training.config.deterrence import period_steps, required_rate, rounds_until_caught
-from hydra_node.training.config.spec import vector_format
-from hydra_validator.audit.sampling import draw_post
-from tests.support.validator.audit_rounds import RATE, STAKE, Audits
-from tests.support.validator.training_round import Swarm, Vector, identities, program, samples
+from hydra_node.training.config import deterrence
+from hydra_validator.audit.follower import FalseStep
+from tests.support.validator.following import follow, follower_of
+from tests.support.validator.scripted_swarm import ANN, DATA, EVE, MEMBERS, PEERS, negated, program, three_trainers
+from tests.support.validator.simulated_trainers import VirtualSwarm, VirtualTimeAdversary
 
-DATA = samples()
-STEPS, ROUND, SHARE = 24, 4, 4
-ROUNDS = STEPS // ROUND
-AUDIT_RATE = 0.3
-HONEST = RATE * SHARE * STEPS
-SEEDS = range(8)
-GRADIENT_CHEATS = sorted(set(ATTACKS) - {"slow", *PROTOCOL_ATTACKS})
+FALSE_CONTRIBUTIONS = sorted(set(ATTACKS) - {"slow", *PROTOCOL_ATTACKS})
+LOCAL_STEPS = {"local": {"steps": 2}, "optimizer": {"name": "adamw", "lr": 0.01}, "max_grad_norm": 1.0}
+CODECS = ["fp32", "int8", "int4"]
+WITH_AND_WITHOUT_LOCAL_STEPS = pytest.mark.parametrize("fields", [{}, LOCAL_STEPS], ids=["gradients", "local steps"])
 
 
-@cache
-def trained(kind: str) -> tuple[Swarm, tuple[str, ...]]:
-    """Return the swarm after its last step, and its two cheaters."""
-    members = identities(8)
-    cheats = tuple(str(member.peer_id) for member in members[2:4])
-    job = program(steps=STEPS, segment_steps=ROUND, global_batch=8 * SHARE)
-    swarm = Swarm(job, DATA, members, cheats={cheat: Adversary(kind) for cheat in cheats})
-    swarm.train(STEPS)
-    return swarm, cheats
-
-
-@cache
-def season(kind: str, seed: int, rate: float, withhold: bool = False) -> tuple[list[int], list[int]]:
-    """Audit a whole job, and return the cheaters' profits and the rounds in which they were banned."""
-    swarm, cheats = trained(kind)
-    audits, banned = Audits.of(swarm, (kind, seed), audit_rate=rate), dict[str, int]()
-    for number in range(ROUNDS):
-        stop = STEPS if len(banned) == len(cheats) else (number + 1) * ROUND  # one round is faster than several
-        for peer in swarm.peers:
-            hide = "contributions" if withhold and peer in cheats else ""
-            audits.post(swarm.segment(peer, number * ROUND, stop - 1), hide=hide)
-        audits.settle()
-        banned = dict.fromkeys(audits.facts.banned, number) | banned
-        if stop == STEPS:
-            break
-    assert set(banned) <= set(cheats), "an honest trainer was accused"
-    assert all(audits.pay(peer) == HONEST for peer in swarm.peers if peer not in cheats)
-    return [audits.pay(p) - STAKE * (p in banned) for p in cheats], [banned.get(p, ROUNDS) for p in cheats]
-
-
-def draws(steps: int, cut: int, rate: float, trial: int = 0) -> set[int]:
-    """Return the audited steps of one pay period that is posted in segments of `cut` steps."""
-    posts = {at: dict.fromkeys(range(at, at + cut), SHARE) for at in range(0, steps, cut)}
-    return {s for at, post in posts.items() for s in draw_post(b"%d %d" % (trial, at), "eve", at * SHARE, post, rate)}
-
-
-@pytest.mark.parametrize("local", [None, {"steps": 10}], ids=["one gradient", "local steps"])
+@WITH_AND_WITHOUT_LOCAL_STEPS
 @pytest.mark.parametrize("codec", CODECS)
-@pytest.mark.parametrize("kind", GRADIENT_CHEATS)
-def test_every_replayed_cheat_is_slashed_and_honest_work_is_paid(kind: str, codec: str, local: object) -> None:
-    members = identities(2)
-    honest, cheat = (str(member.peer_id) for member in members)
-    job = program(
-        hidden=(64,), steps=2, global_batch=20, codec=codec, local=local, optimizer={"name": "adamw", "lr": 0.01}
-    )
-    swarm = Swarm(job, DATA, members, cheats={cheat: Adversary(kind, first=1)})
-    swarm.train(2)
-    audits = Audits.of(swarm).post_all(swarm)
-    audits.settle()
-    assert audits[cheat].verdicts.items() >= {"verified": 1, "contradicted": 1}.items()
-    assert audits.facts.banned == {cheat} and audits.pay(honest) == 20 * RATE
+@pytest.mark.parametrize("kind", FALSE_CONTRIBUTIONS)
+def test_every_cheat_is_named_from_its_first_false_step(kind: str, codec: str, fields: dict[str, Any]) -> None:
+    swarm = three_trainers(codec=codec, **fields)
+    swarm.cheats[EVE] = Adversary(kind, first=1)
+    offence = Offence.EXECUTION if kind == "copy" else Offence.GRADIENT
+    assert [swarm.culprits(step) for step in swarm.train(2)] == [{}, {EVE: offence}]
 
 
-@pytest.mark.parametrize("local", [None, {"steps": 3}], ids=["one gradient", "local steps"])
+@WITH_AND_WITHOUT_LOCAL_STEPS
 @pytest.mark.parametrize("codec", CODECS)
-@pytest.mark.parametrize("flipped", [0, 1])
-def test_one_flipped_bit_on_the_wire_is_slashed(codec: str, flipped: int, local: object) -> None:
-    job = program(steps=1, codec=codec, local=local)
-    wire = vector_format(job.spec)
-
-    def flip(step: int, _peer: str, vector: Vector) -> Vector:
-        packed = bytearray(wire.pack(quantize(vector, wire.codec, rounding_key(step, [(0, 12)]))))
-        packed[0] ^= flipped  # the lowest bit of a value or of a scale
-        return wire.unpack(bytes(packed))
-
-    swarm = Swarm(job, DATA, identities(1), flip)
-    swarm.train(1)
-    assert len(Audits.of(swarm).post_all(swarm).settle().penalties) == flipped
+def test_what_production_members_sign_is_true_until_an_owner_lies(codec: str, fields: dict[str, Any]) -> None:
+    job = program(codec=codec, **fields)
+    with VirtualSwarm(job, DATA, MEMBERS, {EVE: VirtualTimeAdversary("false-sum", first=2)}) as swarm:
+        steps = [swarm.next_step(ANN) for _ in range(3)]
+    *true, false = follow(follower_of(job, swarm.roster), steps)
+    assert [type(each) for each in true] == [SignedStep, SignedStep]
+    assert isinstance(false, FalseStep) and false.culprits == {EVE: Offence.SUM}
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("kind", GRADIENT_CHEATS)
-def test_no_way_of_cheating_pays(kind: str) -> None:
-    assert required_rate(RATE * SHARE, STAKE) < AUDIT_RATE
-    ends = [end for seed in SEEDS for end in season(kind, seed, AUDIT_RATE)[0]]
-    assert mean(ends) < 0 < HONEST, "it does not even pay to cheat without working"
+class OffGridSlot(Slot):
+    """Signs sums that the codec cannot represent, so that nobody could store the result."""
+
+    def summed(self, work: Sum, total: Piece) -> None:
+        super().summed(work, measure(total.values + np.float32(1e-6), work.position.size, norms=False))
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("kind", GRADIENT_CHEATS)
-def test_without_audits_every_cheat_is_paid_like_honest_work(kind: str) -> None:
-    assert season(kind, 0, 0.0) == ([HONEST] * 2, [ROUNDS] * 2)
+class OffGridOwner(VirtualTimeAdversary):
+    def member_class(self) -> type[Member]:
+        return type("OffGridMember", (Member,), {"slot_class": OffGridSlot})
 
 
-@pytest.mark.slow
-def test_cheats_are_caught_within_the_rounds_that_the_formula_gives() -> None:
-    limit = rounds_until_caught(AUDIT_RATE, false_per_round=ROUND, certainty=0.99)
-    assert 1 < limit < ROUNDS
-    rounds = [at for kind in GRADIENT_CHEATS for seed in SEEDS for at in season(kind, seed, AUDIT_RATE)[1]]
-    assert mean(at < limit for at in rounds) >= 0.98
-    assert min(rounds) == 0
+def test_an_owner_cannot_spoil_the_work_of_others_with_an_unpackable_sum() -> None:
+    job = program(codec="int4")
+    with VirtualSwarm(job, DATA, MEMBERS, {EVE: OffGridOwner("false-sum")}) as swarm:
+        steps = [swarm.next_step(ANN) for _ in range(2)]
+    assert [type(each) for each in follow(follower_of(job, swarm.roster), steps)] == [SignedStep, SignedStep]
 
 
-@pytest.mark.slow
-def test_withholding_every_forgery_earns_nothing_and_is_not_slashed() -> None:
-    assert all(season("sign-flip", seed, AUDIT_RATE, withhold=True) == ([0, 0], [ROUNDS] * 2) for seed in SEEDS)
-
-
-@pytest.mark.parametrize("cut", [1, 4, STEPS])
-@pytest.mark.parametrize("forged", [range(0, STEPS, 2), range(6), range(STEPS - 6, STEPS)])
-def test_forging_then_withholding_earns_less_than_the_honest_part(cut: int, forged: range) -> None:
-    def paid(trial: int) -> bool:
-        return draws(STEPS, cut, 0.001, trial).isdisjoint(forged)
-
-    honest = 1 - len(forged) / STEPS
-    assert mean(map(paid, range(300))) < honest**2 + 0.08 < honest
-
-
-@pytest.mark.parametrize(("rate", "cut"), [(0.02, 50), (0.1, 2)])
-def test_long_jobs_are_audited_close_to_the_audit_rate(rate: float, cut: int) -> None:
-    steps = math.ceil(period_steps(rate) / cut) * cut
-    assert 0.9 * rate < mean(len(draws(steps, cut, rate, n)) / steps for n in range(10_000 // steps)) < 1.6 * rate
+@pytest.mark.parametrize("rate", [0.05, 0.3])
+def test_cheating_loses_money_at_the_lowest_stake_that_validators_accept(
+    rate: float, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """EVE lies in every step and has every sample. She stops at the job's end, and accuses herself if she is caught."""
+    draws = random.Random(1)
+    monkeypatch.setattr(secrets, "SystemRandom", lambda: draws)
+    swarm, jobs, wei_per_sample = three_trainers(hidden=(5,), steps=10, segment_steps=1, audit_rate=rate), 60, 1000
+    steps = [swarm.step({EVE: negated}, batches={EVE: 12}) for _ in range(10)]
+    penalty = deterrence.penalty(deterrence.lowest_stake(swarm.program.spec, wei_per_sample))
+    accepted = caught = 0
+    for _ in range(jobs):
+        outcomes = follow(follower_of(swarm.program, swarm.roster), steps, rate)
+        caught += isinstance(outcomes[-1], FalseStep)
+        accepted += sum(isinstance(each, SignedStep) for each in outcomes)
+    assert caught / (accepted + caught) == pytest.approx(rate, rel=0.3)
+    # Checking a step earns its pay with the probability 1 - rate, and costs the penalty otherwise.
+    assert (1 - rate) * 12 * wei_per_sample < rate * penalty
 
 
 @pytest.mark.slow
-def test_over_500_rounds_no_honest_trainer_is_accused() -> None:
-    swarm = Swarm(program(steps=500, segment_steps=1, global_batch=32), DATA, identities(4), device="reference")
-    swarm.train(500)
-    audits = Audits.of(swarm)
-    for step in range(500):
-        assert not audits.post_all(swarm, step, step).settle().penalties
-    assert audits.verdicts() == {"verified": 2000}
+def test_over_500_steps_no_honest_trainer_is_named() -> None:
+    swarm, plans = three_trainers(hidden=(5,), steps=500, codec="int8", dropout=0.1), random.Random(2)
+    steps = [swarm.step(batches={peer: plans.randrange(2, 5) for peer in PEERS}) for _ in range(500)]
+    assert [type(each) for each in follow(follower_of(swarm.program, swarm.roster), steps)] == [SignedStep] * 500

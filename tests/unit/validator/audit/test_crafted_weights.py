@@ -13,12 +13,11 @@ import torch
 from torch import nn
 
 from hydra_node.exact import seeding
+from hydra_node.training.engine.compute import FlatModel
 from hydra_node.training.engine.program import Program
 from tests.support.training.programs import classifier_feeds, trace_program, with_spec
-from tests.support.validator.audit_rounds import RATE, Audits
-from tests.support.validator.training_round import FIELDS, Swarm, Vector, identities, program, samples
+from tests.support.validator.scripted_swarm import DATA, FIELDS, Step, Swarm, identities, program, three_trainers
 
-DATA = samples()
 HALF = 520  # of the first hidden layer, which is wider than one block of a matrix product
 MACHINES = [("cpu", 2), ("reference", 1)]  # of the trainers; the validator uses the fused kernels on one thread
 SETTINGS: dict[str, dict[str, Any]] = {
@@ -80,18 +79,12 @@ def trapped(name: str) -> Program:
     return trace_program(TRAPS[name](), classifier_feeds((6,), 3), micro_batch=4, **FIELDS | {"steps": 2})
 
 
-def assert_paid_in_full(job: Program, device: str = "cpu", threads: int = 1) -> Swarm:
-    swarm = Swarm(job, DATA, identities(2), device=device, threads=threads, clip=job.spec.clip)
-    swarm.train(job.spec.steps)
-    audits = Audits.of(swarm).post_all(swarm)
-    result = audits.settle()
-    assert audits.verdicts() == {"verified": 2 * job.spec.steps} and not result.penalties
-    assert result.total == job.spec.steps * job.spec.global_batch * RATE
-    return swarm
-
-
-def first_contribution(swarm: Swarm) -> Vector:
-    return swarm.vectors.unpack(swarm.entries[swarm.peers[0]][0].contribution)
+def assert_nobody_is_named(job: Program, device: str = "cpu", threads: int = 1) -> Step:
+    """Train on one machine and replay on another. Return the first step."""
+    swarm = Swarm(job, DATA, identities(2), model=FlatModel.of(job, device, threads))
+    steps = swarm.train(job.spec.steps)
+    assert not any(map(swarm.culprits, steps))
+    return steps[0]
 
 
 @pytest.mark.parametrize("name", ["rounding noise", "overflow"])
@@ -112,8 +105,8 @@ def test_in_float32_the_order_of_a_sum_decides_whether_the_gate_opens(name: str)
 @pytest.mark.parametrize("setting", SETTINGS)
 @pytest.mark.parametrize("name", TRAPS)
 def test_crafted_weights_are_verified_across_machines(name: str, setting: str, device: str, threads: int) -> None:
-    swarm = assert_paid_in_full(with_spec(trapped(name), **SETTINGS[setting]), device, threads)
-    assert name == "overflow" or first_contribution(swarm).any(), "zeros would agree trivially"
+    first = assert_nobody_is_named(with_spec(trapped(name), **SETTINGS[setting]), device, threads)
+    assert name == "overflow" or any(first.record.norms), "zeros would agree trivially"
 
 
 @pytest.mark.slow
@@ -121,12 +114,32 @@ def test_crafted_weights_are_verified_across_machines(name: str, setting: str, d
 @pytest.mark.parametrize("optimizer", ["adamw", "muon"])
 def test_chaotic_local_steps_are_verified_across_machines(optimizer: str, device: str, threads: int) -> None:
     fields: dict[str, Any] = {"optimizer": {"name": optimizer, "lr": 0.3}, "local": {"steps": 60}}
-    assert_paid_in_full(program((32, 32, 32), steps=2, global_batch=240, **fields), device, threads)
+    assert_nobody_is_named(program((32, 32, 32), steps=2, global_batch=240, **fields), device, threads)
 
 
 @pytest.mark.parametrize("codec", ["fp32", "int8", "int4"])
-def test_a_gradient_that_overflows_is_paid_as_zero(codec: str) -> None:
+def test_a_gradient_that_overflows_counts_as_zero(codec: str) -> None:
     module = Trap(1.0, 1.0)
     module.last.weight.data[0, 0] = torch.inf
     job = trace_program(module, classifier_feeds((6,), 3), micro_batch=4, **FIELDS | {"steps": 2, "codec": codec})
-    assert not first_contribution(assert_paid_in_full(job)).any()
+    assert not any(assert_nobody_is_named(job).record.norms)
+
+
+@pytest.mark.filterwarnings("ignore::RuntimeWarning")
+@pytest.mark.parametrize("codec", ["fp32", "int8", "int4"])
+@pytest.mark.parametrize("scale", [np.nan, np.inf, 1e19, 1e30, 1e38, 1e-22, 1e-44, 0.0])
+def test_no_planted_state_gets_an_honest_trainer_named(scale: float, codec: str) -> None:
+    """A majority can hand a newcomer any state. Its gradient may then be huge, subnormal or not a number."""
+    swarm = three_trainers(codec=codec)
+    swarm.state.parameters[-900:] *= np.float32(scale)
+    assert not any(map(swarm.culprits, swarm.train(2)))
+
+
+@pytest.mark.filterwarnings("ignore::RuntimeWarning")
+def test_the_bits_of_a_nan_do_not_reach_the_state_digest() -> None:
+    digests = set()
+    for bits in (0x7FC00000, 0xFFC00000, 0x7FC00001):  # what ARM and x86 generate, and one with a payload
+        state = three_trainers().state
+        state.apply(np.full(len(state.parameters), bits, np.uint32).view(np.float32), state.sampler_state)
+        digests.add(state.digest())
+    assert len(digests) == 1

@@ -3,34 +3,33 @@
 import os
 import random
 from collections.abc import Iterator
-from pathlib import Path
 
 import pytest
 from msgspec.structs import replace as forge
 
-from hydra_node.collective.protocol import certificate, record
 from hydra_node.collective.protocol import events as ev
 from hydra_node.collective.protocol import messages as msg
-from hydra_node.collective.protocol.keys import IdentityKeys
-from hydra_node.collective.protocol.record import EPOCH_VIEWS, View, ViewRecord
 from hydra_node.collective.tensor import vectors
-from hydra_node.training.journal.journal import JournalView
-from tests.support.validator.audit_rounds import RATE, Audits
-from tests.support.validator.hostile_view import LOCAL_BATCH, HostileView
+from hydra_node.jobs.replay import replay
+from hydra_node.training.engine.compute import FlatModel
+from tests.support.validator.hostile_view import HostileView
+from tests.support.validator.scripted_swarm import DATA, identities, program
 from tests.support.validator.simulated_trainers import Trainer, VirtualSwarm
-from tests.support.validator.training_round import SWARM, Posted, identities, program
-from tests.unit.validator.audit.test_replay import ANN, DATA, trained
 
 
 @pytest.fixture
-def view(tmp_path: Path) -> Iterator[HostileView]:
-    with HostileView(tmp_path) as made:
+def view() -> Iterator[HostileView]:
+    with HostileView() as made:
         yield made
 
 
-def test_the_victim_is_paid_if_the_others_behave(view: HostileView) -> None:
+def is_framed(view: HostileView) -> bool:
+    return any(verdict.culprits for verdict in view.accuse_everything())
+
+
+def test_the_victim_works_if_the_others_behave(view: HostileView) -> None:
     view.work(3)
-    assert view.settle().pay(view.victim) == 3 * LOCAL_BATCH * RATE
+    assert [verdict.culprits for verdict in view.accuse_everything()] == [{}, {}, {}]
 
 
 @pytest.mark.parametrize("pretext", ["conflicting offers", "any other"])
@@ -42,11 +41,11 @@ def test_a_planted_snapshot_is_not_blamed_on_the_member_that_installed_it(view: 
     view.announce()
     view.tick()
     if pretext == "any other":
-        view.member.transfer.resync([view.leader], 1)
+        view.member.replica.transfer.resync([view.leader], 1)
     view.falsify()
     view.serve_snapshot()
     view.work()
-    assert view.victim not in view.settle().facts.banned
+    assert not is_framed(view)
 
 
 def test_a_gradient_of_a_planted_state_does_not_count_as_one_of_the_true_state(view: HostileView) -> None:
@@ -62,36 +61,7 @@ def test_a_gradient_of_a_planted_state_does_not_count_as_one_of_the_true_state(v
     view.serve_snapshot()
     view.certify()
     view.announce()
-    assert view.victim not in view.settle().facts.banned
-
-
-def test_a_member_that_returns_to_a_swarm_it_left_does_not_vote_twice(view: HostileView) -> None:
-    start = view.position
-    view.certify(note="first")
-    view.lure_away()
-    view.position = start
-    view.certify(note="second")
-    assert view.victim not in view.settle(with_rivals=True).facts.banned
-
-
-def test_a_forged_proof_does_not_let_the_next_incarnation_vote_again(view: HostileView) -> None:
-    start = view.position
-    view.change_view(2, with_vote=False)
-    twin, view.position = view.position, start
-    view.change_view()
-    view.announce()
-    view.work()
-    fork = view.position
-    view.change_view(note="first")
-    view.position = fork
-    view.work()
-    view.falsify()
-    view.certify(with_vote=False)
-    view.announce()  # the victim believes that it has diverged
-    view.position = fork
-    view.serve_snapshot(twin)
-    view.change_view(2, note="second")
-    assert view.victim not in view.settle(with_rivals=True).facts.banned
+    assert not is_framed(view)
 
 
 @pytest.mark.parametrize("seed", sorted({*range(int(os.environ.get("HYDRA_FRAMINGS", "12"))), 150}))
@@ -119,7 +89,7 @@ def test_random_attacks_slash_no_honest_member(view: HostileView, seed: int) -> 
     for move in rng.choices(list(moves), list(moves.values()), k=30):
         move()
         positions += [view.position] * (view.position not in positions)
-    assert view.victim not in view.settle(with_rivals=rng.random() < 0.5).facts.banned
+    assert not is_framed(view)
 
 
 class ShiftedShards(VirtualSwarm):
@@ -136,23 +106,8 @@ class ShiftedShards(VirtualSwarm):
         super()._perform(peer, trainer, action)
 
 
-def test_shard_owners_cannot_be_made_to_sum_other_values_than_were_signed(tmp_path: Path) -> None:
+def test_shard_owners_cannot_be_made_to_sum_other_values_than_were_signed() -> None:
     job = program(hidden=(600,), steps=2)
-    with ShiftedShards(job, DATA, SWARM, identities(4), tmp_path, {}) as swarm:
-        swarm.train(2)
-        audits = Audits(job, DATA, swarm.trainers)
-        for document, files in swarm.segments(0, 1):
-            audits.post(Posted(document, files))
-    assert not audits.settle().penalties and audits.document.steps == 2
-
-
-def test_a_founder_that_takes_over_twice_from_one_checkpoint_has_not_voted_twice() -> None:
-    swarm = trained(4)
-    for epoch in (1, 2):
-        made = ViewRecord(
-            swarm=SWARM, height=swarm.height, view=swarm.view, attempt=record.TAKEOVER_ATTEMPT, step=4,
-            next=View(epoch * EPOCH_VIEWS, (ANN,), (1 + epoch,)), removed={}, previous_digest=swarm.head,
-        )  # fmt: skip
-        proof = certificate.sign_takeover(made, ANN, IdentityKeys(swarm.identities[0]))
-        swarm.views.append(JournalView(made.next.number, record.encode(made), certificate.encode(proof)))
-    assert not Audits.of(swarm).post_all(swarm, 0, 3).settle().penalties
+    with ShiftedShards(job, DATA, identities(4), {}) as swarm:
+        steps = [swarm.next_step(min(swarm.trainers)) for _ in range(2)]
+    assert not any(replay(FlatModel.of(job), DATA, step.before, step.signed).culprits for step in steps)

@@ -1,5 +1,6 @@
-"""Whatever a member posts, rounds reach a result and attested work is paid."""
+"""Whatever a stranger changes in a true step or its files, nothing crashes and nobody is named."""
 
+import contextlib
 import os
 import random
 from typing import Any
@@ -7,13 +8,19 @@ from typing import Any
 import pytest
 from msgspec import Struct, structs
 
-from hydra_node.collective.protocol import record
-from hydra_node.training.journal.journal import JournalEntry, JournalView, UnconfirmedClaim
-from tests.support.validator.audit_rounds import DAY, RATE, Audits
-from tests.support.validator.training_round import Swarm
-from tests.unit.validator.audit.test_replay import ANN, BEN, EVE, trained
+from hydra_node import settlements
+from hydra_node.collective.protocol import messages
+from hydra_node.collective.tensor import vectors
+from hydra_node.jobs.journal import parse_entry
+from hydra_node.jobs.segments import InvalidStepError, SignedStep, encode_segment
+from hydra_node.storage.ipld.cid import Cid
+from tests.support.validator.following import follow, follower_of
+from tests.support.validator.recorded_job import JOB_ID, RATE, RecordedJob
+from tests.support.validator.scripted_swarm import ANN, BEN, EVE, PEERS, Step, three_trainers, wallet_of
 
-SEEDS = int(os.environ.get("HYDRA_POSTS", "60"))
+MUTATIONS = int(os.environ.get("HYDRA_MUTATIONS", "100"))
+
+pytestmark = pytest.mark.filterwarnings("ignore::RuntimeWarning")
 
 
 def mutated(value: Any, rng: random.Random) -> Any:
@@ -41,48 +48,64 @@ def mutated(value: Any, rng: random.Random) -> Any:
     return rng.choice(choices.get(type(value), [value]))
 
 
-def forged(swarm: Swarm, entry: JournalEntry | JournalView, rng: random.Random) -> Any:
-    """Return an entry whose record is mutated and, most of the time, certified again."""
-    made = record.decode(entry.record)
+def forged(step: SignedStep, rng: random.Random) -> SignedStep:
+    """Return a mutated step, whose result digest usually matches its chunks again."""
     for _ in range(rng.choice([1, 1, 2, 3])):
-        made = mutated(made, rng)
+        step = structs.replace(step, record=mutated(step.record, rng))
     if rng.random() < 0.2:
-        made = structs.replace(made, swarm=b"another")
-    proof = swarm.certificate(made, swarm.identities) if rng.random() < 0.8 else entry.certificate
-    return structs.replace(entry, record=record.encode(made), certificate=proof)
+        chunks = mutated(step.chunks, rng)
+        digest = vectors.combine(step.record.size % 2**32, chunks)
+        step = SignedStep(structs.replace(step.record, result_digest=digest), chunks)
+    return step
 
 
-@pytest.mark.slow
-@pytest.mark.filterwarnings("ignore::RuntimeWarning")
-@pytest.mark.parametrize("seed", range(SEEDS))
-def test_a_mutated_post_breaks_no_round(seed: int) -> None:
-    rng, swarm = random.Random(seed), trained(4)
-    audits = Audits.of(swarm).post_all(swarm, 0, 3).attest()
-    audits.attested_only = True
-    if rng.random() < 0.3:
-        swarm.change_view((BEN,))
-        swarm.views[-1] = forged(swarm, swarm.views[-1], rng)
-    swarm.train(2)
-    entries, target = swarm.entries[EVE][rng.choice([2, 4]) :], rng.choice(["record", "record", "document"])
-    if target == "record":
-        at = rng.randrange(len(entries))
-        entries[at] = forged(swarm, entries[at], rng)
-    posted = swarm.posted(EVE, entries, entries[0].step, 5)
-    if target == "document":
-        claim = UnconfirmedClaim(4, bytes(32), bytes(32), "x")
-        document = mutated(structs.replace(posted.document, unconfirmed=(claim,)), rng)
-        posted = posted._replace(document=structs.replace(document, first=entries[0].step, last=5))
-    audits.post(posted, author=EVE)
-    audits.post(swarm.segment(ANN, 4, 5))
-    for seconds in (200, 11 * DAY, 40 * DAY):
-        if audits.attest().settle(seconds).last:
-            break
-    assert ANN in audits.facts.banned or audits.pay(ANN) >= 16 * RATE
+def damaged(data: bytes, rng: random.Random) -> bytes:
+    """Overwrite a few of the first bytes, which hold all headers, and sometimes cut the rest off."""
+    changed = bytearray(data)
+    for _ in range(rng.choice([1, 1, 3])):
+        changed[rng.randrange(min(len(changed), 3000))] = rng.randrange(256)
+    return bytes(changed[: rng.choice([None, None, None, rng.randrange(len(changed))])])
 
 
-def test_a_record_without_incarnations_is_invalid() -> None:
-    swarm = trained()
-    audits, entry = Audits.of(swarm).post_all(swarm), swarm.entries[EVE][0]
-    made = structs.replace(record.decode(entry.record), swarm=b"another", incarnations=())
-    audits.post(swarm.posted(EVE, [structs.replace(entry, record=record.encode(made))], 0, 0))
-    assert audits.settle().total == 96 * RATE
+def test_no_mutated_accusation_names_anybody(job: RecordedJob) -> None:
+    rng, step = random.Random(1), job.restart().train(2)[-1]
+    file = job.ipfs.cat(Cid.parse(job.accuse(step.signed, step.before).cid))
+    for _ in range(MUTATIONS):
+        assert not job.judge(job.accuse(forged(step.signed, rng), step.before)).culprits
+        assert not job.judge(job.accuse_file(job.add(damaged(file, rng)))).culprits
+
+
+def test_a_follower_accepts_or_refuses_whatever_a_majority_votes_for() -> None:
+    rng, swarm = random.Random(2), three_trainers()
+    first = swarm.step()
+    swarm.change_view(PEERS[::-1])
+    second = swarm.step()
+    file = b"".join(messages.pack_entries([second.entry]))
+    for _ in range(MUTATIONS):
+        voted = structs.replace(swarm.voted(forged(second.signed, rng).record), result=second.entry.result)
+        view = swarm.voted(mutated(second.views[0].record, rng))
+        for views, data in (
+            (second.views, b"".join(messages.pack_entries([voted]))),
+            (second.views, damaged(file, rng)),
+            ([view], file),
+        ):
+            follower = follower_of(swarm.program, swarm.roster)
+            follow(follower, [first], rate=0.0)
+            with contextlib.suppress(InvalidStepError):
+                assert isinstance(follower.check(views, parse_entry(data), PEERS, 1.0), SignedStep)
+                assert follower.state.digest() == swarm.state.digest()
+
+
+@pytest.mark.parametrize("seed", range(MUTATIONS // 5))
+async def test_a_mutated_segment_breaks_no_round_and_pays_for_no_more_work(job: RecordedJob, seed: int) -> None:
+    rng, swarm = random.Random(seed), job.restart()
+    job.certify(swarm, swarm.train(1))
+    steps: list[Step] = swarm.train(2)
+    file = encode_segment([forged(steps[0].signed, rng), steps[1].signed])
+    if seed % 2:
+        file = damaged(encode_segment([step.signed for step in steps]), rng)
+    job.certify(swarm, steps, job.add(file))
+    result = await job.settle()
+    steps_paid = 1 if result.last else 3
+    expected = dict.fromkeys(map(wallet_of, PEERS), steps_paid * 4 * RATE)
+    assert settlements.fetch(job.ipfs, JOB_ID, result).rewards() == expected and not result.penalties

@@ -1,0 +1,146 @@
+"""A job whose events a test writes by hand, so that accusations and rounds can be judged without a chain."""
+
+import contextlib
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+from typing import Any
+from unittest.mock import MagicMock
+
+from hydra_node.chain.bindings import events
+from hydra_node.chain.bindings.structs import Attempt, Certificate, Result, TrainingTerms
+from hydra_node.chain.enums import Review
+from hydra_node.chain.events.base import E, Event
+from hydra_node.collective.protocol import record
+from hydra_node.jobs import accusations
+from hydra_node.jobs.admission import sign_binding
+from hydra_node.jobs.job import Job, swarm_id
+from hydra_node.jobs.segments import SignedStep, encode_segment
+from hydra_node.p2p.identity import Identity
+from hydra_node.storage.blockstore.store import BlockStore
+from hydra_node.storage.ipld.cid import Cid
+from hydra_node.storage.kubo.client import IpfsClient
+from hydra_node.training.engine.compute import FlatModel
+from hydra_node.training.engine.state import TrainState
+from hydra_validator.audit import settlement
+from hydra_validator.audit.rounds import Holdings, Round
+from hydra_validator.audit.workbench import Workbench
+from hydra_validator.committee.judge import Inputs
+from tests.support.storage.server import serving
+from tests.support.validator.scripted_swarm import DATA, MEMBERS, PEERS, Step, Swarm, program, wallet_of
+
+JOB_ID, RATE, QUORUM = 7, 10, 12
+CHAIN_ID, REGISTRY = 1337, "0x" + "11" * 20
+
+
+class History:
+    """The reading half of an `EventStore`, with one event in each block."""
+
+    def __init__(self) -> None:
+        self._events: list[Event] = []
+
+    def emit(self, kind: type[E], /, **values: Any) -> E:
+        block = len(self._events) + 1
+        event = kind(block, block.to_bytes(32), b"", 0, 0, block, **values)
+        self._events.append(event)
+        return event
+
+    def all(self) -> list[Event]:
+        return list(self._events)
+
+    def find(self, kind: type[E], /, **values: Any) -> list[E]:
+        of_kind = [event for event in self._events if isinstance(event, kind)]
+        return [event for event in of_kind if all(getattr(event, key) == value for key, value in values.items())]
+
+
+class RecordedJob:
+    """The job `program()`, as seen by a validator whose `bench` has all files in `ipfs`, and no peers."""
+
+    def __init__(self, folder: Path, ipfs: IpfsClient) -> None:
+        self.ipfs = ipfs
+        self.history = History()
+        self.client = MagicMock(history=self.history)
+        self.client.deployment.configure_mock(chain_id=CHAIN_ID, fingerprint="deployment")
+        self.client.training.address = REGISTRY
+        self.client.rpc.chain_id = CHAIN_ID
+        self.client.rpc.w3.eth.get_block.return_value = {"hash": bytes(32)}
+        services = MagicMock()
+        services.watch.configure_mock(client=self.client, find=self.history.find)
+        services.host.configure_mock(ipfs=ipfs, directory=folder)
+        self.job = Job(JOB_ID, program(), TrainingTerms(RATE, 1000, 8, 4, 60, 2), DATA, DATA.head(0))
+        self.model = FlatModel.of(self.job.program)
+        self.bench = Workbench(services, JOB_ID, self.job.spec)
+        self.bench.adopt(self.job, self.model)
+        self.attempt = self.step = 0
+
+    def join(self, key: Identity) -> None:
+        wallet = wallet_of(key.peer_id)
+        signature = sign_binding(key, CHAIN_ID, REGISTRY, wallet)
+        self.history.emit(events.PeerBound, wallet=wallet, peer_key=key.public_key, signature=signature)
+        self._emit(events.TrainerJoined, trainer=wallet, peer_key=key.public_key)
+
+    def restart(self, state: TrainState | None = None) -> Swarm:
+        """Begin an attempt of ANN, BEN and EVE, and return its swarm."""
+        self.attempt += 1
+        attempt = Attempt([wallet_of(peer) for peer in PEERS], [], self.step)
+        self._emit(events.Restarted, number=self.attempt, step=self.step, attempt=attempt, link=b"")
+        return self.swarm(self.attempt, state=state)
+
+    def swarm(self, attempt: int, job_id: int = JOB_ID, keys: Sequence[Identity] = MEMBERS, **options: Any) -> Swarm:
+        return Swarm(self.job.program, DATA, keys, swarm=swarm_id(self.client, job_id, attempt), **options)
+
+    def certify(self, swarm: Swarm, steps: Sequence[Step], cid: str = "") -> None:
+        """Certify a swarm's latest steps, and keep its state. A `cid` replaces that of their segment."""
+        self.step = swarm.state.step
+        cid = cid or self.add(encode_segment([step.signed for step in steps]))
+        certificate = Certificate(self.step, record.digest(steps[-1].record), swarm.state.digest(), cid)
+        self._emit(events.Certified, attempt=self.attempt, certificate=certificate, signers=1, link=b"")
+        self.bench.journal.add_state(swarm.state)
+
+    def add(self, data: bytes) -> str:
+        return str(self.ipfs.add(data))
+
+    def accuse(self, step: SignedStep, state: TrainState) -> events.Accused:
+        return self.accuse_file(accusations.publish_evidence(self.ipfs, step, state, "accuser"))
+
+    def accuse_file(self, cid: str) -> events.Accused:
+        number = len(self.history.find(events.Accused))
+        return self._emit(events.Accused, number=number, accuser=wallet_of("accuser"), bond=250, cid=cid)
+
+    def judge(self, accused: events.Accused) -> accusations.Judgment:
+        return accusations.judge(self.client, self.ipfs, self.job, self.model, accused)
+
+    async def open_round(self, *, closing: bool = True) -> Round:
+        number = len(self.history.find(events.RoundOpened)) + 1
+        return await Round.load(self.bench, self._emit(events.RoundOpened, round=number, closing=closing, opener=""))
+
+    async def result(self, round_: Round, vote: Inputs | None = None) -> Result:
+        """Compute a round's result, and store its document. By default, nobody has reported anything missing."""
+        inputs = await round_.inputs(vote or vote_of(round_), RATE)
+        result, block = settlement.settle(inputs, settlement.rewards(inputs))
+        self.ipfs.put_block(Cid.parse(result.evidence_cid), block)
+        return result
+
+    async def settle(self, *, closing: bool = True) -> Result:
+        """Open a round and make its result final."""
+        round_ = await self.open_round(closing=closing)
+        result = await self.result(round_)
+        self._emit(events.RoundSettled, round=round_.opened.round, vote_id=1, result=result, review=Review(0))
+        return result
+
+    def _emit(self, kind: type[E], /, **values: Any) -> E:
+        return self.history.emit(kind, job_id=JOB_ID, **values)
+
+
+def vote_of(round_: Round, *reports: tuple[int, Holdings], last_resort: bool = False) -> Inputs:
+    """Return a vote in which voters of some weights have reported their holdings."""
+    return Inputs(round_.opened, 1, QUORUM, tuple((weight, held.encode()) for weight, held in reports), last_resort)
+
+
+@contextlib.contextmanager
+def recorded_job(folder: Path) -> Iterator[RecordedJob]:
+    """Yield a job that ANN, BEN and EVE have joined."""
+    with serving(BlockStore(folder / "store")) as server, IpfsClient(server.api) as ipfs:
+        job = RecordedJob(folder, ipfs)
+        for key in MEMBERS:
+            job.join(key)
+        yield job

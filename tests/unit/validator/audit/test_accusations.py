@@ -1,0 +1,114 @@
+"""An accusation convicts those who signed something false in this job, whatever its author has put in the file."""
+
+import itertools
+from typing import Any
+
+import pytest
+from msgspec import structs
+
+from hydra_node.collective.protocol import record
+from hydra_node.collective.tensor import vectors
+from hydra_node.jobs import accusations
+from hydra_node.jobs.accusations import Judgment
+from hydra_node.jobs.replay import Offence
+from hydra_node.jobs.segments import SignedStep
+from hydra_node.p2p.identity import Identity
+from hydra_node.storage.errors import ContentNotFoundError
+from hydra_node.storage.ipld.cid import Cid
+from hydra_node.storage.ipld.unixfs import cid_of
+from tests.support.validator.recorded_job import JOB_ID, RecordedJob
+from tests.support.validator.scripted_swarm import ANN, BEN, EVE, MEMBERS, negated, wallet_of
+
+
+def test_a_false_step_convicts_even_after_a_restart_has_dropped_it(job: RecordedJob) -> None:
+    swarm = job.restart()
+    true, false = swarm.step(), swarm.step({EVE: negated})
+    job.restart()
+    assert not job.judge(job.accuse(true.signed, true.before)).culprits
+    convicted = Judgment({wallet_of(EVE): Offence.GRADIENT}, 1, record.digest(false.record))
+    assert job.judge(job.accuse(false.signed, false.before)) == convicted
+    assert job.judge(job.accuse(false.signed, true.before)) == Judgment()
+
+
+@pytest.mark.parametrize(("job_id", "attempt"), [(JOB_ID + 1, 1), (JOB_ID, 0), (JOB_ID, 2)])
+def test_a_step_of_another_job_or_of_no_attempt_convicts_nobody(job: RecordedJob, job_id: int, attempt: int) -> None:
+    """A step of another job may be true there, on other data, although it is false here."""
+    here = job.restart().swarm
+    step = job.swarm(attempt, job_id).step({EVE: negated})
+    relabeled = structs.replace(step.signed, record=structs.replace(step.record, swarm=here))
+    accused = [job.accuse(each, step.before) for each in (step.signed, relabeled)]
+    job.restart()  # a judgment must not depend on when it is made
+    assert [job.judge(each) for each in accused] == [Judgment(), Judgment()]
+
+
+def test_a_true_step_cannot_be_moved_to_another_attempt(job: RecordedJob) -> None:
+    """Its execution hashes would be false there."""
+    step = job.restart().step()
+    moved = structs.replace(step.record, swarm=job.restart().swarm)
+    assert job.judge(job.accuse(SignedStep(moved, step.signed.chunks), step.before)) == Judgment()
+
+
+def test_an_honest_owner_is_not_blamed_for_a_strangers_false_input(job: RecordedJob) -> None:
+    job.restart()
+    stranger = Identity.generate()
+    step = job.swarm(1, keys=[*MEMBERS[:2], stranger]).step({stranger.peer_id: negated})
+    accused = job.accuse(step.signed, step.before)
+    job.join(stranger)
+    assert job.judge(accused) == Judgment()
+
+
+@pytest.mark.parametrize(
+    "changes",
+    [
+        {"clip_factors": (1.0, 1.0, 0.5)},
+        {"samples": (4, 4, 5)},
+        {"norms": ()},
+        {"attachments": (b"",) * 3},
+        {"ranges": {ANN: ((4, 8),), BEN: ((0, 4),), EVE: ((8, 12),)}},
+        {"ranges": {}},
+        {"owners": (EVE, BEN, ANN)},
+        {"shares": (2, 1, 1)},
+        {"codec": "int4"},
+        {"step": 1},
+    ],
+    ids=lambda changes: next(iter(changes)),
+)
+def test_changing_a_true_record_convicts_nobody(job: RecordedJob, changes: dict[str, Any]) -> None:
+    step = job.restart().step()
+    forged = SignedStep(structs.replace(step.record, **changes), step.signed.chunks)
+    assert not job.judge(job.accuse(forged, step.before)).culprits
+
+
+def test_an_owner_answers_only_for_the_chunks_that_it_signed(job: RecordedJob) -> None:
+    """An accuser may drop owners and chunks, so that a signature of a shard seems to be one of a longer shard."""
+    step = job.restart().step()
+    for owners, chunks in itertools.product((1, 2, 3), repeat=2):
+        kept = step.signed.chunks[:chunks]
+        forged = structs.replace(
+            step.record,
+            owners=step.record.owners[:owners],
+            sum_signatures=step.record.sum_signatures[:owners],
+            result_digest=vectors.combine(step.record.size, kept),
+        )
+        assert not job.judge(job.accuse(SignedStep(forged, kept), step.before)).culprits
+
+
+def test_a_malformed_file_is_dismissed(job: RecordedJob) -> None:
+    step = job.restart().step({EVE: negated})
+    proof = job.ipfs.cat(Cid.parse(job.accuse(step.signed, step.before).cid))
+    nested = (10_000).to_bytes(8) + b"\x81\xa1x" + b"\x91" * 9_997
+    files = [b"", b"\xff" * 100, nested, proof[:-1], proof[:200], proof[8:]]
+    cids = [*map(job.add, files), "", "not a CID", str(job.ipfs.put_node({"not": "a file"}))]
+    assert [job.judge(job.accuse_file(cid)) for cid in cids] == [Judgment()] * len(cids)
+
+
+def test_an_oversized_file_is_dismissed(job: RecordedJob, monkeypatch: pytest.MonkeyPatch) -> None:
+    step = job.restart().step({EVE: negated})
+    monkeypatch.setattr(accusations, "evidence_limit", lambda _: 1000)
+    assert job.judge(job.accuse(step.signed, step.before)) == Judgment()
+
+
+def test_an_unavailable_file_is_no_judgment(job: RecordedJob) -> None:
+    job.restart()
+    with pytest.raises(ContentNotFoundError):
+        job.judge(job.accuse_file(str(cid_of(b"withheld"))))

@@ -1,0 +1,212 @@
+"""A round pays for valid certified segments, judges the accusations that precede it, and never guesses."""
+
+import asyncio
+import threading
+from collections.abc import Callable
+from dataclasses import replace
+from unittest.mock import Mock
+
+import numpy as np
+import pytest
+from msgspec import structs
+
+from hydra_node import settlements
+from hydra_node.chain.bindings.structs import Result
+from hydra_node.jobs.segments import MAX_STEP_BYTES, encode_segment
+from hydra_node.storage.errors import ContentNotFoundError
+from hydra_node.storage.ipld.cid import Cid
+from hydra_node.storage.ipld.unixfs import cid_of
+from hydra_node.training.engine.evaluate import read_checkpoint
+from hydra_validator.audit.rounds import Holdings
+from tests.support.validator.recorded_job import JOB_ID, QUORUM, RATE, RecordedJob, vote_of
+from tests.support.validator.scripted_swarm import ANN, BEN, EVE, PEERS, Step, negated, wallet_of
+
+WITHHELD = str(cid_of(b"withheld"))
+
+
+def document_of(job: RecordedJob, result: Result) -> settlements.SettlementDocument:
+    return settlements.fetch(job.ipfs, JOB_ID, result)
+
+
+def paid_samples(job: RecordedJob, result: Result) -> list[float]:
+    rewards = document_of(job, result).rewards()
+    return [rewards.get(wallet_of(peer), 0) / RATE for peer in PEERS]
+
+
+def conviction(number: int, peer: str) -> int:
+    return number << 160 | int(wallet_of(peer), 16)
+
+
+async def test_rounds_add_up_across_attempts_and_the_closing_one_names_the_model(job: RecordedJob) -> None:
+    swarm = job.restart()
+    job.certify(swarm, [swarm.step(), swarm.step(omitted=[BEN])])
+    interim = await job.settle(closing=False)
+    assert paid_samples(job, interim) == [8, 4, 8] and not document_of(job, interim).model
+    swarm.fork().train(3)  # never certified
+    swarm = job.restart(swarm.state)
+    job.certify(swarm, [swarm.step(batches={ANN: 12})])
+    closing = await job.settle()
+    document = document_of(job, closing)
+    assert paid_samples(job, closing) == [20, 4, 8] and (document.steps, document.segments) == (3, 2)
+    assert [point.step for point in document.curves.loss] == [1, 2, 3]
+    model = read_checkpoint(job.job.program, job.ipfs.cat(Cid.parse(document.model)))
+    assert np.array_equal(model, swarm.state.parameters)
+
+
+async def test_a_round_reads_nothing_that_followed_its_opening(job: RecordedJob) -> None:
+    swarm = job.restart()
+    job.certify(swarm, swarm.train(1))
+    round_ = await job.open_round()
+    early = await job.result(round_)
+    false = swarm.step({EVE: negated})
+    job.certify(swarm, [false])
+    job.accuse(false.signed, false.before)
+    assert await job.result(await round_.load(job.bench, round_.opened)) == early
+
+
+async def test_a_false_step_slashes_its_signer_and_voids_no_pay(job: RecordedJob) -> None:
+    swarm = job.restart()
+    true, dropped, certified = swarm.step(), swarm.fork().step({BEN: negated}), swarm.step({EVE: negated})
+    job.certify(swarm, [true, certified])
+    for step in (true, dropped):
+        job.accuse(step.signed, step.before)
+    first = await job.settle()
+    assert first.penalties == [conviction(1, BEN), 0] and not document_of(job, first).false_steps
+    job.accuse(certified.signed, certified.before)
+    second = await job.settle()
+    assert second.penalties == [conviction(2, EVE)] and document_of(job, second).false_steps == (1,)
+    assert paid_samples(job, second) == [8, 8, 8]
+
+
+async def test_a_certified_false_step_is_named_whatever_its_accuser_changed_in_the_record(job: RecordedJob) -> None:
+    """Otherwise a culprit could accuse itself with a variant, and keep the step out of the model card."""
+    swarm = job.restart()
+    false = swarm.step({EVE: negated})
+    job.certify(swarm, [false])
+    variant = structs.replace(false.signed, record=structs.replace(false.record, attempt=1))
+    job.accuse(variant, false.before)
+    job.accuse(false.signed, false.before)
+    result = await job.settle()
+    assert result.penalties == [conviction(0, EVE)] and document_of(job, result).false_steps == (0,)
+
+
+def segment_of(*steps: Step) -> bytes:
+    return encode_segment([step.signed for step in steps])
+
+
+def with_more_samples(step: Step) -> Step:
+    return replace(step, entry=structs.replace(step.entry, record=structs.replace(step.record, samples=(4, 4, 400))))
+
+
+INVALID: dict[str, Callable[[Step, Step], bytes]] = {
+    "garbage": lambda _first, _second: b"\xc1",
+    "no steps": lambda _first, _second: segment_of(),
+    "a missing step": lambda _first, second: segment_of(second),
+    "a repeated step": lambda first, second: segment_of(first, first, second),
+    "unsigned samples": lambda first, second: segment_of(with_more_samples(first), second),
+    "another last record": lambda first, second: segment_of(first, with_more_samples(second)),
+    "too large": lambda first, second: segment_of(first, second) + bytes(2 * MAX_STEP_BYTES),
+}
+
+
+@pytest.mark.parametrize("flaw", INVALID)
+async def test_an_invalid_segment_ends_the_job_and_the_pay_before_it(job: RecordedJob, flaw: str) -> None:
+    swarm = job.restart()
+    job.certify(swarm, swarm.train(1))
+    steps = swarm.train(2)
+    job.certify(swarm, steps, job.add(INVALID[flaw](*steps)))
+    job.certify(swarm, swarm.train(1))
+    result = await job.settle()
+    assert result.last and not result.penalties and not document_of(job, result).model
+    assert paid_samples(job, result) == [4, 4, 4]
+
+
+async def test_a_committee_cannot_pay_its_own_trainer_for_more_than_a_step_holds(job: RecordedJob) -> None:
+    swarm = job.restart()
+    job.certify(swarm, [swarm.step({EVE: lambda claim: replace(claim, samples=400)})])
+    assert (await job.settle()).total == 0
+
+
+async def test_steps_of_an_earlier_attempt_are_not_paid(job: RecordedJob) -> None:
+    superseded = job.restart()
+    job.restart()
+    job.certify(superseded, superseded.train(1))
+    assert (await job.settle()).total == 0
+
+
+async def test_only_a_quorum_can_declare_a_segment_missing(job: RecordedJob) -> None:
+    swarm = job.restart()
+    job.certify(swarm, swarm.train(1))
+    job.certify(swarm, swarm.train(1), WITHHELD)
+    round_, lacking = await job.open_round(), Holdings(segments=1, has_state=True)
+    with pytest.raises(ContentNotFoundError):
+        await job.result(round_, vote_of(round_, (QUORUM - 1, lacking)))
+    result = await job.result(round_, vote_of(round_, (QUORUM, lacking)))
+    assert result.last and not result.penalties and paid_samples(job, result) == [4, 4, 4]
+
+
+async def test_only_a_quorum_can_declare_an_accusation_missing(job: RecordedJob) -> None:
+    job.restart()
+    job.accuse_file(WITHHELD)
+    round_ = await job.open_round()
+    with pytest.raises(ContentNotFoundError):
+        await job.result(round_, vote_of(round_, (QUORUM - 1, Holdings())))
+    assert (await job.result(round_, vote_of(round_, (QUORUM, Holdings())))).penalties == [0]
+
+
+async def test_work_is_paid_although_nobody_has_the_state(job: RecordedJob) -> None:
+    swarm = job.restart()
+    job.certify(swarm, swarm.train(2))
+    (job.bench.journal.folder / "state-2").unlink()
+    round_ = await job.open_round()
+    result = await job.result(round_, vote_of(round_, (QUORUM, Holdings(segments=1))))
+    assert paid_samples(job, result) == [8, 8, 8] and not document_of(job, result).model
+
+
+async def test_the_last_resort_pays_without_running_the_model(
+    job: RecordedJob, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    swarm = job.restart()
+    false = swarm.step({EVE: negated})
+    job.certify(swarm, [false])
+    job.accuse(false.signed, false.before)
+    monkeypatch.setattr(job.model, "gradient", Mock(side_effect=MemoryError))
+    round_ = await job.open_round()
+    with pytest.raises(MemoryError):
+        await job.result(round_)
+    result = await job.result(round_, vote_of(round_, last_resort=True))
+    assert paid_samples(job, result) == [4, 4, 4] and not result.penalties
+
+
+async def test_each_round_draws_other_samples_for_its_witness(job: RecordedJob) -> None:
+    swarm = job.restart()
+    job.certify(swarm, swarm.train(1))
+    first, second = await job.open_round(), await job.open_round()
+    again = await first.load(job.bench, first.opened)
+    traces = [(await each.at_head()).drawn.trace.tobytes() for each in (first, again, second)]
+    assert traces[0] == traces[1] != traces[2]
+
+
+async def test_a_canceled_replay_stops_within_a_contribution(job: RecordedJob, monkeypatch: pytest.MonkeyPatch) -> None:
+    step = job.restart().step(batches={ANN: 12})  # three micro-batches
+    accused, computing, resume = job.accuse(step.signed, step.before), threading.Event(), threading.Event()
+
+    def stall(*_: object) -> None:
+        computing.set()
+        resume.wait()
+
+    with monkeypatch.context() as patch:
+        micro_batch = Mock(side_effect=stall)
+        patch.setattr(job.model._executor, "accumulate", micro_batch)
+        judging = asyncio.create_task(job.bench.judgment(accused))
+        await asyncio.to_thread(computing.wait)
+        judging.cancel()
+        await asyncio.wait([judging])
+        resume.set()
+        await job.bench.compute(lambda *_: None)
+    assert micro_batch.call_count == 1 and not (await job.bench.judgment(accused)).culprits
+
+
+@pytest.mark.parametrize("report", [b"", b"\xc1", b"\x91" * 10_000, b"\x93\xa1x\x90\xc2", b"\x94\x00\x90\xc2\xa1"])
+def test_a_malformed_report_is_ignored(report: bytes) -> None:
+    assert Holdings.decode(report) is None
