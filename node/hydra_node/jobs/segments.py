@@ -1,5 +1,6 @@
 """Signed steps, which are all the evidence of a job, and the files in which the committee certifies them."""
 
+import math
 from collections import Counter
 from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass
@@ -100,7 +101,9 @@ def check_signed(step: SignedStep, swarms: Collection[bytes], trainers: Collecti
         raise InvalidStepError(f"step {record.step} is signed by a peer without stake in the job")
     if not record.state_digest or records.validly_signed(record, Verifier().verify) != set(record.contributors):
         raise InvalidStepError(f"step {record.step} lacks a contributor's signature")
-    if vectors.combine(size, step.chunks) != record.result_digest:
+    # With chunks left out, an owner's signature of its shard would pass for one of a longer shard.
+    has_all_chunks = len(step.chunks) == math.ceil(size / vectors.chunk_length(size))
+    if not has_all_chunks or vectors.combine(size, step.chunks) != record.result_digest:
         raise InvalidStepError(f"the chunks of step {record.step} are not those of its result")
     if unsigned_shards(record, step.chunks, Verifier().verify):
         raise InvalidStepError(f"step {record.step} lacks the signature of a shard's owner")

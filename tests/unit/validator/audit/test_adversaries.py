@@ -74,7 +74,7 @@ def test_cheating_loses_money_at_the_lowest_stake_that_validators_accept(
     """EVE lies in every step and has every sample. She stops at the job's end, and accuses herself if she is caught."""
     draws = random.Random(1)
     monkeypatch.setattr(secrets, "SystemRandom", lambda: draws)
-    swarm, jobs, wei_per_sample = three_trainers(hidden=(5,), steps=10, segment_steps=1, audit_rate=rate), 60, 1000
+    swarm, jobs, wei_per_sample = three_trainers(hidden=(5,), steps=10, segment_steps=1, audit_rate=rate), 200, 1000
     steps = [swarm.step({EVE: negated}, batches={EVE: 12}) for _ in range(10)]
     penalty = deterrence.penalty(deterrence.lowest_stake(swarm.program.spec, wei_per_sample))
     accepted = caught = 0

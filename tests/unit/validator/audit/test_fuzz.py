@@ -84,15 +84,12 @@ def test_a_follower_accepts_or_refuses_whatever_a_majority_votes_for() -> None:
     for _ in range(MUTATIONS):
         voted = structs.replace(swarm.voted(forged(second.signed, rng).record), result=second.entry.result)
         view = swarm.voted(mutated(second.views[0].record, rng))
-        for views, data in (
-            (second.views, b"".join(messages.pack_entries([voted]))),
-            (second.views, damaged(file, rng)),
-            ([view], file),
-        ):
+        for views, entry in ((second.views, voted), (second.views, None), ([view], second.entry)):
             follower = follower_of(swarm.program, swarm.roster)
             follow(follower, [first], rate=0.0)
             with contextlib.suppress(InvalidStepError):
-                assert isinstance(follower.check(views, parse_entry(data), PEERS, 1.0), SignedStep)
+                received = entry or parse_entry(damaged(file, rng))
+                assert isinstance(follower.check(views, received, PEERS, 1.0), SignedStep)
                 assert follower.state.digest() == swarm.state.digest()
 
 
