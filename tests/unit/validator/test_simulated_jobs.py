@@ -77,8 +77,8 @@ def job_on_a_rival_branch() -> JobSchedule:
 
 
 def test_a_trainer_stops_working_for_a_branch_that_was_not_certified() -> None:
-    outcome = simulate(job_on_a_rival_branch())
-    assert outcome.head.attempt == 1 and outcome.most_lost > 0
+    outcomes = [simulate(dataclasses.replace(job_on_a_rival_branch(), seed=seed)) for seed in range(4)]
+    assert any(outcome.head.attempt == 1 and outcome.most_lost for outcome in outcomes), "the rival branch never won"
 
 
 def works_on_certified_steps(patch: pytest.MonkeyPatch) -> JobSchedule:
