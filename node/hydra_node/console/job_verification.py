@@ -11,7 +11,6 @@ from hydra_node.chain.bindings.events import Accused
 from hydra_node.chain.contracts import lifecycle
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.enums import Role
-from hydra_node.collective.tensor.vectors import raw
 from hydra_node.console.node_options import NodeOptions
 from hydra_node.console.options import InvalidOptionError
 from hydra_node.console.output import Output
@@ -20,15 +19,13 @@ from hydra_node.errors import HydraError
 from hydra_node.host import Host
 from hydra_node.jobs import accusations, registration, verification
 from hydra_node.jobs.accusation_outcome import Outcome, outcome_of
-from hydra_node.jobs.final_checkpoint import checkpoint_limit
-from hydra_node.jobs.segments import InvalidEvidenceError, InvalidStepError, read_evidence
+from hydra_node.jobs.segments import InvalidEvidenceError, InvalidStepError
 from hydra_node.jobs.verification import CertifiedJob, FalseStep, Progress, SavedProgress
 from hydra_node.settlements import SettlementDocument
 from hydra_node.storage.blockstore import tags
 from hydra_node.training.engine.compute import check_first_gradient
-from hydra_node.training.engine.evaluate import read_checkpoint
 from hydra_node.training.engine.profiler import build_model_within_memory
-from hydra_node.training.engine.state import InvalidStateError, TrainState
+from hydra_node.training.engine.state import TrainState
 
 REPORT_SECONDS = 5.0
 
@@ -112,7 +109,7 @@ class JobVerification:
 
         has_model = bool(result.model) and result.steps == stop
         if has_model:
-            await asyncio.to_thread(_check_model, certified, result.model, progress.state)
+            await asyncio.to_thread(verification.check_model, certified, result.model, progress.state)
         self._report_success(progress, result.model if has_model else None)
         return True
 
@@ -225,14 +222,3 @@ class JobVerification:
             if accused is not None:
                 return accused
         return history.find(Accused, job_id=self.number, cid=cid)[0]
-
-
-def _check_model(certified: CertifiedJob, cid: str, state: TrainState) -> None:
-    """Raise InvalidEvidenceError unless the published model holds the parameters of `state`, bit for bit."""
-    data = read_evidence(certified.ipfs, cid, checkpoint_limit(certified.job.spec))
-    try:
-        published = read_checkpoint(certified.job.program, data)
-    except InvalidStateError as error:
-        raise InvalidEvidenceError(f"the published model {cid} is invalid: {error.what}") from error
-    if raw(published) != raw(state.parameters):
-        raise InvalidEvidenceError(f"the published model {cid} does not hold the parameters that the steps lead to")

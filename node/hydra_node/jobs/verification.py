@@ -17,17 +17,27 @@ from typing import Self
 import numpy as np
 
 from hydra_node.chain.contracts.client import ChainClient
+from hydra_node.collective.tensor.vectors import raw
 from hydra_node.host import Host
 from hydra_node.jobs.admission import committee_peers, enrollment_of
+from hydra_node.jobs.final_checkpoint import checkpoint_limit
 from hydra_node.jobs.head import Certification, Head, head_of
 from hydra_node.jobs.job import Job, load, swarm_id
 from hydra_node.jobs.journal import Journal
 from hydra_node.jobs.journal_sync import Sources, protocol_of
 from hydra_node.jobs.replay import Offence, replay, sampler_after
-from hydra_node.jobs.segments import InvalidStepError, SignedStep, check_signed, fetch_segment
+from hydra_node.jobs.segments import (
+    InvalidEvidenceError,
+    InvalidStepError,
+    SignedStep,
+    check_signed,
+    fetch_segment,
+    read_evidence,
+)
 from hydra_node.storage.disk import atomic_write
 from hydra_node.storage.kubo.client import IpfsClient
 from hydra_node.training.engine.compute import FlatModel
+from hydra_node.training.engine.evaluate import read_checkpoint
 from hydra_node.training.engine.state import InvalidStateError, TrainState
 
 SAVE_SECONDS = 30.0
@@ -176,7 +186,7 @@ async def verify(
     state = progress.state
     steps = certified.steps(state.step, stop)
     checkpoints = {each.certificate.step: each.certificate.state for each in certified.head.certifications}
-    save_at = time.monotonic() + SAVE_SECONDS
+    save_at = time.monotonic()  # at once, so that a full disk shows before hours are spent
     false_step = None
     while state.step < stop:
         false_step = await asyncio.to_thread(_replay_next, certified, model, state, steps)
@@ -205,6 +215,17 @@ def _replay_next(
     assert verdict.result is not None
     state.apply(verdict.result, sampler_after(certified.job.spec, state, step.record))
     return None
+
+
+def check_model(certified: CertifiedJob, cid: str, state: TrainState) -> None:
+    """Raise InvalidEvidenceError unless the published model holds the parameters of `state`, bit for bit. Blocking."""
+    data = read_evidence(certified.ipfs, cid, checkpoint_limit(certified.job.spec))
+    try:
+        published = read_checkpoint(certified.job.program, data)
+    except InvalidStateError as error:
+        raise InvalidEvidenceError(f"the published model {cid} is invalid: {error.what}") from error
+    if raw(published) != raw(state.parameters):
+        raise InvalidEvidenceError(f"the published model {cid} does not hold the parameters that the steps lead to")
 
 
 async def download_nearest(

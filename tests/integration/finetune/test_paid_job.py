@@ -27,7 +27,7 @@ def python(*arguments: str) -> str:
 @pytest.mark.smoke
 def test_the_job_is_audited_paid_and_exported(tmp_path: Path) -> None:
     require_model(DEFAULT_MODEL)
-    size = ("--steps=24", "--batch=16", "--validation-split=0.1", "--lr=3e-3", "--stall-seconds=3")
+    size = ("--steps=24", "--batch=16", "--validation-split=0.1", "--lr=3e-3")
     lines = python("-m", "hydra_node", "demo-finetune", "--out", str(tmp_path / "demo"), "--json", *size).splitlines()
     events = {event["event"]: event for event in map(json.loads, lines)}
 
@@ -38,8 +38,9 @@ def test_the_job_is_audited_paid_and_exported(tmp_path: Path) -> None:
 
     model = Path(events["model"]["folder"])
     log = map(json.loads, (model.parent / "logs" / "validator.jsonl").read_text().splitlines())
-    assert [event for event in log if event["event"] == "audited"][-1]["verdicts"]["verified"] >= 2
+    assert [event for event in log if event["event"] == "audited"][-1]["steps"] == 24
     card = (model / "README.md").read_text()
     assert DEFAULT_MODEL in card and "apache-2.0" in card and "Dataset CID: baf" in card
+    assert "hydra-node job verify 1" in card and "of the work was replayed" in card
     texts = ("my parcel still has not arrived", "the chair is broken")
     assert python("-c", CLASSIFY, str(model), *texts).split() == ["delivery", "damage"]
