@@ -30,8 +30,8 @@ from benchmarks.support.browser_jobs import cnn_program, random_samples
 from benchmarks.support.scripted_browsers import JOB_ID, ScriptedBrowser, served
 from hydra_node.gateway.ledger import BrowserId, Ledger, LedgerState, ledger_path
 from hydra_node.gateway.protocol import result_digest
+from hydra_node.jobs import deterrence
 from hydra_node.jobs.head import LEAD_SEGMENTS
-from hydra_node.training.config import deterrence
 from hydra_node.training.config.spec import TrainingSpec
 from hydra_node.training.engine.compute import FlatModel
 from hydra_node.training.engine.program import load_program

@@ -17,7 +17,7 @@ from hydra_node.campaigns.scores import ScoredSubmission, Scores, read_scores
 from hydra_node.campaigns.submit import fetch_policy, wait_for_committee
 from hydra_node.campaigns.terms import Offer, check_campaign, check_training
 from hydra_node.chain.amounts import format_hydra, pluralize
-from hydra_node.chain.bindings.events import JobEnded, Revealed, Revoked
+from hydra_node.chain.bindings.events import Certified, JobEnded, Revealed, Revoked
 from hydra_node.chain.bindings.structs import CampaignTerms, Job, Result, TrainingTerms
 from hydra_node.chain.contracts import actions, lifecycle
 from hydra_node.chain.contracts.client import ChainClient
@@ -28,7 +28,6 @@ from hydra_node.chain.rpc.clock import chain_time
 from hydra_node.datasets import dataset, items
 from hydra_node.errors import HydraError
 from hydra_node.host import Host
-from hydra_node.jobs.head import head_of
 from hydra_node.settlements import fetching_result
 from hydra_node.storage.ipld.cid import MAX_BLOCK_BYTES, Cid
 
@@ -210,7 +209,7 @@ class Sponsor:
 
         while not lifecycle.job_state(self._history, job).ended_at:
             seen = len(self._history.all())
-            steps = head_of(self._history, job).step
+            steps = max((each.certificate.step for each in self._history.find(Certified, job_id=job)), default=0)
             text = str(await asyncio.to_thread(current_phase, self.client, job))
             if steps:
                 text += f"; {pluralize(steps, 'step')} certified"

@@ -22,6 +22,7 @@ from hydra_node.console.node_options import NodeOptions
 from hydra_node.console.options import positive_amount, require_tokens
 from hydra_node.console.output import Output
 from hydra_node.console.progress import waiting_for
+from hydra_node.jobs.deterrence import describe_guarantee
 from hydra_node.jobs.job import publish_inputs
 from hydra_node.jobs.planning import planner
 from hydra_node.jobs.planning.draft import Draft
@@ -30,7 +31,6 @@ from hydra_node.jobs.planning.links import Links
 from hydra_node.jobs.planning.options import TrainingOptions, check_overrides
 from hydra_node.jobs.planning.planner import Plan
 from hydra_node.storage.kubo.client import IpfsClient
-from hydra_node.training.config.deterrence import describe_guarantee
 from hydra_node.training.config.spec import describe_model, vector_format
 from hydra_node.training.engine.profiler import state_bytes
 

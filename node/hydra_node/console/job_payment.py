@@ -97,8 +97,8 @@ def quote(
         InsufficientDeterrenceError: Cheating would be profitable.
     """
     from hydra_node.campaigns.terms import Offer, check_training, default_fee, default_window
+    from hydra_node.jobs import deterrence
     from hydra_node.jobs.planning import estimate
-    from hydra_node.training.config import deterrence
     from hydra_node.training.config.spec import make
 
     reward = positive_amount(payment.reward)
@@ -141,7 +141,7 @@ def count_auditors(client: ChainClient) -> int:
 
 def _default_stake(spec: TrainingSpec, payment: PaymentOptions, rate: int) -> int:
     """Return the usual stake, unless no audit rate and segment length that the sponsor left open make it deter."""
-    from hydra_node.training.config.deterrence import lowest_stake
+    from hydra_node.jobs.deterrence import lowest_stake
 
     audit_rate = 1.0 if payment.audit_rate is None else payment.audit_rate
     strictest = spec.model_copy(update={"audit_rate": audit_rate, "segment_steps": payment.segment_steps or 1})
@@ -150,8 +150,8 @@ def _default_stake(spec: TrainingSpec, payment: PaymentOptions, rate: int) -> in
 
 
 def _default_audit_rate(spec: TrainingSpec, rate: int, stake: int) -> float:
+    from hydra_node.jobs.deterrence import lowest_audit_rate
     from hydra_node.jobs.planning.links import LOCAL_AUDIT_RATE
-    from hydra_node.training.config.deterrence import lowest_audit_rate
 
     usual = LOCAL_AUDIT_RATE if spec.local else spec.audit_rate
     return max(usual, lowest_audit_rate(rate * spec.global_batch, stake))

@@ -12,11 +12,11 @@ from hydra_node.chain.contracts.lifecycle import job_state
 from hydra_node.chain.rpc.errors import RpcError, RpcUnavailableError
 from hydra_node.datasets.errors import INVALID_DATA
 from hydra_node.errors import HydraError
+from hydra_node.jobs import deterrence
 from hydra_node.jobs.job import Job, input_bytes, load, load_spec, open_samples
 from hydra_node.jobs.planning import estimate
 from hydra_node.storage.blockstore import tags
 from hydra_node.storage.errors import InvalidCidError, MalformedNodeError, StorageError, TooLargeError
-from hydra_node.training.config import deterrence
 from hydra_node.training.config.spec import TrainingSpec
 from hydra_node.training.engine.compute import FlatModel, check_first_gradient
 from hydra_node.training.engine.profiler import build_model_within_memory, check_memory, measure, working_bytes

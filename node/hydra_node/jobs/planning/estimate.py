@@ -8,8 +8,8 @@ from typing import NamedTuple
 from hydra_node.chain.ceilings import check_job
 from hydra_node.chain.finality import LOCAL_CHAINS
 from hydra_node.errors import HydraError
+from hydra_node.jobs import deterrence
 from hydra_node.jobs.planning.links import LATENCY_SECONDS
-from hydra_node.training.config import deterrence
 from hydra_node.training.config.spec import SgdSpec, TrainingSpec, max_segment_steps, vector_format
 
 LAN_SPEED = 100e6  # bytes per second

@@ -11,11 +11,11 @@ from hydra_node.collective.consensus.slot import Slot
 from hydra_node.collective.member import Member
 from hydra_node.collective.protocol.events import Sum
 from hydra_node.collective.tensor.piece import Piece, measure
+from hydra_node.jobs import deterrence
 from hydra_node.jobs.replay import Offence
 from hydra_node.jobs.segments import SignedStep
 from hydra_node.testing.adversaries.gradients import ATTACKS, Adversary
 from hydra_node.testing.adversaries.members import PROTOCOL_ATTACKS
-from hydra_node.training.config import deterrence
 from hydra_validator.audit.follower import FalseStep
 from tests.support.validator.following import follow, follower_of
 from tests.support.validator.scripted_swarm import ANN, DATA, EVE, MEMBERS, PEERS, negated, program, three_trainers

@@ -4,8 +4,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from hydra_node.training.config import deterrence
-from hydra_node.training.config.deterrence import InsufficientDeterrenceError
+from hydra_node.jobs import deterrence
+from hydra_node.jobs.deterrence import InsufficientDeterrenceError
 from tests.support.training.digits import digits_spec
 
 HYDRA = 10**18
