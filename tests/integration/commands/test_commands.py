@@ -324,7 +324,7 @@ def test_reference_that_validators_would_decline_costs_no_fee(
 
 
 BAD_JOBS: dict[str, tuple[list[str], str]] = {
-    "window overflows uint32": (["--stall-seconds", "4294967296"], "post"),
+    "window overflows uint32": (["--stall-seconds", "4294967296"], "stall"),
     "a fee above the cap": (["--validator-fee", "200 HYDRA"], "validatorFee"),
     "a reward that does not pay for the samples": (["--rate", "1 HYDRA"], "at least 1040 HYDRA"),
 }

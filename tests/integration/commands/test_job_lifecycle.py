@@ -23,7 +23,8 @@ def create(home: Path) -> tuple[str, ...]:
     for name in ("me", "vera", "tom"):
         assert run_in(home, "devnet", "fund", name, "--amount", "9000 HYDRA").returncode == 0
     dataset = stored_digits(home / "nodes" / "me", scale=16)
-    return "job", "create", "--model=cnn", f"--data={dataset}", "--steps=4", "--segment-steps=2", "--min-trainers=1"
+    terms = ("--steps=4", "--segment-steps=2", "--min-trainers=1", "--rate=0.1 HYDRA")
+    return "job", "create", "--model=cnn", f"--data={dataset}", *terms
 
 
 @pytest.fixture
@@ -46,7 +47,8 @@ def test_job_settles_if_the_validator_starts_last(home: Path, hydra: Command, cr
             assert trainer.wait(60) == 0
             shown = json.loads(hydra("job", "show", str(number), "--json").stdout)
     assert 2010 * HYDRA - refund == plan["cost_wei"]
-    assert shown["state"] == "settled" and shown["pay"][0]["samples_paid"] == 4 * plan["spec"]["global_batch"]
+    assert shown["state"] == "settled" and shown["pay"][0]["samples"] == 4 * plan["spec"]["global_batch"]
+    assert (shown["certified_steps"], shown["attempt"], shown["accusations"]) == (4, 1, [])
     assert hydra("unstake", "100 HYDRA", "--wallet", "tom").returncode == 0
 
 

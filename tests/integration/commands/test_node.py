@@ -38,7 +38,7 @@ def create(home: Path) -> Iterator[tuple[str, ...]]:
         assert run_in(home, "devnet", "fund", name, "--amount", "9000 HYDRA").returncode == 0
     stake(client_of(home, "vera"), Role.VALIDATOR, 3000 * HYDRA)
     dataset = stored_digits(home / "nodes" / "me", scale=16)
-    options = ("--segment-steps", "2", "--min-trainers", "1", "--reward", "200 HYDRA", "--no-wait", "--yes", "--json")
+    options = ("--segment-steps", "2", "--min-trainers", "1", "--reward", "50 HYDRA", "--no-wait", "--yes", "--json")
     with started(home, "run", "--wallet", "vera", module="hydra_validator"):
         yield "job", "create", "--model=cnn", "--data", dataset, *options
     for name in ("me", "tom"):
@@ -88,7 +88,7 @@ def test_one_trainer_serves_two_jobs_of_an_offline_sponsor(
 
 
 def test_killed_node_loses_and_doubles_nothing(home: Path, hydra: Command, create: tuple[str, ...]) -> None:
-    """Kill the trainer's node 20 times, at random moments of joining, training, posting and claiming."""
+    """Kill the trainer's node 20 times, at random moments of joining, training and claiming."""
     job, pid = open_job(hydra, *create, "--steps", "10", "--rate", "0.001 HYDRA")
     sponsor, client, rng = psutil.Process(pid), client_of(home, "tom"), random.Random(SEED)
     before = client.token.balance_of(client.address) + client.stakes.stake_of(Role.TRAINER, client.address)

@@ -13,7 +13,7 @@ import numpy as np
 import pytest
 
 from benchmarks.networks import NamespacesUnavailableError, Switch
-from tests.support.chain.committee import form_committee
+from tests.support.chain.committee import begin_training, form_committee
 from tests.support.commands import client_of, run_in, started, stored_digits, until
 from tests.support.paths import ROOT
 
@@ -79,14 +79,17 @@ def test_second_machine_trains_after_two_commands(
             with started(
                 first, *job, "--model=cnn", "--data", stored_digits(first / "nodes" / "me", scale=16)
             ) as sponsor:
-                form_committee(client_of(first, "vera"), until(sponsor.stdout, "job_created")[-1]["job"])
+                member, number = client_of(first, "vera"), until(sponsor.stdout, "job_created")[-1]["job"]
+                form_committee(member, number)
                 if system == "without_linux":
                     monkeypatch.setenv("PYTHONPATH", str(ROOT / "tests/support" / system), prepend=os.pathsep)
                 with network.joined(1):
                     joined = run_in(second, "join", link, "--yes")
                     assert joined.returncode == 0, joined.stderr
                     with started(second, "stake-and-train", "--stake", "100 HYDRA") as trainer:
-                        until(trainer.stdout, "record_posted")
+                        until(trainer.stdout, "joined")
+                        begin_training(member, number)
+                        until(trainer.stdout, "trained")
         finally:
             monkeypatch.undo()
             run_in(first, "devnet", "down")

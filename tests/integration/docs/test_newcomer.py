@@ -16,7 +16,7 @@ from pathlib import Path
 import pytest
 
 from hydra_node.chain.contracts.client import ChainClient
-from tests.support.chain.committee import form_committee
+from tests.support.chain.committee import begin_training, form_committee
 from tests.support.commands import PASSWORD, TITLE, Command, run_in, save, started, until
 from tests.support.paths import ROOT
 
@@ -106,7 +106,7 @@ def test_first_training_job(home: Path, committee_member: ChainClient, newcomer:
         number = until(sponsor.stdout, "job_created")[-1]["job"]
         form_committee(committee_member, number)
         with run_confirmed(folder, training) as lines:
-            assert_prints(
-                lines, "Stake up to 100 HYDRA", "staked 100 HYDRA", f"joined job {number}", "steps 0 to 1 posted"
-            )
+            assert_prints(lines, "Stake up to 100 HYDRA", "staked 100 HYDRA", f"joined job {number}")
+            begin_training(committee_member, number)
+            assert_prints(lines, "trained 4 steps")
     assert count + 1 <= MAX_TRAIN_COMMANDS

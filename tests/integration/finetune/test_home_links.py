@@ -18,7 +18,7 @@ async def test_local_steps_are_audited_paid_and_exported(tmp_path: Path) -> None
     digits = load_digits()
     np.savez(tmp_path / "digits.npz", X=(digits.data / 16).astype(np.float32), y=digits.target)
     job = ("--model=mlp", f"--data={tmp_path / 'digits.npz'}", "--links=home", "--steps=400", "--batch=24")
-    terms = ("--min-trainers=3", "--audit-rate=0.5", "--stall-seconds=3", "--reward=100 HYDRA")
+    terms = ("--min-trainers=3", "--audit-rate=0.5", "--reward=100 HYDRA")
     async with Cluster.start(tmp_path, [*HONEST, CHEAT], [Node("validator")]) as cluster:
         await cluster.open_job(*job, *terms)
         spec = (await cluster.event(SPONSOR, "plan"))["spec"]
@@ -28,5 +28,6 @@ async def test_local_steps_are_audited_paid_and_exported(tmp_path: Path) -> None
     assert (spec["codec"], spec["steps"], spec["local"]["steps"]) == ("int4", 20, 20)
     for account in (outcome.accounts[node.name] for node in HONEST):
         assert account.paid == account.owed > 0 == account.slashed
-    assert outcome.accounts[CHEAT.name].slashed > 0 == outcome.accounts[CHEAT.name].paid
+    cheat = outcome.accounts[CHEAT.name]
+    assert cheat.slashed > cheat.owed >= cheat.paid
     assert json.loads((tmp_path / "model" / "metrics.json").read_text())["after"]["accuracy"] > 0.85

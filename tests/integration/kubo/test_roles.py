@@ -56,11 +56,11 @@ async def test_added_csv_is_trained_on_and_the_model_fetched_with_ipfs_get(tmp_p
         trainers = [Node("embedded"), Node("bridged", ("--ipfs-api", workers.api))]
         validators = [Node("validator", env={"HYDRA_IPFS_API": workers.api})]
         async with Cluster.start(tmp_path / "cluster", trainers, validators) as cluster:
-            job = ("--model", "mlp", "--data", data, "--steps", "20", "--segment-steps", "10", "--stall-seconds", "5")
+            job = ("--model", "mlp", "--data", data, "--steps", "20", "--segment-steps", "10", "--reward", "100 HYDRA")
             await cluster.open_job(*job, "--ipfs-api", sponsors.api)
             await cluster.event("bridged", "trainer_started")
             workers.kill()
-            await cluster.event("bridged", "record_posted")
+            await cluster.event("bridged", "step")
             await asyncio.to_thread(workers.start)
             outcome = await cluster.finish()
             out = tmp_path / "exported.safetensors"

@@ -1,9 +1,10 @@
 """A committee of one validator that is driven by direct calls, for tests without a validator process."""
 
-from hydra_node.chain.bindings.structs import Ballot, CampaignTerms, Certificate, JobTerms, Result
+from hydra_node.chain.bindings.events import TrainerJoined
+from hydra_node.chain.bindings.structs import Attempt, Ballot, CampaignTerms, Certificate, JobTerms, Result
 from hydra_node.chain.contracts import actions, lifecycle
 from hydra_node.chain.contracts.client import ChainClient
-from hydra_node.chain.contracts.moves import Move, move_digest
+from hydra_node.chain.contracts.moves import FIRST_LINK, Move, move_digest
 from hydra_node.chain.enums import Role, Stage
 from hydra_node.chain.rpc.clock import chain_time
 from hydra_node.chain.tx.transactions import Receipt
@@ -56,3 +57,11 @@ def decide(validator: ChainClient, job_id: int, result: Result) -> None:
     voting.send("commit", vote_id, voting.view("commitmentOf", vote_id, validator.address, ballot, salt))
     voting.send("reveal", vote_id, ballot, salt)
     lifecycle.advance(validator, job_id)
+
+
+def begin_training(member: ChainClient, job_id: int) -> None:
+    """As a committee's only member, begin a job's first attempt with everyone who has joined."""
+    member.history.refresh()
+    attempt = Attempt([event.trainer for event in member.history.find(TrainerJoined, job_id=job_id)], [], 0)
+    signature = member.sign_message(move_digest(member.deployment, job_id, FIRST_LINK, attempt))
+    member.training.restart(job_id, attempt, [signature])
