@@ -4,11 +4,12 @@
 
 The job runs through the command line on a private devnet: three honest trainers, of which one is killed and restarted,
 a cheating trainer and two validators, with mixed instruction sets and thread counts. The cheat flips one bit of each
-gradient. This measures detection, and not the damage that other attacks could do.
+gradient, and each validator replays half of the steps. This measures detection, and not the damage that other
+attacks could do.
 
 `plain` starts from the same weights and trains on the same rows in each step. `start`, `plain` and `hydra` (the
 exported folder) are evaluated by the same code on the same held-out rows. `paid_fraction` is the payment on chain over
-the price of the samples in committed steps; for `hydra`, it and `slashed` cover the honest participants. `distance`
+the price of the samples in certified steps; for `hydra`, it and `slashed` cover the honest participants. `distance`
 is the L2 distance between the weights of `hydra` and `plain`, relative to how far `plain` moved.
 
 Results are written as they arrive; logs and the model stay in a `.files` folder beside them. Exits with status 1 if a
@@ -16,7 +17,6 @@ check fails. The size of the job follows from a speed measurement, so the machin
 """
 
 import argparse
-import math
 import sys
 import time
 from collections.abc import Sequence
@@ -43,7 +43,8 @@ HONEST = (Node("trainer-a", ("--threads", "2")), Node("trainer-b", env={"NUMBA_C
 VALIDATORS = (Node("validator-a"), Node("validator-b"))
 WORK_SHARE = 0.65  # of the total time; the rest is startup and settlement
 PASSES = 5  # over each sample: the job, the baseline, audits, evaluation, and the slowdown from shared cores
-ROUNDS = 3
+AUDIT_RATE = 0.5  # the job has few steps, and the cheat must be caught in the first of them
+STALL_SECONDS = 600  # the default assumes that every participant has a machine of its own
 RESTART_SECONDS = 120
 UNITS = {"loss": "nats", "slashed": "HYDRA", "paid": "HYDRA", "time": "s"}
 
@@ -78,18 +79,24 @@ async def run_job(folder: Path, options: Sequence[str], minutes: float, report: 
             limit = f"--cpu-limit={min(1, max(0.05, schedule.steps * schedule.batch / speed / RESTART_SECONDS)):.2f}"
             cluster.trainers = [replace(node, arguments=(*node.arguments, limit)) for node in cluster.trainers]
         started = time.monotonic()
-        await cluster.open_job("--segment-steps", str(math.ceil(schedule.steps / ROUNDS)), *options)
-        await cluster.until(lambda: (cluster[KILLED.name].last("step") or {}).get("credited"), "a first contribution")
+        await cluster.open_job(f"--audit-rate={AUDIT_RATE}", f"--stall-seconds={STALL_SECONDS}", *options)
+
+        def has_worked_without_cheat() -> bool:
+            step = cluster[KILLED.name].last("step")
+            return step is not None and step["attempt"] > 1 and step["loss"] is not None
+
+        await cluster.until(has_worked_without_cheat, "a contribution after the cheat's expulsion")
         report.note("killing and restarting a trainer")
+        killed_at = time.time_ns()
         await cluster.kill_and_restart(KILLED.name)
         outcome = await cluster.finish()
         report.details["peak_memory_bytes"] = cluster.peak_memory
         report.add("hydra", time=time.monotonic() - started)
-        add_payments(outcome, cluster.peer(KILLED.name), report)
+        add_payments(outcome, cluster.peer(KILLED.name), killed_at, report)
         return await finetune_job.export(cluster, outcome)
 
 
-def add_payments(outcome: Outcome, killed: str, report: Report) -> None:
+def add_payments(outcome: Outcome, killed: str, killed_at: int, report: Report) -> None:
     cheat, honest = outcome.accounts[CHEAT.name], [outcome.accounts[node.name] for node in HONEST]
     slashed = sum(outcome.accounts[node.name].slashed for node in (*HONEST, *VALIDATORS))
     incarnations = [
@@ -97,7 +104,8 @@ def add_payments(outcome: Outcome, killed: str, report: Report) -> None:
         for step in outcome.steps
         if killed in step.contributors and step.ranges.get(killed)
     ]
-    returned = sum(each != incarnations[0] for each in incarnations)
+    # An incarnation is the time in nanoseconds at which a member began to take part in an attempt.
+    returned = sum(each > killed_at for each in incarnations)
     report.details["accounts"] = {name: asdict(account) for name, account in outcome.accounts.items()}
     report.checks |= {
         "honest work is paid in full": all(each.paid == each.owed > 0 for each in honest),

@@ -14,7 +14,7 @@ byte-level GPT-2. Requires Linux and root.
 - `progress` is the reduction of the held-out loss over that of `synchronous`: one process with the same initial
   weights, samples, kind of optimizer and total batch per optimizer step. Its learning rate is the best power of two
   times the job's, on runs of a tenth of the length.
-- `paid_fraction` is the payment on chain over the price of the samples in committed steps.
+- `paid_fraction` is the payment on chain over the price of the samples in certified steps.
 - `bytes` is all IP traffic of all hosts from the first step to the settlement, including audits. `download_bytes` is
   the traffic before that, mostly weights and data. `bytes_ratio` divides the payload of synchronous fp32 all-reduce,
   2 (n - 1) vectors per optimizer step, by `bytes`.
@@ -80,8 +80,9 @@ ROW = 33
 """Bytes per sample of `scratch`."""
 GPT = {"model_type": "gpt2", "vocab_size": 257, "n_positions": ROW, "n_embd": 96, "n_layer": 4, "n_head": 4}
 SEGMENT_STEPS = 5
+STALL_SECONDS = 600  # the default assumes that every participant has a machine of its own
 LOW_PRIORITY = ("sh", "-c", '[ ! -w /proc/self/autogroup ] || echo 10 >/proc/self/autogroup; exec nice "$@"', "sh")
-"""Leaves the validator the core that it would have on its own machine, since trainers pause when audits lag."""
+"""Leaves the validator the core that it would have on its own machine, since trainers wait when certificates lag."""
 HIVEMIND_ROUNDS = 3
 UNITS = {"loss": "nats", "bytes": "B", "download_bytes": "B", **dict.fromkeys(("time", *StepTime._fields), "s")}
 
@@ -105,7 +106,7 @@ class Report:
 
 
 class Trained(NamedTuple):
-    """A settled job's spec, audited checkpoint, committed samples and mean CPU seconds per trainer and outer step."""
+    """A settled job's spec, model, certified samples and mean CPU seconds per trainer and outer step."""
 
     spec: TrainingSpec
     checkpoint: bytes
@@ -142,6 +143,7 @@ def job_options(folder: Path, case: str, arguments: argparse.Namespace) -> list[
         "seed": arguments.seed,
         "min-trainers": COUNT,
         "segment-steps": min(SEGMENT_STEPS, arguments.outer_steps),
+        "stall-seconds": STALL_SECONDS,
         "links": "home",
         "local-steps": inner,
         "batch": arguments.batch or SCHEDULES[case][1],
@@ -179,6 +181,7 @@ async def run_job(network: SlowLinks, folder: Path, arguments: argparse.Namespac
     async with contextlib.AsyncExitStack() as stack:
         starting = Cluster.start(folder, trainers, validators, screen.event, cleanup=True, listen=listen)
         cluster = await stack.enter_async_context(starting)
+        cluster.stall_seconds = max(cluster.stall_seconds, STALL_SECONDS)
         rpc_port = urlsplit(cluster.env["HYDRA_RPC"]).port or 80
         await stack.enter_async_context(forward_port(network, range(COUNT + 1), rpc_port))
         options = job_options(cluster.folder, report.case, arguments)
@@ -226,8 +229,10 @@ def committed_work(cluster: Cluster, outcome: Outcome, spec: TrainingSpec) -> li
     steps: list[list[Work]] = [[] for _ in outcome.steps]
     for node, link in zip(cluster.trainers, TRAINERS, strict=True):
         peer = cluster.peer(node.name)
-        for event in cluster[node.name].events:
-            if event["event"] == "step" and event["compute"] and peer in outcome.steps[event["step"]].contributors:
+        # After a restart, a step's later event replaces that of the dropped attempt.
+        latest = {event["step"]: event for event in cluster[node.name].events if event["event"] == "step"}
+        for event in latest.values():
+            if event["compute"] and peer in outcome.steps[event["step"]].contributors:
                 steps[event["step"]].append(Work(Timing(**event["compute"]), vector_bytes / link.rate + link.rtt / 2))
     return steps
 

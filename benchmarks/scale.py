@@ -37,7 +37,7 @@ EVERY_STEP = Job()
 LOCAL_STEPS = Job(samples=500 * EVERY_STEP.samples, codec="int4")
 JOBS = {"every step": EVERY_STEP, "every 500 steps": LOCAL_STEPS}
 VALIDATORS = 3
-AUDIT_RATE = 0.1
+SEGMENTS = 144  # a day of training, with a certificate every ten minutes
 LOOKUPS = 100
 WARMUP = 2
 """Steps in which the leader learns the speeds of the links."""
@@ -195,35 +195,24 @@ def dht_rows(nodes: Sequence[int], seed: int) -> list[result.Row]:
 def chain_rows() -> list[result.Row]:
     rows = []
     for count in FULL:
-        usage = gas.settlement(count, VALIDATORS)
+        usage = gas.training_job(count, VALIDATORS, SEGMENTS)
         case = f"{count} trainers, {VALIDATORS} validators"
         rows += [
-            result.row(case, "counted", "transactions", "a round", [usage.transactions]),
-            result.row(case, "counted", "gas", "million a round", [usage.gas / 1e6]),
-            result.row(case, "counted", "blocks", "a round", [usage.blocks]),
+            result.row(case, "counted", "transactions", "a job", [usage.transactions]),
+            result.row(case, "counted", "gas", "million a job", [usage.gas / 1e6]),
+            result.row(case, "counted", "blocks", "a job", [usage.blocks]),
         ]
     return rows
-
-
-def audited(members: int) -> float:
-    """Return the expected vectors per step that an auditor fetches under the demo's terms: the result, plus the
-    contributions sampled for gradient or aggregation checks (docs/explanation/audit.md)."""
-    return 1 + members * (1 - (1 - AUDIT_RATE) ** 2)
 
 
 def limit_rows(seed: int) -> list[result.Row]:
     """Return the maximum swarm size under each limit, tightest first."""
     devices = sample_devices(1000, seed)
     links = sorted(device.up for device in devices)
-    download = statistics.median(device.down for device in devices)
     limits = {
         "default max_members": Options().max_members,
-        "members of an anchored view": gas.bound("TrainingRegistry", "MAX_MEMBERS"),
         "heartbeats take half of a median leader's uplink": find_max(
             lambda count: heartbeat_rate(count, leads=True) < links[500] / 2, 100_000
-        ),
-        "an auditor at home keeps up with a step a minute": find_max(
-            lambda count: audited(count) * LOCAL_STEPS.size < 60 * download, 100_000
         ),
         "a step of a minute passes without a departure": int(MEAN_SESSION_SECONDS / 60),
     }

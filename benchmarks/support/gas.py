@@ -1,4 +1,4 @@
-"""Transactions and gas of a settlement round, from the tracked table in docs/reference/gas.md."""
+"""Transactions and gas of a training job, from the tracked table in docs/reference/gas.md."""
 
 import re
 from dataclasses import dataclass
@@ -17,14 +17,6 @@ def table() -> dict[str, int]:
     return {action: int(used.replace(",", "")) for action, used in rows}
 
 
-def bound(contract: str, constant: str) -> int:
-    """Read an integer constant from a contract's source."""
-    source = (ROOT / "contracts" / f"{contract}.sol").read_text(encoding="utf-8")
-    found = re.search(rf"constant {constant} = (\d+);", source)
-    assert found is not None, f"{contract} has no {constant}"
-    return int(found[1])
-
-
 @dataclass(frozen=True, slots=True)
 class ChainUsage:
     """A transaction count and its total gas."""
@@ -38,10 +30,22 @@ class ChainUsage:
         return self.gas / BLOCK
 
 
-def settlement(trainers: int, validators: int) -> ChainUsage:
-    """Return the cost of a round: one record per trainer, and an unappealed vote of the committee."""
+def training_job(trainers: int, validators: int, segments: int) -> ChainUsage:
+    """Return the cost of a job's training and pay, with one attempt and a closing round that nobody appeals."""
+    counts = {
+        "join a job": trainers,
+        "restart": 1,
+        "certify": segments - 1,
+        "certify the last step": 1,
+        "advance, open the last round": 1,
+        "vote, report": validators,
+        "vote, commit": validators,
+        "vote, first reveal": 1,
+        "vote, reveal": validators - 1,
+        "advance, tally": 1,
+        "advance, finalize and end the job": 1,
+        "claim, first": trainers,
+        "release a trainer's stake": trainers,
+    }
     gas = table()
-    transitions = gas["open an interim round"] + gas["advance, tally"] + gas["advance, finalize a round"]
-    reveals = gas["vote, first reveal"] + (validators - 1) * gas["vote, reveal"]
-    votes = validators * (gas["vote, report"] + gas["vote, commit"]) + reveals
-    return ChainUsage(trainers + 3 * validators + 3, trainers * gas["record"] + votes + transitions)
+    return ChainUsage(sum(counts.values()), sum(count * gas[action] for action, count in counts.items()))

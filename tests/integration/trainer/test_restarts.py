@@ -106,10 +106,11 @@ async def test_a_survivor_continues_from_the_head_and_others_join_it(tmp_path: P
         late = await world.train(D, cpu_limit=0.1)
         assert (await first_common_step(late, survivor))["attempt"] == 2
 
-        # One of two is no minority.
+        # One of two is no minority. The swarm resumes if it returns before the committee restarts.
         await late.kill()
+        head = await asyncio.to_thread(world.head, job)
         returned = await world.train(D, cpu_limit=0.1)
-        assert (await first_common_step(returned, survivor))["attempt"] == 3
+        assert (await first_common_step(returned, survivor))["step"] >= head.step > SEGMENT_STEPS
 
 
 async def test_whoever_returns_finishes_the_job_and_all_certified_work_is_paid(tmp_path: Path) -> None:
@@ -131,6 +132,7 @@ async def test_whoever_returns_finishes_the_job_and_all_certified_work_is_paid(t
         fetched = await without_journal.wait_for(is_("fetching_checkpoint"))
         await without_journal.wait_for(is_("trained"))
         kept = await asyncio.to_thread(folder_bytes, journals[B])
+        await without_journal.wait_for(is_("awaiting_settlement"))
         assert without_journal.steps()[0]["step"] == fetched["steps"] >= second + SEGMENT_STEPS
 
         spec, terms = await asyncio.to_thread(load_spec, world.client(0), world.host.ipfs, job)

@@ -49,9 +49,9 @@ def test_binary_search_finds_the_maximum() -> None:
     assert [computed_swarm.find_max(upper.__ge__, 32) for upper in (1, 27, 32)] == [1, 27, 32]
 
 
-def test_a_settlement_round_is_a_post_for_each_trainer_and_a_vote() -> None:
+def test_a_trainer_costs_the_same_gas_however_long_the_job_is() -> None:
     table = gas.table()
-    usage = gas.settlement(trainers=10, validators=3)
-    assert usage.transactions == 22
-    vote = table["vote, report"] + table["vote, commit"] + table["vote, reveal"]
-    assert gas.settlement(trainers=11, validators=4).gas - usage.gas == table["record"] + vote
+    assert gas.training_job(trainers=10, validators=3, segments=5).transactions == 48
+    per_trainer = table["join a job"] + table["claim, first"] + table["release a trainer's stake"]
+    for segments in (5, 500):
+        assert gas.training_job(11, 3, segments).gas - gas.training_job(10, 3, segments).gas == per_trainer
