@@ -60,10 +60,10 @@ EVENTS = {
     "HydraToken": "Transfer",
     "JobEscrow": "Claimed JobEnded JobOpened JobUpdated",
     "Settlements": "AppealDecided Appealed FeePaid ResultProposed RoundFailed RoundOpened RoundSettled",
-    "StakeManager": "Allocated Released SeatChanged Slashed Staked WithdrawRequested Withdrawn",
+    "StakeManager": "Allocated SeatChanged Slashed Staked WithdrawRequested Withdrawn",
     "SubmissionRegistry": "BondSettled CampaignOpened Committed Revealed Revoked",
     "TrainingRegistry": (
-        "Accused AccuserRewarded BondForfeited BondReleased Certified PeerAnnounced PeerBound Restarted TrainerBanned "
+        "Accused AccuserRewarded BondForfeited Certified PeerAnnounced PeerBound Restarted TrainerBanned "
         "TrainerJoined TrainerLeft TrainingOpened"
     ),
     "Voting": "BallotCommitted BallotRevealed Reported VoteOpened VoteRescheduled",

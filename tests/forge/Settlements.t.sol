@@ -86,6 +86,15 @@ contract SettlementsTest is World {
         _ended(State.Settled, REWARD);
     }
 
+    function test_a_late_interim_result_does_not_extend_the_work() public {
+        openRound(id, WORKER);
+        certify(id, 100);
+        uint256 workEnd = block.timestamp;
+        next(id);
+        decide(id, 6, _correct());
+        require(roundOf(id).closing && jobOf(id).workEnd == workEnd);
+    }
+
     function test_a_fallback_to_the_jury_ends_the_work() public {
         openRound(id, WORKER);
         next(id);
@@ -238,7 +247,9 @@ contract SettlementsTest is World {
 
     function test_the_jury_tries_an_interim_round_twice_and_the_last_five_times() public {
         openRound(id, WORKER);
-        while (roundOf(id).number == 1) next(id);
+        for (uint256 votes = 0; votes < 3; ++votes) {
+            next(id);
+        }
         _workHasEnded();
         while (jobOf(id).endedAt == 0) next(id);
         eq(voting.voteCount(), 3 + 6);
