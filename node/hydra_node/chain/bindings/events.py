@@ -74,11 +74,6 @@ class BondForfeited(JobEvent):
 
 
 @dataclass(frozen=True, slots=True)
-class BondReleased(JobEvent):
-    number: int
-
-
-@dataclass(frozen=True, slots=True)
 class BondSettled(JobEvent):
     submission_id: int
     payer: str
@@ -173,13 +168,6 @@ class PeerBound(Event):
     wallet: str
     peer_key: bytes
     signature: bytes
-
-
-@dataclass(frozen=True, slots=True)
-class Released(JobEvent):
-    role: Role
-    operator: str
-    amount: int
 
 
 @dataclass(frozen=True, slots=True)
