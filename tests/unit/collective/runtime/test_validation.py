@@ -27,6 +27,11 @@ def test_sample_count_must_be_a_non_negative_integer(samples: Any) -> None:
         validation.validate_contribution(Contribution(VALUES, samples, Telemetry(1, 0.1)), 4)
 
 
+def test_attachment_is_bounded() -> None:
+    with pytest.raises(InvalidContributionError, match="attachment of 65 bytes"):
+        validation.validate_contribution(Contribution(VALUES, 1, Telemetry(1, 0.1), bytes(65)), 4)
+
+
 def test_numpy_integers_are_accepted() -> None:
     counted: Any = np.int64(3)
     given = validation.validate_contribution(Contribution(VALUES, counted, Telemetry(counted, 0.1)), 4)
