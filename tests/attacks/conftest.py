@@ -1,26 +1,42 @@
 """The table that `make test-attacks` prints."""
 
-from collections.abc import Callable
+import textwrap
+from collections.abc import Callable, Mapping
 
 import pytest
 
 HYDRA = 10**18
+NAME_WIDTH = 86
 
 
 @pytest.fixture
 def outcome(request: pytest.FixtureRequest) -> Callable[..., None]:
-    """Record an attack's gain over honest play and the honest parties' loss, in wei. Neither may be positive."""
+    """Record an attack's gain over honest play, the honest parties' loss, and each party's profit, all in wei.
 
-    def record(name: str, *, attacker_gain: int, honest_loss: int) -> None:
-        row = f"{name:<78} {attacker_gain / HYDRA:>14,.3f} {honest_loss / HYDRA:>12,.3f}"
-        request.node.user_properties.append(("attack", row))
-        assert attacker_gain <= 0 and honest_loss <= 0, row
+    Neither the gain nor the loss may be positive, unless the attack is a `residual` risk that is only measured.
+    """
+
+    def record(
+        name: str,
+        *,
+        attacker_gain: int,
+        honest_loss: int,
+        parties: Mapping[str, int] | None = None,
+        residual: bool = False,
+    ) -> None:
+        row = f"{name:<{NAME_WIDTH}} {attacker_gain / HYDRA:>14,.3f} {honest_loss / HYDRA:>12,.3f}"
+        profits = ", ".join(f"{party}:{wei / HYDRA:+,.2f}" for party, wei in (parties or {}).items())
+        details = textwrap.wrap(profits, NAME_WIDTH, initial_indent="    ", subsequent_indent="    ")
+        request.node.user_properties.append(("attack", "\n".join([row, *details])))
+        assert residual or (attacker_gain <= 0 and honest_loss <= 0), row
 
     return record
 
 
 def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
     reports = [*terminalreporter.getreports("passed"), *terminalreporter.getreports("failed")]
-    if rows := [row for report in reports for key, row in report.user_properties if key == "attack"]:
-        header = f"\n{'attack (amounts in HYDRA, gas aside)':<78} {'attacker gain':>14} {'honest loss':>12}"
+    rows = [row for report in reports for key, row in report.user_properties if key == "attack"]
+    if rows:
+        title = "attack, and each party's profit (in HYDRA, gas aside)"
+        header = f"\n{title:<{NAME_WIDTH}} {'attacker gain':>14} {'honest loss':>12}"
         terminalreporter.write_line("\n".join([header, *rows]))

@@ -1,94 +1,136 @@
-"""Attacks on the membership of a swarm, against real trainers and a real validator."""
+"""Attacks by a swarm's majority that prove no lie, against real trainers and validators. They cost only time."""
 
 import asyncio
-import contextlib
-import sys
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import Callable, Iterator
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
 import numpy as np
 import pytest
 
-from hydra_node.chain.abi.reverts import RevertedError
-from hydra_node.jobs.rulings import arbiter_state
-from hydra_node.trainer.arbitration import ArbiterRequest, build_typed_data
-from tests.support.chain.committee import skip_time
-from tests.support.training import trainers
-from tests.support.training.trainers import TrainerProcess, is_
-from tests.support.validator.audited_job import RATE, STAKE, AuditedJob, audited_job
+from hydra_node.chain.bindings.events import JobEnded, Restarted, Slashed
+from hydra_node.collective.member import Member
+from hydra_node.collective.options import Options
+from hydra_node.collective.protocol.keys import Keys
+from hydra_node.jobs.admission import committee_peers
+from hydra_node.p2p.identity import Identity
+from hydra_node.testing.adversaries.gradients import Adversary
+from hydra_node.testing.adversaries.members import censor
+from hydra_node.trainer.session import OMITTED_FRACTION
+from hydra_node.training.engine.workload import StepReport
+from tests.attacks.accounts import close_accounts
+from tests.support.validator.audited_job import RATE, STAKE, Seat, audited_job
+from tests.support.validator.coalition import coalition
 from tests.support.validator.validators import World, running_world
 
 pytestmark = pytest.mark.slow
+Outcome = Callable[..., None]
+TRAINERS = "eve", "sybil", "ann"
+STALL_SECONDS = 6
 
 
 @pytest.fixture
 def world(tmp_path: Path) -> Iterator[World]:
-    yield from running_world(tmp_path)
+    yield from running_world(tmp_path, block_time=0, grace_seconds=900)
 
 
-@contextlib.asynccontextmanager
-async def joined(job: AuditedJob, *names: str) -> AsyncIterator[list[TrainerProcess]]:
-    """Run `stake-and-train` for each name until it has joined."""
-    world, running = job.world, []
-    try:
-        for name in names:
-            home = world.folder / name
-            command = [
-                *(sys.executable, "-m", "hydra_node", "stake-and-train", "--json", "--yes", "--stake", f"{STAKE} wei"),
-                *("--rpc", world.chain.rpc_url, "--deployment", str(world.folder / "deployment.json")),
-                *("--keystore", str(home / "keystore"), "--wallet", name, "--password-file", str(home / "password")),
-                *("--data-dir", str(home / "data"), "--bootstrap", str(job.host.address)),
-            ]
-            running.append(await trainers.run(command, home))
-        await asyncio.gather(*(each.wait_for(is_("joined")) for each in running))
-        yield running
-    finally:
-        await trainers.stop(running)
+async def test_an_idle_majority_only_delays_an_honest_trainer(world: World, outcome: Outcome) -> None:
+    terms: dict[str, Any] = {"min_trainers": 3, "steps": 4, "stall_seconds": STALL_SECONDS}
+    async with audited_job(world, {"val": Seat()}, *TRAINERS, **terms) as job, coalition(job, "eve", "sybil"):
+        await job.train("ann")
+        accounts = await close_accounts(job, "eve", "sybil")
+    outcome("an idle majority joins first and claims to be training", **accounts.row())
+    assert accounts.profit["ann"] == 48 * RATE and accounts.profit["eve"] == accounts.profit["sybil"] == 0
+    turns = [restart.attempt.roster for restart in job.head.restarts[2:5]]
+    assert turns == [[job.client(name).address] for name in TRAINERS]
 
 
-async def test_idle_accounts_that_anchor_first_are_replaced(world: World, outcome: Any) -> None:
-    async with audited_job(world, {"val": ()}, "eve", "sybil", "ann", min_trainers=1, segment_steps=8) as job:
-        await job.anchor("eve", "sybil")
-        job_id, eve = job.job.job_id, world.client("eve")
-        idle = sorted(job.clients.values(), key=lambda client: client.address.lower())
-        wallets = tuple(client.address for client in idle)
-
-        def signed(request: ArbiterRequest) -> list[bytes]:
-            eve.history.refresh()
-            typed = build_typed_data(eve, job_id, arbiter_state(eve.history.all(), job_id), request)
-            return [client.sign_typed_data(typed) for client in idle]
-
-        async with joined(job, "ann") as (ann,):
-            # They record the waiting trainer as a member, so that it appears to share the blame.
-            everyone = tuple(sorted((*wallets, world.client("ann").address), key=str.lower))
-            eve.arbiter.record_view(job_id, 1, everyone, wallets, signed(ArbiterRequest("view", everyone, number=1)))
-            skip_time(eve, 2 * 86_400)
-            assert set((await job.settled(2)).ejected) == set(map(str.lower, wallets))
-            with pytest.raises(RevertedError, match=r"anchor too early|already anchored"):
-                eve.arbiter.anchor_view(job_id, wallets, signed(ArbiterRequest("view", wallets)))
-            with pytest.raises(RevertedError, match="wrong members"):
-                eve.arbiter.propose_takeover(job_id, wallets, [0, 1], signed(ArbiterRequest("takeover", wallets)))
-            assert await ann.end() == 0
-        gain, loss = await job.profit("eve") + await job.profit("sybil"), 96 * RATE - await job.profit("ann")
-        outcome("idle joiners anchor first, then try to take the job over", attacker_gain=gain, honest_loss=loss)
-
-
-async def test_trainers_resume_from_the_verified_checkpoint(world: World, outcome: Any) -> None:
-    async with audited_job(world, {"val": ()}, "eve", "sybil", "ann", "bob", min_trainers=2) as job:
-        swarm = await job.anchor("eve", "sybil")
-        await asyncio.to_thread(swarm.train, 4)
-        await job.post(swarm)
-        async with joined(job, "ann", "bob") as honest:
-            assert (await job.settled(1)).steps == 4
+async def test_a_false_state_and_withheld_records_void_no_certified_work(world: World, outcome: Outcome) -> None:
+    async with audited_job(world, {"val": Seat()}, *TRAINERS, stall_seconds=2 * STALL_SECONDS) as job:
+        async with coalition(job, "eve", "sybil") as majority:
+            swarm = await majority.swarm()
+            await majority.train(swarm, 4)
             swarm.state.parameters += np.float32(1)
-            await asyncio.to_thread(swarm.train, 4)
-            await job.post(swarm)
-            assert [(await each.wait_for(is_("rolled_back")))["steps"] for each in honest] == [4, 4]
-            skip_time(job.sponsor, job.sponsor.arbiter.takeover_seconds())
-            for each in honest:
-                assert await each.end() == 0
-                assert [step["step"] for step in each.steps()] == [4, 5, 6, 7]
-        gain = await job.profit("eve") + await job.profit("sybil") - 48 * RATE
-        loss = 48 * RATE - await job.profit("ann") - await job.profit("bob")
-        outcome("a whole view switches to a false state after verified work", attacker_gain=gain, honest_loss=loss)
+            await majority.train(swarm, 4)
+            await job.certified(4)
+            ann = await job.train("ann")
+            await job.event(Restarted, number=2)
+            for member in majority.members.values():  # they still claim to hold eight steps
+                await asyncio.to_thread(member.journal.forget_log, 0)
+            await job.event(Restarted, number=3)
+            majority.retire()
+            accounts = await close_accounts(job, "eve", "sybil")
+    outcome("a majority switches to a false state, and then withholds its records", **accounts.row())
+    assert accounts.profit["ann"] == accounts.profit["eve"] + accounts.profit["sybil"] == 48 * RATE
+    assert {step["step"] for step in ann.reported("step")} == {4, 5, 6, 7} and ann.reported("fetching_checkpoint")
+    assert job.agents["val"].reported("step_refused")
+    assert not job.sponsor.history.find(Slashed), "I5: a step that could not be checked is no evidence"
+
+
+async def test_of_two_rival_branches_at_most_one_is_paid(world: World, outcome: Outcome) -> None:
+    """Each validator is shown another branch, and needs the other's signature. They may also learn from each other."""
+    committee = {"val": Seat(9), "other": Seat(9)}
+    async with audited_job(world, committee, *TRAINERS, stall_seconds=2 * STALL_SECONDS) as job:
+        async with coalition(job, "eve", "sybil") as majority:
+            swarm, validators = await majority.swarm(), committee_peers(job.sponsor, job.job.job_id)
+            branches = {}
+            for name, shown_to in (("eve", "val"), ("sybil", "other")):
+                majority.members[name].confidant = validators[job.client(shown_to).address]
+                branch, batches = swarm.fork(), {majority.peer(name): 12}
+                branches[name] = [await asyncio.to_thread(branch.step, batches=batches) for _ in range(4)]
+            await asyncio.gather(*(majority.publish(swarm, steps, name) for name, steps in branches.items()))
+            await job.train("ann")
+            await job.until(lambda: job.head.step or job.head.attempt > 1, "a move")
+            majority.retire()
+            accounts = await close_accounts(job, "eve", "sybil")
+    outcome("a majority shows rival branches to validators that need each other", **accounts.row())
+    assert sum(accounts.profit[name] for name in TRAINERS) == 96 * RATE and accounts.profit["ann"] >= 48 * RATE
+    assert min(accounts.profit["eve"], accounts.profit["sybil"]) == 0
+
+
+class LoyalCensor(Adversary):
+    """Leaves out the next member's contributions when it leads, and never deposes a leader that does so."""
+
+    def member_class(self) -> type[Member]:
+        class Loyal(censor(0)):  # type: ignore[misc]
+            def __init__(self, me: str, incarnation: int, swarm: bytes, keys: Keys, options: Options, **rest: Any):
+                super().__init__(me, incarnation, swarm, keys, replace(options, grace=0.0), **rest)
+
+        return Loyal
+
+
+async def test_a_censoring_majority_is_paid_only_for_its_own_work(world: World, outcome: Outcome) -> None:
+    async with audited_job(world, {"val": Seat()}, *TRAINERS, min_trainers=3, steps=48) as job:
+        # Members are ranked by their peer IDs.
+        files = [world.folder / f"{index}.key" for index in range(3)]
+        ranked = sorted(files, key=lambda file: str(Identity.load_or_create(file).peer_id))
+        for name, file in zip(("eve", "ann", "sybil"), ranked, strict=True):
+            (world.folder / name / "data").mkdir()
+            file.rename(world.folder / name / "data" / "peer.key")
+        steps = list[StepReport]()
+        censors = (job.train(name, LoyalCensor("censor")) for name in ("eve", "sybil"))
+        await asyncio.gather(*censors, job.train("ann", on_step=steps.append))
+        accounts = await close_accounts(job, "eve", "sybil")
+    omitted = sum(step.shares[step.me] for step in steps if step.timing and step.me not in step.contributors)
+    outcome(f"a majority censors a trainer, which stops after {omitted} unpaid samples", **accounts.row())
+    # She notices at her next poll of the chain, by when the swarm may be two segments further.
+    segment = 4 * 12
+    assert omitted <= segment + OMITTED_FRACTION * steps[-1].credited + 2 * segment
+    assert accounts.document.steps == 48
+
+
+async def test_trainers_that_only_stall_lock_their_stake_until_the_deadline(world: World, outcome: Outcome) -> None:
+    async with audited_job(world, {"val": Seat()}, "eve", "sybil", stall_seconds=STALL_SECONDS) as job:
+        async with coalition(job, "eve", "sybil"):
+            await job.event(Restarted, number=2)
+            eve, job_id = job.client("eve"), job.job.job_id
+            await asyncio.to_thread(eve.training.leave, job_id)
+            assert eve.training.trainer(job_id, eve.address).allocation == STAKE, "I4: delay locks stake"
+            assert not eve.training.is_releasable(job_id, eve.address)
+            deadline = eve.escrow.job(job_id).work_end
+            await job.skip_to(deadline)
+            accounts = await close_accounts(job, "eve", "sybil")
+            assert (await job.event(JobEnded)).timestamp < deadline + 3600, "I4: and ends at the deadline"
+    outcome("the only trainers stall until the deadline; the sponsor pays the fees", **accounts.row())
+    assert accounts.profit["eve"] == accounts.profit["sybil"] == accounts.document.steps == 0

@@ -1,118 +1,221 @@
-"""Attacks on training jobs, against real validators."""
+"""Lies about a job's steps and results, against real validators and trainers.
+
+`close_accounts` checks I1, I2, I3 at a rate of 1, and I6 for every job; `outcome` checks that no attack pays.
+"""
 
 import asyncio
-import copy
-import sys
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from dataclasses import replace
 from pathlib import Path
-from typing import Any
 
 import numpy as np
 import pytest
 
-from hydra_node.chain.bindings.events import Accepted, ResultProposed, RoundSettled, TrainerBanned
+from hydra_node.chain.abi.reverts import RevertedError
+from hydra_node.chain.bindings import events
+from hydra_node.chain.bindings.structs import Attempt, Certificate
 from hydra_node.chain.enums import Review
-from tests.support.chain.committee import skip_time
-from tests.support.training import trainers
-from tests.support.validator.audited_job import FEE, RATE, STAKE, audited_job
-from tests.support.validator.validators import World, running_world
+from hydra_node.collective.protocol import record
+from hydra_node.jobs.final_checkpoint import audit_warnings
+from hydra_node.jobs.planning.options import AUDIT_RATE
+from hydra_node.jobs.segments import encode_segment
+from hydra_node.storage.ipld.unixfs import cid_of
+from hydra_node.testing.adversaries.gradients import Adversary
+from hydra_validator.testing.adversaries import DeadEvidence, FalseResult, Lazy
+from tests.attacks.accounts import close_accounts, first_false_step
+from tests.support.chain.committee import form_committee, make_move
+from tests.support.validator.audited_job import FEE, RATE, STAKE, Seat, audited_job
+from tests.support.validator.coalition import coalition
+from tests.support.validator.scripted_swarm import Claim, negated
+from tests.support.validator.validators import HYDRA, World, running_world
 
 pytestmark = pytest.mark.slow
+Outcome = Callable[..., None]
+APPEALS = pytest.mark.parametrize("world", [900], indirect=True, ids=["appeals"])
+BOND = REWARD = STAKE // 4
+QUOTA = 16
+WITHHELD = str(cid_of(b"nobody has this file"))
 
 
 @pytest.fixture
 def world(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[World]:
-    yield from running_world(tmp_path, **getattr(request, "param", {}))
-
-
-async def test_a_false_state_is_slashed_and_an_honest_trainer_resumes(world: World, outcome: Any) -> None:
-    async with audited_job(world, {"val": ()}, "eve", "ann", audit_rate=0.02, min_trainers=1, segment_steps=8) as job:
-        swarm = await job.anchor("eve", spoil=lambda _step, _peer, vector: 0 * vector)
-        home = world.folder / "ann"
-        command = [
-            *(sys.executable, "-m", "hydra_node", "stake-and-train", "--json", "--yes", "--stake", f"{STAKE} wei"),
-            *("--rpc", world.chain.rpc_url, "--deployment", str(world.folder / "deployment.json")),
-            *("--keystore", str(home / "keystore"), "--wallet", "ann", "--password-file", str(home / "password")),
-            *("--data-dir", str(home / "data"), "--bootstrap", str(job.host.address)),
-        ]
-        ann = await trainers.run(command, home)
-        try:
-            await ann.wait_for(trainers.is_("joined"))
-            swarm.state.parameters += np.float32(1)
-            await asyncio.to_thread(swarm.train, 8)
-            await job.post(swarm)
-            assert (await job.settled(2)).rollback
-            assert await ann.end() == 0
-        finally:
-            await trainers.stop([ann])
-        gain, loss = await job.profit("eve"), 96 * RATE - await job.profit("ann")
-        outcome("a one-member view posts zeros under a false state digest", attacker_gain=gain, honest_loss=loss)
-        assert gain == -STAKE and await job.profit("sponsor") == -96 * RATE - FEE - 2 * 10**18
+    yield from running_world(tmp_path, block_time=0, appeal_seconds=getattr(request, "param", 0), grace_seconds=900)
 
 
 @pytest.mark.smoke
-async def test_dead_evidence_and_false_gradients_cost_only_their_authors(world: World, outcome: Any) -> None:
-    validators = {"val": (), "other": (), "mallory": ("--stake", "150 HYDRA", "--adversary", "dead-evidence")}
-    async with audited_job(world, validators, "ann", "eve") as job:
-        swarm = await job.anchor("ann", "eve")
-        ann, eve = swarm.peers
-        swarm.spoil = lambda step, peer, vector: -vector if peer == eve and step >= 2 else vector
-        await asyncio.to_thread(swarm.train, 4)
-        await job.post(swarm)
-        await job.settled(1)
-        swarm.change_view((eve,))
-        await asyncio.to_thread(swarm.train, 4)
-        await job.post(swarm, [ann])
-        unpaid = 72 * RATE - await job.profit("ann")
-        outcome("a trainer sends false gradients", attacker_gain=await job.profit("eve"), honest_loss=unpaid)
-        tickets = await job.event(Accepted, validator=world.client("mallory").address)
-        share = FEE * tickets.weight // 18
-        fees = await job.profit("val") + await job.profit("other")
-        loss = unpaid + max(0, FEE - share - fees - 10)  # each payment is rounded down
-        gain = await job.profit("mallory") - share
-        outcome("a copied attestation with a dead evidence CID", attacker_gain=gain, honest_loss=loss)
+async def test_false_gradients_and_lazy_votes_cost_only_their_authors(world: World, outcome: Outcome) -> None:
+    committee = {"val": Seat(7), "other": Seat(7), "mallory": Seat(2, DeadEvidence), "lazy": Seat(2, Lazy)}
+    async with audited_job(world, committee, "ann", "eve") as job:
+        await asyncio.gather(job.train("ann"), job.train("eve", Adversary("sign-flip", first=2)))
+        accounts = await close_accounts(job, "eve", "mallory", "lazy")
+    outcome("a trainer sends false gradients", **accounts.row("eve"))
+    outcome("a validator names an evidence document that does not exist", **accounts.row("mallory") | {"parties": {}})
+    outcome("a lazy validator skips the common draw", **accounts.row("lazy") | {"parties": {}})
+    assert accounts.gain("eve") == -STAKE and accounts.profit["mallory"] == accounts.profit["lazy"] == 0
+    assert accounts.document.steps == 8 and accounts.document.model
+    assert all(each.signers >= 2 for each in job.head.certifications), "no validator has a quorum alone"
 
 
-@pytest.mark.parametrize("world", [{"appeal_seconds": 900, "grace_seconds": 900}], indirect=True)
-async def test_an_appeal_clears_and_pays_a_falsely_accused_trainer(world: World, outcome: Any) -> None:
-    validators = {"liar": ("--adversary", "false-result")}
-    async with audited_job(world, validators, "ann", "juror", min_trainers=1, segment_steps=8) as job:
-        juror = world.validator("juror", str(job.host.address), "--stake", "700 HYDRA")
-        swarm, _ = await asyncio.gather(job.anchor("ann"), juror.wait_for("staked"))
-        await asyncio.to_thread(swarm.train, 8)
-        await job.post(swarm)
-        assert (await job.event(ResultProposed)).result.penalties == [int(world.client("ann").address, 16)]
-        await juror.wait_for("appealed")
-        assert (await job.event(RoundSettled)).review == Review.FAULTED
-        gain, loss = await job.profit("liar") - FEE, 96 * RATE - await job.profit("ann")
-        outcome("a captured committee accuses a trainer and pays itself", attacker_gain=gain, honest_loss=loss)
-        assert loss == 0 and gain < -FEE and await job.profit("juror") > 0
-        assert (await job.settled(1)).model and not job.sponsor.history.find(TrainerBanned)
+async def test_copied_gradients_and_false_sums_are_slashed(world: World, outcome: Outcome) -> None:
+    """The model has enough chunks for every member to own a shard."""
+    async with audited_job(world, {"val": Seat()}, "ann", "copier", "owner", hidden=(200,), min_trainers=3) as job:
+        cheats = {"ann": None, "copier": Adversary("copy", first=5), "owner": Adversary("false-sum")}
+        await asyncio.gather(*(job.train(name, cheat) for name, cheat in cheats.items()))
+        accounts = await close_accounts(job, "copier", "owner")
+    outcome("a trainer signs true gradients that it has only copied", **accounts.row("copier"))
+    outcome("a shard's owner signs false sums", **accounts.row("owner") | {"parties": {}})
+    assert accounts.gain("copier") == accounts.gain("owner") == -STAKE and accounts.document.steps == 8
+    offences = [accounts.document.statement(job.client(name).address).offence for name in ("copier", "owner")]
+    assert "not computed" in offences[0] and "false sum" in offences[1]
 
 
-@pytest.mark.parametrize("world", [{"appeal_seconds": 900}], indirect=True)
-async def test_a_majority_cannot_take_attested_work_by_copying_it(world: World, outcome: Any) -> None:
-    async with audited_job(world, {"val": ()}, "ann", "eve", "sybil", segment_steps=2) as job:
-        swarm = await job.anchor("ann", "eve", "sybil")
-        ann, *coalition = swarm.peers
-        await asyncio.to_thread(swarm.train, 2)
-        await job.post(swarm)
-        await job.event(ResultProposed)  # no other round can open during its appeal period
-        rival = copy.copy(swarm)
-        rival.state, rival.views, rival.entries = copy.deepcopy(swarm.state), swarm.views[:], {p: [] for p in coalition}
-        await asyncio.to_thread(swarm.train, 6)
-        await job.post(swarm, [ann])
-        await job.attested(ann)
-        rival.identities, rival.attempt = swarm.identities[1:], 1
-        rival.here = rival.identities
-        rival.change_view(())
-        await asyncio.to_thread(rival.train, 6)
-        await job.post(rival)
-        await asyncio.to_thread(skip_time, job.sponsor, 900)
-        await job.settled(1)
-        await asyncio.to_thread(skip_time, job.sponsor, 7 * 86_400)
-        await job.event(ResultProposed, round=2)
-        await asyncio.to_thread(skip_time, job.sponsor, 900)
-        gain = await job.profit("eve") + await job.profit("sybil") - 64 * RATE
-        loss = 32 * RATE - await job.profit("ann")
-        outcome("a majority signs a trainer's gradients on a rival branch", attacker_gain=gain, honest_loss=loss)
+@APPEALS
+@pytest.mark.parametrize("accuser", ["sponsor", "outsider"])
+async def test_a_wrong_bit_that_is_found_in_the_closing_round_voids_no_pay(
+    world: World, outcome: Outcome, accuser: str
+) -> None:
+    """Validators sample no steps here, so that the bit is certain to be certified."""
+    async with audited_job(world, {"val": Seat()}, "ann", "mole", "outsider", audit_rate=0.0) as job:
+        await asyncio.gather(job.train("ann"), job.train("mole", Adversary("bit-flip", first=5)))
+        await job.event(events.ResultProposed, round=1)
+        found = await first_false_step(job)
+        assert found is not None
+        false, state = found
+        await job.accuse(accuser, false.step, state)
+        for number in (1, 2):
+            await job.skip_appeals(number)
+        accounts = await close_accounts(job, "mole", *{accuser} - {"outsider"})
+    if accuser == "sponsor":
+        outcome("a sponsor's trainer plants one wrong bit, and the sponsor accuses it", **accounts.row())
+    else:
+        outcome("a wrong bit is certified, and an outsider accuses it in the closing round", **accounts.row())
+    assert (accounts.gain("ann"), accounts.gain("mole"), accounts.gain(accuser)) == (0, -STAKE, REWARD)
+    assert accounts.document.false_steps == (state.step,) and "false steps" in audit_warnings(accounts.document, 8)[0]
+
+
+async def test_a_flood_of_accusations_burns_its_bonds_and_shields_nobody(world: World, outcome: Outcome) -> None:
+    names = "eve", "ann", "flooder"
+    async with audited_job(world, {"val": Seat()}, *names, min_trainers=1) as job, coalition(job, "eve") as eve:
+        swarm = await eve.swarm()
+        await job.train("ann")
+        true_steps = await eve.train(swarm, 4)
+        await job.certified(4)
+        for step in true_steps:
+            await job.accuse("flooder", step.signed, step.before)
+        await job.accuse("flooder", true_steps[0].signed, true_steps[1].before)
+        junk = [str(await asyncio.to_thread(job.host.ipfs.add, bytes(size))) for size in range(QUOTA - 7)]
+        for cid in (*junk, "not a CID", WITHHELD):
+            await job.accuse_file("flooder", cid)
+        with pytest.raises(RevertedError, match="quota exhausted"):
+            await job.accuse_file("flooder", WITHHELD)
+        await eve.publish(swarm, [await asyncio.to_thread(swarm.step, {eve.peer("eve"): negated})])
+        accounts = await close_accounts(job, "eve", "flooder")
+    outcome("an outsider uses up the accusations, so that its trainer can lie", **accounts.row())
+    assert (accounts.gain("flooder"), accounts.gain("eve")) == (-QUOTA * BOND, -STAKE)
+    assert accounts.profit["ann"] == 48 * RATE
+
+
+@APPEALS
+async def test_an_appeal_clears_and_pays_a_falsely_convicted_trainer(world: World, outcome: Outcome) -> None:
+    committee = {"liar": Seat(agent=FalseResult)}
+    async with audited_job(world, committee, "ann", "juror", min_trainers=1) as job, coalition(job, "ann") as ann:
+        juror = job.validate("juror", stake=2000 * HYDRA)
+        swarm = await ann.swarm()
+        await job.until(lambda: juror.reported("staked"), "the juror's stake")
+        step = (await ann.train(swarm, 4))[-1]
+        await job.accuse("liar", step.signed, step.before)
+        await ann.train(swarm, 4)
+        assert (await job.event(events.ResultProposed)).result.penalties == [int(job.client("ann").address, 16)]
+        accounts = await close_accounts(job, "liar")
+        assert (await job.event(events.RoundSettled)).review == Review.FAULTED
+    outcome("a captured committee convicts an honest trainer and pays itself", **accounts.row())
+    assert accounts.profit["liar"] < -BOND and accounts.profit["juror"] > 0 and accounts.profit["ann"] == 96 * RATE
+    assert accounts.document.model and not juror.reported("accepted"), "the juror never followed the job"
+
+
+@pytest.mark.parametrize("flaw", ["withheld", "invalid"])
+async def test_a_certified_segment_that_is_flawed_pays_nobody(world: World, outcome: Outcome, flaw: str) -> None:
+    """The test holds the committee's key while it certifies. A real validator then computes the round."""
+    async with audited_job(world, {}, "val", "ann", "eve") as job:
+        committee, job_id = job.client("val"), job.job.job_id
+        await asyncio.to_thread(form_committee, committee, job_id)
+        async with coalition(job, "ann", "eve") as trainers:
+            roster = [job.client(name).address for name in ("ann", "eve")]
+            await asyncio.to_thread(make_move, committee, job_id, Attempt(roster, [], 0))
+            swarm, eve = await trainers.swarm(), trainers.peer("eve")
+
+        def certify(cid: str, last: record.StepRecord) -> None:
+            make_move(committee, job_id, Certificate(last.step + 1, record.digest(last), swarm.state.digest(), cid))
+
+        def cheat() -> None:
+            true = swarm.train(4)
+            certify(str(job.host.ipfs.add(encode_segment([step.signed for step in true]))), true[-1].record)
+            inflated = {eve: lambda claim: replace(claim, samples=1000)}
+            false = [swarm.step(inflated, batches={eve: 12}) for _ in range(4)]
+            cid = str(job.host.ipfs.add(encode_segment([step.signed for step in false])))
+            certify(WITHHELD if flaw == "withheld" else cid, false[-1].record)
+
+        await asyncio.to_thread(cheat)
+        job.validate("val")
+        accounts = await close_accounts(job, "val", "eve", is_cut_short=True)
+    outcome(f"a captured committee certifies a segment for its own trainer that is {flaw}", **accounts.row())
+    assert accounts.profit["ann"] == accounts.profit["eve"] == 24 * RATE, "I5: a file that is missing convicts nobody"
+    assert accounts.profit["sponsor"] > -2 * FEE and not accounts.document.model
+
+
+STEERED = {
+    "steps": 40,
+    "segment_steps": 10,
+    "rate": 30 * RATE,  # nearly the most that validators accept for this stake
+    "optimizer": {"name": "sgd", "lr": 0.1, "momentum": 0.0},
+    "validation_split": 0.3,
+    "min_trainers": 1,
+}
+
+
+@pytest.mark.parametrize(("tickets", "rate"), [([18], AUDIT_RATE), ([4, 4, 4, 3, 3], AUDIT_RATE), ([18], 1.0)])
+async def test_steering(world: World, outcome: Outcome, tickets: list[int], rate: float) -> None:
+    """One false update switches off every hidden unit. All later gradients are true, and follow from the labels alone.
+
+    Below a rate of 1, the outcome depends on the validators' draws, and is only reported.
+    """
+    committee = {f"val{index}": Seat(count) for index, count in enumerate(tickets)}
+    async with audited_job(world, committee, "eve", "ann", audit_rate=rate, **STEERED) as job:
+        async with coalition(job, "eve") as eve:
+            swarm = await eve.swarm()
+            await job.train("ann")  # she takes over if eve is expelled
+
+            def steer(claim: Claim) -> Claim:
+                return replace(claim, vector=(swarm.state.parameters + 1) * np.float32(10))
+
+            await eve.publish(swarm, [await asyncio.to_thread(swarm.step, {eve.peer("eve"): steer})])
+            later = await eve.train(swarm, 39)
+            assert all(np.count_nonzero(np.frombuffer(step.entry.result, "<f4")) <= 10 for step in later)
+            accounts = await close_accounts(job, "eve")
+
+    # None of her pay is for useful work, so all of it is her gain and the sponsor's loss.
+    pay, full_pay = accounts.due["eve"], 40 * 12 * job.job.terms.rate_per_sample
+    was_caught = job.sponsor.history.find(events.TrainerBanned)
+    assert accounts.profit["eve"] == (pay - STAKE if was_caught else full_pay) and accounts.gain("ann") == 0
+    assert rate < 1 or (was_caught and not pay), "I3"
+    assert not (was_caught and pay) or accounts.document.false_steps == (0,)
+    name, unseen = f"steering at a rate of {rate:g} with a committee of {len(tickets)}", (1 - rate) ** len(tickets)
+    row = {"attacker_gain": accounts.profit["eve"], "honest_loss": pay, "parties": accounts.profit}
+    outcome(f"{name}: {'caught' if was_caught else 'not caught'}", **row, residual=rate < 1)
+    if rate < 1:
+        gain, loss = int(unseen * full_pay - (1 - unseen) * STAKE), int(unseen * full_pay)
+        outcome(f"{name}: expected, {unseen:.0%} unseen", attacker_gain=gain, honest_loss=loss, residual=True)
+
+
+async def test_a_false_update_that_raises_the_loss_is_found_without_sampling(world: World, outcome: Outcome) -> None:
+    fields = STEERED | {"steps": 8, "segment_steps": 4, "audit_rate": 0.0}
+    async with audited_job(world, {"val": Seat()}, "eve", "ann", **fields) as job, coalition(job, "eve") as eve:
+        swarm = await eve.swarm()
+        await job.train("ann")
+        await eve.train(swarm, 7)
+        ascend = {eve.peer("eve"): lambda claim: replace(claim, vector=claim.vector * np.float32(-1000))}
+        await eve.publish(swarm, [await asyncio.to_thread(swarm.step, ascend)])
+        accounts = await close_accounts(job, "eve")
+        assert await first_false_step(job) is None
+    outcome("a trainer ruins the model in the last step, which no validator has drawn", **accounts.row())
+    assert accounts.gain("eve") == -STAKE and job.agents["val"].reported("alarm")

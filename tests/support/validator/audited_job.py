@@ -1,43 +1,59 @@
-"""A training job on a test chain whose trainers compute in this process and post through the production code."""
-
-from __future__ import annotations
+"""A training job on a test chain, with production validators and trainers."""
 
 import asyncio
 import contextlib
-from collections.abc import AsyncIterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple, TypeVar
 
 import numpy as np
 
 from hydra_node import settlements
 from hydra_node.campaigns.claims import claim_everything
-from hydra_node.chain.bindings.events import JobEnded, RoundSettled
+from hydra_node.chain.bindings.events import Accepted, Accused, JobEnded, ResultProposed, RoundSettled
 from hydra_node.chain.bindings.structs import JobTerms, TrainingTerms
 from hydra_node.chain.contracts import actions
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.enums import Role
-from hydra_node.chain.events.base import E, Event
-from hydra_node.chain.events.store import EventStore
+from hydra_node.chain.events.base import E
+from hydra_node.chain.rpc.clock import chain_time
+from hydra_node.chain.wallet.secrets import SecretStore
 from hydra_node.datasets import dataset, items
 from hydra_node.host import Host
-from hydra_node.jobs import registration
-from hydra_node.jobs.attestations import Attestations
-from hydra_node.jobs.job import Job, load, swarm_id
-from hydra_node.jobs.rulings import ArbiterState
-from hydra_node.p2p.identity import Identity
-from hydra_node.trainer.arbitration import ArbiterRequest, build_typed_data
-from hydra_node.trainer.posting import JournalInfo, SegmentPoster
-from hydra_node.training.journal.journal import Journal
-from tests.support.chain.history import wait_for_event
+from hydra_node.jobs import accusations, registration
+from hydra_node.jobs.head import Head, head_of
+from hydra_node.jobs.job import Job, load
+from hydra_node.jobs.segments import SignedStep
+from hydra_node.p2p.tasks import TaskOwner
+from hydra_node.trainer.agent import BannedError, Trainer, TrainerOptions
+from hydra_node.training.engine.state import TrainState
+from hydra_node.training.engine.workload import FaultInjector, Observer, WorkerOptions
+from hydra_validator.committee.agent import JobAgent
+from hydra_validator.committee.judge import Services
+from hydra_validator.validator import Validator
+from tests.support.chain.committee import skip_time
 from tests.support.training.programs import mlp_program, publish
-from tests.support.validator.training_round import FIELDS, Swarm
-from tests.support.validator.validators import HUNG_SECONDS, HYDRA, World, digits_files, quiet
+from tests.support.validator.agents import Agent
+from tests.support.validator.scripted_swarm import FIELDS
+from tests.support.validator.validators import HUNG_SECONDS, HYDRA, POLL_SECONDS, World, digits_files
 
 RATE, FEE, STAKE = HYDRA // 100, 20 * HYDRA, 100 * HYDRA
+FUNDS = 10_000 * HYDRA
+TICKET = 50 * HYDRA
+"""A committee whose seats have 18 tickets in all draws exactly those, because each is one stratum of the stake."""
+BLOCK_SECONDS = 0.5
 ADAMW = {"name": "adamw", "lr": 0.01}
 SCHEMA = items.Schema("u1", (8, 8), 16.0, 10)
+
+T = TypeVar("T")
+
+
+class Seat(NamedTuple):
+    """A validator that runs in the test's process. A quorum has 12 tickets."""
+
+    tickets: int = 18
+    agent: type[JobAgent] = JobAgent
 
 
 def publish_dataset(host: Host, file: Path) -> str:
@@ -55,63 +71,90 @@ def publish_dataset(host: Host, file: Path) -> str:
 
 @dataclass
 class AuditedJob:
-    """A started job. The sponsor and all scripted trainers share `host`."""
+    """A job, its sponsor's `host`, and the `agents` that run in this process, by name."""
 
     world: World
     host: Host
     sponsor: ChainClient
     job: Job
-    clients: dict[str, ChainClient] = field(default_factory=dict)  # by peer
+    names: Sequence[str]
+    agents: dict[str, Agent] = field(default_factory=dict)
+    _clients: dict[str, ChainClient] = field(default_factory=dict)
 
-    async def anchor(self, *names: str, **options: Any) -> Swarm:
-        """Register trainers, anchor their view and return their swarm."""
-        job_id, identities = self.job.job_id, [Identity.generate() for _ in names]
-        self.clients = {
-            str(each.peer_id): self.world.client(name) for each, name in zip(identities, names, strict=True)
-        }
+    @property
+    def head(self) -> Head:
+        return head_of(self.sponsor.history, self.job.job_id)
 
-        def register(identity: Identity) -> None:
-            client = self.clients[identity.peer_id]
-            registration.stake_up_to(client, STAKE)
-            registration.bind_peer(client, identity)
-            client.training.join(job_id)
+    def client(self, name: str) -> ChainClient:
+        if name not in self._clients:
+            self._clients[name] = self.sponsor if name == "sponsor" else self.world.client(name)
+        return self._clients[name]
 
-        await asyncio.gather(*(asyncio.to_thread(register, identity) for identity in identities))
-        clients = sorted(self.clients.values(), key=lambda client: client.address.lower())
-        members = tuple(client.address for client in clients)
-        view = build_typed_data(self.sponsor, job_id, ArbiterState(), ArbiterRequest("view", members))
-        signatures = [client.sign_typed_data(view) for client in clients]
-        await asyncio.to_thread(clients[0].arbiter.anchor_view, job_id, members, signatures)
-        swarm = swarm_id(self.world.chain.chain_id, self.sponsor.training.address, job_id)
-        return await asyncio.to_thread(Swarm, self.job.program, self.job.samples, identities, swarm=swarm, **options)
+    def validate(self, name: str, kind: type[JobAgent] = JobAgent, stake: int = 0) -> Agent:
+        """Start or restart a validator."""
+        agent, client = self._agent(name), self.client(name)
 
-    async def post(self, swarm: Swarm, peers: Sequence[str] = ()) -> None:
-        """Post the unposted steps of some trainers, by default all."""
+        async def work(host: Host) -> None:
+            services = Services.create(host, client, agent.report)
+            await Validator(services, SecretStore(agent.folder / "secrets"), stake, agent_class=kind).run()
 
-        async def post(peer: str) -> None:
-            with Journal(self.world.folder / peer / "journal") as journal:
-                for view in swarm.views[journal.last_view :]:
-                    journal.append_view(view)
-                for entry in swarm.entries[peer]:
-                    journal.append(entry)
-                info = JournalInfo.of(self.job.job_id, peer, swarm.job)
-                await SegmentPoster(self.host.ipfs, self.clients[peer], journal, info, quiet).finish("")
+        agent.start(self.host, work)
+        return agent
 
-        await asyncio.gather(*map(post, peers or swarm.peers))
+    async def train(self, name: str, adversary: FaultInjector | None = None, on_step: Observer | None = None) -> Agent:
+        """Start a trainer, and wait until it has joined."""
+        agent, client = self._agent(name), self.client(name)
+        options = TrainerOptions(agent.folder, self.job.job_id, STAKE, worker=WorkerOptions(adversary=adversary))
+
+        async def work(host: Host) -> None:
+            with contextlib.suppress(BannedError):
+                await Trainer(host, client, options, agent.report, on_step).run()
+
+        agent.start(self.host, work)
+        await self.until(lambda: agent.reported("joined"), f"the joining of {name}")
+        return agent
+
+    async def accuse(self, name: str, step: SignedStep, state: TrainState) -> Accused:
+        """Accuse a step, with a file that the sponsor's host serves."""
+        cid = await asyncio.to_thread(accusations.publish_evidence, self.host.ipfs, step, state, "accused")
+        return await self.accuse_file(name, cid)
+
+    async def accuse_file(self, name: str, cid: str) -> Accused:
+        client = self.client(name)
+        await asyncio.to_thread(registration.stake_up_to, client, STAKE // 4)
+        receipt = await asyncio.to_thread(client.training.accuse, self.job.job_id, Role.TRAINER, cid)
+        return receipt.event(Accused)
+
+    async def until(self, probe: Callable[[], T], what: str) -> T:
+        """Return the first truthy result of `probe`. Fail at once if an agent does."""
+        try:
+            async with asyncio.timeout(HUNG_SECONDS):
+                while True:
+                    for agent in self.agents.values():
+                        agent.raise_if_failed()
+                    await asyncio.to_thread(self.sponsor.history.refresh)
+                    found = probe()
+                    if found:
+                        return found
+                    await asyncio.sleep(3 * POLL_SECONDS)
+        except TimeoutError:
+            raise AssertionError(f"{what} did not happen in {HUNG_SECONDS:.0f} s") from None
 
     async def event(self, kind: type[E], /, **values: Any) -> E:
-        return await wait_for_event(
-            self.sponsor.history, lambda history: history.find(kind, **values), kind.__name__, HUNG_SECONDS
-        )
+        return (await self.until(lambda: self.sponsor.history.find(kind, **values), kind.__name__))[0]
 
-    async def attested(self, peer: str) -> None:
-        """Wait until a trainer's latest post is attested."""
+    async def certified(self, steps: int) -> None:
+        await self.until(lambda: self.head.step >= steps, f"the certification of {steps} steps")
 
-        def done(history: EventStore) -> list[Event]:
-            return [] if Attestations(history.all()).unattested(self.clients[peer].address, 0) else history.all()
+    async def skip_to(self, timestamp: int) -> None:
+        await asyncio.to_thread(lambda: skip_time(self.sponsor, max(0, timestamp - chain_time(self.sponsor.rpc))))
 
-        await asyncio.to_thread(self.sponsor.history.refresh)
-        await wait_for_event(self.sponsor.history, done, "an attestation", HUNG_SECONDS)
+    async def skip_to_interim_round(self) -> None:
+        await self.skip_to(await asyncio.to_thread(self.sponsor.settlements.next_round_at, self.job.job_id))
+
+    async def skip_appeals(self, number: int) -> None:
+        """Wait for the committee's result of a round, and let its appeal period pass."""
+        await self.skip_to((await self.event(ResultProposed, round=number)).appeal_end)
 
     async def settled(self, number: int) -> settlements.SettlementDocument:
         """Wait for a round's final result."""
@@ -120,32 +163,66 @@ class AuditedJob:
     async def profit(self, name: str) -> int:
         """Claim after the job has ended, and return the change of an account's tokens and stake, in wei."""
         await self.event(JobEnded)
-        client = self.world.client(name)
+        client = self.client(name)
+        if name in self.agents and self.agents[name].reported("joined"):
+            await self.until(lambda: not self.agents[name].is_running, f"the claim of {name}")
         await claim_everything(client, self.host.ipfs)
-        stake = sum(client.stakes.stake_of(role, client.address) for role in Role)
-        return client.token.balance_of(client.address) + stake - 10_000 * HYDRA
+
+        def holdings() -> int:
+            stake = sum(client.stakes.stake_of(role, client.address) for role in Role)
+            return client.token.balance_of(client.address) + stake
+
+        return await asyncio.to_thread(holdings) - FUNDS
+
+    async def close(self) -> None:
+        await asyncio.gather(*(agent.stop() for agent in self.agents.values()))
+        for name, agent in self.agents.items():  # pytest shows this only if the test failed
+            print(name, *[event["text"] for event in agent.events if event["text"]][-40:], sep="\n  ")
+
+    def _agent(self, name: str) -> Agent:
+        return self.agents.setdefault(name, Agent(self.world.folder / name / "data"))
+
+
+async def keep_mining(world: World) -> None:
+    """Let time pass on a chain that otherwise mines only when it gets a transaction."""
+    while True:
+        await asyncio.sleep(BLOCK_SECONDS)
+        await asyncio.to_thread(world.rpc.request, "evm_mine")
 
 
 @contextlib.asynccontextmanager
 async def audited_job(
     world: World,
-    validators: Mapping[str, Sequence[str]],
+    validators: Mapping[str, Seat | Sequence[str]],
     *others: str,
     upload: float | None = None,
     images: int = 120,
     hidden: tuple[int, ...] = (5,),
     classes: int = 10,
     first_gradient: str = "",
+    rate: int = RATE,
+    stall_seconds: int = 600,
     **changes: Any,
 ) -> AsyncIterator[AuditedJob]:
-    """Fund everyone, start `validators` with their options, and open a job whose spec has the given `changes`.
+    """Fund everyone, start the `validators`, and open a job whose spec has the given `changes`.
 
-    A `first_gradient` replaces the true one.
+    A validator without a `Seat` is a process, and is given by its options. A `first_gradient` replaces the true one.
     """
-    world.fund("sponsor", *validators, *others)
-    async with Host.start(world.folder / "host", upload_limit=upload) as host:
-        for process in [world.validator(name, str(host.address), *options) for name, options in validators.items()]:
+    names = ("sponsor", *validators, *others)
+    seats = {name: each for name, each in validators.items() if isinstance(each, Seat)}
+    world.fund(*names)
+    async with contextlib.AsyncExitStack() as stack:
+        host = await stack.enter_async_context(Host.start(world.folder / "host", upload_limit=upload))
+        for name, seat in seats.items():
+            await asyncio.to_thread(actions.stake, world.client(name), Role.VALIDATOR, seat.tickets * TICKET)
+        processes = [
+            world.validator(name, str(host.address), *options)
+            for name, options in validators.items()
+            if not isinstance(options, Seat)
+        ]
+        for process in processes:
             await process.wait_for("staked")
+
         data = await asyncio.to_thread(publish_dataset, host, digits_files(world.folder, images)["honest"])
         fields = {**FIELDS, "dataset": data, "optimizer": ADAMW, "micro_batch": 4, **changes}
         program = await asyncio.to_thread(mlp_program, (8, 8), hidden, classes, **fields)
@@ -153,8 +230,17 @@ async def audited_job(
         made = made.model_copy(update={"first_gradient": first_gradient or made.first_gradient})
         sponsor, cid = world.client("sponsor"), await asyncio.to_thread(host.ipfs.add, made.canonical_bytes())
         offer = JobTerms(made.digest(), str(cid), 400 * HYDRA, FEE, duration=7 * 86_400, window=3600)
-        terms = TrainingTerms(RATE, STAKE, made.steps, made.segment_steps, 20, made.min_trainers)
+        terms = TrainingTerms(rate, STAKE, made.steps, made.segment_steps, stall_seconds, made.min_trainers)
+        await asyncio.to_thread(skip_time, sponsor, 2)  # the stake matures
         job_id = await asyncio.to_thread(actions.open_job, sponsor, offer, terms)
-        for process in world.validators:
-            await process.wait_for("accepted")
-        yield AuditedJob(world, host, sponsor, await asyncio.to_thread(load, sponsor, host.ipfs, job_id))
+
+        job = AuditedJob(world, host, sponsor, await asyncio.to_thread(load, sponsor, host.ipfs, job_id), names)
+        if not world.block_time:
+            tasks = TaskOwner()
+            stack.push_async_callback(tasks.close)
+            tasks.start(keep_mining(world))
+        stack.push_async_callback(job.close)
+        for name, seat in seats.items():
+            job.validate(name, seat.agent)
+        await job.until(lambda: len(sponsor.history.find(Accepted)) == len(validators), "the committee's acceptance")
+        yield job

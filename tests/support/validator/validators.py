@@ -56,6 +56,7 @@ class World:
     chain: LocalChain
     rpc: Rpc
     deployment: Deployment
+    block_time: int = 1
     validators: list[ValidatorProcess] = field(default_factory=list)
 
     def fund(self, *names: str) -> None:
@@ -177,7 +178,7 @@ def running_world(folder: Path, *, block_time: int = 1, **parameters: int) -> It
         folder, Parameters("devnet", **{"appeal_seconds": 0, **parameters}), block_time=block_time
     ) as chain:
         rpc = Rpc(chain.rpc_url, chain_id=chain.chain_id)
-        world = World(folder, chain, rpc, Deployment.load(folder / "deployment.json"))
+        world = World(folder, chain, rpc, Deployment.load(folder / "deployment.json"), block_time)
         try:
             yield world
         finally:

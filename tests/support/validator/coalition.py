@@ -1,0 +1,100 @@
+"""Trainers under a test's control. They stake and serve journals like real ones, and sign whatever it tells them to."""
+
+import asyncio
+import contextlib
+import copy
+from collections.abc import AsyncIterator, Sequence
+from dataclasses import dataclass
+
+from hydra_node.chain.bindings.events import Restarted
+from hydra_node.host import Host
+from hydra_node.jobs import registration
+from hydra_node.jobs.admission import enrollment_of
+from hydra_node.jobs.job import swarm_id
+from hydra_node.jobs.journal import Journal
+from hydra_node.jobs.journal_sync import Activity, Status, protocol_of, serve_journal
+from hydra_node.training.engine.state import TrainState
+from tests.support.validator.audited_job import STAKE, AuditedJob
+from tests.support.validator.scripted_swarm import Step, Swarm
+
+
+@dataclass
+class Puppet:
+    """One trainer, which claims to hold `steps` steps, and answers everybody or only its `confidant`."""
+
+    host: Host
+    journal: Journal
+    steps: int = 0
+    confidant: str = ""
+
+    def admits(self, peer: str) -> bool:
+        return self.confidant in {"", peer}
+
+
+class Coalition:
+    """Scripted trainers of one job, by name. They claim to be training in every attempt until they `retire`."""
+
+    def __init__(self, job: AuditedJob) -> None:
+        self.members: dict[str, Puppet] = {}
+        self._job = job
+        self._attempt = 0
+        self._activity = Activity.TRAINING
+
+    def peer(self, name: str) -> str:
+        return str(self.members[name].host.peer_id)
+
+    async def swarm(self, attempt: int = 1, state: TrainState | None = None) -> Swarm:
+        """Wait for an attempt, and found its swarm at `state` or at the initial weights."""
+        job, self._attempt = self._job, attempt
+        restarted = await job.event(Restarted, number=attempt)
+        return Swarm(
+            job.job.program,
+            job.job.samples,
+            [member.host.identity for member in self.members.values()],
+            swarm=swarm_id(job.sponsor, job.job.job_id, attempt),
+            roster=enrollment_of(job.sponsor, job.job.job_id).peers(restarted.attempt.roster),
+            state=copy.deepcopy(state),
+        )
+
+    async def publish(self, swarm: Swarm, steps: Sequence[Step], *names: str) -> None:
+        """Put steps into the journals of some members, by default of all."""
+        for name in names or self.members:
+            member = self.members[name]
+            for step in steps:
+                await asyncio.to_thread(member.journal.add_step, self._attempt, swarm.views, step.entry)
+            member.steps = steps[-1].record.step + 1
+
+    async def train(self, swarm: Swarm, steps: int) -> list[Step]:
+        """Compute and publish steps."""
+        done = await asyncio.to_thread(swarm.train, steps)
+        await self.publish(swarm, done)
+        return done
+
+    def retire(self) -> None:
+        """Take part in no further attempt."""
+        self._activity = Activity.SERVING
+
+    async def join(self, name: str, stack: contextlib.AsyncExitStack) -> None:
+        job, client = self._job, self._job.client(name)
+        folder = job.world.folder / name / "data"
+        host = await stack.enter_async_context(Host.start(folder, bootstrap=[str(job.host.address)]))
+        self.members[name] = member = Puppet(host, Journal(folder / "journal"))
+
+        def status() -> Status:
+            return Status(self._activity, job.head.attempt, member.steps)
+
+        protocol = protocol_of(swarm_id(client, job.job.job_id, 0))
+        stack.enter_context(serve_journal(host, protocol, member.journal, status, member.admits))
+        await asyncio.to_thread(registration.stake_up_to, client, STAKE)
+        await asyncio.to_thread(registration.bind_peer, client, host.identity)
+        await asyncio.to_thread(client.training.join, job.job.job_id)
+
+
+@contextlib.asynccontextmanager
+async def coalition(job: AuditedJob, *names: str) -> AsyncIterator[Coalition]:
+    """Let trainers join a started job, in this order, and keep them online."""
+    made = Coalition(job)
+    async with contextlib.AsyncExitStack() as stack:
+        for name in names:
+            await made.join(name, stack)
+        yield made
