@@ -47,20 +47,22 @@ async def test_an_idle_majority_only_delays_an_honest_trainer(world: World, outc
 
 
 async def test_a_false_state_and_withheld_records_void_no_certified_work(world: World, outcome: Outcome) -> None:
-    async with audited_job(world, {"val": Seat()}, *TRAINERS, stall_seconds=2 * STALL_SECONDS) as job:
-        async with coalition(job, "eve", "sybil") as majority:
-            swarm = await majority.swarm()
-            await majority.train(swarm, 4)
-            swarm.state.parameters += np.float32(1)
-            await majority.train(swarm, 4)
-            await job.certified(4)
-            ann = await job.train("ann")
-            await job.event(Restarted, number=2)
-            for member in majority.members.values():  # they still claim to hold eight steps
-                await asyncio.to_thread(member.journal.forget_log, 0)
-            await job.event(Restarted, number=3)
-            majority.retire()
-            accounts = await close_accounts(job, "eve", "sybil")
+    async with (
+        audited_job(world, {"val": Seat()}, *TRAINERS, stall_seconds=2 * STALL_SECONDS) as job,
+        coalition(job, "eve", "sybil") as majority,
+    ):
+        swarm = await majority.swarm()
+        await majority.train(swarm, 4)
+        swarm.state.parameters += np.float32(1)
+        await majority.train(swarm, 4)
+        await job.certified(4)
+        ann = await job.train("ann")
+        await job.event(Restarted, number=2)
+        for member in majority.members.values():  # they still claim to hold eight steps
+            await asyncio.to_thread(member.journal.forget_log, 0)
+        await job.event(Restarted, number=3)
+        majority.retire()
+        accounts = await close_accounts(job, "eve", "sybil")
     outcome("a majority switches to a false state, and then withholds its records", **accounts.row())
     assert accounts.profit["ann"] == accounts.profit["eve"] + accounts.profit["sybil"] == 48 * RATE
     assert {step["step"] for step in ann.reported("step")} == {4, 5, 6, 7} and ann.reported("fetching_checkpoint")
@@ -71,19 +73,21 @@ async def test_a_false_state_and_withheld_records_void_no_certified_work(world: 
 async def test_of_two_rival_branches_at_most_one_is_paid(world: World, outcome: Outcome) -> None:
     """Each validator is shown another branch, and needs the other's signature. They may also learn from each other."""
     committee = {"val": Seat(9), "other": Seat(9)}
-    async with audited_job(world, committee, *TRAINERS, stall_seconds=2 * STALL_SECONDS) as job:
-        async with coalition(job, "eve", "sybil") as majority:
-            swarm, validators = await majority.swarm(), committee_peers(job.sponsor, job.job.job_id)
-            branches = {}
-            for name, shown_to in (("eve", "val"), ("sybil", "other")):
-                majority.members[name].confidant = validators[job.client(shown_to).address]
-                branch, batches = swarm.fork(), {majority.peer(name): 12}
-                branches[name] = [await asyncio.to_thread(branch.step, batches=batches) for _ in range(4)]
-            await asyncio.gather(*(majority.publish(swarm, steps, name) for name, steps in branches.items()))
-            await job.train("ann")
-            await job.until(lambda: job.head.step or job.head.attempt > 1, "a move")
-            majority.retire()
-            accounts = await close_accounts(job, "eve", "sybil")
+    async with (
+        audited_job(world, committee, *TRAINERS, stall_seconds=2 * STALL_SECONDS) as job,
+        coalition(job, "eve", "sybil") as majority,
+    ):
+        swarm, validators = await majority.swarm(), committee_peers(job.sponsor, job.job.job_id)
+        branches = {}
+        for name, shown_to in (("eve", "val"), ("sybil", "other")):
+            majority.members[name].confidant = validators[job.client(shown_to).address]
+            branch, batches = swarm.fork(), {majority.peer(name): 12}
+            branches[name] = [await asyncio.to_thread(branch.step, batches=batches) for _ in range(4)]
+        await asyncio.gather(*(majority.publish(swarm, steps, name) for name, steps in branches.items()))
+        await job.train("ann")
+        await job.until(lambda: job.head.step or job.head.attempt > 1, "a move")
+        majority.retire()
+        accounts = await close_accounts(job, "eve", "sybil")
     outcome("a majority shows rival branches to validators that need each other", **accounts.row())
     assert sum(accounts.profit[name] for name in TRAINERS) == 96 * RATE and accounts.profit["ann"] >= 48 * RATE
     assert min(accounts.profit["eve"], accounts.profit["sybil"]) == 0
@@ -121,16 +125,18 @@ async def test_a_censoring_majority_is_paid_only_for_its_own_work(world: World, 
 
 
 async def test_trainers_that_only_stall_lock_their_stake_until_the_deadline(world: World, outcome: Outcome) -> None:
-    async with audited_job(world, {"val": Seat()}, "eve", "sybil", stall_seconds=STALL_SECONDS) as job:
-        async with coalition(job, "eve", "sybil"):
-            await job.event(Restarted, number=2)
-            eve, job_id = job.client("eve"), job.job.job_id
-            await asyncio.to_thread(eve.training.leave, job_id)
-            assert eve.training.trainer(job_id, eve.address).allocation == STAKE, "I4: delay locks stake"
-            assert not eve.training.is_releasable(job_id, eve.address)
-            deadline = eve.escrow.job(job_id).work_end
-            await job.skip_to(deadline)
-            accounts = await close_accounts(job, "eve", "sybil")
-            assert (await job.event(JobEnded)).timestamp < deadline + 3600, "I4: and ends at the deadline"
+    async with (
+        audited_job(world, {"val": Seat()}, "eve", "sybil", stall_seconds=STALL_SECONDS) as job,
+        coalition(job, "eve", "sybil"),
+    ):
+        await job.event(Restarted, number=2)
+        eve, job_id = job.client("eve"), job.job.job_id
+        await asyncio.to_thread(eve.training.leave, job_id)
+        assert eve.training.trainer(job_id, eve.address).allocation == STAKE, "I4: delay locks stake"
+        assert not eve.training.is_releasable(job_id, eve.address)
+        deadline = eve.escrow.job(job_id).work_end
+        await job.skip_to(deadline)
+        accounts = await close_accounts(job, "eve", "sybil")
+        assert (await job.event(JobEnded)).timestamp < deadline + 3600, "I4: and ends at the deadline"
     outcome("the only trainers stall until the deadline; the sponsor pays the fees", **accounts.row())
     assert accounts.profit["eve"] == accounts.profit["sybil"] == accounts.document.steps == 0

@@ -180,18 +180,20 @@ async def test_steering(world: World, outcome: Outcome, tickets: list[int], rate
     Below a rate of 1, the outcome depends on the validators' draws, and is only reported.
     """
     committee = {f"val{index}": Seat(count) for index, count in enumerate(tickets)}
-    async with audited_job(world, committee, "eve", "ann", audit_rate=rate, **STEERED) as job:
-        async with coalition(job, "eve") as eve:
-            swarm = await eve.swarm()
-            await job.train("ann")  # she takes over if eve is expelled
+    async with (
+        audited_job(world, committee, "eve", "ann", audit_rate=rate, **STEERED) as job,
+        coalition(job, "eve") as eve,
+    ):
+        swarm = await eve.swarm()
+        await job.train("ann")  # she takes over if eve is expelled
 
-            def steer(claim: Claim) -> Claim:
-                return replace(claim, vector=(swarm.state.parameters + 1) * np.float32(10))
+        def steer(claim: Claim) -> Claim:
+            return replace(claim, vector=(swarm.state.parameters + 1) * np.float32(10))
 
-            await eve.publish(swarm, [await asyncio.to_thread(swarm.step, {eve.peer("eve"): steer})])
-            later = await eve.train(swarm, 39)
-            assert all(np.count_nonzero(np.frombuffer(step.entry.result, "<f4")) <= 10 for step in later)
-            accounts = await close_accounts(job, "eve")
+        await eve.publish(swarm, [await asyncio.to_thread(swarm.step, {eve.peer("eve"): steer})])
+        later = await eve.train(swarm, 39)
+        assert all(np.count_nonzero(np.frombuffer(step.entry.result, "<f4")) <= 10 for step in later)
+        accounts = await close_accounts(job, "eve")
 
     # None of her pay is for useful work, so all of it is her gain and the sponsor's loss.
     pay, full_pay = accounts.due["eve"], 40 * 12 * job.job.terms.rate_per_sample

@@ -1,4 +1,4 @@
-"""Audits on chain with validator processes: exact pay, restarts, retention and appeals."""
+"""Audits on chain: crashes, catching up, interim rounds, jurors, and the jobs that a validator declines."""
 
 import asyncio
 import random
@@ -12,63 +12,102 @@ import numpy as np
 import pytest
 
 from hydra_node import settlements
-from hydra_node.chain.bindings.events import BallotRevealed, ResultProposed, RoundOpened
+from hydra_node.chain.bindings.events import BallotRevealed, ResultProposed, RoundOpened, Slashed
+from hydra_node.chain.bindings.structs import Attempt, Certificate
+from hydra_node.collective.protocol import record
 from hydra_node.exact import self_test
 from hydra_node.host import Host
-from hydra_node.jobs.attestations import Attestations
 from hydra_node.jobs.final_checkpoint import final_checkpoint
+from hydra_node.jobs.journal import Journal, step_file
+from hydra_node.jobs.segments import encode_segment
 from hydra_node.storage import errors
-from hydra_node.storage.blockstore.store import BlockStore
-from hydra_node.trainer.posting import discard_evidence, discard_settled
 from hydra_node.training.engine.compute import FlatModel
 from hydra_node.training.engine.evaluate import read_checkpoint
-from hydra_validator.audit.evidence import encode_report
 from hydra_validator.audit.judge import TrainingJudge
+from hydra_validator.audit.member import CHECKPOINT_STEPS
+from hydra_validator.audit.rounds import Holdings
 from hydra_validator.committee.judge import Check, Proposal, Services, UnsuitableJobError
 from hydra_validator.committee.votes import ABSTENTION, proposal_of
 from hydra_validator.watch import Watch
-from tests.support.chain.committee import decide, form_committee, skip_time
+from tests.support.chain.committee import decide, form_committee, make_move
 from tests.support.chain.projection_check import assert_projection_matches_contracts
-from tests.support.validator.audited_job import FEE, RATE, AuditedJob, audited_job
-from tests.support.validator.validators import World, eventually, quiet, running_world
+from tests.support.validator.audited_job import FEE, RATE, AuditedJob, Seat, audited_job
+from tests.support.validator.coalition import Coalition, coalition
+from tests.support.validator.scripted_swarm import negated
+from tests.support.validator.validators import World, quiet, running_world
 
 pytestmark = pytest.mark.slow
 
 
 @pytest.fixture
 def world(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[World]:
-    yield from running_world(tmp_path, appeal_seconds=getattr(request, "param", 0))
+    yield from running_world(tmp_path, block_time=0, appeal_seconds=getattr(request, "param", 0), grace_seconds=900)
 
 
-async def test_disk_use_stays_flat_and_an_absent_trainer_is_paid_after_a_restart(world: World) -> None:
-    changes: Any = {"steps": 20, "audit_rate": 0.1, "hidden": (2000,)}
-    async with audited_job(world, {"val": ()}, "ann", "ben", **changes) as job:
-        swarm, (validator,), sizes = await job.anchor("ann", "ben"), world.validators, []
-        ann, ben = swarm.peers
-        stores = job.host.store, BlockStore(next((world.folder / "val").rglob("store")))
-        for number in range(1, 6):
-            await asyncio.to_thread(swarm.train, 4)
-            swarm.change_view((ben,))
-            await job.post(swarm, [ann])
-            if number == 1:
-                skip_time(job.sponsor, 20)
-            document = await job.settled(number)
-            job.clients[ann].history.refresh()
-            await asyncio.to_thread(discard_settled, job.host, job.clients[ann], job.job.job_id, document)
-            await eventually(lambda: len(validator.events("evidence_deleted")) > len(sizes), "pruning")
-            sizes.append([store.usage().size / (4 * swarm.job.parameters) for store in stores])
-        print("stored vectors of the trainer and the validator:", np.round(sizes, 2).tolist())
-        assert (np.ptp(sizes[:4], axis=0) < 0.5).all()
+def journal_of(world: World, name: str) -> Journal:
+    return Journal(next((world.folder / name).rglob("job-1")) / "journal")
+
+
+def delete_steps(trainers: Coalition, stop: int) -> None:
+    """Delete the trainers' files of the first `stop` steps, as real ones do once those are certified."""
+    for member in trainers.members.values():
+        for step in range(stop):
+            (member.journal.folder / step_file(step)).unlink(missing_ok=True)
+
+
+async def test_a_validator_that_is_killed_resumes_from_a_journal_of_bounded_size(world: World) -> None:
+    async with (
+        audited_job(world, {"val": ()}, "ann", "ben", steps=64, segment_steps=8, audit_rate=0.1) as job,
+        coalition(job, "ann", "ben") as trainers,
+    ):
+        swarm, (validator,) = await trainers.swarm(), world.validators
+        await trainers.train(swarm, 24)
+        await job.certified(24)
+        await job.skip_to_interim_round()
+        interim = await job.settled(1)
+        assert list(interim.rewards().values()) == [24 * 6 * RATE] * 2 and not interim.model
+
+        swarm.change_view([trainers.peer("ann")])
+        await trainers.train(swarm, 34)
+        await job.certified(56)
         validator.kill()
-        await job.post(swarm, [ben])
+        journal = journal_of(world, "val")
+        assert len(journal.states()) <= 3 and len(list(journal.folder.glob("step-*"))) <= 2 * CHECKPOINT_STEPS
+        delete_steps(trainers, 56)
         validator.start()
-        assert [await job.profit(name) for name in ("ann", "ben", "val")] == [216 * RATE, 24 * RATE, FEE]
-        assert len(job.sponsor.history.find(RoundOpened)) == 6
+        await trainers.train(swarm, 6)
+
+        profits = [await job.profit(name) for name in ("ann", "ben", "val")]
+        assert profits == [(24 * 6 + 40 * 12) * RATE, 24 * 6 * RATE, FEE]
+        assert len(job.sponsor.history.find(RoundOpened)) == 2 and job.head.attempt == 1
         cid = await final_checkpoint(job.sponsor, job.host.ipfs, job.job.job_id)
         model = await asyncio.to_thread(job.host.ipfs.cat, cid)
         assert np.array_equal(read_checkpoint(job.job.program, model), swarm.state.parameters)
-        assert validator.stop() == 130
+        await job.until(lambda: not journal.folder.exists(), "the deletion of the journal")
+        assert await asyncio.to_thread(validator.stop) == 130
         await asyncio.to_thread(assert_projection_matches_contracts, job.sponsor)
+
+
+async def test_a_member_that_has_fallen_behind_downloads_a_checkpoint_and_signs(world: World) -> None:
+    """Any two of the three members have a quorum."""
+    committee = dict.fromkeys(("first", "second", "late"), Seat(6))
+    async with (
+        audited_job(world, committee, "ann", "ben", steps=48, segment_steps=8) as job,
+        coalition(job, "ann", "ben") as trainers,
+    ):
+        swarm = await trainers.swarm()
+        await job.agents["late"].stop()
+        await trainers.train(swarm, 40)
+        await job.certified(40)
+        await job.agents["second"].stop()
+        delete_steps(trainers, 40)
+        job.validate("late")
+        await trainers.train(swarm, 8)
+        await job.certified(48)
+        assert 40 in journal_of(world, "late").states() and job.head.certifications[-1].signers == 2
+        job.validate("second")  # it must download the last state for its ballot
+        assert [await job.profit(name) for name in committee] == [FEE // 3] * 3
+        assert await job.profit("ann") == 48 * 6 * RATE and job.head.attempt == 1
 
 
 class FlakyStore:
@@ -87,16 +126,16 @@ class FlakyStore:
 
 @pytest.mark.parametrize("world", [600], indirect=True)
 async def test_a_new_juror_with_a_failing_store_reproduces_a_later_round(world: World) -> None:
-    async with audited_job(world, {"val": ()}, "ann", "ben") as job:
-        swarm = await job.anchor("ann", "ben")
-        for number in (1, 2):
-            await asyncio.to_thread(swarm.train, 4)
-            await job.post(swarm)
-            proposed = await job.event(ResultProposed, round=number)
-            if number == 1:
-                skip_time(job.sponsor, 600)
-                await world.validators[0].wait_for("evidence_deleted")
-            discard_evidence(job.host.store, job.job.job_id)  # only the validator can relay it now
+    async with audited_job(world, {"val": Seat()}, "ann", "ben") as job:
+        async with coalition(job, "ann", "ben") as trainers:
+            swarm = await trainers.swarm()
+            await trainers.train(swarm, 4)
+            await job.certified(4)
+            await job.skip_to_interim_round()
+            await job.skip_appeals(1)
+            await job.settled(1)
+            await trainers.train(swarm, 4)
+            proposed = await job.event(ResultProposed, round=2)
         proposal, watch = proposal_of(job.sponsor.history, proposed), Watch(job.sponsor, quiet)
         async with Host.start(world.folder / "juror", bootstrap=[str(job.host.address)]) as host:
             store: Any = FlakyStore(host.ipfs)
@@ -116,30 +155,32 @@ async def test_a_new_juror_with_a_failing_store_reproduces_a_later_round(world: 
             another_vote = await judge.ballot(replace(proposal.inputs, vote_id=99), None)
             assert another_vote.result == ballot.result and another_vote.witness != ballot.witness
 
-            blind = replace(proposal.inputs, reports=((proposal.inputs.quorum, encode_report([])),))
+            blind = replace(proposal.inputs, reports=((proposal.inputs.quorum, Holdings().encode()),))
             censored = Proposal(blind, (await judge.ballot(blind, None)).result, job.sponsor.address.lower())
             ballot = await judge.ballot(proposal.inputs, censored)
             document = await asyncio.to_thread(settlements.fetch, host.ipfs, job.job.job_id, ballot.result)
             assert not ballot.fault and document.rewards()[censored.challenger] == 48 * RATE
 
 
-async def test_attested_work_is_paid_after_the_committee_and_the_jury_have_failed(world: World) -> None:
-    async with audited_job(world, {}, "val", "ann", "eve", segment_steps=4) as job:
-        member, job_id = world.client("val"), job.job.job_id
+async def test_certified_work_is_paid_after_the_committee_and_the_jury_have_failed(world: World) -> None:
+    """The last resort replays no accusation, since that may be what the earlier votes could not do."""
+    async with audited_job(world, {}, "val", "ann", "eve", steps=1, segment_steps=1) as job:
+        member, job_id = job.client("val"), job.job.job_id
         await asyncio.to_thread(form_committee, member, job_id)
-        swarm = await job.anchor("ann", "eve")
-        swarm.spoil = lambda _step, peer, vector: -vector if peer == swarm.peers[1] else vector
-        for _ in range(2):
-            await asyncio.to_thread(swarm.train, 4)
-            await job.post(swarm)
-        member.history.refresh()
-        for attestation in Attestations(member.history.all()).missing(member.address, range(2)):
-            member.committees.send("attest", job_id, *attestation)
-        skip_time(member, member.escrow.job(job_id).duration)
+        async with coalition(job, "ann", "eve") as trainers:
+            roster = [job.client(name).address for name in ("ann", "eve")]
+            await asyncio.to_thread(make_move, member, job_id, Attempt(roster, [], 0))
+            swarm = await trainers.swarm()
+        step = await asyncio.to_thread(swarm.step, {trainers.peer("eve"): negated})
+        await job.accuse("ann", step.signed, step.before)
+        cid = await asyncio.to_thread(job.host.ipfs.add, encode_segment([step.signed]))
+        certificate = Certificate(1, record.digest(step.record), swarm.state.digest(), str(cid))
+        await asyncio.to_thread(make_move, member, job_id, certificate)
         for _ in range(2):
             await asyncio.to_thread(decide, member, job_id, ABSTENTION.result)
-        world.validator("val", str(job.host.address))
-        assert await job.profit("ann") == 24 * RATE and await job.profit("eve") == 0
+        job.validate("val")
+        assert await job.profit("ann") == await job.profit("eve") == 6 * RATE
+        assert not job.sponsor.history.find(Slashed)
 
 
 def judge_of(job: AuditedJob) -> TrainingJudge:
@@ -169,8 +210,7 @@ async def test_a_job_with_too_many_operations_is_declined_before_it_runs(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     changes: Any = {"hidden": (1000, 1000), "global_batch": 1 << 20, "steps": 1000, "segment_steps": 1000}
-    monkeypatch.setattr("tests.support.validator.audited_job.RATE", 1)
-    async with audited_job(world, {}, **changes) as job:
+    async with audited_job(world, {}, rate=1, **changes) as job:
         monkeypatch.delattr(FlatModel, "of")
         with pytest.raises(UnsuitableJobError, match="an audit may take"):
             await judge_of(job).assess()

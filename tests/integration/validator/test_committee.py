@@ -40,7 +40,7 @@ from tests.support.validator.validators import HYDRA, POLL_SECONDS, World, event
 
 WINDOW, FEE, STAKE = 3000, 18 * HYDRA, 300 * HYDRA
 JOB = JobTerms(bytes(32), "spec", 120 * HYDRA, FEE, 2 * WINDOW, WINDOW)
-TRUE = Result(b"t" * 32, 100 * HYDRA, 0, last=True, rollback=False, penalties=[], evidence_cid="evidence")
+TRUE = Result(b"t" * 32, 100 * HYDRA, last=True, penalties=[], evidence_cid="evidence")
 FALSE = replace(TRUE, root=b"f" * 32)
 
 

@@ -34,6 +34,7 @@ from tests.support.commands import save
 from tests.support.storage.server import serving
 from tests.support.validator.audited_job import audited_job
 from tests.support.validator.campaigns import BUDGET, open_campaign
+from tests.support.validator.coalition import coalition
 from tests.support.validator.validators import World, eventually, quiet, running_world
 
 pytestmark = pytest.mark.slow
@@ -66,11 +67,11 @@ async def test_a_sponsor_exports_after_the_trainers_and_then_the_validators_have
     async with audited_job(world, {"val": ()}, "ann", "ben", steps=4, segment_steps=4) as job:
         await Sponsor(job.host, job.sponsor, lambda _kind, text, _fields: told.append(text)).wait_for_committee(1)
     assert "you may go offline" in told[-1] and "30 days" in told[-1]
-    async with online(world, "trainers") as host:  # they never publish a checkpoint
+    async with online(world, "trainers") as host:
         job = replace(job, host=host, job=await asyncio.to_thread(load, job.sponsor, host.ipfs, 1))
-        swarm = await job.anchor("ann", "ben")
-        await asyncio.to_thread(swarm.train, 4)
-        await job.post(swarm)
+        async with coalition(job, "ann", "ben") as trainers:  # they never serve a checkpoint
+            await trainers.train(await trainers.swarm(), 4)
+            await job.certified(4)
         await job.event(JobEnded)
     kept = await world.validators[0].wait_for("model_kept")
     assert (await asyncio.to_thread(export, world, "first.safetensors"))["cid"] == kept["cid"]
@@ -81,7 +82,9 @@ async def test_a_sponsor_exports_after_the_trainers_and_then_the_validators_have
     assert first and all((second[name] == tensor).all() for name, tensor in first.items())
     store = BlockStore(world.folder / "host" / "store")
     tags.discard(store, lambda name: name == "model/1/model")
-    unavailable = pytest.raises(ResultUnavailableError, match=r"has the audited model .* is unavailable.*keep it until")
+    unavailable = pytest.raises(
+        ResultUnavailableError, match=r"has the certified model .* is unavailable.*keep it until"
+    )
     with serving(store) as server, IpfsClient(server.api) as ipfs, unavailable:
         await pin_model(job.sponsor, ipfs, 1)
 

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from hydra_node.chain.bindings.events import JobOpened
-from hydra_node.chain.bindings.structs import Result
+from hydra_node.chain.bindings.structs import Attempt, Result
 from hydra_node.chain.contracts import actions, lifecycle
 from hydra_node.chain.enums import Role
 from hydra_node.chain.rpc.clock import chain_time
@@ -20,7 +20,7 @@ from hydra_validator.campaign.judge import CampaignJudge
 from hydra_validator.committee import retention
 from hydra_validator.committee.judge import Services, UnsuitableJobError
 from hydra_validator.committee.policy import Policy
-from tests.support.chain.committee import decide, form_committee, skip_time
+from tests.support.chain.committee import decide, form_committee, make_move, skip_time
 from tests.support.validator.audited_job import AuditedJob, audited_job
 from tests.support.validator.campaigns import open_campaign
 from tests.support.validator.validators import HYDRA, World, eventually, quiet, running_world
@@ -69,7 +69,7 @@ async def test_inputs_of_a_job_without_a_result_are_deleted_unless_the_operator_
 
 
 async def test_a_member_fetches_the_model_and_keeps_it_for_the_retention_period(world: World) -> None:
-    async with audited_job(world, {}, "val", "other", "a", "b") as job:
+    async with audited_job(world, {}, "val", "other", "a") as job:
         job_id, member, ipfs = job.job.job_id, world.client("val"), job.host.ipfs
         async with validator(job) as services, validator(job, "other") as unpaid:
             store, dataset = services.host.store, Cid.parse(job.job.spec.dataset)
@@ -79,11 +79,11 @@ async def test_a_member_fetches_the_model_and_keeps_it_for_the_retention_period(
             actions.stake(member, Role.VALIDATOR, 300 * HYDRA)
             skip_time(member, 2)
             form_committee(member, job_id)
-            await job.anchor("a", "b")
+            make_move(member, job_id, Attempt([world.client("a").address], [], 0))
             skip_time(member, 7 * retention.DAY_SECONDS)
             model = await asyncio.to_thread(ipfs.add, bytes(range(256)) * 2000)
             document = await asyncio.to_thread(ipfs.put_node, {"leaves": [], "model": str(model)})
-            decide(member, job_id, Result(bytes(32), 0, 0, True, False, [], str(document)))
+            decide(member, job_id, Result(bytes(32), 0, True, [], str(document)))
             skip_time(member, 60)
             lifecycle.advance(member, job_id)
             await eventually(lambda: model in (tags.read(store, pin)[1] for pin in store.pins()), "the model", 60)

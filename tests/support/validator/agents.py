@@ -1,6 +1,7 @@
 """Production validators and trainers as tasks of the test's event loop, each with its own peer and data directory."""
 
 import asyncio
+import time
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -29,7 +30,7 @@ class Agent:
         self.task = asyncio.create_task(run())
 
     def report(self, kind: str, text: str, fields: dict[str, Any]) -> None:
-        self.events.append({"event": kind, "text": text, **fields})
+        self.events.append({"event": kind, "text": text, "time": time.strftime("%X"), **fields})
 
     def reported(self, kind: str) -> list[dict[str, Any]]:
         return [event for event in self.events if event["event"] == kind]

@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, NamedTuple, TypeVar
@@ -177,7 +178,8 @@ class AuditedJob:
     async def close(self) -> None:
         await asyncio.gather(*(agent.stop() for agent in self.agents.values()))
         for name, agent in self.agents.items():  # pytest shows this only if the test failed
-            print(name, *[event["text"] for event in agent.events if event["text"]][-40:], sep="\n  ")
+            lines = [f"{event['time']} {event['text']}" for event in agent.events if event["text"]]
+            print(name, *lines[-60:], sep="\n  ")
 
     def _agent(self, name: str) -> Agent:
         return self.agents.setdefault(name, Agent(self.world.folder / name / "data"))
@@ -195,7 +197,6 @@ async def audited_job(
     world: World,
     validators: Mapping[str, Seat | Sequence[str]],
     *others: str,
-    upload: float | None = None,
     images: int = 120,
     hidden: tuple[int, ...] = (5,),
     classes: int = 10,
@@ -211,8 +212,10 @@ async def audited_job(
     names = ("sponsor", *validators, *others)
     seats = {name: each for name, each in validators.items() if isinstance(each, Seat)}
     world.fund(*names)
+    # Agents block these threads while they wait for their storage nodes, which need such threads too.
+    asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(8 * len(names)))
     async with contextlib.AsyncExitStack() as stack:
-        host = await stack.enter_async_context(Host.start(world.folder / "host", upload_limit=upload))
+        host = await stack.enter_async_context(Host.start(world.folder / "host"))
         for name, seat in seats.items():
             await asyncio.to_thread(actions.stake, world.client(name), Role.VALIDATOR, seat.tickets * TICKET)
         processes = [

@@ -47,7 +47,8 @@ class Coalition:
         """Wait for an attempt, and found its swarm at `state` or at the initial weights."""
         job, self._attempt = self._job, attempt
         restarted = await job.event(Restarted, number=attempt)
-        return Swarm(
+        return await asyncio.to_thread(
+            Swarm,
             job.job.program,
             job.job.samples,
             [member.host.identity for member in self.members.values()],
@@ -74,10 +75,11 @@ class Coalition:
         """Take part in no further attempt."""
         self._activity = Activity.SERVING
 
-    async def join(self, name: str, stack: contextlib.AsyncExitStack) -> None:
+    async def join(self, name: str, stack: contextlib.AsyncExitStack, upload: float | None) -> None:
         job, client = self._job, self._job.client(name)
         folder = job.world.folder / name / "data"
-        host = await stack.enter_async_context(Host.start(folder, bootstrap=[str(job.host.address)]))
+        starting = Host.start(folder, bootstrap=[str(job.host.address)], upload_limit=upload)
+        host = await stack.enter_async_context(starting)
         self.members[name] = member = Puppet(host, Journal(folder / "journal"))
 
         def status() -> Status:
@@ -91,10 +93,10 @@ class Coalition:
 
 
 @contextlib.asynccontextmanager
-async def coalition(job: AuditedJob, *names: str) -> AsyncIterator[Coalition]:
-    """Let trainers join a started job, in this order, and keep them online."""
+async def coalition(job: AuditedJob, *names: str, upload: float | None = None) -> AsyncIterator[Coalition]:
+    """Let trainers join a started job, in this order, and keep them online. Each sends `upload` bytes a second."""
     made = Coalition(job)
     async with contextlib.AsyncExitStack() as stack:
         for name in names:
-            await made.join(name, stack)
+            await made.join(name, stack, upload)
         yield made
