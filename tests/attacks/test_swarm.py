@@ -1,6 +1,7 @@
 """Attacks by a swarm's majority that prove no lie, against real trainers and validators. They cost only time."""
 
 import asyncio
+import shutil
 from collections.abc import Callable, Iterator
 from dataclasses import replace
 from pathlib import Path
@@ -59,7 +60,7 @@ async def test_a_false_state_and_withheld_records_void_no_certified_work(world: 
         ann = await job.train("ann")
         await job.event(Restarted, number=2)
         for member in majority.members.values():  # they still claim to hold eight steps
-            await asyncio.to_thread(member.journal.forget_log, 0)
+            await asyncio.to_thread(shutil.rmtree, member.journal.folder)
         await job.event(Restarted, number=3)
         majority.retire()
         accounts = await close_accounts(job, "eve", "sybil")

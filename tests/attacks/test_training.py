@@ -18,6 +18,7 @@ from hydra_node.chain.enums import Review
 from hydra_node.collective.protocol import record
 from hydra_node.jobs.final_checkpoint import audit_warnings
 from hydra_node.jobs.planning.options import AUDIT_RATE
+from hydra_node.jobs.registration import stake_up_to
 from hydra_node.jobs.segments import encode_segment
 from hydra_node.storage.ipld.unixfs import cid_of
 from hydra_node.testing.adversaries.gradients import Adversary
@@ -100,13 +101,14 @@ async def test_a_flood_of_accusations_burns_its_bonds_and_shields_nobody(world: 
         await job.train("ann")
         true_steps = await eve.train(swarm, 4)
         await job.certified(4)
+        await asyncio.to_thread(stake_up_to, job.client("flooder"), (QUOTA + 1) * BOND)
         for step in true_steps:
             await job.accuse("flooder", step.signed, step.before)
         await job.accuse("flooder", true_steps[0].signed, true_steps[1].before)
         junk = [str(await asyncio.to_thread(job.host.ipfs.add, bytes(size))) for size in range(QUOTA - 7)]
         for cid in (*junk, "not a CID", WITHHELD):
             await job.accuse_file("flooder", cid)
-        with pytest.raises(RevertedError, match="quota exhausted"):
+        with pytest.raises(RevertedError, match="accepts no more accusations"):
             await job.accuse_file("flooder", WITHHELD)
         await eve.publish(swarm, [await asyncio.to_thread(swarm.step, {eve.peer("eve"): negated})])
         accounts = await close_accounts(job, "eve", "flooder")

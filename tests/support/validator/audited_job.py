@@ -43,7 +43,7 @@ RATE, FEE, STAKE = HYDRA // 100, 20 * HYDRA, 100 * HYDRA
 FUNDS = 10_000 * HYDRA
 TICKET = 50 * HYDRA
 """A committee whose seats have 18 tickets in all draws exactly those, because each is one stratum of the stake."""
-BLOCK_SECONDS = 0.5
+BLOCK_SECONDS = 1.0
 ADAMW = {"name": "adamw", "lr": 0.01}
 SCHEMA = items.Schema("u1", (8, 8), 16.0, 10)
 
