@@ -13,6 +13,8 @@ import pytest
 from hydra_node.gateway.ledger import PROBATION, BrowserAccount, BrowserId, Ledger, LedgerState
 from hydra_node.gateway.pool import Assignment, Browser, BrowserPool
 from hydra_node.gateway.protocol import result_digest
+from hydra_node.jobs.planning.links import with_local_steps
+from hydra_node.training.config.spec import MAX_BROWSER_WAIT
 from hydra_node.training.engine.compute import FlatModel, Gradient, cancellation_check
 from hydra_node.training.engine.diloco import contribution
 from tests.support.browser_job import program, samples
@@ -195,3 +197,8 @@ def test_waiting_for_a_browser_can_be_canceled(tmp_path: Path) -> None:
     with pytest.raises(CancelledError):
         gateway.train(1)
     cancellation_check.reset(token)
+
+
+@pytest.mark.parametrize(("local_steps", "expected"), [(5, 50), (50, MAX_BROWSER_WAIT)])
+def test_a_planned_job_waits_for_browsers_in_each_local_step(local_steps: int, expected: float) -> None:
+    assert with_local_steps(program(browser_wait=10, steps=1000).spec, local_steps).browser_wait == expected
