@@ -4,7 +4,7 @@ from hydra_node.chain.bindings.events import TrainerJoined
 from hydra_node.chain.bindings.structs import Attempt, Ballot, CampaignTerms, Certificate, JobTerms, Result
 from hydra_node.chain.contracts import actions, lifecycle
 from hydra_node.chain.contracts.client import ChainClient
-from hydra_node.chain.contracts.moves import FIRST_LINK, Move, move_digest
+from hydra_node.chain.contracts.moves import Move, move_digest
 from hydra_node.chain.enums import Role, Stage
 from hydra_node.chain.rpc.clock import chain_time
 from hydra_node.chain.tx.transactions import Receipt
@@ -63,5 +63,4 @@ def begin_training(member: ChainClient, job_id: int) -> None:
     """As a committee's only member, begin a job's first attempt with everyone who has joined."""
     member.history.refresh()
     attempt = Attempt([event.trainer for event in member.history.find(TrainerJoined, job_id=job_id)], [], 0)
-    signature = member.sign_message(move_digest(member.deployment, job_id, FIRST_LINK, attempt))
-    member.training.restart(job_id, attempt, [signature])
+    make_move(member, job_id, attempt)
