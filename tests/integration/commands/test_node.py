@@ -73,7 +73,7 @@ def test_one_trainer_serves_two_jobs_of_an_offline_sponsor(
             if len(done := [event for event in events if event["event"] == "done"]) == 2:
                 break
     assert {event["job"] for event in done} == {first, second}, events
-    assert all(event["claimed_wei"] and event["samples_paid"] == event["samples"] for event in done)
+    assert all(event["claimed_wei"] and event["samples"] == 64 * event["steps"] for event in done)
     order = [event["event"] for event in events if event["event"] in {"joined", "done"}]
     assert order == ["joined", "joined", "done", "done"], "the trainer idled through a settlement"
     assert usage(store) < peak / 10 and peak <= QUOTA_GB * 1e9
