@@ -66,7 +66,7 @@ def run(
 ) -> None:
     """Score campaigns, audit training jobs and appeal false results until stopped. Safe to restart at any time.
 
-    Example: hydra-validator run --wallet me --stake "300 HYDRA"
+    Example: hydra-validator run --wallet me --stake "400 HYDRA"
     """
     if node.announce and no_announce:
         raise typer.BadParameter("pass either --announce or --no-announce")

@@ -128,7 +128,7 @@ class Validator:
             self.services.report("staked", f"total stake: {format_hydra(present)}", {"stake_wei": present})
         else:
             raise CannotValidateError(
-                f"{client.address} has no validator stake", remedy='pass --stake, such as "300 HYDRA"'
+                f"{client.address} has no validator stake", remedy='pass --stake, such as "400 HYDRA"'
             )
 
 

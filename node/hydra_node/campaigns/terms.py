@@ -15,6 +15,7 @@ from hydra_node.errors import HydraError
 
 DEFAULT_FEE_PERCENT = 5
 MIN_DEFAULT_WINDOW = 600
+BOND_DIVISOR = 4  # an accusation's bond is the trainer stake divided by this, as in TrainingRegistry
 
 
 class InvalidTermsError(HydraError):
@@ -70,19 +71,23 @@ def check_training(client: ChainClient, offer: Offer, terms: TrainingTerms, samp
             expected=f"at least {format_hydra(needed, 'up')}, {format_hydra(offer.validator_fee)} of it for audits",
             remedy="increase the reward, or lower --rate",
         )
-    _check(client, offer, lambda job: client.training.check_terms(job, terms))
+    _check(client, offer, lambda job: client.training.check_terms(job, terms), bond=terms.stake // BOND_DIVISOR)
 
 
-def _check(client: ChainClient, offer: Offer, check_bounds: Callable[[JobTerms], None]) -> None:
+def _check(client: ChainClient, offer: Offer, check_bounds: Callable[[JobTerms], None], bond: int = 0) -> None:
+    """Check the bounds, and that the validators can back the reward and still have a `bond` left."""
     try:
         check_bounds(offer.job_terms(bytes(32), "pending"))
     except RevertedError as error:
         raise InvalidTermsError(f"this deployment does not admit the terms: {error.reason}") from error
     committees = client.committees
-    needed = offer.reward * committees.collateral_percent() * committees.tickets() // (100 * committees.quorum())
-    if 0 < (staked := validator_stake(client)) < needed:
+    collateral = offer.reward * committees.collateral_percent() * committees.tickets() // (100 * committees.quorum())
+    needed = collateral + bond
+    staked = validator_stake(client)
+    if 0 < staked < needed:
+        affordable = offer.reward * max(0, staked - bond) // collateral
         raise InvalidTermsError(
             f"the validators' stake of {format_hydra(staked)} cannot back a reward of {format_hydra(offer.reward)}",
             expected=f"at least {format_hydra(needed, 'up')} of stake",
-            remedy=f"lower the reward to {format_hydra(offer.reward * staked // needed)}, or wait for more stake",
+            remedy=f"lower the reward to {format_hydra(affordable)}, or wait for more stake",
         )

@@ -1,4 +1,4 @@
-"""A training job's life cycle from the command line, on a devnet with one validator of 300 HYDRA."""
+"""A training job's life cycle from the command line, on a devnet with one validator of 400 HYDRA."""
 
 import json
 from collections.abc import Iterator
@@ -11,7 +11,7 @@ from hydra_node.chain.enums import Role
 from tests.support.commands import Command, client_of, run_in, started, stored_digits, until
 
 HYDRA = 10**18
-VALIDATOR = ("run", "--wallet", "vera", "--stake", "300 HYDRA")
+VALIDATOR = ("run", "--wallet", "vera", "--stake", "400 HYDRA")
 pytestmark = pytest.mark.slow
 
 
@@ -31,7 +31,7 @@ def create(home: Path) -> tuple[str, ...]:
 def validator(home: Path, create: tuple[str, ...]) -> Iterator[None]:
     client = client_of(home, "vera")
     if not client.stakes.stake_of(Role.VALIDATOR, client.address):
-        stake(client, Role.VALIDATOR, 300 * HYDRA)
+        stake(client, Role.VALIDATOR, 400 * HYDRA)
     with started(home, *VALIDATOR, module="hydra_validator"):
         yield
 

@@ -177,9 +177,11 @@ class JobAgent:
         if required > account.active - account.allocated:
             raise StakeAllocatedError(f"{needs}, of which other jobs hold {format_hydra(account.allocated)}")
         seconds = await self._assess()
+        needs += f", and {format_hydra(self._judge.spare_stake, 'up')} more for the bond of an accusation"
+        if required + self._judge.spare_stake > account.active:  # waiting for other jobs to end would not help
+            raise UnsuitableJobError(needs, remedy="lower the reward, or stake more")
         if required + self._judge.spare_stake > account.active - account.allocated:
-            bond = format_hydra(self._judge.spare_stake, "up")
-            raise StakeAllocatedError(f"{needs}, and {bond} more for the bond of an accusation")
+            raise StakeAllocatedError(needs)
         self._policy.check_fee(fee, required, self._job.duration, seconds, self._judge.retained_bytes)
         await asyncio.to_thread(retention.reserve, self._judge.services, self._job_id, self._judge.pending_bytes)
         return required
