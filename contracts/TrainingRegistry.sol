@@ -79,16 +79,12 @@ struct Accusation {
 /// @param heard How many preceded the latest round.
 /// @param judged How many preceded the latest final round.
 /// @param period The number of final rounds. Quotas begin anew with each.
-/// @param heardUntil When the latest round opened.
-/// @param judgedUntil When the latest final round opened.
 /// @param closed Whether a closing round is final, so that no more are accepted.
 struct Docket {
     uint32 count;
     uint32 heard;
     uint32 judged;
     uint32 period;
-    uint40 heardUntil;
-    uint40 judgedUntil;
     bool closed;
 }
 
@@ -102,6 +98,8 @@ contract TrainingRegistry is IRegistry, Controlled {
         Restart
     }
 
+    /// @notice A result's document names every paid trainer, and must fit into one block.
+    uint256 public constant MAX_TRAINERS = 4096;
     uint256 public constant MAX_ROSTER = 64;
     uint256 public constant MAX_EXPELLED = 256;
     /// @notice Accusations between two final rounds: for the sponsor, for each member, and for all others together.
@@ -124,6 +122,7 @@ contract TrainingRegistry is IRegistry, Controlled {
     mapping(address wallet => bytes32) public peerOf;
     mapping(uint256 => TrainingTerms) private _terms;
     mapping(uint256 => mapping(address => Trainer)) private _trainers;
+    mapping(uint256 => uint256) private _trainerCounts;
     mapping(uint256 => Head) private _heads;
     mapping(uint256 => Docket) private _dockets;
     mapping(uint256 jobId => mapping(uint256 number => Accusation)) private _accusations;
@@ -200,6 +199,8 @@ contract TrainingRegistry is IRegistry, Controlled {
         bytes32 peerKey = peerOf[msg.sender];
         if (peerKey == 0) revert NoPeerBound(msg.sender);
         if (_trainers[jobId][msg.sender].peerKey != 0) revert AlreadyJoined(jobId, msg.sender);
+        _trainerCounts[jobId] += 1;
+        Bounds.check("trainers", _trainerCounts[jobId], 1, MAX_TRAINERS);
         _trainers[jobId][msg.sender] = Trainer(peerKey, _terms[jobId].stake, 0, false);
         emit TrainerJoined(jobId, msg.sender, peerKey);
         stakes.allocate(Role.Trainer, msg.sender, jobId, _terms[jobId].stake);
@@ -214,6 +215,7 @@ contract TrainingRegistry is IRegistry, Controlled {
         if (escrow.job(jobId).hasWork) return;
         _release(jobId, msg.sender);
         delete _trainers[jobId][msg.sender];
+        _trainerCounts[jobId] -= 1;
     }
 
     /// @notice Release a trainer's stake once it `isReleasable`. Anyone may call this.
@@ -281,7 +283,7 @@ contract TrainingRegistry is IRegistry, Controlled {
     /// @inheritdoc IRegistry
     function cutOff(uint256 jobId) external onlyRole(CONTROLLER_ROLE) {
         Docket storage docket_ = _dockets[jobId];
-        (docket_.heard, docket_.heardUntil) = (docket_.count, uint40(block.timestamp));
+        docket_.heard = docket_.count;
     }
 
     /// @inheritdoc IRegistry
@@ -295,7 +297,7 @@ contract TrainingRegistry is IRegistry, Controlled {
             // A bond that an earlier round has spared is no longer at risk.
             else if (number >= docket_.judged) _dismiss(jobId, uint32(number));
         }
-        (docket_.judged, docket_.judgedUntil) = (docket_.heard, docket_.heardUntil);
+        docket_.judged = docket_.heard;
         docket_.period += 1;
         docket_.closed = closing;
     }
@@ -319,15 +321,9 @@ contract TrainingRegistry is IRegistry, Controlled {
         Bounds.check("minTrainers", terms_.minTrainers, 1, MAX_ROSTER);
     }
 
-    /// @notice Whether the job has ended, or else a final round opened at least a window after the trainer left and
-    /// every accusation is judged.
+    /// @notice Whether a trainer's stake is still allocated to a job that has ended. Until then, it can be accused.
     function isReleasable(uint256 jobId, address account) public view returns (bool) {
-        (Job memory job, Trainer storage entry) = (escrow.job(jobId), _trainers[jobId][account]);
-        if (entry.allocation == 0) return false;
-        if (job.endedAt != 0) return true;
-        Docket storage docket_ = _dockets[jobId];
-        bool audited = entry.leftAt != 0 && docket_.judgedUntil >= entry.leftAt + job.window;
-        return audited && docket_.judged == docket_.count;
+        return _trainers[jobId][account].allocation != 0 && escrow.job(jobId).endedAt != 0;
     }
 
     /// @notice Whether a bond is still allocated, although a final round has covered it or the job has ended.
@@ -389,7 +385,6 @@ contract TrainingRegistry is IRegistry, Controlled {
         uint96 amount = entry.allocation;
         (entry.banned, entry.allocation) = (true, 0);
         emit TrainerBanned(jobId, culprit, amount);
-        if (amount == 0) return;
         address accuser = _accusations[jobId][number].accuser;
         uint96 reward = amount / STAKE_DIVISOR;
         emit AccuserRewarded(jobId, number, accuser, reward);

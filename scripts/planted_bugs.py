@@ -122,8 +122,7 @@ RULES = {
     },
     "TrainingRegistry": {
         "if (escrow.job(jobId).hasWork) return;": "",
-        "entry.leftAt + job.window": "entry.leftAt",
-        " && docket_.judged == docket_.count": "",
+        " && escrow.job(jobId).endedAt != 0;": ";",
         "MIN_FEE_MULTIPLE = 4": "MIN_FEE_MULTIPLE = 1",
         "block.chainid, ": "",
         "jobId, head_.link, kind": "head_.link, kind",

@@ -63,40 +63,20 @@ contract TrainingRegistryTest is World {
         join(ID, STRANGER);
     }
 
-    function test_leaving_later_waits_for_a_round_that_opens_a_window_afterward() public {
-        reach(settlements.nextRoundAt(work(ID)));
+    function test_leaving_later_keeps_the_stake_liable_until_the_job_ends() public {
+        work(ID);
         _leave();
         fails(TrainingRegistry.NotTrainer.selector);
         _leave();
-        skip(WINDOW - 1);
+        settle(ID, paying(ID, WORKER, 1));
         settle(ID, paying(ID, WORKER, 1));
         fails(TrainingRegistry.NothingToRelease.selector);
         training.release(ID, STRANGER);
-        settle(ID, paying(ID, WORKER, 1));
+        reach(jobOf(ID).expiry);
+        advance(ID);
         training.release(ID, STRANGER);
         eq(allocated(Role.Trainer, STRANGER), 0);
-        require(!training.isReleasable(ID, STRANGER) && !training.isReleasable(ID, WORKER));
-        reach(jobOf(ID).expiry);
-        advance(ID);
-        require(training.isReleasable(ID, WORKER));
-    }
-
-    function test_an_unjudged_accusation_holds_the_stake_of_a_trainer_that_left() public {
-        work(ID);
-        _leave();
-        settle(ID, paying(ID, WORKER, 1));
-        require(training.isReleasable(ID, STRANGER));
-        openRound(ID, WORKER);
-        accuse(ID, SPONSOR);
-        decide(ID, 6, paying(ID, WORKER, 1));
-        next(ID);
-        require(!training.isReleasable(ID, STRANGER));
-        settle(ID, paying(ID, WORKER, 1));
-        require(training.isReleasable(ID, STRANGER));
-        accuse(ID, SPONSOR);
-        reach(jobOf(ID).expiry);
-        advance(ID);
-        require(training.isReleasable(ID, STRANGER));
+        require(!training.isReleasable(ID, STRANGER) && training.isReleasable(ID, WORKER));
     }
 
     function _cannotJoin(uint256 id, address who, bytes4 reason) private {

@@ -213,12 +213,12 @@ class JobVerification:
         self.output.event("judged", text, job=self.number, number=accused.number, outcome=outcome.name.lower())
 
     def _send_accusation(self, cid: str) -> Accused:
-        """Return the accusation that names a file. Unless there is one, stake the bond and make it."""
+        """Return this wallet's accusation that names a file. Unless there is one, stake the bond and make it."""
         history = self.client.history
         history.refresh()
-        if not history.find(Accused, job_id=self.number, cid=cid):
+        own = {"job_id": self.number, "accuser": self.client.address, "cid": cid}
+        if not history.find(Accused, final=False, **own):
             registration.stake_up_to(self.client, self.client.training.bond_of(self.number))
-            accused = accusations.accuse(self.client, self.number, Role.TRAINER, cid)
-            if accused is not None:
-                return accused
-        return history.find(Accused, job_id=self.number, cid=cid)[0]
+            accusations.accuse(self.client, self.number, Role.TRAINER, cid)
+            history.refresh()
+        return history.find(Accused, final=False, **own)[0]

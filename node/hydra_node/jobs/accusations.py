@@ -19,6 +19,7 @@ from hydra_node.jobs.segments import (
     InvalidStepError,
     SignedStep,
     check_signed,
+    decode_canonical,
     read_evidence,
 )
 from hydra_node.storage.blockstore import tags
@@ -69,13 +70,13 @@ def accuse(client: ChainClient, job_id: int, role: Role, cid: str) -> Accused | 
         cid: The result of `publish_evidence`.
 
     Returns:
-        The event, or None if the chain already names this file.
+        The event, or None if this accuser has already named this file. Another's accusation may have come too early.
 
     Raises:
         RevertedError: The stake does not cover the bond, the quota is used up, or accusations have closed.
     """
     client.history.refresh()
-    if client.history.find(Accused, job_id=job_id, cid=cid):
+    if client.history.find(Accused, job_id=job_id, accuser=client.address, cid=cid):
         return None
     return client.training.accuse(job_id, role, cid).event(Accused)
 
@@ -86,16 +87,18 @@ def judge(client: ChainClient, ipfs: IpfsClient, job: Job, model: FlatModel, acc
     Raises:
         StorageError: No peer provides the file, or the local store failed.
     """
-    wallets = enrollment_of(client, job.job_id, before=accused).wallets
+    enrollment = enrollment_of(client, job.job_id, before=accused)
     attempts = head_of(client.history, job.job_id, before=accused).attempt
     swarms = {swarm_id(client, job.job_id, attempt) for attempt in range(1, attempts + 1)}
     try:
         step, state = _parse(read_evidence(ipfs, accused.cid, evidence_limit(job.spec)), model)
-        check_signed(step, swarms, wallets, model.size)
+        check_signed(step, swarms, enrollment.wallets, model.size)
         verdict = replay(model, job.samples, state, step)
     except (InvalidEvidenceError, InvalidStepError):
         return Judgment()
-    culprits = {wallets[peer]: offence for peer, offence in verdict.culprits.items()}
+    offences = {enrollment.wallets[peer]: offence for peer, offence in verdict.culprits.items()}
+    # Otherwise an account without stake could be accused for ever, at no cost.
+    culprits = {wallet: offence for wallet, offence in offences.items() if wallet not in enrollment.slashed}
     return Judgment(culprits, step.record.step, records.digest(step.record))
 
 
@@ -104,9 +107,13 @@ def _parse(data: bytes, model: FlatModel) -> tuple[SignedStep, TrainState]:
     if header_bytes > MAX_STEP_BYTES:
         raise InvalidEvidenceError(f"the accused step has {header_bytes:,} bytes")
     body = memoryview(data)[_LENGTH_BYTES:]
+    step = decode_canonical(body[:header_bytes], SignedStep)
+    serialized = body[header_bytes:]
     try:
-        step = msgspec.msgpack.decode(body[:header_bytes], type=SignedStep)
-        state = TrainState.from_bytes(model.program, body[header_bytes:])
-    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError, InvalidStateError) as error:
-        raise InvalidEvidenceError(f"the accusation's file is malformed: {error}") from error
+        state = TrainState.from_bytes(model.program, serialized)
+    except InvalidStateError as error:
+        raise InvalidEvidenceError(f"the accused state is malformed: {error.what}") from error
+    state_header = state.buffers()[0]
+    if serialized[: len(state_header)] != state_header:  # as in `decode_canonical`
+        raise InvalidEvidenceError("the accused state is not encoded canonically")
     return step, state

@@ -45,27 +45,30 @@ class Enrollment:
     Attributes:
         wallets: The wallet of each trainer's peer, in the order in which they joined.
         joined_in: The attempt during which each wallet joined; 0 before the first.
-        left_at: The chain time at which a wallet left.
-        barred: The wallets that the committee has expelled or that a round has slashed.
+        left: The wallets that have left since the work began. Their stake stays allocated.
+        expelled: The wallets that the committee has convicted.
+        slashed: The wallets whose stake a final round has taken.
     """
 
     wallets: Mapping[str, str] = field(default_factory=dict)
     joined_in: Mapping[str, int] = field(default_factory=dict)
-    left_at: Mapping[str, int] = field(default_factory=dict)
-    barred: frozenset[str] = frozenset()
+    left: frozenset[str] = frozenset()
+    expelled: frozenset[str] = frozenset()
+    slashed: frozenset[str] = frozenset()
+
+    @property
+    def barred(self) -> frozenset[str]:
+        """The wallets whose signatures no longer count."""
+        return self.expelled | self.slashed
 
     def active(self) -> dict[str, str]:
         """Return the part of `wallets` that may work."""
-        inactive = self.barred.union(self.left_at)
+        inactive = self.barred | self.left
         return {peer: wallet for peer, wallet in self.wallets.items() if wallet not in inactive}
 
-    def liable(self, now: int, window: int) -> set[str]:
-        """Return the peers whose stake an accusation at the chain time `now` would still reach.
-
-        A trainer that leaves stays liable for the job's `window`, so its last steps can be certified.
-        """
-        gone = {wallet for wallet, time in self.left_at.items() if now >= time + window}
-        return {peer for peer, wallet in self.wallets.items() if wallet not in gone and wallet not in self.barred}
+    def liable(self) -> frozenset[str]:
+        """Return the peers whose signatures are backed by stake that they have not forfeited yet."""
+        return self.peers(set(self.wallets.values()) - self.barred)
 
     def peers(self, wallets: Collection[str]) -> frozenset[str]:
         """Return the peers of some of the trainers."""
@@ -81,8 +84,9 @@ def enrollment(history: Iterable[Event], job_id: int, chain_id: int, registry: s
     bindings: dict[tuple[str, bytes], list[bytes]] = {}
     wallets: dict[str, str] = {}
     joined_in: dict[str, int] = {}
-    left_at: dict[str, int] = {}
-    barred: set[str] = set()
+    left: set[str] = set()
+    expelled: set[str] = set()
+    slashed: set[str] = set()
     attempt = 0
     for event in history:
         if isinstance(event, JobEvent) and event.job_id != job_id:
@@ -97,14 +101,14 @@ def enrollment(history: Iterable[Event], job_id: int, chain_id: int, registry: s
                     joined_in[event.trainer] = attempt
             case events.Restarted():
                 attempt = event.number
-                barred.update(event.attempt.expelled)
+                expelled.update(event.attempt.expelled)
             case events.TrainerLeft() if attempt:
-                left_at[event.trainer] = event.timestamp
+                left.add(event.trainer)
             case events.TrainerLeft():  # before the work begins, the wallet may join again, with any key
                 wallets = {peer: wallet for peer, wallet in wallets.items() if wallet != event.trainer}
             case events.TrainerBanned():
-                barred.add(event.trainer)
-    return Enrollment(wallets, joined_in, left_at, frozenset(barred))
+                slashed.add(event.trainer)
+    return Enrollment(wallets, joined_in, frozenset(left), frozenset(expelled), frozenset(slashed))
 
 
 def enrollment_of(client: ChainClient, job_id: int, before: Event | None = None) -> Enrollment:

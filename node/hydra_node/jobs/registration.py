@@ -135,18 +135,17 @@ def leave_if_unused(client: ChainClient, job_id: int) -> bool:
 
 
 def leave(client: ChainClient, job_id: int) -> None:
-    """Leave a job for good, unless this wallet has. Its stake is released after the next audit, not at the end."""
+    """Leave a job for good, unless this wallet has. Once work has begun, its stake is released only at the end."""
     entry = client.training.trainer(job_id, client.address)
     if entry.allocation and not entry.left_at:
         client.training.leave(job_id)
 
 
 def release_ended(client: ChainClient) -> None:
-    """Recover this wallet's stake from jobs that have ended or that it has left, and its judged accusations' bonds."""
+    """Recover this wallet's stake from jobs that have ended, and its judged accusations' bonds."""
     history, me = client.history, client.address
     for job_id in {event.job_id for event in history.find(events.TrainerJoined, trainer=me)}:
-        is_over = job_state(history, job_id).ended_at or history.find(events.TrainerLeft, job_id=job_id, trainer=me)
-        if is_over and client.training.is_releasable(job_id, me):
+        if job_state(history, job_id).ended_at and client.training.is_releasable(job_id, me):
             client.training.release(job_id, me)
     release_bonds(client)
 

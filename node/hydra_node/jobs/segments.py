@@ -4,7 +4,7 @@ import math
 from collections import Counter
 from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass
-from typing import Self
+from typing import Self, TypeVar
 
 import msgspec
 
@@ -26,6 +26,8 @@ from hydra_node.storage.kubo.client import IpfsClient
 
 MAX_STEP_BYTES = 256 << 10
 """Bounds a signed step, or a record with its votes, in a swarm of the largest size."""
+
+T = TypeVar("T")
 
 
 class InvalidStepError(HydraError):
@@ -84,7 +86,7 @@ def check_signed(step: SignedStep, swarms: Collection[bytes], trainers: Collecti
     Args:
         step: Untrusted.
         swarms: The IDs of the attempts to which it may belong.
-        trainers: The peers that may have signed.
+        trainers: The peers that may sign or be assigned samples.
         size: The job's number of trainable parameters.
 
     Raises:
@@ -97,8 +99,9 @@ def check_signed(step: SignedStep, swarms: Collection[bytes], trainers: Collecti
         raise InvalidStepError(f"step {record.step} is malformed: {error.what}") from error
     if record.swarm not in swarms or record.size != size:
         raise InvalidStepError(f"step {record.step} belongs to another job or attempt")
-    if not all(peer in trainers for peer in (*record.contributors, *record.shards)):
-        raise InvalidStepError(f"step {record.step} is signed by a peer without stake in the job")
+    # The names in `ranges` become part of the state, whose size must stay bounded.
+    if not all(peer in trainers for peer in (*record.contributors, *record.shards, *record.ranges)):
+        raise InvalidStepError(f"step {record.step} names a peer without stake in the job")
     if not record.state_digest or records.validly_signed(record, Verifier().verify) != set(record.contributors):
         raise InvalidStepError(f"step {record.step} lacks a contributor's signature")
     # With chunks left out, an owner's signature of its shard would pass for one of a longer shard.
@@ -107,6 +110,21 @@ def check_signed(step: SignedStep, swarms: Collection[bytes], trainers: Collecti
         raise InvalidStepError(f"the chunks of step {record.step} are not those of its result")
     if unsigned_shards(record, step.chunks, Verifier().verify):
         raise InvalidStepError(f"step {record.step} lacks the signature of a shard's owner")
+
+
+def decode_canonical(data: bytes | memoryview, kind: type[T]) -> T:
+    """Decode a stranger's MessagePack, on which all validators must agree. Raises InvalidEvidenceError.
+
+    A decoder skips unknown fields, but fails if they are nested deeper than its stack allows. Accepting only the one
+    encoding of a value makes the outcome independent of that.
+    """
+    try:
+        value = msgspec.msgpack.decode(data, type=kind)
+    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
+        raise InvalidEvidenceError(f"malformed evidence: {error}") from error
+    if msgspec.msgpack.encode(value, order="deterministic") != data:
+        raise InvalidEvidenceError("the evidence is not encoded canonically")
+    return value
 
 
 def encode_segment(steps: Sequence[SignedStep]) -> bytes:
@@ -128,10 +146,7 @@ def fetch_segment(ipfs: IpfsClient, certification: Certification, timeout: float
     """
     certificate = certification.certificate
     data = read_evidence(ipfs, certificate.segment_cid, segment_limit(certification), timeout)
-    try:
-        steps = msgspec.msgpack.decode(data, type=list[SignedStep])
-    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
-        raise InvalidEvidenceError(f"the segment {certificate.segment_cid} is malformed: {error}") from error
+    steps = decode_canonical(data, list[SignedStep])
     numbers = [step.record.step for step in steps]
     is_complete = numbers == list(range(certification.first_step, certificate.step))
     if not is_complete or records.digest(steps[-1].record) != certificate.record:

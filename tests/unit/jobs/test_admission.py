@@ -70,15 +70,14 @@ def test_a_convicted_trainer_may_not_work_but_its_wallet_stays_known(peer: Ident
     found = read(bound(peer, ALICE), joined(peer, ALICE), verdict)
     assert found.wallets == {peer.peer_id: ALICE}
     assert not found.active()
-    assert not found.liable(now=0, window=600)
+    assert not found.liable()
 
 
-def test_a_trainer_that_left_stays_liable_for_the_window(peer: Identity) -> None:
+def test_a_trainer_that_left_stays_liable(peer: Identity) -> None:
     left = make_event(TrainerLeft, job_id=7, trainer=ALICE, timestamp=1000)
     found = read(bound(peer, ALICE), joined(peer, ALICE), restarted(1), left)
     assert not found.active()
-    assert found.liable(now=1599, window=600) == {peer.peer_id}
-    assert not found.liable(now=1600, window=600)
+    assert found.liable() == {peer.peer_id}
 
 
 def test_a_trainer_that_left_before_the_work_began_may_join_with_another_key(peer: Identity) -> None:

@@ -92,11 +92,7 @@ class TrainingJudge(Judge):
     async def wants_round(self) -> bool:
         find = partial(self._watch.find, job_id=self.job_id)
         since = max((event.timestamp for event in find(events.RoundOpened)), default=0)
-        # A leaver's stake is released by a round that opens at least a window later.
-        window = job_state(self._client.history, self.job_id).window
-        due = [event.timestamp + window for event in find(events.TrainerLeft)]
-        due += [event.timestamp for event in (*find(events.Certified), *find(events.Accused))]
-        return any(since <= time <= self._watch.now for time in due)
+        return any(event.timestamp >= since for event in (*find(events.Certified), *find(events.Accused)))
 
     async def holdings(self, opened: events.RoundOpened, deadline: int) -> bytes:
         bench, _ = await self._load()

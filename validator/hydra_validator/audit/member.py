@@ -104,8 +104,8 @@ class CommitteeMember:
             barred=self._enrollment.barred,
         )
 
-    def _peers(self) -> set[str]:
-        trainers = self._enrollment.liable(self._watch.now, self._job.window)
+    def _peers(self) -> frozenset[str]:
+        trainers = self._enrollment.liable()
         return trainers.union(committee_peers(self._client, self._job_id).values())
 
     def _status(self) -> Status:
@@ -203,9 +203,9 @@ class CommitteeMember:
 
     async def _check(self, follower: Follower, views: list[Entry], entry: Entry) -> None:
         bench, attempt, number = self._bench, self._followed.attempt, follower.state.step
-        trainers, rate = self._enrollment.liable(self._watch.now, self._job.window), bench.spec.audit_rate
+        trainers, rate = self._enrollment.liable(), bench.spec.audit_rate
         if number < self._certifier.head.step:  # this member is only catching up
-            trainers, rate = set(self._enrollment.wallets), 0.0
+            trainers, rate = frozenset(self._enrollment.wallets), 0.0
         elif number < self._replay_all_until:
             rate = 1.0
         floor, keep = self._needed_states()

@@ -15,7 +15,7 @@ from hydra_node.jobs.accusations import Judgment
 from hydra_node.jobs.admission import committee_peers, enrollment_of
 from hydra_node.jobs.head import Certification, head_of
 from hydra_node.jobs.job import Job, swarm_id
-from hydra_node.jobs.segments import InvalidStepError, SignedStep, check_signed
+from hydra_node.jobs.segments import InvalidEvidenceError, InvalidStepError, SignedStep, check_signed, decode_canonical
 from hydra_node.storage.blockstore import tags
 from hydra_node.storage.errors import ContentNotFoundError
 from hydra_node.training.data.sampler import Sampler
@@ -46,8 +46,8 @@ class Holdings(msgspec.Struct, frozen=True, array_like=True):
     @staticmethod
     def decode(data: bytes) -> "Holdings | None":
         try:
-            return msgspec.msgpack.decode(data, type=Holdings)
-        except (msgspec.DecodeError, RecursionError):
+            return decode_canonical(data, Holdings)
+        except InvalidEvidenceError:
             return None
 
     def covers(self, other: "Holdings") -> bool:
@@ -82,7 +82,8 @@ class Round:
         self.certifications = self.head.certifications[previous.segments :]
         self.accusations = bench.open_accusations(before=opened)
         self._bench = bench
-        self._wallets = enrollment_of(client, bench.job_id, before=opened).wallets
+        enrollment = enrollment_of(client, bench.job_id, before=opened)
+        self._wallets, self._slashed = enrollment.wallets, enrollment.slashed
         self._segments: dict[int, Segment | None] = {}
         self._at_head: AtHead | None = None
 
@@ -135,6 +136,7 @@ class Round:
             rate=rate,
             wallets=self._wallets,
             previous=self.previous,
+            slashed=self._slashed,
             segments=segments,
             is_cut_short=len(segments) < len(self.certifications),
             judgments=judgments,

@@ -42,6 +42,7 @@ class RoundInputs:
         judgments: The judgment of each new accusation, by its number.
         false_steps: The accused steps that are false and certified.
         model: The CID of the model at the head, if the round names one.
+        slashed: The wallets that earlier rounds have slashed.
     """
 
     job_id: int
@@ -54,6 +55,7 @@ class RoundInputs:
     judgments: Mapping[int, Judgment]
     false_steps: Sequence[int]
     model: str
+    slashed: frozenset[str] = frozenset()
 
 
 def rewards(inputs: RoundInputs) -> dict[str, int]:
@@ -64,11 +66,11 @@ def rewards(inputs: RoundInputs) -> dict[str, int]:
     return dict(total)
 
 
-def penalties(judgments: Mapping[int, Judgment]) -> list[int]:
+def penalties(judgments: Mapping[int, Judgment], slashed: frozenset[str] = frozenset()) -> list[int]:
     """Return a result's penalties: each culprit with the first accusation that names it, then each dismissal."""
     accused_by: dict[str, int] = {}
     for number in sorted(judgments):
-        for wallet in sorted(judgments[number].culprits):
+        for wallet in sorted(judgments[number].culprits.keys() - slashed):
             accused_by.setdefault(wallet, number)
     convictions = [number << _ADDRESS_BITS | int(wallet, 16) for wallet, number in accused_by.items()]
     dismissals = [number << _ADDRESS_BITS for number in sorted(judgments) if not judgments[number].culprits]
@@ -93,7 +95,8 @@ def settle(inputs: RoundInputs, pay: Mapping[str, int]) -> tuple[Result, bytes]:
     )
     block = dag.encode(msgspec.msgpack.decode(msgspec.msgpack.encode(document)))
     cid = str(Cid.of(Codec.DAG_CBOR, block))
-    return Result(tree.root, tree.total, inputs.is_cut_short, penalties(inputs.judgments), cid), block
+    named = penalties(inputs.judgments, inputs.slashed)
+    return Result(tree.root, tree.total, inputs.is_cut_short, named, cid), block
 
 
 def _new_samples(inputs: RoundInputs) -> Counter[str]:

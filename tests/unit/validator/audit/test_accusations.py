@@ -4,18 +4,21 @@ import itertools
 from typing import Any
 
 import pytest
-from msgspec import structs
+from msgspec import msgpack, structs
 
+from hydra_node.chain.bindings.events import TrainerBanned
+from hydra_node.chain.enums import Role
 from hydra_node.collective.protocol import record
 from hydra_node.collective.tensor import vectors
 from hydra_node.jobs import accusations
 from hydra_node.jobs.accusations import Judgment
 from hydra_node.jobs.replay import Offence
-from hydra_node.jobs.segments import SignedStep
+from hydra_node.jobs.segments import InvalidStepError, SignedStep, check_signed
 from hydra_node.p2p.identity import Identity
 from hydra_node.storage.errors import ContentNotFoundError
 from hydra_node.storage.ipld.cid import Cid
 from hydra_node.storage.ipld.unixfs import cid_of
+from hydra_validator.audit.rounds import Holdings
 from tests.support.validator.recorded_job import JOB_ID, RecordedJob
 from tests.support.validator.scripted_swarm import ANN, BEN, EVE, MEMBERS, negated, wallet_of
 
@@ -100,6 +103,48 @@ def test_a_malformed_file_is_dismissed(job: RecordedJob) -> None:
     files = [b"", b"\xff" * 100, nested, proof[:-1], proof[:200], proof[8:]]
     cids = [*map(job.add, files), "", "not a CID", str(job.ipfs.put_node({"not": "a file"}))]
     assert [job.judge(job.accuse_file(cid)) for cid in cids] == [Judgment()] * len(cids)
+
+
+@pytest.mark.parametrize("depth", [1, 5000])
+def test_padding_is_refused_whether_or_not_the_stack_could_hold_it(job: RecordedJob, depth: int) -> None:
+    step = job.restart().step({EVE: negated})
+    header, state = msgpack.encode(step.signed, order="deterministic"), bytes(step.before.to_bytes())
+    padded_header = bytes([header[0] + 1]) + header[1:] + b"\xa1x" + b"\x91" * depth + b"\x00"
+    size = int.from_bytes(state[:8], "little")
+    index = state[8 : 8 + size].replace(b'"dtype"', b'"x": ' + b"[" * depth + b"]" * depth + b', "dtype"', 1)
+    padded_state = len(index).to_bytes(8, "little") + index + state[8 + size :]
+
+    def convicts(header: bytes, state: bytes) -> bool:
+        return bool(job.judge(job.accuse_file(job.add(len(header).to_bytes(8) + header + state))).culprits)
+
+    assert convicts(header, state)
+    assert not convicts(padded_header, state) and not convicts(header, padded_state)
+    assert Holdings.decode(b"\x94\x00\x90\xc2" + b"\x91" * depth + b"\x00") is None
+
+
+async def test_a_slashed_trainer_fills_no_penalty_and_protects_no_bond(job: RecordedJob) -> None:
+    step = job.restart().step({EVE: negated})
+    job.accuse(step.signed, step.before)
+    job.history.emit(TrainerBanned, job_id=JOB_ID, trainer=wallet_of(EVE), slashed=1000)
+    job.accuse(step.signed, step.before)
+    assert (await job.settle()).penalties == [1 << 160], "only the later accusation is dismissed"
+
+
+def test_somebody_elses_early_accusation_does_not_keep_a_finder_from_accusing(job: RecordedJob) -> None:
+    job.restart()
+    planned = job.swarm(2).step({EVE: negated})  # the next attempt's swarm ID is predictable
+    early = job.accuse(planned.signed, planned.before)
+    job.restart()
+    job.history.refresh = lambda: None  # type: ignore[attr-defined]
+    assert accusations.accuse(job.client, JOB_ID, Role.VALIDATOR, early.cid) is not None
+
+
+def test_a_step_that_would_put_a_strangers_name_into_the_state_is_refused(job: RecordedJob) -> None:
+    """Long names could make the state too large for any accusation's file."""
+    step = job.restart().step()
+    named = structs.replace(step.record, ranges={**step.record.ranges, "x" * 1000: ()})
+    with pytest.raises(InvalidStepError, match="without stake"):
+        check_signed(SignedStep(named, step.signed.chunks), {named.swarm}, {ANN, BEN, EVE}, named.size)
 
 
 def test_an_oversized_file_is_dismissed(job: RecordedJob, monkeypatch: pytest.MonkeyPatch) -> None:

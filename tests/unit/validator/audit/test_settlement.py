@@ -7,6 +7,7 @@ from hydra_node.jobs.accusations import Judgment
 from hydra_node.jobs.replay import Offence
 from hydra_node.settlements import SettlementDocument, TrainerStatement
 from hydra_node.storage.ipld import dag
+from hydra_node.storage.ipld.cid import MAX_BLOCK_BYTES
 from hydra_validator.audit.settlement import MAX_PENALTIES, PaidSegment, RoundInputs, penalties, rewards, settle
 
 ANN, EVE = "0x" + "Aa" * 20, "0x" + "Ee" * 20
@@ -70,3 +71,13 @@ def test_the_order_in_which_a_validator_learned_things_does_not_matter() -> None
         wallets=dict(reversed(list(inputs.wallets.items()))),
     )
     assert settle(inputs, rewards(inputs)) == settle(backwards, rewards(backwards))
+
+
+def test_the_result_of_a_job_with_the_most_trainers_fits_into_one_block() -> None:
+    wallets = {f"12D3KooW{number:044}": f"0x{number + 1:040x}" for number in range(4096)}  # MAX_TRAINERS
+    culprits = dict.fromkeys(wallets.values(), Offence.EXECUTION)
+    segment = PaidSegment(dict.fromkeys(wallets, 10**12), [])
+    judgments = {0: Judgment(culprits, 10**8)}
+    inputs = RoundInputs(1, 10**8, 10**12, wallets, SettlementDocument([]), [segment], False, judgments, [], "")
+    _, block = settle(inputs, rewards(inputs))
+    assert len(block) < 0.9 * MAX_BLOCK_BYTES
