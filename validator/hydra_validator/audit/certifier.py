@@ -151,7 +151,8 @@ class Certifier:
             return boundary
         is_old = now >= self._moved_at + terms.stall_seconds
         # What is checked should be certified before a restart drops it.
-        may_restart = now >= self._checked_at + terms.stall_seconds / 2 or not self._trainers.has_swarm
+        is_abandoned = not self._trainers.has_swarm and not self.is_checking
+        may_restart = is_abandoned or now >= self._checked_at + terms.stall_seconds / 2
         return tip if is_old or may_restart else None
 
     @property

@@ -78,6 +78,13 @@ def test_checked_steps_are_certified_before_a_loss_of_quorum_restarts_the_job() 
     assert certifier.attempt_to_start(late) == Attempt(["c"], [], 3)
 
 
+def test_the_last_step_gets_no_certificate_of_its_own_because_the_trainers_have_finished() -> None:
+    certifier = following(3)
+    certifier.on_trainers(Trainers(JOINED, frozenset(JOINED)), 1)
+    certifier.is_checking = True
+    assert certifier.step_to_certify(1) is None
+
+
 def test_a_member_signs_only_what_it_has_checked_on_the_certified_branch() -> None:
     certifier = following(12)
     assert certifier.certifiable(7) == position(7)
