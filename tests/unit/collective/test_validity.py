@@ -61,6 +61,7 @@ FORGERIES: dict[str, Callable[[StepRecord], StepRecord]] = {
     "signed for no state": lambda record: with_own_claim(record, b""),
     "more samples": lambda record: with_own_claim(record, record.state_digest, 1),
     "fewer samples": lambda record: with_own_claim(record, record.state_digest, -1),
+    "another codec": lambda record: msgspec.structs.replace(record, codec="int4"),
     "clipped": lambda record: msgspec.structs.replace(record, clip_factors=(0.5,) * len(record.samples)),
     "other attachments": lambda record: msgspec.structs.replace(record, attachments=(b"x",) * len(record.samples)),
     "no attachments": lambda record: msgspec.structs.replace(record, attachments=()),

@@ -24,6 +24,8 @@ def is_faithful(context: Context, record: StepRecord, attempt: int) -> bool:
     is_reproposed = bool(record.result_digest)
     if record.attempt > attempt or is_reproposed != (record.attempt < attempt):
         return False
+    if record.codec != context.options.codec:
+        return False
     if context.roster is not None and not record.has_assigned_samples():
         return False
 
@@ -52,7 +54,6 @@ def may_vote_for_step(context: Context, log: Log, record: StepRecord) -> bool:
         return False
     return (
         context.may_start(record.step)
-        and record.codec == context.options.codec
         and not state_differs(context, record)
         and context.can_apply(log, record.ranges, record.size)
     )
