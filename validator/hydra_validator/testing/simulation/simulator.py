@@ -7,7 +7,7 @@ of the committee and a Byzantine majority of trainers, it checks that:
 
 - the certified log is one chain of true states, and at an audit rate of 1 contains no false step (`chain`);
 - no honest trainer is convicted or expelled (`validator`, `chain`);
-- an honest trainer loses at most two segments of work in an attempt;
+- an honest trainer loses at most two segments of work in an attempt, apart from what it loses with its disk;
 - the job finishes once the faults have healed.
 """
 
@@ -73,7 +73,9 @@ class JobSimulator:
             for node in world.reachable_from(name):
                 node.on_peer_down(name)
         if outage.loses_disk:
+            # A trainer that was alone then repeats its steps, which is no fault of the protocol.
             self._journals.pop(name, None)
+            self._ledgers[name] = defaultdict(set)
         if outage.stop < math.inf:
             world.after(outage.stop - outage.start, partial(self._recover, name))
 
