@@ -18,7 +18,20 @@ from hydra_node.demo.participants import PARTICIPANTS
 from hydra_node.devnet.supervisor import Event
 from hydra_node.processes import python_command
 
-_SHOWN = ("step", "loss", "share", "accepted", "items", "submission", "campaign", "job", "round", "steps", "attempt", "total")
+_SHOWN = (
+    "step",
+    "loss",
+    "share",
+    "accepted",
+    "items",
+    "submission",
+    "campaign",
+    "job",
+    "round",
+    "steps",
+    "attempt",
+    "total",
+)
 _ROLES = {role.name: ", ".join(filter(None, (role.kind, role.adversary, role.fate))) for role in PARTICIPANTS}
 _MILESTONES = {"job_created", "joined", "trained", "convicted", "restarted", "audited", "claimed"}
 _STEPS_PER_LINE = 10

@@ -96,11 +96,14 @@ class Head:
         return self.step + LEAD_SEGMENTS * segment_steps
 
 
-def head_of(history: EventStore, job_id: int, before: Event | None = None) -> Head:
-    """Return a job's head as of the last refresh of `history`, or just `before` one of its events."""
+def head_of(history: EventStore, job_id: int, before: Event | None = None, *, final: bool = False) -> Head:
+    """Return a job's head as of the last refresh of `history`, or just `before` one of its events.
+
+    With `final`, only moves count that no reorganization of the chain can take back.
+    """
     moves: list[Certified | Restarted] = [
-        *history.find(Certified, job_id=job_id),
-        *history.find(Restarted, job_id=job_id),
+        *history.find(Certified, final=final, job_id=job_id),
+        *history.find(Restarted, final=final, job_id=job_id),
     ]
     restarts: list[Restart] = []
     certifications: list[Certification] = []

@@ -9,7 +9,9 @@ A journal is a folder with three kinds of file, each written atomically:
 Nothing in it is trusted. A state that is rebuilt from it counts only if it has the digest that the chain names.
 """
 
+import contextlib
 import re
+import time
 from collections.abc import Collection, Iterable, Sequence
 from pathlib import Path
 
@@ -58,19 +60,39 @@ class Journal:
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder
+        self._opened_at = time.time()
+        self._views: list[Entry] = []  # the latest that this process has written
 
     def states(self) -> list[int]:
         """Return the steps of the checkpoints, in ascending order."""
         return self._numbers("state")
 
     def add_step(self, attempt: int, views: Sequence[Entry], entry: Entry) -> None:
-        """Store a step, after those of the attempt's `views` that are new. They are given from the first on."""
-        stored = len(views)
-        while stored and not (self.folder / view_file(attempt, stored)).exists():
-            stored -= 1
-        for number, view in enumerate(views[stored:], start=stored + 1):
-            self.write(view_file(attempt, number), messages.pack_entries([view]))
+        """Store the next step with all `views` of its attempt so far.
+
+        This replaces the same step of an abandoned branch, and drops the checkpoints that followed from that one.
+        Nothing else ever deletes a step beyond the head, so a validator keeps whatever it has signed for.
+        """
+        self._delete(state_file(step) for step in self.states() if step > entry.record.step)
+        self.add_proof(attempt, views, entry)
+
+    def add_proof(self, attempt: int, views: Sequence[Entry], entry: Entry) -> None:
+        """Like `add_step`, for the step that leads to a state which the journal already has."""
+        if views and views[:1] != self._views[:1]:
+            self._delete(name for name in self._names() if self._is_leftover(name, attempt))
+        for number, view in enumerate(views, start=1):
+            if self._views[number - 1 : number] != [view]:
+                self.write(view_file(attempt, number), messages.pack_entries([view]))
+        self._views = list(views)
         self.write(step_file(entry.record.step), messages.pack_entries([entry]))
+
+    def _is_leftover(self, name: str, attempt: int) -> bool:
+        """Return whether a file is a view of another attempt, or one that an earlier process did not finish."""
+        if FILE_NAME.fullmatch(name):
+            return name.startswith("view-") and not name.startswith(f"view-{attempt}-")
+        with contextlib.suppress(FileNotFoundError):  # another thread has just renamed it
+            return (self.folder / name).stat().st_mtime < self._opened_at
+        return False
 
     def add_state(self, state: TrainState) -> None:
         self.write(state_file(state.step), state.buffers())
@@ -100,28 +122,22 @@ class Journal:
         if base == max(states, default=0) and state.step >= base + interval:
             self.add_state(state)
 
-    def begin_attempt(self, head: Head) -> None:
-        """Delete the uncertified work of earlier attempts and the remains of a crash, unless that was done before."""
-        if not (self.folder / view_file(head.attempt, 1)).exists():
-            self.forget(head.first_step, head.step)
-
-    def forget(self, first_step: int, last_state: int) -> None:
-        """Delete what may belong to another branch: all views, the steps from `first_step` on, and later states."""
-        needed = {state_file(step) for step in self.states() if step <= last_state}
-        needed |= {step_file(step) for step in self._numbers("step") if step < first_step}
-        self._delete(name for name in self._names() if name not in needed)
-
     def entry(self, name: str) -> Entry:
         """Return a stored step or view. Raises FileNotFoundError or InvalidStepError."""
         return parse_entry((self.folder / name).read_bytes())
+
+    def read_step(self, attempt: int, step: int, known_views: int) -> tuple[list[Entry], Entry]:
+        """Return the views after the first `known_views`, and the step that follows them. Raises like `entry`."""
+        entry = self.entry(step_file(step))
+        numbers = range(known_views + 1, entry.record.view + 1)
+        return [self.entry(view_file(attempt, number)) for number in numbers], entry
 
     def proof(self, head: Head) -> list[Entry]:
         """Return the views and the step that locate the head in its attempt's log; empty if any is missing."""
         try:
             if head.step == head.first_step:
                 return [self.entry(view_file(head.attempt, 1))]
-            last = self.entry(step_file(head.step - 1))
-            views = [self.entry(view_file(head.attempt, number)) for number in range(1, last.record.view + 1)]
+            views, last = self.read_step(head.attempt, head.step - 1, 0)
         except (FileNotFoundError, InvalidStepError):
             return []
         return [*views, Entry(last.record, last.certificate)]

@@ -18,23 +18,32 @@ from typing import Annotated, NoReturn
 
 import msgspec
 
+from hydra_node.collective.protocol import record as records
+from hydra_node.collective.protocol.log import Entry
+from hydra_node.collective.protocol.record import ViewRecord
 from hydra_node.errors import HydraError
 from hydra_node.host import Host
-from hydra_node.jobs.journal import FILE_NAME, Journal, state_file, step_file
-from hydra_node.jobs.segments import MAX_STEP_BYTES
+from hydra_node.jobs.journal import FILE_NAME, Journal, parse_entry, state_file, step_file, view_file
+from hydra_node.jobs.segments import MAX_STEP_BYTES, InvalidStepError
 from hydra_node.p2p.errors import MalformedFrameError, PeerError
 from hydra_node.p2p.identity import PeerId
 from hydra_node.p2p.transport.frames import Message
 from hydra_node.training.config.spec import TrainingSpec, vector_format
 from hydra_node.training.engine.program import Program
-from hydra_node.training.engine.state import TrainState, max_state_bytes
+from hydra_node.training.engine.state import STATE_VECTORS, TrainState, max_state_bytes
 
 RANGE_BYTES = 1 << 20
 POLL_SECONDS = 0.5
 OFFLINE_POLL_SECONDS = 2.0
 TIMEOUT_SECONDS = 15.0  # of a request, in addition to its transfer
 LINK_SHARE = 8  # a transfer may get only this part of the slowest uplink
-FAILURE_SECONDS = 10.0  # charged to a peer that sends nothing or something invalid
+MIN_WASTED_SECONDS = 0.5  # by any failure
+FILE_SECONDS = 0.25  # for each of many small files
+MAX_VIEWS = 4096  # of one attempt
+MAX_NEW_VIEWS = 256  # between two steps
+MAX_VIEW_BYTES = 80 << 10
+CHECKPOINT_STEPS = 16  # at least, between a validator's checkpoints, so that one outlives its download
+MAX_CHECKPOINT_LAG = 8  # in such intervals
 
 _Count = Annotated[int, msgspec.Meta(ge=0, lt=2**48)]
 
@@ -80,6 +89,11 @@ def step_limit(spec: TrainingSpec) -> int:
     return MAX_STEP_BYTES + vector_format(spec).width
 
 
+def checkpoint_interval(spec: TrainingSpec) -> int:
+    """Return the fewest steps between two checkpoints of a validator."""
+    return max(CHECKPOINT_STEPS, spec.segment_steps)
+
+
 @contextlib.contextmanager
 def serve_journal(
     host: Host, protocol: str, journal: Journal, status: Callable[[], Status], admits: Callable[[PeerId], bool]
@@ -119,11 +133,20 @@ def _read_range(folder: Path, request: _Request) -> tuple[int, bytes]:
         return 0, b""
 
 
+@contextlib.asynccontextmanager
+async def _deadline(peer: str, seconds: float) -> AsyncIterator[asyncio.Timeout]:
+    try:
+        async with asyncio.timeout(seconds) as deadline:
+            yield deadline
+    except TimeoutError as error:
+        raise UnavailableError(f"{peer} did not deliver within {seconds:.0f} s") from error
+
+
 class Sources:
     """The journals of a job's other peers.
 
-    The next source is always the one on which the least time has been spent. That spreads the load by speed, and a
-    peer that stalls or lies is asked again only after every other one has taken as long.
+    The next source is the one on which the least time has been spent, which spreads the load by speed. Every fetch has
+    a deadline, and a peer that fails sits out for so long that all peers together cannot waste most of the time.
 
     Attributes:
         statuses: The latest status of each peer that is online.
@@ -135,6 +158,7 @@ class Sources:
         self._protocol = protocol
         self._spec = spec
         self._spent: defaultdict[str, float] = defaultdict(float)
+        self._benched_until: dict[str, float] = {}
 
     async def watch(self, peers: Callable[[], Collection[str]]) -> NoReturn:
         """Keep `statuses` current for `peers`, until canceled."""
@@ -160,13 +184,52 @@ class Sources:
 
     def choose(self, has_it: Callable[[Status], bool]) -> str | None:
         """Return the peer to ask next among those that claim to have something."""
-        candidates = [peer for peer, status in self.statuses.items() if has_it(status)]
+        now = time.monotonic()
+        claimants = (peer for peer, status in self.statuses.items() if has_it(status))
+        candidates = [peer for peer in claimants if now >= self._benched_until.get(peer, now)]
         random.shuffle(candidates)
         return min(candidates, key=self._spent.__getitem__, default=None)
 
-    def blame(self, peer: str) -> None:
-        """Prefer other sources, because this one has failed."""
-        self._spent[peer] += FAILURE_SECONDS
+    def blame(self, peer: str, since: float) -> None:
+        """Let a peer sit out, because it has wasted the time `since` a reading of `time.monotonic`."""
+        now = time.monotonic()
+        wasted = max(MIN_WASTED_SECONDS, now - since)
+        self._benched_until[peer] = now + 2 * wasted * len(self.statuses)
+
+    async def read_step(
+        self, peer: str, attempt: int, step: int, known_views: int, *, seconds: float, certified: bytes = b""
+    ) -> tuple[list[Entry], Entry]:
+        """Return the views after the first `known_views`, and the step that follows them. Both remain to be checked.
+
+        Args:
+            peer: Whom to ask.
+            attempt: The attempt to which they belong.
+            step: The step's number.
+            known_views: How many views the caller has.
+            seconds: The most that this may take, even if the size of a step would justify more.
+            certified: The digest of the step's record, if the chain names it. Any number of views may then precede it.
+
+        Raises:
+            UnavailableError: The peer did not deliver in time.
+            InvalidStepError: It delivered something else.
+        """
+        limit = step_limit(self._spec)
+        async with _deadline(peer, min(seconds, self._seconds_for(limit))) as deadline:
+            entry = await asyncio.to_thread(parse_entry, await self.read(peer, step_file(step), limit))
+            numbers = range(known_views + 1, min(entry.record.view, MAX_VIEWS + 1) + 1)
+            if certified and records.digest(entry.record) != certified:
+                raise InvalidStepError(f"step {step} is not the certified one")
+            if entry.record.view > MAX_VIEWS or (len(numbers) > MAX_NEW_VIEWS and not certified):
+                raise InvalidStepError(f"too many views precede step {step}")
+            if certified:
+                deadline.reschedule(asyncio.get_running_loop().time() + TIMEOUT_SECONDS + FILE_SECONDS * len(numbers))
+            return [await self._read_view(peer, attempt, number) for number in numbers], entry
+
+    async def _read_view(self, peer: str, attempt: int, number: int) -> Entry:
+        view = parse_entry(await self.read(peer, view_file(attempt, number), MAX_VIEW_BYTES))
+        if not isinstance(view.record, ViewRecord) or view.result:
+            raise InvalidStepError(f"view {number} is no view")
+        return view
 
     async def read(self, peer: str, name: str, limit: int) -> memoryview:
         """Return a file of at most `limit` bytes. Raises UnavailableError."""
@@ -186,32 +249,42 @@ class Sources:
         peer = self.choose(lambda status: status.steps >= step or step in status.states)
         if peer is None:
             return None
+        started = time.monotonic()
         base = max((each for each in self.statuses[peer].states if each <= step), default=0)
         journal.folder.mkdir(parents=True, exist_ok=True)
         with tempfile.TemporaryDirectory(dir=journal.folder.parent, prefix="download-") as folder:
             copy = Journal(Path(folder))
             try:
-                if base:
-                    await self._copy(peer, state_file(base), max_state_bytes(self._spec), copy)
-                for each in range(base, step):
-                    await self._copy(peer, step_file(each), step_limit(self._spec), copy)
+                await self._copy_range(peer, base, step, copy)
             except UnavailableError:
                 state = None
             else:
                 state = await asyncio.to_thread(copy.rebuild, program, step, digest, threads)
         if state is None:
-            self.blame(peer)
+            self.blame(peer, started)
         else:
             await asyncio.to_thread(journal.add_state, state)
         return state
 
-    async def _copy(self, peer: str, name: str, limit: int, journal: Journal) -> None:
-        with (journal.folder / name).open("wb") as file:
-            async for part in self._ranges(peer, name, limit):
-                await asyncio.to_thread(file.write, part)
+    async def _copy_range(self, peer: str, base: int, stop: int, journal: Journal) -> None:
+        """Copy the checkpoint after `base` steps, and the steps from there to before `stop`."""
+        if stop - base > MAX_CHECKPOINT_LAG * checkpoint_interval(self._spec):
+            raise UnavailableError(f"{peer} has no checkpoint near step {stop}")
+        limits = {state_file(base): max_state_bytes(self._spec)} if base else {}
+        limits |= {step_file(step): step_limit(self._spec) for step in range(base, stop)}
+        # The deadline follows the true sizes, since the limits leave room for the largest swarm.
+        size = 4 * STATE_VECTORS * self._spec.parameters + (stop - base) * vector_format(self._spec).width
+        async with _deadline(peer, self._seconds_for(size) + FILE_SECONDS * len(limits)):
+            for name, limit in limits.items():
+                with (journal.folder / name).open("wb") as file:
+                    async for part in self._ranges(peer, name, limit):
+                        await asyncio.to_thread(file.write, part)
+
+    def _seconds_for(self, size: int) -> float:
+        return TIMEOUT_SECONDS + LINK_SHARE * size / self._spec.min_link_speed
 
     async def _ranges(self, peer: str, name: str, limit: int) -> AsyncIterator[memoryview]:
-        timeout = TIMEOUT_SECONDS + LINK_SHARE * min(limit, RANGE_BYTES) / self._spec.min_link_speed
+        timeout = self._seconds_for(min(limit, RANGE_BYTES))
         offset, size = 0, 1
         while offset < size:
             started = time.monotonic()

@@ -162,7 +162,6 @@ class TrainingSession:
         if self._is_left_out(workload):
             await self._back_off(head, workload)
         elif self._has_left_branch():
-            await asyncio.to_thread(self._journal.forget, 0, 0)
             self._records = {}
             await self._pause(head)  # or the same swarm could take this trainer in again, segment after segment
 
@@ -196,7 +195,6 @@ class TrainingSession:
 
     async def _train(self, head: Head, workload: TrainingWorkload, worker: WorkerOptions) -> None:
         """Return to the head and run the swarm's protocol. Afterward, wait to be canceled."""
-        await asyncio.to_thread(self._journal.begin_attempt, head)
         state = await self._state_at(head, worker.threads)
         workload.swarm = swarm_id(self._monitor.client, self._job.job_id, head.attempt)
         self._collective = collective = self._build_collective(head, workload, worker)

@@ -47,7 +47,7 @@ class History:
     def all(self) -> list[Event]:
         return list(self._events)
 
-    def find(self, kind: type[E], /, **values: Any) -> list[E]:
+    def find(self, kind: type[E], /, *, final: bool = False, **values: Any) -> list[E]:
         of_kind = [event for event in self._events if isinstance(event, kind)]
         return [event for event in of_kind if all(getattr(event, key) == value for key, value in values.items())]
 

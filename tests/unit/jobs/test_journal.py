@@ -2,21 +2,23 @@
 
 import asyncio
 import contextlib
+import os
+import time
 from collections.abc import AsyncIterator
 from pathlib import Path
 
 import numpy as np
 import pytest
 
-from hydra_node.chain.bindings.structs import Attempt, Certificate
 from hydra_node.collective.protocol.certificate import Certificate as Votes
 from hydra_node.collective.protocol.log import Entry
+from hydra_node.collective.protocol.record import genesis
 from hydra_node.collective.tensor.vectors import raw
 from hydra_node.host import Host
 from hydra_node.jobs import journal_sync
-from hydra_node.jobs.head import Certification, Head, Restart
 from hydra_node.jobs.journal import Journal, state_file, step_file
 from hydra_node.jobs.journal_sync import Sources, Status, UnavailableError, serve_journal
+from hydra_node.jobs.segments import InvalidStepError
 from hydra_node.training.engine.program import Program
 from hydra_node.training.engine.state import TrainState
 from tests.support.collective.records import bare_record
@@ -24,6 +26,7 @@ from tests.support.training.programs import digits_program
 
 SEGMENT = 3
 PROTOCOL = "journal/test"
+GENESIS = Entry(genesis(b"", ("a",), (1,), 0), Votes(b"", 0, 0, 0, {}))
 
 
 @pytest.fixture(scope="module")
@@ -35,7 +38,7 @@ def advance(journal: Journal, program: Program, state: TrainState, head_step: in
     """Apply and journal one step with a random result, and return the digest of the state after it."""
     result = np.random.default_rng((state.step, branch)).normal(size=program.spec.parameters).astype(np.float32)
     record = bare_record(step=state.step, size=len(result))
-    journal.add_step(1, [], Entry(record, Votes(b"", 1, 1, 0, {}), raw(result)))
+    journal.add_step(1, [GENESIS], Entry(record, Votes(b"", 1, 1, 0, {}), raw(result)))
     state.apply(result, state.sampler_state)
     journal.checkpoint(state, head_step, SEGMENT)
     return state.digest()
@@ -73,14 +76,16 @@ def test_a_damaged_or_missing_file_yields_no_state(tmp_path: Path, program: Prog
     assert journal.rebuild(program, 8, digests[7]) is None
 
 
-def test_a_restart_drops_the_uncertified_branch_and_the_remains_of_a_crash(tmp_path: Path, program: Program) -> None:
-    journal = Journal(tmp_path)
-    digests = fill(journal, program, 7)
+def test_a_new_branch_replaces_the_abandoned_one_and_the_remains_of_a_crash(tmp_path: Path, program: Program) -> None:
+    digests = fill(Journal(tmp_path), program, 7)
     (tmp_path / ".state-9.0a1b2c3d").write_bytes(b"torn")
-    certification = Certification(1, 0, Certificate(4, b"", digests[4], "cid"), 1)
-    journal.begin_attempt(Head((Restart(0, Attempt([], [], 0)), Restart(4, Attempt([], [], 4))), (certification,)))
-    assert {file.name for file in tmp_path.iterdir()} <= {"state-3", *map(step_file, range(4))}
-    assert journal.rebuild(program, 4, digests[4]) is not None
+    os.utime(tmp_path / ".state-9.0a1b2c3d", (0, 0))
+    journal = Journal(tmp_path)
+    state = journal.rebuild(program, 4, digests[4])
+    for step in range(4, 12):
+        digests[step + 1] = advance(journal, program, state, step, branch=1)
+        assert journal.rebuild(program, step, digests[step]) is not None
+    assert not list(tmp_path.glob(".*"))
 
 
 @contextlib.asynccontextmanager
@@ -120,3 +125,36 @@ async def test_only_journal_files_of_bounded_size_are_read(tmp_path: Path, progr
         for name, limit in (("../secret", 1 << 20), (step_file(0), 100)):
             with pytest.raises(UnavailableError):
                 await sources.read(peer, name, limit)
+
+
+async def test_a_source_that_trickles_misses_its_deadline_and_then_sits_out(
+    tmp_path: Path, program: Program, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Each range arrives in time, and at the tip of the log a liar is the only one that claims the next step."""
+    monkeypatch.setattr(journal_sync, "RANGE_BYTES", 1)
+    journal = Journal(tmp_path / "job" / "journal")
+    await asyncio.to_thread(fill, journal, program, 1)
+    async with network(tmp_path, program, journal) as (sources, (peer,)):
+        started = time.monotonic()
+        with pytest.raises(UnavailableError, match="did not deliver"):
+            await sources.read_step(peer, 1, 0, 0, seconds=0.2)
+        sources.blame(peer, started - 100)
+        assert sources.choose(lambda _: True) is None
+
+
+@pytest.mark.parametrize("view", [2, 4096, 2**60])
+async def test_a_step_cannot_make_a_validator_fetch_many_or_large_views(
+    tmp_path: Path, program: Program, view: int
+) -> None:
+    journal = Journal(tmp_path / "job" / "journal")
+    bait = Entry(bare_record(step=0, view=view, size=8), Votes(b"", 1, 1, 0, {}), raw(np.zeros(8, np.float32)))
+    journal.add_step(1, [bait, bait], bait)
+    async with network(tmp_path, program, journal) as (sources, (peer,)):
+        with pytest.raises(InvalidStepError):
+            await sources.read_step(peer, 1, 0, 0, seconds=60)
+
+
+async def test_a_peer_without_a_recent_checkpoint_is_not_asked_for_every_step(tmp_path: Path, program: Program) -> None:
+    async with network(tmp_path, program, Journal(tmp_path / "job" / "journal")) as (sources, (peer,)):
+        sources.statuses[peer] = Status(steps=10**8)
+        assert await sources.download_state(program, 10**8, b"", Journal(tmp_path / "own" / "journal")) is None

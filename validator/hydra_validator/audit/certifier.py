@@ -205,8 +205,8 @@ def choose_roster(
     """Choose who begins the next attempt.
 
     Usually that is everybody. The committee cannot tell who has stalled a swarm, so after repeated failures the
-    trainers take turns alone, from a queue. Each successful turn doubles the next, so those who stall can force only
-    a logarithmic number of passes through that queue.
+    trainers take turns alone, from a queue, with an attempt of everybody after each failed turn. Each successful turn
+    doubles the next, so those who stall can force only a logarithmic number of passes through that queue.
 
     Args:
         head: The job's head.
@@ -224,6 +224,7 @@ def choose_roster(
         has_failed = ended.step - began.step < segment_steps and not ended.attempt.expelled
         failures = failures + 1 if has_failed else 0
         if began.attempt.opens_at > began.step:
+            failures = min(failures, FAILURES_BEFORE_TURNS - 1)  # one machine may be too slow where all are not
             successful_turns += ended.step >= began.attempt.opens_at
             queued_in.update((wallet, number) for wallet in began.attempt.roster if wallet in queued_in)
     if failures < FAILURES_BEFORE_TURNS:

@@ -19,9 +19,8 @@ from hydra_node.jobs import accusations
 from hydra_node.jobs.admission import Enrollment, committee_peers, enrollment_of
 from hydra_node.jobs.head import Head, head_of
 from hydra_node.jobs.job import Job, swarm_id
-from hydra_node.jobs.journal import parse_entry, step_file, view_file
-from hydra_node.jobs.journal_sync import Activity, Status, UnavailableError, serve_journal, step_limit
-from hydra_node.jobs.segments import MAX_STEP_BYTES, InvalidStepError, SignedStep, encode_segment
+from hydra_node.jobs.journal_sync import Activity, Status, UnavailableError, checkpoint_interval, serve_journal
+from hydra_node.jobs.segments import InvalidStepError, SignedStep, encode_segment
 from hydra_node.storage.blockstore import tags
 from hydra_node.training.engine.compute import FlatModel
 from hydra_validator.audit.certifier import Certifier, Checked, Trainers
@@ -29,9 +28,8 @@ from hydra_validator.audit.follower import FalseStep, Follower, LossAlarm
 from hydra_validator.audit.moves import Moves
 from hydra_validator.audit.workbench import Workbench
 
-CHECKPOINT_STEPS = 16  # at least; a checkpoint must outlive its download by a validator that has fallen behind
-MAX_VIEWS = 4096  # of one attempt
 MAX_DRAFTS = 4  # different certificates that one member may have this one store for one head
+FETCH_SHARE = 0.75  # of `stall_seconds`, so that one slow source cannot cause a restart
 RETRY_SECONDS = 15
 
 
@@ -53,6 +51,7 @@ class CommitteeMember:
         self._enrollment = Enrollment()
         self._follower: Follower | None = None
         self._followed = Head()  # the head at which the follower resumed
+        self._rereads_journal = False
         self._steps: dict[int, SignedStep] = {}
         self._drafts: dict[tuple[bytes, int], Certificate] = {}
         self._drafts_for = Counter[str]()
@@ -141,80 +140,68 @@ class CommitteeMember:
     async def _resume(self, head: Head) -> bool:
         """Continue from the state at `head`; return False if it is not available now."""
         bench = self._bench
-        await bench.compute(lambda *_: bench.journal.begin_attempt(head))
         state = await bench.state_at(head)
         if state is None:
             return False
         swarm = swarm_id(self._client, self._job_id, head.attempt)
         roster = Roster(self._enrollment.peers(head.roster), head.first_step)
         self._follower = await bench.compute(lambda job, model: self.follower_class(job, model, state, swarm, roster))
-        self._followed = head
+        self._followed, self._rereads_journal = head, True
         self._steps.clear()
         self._certifier.on_resumed(Checked(head.step, head.record, head.state))
         return True
 
     async def _check_next(self, follower: Follower) -> bool:
-        """Fetch and check the next step from one source, first this member's own journal; return whether it passed."""
-        journal = self._bench.journal
+        """Check the next step, and return whether it passed. After resuming, this member's own journal comes first."""
+        attempt, known_views = self._followed.attempt, len(follower.views)
         wanted = follower.state.step - 1 if follower.needs_previous else follower.state.step
-        source = None
-        if not (journal.folder / step_file(wanted)).exists():
-            source = self._sources.choose(lambda each: each.attempt == self._followed.attempt and each.steps > wanted)
-            if source is None:
-                return False
+        if self._rereads_journal:
+            try:
+                views, entry = await asyncio.to_thread(self._bench.journal.read_step, attempt, wanted, known_views)
+                await self._check(follower, views, entry, is_stored=True)
+                return True
+            except (FileNotFoundError, InvalidStepError):  # it ends here, or continues on an abandoned branch
+                self._rereads_journal = False
+
+        source = self._sources.choose(lambda each: each.attempt == attempt and each.steps > wanted)
+        if source is None:
+            return False
+        started, certified = time.monotonic(), self._followed.record if follower.needs_previous else b""
         try:
-            views, entry = await self._fetch(source, wanted, len(follower.views))
-            if follower.needs_previous:
-                await self._bench.compute(lambda *_: self._locate(follower, views, entry))
-            else:
-                await self._check(follower, views, entry)
-        except Exception as error:  # noqa: BLE001  nor must a stranger's step
-            if not isinstance(error, UnavailableError | InvalidStepError):
-                self._follower = None  # it may have stopped halfway through the step
-            if source is None:
-                await self._bench.compute(lambda *_: journal.forget(wanted, follower.state.step))
-            else:
-                self._sources.blame(source)
+            views, entry = await self._sources.read_step(
+                source, attempt, wanted, known_views, seconds=FETCH_SHARE * self._stall_seconds, certified=certified
+            )
+            await self._check(follower, views, entry, is_stored=False)
+        except Exception as error:  # noqa: BLE001  a stranger's step must not stop this member's other duties
+            self._sources.blame(source, started)
             if not isinstance(error, UnavailableError):
                 self._report("step_refused", f"step {wanted} is not accepted: {error}", step=wanted, peer=source)
+            if not isinstance(error, UnavailableError | InvalidStepError):
+                self._follower = None  # it may have stopped halfway through the step
             return False
         return True
 
-    async def _fetch(self, source: str | None, step: int, known_views: int) -> tuple[list[Entry], Entry]:
-        """Return the views after the first `known_views`, and the step that follows them. No source is the journal."""
-
-        async def read(name: str, limit: int) -> Entry:
-            if source is not None:
-                return await asyncio.to_thread(parse_entry, await self._sources.read(source, name, limit))
-            try:
-                return await asyncio.to_thread(self._bench.journal.entry, name)
-            except FileNotFoundError as error:
-                raise UnavailableError(f"the journal lacks {name}") from error
-
-        entry = await read(step_file(step), step_limit(self._bench.spec))
-        if entry.record.view > MAX_VIEWS:
-            raise InvalidStepError(f"the attempt has more than {MAX_VIEWS} views")
-        numbers = range(known_views + 1, entry.record.view + 1)
-        return [await read(view_file(self._followed.attempt, number), MAX_STEP_BYTES) for number in numbers], entry
-
-    def _locate(self, follower: Follower, views: list[Entry], entry: Entry) -> None:
-        follower.locate(views, entry, self._followed.record)
-        self._bench.journal.add_step(self._followed.attempt, views, entry)
-
-    async def _check(self, follower: Follower, views: list[Entry], entry: Entry) -> None:
+    async def _check(self, follower: Follower, views: list[Entry], entry: Entry, *, is_stored: bool) -> None:
         bench, attempt, number = self._bench, self._followed.attempt, follower.state.step
+        if follower.needs_previous:
+            await bench.compute(lambda *_: follower.locate(views, entry, self._followed.record))
+            await bench.compute(lambda *_: bench.journal.add_proof(attempt, views, entry))
+            return
         trainers, rate = self._enrollment.liable(), bench.spec.audit_rate
         if number < self._certifier.head.step:  # this member is only catching up
             trainers, rate = frozenset(self._enrollment.wallets), 0.0
         elif number < self._replay_all_until:
             rate = 1.0
+        if is_stored:  # its signers had stake when this member first checked it, and perhaps signed for it
+            trainers = frozenset(self._enrollment.wallets)
         floor, keep = self._needed_states()
 
         def work(_job: Job, _model: FlatModel) -> tuple[SignedStep | FalseStep, bytes]:
             outcome = follower.check(views, entry, trainers, rate)
             if isinstance(outcome, SignedStep):
-                bench.journal.add_step(attempt, follower.views, entry)
-                bench.journal.checkpoint(follower.state, floor, max(CHECKPOINT_STEPS, bench.spec.segment_steps), keep)
+                if not is_stored:
+                    bench.journal.add_step(attempt, follower.views, entry)
+                bench.journal.checkpoint(follower.state, floor, checkpoint_interval(bench.spec), keep)
             return outcome, follower.state.digest()
 
         self._certifier.is_checking = True
@@ -233,12 +220,12 @@ class CommitteeMember:
 
     def _needed_states(self) -> tuple[int, list[int]]:
         """Return the earliest step that the journal must reach, and the checkpoint of the latest round, if any."""
-        head = self._certifier.head
+        head = head_of(self._client.history, self._job_id, final=True)
         for opened in self._watch.find(RoundOpened, job_id=self._job_id)[-1:]:
             step = head_of(self._client.history, self._job_id, before=opened).step
             is_settled = self._watch.find(RoundSettled, job_id=self._job_id, round=opened.round)
             is_safe = is_settled or step in self._bench.journal.states()
-            return (head.step if is_safe else step), [step]
+            return (head.step if is_safe else min(step, head.step)), [step]
         return head.step, []
 
     # accusing

@@ -18,7 +18,7 @@ from hydra_node.training.optim import optimizers
 from hydra_node.training.optim.optimizers import Optimizer, Vector, canonicalize
 
 _HEADER = "hydra"
-_MAX_VECTORS = 3  # the parameters and two optimizer slots
+STATE_VECTORS = 3  # at most: the parameters and two optimizer slots
 _MAX_HEADER_BYTES = 16 << 20
 
 
@@ -100,7 +100,7 @@ class TrainState:
 
 def max_state_bytes(spec: TrainingSpec) -> int:
     """Return an upper bound on the size of a job's serialized state."""
-    return 4 * _MAX_VECTORS * spec.parameters + _MAX_HEADER_BYTES
+    return 4 * STATE_VECTORS * spec.parameters + _MAX_HEADER_BYTES
 
 
 class _Header(msgspec.Struct):

@@ -172,7 +172,7 @@ def test_one_honest_trainer_finishes_a_long_job_among_many_that_stall(adds_accou
             head = certified(head, opens_at)
             if adds_accounts:
                 joined[f"idle-{len(joined)}"] = head.attempt
-        assert head.attempt < 200
+        assert head.attempt < 400
 
 
 def test_a_trainer_that_forces_turns_does_not_get_them_all() -> None:
@@ -189,3 +189,12 @@ def test_a_trainer_that_forces_turns_does_not_get_them_all() -> None:
 def test_convictions_in_a_row_do_not_make_the_honest_take_turns() -> None:
     head = restarted(restarted(Head(), Attempt(["a", "b", "c", "d"], [], 0)), Attempt(["a", "b", "c"], ["d"], 0))
     assert choose_roster(head, {"a": 0, "b": 0}, ["c"], SEGMENT) == (["a", "b"], 0)
+
+
+def test_a_trainer_that_is_too_slow_alone_does_not_keep_the_others_out() -> None:
+    head, rosters = Head(), []
+    for _ in range(6):
+        roster, opens_at = choose_roster(head, JOINED, [], SEGMENT)
+        head = restarted(head, Attempt(roster, [], opens_at))
+        rosters.append("".join(roster))
+    assert rosters == ["abc", "abc", "a", "abc", "b", "abc"]
