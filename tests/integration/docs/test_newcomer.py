@@ -15,8 +15,9 @@ from pathlib import Path
 
 import pytest
 
+from hydra_node.chain.bindings.structs import Certificate
 from hydra_node.chain.contracts.client import ChainClient
-from tests.support.chain.committee import begin_training, form_committee
+from tests.support.chain.committee import begin_training, form_committee, make_move
 from tests.support.commands import PASSWORD, TITLE, Command, run_in, save, started, until
 from tests.support.paths import ROOT
 
@@ -109,4 +110,6 @@ def test_first_training_job(home: Path, committee_member: ChainClient, newcomer:
             assert_prints(lines, "Stake up to 100 HYDRA", "staked 100 HYDRA", f"joined job {number}")
             begin_training(committee_member, number)
             assert_prints(lines, "trained 4 steps")
+            # A trainer that is stopped would otherwise wait for this.
+            make_move(committee_member, number, Certificate(4, bytes(32), bytes(32), "bafy"))
     assert count + 1 <= MAX_TRAIN_COMMANDS
