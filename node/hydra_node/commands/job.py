@@ -75,7 +75,7 @@ def cancel(number: NumberArgument, signer: SignerOptions, output: InteractiveOut
 
 @app.command()
 def leave(number: NumberArgument, signer: SignerOptions, output: InteractiveOutput) -> None:
-    """Leave a job as a trainer, to free your stake before the job ends.
+    """Leave a job as a trainer. Before training begins, this frees your stake.
 
     Example: hydra-node job leave 2
     """
@@ -85,7 +85,7 @@ def leave(number: NumberArgument, signer: SignerOptions, output: InteractiveOutp
     output.confirm(question)
     client.training.leave(number)
     allocated = client.training.trainer(number, client.address).allocation
-    when = "once a later round is final" if allocated else "now"
+    when = "once the job has ended" if allocated else "now"
     output.event("left", f"left job {number}; you can unstake {when}", job=number, allocated_wei=allocated)
 
 

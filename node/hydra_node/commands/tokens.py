@@ -105,7 +105,7 @@ def _require_unallocated(client: ChainClient, role: Role, wei: int) -> None:
         raise InvalidOptionError(
             f"of {format_hydra(account.active)} staked, {format_hydra(account.allocated)} is allocated to running jobs",
             expected=f"at most {format_hydra(free)} to unbond",
-            remedy="wait until they end, or as a trainer, see: hydra-node job leave --help"
+            remedy="wait until they end, or before training begins, see: hydra-node job leave --help"
             if account.allocated
             else "",
         )
