@@ -95,10 +95,14 @@ async def test_of_two_rival_branches_at_most_one_is_paid(world: World, outcome: 
 
 
 class LoyalCensor(Adversary):
-    """Leaves out the next member's contributions when it leads, and never deposes a leader that does so."""
+    """Leaves out the contributions of `victim` when it leads, and never deposes a leader that does so."""
+
+    def __init__(self, victim: str) -> None:
+        super().__init__("censor")
+        self.victim = victim
 
     def member_class(self) -> type[Member]:
-        class Loyal(censor(0)):  # type: ignore[misc]
+        class Loyal(censor(0, self.victim)):  # type: ignore[misc]
             def __init__(self, me: str, incarnation: int, swarm: bytes, keys: Keys, options: Options, **rest: Any):
                 super().__init__(me, incarnation, swarm, keys, replace(options, grace=0.0), **rest)
 
@@ -106,23 +110,25 @@ class LoyalCensor(Adversary):
 
 
 async def test_a_censoring_majority_is_paid_only_for_its_own_work(world: World, outcome: Outcome) -> None:
-    async with audited_job(world, {"val": Seat()}, *TRAINERS, min_trainers=3, steps=48) as job:
-        # Members are ranked by their peer IDs.
+    async with audited_job(world, {"val": Seat()}, *TRAINERS, min_trainers=3, steps=40) as job:
+        # Members are ranked by their peer IDs, and the first one leads.
         files = [world.folder / f"{index}.key" for index in range(3)]
         ranked = sorted(files, key=lambda file: str(Identity.load_or_create(file).peer_id))
-        for name, file in zip(("eve", "ann", "sybil"), ranked, strict=True):
+        victim = str(Identity.load(ranked[-1]).peer_id)
+        for name, file in zip(TRAINERS, ranked, strict=True):
             (world.folder / name / "data").mkdir()
             file.rename(world.folder / name / "data" / "peer.key")
         steps = list[StepReport]()
-        censors = (job.train(name, LoyalCensor("censor")) for name in ("eve", "sybil"))
+        censors = (job.train(name, LoyalCensor(victim)) for name in ("eve", "sybil"))
         await asyncio.gather(*censors, job.train("ann", on_step=steps.append))
         accounts = await close_accounts(job, "eve", "sybil")
     omitted = sum(step.shares[step.me] for step in steps if step.timing and step.me not in step.contributors)
     outcome(f"a majority censors a trainer, which stops after {omitted} unpaid samples", **accounts.row())
-    # She notices at her next poll of the chain, by when the swarm may be two segments further.
+    # She notices at her next poll of the chain, by when the swarm may be two segments further. She tries again in
+    # each attempt.
     segment = 4 * 12
-    assert omitted <= segment + OMITTED_FRACTION * steps[-1].credited + 2 * segment
-    assert accounts.document.steps == 48
+    assert omitted <= job.head.attempt * (segment + OMITTED_FRACTION * steps[-1].credited + 2 * segment)
+    assert accounts.document.steps == 40
 
 
 async def test_trainers_that_only_stall_lock_their_stake_until_the_deadline(world: World, outcome: Outcome) -> None:

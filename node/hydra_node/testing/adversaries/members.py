@@ -46,14 +46,14 @@ def equivocate(first: int) -> type[Member]:
     return _member(slot=Equivocate)
 
 
-def censor(first: int) -> type[Member]:
-    """As leader, ignore the contribution of the next member in rank order."""
+def censor(first: int, victim: str = "") -> type[Member]:
+    """As leader, ignore the contribution of `victim`, by default the next member in rank order."""
 
     class Censor(Proposer):
         def receive(self, sender: str, message: Promise | Report, now: float) -> None:
             if isinstance(message, Report) and self.slot.log.step >= first:
-                victim = self.view.members[(self.rank + 1) % len(self.view.members)]
-                seen = tuple(each for each in message.received if each.peer != victim)
+                ignored = victim or self.view.members[(self.rank + 1) % len(self.view.members)]
+                seen = tuple(each for each in message.received if each.peer != ignored)
                 message = msgspec.structs.replace(message, received=seen)
             super().receive(sender, message, now)
 
