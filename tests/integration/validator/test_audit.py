@@ -209,8 +209,8 @@ async def test_a_machine_that_fails_the_self_test_declines(world: World, monkeyp
 async def test_a_job_with_too_many_operations_is_declined_before_it_runs(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    changes: Any = {"hidden": (1000, 1000), "global_batch": 1 << 20, "steps": 1000, "segment_steps": 1000}
-    async with audited_job(world, {}, rate=1, **changes) as job:
+    changes: Any = {"hidden": (1000, 1000), "global_batch": 1 << 20, "steps": 1, "segment_steps": 1}
+    async with audited_job(world, {}, rate=1, window=60, **changes) as job:
         monkeypatch.delattr(FlatModel, "of")
         with pytest.raises(UnsuitableJobError, match="an audit may take"):
             await judge_of(job).assess()

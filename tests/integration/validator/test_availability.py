@@ -1,5 +1,6 @@
 """Slow links and absent trainers delay pay, and never cost a trainer its stake."""
 
+import asyncio
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -19,10 +20,10 @@ def world(tmp_path: Path) -> Iterator[World]:
 
 
 async def test_large_vectors_on_a_slow_link_are_paid_although_chain_time_jumps(world: World) -> None:
-    hidden = (1500, 1500)  # a result takes ten requests, and longer than a lost quorum is tolerated
+    hidden = (1000, 1000)  # a result takes five requests, and longer than a lost quorum is tolerated
     async with (
         audited_job(world, {"val": Seat()}, "ann", "ben", hidden=hidden, steps=1, segment_steps=1) as job,
-        coalition(job, "ann", "ben", upload=800e3) as trainers,
+        coalition(job, "ann", "ben", upload=350e3) as trainers,
     ):
         await trainers.train(await trainers.swarm(), 1)
         await job.skip_to(chain_time(job.sponsor.rpc) + 86_400)

@@ -203,6 +203,7 @@ async def audited_job(
     first_gradient: str = "",
     rate: int = RATE,
     stall_seconds: int = 600,
+    window: int = 3600,
     **changes: Any,
 ) -> AsyncIterator[AuditedJob]:
     """Fund everyone, start the `validators`, and open a job whose spec has the given `changes`.
@@ -232,7 +233,7 @@ async def audited_job(
         made = (await asyncio.to_thread(publish, host.ipfs, program)).spec
         made = made.model_copy(update={"first_gradient": first_gradient or made.first_gradient})
         sponsor, cid = world.client("sponsor"), await asyncio.to_thread(host.ipfs.add, made.canonical_bytes())
-        offer = JobTerms(made.digest(), str(cid), 400 * HYDRA, FEE, duration=7 * 86_400, window=3600)
+        offer = JobTerms(made.digest(), str(cid), 400 * HYDRA, FEE, duration=7 * 86_400, window=window)
         terms = TrainingTerms(rate, STAKE, made.steps, made.segment_steps, stall_seconds, made.min_trainers)
         await asyncio.to_thread(skip_time, sponsor, 2)  # the stake matures
         job_id = await asyncio.to_thread(actions.open_job, sponsor, offer, terms)
