@@ -6,15 +6,16 @@ disk, and a client checks what it gets against signatures or the chain.
 
 import asyncio
 import contextlib
+import logging
 import os
 import random
 import tempfile
 import time
 from collections import defaultdict
-from collections.abc import AsyncIterator, Callable, Collection, Iterator
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Collection, Coroutine, Iterator
 from enum import Enum
 from pathlib import Path
-from typing import Annotated, NoReturn
+from typing import Annotated, Any, NoReturn, TypeVar
 
 import msgspec
 
@@ -36,15 +37,17 @@ RANGE_BYTES = 1 << 20
 POLL_SECONDS = 0.5
 OFFLINE_POLL_SECONDS = 2.0
 TIMEOUT_SECONDS = 15.0  # of a request, in addition to its transfer
-LINK_SHARE = 8  # a transfer may get only this part of the slowest uplink
+LINK_SHARE = 32  # a transfer may get only this part of the slowest uplink, if a whole committee reads from it
 MIN_WASTED_SECONDS = 0.5  # by any failure
-FILE_SECONDS = 0.25  # for each of many small files
+MAX_PARALLEL = 4  # fetches of one thing
 MAX_VIEWS = 4096  # of one attempt
 MAX_NEW_VIEWS = 256  # between two steps
 MAX_VIEW_BYTES = 80 << 10
 CHECKPOINT_STEPS = 16  # at least, between a validator's checkpoints, so that one outlives its download
 MAX_CHECKPOINT_LAG = 8  # in such intervals
 
+T = TypeVar("T")
+_log = logging.getLogger(__name__)
 _Count = Annotated[int, msgspec.Meta(ge=0, lt=2**48)]
 
 
@@ -133,20 +136,12 @@ def _read_range(folder: Path, request: _Request) -> tuple[int, bytes]:
         return 0, b""
 
 
-@contextlib.asynccontextmanager
-async def _deadline(peer: str, seconds: float) -> AsyncIterator[asyncio.Timeout]:
-    try:
-        async with asyncio.timeout(seconds) as deadline:
-            yield deadline
-    except TimeoutError as error:
-        raise UnavailableError(f"{peer} did not deliver within {seconds:.0f} s") from error
-
-
 class Sources:
     """The journals of a job's other peers.
 
-    The next source is the one on which the least time has been spent, which spreads the load by speed. Every fetch has
-    a deadline, and a peer that fails sits out for so long that all peers together cannot waste most of the time.
+    No deadline can tell a slow link from a peer that stalls on purpose. So a fetch that takes long is not abandoned;
+    another peer is asked as well. The next one is always the peer on which the least time has been spent, which spreads
+    the load by speed. Time that a peer has wasted counts many times over.
 
     Attributes:
         statuses: The latest status of each peer that is online.
@@ -158,7 +153,7 @@ class Sources:
         self._protocol = protocol
         self._spec = spec
         self._spent: defaultdict[str, float] = defaultdict(float)
-        self._benched_until: dict[str, float] = {}
+        self._peer_count = 1
 
     async def watch(self, peers: Callable[[], Collection[str]]) -> NoReturn:
         """Keep `statuses` current for `peers`, until canceled."""
@@ -167,6 +162,7 @@ class Sources:
             while True:
                 wanted = set(peers()) - {self._node.peer_id}
                 self.statuses = {peer: status for peer, status in self.statuses.items() if peer in wanted}
+                self._peer_count = max(self._peer_count, len(wanted))
                 for peer in wanted:
                     if peer not in polls or polls[peer].done():
                         polls[peer] = group.create_task(self.poll(peer))
@@ -182,22 +178,67 @@ class Sources:
             self.statuses.pop(peer, None)
             await asyncio.sleep(OFFLINE_POLL_SECONDS)
 
-    def choose(self, has_it: Callable[[Status], bool]) -> str | None:
-        """Return the peer to ask next among those that claim to have something."""
-        now = time.monotonic()
-        claimants = (peer for peer, status in self.statuses.items() if has_it(status))
-        candidates = [peer for peer in claimants if now >= self._benched_until.get(peer, now)]
+    async def offers(
+        self,
+        has_it: Callable[[Status], bool],
+        fetch: Callable[[str], Coroutine[Any, Any, T]],
+        patience: float,
+        is_wanted: Callable[[], bool] = lambda: True,
+    ) -> AsyncGenerator[T, None]:
+        """Yield what peers deliver, until the caller accepts one by closing this generator, or all have been asked.
+
+        Args:
+            has_it: Selects the peers that claim to have it.
+            fetch: Gets it from one peer. It may raise UnavailableError or InvalidStepError.
+            patience: The seconds after which to ask a further peer.
+            is_wanted: Polled while waiting. The generator ends once it is false.
+        """
+        running: dict[asyncio.Task[T], tuple[str, float]] = {}  # each fetch's peer and start, the oldest first
+        asked: set[str] = set()
+        ask_at = 0.0
+        try:
+            while is_wanted():
+                now = time.monotonic()
+                peer = self._choose(has_it, asked) if not running or now >= ask_at else None
+                if peer is not None:
+                    if len(running) == MAX_PARALLEL:
+                        await self._drop(running, next(iter(running)))
+                    asked.add(peer)
+                    running[asyncio.create_task(fetch(peer))] = peer, now
+                    ask_at = now + patience
+                if not running:
+                    return
+                done, _ = await asyncio.wait(running, timeout=POLL_SECONDS, return_when=asyncio.FIRST_COMPLETED)
+                for task in done:
+                    peer, started = running.pop(task)
+                    try:
+                        yield task.result()
+                    except (UnavailableError, InvalidStepError) as error:
+                        _log.debug("%s did not deliver: %s", peer, error)
+                    except Exception:  # whatever one stranger sends, the others must still be asked
+                        _log.exception("could not use what %s delivered", peer)
+                    self._blame(peer, started)  # the caller would have closed this generator otherwise
+        finally:
+            for task in list(running):
+                await self._drop(running, task)
+
+    def _choose(self, has_it: Callable[[Status], bool], asked: Collection[str]) -> str | None:
+        candidates = [peer for peer, status in self.statuses.items() if peer not in asked and has_it(status)]
         random.shuffle(candidates)
         return min(candidates, key=self._spent.__getitem__, default=None)
 
-    def blame(self, peer: str, since: float) -> None:
-        """Let a peer sit out, because it has wasted the time `since` a reading of `time.monotonic`."""
-        now = time.monotonic()
-        wasted = max(MIN_WASTED_SECONDS, now - since)
-        self._benched_until[peer] = now + 2 * wasted * len(self.statuses)
+    async def _drop(self, running: dict[asyncio.Task[T], tuple[str, float]], task: asyncio.Task[T]) -> None:
+        self._blame(*running.pop(task))
+        task.cancel()
+        await asyncio.gather(task, return_exceptions=True)
+
+    def _blame(self, peer: str, started: float) -> None:
+        """Charge so much for wasted time that all peers together can waste only a part of it."""
+        wasted = max(MIN_WASTED_SECONDS, time.monotonic() - started)
+        self._spent[peer] += 2 * wasted * self._peer_count
 
     async def read_step(
-        self, peer: str, attempt: int, step: int, known_views: int, *, seconds: float, certified: bytes = b""
+        self, peer: str, attempt: int, step: int, known_views: int, certified: bytes = b""
     ) -> tuple[list[Entry], Entry]:
         """Return the views after the first `known_views`, and the step that follows them. Both remain to be checked.
 
@@ -206,24 +247,21 @@ class Sources:
             attempt: The attempt to which they belong.
             step: The step's number.
             known_views: How many views the caller has.
-            seconds: The most that this may take, even if the size of a step would justify more.
             certified: The digest of the step's record, if the chain names it. Any number of views may then precede it.
 
         Raises:
-            UnavailableError: The peer did not deliver in time.
+            UnavailableError: The peer did not deliver.
             InvalidStepError: It delivered something else.
         """
-        limit = step_limit(self._spec)
-        async with _deadline(peer, min(seconds, self._seconds_for(limit))) as deadline:
-            entry = await asyncio.to_thread(parse_entry, await self.read(peer, step_file(step), limit))
-            numbers = range(known_views + 1, min(entry.record.view, MAX_VIEWS + 1) + 1)
-            if certified and records.digest(entry.record) != certified:
-                raise InvalidStepError(f"step {step} is not the certified one")
-            if entry.record.view > MAX_VIEWS or (len(numbers) > MAX_NEW_VIEWS and not certified):
-                raise InvalidStepError(f"too many views precede step {step}")
-            if certified:
-                deadline.reschedule(asyncio.get_running_loop().time() + TIMEOUT_SECONDS + FILE_SECONDS * len(numbers))
-            return [await self._read_view(peer, attempt, number) for number in numbers], entry
+        data = await self.read(peer, step_file(step), step_limit(self._spec))
+        entry = await asyncio.to_thread(parse_entry, data)
+        if certified and records.digest(entry.record) != certified:
+            raise InvalidStepError(f"step {step} is not the certified one")
+        last_view = MAX_VIEWS if certified else min(MAX_VIEWS, known_views + MAX_NEW_VIEWS)
+        if entry.record.view > last_view:
+            raise InvalidStepError(f"too many views precede step {step}")
+        numbers = range(known_views + 1, entry.record.view + 1)
+        return [await self._read_view(peer, attempt, number) for number in numbers], entry
 
     async def _read_view(self, peer: str, attempt: int, number: int) -> Entry:
         view = parse_entry(await self.read(peer, view_file(attempt, number), MAX_VIEW_BYTES))
@@ -239,52 +277,54 @@ class Sources:
         return memoryview(data)
 
     async def download_state(
-        self, program: Program, step: int, digest: bytes, journal: Journal, threads: int = 1
+        self,
+        program: Program,
+        step: int,
+        digest: bytes,
+        journal: Journal,
+        threads: int = 1,
+        *,
+        is_wanted: Callable[[], bool] = lambda: True,
     ) -> TrainState | None:
-        """Try one peer for the state after `step` steps, and save it in `journal`.
+        """Ask the peers for the state after `step` steps, and save it in `journal`.
 
         Returns:
-            The state, which has the given `digest`, or None if no peer claims to have it or the chosen one failed.
+            The state, which has the given `digest`, or None if no peer has delivered it while it `is_wanted`.
         """
-        peer = self.choose(lambda status: status.steps >= step or step in status.states)
-        if peer is None:
-            return None
-        started = time.monotonic()
-        base = max((each for each in self.statuses[peer].states if each <= step), default=0)
+
+        def has_it(status: Status) -> bool:
+            is_near = step - _checkpoint_before(status, step) <= MAX_CHECKPOINT_LAG * checkpoint_interval(self._spec)
+            return step in status.states or (status.steps >= step and is_near)
+
+        async def fetch(peer: str) -> TrainState | None:
+            status = self.statuses.get(peer, Status())
+            if not has_it(status):
+                raise UnavailableError(f"{peer} no longer has step {step}")
+            base = _checkpoint_before(status, step)
+            with tempfile.TemporaryDirectory(dir=journal.folder.parent, prefix="download-") as folder:
+                copy = Journal(Path(folder))
+                if base:
+                    await self._copy(peer, state_file(base), max_state_bytes(self._spec), copy)
+                for each in range(base, step):
+                    await self._copy(peer, step_file(each), step_limit(self._spec), copy)
+                return await asyncio.to_thread(copy.rebuild, program, step, digest, threads)
+
         journal.folder.mkdir(parents=True, exist_ok=True)
-        with tempfile.TemporaryDirectory(dir=journal.folder.parent, prefix="download-") as folder:
-            copy = Journal(Path(folder))
-            try:
-                await self._copy_range(peer, base, step, copy)
-            except UnavailableError:
-                state = None
-            else:
-                state = await asyncio.to_thread(copy.rebuild, program, step, digest, threads)
-        if state is None:
-            self.blame(peer, started)
-        else:
-            await asyncio.to_thread(journal.add_state, state)
-        return state
+        patience = TIMEOUT_SECONDS + 4 * STATE_VECTORS * self._spec.parameters / self._spec.min_link_speed
+        async with contextlib.aclosing(self.offers(has_it, fetch, patience, is_wanted)) as offers:
+            async for state in offers:
+                if state is not None:
+                    await asyncio.to_thread(journal.add_state, state)
+                    return state
+        return None
 
-    async def _copy_range(self, peer: str, base: int, stop: int, journal: Journal) -> None:
-        """Copy the checkpoint after `base` steps, and the steps from there to before `stop`."""
-        if stop - base > MAX_CHECKPOINT_LAG * checkpoint_interval(self._spec):
-            raise UnavailableError(f"{peer} has no checkpoint near step {stop}")
-        limits = {state_file(base): max_state_bytes(self._spec)} if base else {}
-        limits |= {step_file(step): step_limit(self._spec) for step in range(base, stop)}
-        # The deadline follows the true sizes, since the limits leave room for the largest swarm.
-        size = 4 * STATE_VECTORS * self._spec.parameters + (stop - base) * vector_format(self._spec).width
-        async with _deadline(peer, self._seconds_for(size) + FILE_SECONDS * len(limits)):
-            for name, limit in limits.items():
-                with (journal.folder / name).open("wb") as file:
-                    async for part in self._ranges(peer, name, limit):
-                        await asyncio.to_thread(file.write, part)
-
-    def _seconds_for(self, size: int) -> float:
-        return TIMEOUT_SECONDS + LINK_SHARE * size / self._spec.min_link_speed
+    async def _copy(self, peer: str, name: str, limit: int, journal: Journal) -> None:
+        with (journal.folder / name).open("wb") as file:
+            async for part in self._ranges(peer, name, limit):
+                await asyncio.to_thread(file.write, part)
 
     async def _ranges(self, peer: str, name: str, limit: int) -> AsyncIterator[memoryview]:
-        timeout = self._seconds_for(min(limit, RANGE_BYTES))
+        timeout = TIMEOUT_SECONDS + LINK_SHARE * min(limit, RANGE_BYTES) / self._spec.min_link_speed
         offset, size = 0, 1
         while offset < size:
             started = time.monotonic()
@@ -306,3 +346,7 @@ class Sources:
             return await self._node.request(PeerId(peer), self._protocol, body, timeout=timeout)
         except PeerError as error:
             raise UnavailableError(f"{peer} did not respond: {error.what}") from error
+
+
+def _checkpoint_before(status: Status, step: int) -> int:
+    return max((each for each in status.states if each <= step), default=0)

@@ -252,8 +252,7 @@ async def download_nearest(
         journal = Journal(Path(scratch) / "journal")
         for step in sorted(offered, reverse=True):
             digest = await asyncio.to_thread(certified.state_digest, step)
-            for _ in range(len(sources.statuses)):
-                state = await sources.download_state(job.program, step, digest, journal, threads)
-                if state is not None:
-                    return state
+            state = await sources.download_state(job.program, step, digest, journal, threads)
+            if state is not None:
+                return state
     return None

@@ -79,6 +79,7 @@ class TrainingSession:
         self._folder = folder
         self._journal = Journal(folder / "journal")
         self._protocol = protocol_of(swarm_id(monitor.client, job.job_id, 0))
+        self._sources = Sources(host, self._protocol, job.spec)
         self._grace = grace_seconds(job.spec, samples_per_s)
         self._on_step = on_step
         self._low_share = LowShareMonitor(host.peer_id)
@@ -241,11 +242,16 @@ class TrainingSession:
             return state
         text = f"job {self._job.job_id}: downloading the checkpoint after {pluralize(head.step, 'step')}"
         monitor.report("fetching_checkpoint", text, {"job": self._job.job_id, "steps": head.step})
-        sources = Sources(self._host, self._protocol, self._job.spec)
+        sources = self._sources
+
+        def is_wanted() -> bool:
+            return monitor.head.step == head.step  # otherwise the swarm has formed without this trainer
 
         async def download() -> TrainState | None:
-            while monitor.head.step == head.step:  # otherwise the swarm has formed without this trainer
-                found = await sources.download_state(program, head.step, head.state, self._journal, threads)
+            while is_wanted():
+                found = await sources.download_state(
+                    program, head.step, head.state, self._journal, threads, is_wanted=is_wanted
+                )
                 if found is not None:
                     return found
                 await monitor.wait()

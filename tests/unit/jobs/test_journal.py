@@ -3,9 +3,9 @@
 import asyncio
 import contextlib
 import os
-import time
 from collections.abc import AsyncIterator
 from pathlib import Path
+from unittest.mock import MagicMock
 
 import numpy as np
 import pytest
@@ -111,8 +111,8 @@ async def test_a_state_is_downloaded_despite_peers_that_lie(
     digests = await asyncio.to_thread(fill, honest, program, 8)
     await asyncio.to_thread(fill, rival, program, 8, 1)
     async with network(tmp_path, program, rival, empty, honest) as (sources, _):
-        tries = [await sources.download_state(program, 8, digests[8], own) for _ in range(3)]
-    assert {state.digest() for state in tries if state is not None} == {digests[8]}
+        state = await sources.download_state(program, 8, digests[8], own)
+    assert state is not None and state.digest() == digests[8]
     assert own.rebuild(program, 8, digests[8]) is not None
 
 
@@ -127,19 +127,45 @@ async def test_only_journal_files_of_bounded_size_are_read(tmp_path: Path, progr
                 await sources.read(peer, name, limit)
 
 
-async def test_a_source_that_trickles_misses_its_deadline_and_then_sits_out(
-    tmp_path: Path, program: Program, monkeypatch: pytest.MonkeyPatch
+async def test_sources_that_stall_or_lie_delay_a_slow_honest_one_but_never_replace_it(
+    program: Program, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Each range arrives in time, and at the tip of the log a liar is the only one that claims the next step."""
-    monkeypatch.setattr(journal_sync, "RANGE_BYTES", 1)
-    journal = Journal(tmp_path / "job" / "journal")
-    await asyncio.to_thread(fill, journal, program, 1)
-    async with network(tmp_path, program, journal) as (sources, (peer,)):
-        started = time.monotonic()
-        with pytest.raises(UnavailableError, match="did not deliver"):
-            await sources.read_step(peer, 1, 0, 0, seconds=0.2)
-        sources.blame(peer, started - 100)
-        assert sources.choose(lambda _: True) is None
+    monkeypatch.setattr(journal_sync, "POLL_SECONDS", 0.001)
+    sources = Sources(MagicMock(), PROTOCOL, program.spec)
+    stallers = [f"staller-{number}" for number in range(2 * journal_sync.MAX_PARALLEL)]
+    sources.statuses = dict.fromkeys(stallers, Status())
+    asked, lied = [], asyncio.Event()
+
+    async def fetch(peer: str) -> str:
+        asked.append(peer)
+        if len(asked) == len(stallers):  # at the tip of the log, liars claim a step before anybody has it
+            sources.statuses["honest"] = Status()
+        if peer == "honest":
+            sources.statuses["liar"] = Status()
+            await lied.wait()
+        elif peer != "liar":
+            await asyncio.Event().wait()
+        return peer
+
+    async def accepted() -> str:
+        async with contextlib.aclosing(sources.offers(lambda _: True, fetch, patience=0)) as offers:
+            async for offer in offers:
+                if offer == "honest":
+                    return offer
+                lied.set()
+        return ""
+
+    assert await accepted() == "honest"
+    asked.clear()
+    assert await accepted() == "honest" and asked[0] == "honest"
+
+
+async def test_a_fetch_ends_when_it_is_no_longer_wanted(program: Program) -> None:
+    sources = Sources(MagicMock(), PROTOCOL, program.spec)
+    sources.statuses = {"staller": Status()}
+    wanted = iter([True, False])
+    offers = sources.offers(lambda _: True, lambda _: asyncio.Event().wait(), 60, lambda: next(wanted))
+    assert [offer async for offer in offers] == []
 
 
 @pytest.mark.parametrize("view", [2, 4096, 2**60])
@@ -151,7 +177,7 @@ async def test_a_step_cannot_make_a_validator_fetch_many_or_large_views(
     journal.add_step(1, [bait, bait], bait)
     async with network(tmp_path, program, journal) as (sources, (peer,)):
         with pytest.raises(InvalidStepError):
-            await sources.read_step(peer, 1, 0, 0, seconds=60)
+            await sources.read_step(peer, 1, 0, 0)
 
 
 async def test_a_peer_without_a_recent_checkpoint_is_not_asked_for_every_step(tmp_path: Path, program: Program) -> None:

@@ -1,6 +1,7 @@
 """What a committee member does for a training job between its rounds: follow, certify, restart and accuse."""
 
 import asyncio
+import contextlib
 import time
 from collections import Counter
 from functools import partial
@@ -19,7 +20,7 @@ from hydra_node.jobs import accusations
 from hydra_node.jobs.admission import Enrollment, committee_peers, enrollment_of
 from hydra_node.jobs.head import Head, head_of
 from hydra_node.jobs.job import Job, swarm_id
-from hydra_node.jobs.journal_sync import Activity, Status, UnavailableError, checkpoint_interval, serve_journal
+from hydra_node.jobs.journal_sync import Activity, Status, checkpoint_interval, serve_journal
 from hydra_node.jobs.segments import InvalidStepError, SignedStep, encode_segment
 from hydra_node.storage.blockstore import tags
 from hydra_node.training.engine.compute import FlatModel
@@ -29,7 +30,7 @@ from hydra_validator.audit.moves import Moves
 from hydra_validator.audit.workbench import Workbench
 
 MAX_DRAFTS = 4  # different certificates that one member may have this one store for one head
-FETCH_SHARE = 0.75  # of `stall_seconds`, so that one slow source cannot cause a restart
+PATIENCE_SHARE = 1 / 6  # of `stall_seconds`, after which a further source is asked for a step
 RETRY_SECONDS = 15
 
 
@@ -57,7 +58,7 @@ class CommitteeMember:
         self._drafts_for = Counter[str]()
         self._alarm = LossAlarm()
         self._replay_all_until = 0
-        self._unsent: asyncio.Queue[str] = asyncio.Queue()
+        self._unsent: asyncio.Queue[tuple[str, set[str]]] = asyncio.Queue()  # each file, with its culprits
 
     async def run(self) -> None:
         """Work until canceled."""
@@ -140,7 +141,7 @@ class CommitteeMember:
     async def _resume(self, head: Head) -> bool:
         """Continue from the state at `head`; return False if it is not available now."""
         bench = self._bench
-        state = await bench.state_at(head)
+        state = await bench.state_at(head, lambda: self._certifier.head.restarts == head.restarts)
         if state is None:
             return False
         swarm = swarm_id(self._client, self._job_id, head.attempt)
@@ -163,23 +164,25 @@ class CommitteeMember:
             except (FileNotFoundError, InvalidStepError):  # it ends here, or continues on an abandoned branch
                 self._rereads_journal = False
 
-        source = self._sources.choose(lambda each: each.attempt == attempt and each.steps > wanted)
-        if source is None:
-            return False
-        started, certified = time.monotonic(), self._followed.record if follower.needs_previous else b""
-        try:
-            views, entry = await self._sources.read_step(
-                source, attempt, wanted, known_views, seconds=FETCH_SHARE * self._stall_seconds, certified=certified
-            )
-            await self._check(follower, views, entry, is_stored=False)
-        except Exception as error:  # noqa: BLE001  a stranger's step must not stop this member's other duties
-            self._sources.blame(source, started)
-            if not isinstance(error, UnavailableError):
-                self._report("step_refused", f"step {wanted} is not accepted: {error}", step=wanted, peer=source)
-            if not isinstance(error, UnavailableError | InvalidStepError):
-                self._follower = None  # it may have stopped halfway through the step
-            return False
-        return True
+        certified = self._followed.record if follower.needs_previous else b""
+        offers = self._sources.offers(
+            lambda status: status.attempt == attempt and status.steps > wanted,
+            lambda peer: self._sources.read_step(peer, attempt, wanted, known_views, certified),
+            PATIENCE_SHARE * self._stall_seconds,
+            lambda: self._certifier.head.attempt == attempt and self._follower is follower,
+        )
+        async with contextlib.aclosing(offers):
+            async for views, entry in offers:
+                if self._follower is not follower:
+                    break
+                try:
+                    await self._check(follower, views, entry, is_stored=False)
+                    return True
+                except Exception as error:  # noqa: BLE001  a stranger's step must not stop this member's other duties
+                    self._report("step_refused", f"step {wanted} is not accepted: {error}", step=wanted)
+                    if not isinstance(error, InvalidStepError):
+                        self._follower = None  # it may have stopped halfway through the step
+        return False
 
     async def _check(self, follower: Follower, views: list[Entry], entry: Entry, *, is_stored: bool) -> None:
         bench, attempt, number = self._bench, self._followed.attempt, follower.state.step
@@ -233,8 +236,8 @@ class CommitteeMember:
     async def _convict(self, false: FalseStep, follower: Follower) -> None:
         bench = self._bench
         publish = partial(accusations.publish_evidence, bench.services.host.ipfs, false.step, follower.state, bench.tag)
-        self._unsent.put_nowait(await bench.transfer(publish))
         offences = {self._enrollment.wallets[peer]: offence.value for peer, offence in false.culprits.items()}
+        self._unsent.put_nowait((await bench.transfer(publish), set(offences)))
         self._certifier.on_convicted(offences)
         for wallet, offence in offences.items():
             number = false.step.record.step
@@ -243,12 +246,14 @@ class CommitteeMember:
     async def _accuse(self) -> None:
         """Put this member's findings on chain, so that the others replay them too."""
         while True:
-            cid = await self._unsent.get()
+            cid, culprits = await self._unsent.get()
+            if culprits <= self._enrollment.slashed:  # the accusation would be dismissed
+                continue
             try:
                 await self._watch.call(accusations.accuse, self._client, self._job_id, Role.VALIDATOR, cid)
             except HydraError as error:
                 self._report("accusation_delayed", f"cannot accuse yet: {error}")
-                self._unsent.put_nowait(cid)
+                self._unsent.put_nowait((cid, culprits))
                 await self._watch.until_time(self._watch.now + RETRY_SECONDS)
 
     async def _judge_all(self) -> None:

@@ -215,8 +215,7 @@ class Round:
             return state
         members = committee_peers(bench.services.watch.client, bench.job_id).values()
         await asyncio.gather(*map(bench.sources.poll, members))
-        for _ in members:
-            state = await bench.state_at(self.head)
-            if state is not None:
-                return state
-        raise ContentNotFoundError(f"no member provided the state after {self.head.step} steps")
+        state = await bench.state_at(self.head)
+        if state is None:
+            raise ContentNotFoundError(f"no member provided the state after {self.head.step} steps")
+        return state

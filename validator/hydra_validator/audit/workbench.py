@@ -83,13 +83,13 @@ class Workbench:
         """Run a call that waits for the block store or for peers."""
         return await asyncio.get_running_loop().run_in_executor(self._transfers, work)
 
-    async def state_at(self, head: Head) -> TrainState | None:
-        """Return the state at `head` from the journal, or else try one peer for it."""
+    async def state_at(self, head: Head, is_wanted: Callable[[], bool] = lambda: True) -> TrainState | None:
+        """Return the state at `head` from the journal, or else from peers for as long as it `is_wanted`."""
         state = await self.compute(lambda job, _: self.journal.rebuild(job.program, head.step, head.state))
         if state is not None:
             return state
         program = await self.compute(lambda job, _: job.program)
-        return await self.sources.download_state(program, head.step, head.state, self.journal)
+        return await self.sources.download_state(program, head.step, head.state, self.journal, is_wanted=is_wanted)
 
     async def segment(self, certification: Certification) -> list[SignedStep] | None:
         """Fetch and keep a certified segment; None if its file is invalid. Raises StorageError if it is unavailable."""

@@ -37,7 +37,7 @@ async def test_a_certificate_that_was_held_back_still_finds_its_steps(
     steps = swarm.train(3)
     job.bench.sources.statuses[ANN] = Status(Activity.TRAINING, 1, len(steps))
 
-    async def read_step(_peer: str, _attempt: int, step: int, _known_views: int, **_: object) -> tuple:
+    async def read_step(_peer: str, _attempt: int, step: int, *_: object) -> tuple:
         return steps[step].views, steps[step].entry
 
     monkeypatch.setattr(job.bench.sources, "read_step", read_step)
