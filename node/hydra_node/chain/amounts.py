@@ -8,7 +8,7 @@ from typing import Literal
 from hydra_node.errors import HydraError
 
 DECIMALS = 18
-WEI_PER_HYDRA = 10**DECIMALS
+WEI_PER_HYDRA: int = 10**DECIMALS
 MAX_AMOUNT = 2**256 - 1
 Rounding = Literal["down", "up", "exact"]
 _NEGLIGIBLE_WEI = 10**12
