@@ -79,7 +79,7 @@ async def test_chaos_loses_no_step_or_sample(tmp_path: Path, monkeypatch: pytest
             segment_steps=SEGMENT_STEPS,
         )
         spec = (await asyncio.to_thread(publish, world.host.ipfs, program)).spec
-        job = await asyncio.to_thread(world.open_job, spec)
+        job = await asyncio.to_thread(world.open_job, spec, window=7200)  # so many steps take long to audit
         await asyncio.gather(*(trainer.wait_for_step() for trainer in trainers))
         await faults(trainers, FAULTS, SEED)
         newest = max(event["step"] for trainer in trainers for event in trainer.steps())
