@@ -43,8 +43,8 @@ async def test_an_idle_majority_only_delays_an_honest_trainer(world: World, outc
         accounts = await close_accounts(job, "eve", "sybil")
     outcome("an idle majority joins first and claims to be training", **accounts.row())
     assert accounts.profit["ann"] == 48 * RATE and accounts.profit["eve"] == accounts.profit["sybil"] == 0
-    turns = [restart.attempt.roster for restart in job.head.restarts[2:5]]
-    assert turns == [[job.client(name).address] for name in TRAINERS]
+    turns = [restart.attempt.roster for restart in job.head.restarts if restart.attempt.opens_at > restart.step]
+    assert turns[:3] == [[job.client(name).address] for name in TRAINERS]
 
 
 async def test_a_false_state_and_withheld_records_void_no_certified_work(world: World, outcome: Outcome) -> None:
