@@ -105,17 +105,22 @@ contract AccusationsTest is World {
     }
 
     function test_culprits_without_stake_and_unknown_numbers_are_skipped() public {
+        accuse(ID, STRANGER);
+        Ballot memory ballot = judging(_ballot(), 0, SPONSOR);
+        // Cut to 32 bits, this number would be zero.
+        settle(ID, judging(judging(ballot, 1 << 32, WORKER), 1 << 32, DISMISSED));
+        require(!training.trainer(ID, SPONSOR).banned);
+        require(staked(WORKER) == TRAINER_STAKE && wealth(STRANGER) == FUNDS);
+    }
+
+    function test_a_culprit_that_has_left_is_slashed() public {
         join(ID, person(0));
         by(person(0));
         training.leave(ID);
         settle(ID, _ballot());
-        training.release(ID, person(0));
         accuse(ID, STRANGER);
-        Ballot memory ballot = judging(judging(_ballot(), 0, person(0)), 0, SPONSOR);
-        // Cut to 32 bits, this number would be zero.
-        settle(ID, judging(judging(ballot, 1 << 32, WORKER), 1 << 32, DISMISSED));
-        require(training.trainer(ID, person(0)).banned && !training.trainer(ID, SPONSOR).banned);
-        require(staked(person(0)) == TRAINER_STAKE && staked(WORKER) == TRAINER_STAKE && wealth(STRANGER) == FUNDS);
+        settle(ID, judging(_ballot(), 0, person(0)));
+        eq(staked(person(0)), 0);
     }
 
     /// forge-config: default.fuzz.runs = 64

@@ -95,6 +95,9 @@ contract AttacksTest is Coalition {
         openRound(id, validator(CORRUPT));
         decide(id, CORRUPT, abstention(), _truth());
         next(id);
+        // The sponsor cannot hold the stake beyond the expiry that the trainer saw when it joined.
+        reach(jobOf(id).expiry);
+        advance(id);
         training.release(id, WORKER);
         unstake(Role.Trainer, WORKER, TRAINER_STAKE);
         _judge();

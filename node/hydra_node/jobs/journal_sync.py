@@ -215,7 +215,7 @@ class Sources:
                         yield task.result()
                     except (UnavailableError, InvalidStepError) as error:
                         _log.debug("%s did not deliver: %s", peer, error)
-                    except Exception:  # whatever one stranger sends, the others must still be asked
+                    except Exception:  # noqa: BLE001  whatever one stranger sends, the others must still be asked
                         _log.exception("could not use what %s delivered", peer)
                     self._blame(peer, started)  # the caller would have closed this generator otherwise
         finally:

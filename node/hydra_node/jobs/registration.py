@@ -16,6 +16,7 @@ from hydra_node.jobs.head import head_of
 from hydra_node.p2p.identity import Identity
 
 CERTIFY_MARGIN_SECONDS = 60
+MAX_UNATTENDED_DAYS = 14  # for which a job that a trainer chose by itself may hold its stake
 
 
 class RegistrationError(HydraError):
@@ -95,7 +96,10 @@ def require_feasible(client: ChainClient, job_id: int, samples: int) -> None:
 
 
 def require_worthwhile(client: ChainClient, job_id: int, batch: int, samples_per_s: float, min_pay: int) -> None:
-    """Raise RegistrationError unless this machine earns `min_pay` wei per hour and has time for a segment."""
+    """Raise RegistrationError unless this machine earns `min_pay` wei per hour and has time for a segment.
+
+    Stake stays allocated until a job ends, even if the job stalls. A long one therefore needs the operator's choice.
+    """
     terms, remedy = client.training.terms(job_id), f"to join it anyway, pass --job {job_id}"
     if (pay := int(3600 * samples_per_s * terms.rate_per_sample)) < min_pay:
         raise RegistrationError(
@@ -106,6 +110,10 @@ def require_worthwhile(client: ChainClient, job_id: int, batch: int, samples_per
     needed = min(terms.steps, terms.segment_steps) * batch / terms.min_trainers / samples_per_s
     if (left := seconds_left(client.escrow.job(job_id), chain_time(client.rpc))) < needed:
         raise RegistrationError(f"it ends in {left} s", expected=f"{needed:.0f} s for a segment", remedy=remedy)
+    if left > MAX_UNATTENDED_DAYS * 86_400:
+        raise RegistrationError(
+            f"it may hold the stake for {left // 86_400} days", expected=f"at most {MAX_UNATTENDED_DAYS}", remedy=remedy
+        )
 
 
 def join(client: ChainClient, identity: Identity, job_id: int) -> bool:

@@ -61,6 +61,7 @@ def test_jobs_in_progress_come_before_newer_jobs() -> None:
         ({"min_trainers": 65}, "at most 64"),
         ({"cancelled_at": 1}, "open for trainers"),
         ({"work_end": 60}, "open for trainers"),
+        ({"work_end": 90 * 86_400}, "may hold the stake"),
         ({"work_end": 130}, "for a segment"),
         ({"rate_per_sample": 0}, "--min-pay"),
         ({"allocated": 1}, "unallocated"),
