@@ -11,6 +11,8 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Protocol
 
+from rich.filesize import decimal
+
 from hydra_node import settlements
 from hydra_node.allocator import release_freed_memory
 from hydra_node.chain.amounts import format_hydra, pluralize
@@ -305,7 +307,7 @@ class Trainer:
             size = await asyncio.to_thread(input_bytes, self._host.ipfs, spec)
             check_disk(spec, size, self._host.directory)
             await asyncio.to_thread(disk.require_quota, self._host.store, estimate(spec, math.inf, size, 0).disk_bytes)
-            text = f"job {job_id}: fetching {size / 1e6:,.1f} MB for {describe_model(spec)}"
+            text = f"job {job_id}: fetching {decimal(size)} for {describe_model(spec)}"
             self._report("fetching", text, {"job": job_id, "bytes": size})
         job = await asyncio.to_thread(load, self._client, self._host.ipfs, job_id, tag=f"training/{job_id}")
         async with self._shared.compute:

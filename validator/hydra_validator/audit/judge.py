@@ -9,6 +9,8 @@ from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from typing import Any
 
+from rich.filesize import decimal
+
 from hydra_node import settlements
 from hydra_node.chain.amounts import pluralize
 from hydra_node.chain.bindings import events
@@ -245,7 +247,7 @@ class TrainingJudge(Judge):
         model = prefix + settlements.read(host.ipfs, rounds[-1]).model if rounds else ""
         freed = tags.discard(host.store, lambda name: name.startswith(prefix) and name != model)
         if freed:
-            self._report("evidence_deleted", f"freed {freed / 1e6:,.1f} MB", bytes=freed, ended=True)
+            self._report("evidence_deleted", f"freed {decimal(freed)}", bytes=freed, ended=True)
 
     def _report(self, kind: str, text: str, /, **fields: object) -> None:
         self.services.report(kind, f"job {self.job_id}: {text}", {"job": self.job_id, **fields})
