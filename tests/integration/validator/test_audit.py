@@ -19,12 +19,12 @@ from hydra_node.exact import self_test
 from hydra_node.host import Host
 from hydra_node.jobs.final_checkpoint import final_checkpoint
 from hydra_node.jobs.journal import Journal, step_file
+from hydra_node.jobs.journal_sync import CHECKPOINT_STEPS
 from hydra_node.jobs.segments import encode_segment
 from hydra_node.storage import errors
 from hydra_node.training.engine.compute import FlatModel
 from hydra_node.training.engine.evaluate import read_checkpoint
 from hydra_validator.audit.judge import TrainingJudge
-from hydra_validator.audit.member import CHECKPOINT_STEPS
 from hydra_validator.audit.rounds import Holdings
 from hydra_validator.committee.judge import Check, Proposal, Services, UnsuitableJobError
 from hydra_validator.committee.votes import ABSTENTION, proposal_of
