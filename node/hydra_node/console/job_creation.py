@@ -181,7 +181,7 @@ def _describe(plan: Plan, price: Quote) -> dict[str, str]:
         f"({epochs:.3g} epochs) in micro-batches of {plan.micro_batch}, learning rate {spec.optimizer.lr:g}",
         "gradient": f"the first one has the digest {spec.first_gradient[:16]} on every machine",
         "exchange": f"{exchange}, {spec.codec} vectors of {decimal(vector_format(spec).width)}",
-        "audits": describe_guarantee(spec, price.terms.rate_per_sample, price.terms.stake),
+        "audits": describe_guarantee(spec, price.terms.stake),
         "segments": f"validators certify {pluralize(spec.segment_steps, 'step')} at a time, and restart a swarm that "
         f"is idle for {timedelta(seconds=price.terms.stall_seconds)}",
         "time": f"{timedelta(seconds=needs.lan_seconds)} on a LAN, {timedelta(seconds=needs.slow_link_seconds)} at "

@@ -70,18 +70,17 @@ def longest_segment(step_pay: int, stake: int) -> int:
     return max(1, penalty(stake) // (UNCERTIFIED_SEGMENTS * step_pay))
 
 
-def describe_guarantee(spec: TrainingSpec, rate_per_sample: int, stake: int) -> str:
+def describe_guarantee(spec: TrainingSpec, stake: int) -> str:
     """Return one sentence that tells a sponsor what the audit rate of a job that passes `check` guarantees."""
     if spec.audit_rate == 0:
         return "validators sample no steps, so nothing is guaranteed unless you replay the job yourself"
     if spec.audit_rate == 1:
         return "every validator that signs replays every step, so no false update passes an honest committee"
     accepted = (1 - spec.audit_rate) / spec.audit_rate
-    gain = math.ceil(accepted * rate_per_sample * spec.global_batch)
     return (
-        f"each validator replays {100 * spec.audit_rate:g}% of the steps, so cheating loses money but is not excluded: "
-        f"on average at most {accepted:,.1f} false steps, which pay {format_hydra(gain, 'up')}, "
-        f"enter the model before their signer loses {format_hydra(int(penalty(stake)))} or more"
+        f"each validator replays {100 * spec.audit_rate:g}% of the steps, so a cheater gets about {accepted:,.1f} false "
+        f"steps into the model before it loses {format_hydra(int(penalty(stake)))}, which is more than they pay; "
+        "for certainty, pass --audit-rate 1 or run job verify"
     )
 
 

@@ -13,6 +13,7 @@ from hydra_node.collective.runtime.driver import Collective
 from hydra_node.p2p.identity import Identity
 from hydra_node.p2p.node.peer import PeerNode
 from tests.integration.collective.test_shared_node import Counting
+from tests.support.p2p.peers import address_of
 
 FIRST_STEP, STEPS = 40, 46
 
@@ -38,7 +39,7 @@ class Attaching(Counting):
         self.step += 1
         return self.digest
 
-    async def restore(self, step: int, state: memoryview) -> bytes:
+    async def restore(self, step: int, state: memoryview) -> bytes:  # type: ignore[override]
         self.step = step
         self.was_restored.set()
         return self.digest
@@ -59,7 +60,7 @@ async def test_a_peer_without_a_state_joins_and_signs_for_the_true_one() -> None
 
     async with (
         PeerNode.start(first, "127.0.0.1") as one,
-        PeerNode.start(second, "127.0.0.1", bootstrap=[one.address]) as other,
+        PeerNode.start(second, "127.0.0.1", bootstrap=[address_of(one)]) as other,
         asyncio.TaskGroup() as tasks,
     ):
         founding = Collective(one, first, b"job", founder, roster=roster, may_start=may_start)

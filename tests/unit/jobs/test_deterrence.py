@@ -44,10 +44,10 @@ def test_the_defaults_pass_the_check(rate: int, steps_covered: int, rest: int) -
 
 def test_the_guarantee_has_the_figures_of_the_job() -> None:
     def sentence(audit_rate: float) -> str:
-        return deterrence.describe_guarantee(digits_spec(global_batch=100, audit_rate=audit_rate), RATE, 100 * HYDRA)
+        return deterrence.describe_guarantee(digits_spec(global_batch=100, audit_rate=audit_rate), 100 * HYDRA)
 
     assert "replays 20%" in sentence(0.2)
-    assert "4.0 false steps, which pay 4 HYDRA" in sentence(0.2)
+    assert "about 4.0 false steps" in sentence(0.2)
     assert "loses 75 HYDRA" in sentence(0.2)
     assert "no false update passes" in sentence(1)
     assert "nothing is guaranteed" in sentence(0)

@@ -93,7 +93,7 @@ async def network(folder: Path, program: Program, *journals: Journal) -> AsyncIt
     """Serve each journal from its own peer, and yield a client that knows their statuses."""
     async with contextlib.AsyncExitStack() as stack:
         client = await stack.enter_async_context(Host.start(folder / "client"))
-        sources, peers = Sources(client, PROTOCOL, program.spec), []
+        sources, peers = Sources(client, PROTOCOL, program.spec), list[str]()
         for number, journal in enumerate(journals):
             host = await stack.enter_async_context(Host.start(folder / f"peer-{number}"))
             stack.enter_context(serve_journal(host, PROTOCOL, journal, lambda: Status(steps=8), lambda _: True))

@@ -150,13 +150,10 @@ class Collective:
         """
         async with self._state_lock:
             step, state = await self._workload.state()
-        return self.pack_checkpoint(step, memoryview(state))
-
-    def pack_checkpoint(self, step: int, *state: memoryview) -> msg.Buffers | None:
-        """Like `checkpoint`, for the given state before `step`. Safe to call from any thread."""
-        if (current := self._log) is None or (commit_point := current.commit_point(step)) is None:
+        commit_point = None if self._log is None else self._log.commit_point(step)
+        if self._log is None or commit_point is None:
             return None
-        return msg.pack_state(current.proof(commit_point), *state)
+        return msg.pack_state(self._log.proof(commit_point), state)
 
     def leave(self) -> None:
         """Leave after the current step. `run` returns once a view without this member is committed."""

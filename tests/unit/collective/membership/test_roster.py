@@ -15,6 +15,7 @@ from hydra_node.collective.protocol.events import Role
 from hydra_node.collective.protocol.log import Log
 from hydra_node.collective.protocol.record import Ranges, StepRecord
 from hydra_node.collective.protocol.roster import Roster
+from hydra_node.collective.protocol.workload import CommittedStep
 from hydra_node.testing.collective.invariants import FakeKeys
 from hydra_node.testing.collective.schedule import Crash, Schedule
 from hydra_node.testing.collective.simulator import InvariantViolationError, Machine, Simulator, run
@@ -128,7 +129,7 @@ class Paused(Simulator):
         assert self._may_start(machine.name, step)
         return super()._compute(machine, step, ranges)
 
-    def _apply(self, machine: Machine, committed: ev.CommittedStep) -> ev.Event:
+    def _apply(self, machine: Machine, committed: CommittedStep) -> ev.Event:
         self.records[committed.step] = committed.record
         return super()._apply(machine, committed)
 

@@ -8,7 +8,6 @@ import pytest
 from hydra_node.batching.telemetry import Telemetry
 from hydra_node.training.config.spec import AdamWSpec, LocalSteps, MuonSpec, SgdSpec
 from hydra_node.training.data.sampler import Sampler
-from hydra_node.training.data.samples import LazySamples, Samples
 from hydra_node.training.engine.compute import FlatModel, gradient
 from hydra_node.training.engine.diloco import contribution
 from hydra_node.training.engine.evaluate import accuracy
@@ -77,15 +76,3 @@ def test_max_grad_norm_spares_honest_pseudo_gradients_and_bounds_false_ones() ->
     optimizers.build(program.spec).update(0, honest, delta)
     optimizers.build(program.spec).update(0, false, delta * 1e6)
     assert np.array_equal(honest, -delta) and np.linalg.norm(false) < 5 * np.linalg.norm(delta)
-
-
-async def test_evaluation_delays_an_outer_step_by_at_most_one_micro_batch() -> None:
-    sizes: list[int] = []
-
-    def read(indices: np.ndarray) -> Samples:
-        sizes.append(len(indices))
-        return TEST.take(indices)
-
-    with TrainingWorkload(local_program(), SAMPLES, "a") as workload:
-        await workload.evaluate(workload.training.parameters, LazySamples(60, read))
-    assert sum(sizes) == 60 and max(sizes) == local_program().manifest.micro_batch

@@ -21,7 +21,7 @@ from tests.support.validator.scripted_swarm import ANN, EVE, wallet_of
 async def follow(job: RecordedJob) -> CommitteeMember:
     """Start a member, as a new process would, and let it check steps until no more are available."""
     job.bench.journal = Journal(job.bench.journal.folder)
-    job.bench.services.watch.next_update = AsyncMock(side_effect=asyncio.CancelledError)
+    vars(job.bench.services.watch)["next_update"] = AsyncMock(side_effect=asyncio.CancelledError)
     started = CommitteeMember(job.bench, job.job.terms)
     started._observe()
     with pytest.raises(asyncio.CancelledError):
