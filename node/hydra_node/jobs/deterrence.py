@@ -78,8 +78,8 @@ def describe_guarantee(spec: TrainingSpec, stake: int) -> str:
         return "every validator that signs replays every step, so no false update passes an honest committee"
     accepted = (1 - spec.audit_rate) / spec.audit_rate
     return (
-        f"each validator replays {100 * spec.audit_rate:g}% of the steps, so a cheater gets about {accepted:,.1f} false "
-        f"steps into the model before it loses {format_hydra(int(penalty(stake)))}, which is more than they pay; "
+        f"each validator replays {100 * spec.audit_rate:g}% of the steps, so a cheater gets about {accepted:,.1f} "
+        f"false steps into the model before it loses {format_hydra(int(penalty(stake)))}, which is more than they pay; "
         "for certainty, pass --audit-rate 1 or run job verify"
     )
 
