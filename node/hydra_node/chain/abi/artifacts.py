@@ -15,7 +15,6 @@ from eth_utils.abi import abi_to_signature
 from hydra_node.errors import HydraError
 
 ARTIFACTS = Path(__file__).parents[1] / "artifacts"
-_RENAMED_FIELDS = {"blockHash": "post_block_hash"}  # of `Attested`; `block_hash` is that of the event's own block
 
 
 class UnknownContractError(HydraError):
@@ -69,7 +68,7 @@ def snake(name: str) -> str:
 
 def field_name(name: str) -> str:
     """Return the name that a field of a struct or event has in the bindings."""
-    field = _RENAMED_FIELDS.get(name, snake(name))
+    field = snake(name)
     return f"{field}_" if keyword.iskeyword(field) else field
 
 
