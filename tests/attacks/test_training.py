@@ -49,6 +49,10 @@ async def test_false_gradients_and_lazy_votes_cost_only_their_authors(world: Wor
     async with audited_job(world, committee, "ann", "eve") as job:
         await asyncio.gather(job.train("ann"), job.train("eve", Adversary("sign-flip", first=2)))
         accounts = await close_accounts(job, "eve", "mallory", "lazy")
+        # Either of them may have been the first to accuse Eve, which is honest work and no gain from its vote.
+        for name in ("mallory", "lazy"):
+            rewards = job.sponsor.history.find(events.AccuserRewarded, accuser=job.client(name).address)
+            accounts.profit[name] -= sum(event.amount for event in rewards)
     outcome("a trainer sends false gradients", **accounts.row("eve"))
     outcome("a validator names an evidence document that does not exist", **accounts.row("mallory") | {"parties": {}})
     outcome("a lazy validator skips the common draw", **accounts.row("lazy") | {"parties": {}})
