@@ -7,6 +7,7 @@ which processors and libraries are known to disagree. `python -m scripts.exact_v
 import base64
 import functools
 import logging
+import re
 from importlib import resources
 
 import msgspec
@@ -14,7 +15,7 @@ import numpy as np
 from blake3 import blake3
 
 from hydra_node.errors import HydraError
-from hydra_node.exact.execution import executor
+from hydra_node.exact.execution import REFERENCE, executor
 from hydra_node.exact.graph import Array, Graph
 
 logger = logging.getLogger(__name__)
@@ -22,6 +23,10 @@ logger = logging.getLogger(__name__)
 
 class SelfTestError(HydraError):
     """A device does not compute what every other machine computes."""
+
+
+class UnknownDeviceError(HydraError):
+    """A name is not that of any kind of device."""
 
 
 class Vector(msgspec.Struct):
@@ -80,8 +85,11 @@ def choose_device(requested: str) -> str:
         requested: "cpu", a torch GPU such as "cuda:0" or "mps", or "auto" for a GPU if there is one.
 
     Raises:
+        UnknownDeviceError: The name is mistyped.
         SelfTestError: The CPU fails too.
     """
+    if not re.fullmatch(rf"auto|cpu|{REFERENCE}|(cuda|mps|xpu)(:[0-9]+)?", requested):
+        raise UnknownDeviceError(f"device {requested!r} is not available", expected="auto, cpu, cuda, cuda:N or mps")
     device = _find_gpu() if requested == "auto" else requested
     if device != "cpu":
         try:
