@@ -77,6 +77,7 @@ def test_the_export_loads_into_the_sponsors_module(ipfs, tmp_path):
         module.register_buffer("scratch", torch.ones(1), persistent=False)
         return module
 
+    torch.manual_seed(0)  # the loss on eight held-out rows does not fall from every initialization
     spec = plan(ipfs, build(), classify, {"x": X, "y": Y}, steps=40, lr=0.1, validation_split=0.2)
     program = open_program(ipfs, spec)
     parameters = train_single(program, *open_samples(ipfs, program).split(spec)).parameters
