@@ -12,7 +12,7 @@ from typing import Annotated, Any, Literal, Self
 import msgspec
 from pydantic import BaseModel, ConfigDict, Field, ValidationError, model_validator
 
-from hydra_node.datasets import items
+from hydra_node.datasets import items, records
 from hydra_node.datasets.columns import Column
 from hydra_node.datasets.features import encoded_columns
 from hydra_node.errors import HydraError, first_validation_error
@@ -79,8 +79,8 @@ class ItemSchema(BaseModel):
         if self.modality == "text" and self.dtype != "u1":
             raise ValueError("a text consists of bytes, so its dtype must be u1")
         try:
-            if self.columns:
-                self.typed_columns()
+            if self.columns and records.is_table(self.typed_columns()) and self.modality != "tabular":
+                raise ValueError("numbers and categories need the modality tabular")
         except (HydraError, msgspec.ValidationError) as error:
             raise ValueError(str(error)) from error
         return self

@@ -92,7 +92,7 @@ def _summary(data: Dataset) -> dict[str, Any]:
     from hydra_node.datasets.columns import with_role
     from hydra_node.datasets.features import feature_shape
 
-    labels, inputs = with_role(data.columns, "label"), with_role(data.columns, "input")
+    labels, inputs = with_role(data.declared_columns, "label"), with_role(data.declared_columns, "input")
     fixed = labels and all(column.shape or column.kind in ("number", "category") for column in inputs)
     return {
         "cid": str(data.cid),
@@ -100,7 +100,7 @@ def _summary(data: Dataset) -> dict[str, Any]:
         "bytes": data.nbytes,
         "shape": list(feature_shape(inputs, normalize=False)) if fixed else None,
         "classes": len(labels[0].names) if labels else None,
-        "columns": [f"{column.name!r}: {column.role}, {column.describe()}" for column in data.columns],
+        "columns": [f"{column.name!r}: {column.role}, {column.describe()}" for column in data.declared_columns],
         "licence": data.license_name,
     }
 
@@ -112,6 +112,7 @@ def show(dataset: DatasetArgument, node: GuestOptions, output: Output) -> None:
     Example: hydra-node dataset show bafyrei...
     """
     from hydra_node.console.dataset_source import fetch_dataset
+    from hydra_node.datasets.records import is_table
     from hydra_node.datasets.sharded import CampaignDataset
 
     async def fetch() -> Dataset:
@@ -123,6 +124,8 @@ def show(dataset: DatasetArgument, node: GuestOptions, output: Output) -> None:
         output.details("dataset", _summary(data))
         return
     output.details("dataset", _summary(data) | {"rule": data.manifest.rule})
+    if is_table(data.declared_columns):
+        output.note("these are the reference set's categories; `dataset pull` also gets those that contributors added")
     columns = ("submission", "contributor", "items", "lowest_score", "highest_score", "payload")
     rows = [
         (each.submission, each.contributor, len(each.accepted), min(each.scores), max(each.scores), each.payload)

@@ -1,4 +1,4 @@
-"""Fixed-shape encoding of rows, for the `mlp` and `cnn` networks and for campaign items.
+"""Fixed-shape encoding of rows, for the `mlp` and `cnn` networks and for campaign items other than `records`.
 
 Categories are one-hot encoded (all zeros if missing). A number column with missing values becomes the value, or the
 column's mean, followed by a missing-value indicator. Texts are zero-padded UTF-8 bytes, and images are resized. In a
@@ -14,7 +14,7 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from hydra_node.datasets import images
+from hydra_node.datasets import images, records
 from hydra_node.datasets.columns import Column, Row, abbreviate, with_role
 from hydra_node.datasets.errors import InvalidDataError
 
@@ -81,9 +81,12 @@ def to_features(
 
 
 def from_features(columns: Sequence[Column], features: NDArray[Any], label: int) -> Row:
-    """Return the row that `to_features(..., normalize=False)` encodes as the flat array `features` and `label`."""
+    """Return the row of an item, given its flat array `features`. A table's input categories are given by name."""
     row: Row = {column.name: label for column in with_role(columns, "label")}
-    row |= {column.name: _decode(column, values) for column, values in split(columns, features)}
+    if records.is_table(columns):
+        row |= records.decode(columns, features.tobytes())
+    else:
+        row |= {column.name: _decode(column, values) for column, values in split(columns, features)}
     return {column.name: row[column.name] for column in columns}
 
 
@@ -99,13 +102,11 @@ def is_canonical(columns: Sequence[Column], features: NDArray[Any]) -> NDArray[n
 
     Decoding ignores what the others hold besides, so one row could be submitted in many forms.
     """
+    if records.is_table(columns):
+        return np.array([records.is_canonical(columns, row.tobytes()) for row in features], dtype=np.bool_)
     valid = np.ones(len(features), dtype=np.bool_)
     for column, values in split(columns, features):
-        if column.kind == "category":
-            valid &= np.isin(values, (0, 1)).all(axis=1) & (np.count_nonzero(values, axis=1) <= 1)
-        elif column.kind == "number" and column.missing:
-            valid &= (values[:, 1] == 0) | ((values[:, 1] == 1) & (values[:, 0] == np.float32(column.mean)))
-        elif column.kind == "messages":
+        if column.kind == "messages":
             valid &= values[:, 0] <= len(ROLE_MARKS)
             valid &= (values == ord(ROLE_MARKS["assistant"])).any(axis=1) | (column.role == "prompt")
     return valid
@@ -162,10 +163,6 @@ def _pad(column: Column, texts: list[bytes]) -> NDArray[np.uint8]:
 
 
 def _decode(column: Column, values: NDArray[Any]) -> Any:
-    if column.kind == "category":
-        return int(values.argmax()) if values.any() else None
-    if column.kind == "number":
-        return None if values[1:].any() else float(values[0])
     if column.kind in ("text", "messages"):
         text = values.astype(np.uint8).tobytes().rstrip(b"\0").decode(errors="replace")
         if column.kind == "text":

@@ -4,6 +4,7 @@
      "items": [[features, label], ...]}
 
 `features` holds the raw bytes of one array (C order, little-endian). Model inputs are the features divided by `scale`.
+For a table with named columns, those bytes are a record: see `records`.
 Payloads are untrusted input, so every size is bounded.
 """
 
@@ -17,7 +18,7 @@ from typing import Any, NamedTuple, Protocol, cast
 import numpy as np
 from numpy.typing import NDArray
 
-from hydra_node.datasets import merkle
+from hydra_node.datasets import merkle, records
 from hydra_node.datasets.columns import Column, check_columns
 from hydra_node.datasets.errors import MalformedManifestError, MalformedSubmissionError
 from hydra_node.storage.errors import MalformedNodeError
@@ -105,7 +106,12 @@ def columns_of(schema: SchemaLike, columns: Sequence[Column]) -> tuple[Column, .
     others = [(column.kind, column.role, len(column.names)) for column in columns if column.name not in encoded]
     is_labeled = others == [("category", "label", schema.classes)]
     is_unlabeled = not others and schema.classes == 1
-    if not (is_labeled or is_unlabeled) or feature_shape(columns, normalize=False) != schema.shape:
+    if records.is_table(columns):
+        only_inputs = all(column.role in ("input", "label") for column in columns)
+        fits = only_inputs and schema.dtype == "u1" and schema.shape == (records.size(columns),)
+    else:
+        fits = feature_shape(columns, normalize=False) == schema.shape
+    if not (is_labeled or is_unlabeled) or not fits:
         raise MalformedManifestError("the columns do not match the item schema")
     return tuple(columns)
 

@@ -14,7 +14,8 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 
 from hydra_node.datasets import features, sharded
-from hydra_node.datasets.columns import Column, Row
+from hydra_node.datasets.columns import Column, Row, abbreviate
+from hydra_node.datasets.errors import InvalidDataError
 from hydra_node.datasets.readers import ReadOptions, Report
 from hydra_node.datasets.readers.sniffing import guess_suffix
 from hydra_node.datasets.readers.table import open_table
@@ -76,7 +77,12 @@ def create(ipfs: IpfsClient, source: str, options: ReadOptions, *, license_name:
 
 
 def export_npz(data: sharded.Dataset, path: Path) -> None:
-    """Write unscaled features `X` and class indices `y`, which must fit in memory."""
+    """Write unscaled features `X` and class indices `y`, which must fit in memory. Raises InvalidDataError."""
+    crowded = list(data.crowded_columns())
+    if crowded:
+        raise InvalidDataError(
+            f"too many categories for one-hot features in {abbreviate(crowded)}", remedy="use .parquet"
+        )
     parts = [features.to_features(data.columns, rows, normalize=False) for rows in _batches(data)]
     x, y = map(np.concatenate, zip(*parts, strict=True))
     with path.open("wb") as file:
@@ -85,15 +91,20 @@ def export_npz(data: sharded.Dataset, path: Path) -> None:
 
 def export_parquet(data: sharded.Dataset, path: Path) -> None:
     """Stream a dataset to one Parquet file, with images and class names in the Hugging Face layout."""
-    declared: dict[str, Any] = {c.name: {"_type": "ClassLabel", "names": c.names} for c in data.columns if c.names}
+    # Readers limit the size of the metadata, so very many names go into the rows instead.
+    crowded = data.crowded_columns()
+    spelled_out = {column.name: pa.array(column.names) for column in data.columns if column.name in crowded}
+    columns = [Column(column.name, "text") if column.name in crowded else column for column in data.columns]
+    declared: dict[str, Any] = {c.name: {"_type": "ClassLabel", "names": c.names} for c in columns if c.names}
     declared |= {column.name: {"_type": "Image"} for column in data.columns if column.kind == "image"}
     metadata = {"huggingface": json.dumps({"info": {"features": declared}})}
-    schema = pa.schema({column.name: _export_type(column) for column in data.columns}, metadata)
+    schema = pa.schema({column.name: _export_type(column) for column in columns}, metadata)
     with pq.ParquetWriter(path, schema) as writer:
         for rows in _batches(data):
-            writer.write_table(
-                pa.table({n: [_export_value(row[n]) for row in rows] for n in schema.names}, schema=schema)
-            )
+            cells = {name: [_export_value(row[name]) for row in rows] for name in schema.names}
+            for name, names in spelled_out.items():
+                cells[name] = names.take(pa.array(cells[name], pa.int64()))
+            writer.write_table(pa.table(cells, schema=schema))
 
 
 def _batches(data: sharded.Dataset) -> Iterator[list[Row]]:

@@ -12,7 +12,7 @@ from abc import ABC, abstractmethod
 from bisect import bisect_right
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import ExitStack
-from functools import lru_cache
+from functools import cached_property, lru_cache
 from itertools import accumulate, islice
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any
@@ -22,8 +22,8 @@ import numpy as np
 from cachetools import LRUCache, cached
 from numpy.typing import NDArray
 
-from hydra_node.datasets import dataset, features, items
-from hydra_node.datasets.columns import MAX_ROW_BYTES, Column, Row, check_columns, to_node
+from hydra_node.datasets import dataset, features, items, records
+from hydra_node.datasets.columns import MAX_ROW_BYTES, Column, Row, check_columns, to_node, with_role
 from hydra_node.datasets.dataset import ContentSource, KeyLookup, no_keys
 from hydra_node.datasets.errors import InvalidDataError, MalformedManifestError
 from hydra_node.storage.ipld import dag, unixfs
@@ -37,6 +37,8 @@ CACHE_BYTES = 256 * 1024 * 1024
 MAX_TAKE_BYTES = 4 * 1024**3
 SHARD_BYTES = 240 * 1024
 PARTITION_SHARDS = 256
+MAX_NEW_CATEGORIES = 256
+"""How many of the names that contributors add to a column get a one-hot feature."""
 _COLUMN_BYTES = 2048
 """Wide tables get larger shards, so that per-column overhead does not dominate."""
 _CACHED_PARTITIONS = 1024
@@ -61,16 +63,26 @@ class Dataset(ABC):
 
     Attributes:
         cid: CID of the manifest.
-        columns: Names, types and roles of the columns.
+        declared_columns: Names, types and roles of the columns, according to the manifest.
         license_name: License of the data.
         nbytes: Download size, as declared by the manifest.
     """
 
     cid: Cid
-    columns: tuple[Column, ...]
+    declared_columns: tuple[Column, ...]
     license_name: str
     nbytes: int
     _starts: list[int]
+
+    @cached_property
+    def columns(self) -> tuple[Column, ...]:
+        """The columns that describe the rows."""
+        return self.declared_columns
+
+    def crowded_columns(self) -> dict[str, int]:
+        """Return the columns with too many new categories to list, and how many of their first names to keep."""
+        limits = {column.name: len(column.names) + MAX_NEW_CATEGORIES for column in self.declared_columns}
+        return {column.name: limits[column.name] for column in self.columns if len(column.names) > limits[column.name]}
 
     def __len__(self) -> int:
         return self._starts[-1]
@@ -189,7 +201,7 @@ class _ParquetDataset(Dataset):
         except msgspec.ValidationError as error:
             raise MalformedManifestError(f"manifest: {error}") from error
         check_columns(manifest.columns)
-        self.cid, self.columns, self.license_name = cid, manifest.columns, manifest.license
+        self.cid, self.declared_columns, self.license_name = cid, manifest.columns, manifest.license
         self.nbytes = sum(partition.nbytes for partition in manifest.partitions)
         self._content, self._partitions = content, manifest.partitions
         self._starts = [0, *accumulate(partition.rows for partition in manifest.partitions)]
@@ -229,7 +241,7 @@ class CampaignDataset(Dataset):
 
     def __init__(self, content: ContentSource, cid: Cid, manifest: dataset.Manifest, get_keys: KeyLookup) -> None:
         self.cid, self.manifest, self.license_name = cid, manifest, manifest.licence
-        self.columns = items.columns_of(manifest.schema, manifest.columns)
+        self.declared_columns = items.columns_of(manifest.schema, manifest.columns)
         self._width = items.item_bytes(manifest.schema)
         self.nbytes = len(manifest) * self._width
         self._content, self._get_keys = content, get_keys
@@ -239,15 +251,36 @@ class CampaignDataset(Dataset):
         self._spool = tempfile.TemporaryFile()  # noqa: SIM115
         weakref.finalize(self, self._spool.close)
 
+    @cached_property
+    def columns(self) -> tuple[Column, ...]:
+        """The columns with the categories and gaps that contributors added. For a table, this reads every item.
+
+        The manifest does not list them, since it has a bounded size and must not reveal sealed or revoked data.
+        """
+        if not records.is_table(self.declared_columns):
+            return self.declared_columns
+        found = (item.features for item in self._items(range(len(self))))
+        return records.complete_columns(self.declared_columns, found)
+
+    @cached_property
+    def _category_indices(self) -> dict[str, dict[str, int]]:
+        categories = [column for column in with_role(self.columns, "input") if column.kind == "category"]
+        return {column.name: {name: index for index, name in enumerate(column.names)} for column in categories}
+
     def _read(self, ascending: Iterable[int]) -> Iterator[Row]:
         dtype = items.numpy_dtype(self.manifest.schema)
+        for item in self._items(ascending):
+            row = features.from_features(self.declared_columns, np.frombuffer(item.features, dtype), item.label)
+            yield row | {name: indices.get(row[name]) for name, indices in self._category_indices.items()}
+
+    def _items(self, ascending: Iterable[int]) -> Iterator[items.Item]:
         for index in ascending:
             entry = bisect_right(self._starts, index) - 1
             label = (self._labels.get(entry) or self._fetch(entry))[index - self._starts[entry]]
             with self._lock:
                 self._spool.seek(index * self._width)
                 data = self._spool.read(self._width)
-            yield features.from_features(self.columns, np.frombuffer(data, dtype), label)
+            yield items.Item(data, label)
 
     def _fetch(self, entry: int) -> list[int]:
         """Spool a submission's features and return its labels."""

@@ -105,5 +105,5 @@ def entry_of(payload: Cid, submission: int, accepted=(0, 2)) -> Entry:
         licence_hash=b"l" * 32,
         consent_hash=b"c" * 32,
         accepted=accepted,
-        scores=tuple(range(len(accepted))),
+        scores=tuple(number % 256 for number in range(len(accepted))),
     )

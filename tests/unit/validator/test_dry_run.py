@@ -1,6 +1,7 @@
 """`hydra-validator score` tells contributors their reasons, and sponsors whether their reference will do."""
 
 import json
+import struct
 from dataclasses import replace
 from pathlib import Path
 from string import ascii_lowercase
@@ -89,12 +90,16 @@ def test_unlabeled_texts_are_scored(tmp_path: Path) -> None:
     assert honest["accepted"] >= 45 and honest["pay_share"] == 1 and copies["accepted"] == 0
 
 
-@pytest.mark.parametrize("row", [(1, 0, 0.5, 0), (1, 0, 1, 1), (7, 1, 1, 0), (1, 0.5, 1, 0)])
-def test_a_table_row_has_only_one_encoding(tmp_path: Path, row: tuple[float, ...]) -> None:
+@pytest.mark.parametrize(
+    ("size", "color"),
+    [(size, b"red") for size in (-0.0, -np.nan, np.inf)]
+    + [(1, name) for name in (b"red\0x", b" red", b"\xff", b"\x1b[0m", "e\u0301".encode(), "red\u200b".encode())],
+)
+def test_a_table_row_has_only_one_encoding(tmp_path: Path, size: float, color: bytes) -> None:
     """Otherwise copies could differ in ways that vanish from the dataset."""
     (tmp_path / "a.csv").write_text("size,color,label\n0.1,red,cat\n,blue,dog\n0.6,,dog\n")
     found = DryRun.from_file(tmp_path / "a.csv", ReadOptions(), print)
-    forged = replace(found.reference[0], features=np.array(row, "<f4").tobytes())
+    forged = replace(found.reference[0], features=struct.pack("<f64s", size, color))
     assert find_faults([*found.reference, forged], found.schema) == ["", "", "", "not-canonical"]
 
 

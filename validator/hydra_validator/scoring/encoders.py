@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import hashlib
 import itertools
-import math
 import re
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -18,11 +17,12 @@ from PIL import Image
 from sklearn.feature_extraction.text import HashingVectorizer
 
 from hydra_node.campaigns.policy import FLUENCY_TOKENS, ItemSchema
-from hydra_node.datasets.columns import Column
+from hydra_node.campaigns.reading import table_cells
+from hydra_node.datasets.columns import Column, with_role
 from hydra_node.datasets.features import ROLE_MARKS, split
 from hydra_node.datasets.items import Item, numpy_dtype
 from hydra_node.inference.roles import Models
-from hydra_validator.scoring.rows import Features, Mask, Rows
+from hydra_validator.scoring.rows import Features, Rows
 
 if TYPE_CHECKING:
     from hydra_node.inference.models import LanguageModel
@@ -85,8 +85,9 @@ class Encoder:
         values = self._values(items)
         if not self._schema.is_picture:
             features = self._table.encode(values) if self._table else self._pixels(values)
-            if (numbers := self._numbers()).any() and not numbers.all():
-                invariants = features[:, numbers]
+            if self._table:
+                numbers, names = table_cells(self._schema, items[:1])
+                invariants = features[:, : numbers.size] if names.size else invariants
             return Rows(labels, features, features[:, None], invariants, tokens)
         levels = np.clip(np.rint(values * np.float32(255 / self._schema.scale)), 0, 255).astype(np.uint8)
         images = [Image.fromarray(each.reshape(self._schema.shape)) for each in levels]
@@ -94,12 +95,13 @@ class Encoder:
         invariants = np.stack([count_colors(each) for each in levels]) if self._schema.shape[2:] else invariants
         return Rows(labels, model.embed(images) if model else self._pixels(values), hashes, invariants, tokens)
 
-    def _numbers(self) -> Mask:
-        """Return which features (d,) are not the one-hot encoding of a category."""
-        parts = split(self._schema.typed_columns(), np.empty(math.prod(self._schema.shape)))
-        return np.concatenate([np.full(len(part), column.kind != "category") for column, part in parts])
-
     def _values(self, items: Sequence[Item]) -> Values:
+        if self._schema.modality == "tabular":
+            numbers, names = table_cells(self._schema, items)
+            inputs = with_role(self._schema.typed_columns(), "input")
+            known = [np.array(column.names, object) for column in inputs if column.kind == "category"]
+            one_hot = [names[:, [index]] == each for index, each in enumerate(known)]
+            return np.hstack([np.nan_to_num(numbers), *one_hot], dtype=np.float32)
         return np.array([np.frombuffer(item.features, numpy_dtype(self._schema)) for item in items], np.float32)
 
     def _pixels(self, values: Values) -> Features:

@@ -134,11 +134,11 @@ def _render(schema: items.SchemaLike, columns: tuple[Column, ...], item: items.I
 def _text(column: Column, value: Any) -> str:
     if value is None:
         return "missing"
-    if column.kind == "category":
+    if column.role == "label":
         return column.names[int(value)]
     if column.kind == "messages":
         return "\n".join(f"{message['role']}: {message['content']}" for message in value)
-    return str(value) if column.kind == "text" else ", ".join(f"{each:g}" for each in np.ravel(value)[:MAX_TEXT])
+    return value if isinstance(value, str) else ", ".join(f"{each:g}" for each in np.ravel(value)[:MAX_TEXT])
 
 
 def _thumbnail(image: Image.Image) -> bytes:

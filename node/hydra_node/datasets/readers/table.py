@@ -59,7 +59,7 @@ class Table:
         roles.require_columns(options.drop, self.profiles)
         self.profiles = {name: each for name, each in self.profiles.items() if name not in options.drop}
         numbers = [each for each in self.profiles.values() if each.kind == "number"]
-        self._missing = {""}.union(*(each.placeholders for each in numbers))
+        self.gap_spellings = {""}.union(*(each.placeholders for each in numbers))
         self._has_decimal_commas = any("comma" in each.first for each in numbers)
         self.report(f"read {self.count:,} row(s) from {self.name}")
 
@@ -162,7 +162,7 @@ class Table:
     def _column(self, name: str, kind: Kind, role: Role) -> Column:
         profile, scale, column = self.profiles[name], self.options.scale, partial(Column, name, kind, role)
         if kind == "category":
-            absent = bool(profile.placeholders & self._missing)
+            absent = bool(profile.placeholders & self.gap_spellings)
             return column(names=self._categories(name, role), missing=absent and role != "label")
         if kind == "number":
             count = profile.counts["number"]
@@ -188,7 +188,7 @@ class Table:
         if len(profile.names) > profile.max_names or profile.longest > values.MAX_NAME:
             raise _invalid(self.name, name, "the values are too many or too long to be classes; see --label")
         # "NA" or "None" is a real category unless the source also uses it for missing numbers.
-        names = profile.names | (profile.placeholders - self._missing)
+        names = profile.names | (profile.placeholders - self.gap_spellings)
         return tuple(sorted(names, key=_natural_order))
 
     def _describe(self, column: Column) -> str:
@@ -200,7 +200,7 @@ class Table:
         if column.kind in ("number", "array"):
             facts.append(f"from {profile.low:g} to {profile.high:g}")
         if column.missing:
-            spellings = ", ".join(map(repr, sorted(profile.placeholders & self._missing))) or "absent"
+            spellings = ", ".join(map(repr, sorted(profile.placeholders & self.gap_spellings))) or "absent"
             facts.append(f"{self.count - counts['number'] - counts['word']:,} missing ({spellings})")
         if column.kind == "category" and counts["number"] >= counts["word"] > 0:
             facts.append(f"mixes numbers and words ({profile.first['word']})")

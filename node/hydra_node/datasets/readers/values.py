@@ -54,7 +54,8 @@ def converter(column: Column) -> Callable[[Any], Any]:
         "messages": _to_messages,
         "array": partial(_to_array, column),
     }
-    convert = converters[column.kind]
+    is_open = column.kind == "category" and column.shape and column.role == "input"
+    convert = _to_name if is_open else converters[column.kind]
     optional = column.role in ("unused", "prompt") or (column.role == "input" and column.kind in ("number", "category"))
 
     def checked(value: Any) -> Any:
@@ -81,6 +82,10 @@ def _to_number(value: Any) -> float | None:
     if name not in MISSING and (number is None or abs(number) > _MAX_FLOAT32):
         raise ValueError(f"{name[:60]!r} is not a finite number")
     return number
+
+
+def _to_name(value: Any) -> str:
+    return parse(to_text(value))[0]
 
 
 def _to_category(indices: dict[str, int], value: Any) -> int | None:

@@ -4,6 +4,7 @@ import math
 from collections.abc import Iterator, Mapping
 
 import numpy as np
+from msgspec.structs import replace
 from torch import Tensor, nn
 
 from hydra_node.datasets import sharded
@@ -70,7 +71,7 @@ def draft(ipfs: IpfsClient, network: Network, data: sharded.Dataset, options: Tr
     """
     if any((options.task, options.lora, options.head_only, options.max_length, options.image_size)):
         raise InvalidRequestError("--task, --lora, --head-only, --max-length and --image-size need a pretrained model")
-    shape = feature_shape(data.columns)
+    shape = feature_shape(used_columns(data))
     if math.prod(shape) > MAX_FEATURES:
         raise InvalidRequestError(f"a row has {math.prod(shape):,} features", expected=f"at most {MAX_FEATURES:,}")
     names = class_names(data.columns)
@@ -95,16 +96,22 @@ def draft(ipfs: IpfsClient, network: Network, data: sharded.Dataset, options: Tr
 
 
 def used_columns(data: sharded.Dataset) -> tuple[Column, ...]:
-    """Return the columns that determine a network's features and classes."""
-    return tuple(column for column in data.columns if column.role != "unused")
+    """Return the columns that determine a network's features and classes.
+
+    A crowded column loses its rarest new categories, or one contributor could make the network arbitrarily wide.
+    """
+    limits = data.crowded_columns()
+    used = [column for column in data.columns if column.role != "unused"]
+    return tuple(replace(column, names=column.names[: limits.get(column.name)]) for column in used)
 
 
 def _encode_rows(data: sharded.Dataset, shape: tuple[int, ...]) -> Iterator[Row]:
+    columns = used_columns(data)
     step = max(1, min(4096, _READ_VALUES // math.prod(shape)))
     for start in range(0, len(data), step):
         indices = range(start, min(start + step, len(data)))
         with np.errstate(over="ignore", invalid="ignore"):
-            features, labels = to_features(data.columns, data.take(indices))
+            features, labels = to_features(columns, data.take(indices))
         for index, values, label in zip(indices, features, labels, strict=True):
             if not np.isfinite(values).all():
                 raise InvalidRequestError(

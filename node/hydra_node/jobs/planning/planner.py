@@ -71,6 +71,8 @@ def draft(
         UnsupportedModelError: A transformers model cannot be loaded.
     """
     data = sharded.open_dataset(ipfs, dataset)
+    for name, limit in data.crowded_columns().items():
+        note(f"column {name!r} has over {limit:,} categories; built-in networks read the rarest new ones as missing")
     if isinstance(model, export.TrainedModel):
         return _continue(ipfs, model, data, options, note)
     if model in tuple(Network):
