@@ -17,6 +17,7 @@ from hydra_node.console.campaign_models import (
     CivilOption,
     EncoderOption,
     LanguageModelOption,
+    WantOption,
     load_located,
     locate_models,
 )
@@ -114,6 +115,7 @@ def score(
     encoder: EncoderOption = "",
     language_model: LanguageModelOption = "",
     civil: CivilOption = False,
+    want: WantOption = None,
     show_items: Annotated[bool, typer.Option("--items", help="List every rejected item with its reason.")] = False,
     columns: SchemaOptions,
     chain: ChainOptions,
@@ -124,15 +126,20 @@ def score(
 
     Example: hydra-validator score --reference clean-photos my-photos
     """
+    from hydra_node.campaigns.wants import parse_wants
+    from hydra_node.console import campaign_notes
     from hydra_validator.campaign.local import DryRun
 
     options = columns.read_options(drop=())  # --drop applies to the reference only
     if reference and not campaign:
         dry_run = DryRun.from_file(reference, columns.read_options(), output.note)
+        dry_run = replace(dry_run, wants=parse_wants(want or (), dry_run.schema))
+        campaign_notes.note_duplicates(output, dry_run.reference)
+        campaign_notes.note_wants(output, dry_run.schema, dry_run.wants, dry_run.reference)
         lots = dry_run.read(submissions or (), options, output.note)
         located = locate_models(dry_run.schema, encoder, language_model, output.note, civil=civil)
         dry_run = replace(dry_run, models=load_located(located, dry_run.schema))
-    elif campaign and not (reference or encoder or language_model or civil or columns.drop):
+    elif campaign and not (reference or encoder or language_model or civil or want or columns.drop):
         with waiting_for("the campaign's reference and models"):
             dry_run = session.run(DryRun.fetch(chain.reader(), swarm, campaign, output.note))
         lots = dry_run.read(submissions or (), options, output.note)
@@ -140,12 +147,17 @@ def score(
         raise typer.BadParameter("pass either --reference, or --campaign without options that its policy decides")
     output.note(f"scoring {len(dry_run.reference) + sum(len(lot.items) for lot in lots):,} items")
     with waiting_for("the scores"):
-        results = dry_run.describe(lots) if lots else [dry_run.assess()]
+        if lots:
+            results, coverage = dry_run.describe(lots)
+        else:
+            results = [dry_run.assess()]
     for result in results:
         rejected = result.pop("rejected_items", [])
         output.details("submission" if lots else "reference", result)
         if show_items and lots:
             output.table("rejected", ("item", "reason"), rejected, "no item was rejected")
+    if lots and dry_run.wants:
+        campaign_notes.show_coverage(output, coverage)
 
 
 @app.command()

@@ -98,7 +98,7 @@ class Capacity:
         """Raise InvalidTermsError if a full campaign would overrun its window or the size of a report."""
         size = f"{self.max_submissions} submissions of {self.max_items} items"
         # The scoring report and the dataset's manifest are one block each.
-        per_submission = max(440 + 2 * self.max_items, 300 + 5 * self.max_items)
+        per_submission = max(451 + 2 * self.max_items, 300 + 5 * self.max_items)
         if self.max_submissions * per_submission + 24 * self.schema.classes + 2**16 > MAX_BLOCK_BYTES:
             raise InvalidTermsError(f"the scores of {size} do not fit in a report", remedy=_SMALLER)
         if window < self.window:

@@ -1,9 +1,41 @@
-"""Which classes a campaign wants most: those that are thin in its reference set."""
+"""How well a campaign's data covers its groups: the classes, and those that its sponsor wants."""
 
-import statistics
-from collections.abc import Mapping, Sequence
+from collections import Counter
+from collections.abc import Iterable, Sequence
+from itertools import chain
+from typing import NamedTuple
+
+from hydra_node.campaigns.policy import CampaignPolicy, ItemSchema
+from hydra_node.campaigns.wants import Want, find_groups
+from hydra_node.datasets.items import Item
 
 MAX_BONUS_PERCENT = 50
+
+
+class Group(NamedTuple):
+    """How many items of a group the reference has, were submitted, and were accepted. See `find_groups` for numbers."""
+
+    number: int
+    reference: int
+    submitted: int
+    accepted: int
+
+
+class Coverage(NamedTuple):
+    """A group as people see it. `submitted` and `accepted` are None until the campaign is scored."""
+
+    number: int
+    group: str
+    extra_percent: int
+    reference: int
+    submitted: int | None
+    accepted: int | None
+
+    @property
+    def accepted_percent(self) -> int | None:
+        if not self.submitted or self.accepted is None:
+            return None
+        return 100 * self.accepted // self.submitted
 
 
 def class_weights(counts: Sequence[int]) -> list[int]:
@@ -15,9 +47,48 @@ def class_weights(counts: Sequence[int]) -> list[int]:
     return [100 + MAX_BONUS_PERCENT * max(0, total - count * len(counts)) // total * bool(count) for count in counts]
 
 
-def most_wanted(names: Sequence[str], counts: Sequence[int], weights: Mapping[int, int], limit: int = 8) -> list[str]:
-    """Describe the classes that pay more than the median one, best first, given the sponsor's `weights` in percent."""
-    pay = [weight * weights.get(label, 100) for label, weight in enumerate(class_weights(counts))][: len(names)]
-    median = statistics.median_low(pay or [0])
-    best = sorted((label for label, each in enumerate(pay) if each > median), key=lambda label: -pay[label])[:limit]
-    return [f"{names[label]} (+{pay[label] / median - 1:.0%}, {counts[label]} in the reference)" for label in best]
+def distinct(reference: Iterable[Item]) -> list[Item]:
+    """Return the items of a reference set whose features no earlier item has."""
+    first: dict[bytes, Item] = {}
+    for item in reference:
+        first.setdefault(item.features, item)
+    return list(first.values())
+
+
+def count_reference(schema: ItemSchema, wants: Sequence[Want], reference: Sequence[Item]) -> tuple[int, ...]:
+    """Return how many distinct items of a reference set are in each group, by its number."""
+    counts = Counter(chain.from_iterable(find_groups(schema, wants, distinct(reference))))
+    return tuple(counts[number] for number in range(schema.classes + len(wants)))
+
+
+def campaign_coverage(policy: CampaignPolicy, scored: Sequence[Group] = ()) -> list[Coverage]:
+    """Describe a campaign's groups by the validators' counts if it was `scored`, and otherwise by the sponsor's."""
+    declared = [(number, count, None, None) for number, count in enumerate(policy.reference_counts)]
+    return describe_groups(policy.item_schema, policy.wants, scored or declared)
+
+
+def describe_groups(
+    schema: ItemSchema, wants: Sequence[Want], counts: Iterable[tuple[int, int, int | None, int | None]]
+) -> list[Coverage]:
+    """Give names and pay to counts in the form of `Group`.
+
+    Args:
+        schema: The form of the campaign's items.
+        wants: The groups that its sponsor asks for.
+        counts: Untrusted counts. Those of unknown groups are left out.
+
+    Returns:
+        The wanted groups in the sponsor's order, and then the classes, the thinnest first.
+    """
+    by_number = {row[0]: row[1:] for row in counts if 0 <= row[0] < schema.classes + len(wants)}
+    wanted = [
+        Coverage(number, str(want), want.extra_percent, *by_number[number])
+        for number, want in enumerate(wants, schema.classes)
+        if number in by_number
+    ]
+    classes = [
+        Coverage(number, name, 0, *by_number[number])
+        for number, name in enumerate(schema.class_names or ["all"])
+        if number in by_number
+    ]
+    return wanted + sorted(classes, key=lambda row: row.reference)

@@ -12,6 +12,7 @@ from typing import Annotated, Any, Literal, Self
 import msgspec
 from pydantic import BaseModel, ConfigDict, Field, ValidationError, model_validator
 
+from hydra_node.campaigns.wants import MAX_WANTS, Want, check_wants
 from hydra_node.datasets import items, records
 from hydra_node.datasets.columns import Column
 from hydra_node.datasets.features import encoded_columns
@@ -79,7 +80,7 @@ class ItemSchema(BaseModel):
         if self.modality == "text" and self.dtype != "u1":
             raise ValueError("a text consists of bytes, so its dtype must be u1")
         try:
-            if self.columns and records.is_table(self.typed_columns()) and self.modality != "tabular":
+            if records.is_table(self.typed_columns()) and self.modality != "tabular":
                 raise ValueError("numbers and categories need the modality tabular")
         except (HydraError, msgspec.ValidationError) as error:
             raise ValueError(str(error)) from error
@@ -129,27 +130,27 @@ class CampaignPolicy(BaseModel):
     price_wei: int | None = Field(
         default=None,
         gt=0,
-        description="maximum reward for a top-scoring item, in wei; none: distribute the entire reward",
+        description="maximum wei for a top-scoring item, before extra pay; none: distribute the entire reward",
     )
-    # The bound on the keys precedes their insertion, since colliding integers would take quadratic time.
-    weights: dict[Annotated[int, Field(ge=0, lt=items.MAX_CLASSES)], int] = Field(
-        default={}, description="reward weight per class, in percent (1 to 100, default 100)"
+    wants: tuple[Want, ...] = Field(
+        default=(), max_length=MAX_WANTS, fail_fast=True, description="groups to count and to pay more for"
     )
     models: dict[Literal["encoder", "language", "safety"], PinnedModel] = Field(
         default={}, description="pretrained models by role"
     )
-    class_counts: tuple[Annotated[int, Field(ge=0)], ...] = Field(
-        default=(), fail_fast=True, description="reference items per class, for display only"
+    reference_counts: tuple[Annotated[int, Field(ge=0, le=items.MAX_ITEMS)], ...] = Field(
+        default=(), fail_fast=True, description="reference items per class and then per wanted group, for display only"
     )
     sealed: bool = Field(
         default=False, description="encrypt items; the committee can decrypt all, the sponsor only accepted ones"
     )
 
     @model_validator(mode="after")
-    def _validate_weights(self) -> Self:
-        for label, weight in self.weights.items():
-            if not (0 <= label < self.item_schema.classes and 1 <= weight <= 100):
-                raise ValueError(f"weight {weight} for class {label}: expected 1 to 100 for a class of the schema")
+    def _validate_against_schema(self) -> Self:
+        try:
+            check_wants(self.wants, self.item_schema)
+        except HydraError as error:
+            raise ValueError(str(error)) from error
         check_roles(self.item_schema, self.models)
         return self
 

@@ -7,6 +7,8 @@ from typing import Annotated
 
 from pydantic import BaseModel, ConfigDict, Field, ValidationError
 
+from hydra_node.campaigns.coverage import Group
+from hydra_node.campaigns.wants import MAX_GROUPS
 from hydra_node.errors import HydraError
 
 MAX_SUBMISSIONS = 4096
@@ -54,7 +56,7 @@ class Scores(BaseModel):
         default=(), max_length=MAX_REASONS, fail_fast=True
     )
     submissions: tuple[ScoredSubmission, ...] = Field(max_length=MAX_SUBMISSIONS, fail_fast=True)
-    groups: tuple[tuple[int, int, int, int], ...] = Field(default=(), max_length=MAX_ITEMS, fail_fast=True)
+    groups: tuple[Group, ...] = Field(default=(), max_length=MAX_GROUPS, fail_fast=True)
 
     def explain(self, entry: ScoredSubmission) -> str:
         """Return the submission's fault, or else its rejected item counts by reason."""

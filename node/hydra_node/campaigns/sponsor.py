@@ -253,6 +253,7 @@ class Sponsor:
             rule=scores.rule,
             entries=entries,
             groups=scores.groups,
+            wanted=tuple(f"{want} +{want.extra_percent}%"[: dataset.MAX_GROUP_NAME] for want in policy.wants),
         )
 
 

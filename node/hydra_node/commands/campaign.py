@@ -5,13 +5,11 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import dataclasses
-import re
-from collections import Counter
 from collections.abc import Awaitable, Callable, Iterable
 from datetime import timedelta
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated
+from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
@@ -24,6 +22,7 @@ from hydra_node.console.campaign_models import (
     CivilOption,
     EncoderOption,
     LanguageModelOption,
+    WantOption,
     locate_models,
     read_located,
 )
@@ -48,6 +47,8 @@ from hydra_node.console.request import RequestIdOption, request_key
 from hydra_node.errors import HydraError
 
 if TYPE_CHECKING:
+    from hydra_node.campaigns.coverage import Group
+    from hydra_node.campaigns.policy import CampaignPolicy
     from hydra_node.campaigns.sponsor import Sponsor
     from hydra_node.chain.contracts.client import ChainClient
     from hydra_node.host import Host
@@ -68,7 +69,7 @@ def create(
     classes: ClassesOption = None,
     text_bytes: Annotated[
         int | None,
-        typer.Option("--text-bytes", min=1, help="Maximum text length in bytes. Default: twice the longest one."),
+        typer.Option("--text-bytes", min=1, help="Maximum bytes of a text or category. Default: twice the longest."),
     ] = None,
     image_size: Annotated[
         int | None,
@@ -94,10 +95,10 @@ def create(
     max_items_each: Annotated[
         int | None, typer.Option("--max-items-each", min=1, help="Maximum paid items per contributor.")
     ] = None,
-    price: Annotated[str, typer.Option("--price", help="Maximum reward per item. Default: no cap.")] = "",
-    weight: Annotated[
-        list[str], typer.Option("--weight", help="Reward weight as CLASS=PERCENT, such as cat=50. Repeatable.")
-    ] = [],
+    price: Annotated[
+        str, typer.Option("--price", help="Maximum reward per item, before extra pay. Default: no cap.")
+    ] = "",
+    want: WantOption = None,
     bond: Annotated[str, typer.Option("--bond", help="Deposit per submission, lost if it is not served.")] = "2 HYDRA",
     commit_seconds: Annotated[int, typer.Option("--commit-seconds", min=1, help="Length of the commit phase.")] = 3600,
     reveal_seconds: Annotated[int, typer.Option("--reveal-seconds", min=1, help="Length of the reveal phase.")] = 3600,
@@ -125,11 +126,13 @@ def create(
     Example: hydra-node campaign create --reference clean.npz --reward "1000 HYDRA" --title "handwritten digits"
     """
     from hydra_node.campaigns.capacity import Capacity, default_max_items
+    from hydra_node.campaigns.coverage import count_reference
     from hydra_node.campaigns.policy import CampaignPolicy
     from hydra_node.campaigns.reading import infer_schema, to_items
     from hydra_node.campaigns.terms import Offer, check_campaign, default_fee, default_window
+    from hydra_node.campaigns.wants import parse_wants
     from hydra_node.chain.bindings.structs import CampaignTerms
-    from hydra_node.console import pixel_scale
+    from hydra_node.console import campaign_notes, pixel_scale
     from hydra_node.datasets import items
     from hydra_node.datasets.readers.table import open_table
     from hydra_node.inference.trust import require_trusted
@@ -146,10 +149,10 @@ def create(
             max_items=max_items or items.MAX_ITEMS,
             max_items_each=max_items_each,
             price_wei=positive_amount(price) if price else None,
-            weights=_parse_weights(weight, schema["columns"][-1].get("names", [])),
             sealed=sealed,
         )
         found = to_items(table, policy.item_schema)
+    wants = parse_wants(want or (), policy.item_schema)
     packed = items.pack(policy.item_schema, found)
     client = node.client()
     serve = partial(_serve, node, client, output, wait=wait)
@@ -171,7 +174,10 @@ def create(
     require_tokens(client, wei + (opening_fee := client.escrow.opening_fee(wei)))
     # Sponsor repeats this check; running it here makes the command fail before the prompt.
     check_campaign(client, offer, terms)
-    _check_size(len(found), output)
+    campaign_notes.note_duplicates(output, found)
+    campaign_notes.check_size(output, found)
+    campaign_notes.note_wants(output, policy.item_schema, wants, found)
+    campaign_notes.note_blind_spots(output, policy.item_schema)
     output.note(f"capacity: {max_submissions} submissions of up to {max_items:,} items")
     if sealed:
         _note_erasure(client, offer.window, output)
@@ -182,12 +188,12 @@ def create(
     output.confirm(f"Escrow {format_hydra(wei, 'exact')} for '{title}', {fees}?")
 
     async def open_campaign(sponsor: Sponsor) -> int:
-        counts = Counter(item.label for item in found)
         update = {
             "reference": str(await sponsor.add(packed)),
             "max_items": max_items,
             "models": {role: await sponsor.add_model(*model) for role, model in models.items()},
-            "class_counts": tuple(counts[label] for label in range(policy.item_schema.classes)),
+            "wants": wants,
+            "reference_counts": count_reference(policy.item_schema, wants, found),
         }
         return await sponsor.open_campaign(policy.model_copy(update=update), offer, terms, key=key)
 
@@ -217,30 +223,6 @@ async def _serve(
 def _note_erasure(client: ChainClient, window: int, output: Output) -> None:
     notice = timedelta(seconds=client.escrow.limits().notice_seconds + window)
     output.note(f"build the dataset within {notice} of the campaign's end: revoked submissions are then erased")
-
-
-def _check_size(reference_items: int, output: Output) -> None:
-    """Refuse a reference set that validators would decline, and warn of one that makes scores unreliable."""
-    from hydra_node.campaigns.policy import ADVISED_REFERENCE, MIN_REFERENCE, InvalidPolicyError
-
-    size = f"the reference set has only {reference_items} items"
-    if reference_items < MIN_REFERENCE:
-        raise InvalidPolicyError(size, expected=f"at least {MIN_REFERENCE}, and better {ADVISED_REFERENCE} or more")
-    if reference_items < ADVISED_REFERENCE:
-        output.note(f"WARNING: {size}; with fewer than {ADVISED_REFERENCE}, bad items are harder to recognize")
-
-
-def _parse_weights(options: list[str], classes: list[str]) -> dict[int, int]:
-    """Parse `--weight` values into percentages by class index. Raises InvalidPolicyError."""
-    from hydra_node.campaigns.policy import InvalidPolicyError
-
-    weights = {}
-    for option in options:
-        match = re.fullmatch(r"(.+)=(\d{1,3})", option)
-        if match is None or match[1] not in classes:
-            raise InvalidPolicyError(f"invalid --weight {option}", expected="CLASS=PERCENT for a reference class")
-        weights[classes.index(match[1])] = int(match[2])
-    return weights
 
 
 async def _finish(sponsor: Sponsor, output: Output, number: int, wallet: str) -> None:
@@ -322,12 +304,13 @@ async def _fetch_titles(client: ChainClient, swarm: SwarmOptions, campaigns: Ite
 
 @app.command()
 def show(number: NumberArgument, chain: ChainOptions, swarm: SwarmOptions, output: Output) -> None:
-    """Show a campaign's policy, escrow, deadlines and submissions.
+    """Show a campaign's policy, escrow, deadlines, submissions, and coverage by group.
 
     Example: hydra-node campaign show 1
     """
-    from hydra_node.campaigns.coverage import most_wanted
+    from hydra_node.campaigns.coverage import campaign_coverage
     from hydra_node.campaigns.submit import fetch_policy
+    from hydra_node.console.campaign_notes import show_coverage
 
     client = chain.reader()
     fields = require_job(client, number, Kind.CAMPAIGN)
@@ -349,19 +332,41 @@ def show(number: NumberArgument, chain: ChainOptions, swarm: SwarmOptions, outpu
                 async with asyncio.timeout(FETCH_TIMEOUT):
                     policy = await fetch_policy(client, host, client.history, number)
             except (HydraError, TimeoutError):
-                fields["policy"] = UNAVAILABLE
-            else:
-                fields.update(policy.model_dump(mode="json", exclude={"item_schema", "version", "class_counts"}))
-                fields["models"] = [f"{role}: {model.name}" for role, model in policy.models.items()]
-                fields.update(policy.item_schema.model_dump(mode="json"))
-                columns = policy.item_schema.typed_columns()
-                fields["columns"] = [
-                    f"{column.name!r}: {column.describe()}"
-                    + (f" of up to {column.shape[0]:,} bytes" if column.kind in ("text", "messages") else "")
-                    for column in columns
-                ]
-                fields["class_names"] = list(policy.item_schema.class_names)
-                fields["most_wanted"] = most_wanted(fields["class_names"], policy.class_counts, policy.weights)
-        output.details("campaign", fields)
+                output.details("campaign", fields | {"policy": UNAVAILABLE})
+                return
+            output.details("campaign", fields | _describe_policy(policy))
+            show_coverage(output, campaign_coverage(policy, await _fetch_groups(client, host, number, output)))
 
     session.run(main())
+
+
+def _describe_policy(policy: CampaignPolicy) -> dict[str, Any]:
+    fields = policy.model_dump(mode="json", exclude={"item_schema", "version", "wants", "reference_counts"})
+    fields["models"] = [f"{role}: {model.name}" for role, model in policy.models.items()]
+    fields.update(policy.item_schema.model_dump(mode="json"))
+    fields["columns"] = []
+    for column in policy.item_schema.typed_columns():
+        text = f"{column.name!r}: {column.describe()}"
+        if column.kind in ("text", "messages"):
+            text += f" of up to {column.shape[0]:,} bytes"
+        elif column.kind == "category" and column.role == "input":
+            text += " or a new name"
+        fields["columns"].append(text)
+    fields["class_names"] = list(policy.item_schema.class_names)
+    return fields
+
+
+async def _fetch_groups(client: ChainClient, host: Host, number: int, output: Output) -> tuple[Group, ...]:
+    """Return the validators' counts by group, or nothing if there is no final result or no peer has it."""
+    from hydra_node.campaigns.claims import final_result
+    from hydra_node.campaigns.documents import read_document
+    from hydra_node.campaigns.scores import read_scores
+
+    result = final_result(client.history, number)
+    if result is None:
+        return ()
+    try:
+        return read_scores(await asyncio.to_thread(read_document, host.ipfs, result.evidence_cid)).groups
+    except HydraError as error:
+        output.note(f"acceptance by group is unavailable: {error.what}")
+        return ()

@@ -1,4 +1,4 @@
-"""The options that choose a campaign's pretrained models."""
+"""The options that choose a campaign's pretrained models and wanted groups."""
 
 from __future__ import annotations
 
@@ -34,6 +34,15 @@ CivilOption = Annotated[
         "--civil",
         help="Reject English hate speech with Flan-T5-large (3 GB, a second per sentence). On a templated test "
         "(AUROC 0.92) it refused 77% of hate and 1 of 140 statements of identity, but also most counter-speech.",
+    ),
+]
+WantOption = Annotated[
+    list[str] | None,
+    typer.Option(
+        "--want",
+        metavar="GROUP",
+        help='Group to count and pay more for, such as "Older women: sex=Female,age>65 +50%". Conditions name a '
+        "column, class, brightness, grayscale, words or mentions. The title and the rate are optional. Repeatable.",
     ),
 ]
 

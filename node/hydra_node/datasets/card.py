@@ -2,7 +2,8 @@
 
 from collections.abc import Iterable, Sequence
 
-from hydra_node.datasets.columns import abbreviate, with_role
+from hydra_node.datasets.columns import with_role
+from hydra_node.datasets.dataset import MAX_GROUP_NAME
 from hydra_node.datasets.sharded import CampaignDataset, Dataset
 
 DATA_FILE = "train.parquet"
@@ -26,18 +27,20 @@ def describe(data: Dataset) -> str:
                 ),
             ),
         ]
-        names = dict(enumerate(next((column.names for column in with_role(data.columns, "label")), ["all"])))
+        classes = next((column.names for column in with_role(data.declared_columns, "label")), ["all"])
+        names = dict(enumerate([*classes, *manifest.wanted]))
         rows = [
-            (_cell(names.get(label, "?")), known, given, taken, f"{1 - taken / given:.1%}" if given else "")
-            for label, known, given, taken in manifest.groups
+            (_cell(names.get(number, "?")), known, given, taken, f"{taken / given:.1%}" if given else "")
+            for number, known, given, taken in manifest.groups
         ]
-        columns = ("Class", "In the reference", "Submitted", "Accepted", "Rejected")
-        sections += [["## Coverage and rejections when the campaign was scored"], _table(columns, rows)]
+        columns = ("Class or wanted group", "In the reference", "Submitted", "Accepted", "Acceptance")
+        sections += [["## Coverage and acceptance when the campaign was scored"], _table(columns, rows)]
     return "\n\n".join("\n".join(lines) for lines in sections) + "\n"
 
 
 def _cell(untrusted: str) -> str:
-    return "".join(f"\\{each}" if each in "|<>[]`" else each for each in abbreviate([untrusted]))
+    printable = repr(untrusted[:MAX_GROUP_NAME])[1:-1]
+    return "".join(f"\\{each}" if each in "|<>[]`" else each for each in printable)
 
 
 def _table(columns: Sequence[str], rows: Iterable[Sequence[object]]) -> list[str]:

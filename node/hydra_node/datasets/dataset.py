@@ -22,6 +22,7 @@ from hydra_node.storage.kubo.client import IpfsClient
 
 HASH_BYTES = 32
 MAX_SCORE = 255
+MAX_GROUP_NAME = 300
 _FORMAT = "hydra-dataset-1"
 _ADDRESS = re.compile(r"0x[0-9a-fA-F]{40}")
 
@@ -63,7 +64,8 @@ class Entry(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tru
 class Manifest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """The accepted items of a campaign. `rule` names the scoring rule that accepted the items.
 
-    `groups` holds, for each class, its index and how many items the reference had, were submitted and were accepted.
+    `groups` holds, for each group, its number and how many items the reference had, were submitted and were accepted.
+    The classes have the first numbers, and `wanted` names the groups that follow.
     """
 
     schema: Schema
@@ -72,6 +74,7 @@ class Manifest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
     rule: str
     entries: tuple[Entry, ...]
     groups: tuple[tuple[int, int, int, int], ...] = ()
+    wanted: tuple[str, ...] = ()
 
     def __len__(self) -> int:
         """Return the number of accepted items."""
@@ -107,6 +110,7 @@ class Manifest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
             "rule": self.rule,
             "entries": entries,
             "groups": [list(group) for group in self.groups],
+            "wanted": list(self.wanted),
         }
 
     @classmethod

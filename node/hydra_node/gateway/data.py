@@ -16,6 +16,7 @@ import msgspec
 from aiohttp import web
 from cachetools import TTLCache
 
+from hydra_node.campaigns.coverage import campaign_coverage
 from hydra_node.campaigns.policy import MIN_ITEMS, CampaignPolicy
 from hydra_node.chain.addresses import parse_address
 from hydra_node.chain.contracts.lifecycle import job_state
@@ -33,6 +34,8 @@ MAX_PER_SUBNET = 4
 MAX_WORKERS = 2
 UPLOAD_SECONDS = DRAFT_SECONDS = 300.0
 LABEL_BYTES = 4
+MAX_SHOWN_CLASSES = 12
+"""The page lists every wanted group, and this many of the thinnest classes."""
 T = TypeVar("T")
 Signature = Annotated[str, msgspec.Meta(pattern=r"\A0x([0-9a-fA-F]{130})?\Z")]
 
@@ -81,6 +84,7 @@ class DataApi:
             "kind": item_kind(policy),
             "shape": schema.shape,
             "labels": schema.class_names,
+            "groups": [row._asdict() for row in campaign_coverage(policy)[: len(policy.wants) + MAX_SHOWN_CLASSES]],
             "min_items": MIN_ITEMS,
             "max_items": _max_items(policy),
             "reward_wei": str(job_state(self._relayer.client.history, number).reward),

@@ -157,6 +157,7 @@ class Relayer:
                 "fault": entry.fault,
                 "scores": list(entry.buckets),
                 "reasons": [names.get(reason, "") for reason in entry.reasons],
+                "groups": [group._asdict() for group in scores.groups],
                 "amount_wei": str(entry.amount),
                 "paid": submission.id in self._paid,
             }

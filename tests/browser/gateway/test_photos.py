@@ -14,10 +14,12 @@ import pytest
 from PIL import Image
 from playwright.sync_api import Page, expect
 
+from hydra_node.campaigns.coverage import count_reference
 from hydra_node.campaigns.policy import CampaignPolicy, ItemSchema
 from hydra_node.campaigns.reading import infer_schema, to_items
 from hydra_node.campaigns.sponsor import Sponsor
 from hydra_node.campaigns.terms import Offer
+from hydra_node.campaigns.wants import parse_wants
 from hydra_node.chain.bindings.events import BondSettled, Claimed, Committed, Revealed
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.events.base import Event
@@ -36,6 +38,7 @@ pytestmark = pytest.mark.slow
 SHAPE = (48, 48, 3)
 OFFER = Offer(reward=200 * HYDRA, validator_fee=20 * HYDRA, duration=2 * WINDOW, window=WINDOW)
 CONSENT = "I made these myself."
+WANTS = {"image": ["In color: grayscale=no +20%", "Dim light: brightness<90"], "text": ["mentions=king"]}
 ORIENTATION, GPS = 0x0112, 0x8825
 RECORD_UPLOADS = """
 const send = fetch;
@@ -77,8 +80,11 @@ async def sponsoring(world: World, references: dict[str, Path]) -> AsyncIterator
         for index, (title, path) in enumerate(references.items()):
             with open_table(path, ReadOptions(), print) as table:
                 schema = ItemSchema(**infer_schema(table, image_size=SHAPE[0]))
-                reference = str(await sponsor.add(pack(schema, to_items(table, schema))))
+                found = to_items(table, schema)
+            reference = str(await sponsor.add(pack(schema, found)))
+            wants = parse_wants(WANTS[schema.modality], schema)
             terms = {"licences": ("CC0-1.0", "CC-BY-4.0"), "consent": CONSENT, "max_items": 100, "sealed": not index}
+            terms |= {"wants": wants, "reference_counts": count_reference(schema, wants, found)}
             policy = CampaignPolicy.from_fields(title=title, item_schema=schema, reference=reference, **terms)
             await sponsor.open_campaign(policy, OFFER, TERMS)
         yield host
@@ -136,6 +142,7 @@ def submit_photos(page: Page, photos: dict[str, list[bytes]]) -> None:
         expect(page.locator("#add-status")).to_contain_text("is not a photo")
     page.reload()  # as after a phone has discarded the tab for its camera
     expect(page.locator("#items li")).to_have_count(20, timeout=TIMEOUT_MS)
+    expect(page.locator("#groups tr", has_text="In color").locator("td")).to_have_text(["120", "+20%"])
     check_layout(page, "photos")
     page.evaluate(f"() => {{ {RECORD_UPLOADS} }}")
     submit(page)
@@ -197,6 +204,8 @@ def test_phones_submit_leave_and_are_paid(world: World) -> None:
             expect(page.locator(".verdict")).to_have_count(20)
             assert page.locator(".verdict.good").count() >= 15
         expect(pages[1].locator(".verdict").last).to_have_text("Rejected: a copy of another item")
+        accepted = pages[0].locator(".verdict.good").count()
+        expect(pages[0].locator("#submitted tr", has_text="In color")).to_contain_text(f"{accepted} of 20")
         check_layout(pages[0], "verdicts")
         balances = [client.token.balance_of(account) for account in accounts]
         assert sorted(balances) == sorted(event.amount for event in client.history.find(Claimed))

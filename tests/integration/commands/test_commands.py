@@ -321,6 +321,9 @@ def test_reference_that_validators_would_decline_costs_no_fee(
     before, small = balances(), save(tmp_path / "small.npz", 0, 13)
     done = hydra("campaign", "create", "--reference", small, "--reward", "50 HYDRA", "--yes")
     assert "only 13 items" in done.stderr and balances() == before
+    (tmp_path / "repeats.csv").write_text("size,label\n" + "1,a\n2,b\n" * 100)
+    done = hydra("campaign", "create", "--reference", str(tmp_path / "repeats.csv"), "--reward", "50 HYDRA", "--yes")
+    assert "198 duplicates" in done.stdout and "only 2 items" in done.stderr and balances() == before
 
 
 BAD_JOBS: dict[str, tuple[list[str], str]] = {

@@ -1,6 +1,7 @@
 """A job's page, from its events and from hostile submissions."""
 
 import io
+import struct
 import threading
 from collections import Counter
 from contextlib import closing
@@ -138,9 +139,12 @@ def test_photos_and_texts_are_shortened() -> None:
 
 
 def test_rows_show_their_columns() -> None:
-    columns = ({"name": "mass", "kind": "number"}, {"name": "island", "kind": "category", "names": ("a", "b")})
-    row = render({"shape": (3,), "columns": columns}, items.Item(b"\7\0\1", 0))
-    assert row.fields == (("mass", "7"), ("island", "b"))
+    columns = (
+        {"name": "mass", "kind": "number"},
+        {"name": "island", "kind": "category", "names": ("a", "b"), "shape": (4,)},
+    )
+    row = render({"shape": (8,), "columns": columns}, items.Item(struct.pack("<f4s", 7, b"new"), 0))
+    assert row.fields == (("mass", "7"), ("island", "new"))
 
 
 def test_other_data_than_the_committed_is_not_shown() -> None:

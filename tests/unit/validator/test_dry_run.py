@@ -115,3 +115,17 @@ def test_a_row_with_another_category_is_a_copy(tmp_path: Path) -> None:
     lots = save_rows("honest", range(200, 300)), save_rows("recolored", range(100), 1)
     honest, recolored = score("--reference", save_rows("reference", range(200)), *lots)
     assert honest["accepted"] >= 90 and recolored["accepted"] == 0
+
+
+def test_wanted_groups_are_counted(tmp_path: Path) -> None:
+    reference, honest = save(tmp_path / "reference.npz", 0, 100), save(tmp_path / "honest.npz", 100, 130)
+    outcome, groups = score("--reference", reference, honest, "--want", "class!=3 +10%")
+    wanted, *classes = groups["items"]
+    assert (wanted["extra_percent"], wanted["reference"]) == (10, 88)
+    assert wanted["submitted"] == sum(row["submitted"] for row in classes if row["group"] != "3")
+    assert sum(row["accepted"] for row in classes) == outcome["accepted"]
+
+
+def test_duplicates_in_the_reference_are_reported(tmp_path: Path) -> None:
+    reference = write_lines(tmp_path / "a.jsonl", [{"size": size, "label": size % 2} for size in range(30)] * 2)
+    assert "has 30 duplicates" in CliRunner().invoke(app, ["score", "--reference", str(reference)]).stdout

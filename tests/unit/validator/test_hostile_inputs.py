@@ -5,7 +5,6 @@ import tracemalloc
 
 import pytest
 
-from hydra_node.campaigns.policy import CampaignPolicy, InvalidPolicyError
 from hydra_node.datasets import sealing
 from hydra_node.datasets.errors import WrongKeyError
 from hydra_node.errors import UnsupportedModelError
@@ -47,13 +46,6 @@ def test_a_key_envelope_is_bounded(keys: dict[int, bytes]) -> None:
     private, public = sealing.new_recipient()
     with pytest.raises(WrongKeyError):
         sealing.open_envelope(sealing.seal_envelope(sealing.Keys(items=keys), public, b""), private, b"")
-
-
-def test_colliding_class_weights_are_rejected_before_they_are_hashed() -> None:
-    schema = {"dtype": "u1", "shape": [1], "scale": 1, "classes": 2}
-    fields = {"title": "t", "item_schema": schema, "reference": "r", "licences": ["l"], "consent": "c", "max_items": 12}
-    with pytest.raises(InvalidPolicyError, match="less than 100000"):
-        CampaignPolicy.from_bytes(json.dumps(fields | {"weights": {COLLIDING: 1}}).encode())
 
 
 def test_colliding_labels_of_a_model_are_rejected_before_they_are_hashed() -> None:

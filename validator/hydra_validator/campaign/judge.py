@@ -316,9 +316,16 @@ class CampaignJudge(Judge):
         submissions: Sequence[Submission],
         seed: int,
     ) -> CampaignScore:
-        rules = policy.model_dump(include={"weights", "max_items_each"})
         with using(self.services.cluster):
-            return score_campaign(reference, submissions, policy.item_schema, seed=seed, models=models, **rules)
+            return score_campaign(
+                reference,
+                submissions,
+                policy.item_schema,
+                seed=seed,
+                models=models,
+                wants=policy.wants,
+                max_items_each=policy.max_items_each,
+            )
 
     async def _round(self, opened: RoundOpened) -> report.Round:
         policy, job = (await self._load()).policy, self._job

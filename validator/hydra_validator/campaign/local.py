@@ -3,16 +3,18 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any, Self
 
 import numpy as np
 
+from hydra_node.campaigns.coverage import Coverage, describe_groups
 from hydra_node.campaigns.policy import ADVISED_REFERENCE, ItemSchema
 from hydra_node.campaigns.reading import infer_schema, read_items, to_items
 from hydra_node.campaigns.submit import fetch_policy
+from hydra_node.campaigns.wants import Want
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.console.node_options import SwarmOptions
 from hydra_node.datasets.items import Item
@@ -34,7 +36,7 @@ class DryRun:
     schema: ItemSchema
     reference: Sequence[Item]
     models: Models = NO_MODELS
-    weights: Mapping[int, int] = field(default_factory=dict)
+    wants: Sequence[Want] = ()
     max_items_each: int | None = None
 
     @classmethod
@@ -51,17 +53,17 @@ class DryRun:
             policy = await fetch_policy(client, host, client.history, campaign)
             reference = await published.fetch_reference(host, policy)
             models = await published.fetch_models(host, policy, report)
-        return cls(policy.item_schema, reference, models, policy.weights, policy.max_items_each)
+        return cls(policy.item_schema, reference, models, policy.wants, policy.max_items_each)
 
     def read(self, paths: Sequence[Path], options: ReadOptions, report: Report) -> list[Submission]:
         """Read each path as the submission of another contributor. Raises InvalidDataError."""
         found = (tuple(read_items(path, self.schema, options, report)) for path in paths)
         return [Submission(number, str(paths[number]), items) for number, items in enumerate(found)]
 
-    def describe(self, submissions: Sequence[Submission]) -> list[dict[str, Any]]:
-        """Return the outcome of each submission. Raises InvalidReferenceError."""
+    def describe(self, submissions: Sequence[Submission]) -> tuple[list[dict[str, Any]], list[Coverage]]:
+        """Return the outcome of each submission and of each group. Raises InvalidReferenceError."""
         scored = self._score(submissions)
-        return [
+        outcomes = [
             {
                 "path": entry.contributor,
                 "items": len(entry.reasons),
@@ -72,6 +74,7 @@ class DryRun:
             }
             for entry in scored.submissions
         ]
+        return outcomes, describe_groups(self.schema, self.wants, scored.groups)
 
     def assess(self) -> dict[str, Any]:
         """Hold out a fifth of the reference, and submit it as it is and, if it has labels, with wrong ones."""
@@ -97,6 +100,6 @@ class DryRun:
         return facts | {"advice": "large enough"}
 
     def _score(self, submissions: Sequence[Submission]) -> CampaignScore:
-        rules: dict[str, Any] = {"models": self.models, "weights": self.weights, "max_items_each": self.max_items_each}
+        rules: dict[str, Any] = {"models": self.models, "wants": self.wants, "max_items_each": self.max_items_each}
         with using():
             return score_campaign(self.reference, submissions, self.schema, seed=0, **rules)

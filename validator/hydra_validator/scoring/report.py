@@ -16,15 +16,16 @@ from typing import Any
 
 from pydantic import BaseModel, ConfigDict, Field, ValidationError
 
+from hydra_node.campaigns.coverage import Group
+from hydra_node.campaigns.wants import MAX_EXTRA_PERCENT, MAX_GROUPS
 from hydra_node.chain.amounts import format_hydra
 from hydra_node.chain.rewards.tree import Reward, RewardTree
 from hydra_node.datasets import merkle
-from hydra_node.datasets.items import MAX_CLASSES
 from hydra_node.errors import HydraError
 from hydra_node.storage.ipld import dag
 from hydra_validator.rewards import split
 from hydra_validator.scoring.rule import BUCKETS, NAME, REASONS
-from hydra_validator.scoring.score import CampaignScore, Group, SubmissionScore
+from hydra_validator.scoring.score import CampaignScore, SubmissionScore
 
 Document = dict[str, Any]
 
@@ -43,7 +44,7 @@ class Round:
     budget: int
     seed: bytes  # hash of the block in which the round was opened
     reference: str  # CID of the campaign's reference set
-    price: int | None = None  # wei that an item of the best score earns at most
+    price: int | None = None  # wei that an item of the best score earns at most, before extra pay
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,7 +64,7 @@ class Appeal:
 
 
 class Entry(BaseModel):
-    """One submission: its buckets and reasons have a byte an item."""
+    """One submission: its buckets and reasons have a byte an item. `extra` is its score for wanted groups."""
 
     model_config = ConfigDict(frozen=True, extra="forbid")
 
@@ -75,11 +76,12 @@ class Entry(BaseModel):
     fault: str = Field(max_length=200)
     buckets: bytes = Field(max_length=100_000)
     reasons: bytes = Field(max_length=100_000)
+    extra: int = Field(ge=0)
     amount: str = Field(pattern="^(0|[1-9][0-9]{0,38})$")
 
     @property
     def score(self) -> int:
-        return sum(self.buckets)
+        return sum(self.buckets) + self.extra
 
 
 class _Leaf(BaseModel):
@@ -109,7 +111,7 @@ class Report(BaseModel):
     # Without `fail_fast`, the errors of a hostile sequence take thousands of times its size in memory.
     reasons: tuple[str, ...] = Field(fail_fast=True)
     submissions: tuple[Entry, ...] = Field(max_length=4096, fail_fast=True)
-    groups: tuple[Group, ...] = Field(max_length=MAX_CLASSES, fail_fast=True)
+    groups: tuple[Group, ...] = Field(max_length=MAX_GROUPS, fail_fast=True)
     leaves: tuple[_Leaf, ...] = Field(max_length=4097, fail_fast=True)
     total: str = Field(pattern="^(0|[1-9][0-9]{0,38})$")
 
@@ -160,7 +162,7 @@ def build(
 def verify(document: object, root: bytes, total: int) -> Report:
     """Recompute amounts, evidence, root and total from the buckets; the report, if all agree.
 
-    Raises InvalidReportError, naming the first thing that differs. Whether the buckets themselves are right only a new
+    Raises InvalidReportError, naming the first thing that differs. Whether buckets and extras are right only a new
     scoring can tell.
     """
     report = read(document)
@@ -218,6 +220,7 @@ def _entry(entry: SubmissionScore, payload: Payload, amount: int) -> Entry:
         fault=entry.fault,
         buckets=bytes(entry.buckets),
         reasons=bytes(REASONS.index(reason) for reason in entry.reasons),
+        extra=entry.extra,
         amount=str(amount),
     )
 
@@ -226,6 +229,11 @@ def _check_entry(entry: Entry, reasons: int) -> None:
     if len(entry.buckets) != len(entry.reasons):
         raise InvalidReportError(
             f"submission {entry.id} has {len(entry.buckets)} buckets and {len(entry.reasons)} reasons"
+        )
+    if 100 * entry.extra > MAX_EXTRA_PERCENT * sum(entry.buckets):
+        raise InvalidReportError(
+            f"submission {entry.id} has an extra score of {entry.extra}",
+            expected=f"at most {MAX_EXTRA_PERCENT}% of its buckets",
         )
     for bucket, reason in zip(entry.buckets, entry.reasons, strict=True):
         if bucket > BUCKETS or reason >= reasons or (bucket > 0) == (reason > 0):

@@ -3,24 +3,23 @@
 from __future__ import annotations
 
 import hashlib
-from collections import Counter
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from types import MappingProxyType
-from typing import NamedTuple
 
 import numpy as np
 
+from hydra_node.campaigns.coverage import Group
 from hydra_node.campaigns.policy import MIN_REFERENCE, ItemSchema
+from hydra_node.campaigns.wants import Want
 from hydra_node.datasets.items import Item
 from hydra_node.errors import HydraError
 from hydra_node.inference.roles import Models
-from hydra_validator.scoring import rule
 from hydra_validator.scoring.encoders import Encoder
 from hydra_validator.scoring.pieces import in_pieces
 from hydra_validator.scoring.rows import Rows, find_faults
 from hydra_validator.scoring.safety import mark_hateful
 from hydra_validator.scoring.scorer import Scorer
+from hydra_validator.scoring.tally import Tally
 
 EMPTY = "empty"
 MAX_REFERENCE = 100_000
@@ -46,6 +45,7 @@ class SubmissionScore:
     """Per item, in the submission's order: bucket (0 when rejected) and reason ("" when accepted).
 
     `anomaly` and each signal's `p_values` cover the well-formed items. `matrix` is the SHA-256 of their features.
+    `extra` is what items of wanted groups earn beyond their buckets, in the same unit.
     """
 
     submission_id: int
@@ -56,6 +56,7 @@ class SubmissionScore:
     anomaly: tuple[int, ...] = ()
     p_values: Mapping[str, tuple[int, ...]] = field(default_factory=dict)
     matrix: bytes = bytes(32)
+    extra: int = 0
 
     @property
     def accepted(self) -> tuple[bool, ...]:
@@ -63,21 +64,12 @@ class SubmissionScore:
 
     @property
     def score(self) -> int:
-        return sum(self.buckets)
-
-
-class Group(NamedTuple):
-    """How many items of one class the reference has, were submitted, and were accepted."""
-
-    label: int
-    reference: int
-    submitted: int
-    accepted: int
+        return sum(self.buckets) + self.extra
 
 
 @dataclass(frozen=True, slots=True)
 class CampaignScore:
-    """The scores of all submissions, in chain order, and what they mean for each class."""
+    """The scores of all submissions, in chain order, and what they mean for each group."""
 
     submissions: tuple[SubmissionScore, ...]
     groups: tuple[Group, ...] = ()
@@ -100,7 +92,7 @@ def score_campaign(
     *,
     seed: int,
     models: Models = NO_MODELS,
-    weights: Mapping[int, int] = MappingProxyType({}),
+    wants: Sequence[Want] = (),
     max_items_each: int | None = None,
 ) -> CampaignScore:
     """Score a campaign. Bad submissions get reasons, not exceptions.
@@ -111,7 +103,7 @@ def score_campaign(
         schema: The form of the items.
         seed: From 0 to 2^31 - 1; unknown to contributors when they commit.
         models: The pretrained models that the policy pins.
-        weights: Pay by class, in percent.
+        wants: The groups that the sponsor asks for.
         max_items_each: The most accepted items per account.
 
     Raises:
@@ -134,12 +126,12 @@ def score_campaign(
         if not f
     ]
     encoded, start, scores = in_pieces(encoder.encode, sound) if sound else None, 0, []
-    paid: Counter[str] = Counter()
+    tally = Tally(schema, wants, max_items_each)
     for entry, reasons in zip(submissions, faults, strict=True):
         part = slice(start, start := start + reasons.count(""))
         score = _score(scorer, entry, reasons, encoded.take(part) if encoded else None) if reasons else _unscored(entry)
-        scores.append(_apply_policy(score, entry, weights, max_items_each, paid))
-    return CampaignScore(tuple(scores), _groups(reference, submissions, scores, schema.classes))
+        scores.append(tally.add(score, entry.items))
+    return CampaignScore(tuple(scores), tally.groups(reference))
 
 
 def check_reference(items: Sequence[Item], schema: ItemSchema) -> None:
@@ -169,34 +161,6 @@ def _score(scorer: Scorer, entry: Submission, faults: Sequence[str], rows: Rows 
         {signal.name: tuple(each.tolist()) for signal, each in verdicts.p_values.items()},
         hashlib.sha256(rows.features.tobytes()).digest(),
     )
-
-
-def _apply_policy(
-    score: SubmissionScore, entry: Submission, weights: Mapping[int, int], limit: int | None, paid: Counter[str]
-) -> SubmissionScore:
-    """Apply the class weights and the limit per account; `paid` counts each account's accepted items so far."""
-    buckets, reasons, account = list(score.buckets), list(score.reasons), entry.contributor.lower()
-    for place in np.flatnonzero(buckets):
-        paid[account] += 1
-        if limit is not None and paid[account] > limit:
-            buckets[place], reasons[place] = 0, rule.OVER_LIMIT
-        else:
-            buckets[place] = max(1, buckets[place] * weights.get(entry.items[place].label, 100) // 100)
-    return replace(score, buckets=tuple(buckets), reasons=tuple(reasons))
-
-
-def _groups(
-    reference: Sequence[Item], submissions: Sequence[Submission], scores: Sequence[SubmissionScore], classes: int
-) -> tuple[Group, ...]:
-    judged = [
-        (item.label, bucket)
-        for entry, score in zip(submissions, scores, strict=True)
-        for item, bucket in zip(entry.items, score.buckets, strict=False)
-        if 0 <= item.label < classes
-    ]
-    known, given = Counter(item.label for item in reference), Counter(label for label, _ in judged)
-    accepted = Counter(label for label, bucket in judged if bucket)
-    return tuple(Group(label, known[label], given[label], accepted[label]) for label in sorted(known | given))
 
 
 def _unscored(entry: Submission) -> SubmissionScore:

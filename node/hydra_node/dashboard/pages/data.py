@@ -4,15 +4,19 @@ from __future__ import annotations
 
 from typing import Any
 
-from hydra_node.campaigns.policy import CampaignPolicy, InvalidPolicyError
+from hydra_node.campaigns.coverage import campaign_coverage
+from hydra_node.campaigns.policy import CampaignPolicy, InvalidPolicyError, ItemSchema
 from hydra_node.campaigns.scores import InvalidScoresError, Scores, read_scores
 from hydra_node.chain.contracts.lifecycle import opening
 from hydra_node.chain.contracts.projection import Submission
 from hydra_node.dashboard.pages.phases import phase_of
 from hydra_node.dashboard.snapshot import Snapshot
+from hydra_node.datasets.columns import with_role
+from hydra_node.datasets.records import is_table
 
 MAX_CAMPAIGNS = 20
 MAX_SUBMISSIONS = 200
+MAX_GROUPS = 100
 
 
 def page(snapshot: Snapshot) -> dict[str, Any]:
@@ -44,11 +48,17 @@ def _campaign(snapshot: Snapshot, number: int) -> dict[str, Any]:
         "title": policy.title if policy else None,
         "licences": list(policy.licences) if policy else [],
         "max_items": policy.max_items if policy else None,
-        "shape": list(policy.item_schema.shape) if policy else None,
+        "shape": _shape(policy.item_schema) if policy else None,
         "classes": policy.item_schema.classes if policy else None,
         "sealed": policy is not None and policy.sealed,
         "count": sum(each.job_id == number for each in snapshot.projection.submissions.values()),
     }
+
+
+def _shape(schema: ItemSchema) -> list[int]:
+    """Return the shape of an item as people count it: a table row has columns, not bytes."""
+    columns = schema.typed_columns()
+    return [len(with_role(columns, "input"))] if is_table(columns) else list(schema.shape)
 
 
 def details(snapshot: Snapshot, number: int) -> dict[str, Any]:
@@ -56,7 +66,10 @@ def details(snapshot: Snapshot, number: int) -> dict[str, Any]:
     scores = scores_of(snapshot, number)
     submissions = [(key, each) for key, each in snapshot.projection.submissions.items() if each.job_id == number]
     rows = [_submission(snapshot, key, each, scores) for key, each in submissions[:MAX_SUBMISSIONS]]
-    return _campaign(snapshot, number) | {"submissions": rows}
+    policy = policy_of(snapshot, number)
+    scored = scores.groups if scores else ()
+    groups = campaign_coverage(policy, scored)[:MAX_GROUPS] if policy else []
+    return _campaign(snapshot, number) | {"submissions": rows, "groups": [row._asdict() for row in groups]}
 
 
 def scores_of(snapshot: Snapshot, number: int) -> Scores | None:

@@ -52,11 +52,22 @@ export function job(page) {
     part("audits", [page.audits, page.attempts], () => [audits(page.audits), page.attempts.length > 0 && attempts(page.attempts)]);
     part("configuration", page.configuration, () => configuration(page.configuration));
   } else {
+    part("model", page.groups, () => page.groups.length > 1 && groups(page.groups));
     part("audits", page.submissions, () => submissions(page));
     part("configuration", page.title, () => panel("Terms", campaignFacts(page)));
   }
   part("escrow", page.escrow, () => panel("Spend", escrowBar(page.escrow)));
   part("transactions", page.transactions, () => transactions(page.transactions));
+}
+
+function groups(rows) {
+  const columns = [
+    ["Group", (row) => row.group],
+    ["Extra pay", (row) => (row.extra_percent ? `+${row.extra_percent}%` : "–"), "number"],
+    ["In the reference", (row) => count(row.reference), "number"],
+    ["Accepted", (row) => (row.submitted === null ? "–" : `${count(row.accepted)} of ${count(row.submitted)}`), "number"],
+  ];
+  return panel("Coverage", table("Coverage by group", columns, rows));
 }
 
 function summary(page) {

@@ -47,6 +47,14 @@ async function ask(path, query, body) {
   return response.json();
 }
 
+/** Return a table of `groups`, with a last column whose cells `describe` makes. One group alone is not worth a table. */
+function groupTable(caption, groups, heading, describe) {
+  if (groups.length < 2) return "";
+  const head = ["Group", "Sponsor has", heading].map((name) => h("th", { scope: "col" }, name));
+  const row = (each) => h("tr", {}, h("th", { scope: "row" }, each.group), h("td", {}, String(each.reference)), h("td", {}, describe(each)));
+  return h("table", {}, h("caption", {}, caption), h("thead", {}, h("tr", {}, head)), h("tbody", {}, groups.map(row)));
+}
+
 // The form
 
 async function showCampaigns() {
@@ -70,11 +78,13 @@ async function choose() {
   const facts = {
     Wanted: kind === "photo" ? `Photos, scaled to ${shape[1]} × ${shape[0]} pixels` : `Texts of up to ${shape[0]} bytes`,
     Labels: labels.slice(0, 12).join(", ") + (labels.length > 12 ? ` and ${labels.length - 12} more` : ""),
-    Reward: `${tokens(campaign.reward_wei)}, shared by quality${price ? `; up to ${tokens(price)} an item` : ""}`,
+    Reward: `${tokens(campaign.reward_wei)}, shared by quality${price ? `; up to ${tokens(price)} an item, plus any extra pay` : ""}`,
     Deadline: moment(campaign.seconds),
     "Seen by": campaign.sealed ? "This gateway, the validators and the sponsor" : "Anyone, after the deadline",
   };
   at("wanted").replaceChildren(...Object.entries(facts).flatMap(([name, value]) => (value ? [h("dt", {}, name), h("dd", {}, value)] : [])));
+  const extraPay = ({ extra_percent: extra }) => (extra ? `+${extra}%` : "–");
+  at("groups").replaceChildren(groupTable("Most wanted (rare items also score higher)", campaign.groups, "Extra pay", extraPay));
   at("label").replaceChildren(...options(labels));
   at("licence").replaceChildren(...options(campaign.licences));
   at("label-field").hidden = !labels.length;
@@ -132,7 +142,7 @@ async function add(sources, convert) {
 }
 
 async function submit() {
-  const [{ number, title, labels, licences }, sent, signer] = [campaign, [...items], contributor(chain)];
+  const [{ number, title, labels, licences, groups }, sent, signer] = [campaign, [...items], contributor(chain)];
   at("data-form").inert = true;
   at("data-status").textContent = "Uploading …";
   try {
@@ -142,7 +152,7 @@ async function submit() {
     const signatures = { signature: await signer.signCommit(number, values), permit: await signer.signPermit() };
     // Recorded first: the gateway may accept the submission even if its answer is lost.
     const previews = sent.map(({ thumbnail, text, label }) => ({ thumbnail, text, label: labels[label] }));
-    await update("submissions", (all = []) => [{ id, title, to: signer.payout || signer.address, items: previews }, ...all]);
+    await update("submissions", (all = []) => [{ id, title, groups, to: signer.payout || signer.address, items: previews }, ...all]);
     await ask(`submissions/${id}`, signatures).catch(async (error) => {
       if (error.status < 500) await update("submissions", (all) => all.filter((each) => each.id !== id));
       throw error;
@@ -174,6 +184,13 @@ function verdict({ scores, reasons, fault }, index) {
   return h("div", { class: "verdict bad" }, `Rejected: ${REASONS[reason] ?? reason.replaceAll("-", " ")}`);
 }
 
+/** Return how each group fared in a scored campaign. The names were saved with the submission. */
+function acceptance({ groups = [], status }) {
+  const counts = new Map(status.groups?.map((each) => [each.number, each]));
+  const scored = groups.filter((each) => counts.has(each.number)).map((each) => ({ ...each, ...counts.get(each.number) }));
+  return groupTable("From all contributors", scored, "Accepted", (each) => `${each.accepted} of ${each.submitted}`);
+}
+
 async function showSubmissions() {
   const all = (await get("submissions")) ?? [];
   for (const each of all.filter(({ status }) => !status?.paid)) {
@@ -189,7 +206,7 @@ async function showSubmissions() {
     h("li", { class: item.thumbnail ? "photo" : "text" }, preview(item, index), item.label, verdict(status, index))
   ));
   at("submitted").replaceChildren(...all.map((each) => (
-    h("article", {}, h("h3", {}, each.title), h("p", {}, summary(each)), h("ul", { class: "items" }, entries(each)))
+    h("article", {}, h("h3", {}, each.title), h("p", {}, summary(each)), acceptance(each), h("ul", { class: "items" }, entries(each)))
   )));
 }
 

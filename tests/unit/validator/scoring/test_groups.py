@@ -3,7 +3,7 @@
 import numpy as np
 import pytest
 
-from hydra_node.campaigns.coverage import MAX_BONUS_PERCENT, class_weights, most_wanted
+from hydra_node.campaigns.coverage import MAX_BONUS_PERCENT, class_weights
 from hydra_validator.scoring.score import Submission, score_campaign
 from tests.support.validator.digits_campaign import SCHEMA, cast
 
@@ -11,12 +11,6 @@ from tests.support.validator.digits_campaign import SCHEMA, cast
 def test_the_thinner_the_class_the_higher_the_pay_unless_nothing_can_confirm_it() -> None:
     common, thin, thinnest, absent = class_weights([80, 19, 1, 0])
     assert common == absent < thin < thinnest <= common + MAX_BONUS_PERCENT
-
-
-def test_most_wanted_classes_follow_the_reference_and_the_sponsors_weights() -> None:
-    names, counts = ["cat", "dog", "fox", "owl"], [50, 45, 4, 1]
-    assert [text.split()[0] for text in most_wanted(names, counts, {})] == ["owl", "fox"]
-    assert [text.split()[0] for text in most_wanted(names, counts, {3: 10})] == ["fox"]
 
 
 @pytest.mark.slow

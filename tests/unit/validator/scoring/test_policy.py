@@ -2,18 +2,21 @@
 
 from __future__ import annotations
 
-import numpy as np
 import pytest
 
 from hydra_node.campaigns.policy import CampaignPolicy
+from hydra_node.campaigns.wants import parse_wants
+from hydra_node.datasets.items import Item
 from hydra_validator.scoring import report
-from hydra_validator.scoring.score import CampaignScore, score_campaign
+from hydra_validator.scoring.rule import REASONS
+from hydra_validator.scoring.score import CampaignScore, SubmissionScore, score_campaign
+from hydra_validator.scoring.tally import Tally
 from tests.support.validator.digits_campaign import SCHEMA, cast
 
 CAMPAIGN = cast(1)
 POLICY = CampaignPolicy(
     title="digits", item_schema=SCHEMA, reference="bafy", licences=("CC0-1.0",), consent="I agree.", max_items=500,
-    price_wei=10**18, weights={3: 50, 7: 10}, max_items_each=100,
+    price_wei=10**18, wants=parse_wants(["class=3", "class!=4 +2%"], SCHEMA), max_items_each=100,
 )  # fmt: skip
 HONEST = CAMPAIGN.submissions[:2]
 
@@ -26,16 +29,20 @@ def test_the_policy_survives_the_store() -> None:
     assert CampaignPolicy.from_bytes(POLICY.to_bytes(), digest=POLICY.digest()) == POLICY
 
 
-@pytest.mark.slow
-def test_classes_are_worth_what_the_sponsor_says() -> None:
-    plain, weighted = (
-        np.array(scored(**wishes).submissions[0].buckets) for wishes in ({}, {"weights": POLICY.weights})
-    )
-    labels = np.array([item.label for item in HONEST[0].items])
-    for label, weight in ((3, 0.5), (7, 0.1), (4, 1)):
-        ratio = weighted[labels == label].sum() / plain[labels == label].sum()
-        assert abs(ratio - weight) <= 0.03
-    assert ((plain > 0) == (weighted > 0)).all()
+def test_an_item_earns_the_best_extra_of_its_groups_however_small() -> None:
+    tally, entries = Tally(SCHEMA, POLICY.wants, None), []
+    for label in (4, 7, 3):
+        verdicts = SubmissionScore(label, "0x" + str(label) * 40, (35,) * 20 + (0,), ("",) * 20 + (REASONS[1],), "")
+        entries.append(tally.add(verdicts, [Item(bytes(64), label)] * 21))
+    score = CampaignScore(tuple(entries), tally.groups([Item(bytes(64), 7)] * 2))
+    about = report.Round(chain_id=1, job_id=1, round_id=1, budget=3520, seed=bytes(32), reference="bafy")
+    document, tree = report.build(about, dict.fromkeys((4, 7, 3), report.Payload(bytes(32), "cid")), score)
+    found = report.verify(document, tree.root, tree.total)
+    assert [entry.amount for entry in found.submissions] == ["1000", "1020", "1500"]
+    assert found.groups[-2:] == ((10, 0, 21, 20), (11, 1, 42, 40))
+    document["submissions"][0]["extra"] = 10**6
+    with pytest.raises(report.InvalidReportError, match="extra score"):
+        report.verify(document, tree.root, tree.total)
 
 
 def test_one_contributor_is_paid_for_no_more_than_the_limit() -> None:
