@@ -24,7 +24,7 @@ def commands_in(text: str) -> Iterator[list[str]]:
     """Yield the argv of each Hydra command in a page's bash blocks, without the surrounding shell syntax."""
     for block in re.findall(r"```bash\n(.*?)```", text, re.DOTALL):
         for line in block.replace("\\\n", " ").splitlines():
-            for part in re.findall(r"(?:^|;|do )\s*(hydra-(?:node|validator) [^;|&>]*)", line):
+            for part in re.findall(r'(?:^|;|do )\s*(hydra-(?:node|validator) (?:"[^"]*"|[^;|&>])*)', line):
                 yield shlex.split(part, comments=True)
 
 

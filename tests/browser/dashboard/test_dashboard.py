@@ -86,6 +86,7 @@ def test_see_a_reward_and_examples(scene: Scene) -> None:
 
     page.get_by_role("link", name="Data", exact=True).click()
     page.locator("#campaigns").get_by_role("link", name=TITLE).click()
+    expect(page.locator("#job-model tbody tr", has_text=" of ")).to_have_count(10, timeout=TIMEOUT_MS)  # the classes
     page.get_by_role("link", name="Examples of").first.click()
     expect(page.locator("#job-examples img")).to_have_count(24, timeout=TIMEOUT_MS)
     expect(page.locator("#job-examples")).to_contain_text("of 64.")

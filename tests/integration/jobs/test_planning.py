@@ -12,8 +12,9 @@ import pytest
 import torch
 import transformers
 
-from hydra_node.datasets import images, sharded
+from hydra_node.datasets import images, items, records, sharded
 from hydra_node.datasets.columns import Column
+from hydra_node.datasets.dataset import Manifest, save
 from hydra_node.errors import HydraError
 from hydra_node.jobs import export
 from hydra_node.jobs.inference import classify
@@ -25,6 +26,7 @@ from hydra_node.training.engine import profiler
 from hydra_node.training.engine.baseline import train_single
 from hydra_node.training.engine.compute import FlatModel
 from hydra_node.training.engine.evaluate import checkpoint, evaluate
+from tests.support.storage.datasets import entry_of
 from tests.support.training.pretrained import save_model
 from tests.support.training.programs import MemoryFile
 
@@ -331,6 +333,18 @@ def test_exported_table_model_classifies_raw_rows(ipfs, draft, tmp_path):
     assert classify(tmp_path / "out", [{"x": "0.05"}, {"x": 1.1}]) == ["negative", "positive"]
     with pytest.raises(HydraError, match="row 1, column 'x': absent"):
         classify(tmp_path / "out", [{"y": 1}])
+
+
+def test_a_model_learns_from_categories_that_contributors_added(ipfs, tmp_path):
+    columns = (Column("country", "category", names=("Peru",), shape=(8,)), LABEL)
+    rows, schema = [{"country": "Ecuador"}, {"country": "Chile"}], items.Schema("u1", (8,), 1, 2)
+    found = [items.Item(records.encode(columns, row), label) for label, row in enumerate(rows)] * 10
+    entry = entry_of(ipfs.add(items.pack(schema, found)), 1, tuple(range(20)))
+    cid = save(ipfs, Manifest(schema=schema, columns=columns, licence="", rule="", entries=(entry,)))
+    options = TrainingOptions(lr=0.05)
+    spec = planner.store(ipfs, planner.draft(ipfs, "mlp", cid, options, print), options)
+    export.write_folder(ipfs, train(ipfs, spec)[0], tmp_path / "out")
+    assert classify(tmp_path / "out", rows) == ["negative", "positive"]
 
 
 def test_job_too_large_for_the_machine_is_refused_from_its_spec(draft, tmp_path):

@@ -29,11 +29,11 @@ def world(tmp_path: Path) -> Iterator[World]:
 
 
 def write_table(path: Path, countries: list[str]) -> Path:
-    numbers = np.random.default_rng(len(countries)).normal(size=(len(countries), 4))
+    random = np.random.default_rng(len(countries))
     lines = ["a,b,c,d,country,label"]
-    for index, country in enumerate(countries):
-        label = index % 2
-        lines.append(",".join(map(str, [*numbers[index] + 3 * label, country, label])))
+    for country in countries:
+        label = random.integers(2)
+        lines.append(",".join(map(str, [*random.normal(3 * label, size=4), country, label])))
     path.write_text("\n".join(lines))
     return path
 
@@ -41,8 +41,8 @@ def write_table(path: Path, countries: list[str]) -> Path:
 @pytest.mark.parametrize("secrecy", [(), ("--sealed",)], ids=["public", "sealed"])
 async def test_a_wanted_category_reaches_the_dataset_and_its_card(world: World, secrecy: tuple[str, ...]) -> None:
     world.fund("sponsor", "contributor", "validator-a", "validator-b")
-    reference = write_table(world.folder / "reference.csv", ["Peru", "Peru", "Chile"] * 70)
-    rows = write_table(world.folder / "rows.csv", ["Peru", "Peru", "Chile"] * 30 + ["Ecuador"] * 10)
+    reference = write_table(world.folder / "reference.csv", ["Peru", "Chile", ""] * 70)
+    rows = write_table(world.folder / "rows.csv", ["Peru", "Chile", ""] * 30 + ["Ecuador"] * 10)
     client, out = world.client("contributor"), world.folder / "out"
     chain = ("--rpc", world.chain.rpc_url, "--deployment", str(world.folder / "deployment.json"))
 
