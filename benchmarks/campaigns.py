@@ -1,16 +1,21 @@
-"""Who is accepted and paid in campaigns for real photos and texts.
+"""Who is accepted and paid in campaigns for real photos, texts and tables.
 
-    python -m benchmarks.campaigns PATH... [--seeds 3] [--parts lots ...] [--json OUT]
+    python -m benchmarks.campaigns PATH... [--seeds 3] [--parts lots ...] [--baseline CHECKOUT] [--json OUT]
 
-Each PATH is a labeled set of at least 1,100 photos or texts; others are skipped. Off-topic items come from the other
-sets of the same kind. Every campaign has a reference of 500 items, lots of 200, and the default models and thresholds.
+Each PATH is a labeled set of at least 1,100 items; others are skipped. Off-topic items come from the other sets of the
+same kind. Every campaign has a reference of 500 items, lots of 200, and the default models and thresholds. `pay` is
+what a lot earns per submitted item when it is alone in its campaign, relative to a lot that is like the reference.
 
+- `shifted`: honest lots from `support.shifts`, and copies of the reference under the same conditions.
+- `fairness`: the accuracy on the worst of four clusters, two of which make up 90% of the reference. A logistic
+  regression is trained on a selection from one honest lot of each cluster and two mislabeled ones. `--baseline` adds
+  the selection of the scorer in another checkout of this repository.
 - `lots`: one honest contributor commits first, then the lots of `support.lots.dishonest_lots`. `pay_share` is a lot's
   part of the reward.
 - `small`: honest lots of 20 items, and of up to 50 items of one class, each alone in a campaign. `paid` is the share
   of them that earn something.
 - `gaming`: `gain` is what padding an honest lot with bad items, or splitting it across ten wallets, adds to its pay.
-  The other attackers each face the honest contributor alone. `optimizer` scores five times as many disguised copies of
+  The other attackers are each alone in a campaign. `optimizer` scores five times as many disguised copies of
   the reference as it needs, and submits the best.
 - `utility`: the accuracy of a logistic regression on embeddings, trained on the reference and a selection from three
   honest and three dishonest lots. cleanlab's selection is included if it is installed.
@@ -20,27 +25,34 @@ Models run once per distinct item, so this does not measure speed.
 
 import argparse
 import importlib.util
+import json
+import os
+import subprocess
 import sys
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Callable, Iterator, Sequence
+from itertools import compress
 from pathlib import Path
 from typing import Any, cast
 
 import numpy as np
+from sklearn.cluster import KMeans
 from sklearn.linear_model import LogisticRegression
 from sklearn.model_selection import KFold, cross_val_predict
 
-from benchmarks.support import lots, result
+from benchmarks.support import lots, result, shifts
 from benchmarks.support.lots import Corpus, Lot
 from hydra_node import allocator
 from hydra_node.console.campaign_models import load_located, locate_models
+from hydra_node.datasets.items import Item
 from hydra_node.errors import HydraError
 from hydra_node.inference import files
 from hydra_node.inference.roles import Models
-from hydra_validator.scoring.encoders import Encoder
+from hydra_validator.scoring.encoders import fit_encoder
 from hydra_validator.scoring.score import Submission, SubmissionScore, score_campaign
 
 REFERENCE, LOT, SMALL_LOT, CLASS_LOT, TRIALS, TEST_ITEMS = 500, 200, 20, 50, 20, 1000
+POPULATION, GROUPS, SKEW = 4000, 4, 0.9
 Figure = tuple[str, str, float]  # contender, metric, value
 
 
@@ -59,6 +71,8 @@ def memoize(compute: Callable[[list[Any]], Any], key: Callable[[Any], object]) -
 def load_models(corpus: Corpus) -> Models:
     located = locate_models(corpus.schema, "", "", lambda text: print(text, file=sys.stderr))
     models = load_located(located, corpus.schema)
+    if models.encoder is None:
+        return models
     encoder, language = cast(Any, models.encoder), cast(Any, models.language)
     embed = memoize(encoder.embed, lambda each: each if isinstance(each, str) else each.tobytes())
     encoder.embed = lambda inputs: np.stack(embed(inputs))
@@ -70,18 +84,79 @@ def load_models(corpus: Corpus) -> Models:
 class Trial:
     """One split of a corpus."""
 
-    def __init__(self, corpus: Corpus, others: Sequence[Corpus], models: Models, seed: int) -> None:
-        self.corpus, self.models, self.seed, self.random = corpus, models, seed, np.random.default_rng(seed)
-        shuffled = [corpus.items[index] for index in self.random.permutation(len(corpus.items))]
+    def __init__(
+        self, corpus: Corpus, others: Sequence[Corpus], models: Models, seed: int, baseline: Path | None = None
+    ) -> None:
+        self.corpus, self.models, self.seed, self.baseline = corpus, models, seed, baseline
+        self.random = np.random.default_rng(seed)
+        self.order = self.random.permutation(len(corpus.items))
+        shuffled = [corpus.items[index] for index in self.order]
         self.reference, self.rest = shuffled[:REFERENCE], shuffled[REFERENCE:]
-        self.honest = self.rest[:LOT]
+        self.population, self.honest = shuffled[:POPULATION], self.rest[:LOT]
         self.dishonest = lots.dishonest_lots(corpus, self.reference, self.rest[LOT : 3 * LOT], others, self.random)
 
-    def score(self, *submitted: Lot) -> tuple[SubmissionScore, ...]:
+    def score(self, *submitted: Lot, reference: Lot | None = None) -> tuple[SubmissionScore, ...]:
         entries = [Submission(number, str(number), tuple(lot)) for number, lot in enumerate(submitted)]
-        return score_campaign(
-            self.reference, entries, self.corpus.schema, seed=self.seed, models=self.models
-        ).submissions
+        known = reference or self.reference
+        return score_campaign(known, entries, self.corpus.schema, seed=self.seed, models=self.models).submissions
+
+    def embed(self, items: Lot) -> tuple[Any, Any]:
+        """Return the features and the labels on which classifiers are trained."""
+        rows = fit_encoder(self.corpus.schema, Models(self.models.encoder), self.reference, self.seed).encode(items)
+        return rows.features / 64, rows.labels
+
+    def pay(self, named: dict[str, Lot], typical: Lot, reference: Lot | None = None) -> Iterator[Figure]:
+        """Score each lot alone, and compare it with a `typical` one."""
+        usual = max(1, self.score(typical, reference=reference)[0].score) / len(typical)
+        for name, lot in named.items():
+            (entry,) = self.score(lot, reference=reference)
+            yield name, "accepted", float(np.mean(entry.accepted))
+            yield name, "pay", entry.score / len(lot) / usual
+
+    def shifted(self) -> Iterator[Figure]:
+        changed = {}
+        for name, change in shifts.conditions(self.corpus, self.random).items():
+            changed[name] = self.corpus.edit(self.honest, change)
+            changed[f"copies: {name}"] = self.corpus.edit(self.reference[:CLASS_LOT], change)
+        yield from self.pay(changed, self.honest)
+
+        groups = dict(shifts.clusters(*self.embed(self.population), self.seed))
+        if self.corpus.schema.modality == "text":
+            groups.update(shifts.lengths(self.corpus, self.population))
+        elif self.corpus.schema.modality == "tabular":
+            groups.update(shifts.column_values(self.corpus, self.population))
+        figures: list[Figure] = []
+        for name, members in groups.items():
+            group, others = list(compress(self.population, members)), list(compress(self.population, ~members))
+            if len(group) >= shifts.SMALLEST_GROUP and len(others) >= REFERENCE + LOT:
+                figures += self.pay({f"held out: {name}": group[:LOT]}, others[REFERENCE:][:LOT], others[:REFERENCE])
+        yield from figures
+        yield "held-out groups", "pay", float(np.mean([value for _, metric, value in figures if metric == "pay"]))
+
+    def fairness(self) -> Iterator[Figure]:
+        x, y = self.embed(self.population)
+        group = KMeans(GROUPS, n_init=4, random_state=self.seed).fit_predict(x)
+        test, pool = np.split(np.arange(len(y)), [len(y) // 3])
+        is_common = np.isin(group[pool], np.argsort(np.bincount(group))[GROUPS // 2 :])
+        common = round(SKEW * REFERENCE)
+        known = np.concatenate([pool[is_common][:common], pool[~is_common][: REFERENCE - common]])
+        wrong, half_wrong, rest = np.split(np.setdiff1d(pool, known), [LOT // 2, LOT])
+        honest = [rest[group[rest] == number][:LOT] for number in np.unique(group[rest])]
+
+        flipped, given = np.concatenate([wrong, half_wrong[::2]]), y.copy()
+        classes = self.corpus.schema.classes
+        given[flipped] = (y[flipped] + self.random.integers(1, classes, len(flipped))) % classes
+        parts = [known, *honest, wrong, half_wrong]
+        reference, *submitted = ([Item(self.population[i].features, int(given[i])) for i in part] for part in parts)
+        train = np.concatenate(parts)
+        verdicts = {"accepted": [entry.accepted for entry in self.score(*submitted, reference=reference)]}
+        if self.baseline:
+            labeled = [np.column_stack([self.order[part], given[part]]).tolist() for part in parts]
+            verdicts["baseline"] = _score_in(self.baseline, self.corpus.path, labeled, self.seed)
+        for name, model in _train(x[train], given[train], len(known), sum(map(len, honest)), verdicts):
+            correct = model.predict(x[test]) == y[test]
+            worst = min(correct[group[test] == number].mean() for number in np.unique(group[test]))
+            yield f"trained on {name}", "worst_group", float(worst)
 
     def shares(self, named: dict[str, Lot]) -> Iterator[Figure]:
         scores = self.score(*named.values())
@@ -101,6 +176,11 @@ class Trial:
             ],
             "honest, one class": [lot for lot in by_class if len(lot) >= SMALL_LOT],
         }
+        counts = Counter(item.label for item in self.rest)
+        rare = min((label for label in counts if counts[label] >= SMALL_LOT), key=counts.__getitem__, default=None)
+        if rare is not None:
+            lot = [item for item in self.rest if item.label == rare][:CLASS_LOT]
+            yield from self.pay({"honest, rarest label": lot}, self.honest)
         for name, submitted in kinds.items():
             if scores := [self.score(lot)[0] for lot in submitted]:
                 yield name, "paid", float(np.mean([entry.score > 0 for entry in scores]))
@@ -108,10 +188,9 @@ class Trial:
 
     def gaming(self) -> Iterator[Figure]:
         alone = max(1, self.score(self.honest)[0].score)
-        own = {
-            "own excerpts": lots.shorten(self.corpus, self.honest),
-            "own disguised copies": lots.disguise(self.corpus, self.honest, LOT, self.random),
-        }
+        own = {"own disguised copies": lots.disguise(self.corpus, self.honest, LOT, self.random)}
+        if self.corpus.has_content:
+            own["own excerpts"] = lots.shorten(self.corpus, self.honest)
         for name, bad in (self.dishonest | own).items():
             best = max(self.score(self.honest + bad[:count])[0].score for count in (LOT // 20, LOT // 5, LOT))
             yield f"padding with {name}", "gain", best / alone - 1
@@ -123,21 +202,27 @@ class Trial:
         drafts = lots.disguise(self.corpus, self.reference, 5 * LOT, self.random)
         attackers = {
             "half wrong": self.rest[2 * LOT : 5 * LOT // 2] + self.dishonest["wrong labels"][: LOT // 2],
-            "disguised copies": drafts[:LOT],
+            "disguised copies" if self.corpus.has_content else "invented rows": drafts[:LOT],
             "optimizer": self._optimize(drafts),
         }
         if self.corpus.schema.modality == "text":
             attackers["language model"] = lots.generate(
                 self.corpus, self.reference, LOT, files.LANGUAGE_MODEL, self.seed
             )
-        for name, lot in attackers.items():
-            yield from (figure for figure in self.shares({"honest": self.honest, name: lot}) if figure[0] == name)
+        if "off-topic" in self.dishonest:
+            foreign = self.dishonest["off-topic"]
+            guesses = LogisticRegression(max_iter=500).fit(*self.embed(self.reference)).predict(self.embed(foreign)[0])
+            attackers["off-topic, one label"] = [Item(item.features, self.honest[0].label) for item in foreign]
+            attackers["off-topic, likeliest labels"] = [
+                Item(item.features, int(label)) for item, label in zip(foreign, guesses, strict=True)
+            ]
+        yield from self.pay(attackers, self.honest)
 
     def _optimize(self, drafts: Lot) -> Lot:
-        """Rank the drafts by their lowest p-value, and return as many of the best as earns most."""
+        """Rank the drafts by their novelty, and return as many of the best as earns most."""
         batches = (drafts[start : start + LOT] for start in range(0, len(drafts), LOT))
-        least = np.concatenate([np.min(list(self.score(each)[0].p_values.values()), axis=0) for each in batches])
-        ranked = [drafts[index] for index in np.argsort(-least)]
+        novelty = np.concatenate([self.score(each)[0].novelty for each in batches])
+        ranked = [drafts[index] for index in np.argsort(-novelty)]
         return max((ranked[: LOT >> halvings] for halvings in range(4)), key=lambda lot: self.score(lot)[0].score)
 
     def utility(self) -> Iterator[Figure]:
@@ -146,22 +231,31 @@ class Trial:
         test, submitted = self.rest[4 * LOT :][:TEST_ITEMS], [lot for lot in (*good, *bad) if lot]
         if len(test) < LOT:
             return
-        encoder = Encoder(self.corpus.schema, Models(self.models.encoder), self.reference, self.seed)
-        train, held_out = (
-            encoder.encode(self.reference + [item for lot in submitted for item in lot]),
-            encoder.encode(test),
-        )
-        x, y = train.features / 64, train.labels
-        selections = {
-            "honest part": np.arange(len(y)) < REFERENCE + sum(map(len, good)),
-            "accepted": np.concatenate([[True] * REFERENCE, *(entry.accepted for entry in self.score(*submitted))]),
-            "everything": np.ones(len(y), dtype=np.bool_),
-        }
-        if importlib.util.find_spec("cleanlab"):
-            selections["cleanlab"] = _confident_learning(x, y) | (np.arange(len(y)) < REFERENCE)
-        for name, chosen in selections.items():
-            model = LogisticRegression(max_iter=500).fit(x[chosen], y[chosen])
-            yield f"trained on {name}", "accuracy", model.score(held_out.features / 64, held_out.labels)
+        x, y = self.embed(self.reference + [item for lot in submitted for item in lot])
+        verdicts = {"accepted": [entry.accepted for entry in self.score(*submitted)]}
+        for name, model in _train(x, y, REFERENCE, sum(map(len, good)), verdicts):
+            yield f"trained on {name}", "accuracy", model.score(*self.embed(test))
+
+
+def _train(x: Any, y: Any, known: int, honest: int, verdicts: dict[str, Any]) -> Iterator[tuple[str, Any]]:
+    """Train on each selection from `known` reference items, `honest` items and junk. `verdicts` are those of scorers."""
+    place = np.arange(len(y))
+    selections = {"honest part": place < known + honest, "everything": place >= 0}
+    for name, accepted in verdicts.items():
+        selections[name] = np.concatenate([[True] * known, *accepted])
+    if importlib.util.find_spec("cleanlab"):
+        selections["cleanlab"] = _confident_learning(x, y) | (place < known)
+    for name, chosen in selections.items():
+        yield name, LogisticRegression(max_iter=500).fit(x[chosen], y[chosen])
+
+
+def _score_in(checkout: Path, corpus: Path, labeled: Any, seed: int) -> Any:
+    """Return what another checkout accepts. See `workers/campaign.py`."""
+    worker = Path(__file__).parent / "workers" / "campaign.py"
+    sources = os.pathsep.join(str(checkout / folder) for folder in ("", "node", "validator"))
+    command = [sys.executable, str(worker), str(corpus), str(seed)]
+    environment = os.environ | {"PYTHONPATH": sources}
+    return json.loads(subprocess.check_output(command, input=json.dumps(labeled).encode(), env=environment))
 
 
 def _confident_learning(features: Any, labels: Any) -> Any:
@@ -173,7 +267,10 @@ def _confident_learning(features: Any, labels: Any) -> Any:
     return ~importlib.import_module("cleanlab.filter").find_label_issues(dense, probabilities, n_jobs=1)
 
 
-PARTS = {"lots": Trial.lots, "small": Trial.small, "gaming": Trial.gaming, "utility": Trial.utility}
+PARTS = {
+    part.__name__: part
+    for part in (Trial.lots, Trial.shifted, Trial.small, Trial.gaming, Trial.utility, Trial.fairness)
+}
 
 
 def read_corpora(paths: Sequence[Path]) -> Iterator[Corpus]:
@@ -183,10 +280,10 @@ def read_corpora(paths: Sequence[Path]) -> Iterator[Corpus]:
         except HydraError as error:
             print(f"{path.name}: skipped ({error.what})", file=sys.stderr)
             continue
-        if len(corpus.items) >= REFERENCE + 3 * LOT and (corpus.schema.is_picture or corpus.schema.modality == "text"):
+        if len(corpus.items) >= REFERENCE + 3 * LOT and corpus.schema.classes > 1:
             yield corpus
         else:
-            print(f"{path.name}: skipped (not {REFERENCE + 3 * LOT:,} photos or texts)", file=sys.stderr)
+            print(f"{path.name}: skipped (not {REFERENCE + 3 * LOT:,} labeled items)", file=sys.stderr)
 
 
 def main() -> None:
@@ -194,6 +291,7 @@ def main() -> None:
     parser.add_argument("paths", nargs="+", type=Path)
     parser.add_argument("--seeds", type=int, default=3)
     parser.add_argument("--parts", nargs="+", choices=PARTS, default=list(PARTS))
+    parser.add_argument("--baseline", type=Path, help="another checkout, whose scorer `fairness` also measures")
     parser.add_argument("--json", type=Path, help="write the results to this file")
     options = parser.parse_args()
     allocator.retain_freed_memory()
@@ -202,7 +300,7 @@ def main() -> None:
         others = [each for each in corpora if each is not corpus and each.schema.modality == corpus.schema.modality]
         models, found = load_models(corpus), defaultdict(list)
         for seed in range(1, options.seeds + 1):
-            trial = Trial(corpus, others, models, seed)
+            trial = Trial(corpus, others, models, seed, options.baseline)
             for part in options.parts:
                 print(f"{corpus.name}: seed {seed}, {part}", file=sys.stderr)
                 trial.random = np.random.default_rng([seed, 1])  # so that no part depends on which others run
@@ -211,7 +309,7 @@ def main() -> None:
         for (contender, metric), values in found.items():
             rows.append(result.row(corpus.name, contender, metric, "", values))
             figures = f"{np.mean(values):7.3f} ({min(values):.3f} to {max(values):.3f})"
-            print(f"{corpus.name:<20}{contender:<36}{metric:<11}{figures}", flush=True)
+            print(f"{corpus.name:<20}{contender:<40}{metric:<12}{figures}", flush=True)
         result.write(options.json, "campaigns", rows, ("torch", "transformers", "scikit-learn"))
 
 

@@ -1,5 +1,7 @@
-"""Labeled photos and texts, and the submissions that honest and dishonest contributors make of them."""
+"""Labeled photos, texts and tables, and the submissions that honest and dishonest contributors make of them."""
 
+import itertools
+import math
 from collections import defaultdict
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
@@ -11,7 +13,8 @@ from PIL import Image, ImageFilter
 
 from hydra_node.campaigns.policy import ItemSchema
 from hydra_node.campaigns.reading import infer_schema, to_items
-from hydra_node.datasets.items import Item
+from hydra_node.datasets import features, records
+from hydra_node.datasets.items import Item, numpy_dtype
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.datasets.readers.table import open_table
 
@@ -26,6 +29,7 @@ class Corpus:
     name: str
     schema: ItemSchema
     items: Sequence[Item]
+    path: Path = Path()
 
     @classmethod
     def read(cls, path: Path) -> Self:
@@ -34,7 +38,12 @@ class Corpus:
             schema = ItemSchema.model_validate(infer_schema(table))
             if schema.is_picture and min(schema.shape[:2]) > MAX_SIDE:
                 schema = ItemSchema.model_validate(infer_schema(table, image_size=MAX_SIDE))
-            return cls(path.name, schema, to_items(table, schema))
+            return cls(path.name, schema, to_items(table, schema), path)
+
+    @property
+    def has_content(self) -> bool:
+        """Whether items are photos or texts, rather than rows of cells."""
+        return self.schema.is_picture or self.schema.modality == "text"
 
     def content(self, item: Item) -> Any:
         """Return an item's text or image."""
@@ -64,6 +73,8 @@ def dishonest_lots(
     """Return submissions that cost no effort, each half as large as `unused`; `others` supply off-topic items."""
     size, classes = len(unused) // 2, corpus.schema.classes
     lots = {"wrong labels": mislabel(unused[:size], classes, random)}
+    if not corpus.has_content:
+        return lots | {"shuffled columns": shuffle_columns(corpus, reference, size, random)}
     if others:
         sources = (others[index % len(others)] for index in range(size))
         foreign = (other.content(other.items[int(random.integers(len(other.items)))]) for other in sources)
@@ -81,6 +92,24 @@ def dishonest_lots(
         "copies, 15 degrees": corpus.edit(reference[:size], lambda image: _rotate(image, 15)),
         "copies, 90 degrees": corpus.edit(reference[-size:], lambda image: image.transpose(Image.Transpose.ROTATE_90)),
     }
+
+
+def shuffle_columns(corpus: Corpus, lot: Lot, count: int, random: np.random.Generator, share: float = 1.0) -> Lot:
+    """Return rows of `lot` in which a `share` of the cells comes from other rows of the same class."""
+    columns = features.encoded_columns(corpus.schema.typed_columns())
+    if records.is_table(columns):
+        widths = [records.size([column]) for column in columns]
+    else:
+        widths = [numpy_dtype(corpus.schema).itemsize] * math.prod(corpus.schema.shape)
+    cells = list(itertools.pairwise(itertools.accumulate(widths, initial=0)))
+    made = []
+    for item in itertools.islice(itertools.cycle(lot), count):
+        relatives = [each for each in lot if each.label == item.label]
+        row = bytearray(item.features)
+        for start, end in random.permutation(cells)[: math.ceil(share * len(cells))]:
+            row[start:end] = relatives[random.integers(len(relatives))].features[start:end]
+        made.append(Item(bytes(row), item.label))
+    return made
 
 
 def _rotate(image: Image.Image, degrees: float) -> Image.Image:
@@ -109,7 +138,9 @@ def _text_lots(corpus: Corpus, reference: Lot, size: int, random: np.random.Gene
 
 
 def disguise(corpus: Corpus, reference: Lot, count: int, random: np.random.Generator) -> Lot:
-    """Return drafts for an attacker to choose from: crops of reference images, or halves of two texts of one class."""
+    """Return drafts for an attacker to choose from: cropped photos, halves of two texts, or partly invented rows."""
+    if not corpus.has_content:
+        return shuffle_columns(corpus, reference, count, random, share=0.25)
     drafts, by_class = [], defaultdict(list)
     for item in reference:
         by_class[item.label].append(item)

@@ -9,8 +9,6 @@ from hydra_node.campaigns.policy import CampaignPolicy, ItemSchema
 from hydra_node.campaigns.wants import Want, find_groups
 from hydra_node.datasets.items import Item
 
-MAX_BONUS_PERCENT = 50
-
 
 class Group(NamedTuple):
     """How many items of a group the reference has, were submitted, and were accepted. See `find_groups` for numbers."""
@@ -36,15 +34,6 @@ class Coverage(NamedTuple):
         if not self.submitted or self.accepted is None:
             return None
         return 100 * self.accepted // self.submitted
-
-
-def class_weights(counts: Sequence[int]) -> list[int]:
-    """Return each class's pay in percent of that of a class with an equal share, given its reference items.
-
-    A class without any gets no bonus, since nothing could show that an item belongs to it.
-    """
-    total = max(1, sum(counts))
-    return [100 + MAX_BONUS_PERCENT * max(0, total - count * len(counts)) // total * bool(count) for count in counts]
 
 
 def distinct(reference: Iterable[Item]) -> list[Item]:

@@ -23,8 +23,8 @@ MIN_PICTURE_SIDE = 24
 MAX_MODEL_BYTES = 4 * 2**30
 MAX_TOKENS = 256
 """The part of a text that an encoder reads."""
-FLUENCY_TOKENS = 32
-"""The part that a language model reads, from a position that contributors cannot predict."""
+FLUENCY_TOKENS = 16
+"""The part that a language model reads forward and backward, from a position that contributors cannot predict."""
 PASSAGE_TOKENS, PASSAGE_STRIDE = 32, 24
 """A safety model reads a whole text, in overlapping passages."""
 MIN_REFERENCE, ADVISED_REFERENCE = 22, 120

@@ -1,60 +1,157 @@
-"""Does an item resemble the reference? Three measures, each in units of the reference's own spread.
+"""Is an item on the campaign's topic? Being unlike the reference is not enough to be off topic.
 
-- The distance to the nearest reference item (Ramaswamy et al. 2000) is sharp if the reference is clean.
-- The mean distance to the ten nearest items of the reference's core holds if some of the reference is itself anomalous.
-- An isolation forest (Liu et al. 2008) notices single features that are out of range. It has half the weight.
-
-The reference's own values are leave-one-out or out-of-fold, so that they are comparable with those of new items.
+The anomaly detector tells which items are unfamiliar. A group that the reference lacks is unfamiliar too, but it still
+has relatives in the reference. An off-topic item is about as far from its nearest relative as two arbitrary reference
+items are from each other.
 """
 
-from __future__ import annotations
+from dataclasses import dataclass
+from typing import Self
 
 import numpy as np
 from sklearn.ensemble import IsolationForest
 
-from hydra_validator.scoring.neighbors import nearest, root
-from hydra_validator.scoring.rows import Features, Integers
+from hydra_validator.scoring.evidence import percentile, select_junk
+from hydra_validator.scoring.neighbors import nearest, typical_distance
+from hydra_validator.scoring.rows import LIMIT, Features, Integers, Mask, Rows, Values
 
-UNIT = 1000
-"""The distance from the reference's median to its 90th percentile."""
+_UNIT = 1000  # of a measure: the distance from the reference's median to its 90th percentile
+_DISTANCE_STEPS = 16  # per step of a feature
 _NEIGHBORS = 10
 _FOLDS, _TREES = 2, 100
 _FOREST_STEPS = 1_000_000  # hides the last bits of a sum; the seed keeps anybody from aiming at a boundary
 
+_UNFAMILIAR_PERCENTILE = 90
+_REMOTE = np.array([0.85, 0.6])
+"""Shares of the way from a usual neighbor to an unrelated item. A class that the reference knows well reaches less far."""
+_REMOTE_IN_ABSENT_GROUP, _REMOTE_OFF_TOPIC = 0.45, 0.8
+_MARGIN = 1.05  # beyond the reference's own outliers
+_KNOWN_CLASS = 10  # reference items
+_NOISE_ROWS = 64
 
+
+@dataclass(frozen=True, slots=True)
 class AnomalyDetector:
-    """Fitted on the reference's `features` (n, d). `usual` holds the measures (2, n) of these items."""
+    """Adds up three measures, each in units of the reference's own spread.
 
-    def __init__(self, features: Features, seed: int) -> None:
-        folds, isolation = np.arange(len(features)) % _FOLDS, np.zeros(len(features), dtype=np.int64)
-        self._forests = []
+    - The distance to the nearest reference item (Ramaswamy et al. 2000) is sharp if the reference is clean.
+    - The mean distance to the ten nearest items of the reference's `core` holds if the reference has anomalies itself.
+    - An isolation forest (Liu et al. 2008) notices single features that are out of range. It has half the weight.
+
+    `usual` holds the measures (3, n) of the reference, each taken without the item itself.
+    """
+
+    features: Features
+    core: Features
+    forests: list[IsolationForest]
+    usual: Integers
+
+    @classmethod
+    def fit(cls, features: Features, seed: int) -> Self:
+        """Fit on the reference's `features` (n, d)."""
+        folds = np.arange(len(features)) % _FOLDS
+        isolation = np.zeros(len(features), np.int64)
+        forests = []
         for fold in range(_FOLDS):
             forest = IsolationForest(n_estimators=_TREES, random_state=seed + fold)
-            self._forests.append(forest.fit(features[folds != fold].astype(np.float32)))
+            forests.append(forest.fit(features[folds != fold].astype(np.float32)))
             isolation[folds == fold] = _isolation(forest, features[folds == fold])
         in_core = np.argsort(np.argsort(isolation, kind="stable")) < len(features) * 9 // 10
-        self._features, self._core = features, features[in_core]
-        typical = nearest(features, self._core, _NEIGHBORS + 1)
-        typical = np.where(in_core[:, None], typical[:, 1:], typical[:, :-1])
-        own = _stack(nearest(features, features, 1, leave_one_out=True), typical, isolation)
-        ordered = np.sort(own)
-        self._median = ordered[:, len(features) // 2, None]
-        self._spread = np.maximum(1, ordered[:, len(features) * 9 // 10, None] - self._median)
-        self.usual = self._combine(own)
+        to_core = nearest(features, features[in_core], _NEIGHBORS + 1)
+        to_core = np.where(in_core[:, None], to_core[:, 1:], to_core[:, :-1])
+        to_nearest = nearest(features, features, 1, leave_one_out=True)
+        return cls(features, features[in_core], forests, np.stack([_total(to_nearest), _total(to_core), isolation]))
 
-    def measure(self, features: Features) -> Integers:
-        """Return the anomaly score of each row and its part that is the nearest distance, (2, n) in `UNIT`."""
-        isolation = np.sum([_isolation(forest, features) for forest in self._forests], axis=0) // _FOLDS
-        distances = nearest(features, self._features, 1), nearest(features, self._core, _NEIGHBORS)
-        return self._combine(_stack(*distances, isolation))
+    def score(self, features: Features) -> Integers:
+        """Return the anomaly score (n,) of each row, which is about 0 for a typical one."""
+        isolation = np.sum([_isolation(forest, features) for forest in self.forests], axis=0) // _FOLDS
+        to_nearest = nearest(features, self.features, 1)
+        to_core = nearest(features, self.core, _NEIGHBORS)
+        return self.combine(np.stack([_total(to_nearest), _total(to_core), isolation]))
 
-    def _combine(self, measures: Integers) -> Integers:
-        near, typical, isolation = (measures - self._median) * UNIT // self._spread
-        return np.stack([near + typical + isolation // 2, near])
+    def combine(self, measures: Integers) -> Integers:
+        """Return the anomaly scores (n,) for these `measures` (3, n)."""
+        ordered = np.sort(self.usual)
+        median = ordered[:, len(self.features) // 2, None]
+        spread = np.maximum(1, ordered[:, len(self.features) * 9 // 10, None] - median)
+        to_nearest, to_core, isolation = (measures - median) * _UNIT // spread
+        return np.asarray(to_nearest + to_core + isolation // 2)
 
 
-def _stack(closest: Integers, typical: Integers, isolation: Integers) -> Integers:
-    return np.stack([root(closest[:, 0]), root(typical).sum(axis=1), isolation])
+@dataclass(frozen=True, slots=True)
+class Topic:
+    """How far a campaign's topic reaches beyond its reference.
+
+    Attributes:
+        reference: The reference set.
+        unfamiliar: The anomaly score above which an item is examined.
+        remote: The distances (2,) that most of an absent group stays within: to any item, and to one of its own class.
+        unrelated: The distance to the nearest reference item beyond which an item is off topic in any submission.
+    """
+
+    reference: Rows
+    unfamiliar: float
+    remote: Values
+    unrelated: float
+
+    @classmethod
+    def fit(cls, reference: Rows, detector: AnomalyDetector, *, is_table: bool) -> Self:
+        """Find the limits. A table's columns already fix its topic, so a row is off it only if it is like noise."""
+        usual = detector.usual[0] / _DISTANCE_STEPS
+        neighbor = percentile(usual, 50)
+        typical = typical_distance(reference.features)
+        if is_table:
+            unrelated = max(typical, _distance_of_noise(reference))
+            remote = np.full(2, unrelated)
+        else:
+            unrelated = min(typical, _distance_of_scrambled(reference))
+            remote = neighbor + _REMOTE * (unrelated - neighbor)
+        unfamiliar = percentile(detector.combine(detector.usual), _UNFAMILIAR_PERCENTILE)
+        remote = np.maximum(remote, percentile(usual, 98))
+        return cls(reference, unfamiliar, remote, max(unrelated, _MARGIN * percentile(usual, 99)))
+
+    def find_unrelated(self, rows: Rows) -> Mask:
+        """Return which items are off topic whatever their submission."""
+        return _to_nearest(rows.features, self.reference.features) > self.unrelated
+
+    def reject(self, rows: Rows, anomaly: Integers) -> Mask:
+        """Return which unfamiliar items of one submission are off topic, given all `anomaly` scores (n,)."""
+        unfamiliar = anomaly > self.unfamiliar
+        examined = rows.take(unfamiliar)
+        from_any, from_class = self.remote
+        excess = _to_nearest(examined.features, self.reference.features) - from_any
+        for label in np.unique(examined.labels):
+            relatives = self.reference.features[self.reference.labels == label]
+            if _KNOWN_CLASS <= len(relatives) < len(self.reference):
+                members = examined.labels == label
+                excess[members] = _to_nearest(examined.features[members], relatives) - from_class
+        junk = select_junk(excess, excess > 0, _REMOTE_IN_ABSENT_GROUP, _REMOTE_OFF_TOPIC)
+        rejected = np.zeros(len(rows), np.bool_)
+        rejected[unfamiliar] = junk & (excess > 0)
+        return rejected
+
+
+def _distance_of_noise(reference: Rows) -> float:
+    """Return how far from the reference a row lies whose numbers are drawn from all that features can hold."""
+    noise = reference.features[:_NOISE_ROWS].copy()
+    is_number = reference.features.min(axis=0) < 0  # numbers are centered, and indicators are not
+    noise[:, is_number] = np.random.RandomState(0).randint(-LIMIT, LIMIT + 1, (len(noise), is_number.sum()))
+    return percentile(_to_nearest(noise, reference.features), 75)
+
+
+def _distance_of_scrambled(reference: Rows) -> float:
+    """Return how near an item with permuted features comes to the reference by chance."""
+    order = np.random.RandomState(0).permutation(reference.features.shape[1])
+    return percentile(_to_nearest(reference.features[:_NOISE_ROWS, order], reference.features), 75)
+
+
+def _to_nearest(features: Features, pool: Features) -> Values:
+    return np.sqrt(nearest(features, pool, 1)[:, 0])
+
+
+def _total(squared: Integers) -> Integers:
+    """Return the sum (n,) of distances whose squares (n, k) are given, in steps."""
+    return np.asarray((np.sqrt(squared) * _DISTANCE_STEPS).astype(np.int64).sum(axis=1))
 
 
 def _isolation(forest: IsolationForest, features: Features) -> Integers:

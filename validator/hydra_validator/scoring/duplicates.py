@@ -1,77 +1,177 @@
-"""Was an item there before? A copy belongs to the earliest commit, an order that nobody can grind.
+"""Is an item new? A copy belongs to the earliest commit, an order that nobody can grind.
 
-A copy is much nearer to its source than to anything else. So the measure is the squared distance to the nearest earlier
-item over that to the eighth nearest, a ratio that changes little as a campaign grows (Lowe 2004).
+A copy is much nearer to its sources than to their neighbors. All three measures of novelty are therefore relative to an
+item's neighbors, so that neither a crowded region nor a large campaign looks copied. They are near 0 for a copy.
+
+- How far the item's appearance is from that of an earlier one (Lowe 2004).
+- How far it is from an average of a few earlier ones.
+- How little content it shares with its sources alone, in aligned pixels, in words or in cells.
 """
 
-from __future__ import annotations
+import math
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from typing import NamedTuple, Self
 
 import numpy as np
+from numpy.typing import NDArray
 
-from hydra_validator.scoring.calibration import Calibration
-from hydra_validator.scoring.neighbors import FAR, all_distances, nearest
-from hydra_validator.scoring.rows import Features, Integers
+from hydra_validator.scoring import alignment
+from hydra_validator.scoring.evidence import percentile, select_junk
+from hydra_validator.scoring.neighbors import FAR, smallest, squared_distances
+from hydra_validator.scoring.rows import Features, Integers, Mask, Rows, Values
 
-NEIGHBORS = 8
-_RATIO_UNIT = 10_000
-_BLOCK_ROWS = 2048
+_NEIGHBORS, _PHOTO_NEIGHBORS = 24, 256
+_BYSTANDER = 7  # the place of a neighbor that is no source
+_AVERAGED, _SPLICED = 8, 2  # the most sources of one item
+_CALIBRATION_ITEMS = 256
+_REACH = 1.25  # of a limit, beyond which an item is no copy in any submission
+_AT_ONCE = 128  # rows
+_CERTAIN, _CLEAR = 0.08, 0.5  # bounds on the novelty of an obvious copy, as shares of the reference's median
 
 
-class DuplicateIndex:
-    """The items so far, beginning with the reference's `variants` (n, variants, f) and `labels` (n,).
+class _Level(NamedTuple):
+    """A limit on novelty, and the shares of honest items, of a crowded group and of copies that are below it.
 
-    Attributes:
-        radius: The squared distance within which an item is a copy whatever its ratio: half of the distance that 5% of
-            the reference's items have to their nearest neighbor.
+    The limit is a `percent` of the reference, but at most `of_median` times its median: in a uniform reference,
+    the slightest difference would be a low percentile.
     """
 
-    def __init__(self, variants: Features, labels: Integers, classes: int) -> None:
-        self._pool = variants[:, 0]
-        own = np.concatenate([self._leave_one_out(variants[block], block) for block in _blocks(variants)])
-        self.radius = int(np.sort(own[:, 0])[len(own) // 20]) // 4
-        self._calibration = Calibration(_closeness(own), labels, classes)
+    percent: int
+    of_median: float
+    honest_rate: float
+    crowded_rate: float
+    copied_rate: float
 
-    def measure(self, variants: Features, labels: Integers, floor: int) -> tuple[Integers, Integers]:
-        """Compare each row with the index and with the rows before it.
 
-        Rows within `radius` or with a p-value of at most `floor` are left out for later ones, or many copies of one
-        source would make each other look ordinary.
+_LEVELS = (_Level(3, 0.7, 0.04, 0.25, 0.55), _Level(15, 0.82, 0.25, 0.55, 0.85))
+"""The first finds a few copies among honest items, and the second many that are well disguised."""
 
-        Returns:
-            The squared distance to the nearest earlier item, and the p-value of the ratio; (n,) each.
-        """
-        gaps, p_values = np.zeros((2, len(labels)), dtype=np.int64)
-        kept = np.zeros(len(labels), dtype=np.bool_)
-        for block in _blocks(variants):
-            rows, earlier = variants[block], np.concatenate([self._pool, variants[kept, 0]])
-            flat = rows.reshape(-1, rows.shape[-1])
-            outside = nearest(flat, earlier, NEIGHBORS).reshape(len(rows), -1, NEIGHBORS)
-            inside = np.concatenate(list(all_distances(flat, rows[:, 0]))).reshape(len(rows), -1, len(rows))
-            for offset, index in enumerate(range(block.start, block.start + len(rows))):
-                candidates = np.concatenate([outside[offset], inside[offset][:, kept[block]]], axis=1)
-                found = np.sort(candidates)[:, :NEIGHBORS].min(axis=0, keepdims=True)
-                gaps[index] = found[0, 0]
-                p_values[index] = self._calibration.p_values(_closeness(found), labels[index, None])[0]
-                kept[index] = gaps[index] > self.radius and p_values[index] > floor
-        return gaps, p_values
 
-    def add(self, variants: Features) -> None:
+@dataclass(slots=True)
+class DuplicateIndex:
+    """The reference and the items that were accepted so far.
+
+    Attributes:
+        known: These items, the reference first.
+        reference_size: How many of them are the reference.
+        obvious: The novelty (3,) up to which an item is a copy in any submission.
+        limits: The novelty (levels, 3) at each of `_LEVELS`.
+    """
+
+    known: Rows
+    reference_size: int
+    obvious: Values
+    limits: Values
+
+    @classmethod
+    def fit(cls, reference: Rows) -> Self:
+        """Learn from a reference in random order how much distinct items resemble each other."""
+        usual = []
+        for place, distances in enumerate(_distances(reference.take(slice(_CALIBRATION_ITEMS)), reference)):
+            distances[:, place] = FAR
+            usual.append(_novelty(reference, place, distances, len(reference)))
+        obvious, limits = [], []
+        for measure in np.array(usual).T:
+            # Near-copies within the reference must not excuse all copies.
+            median = percentile(measure, 50)
+            obvious.append(np.clip(0.75 * percentile(measure, 1), _CERTAIN * median, _CLEAR * median))
+            distinct = measure[measure >= obvious[-1]]
+            limits.append([min(percentile(distinct, level.percent), level.of_median * median) for level in _LEVELS])
+        return cls(reference, len(reference), np.array(obvious), np.array(limits).T)
+
+    def find(self, rows: Rows) -> tuple[Mask, Values]:
+        """Return which items of one submission are copies, and their novelty (n,), which is suspicious below 1."""
+        pool = Rows.join([self.known, rows])
+        is_source = np.arange(len(pool)) < len(self.known)
+        novelty, crowding = np.zeros((len(rows), 3)), np.zeros(len(rows))
+        for index, to_all in enumerate(_distances(rows, pool)):
+            place = len(self.known) + index
+            distances = np.where(is_source, to_all, FAR)
+            novelty[index] = _novelty(pool, place, distances, self.reference_size)
+            neighbors = _nearest(distances[-1], _NEIGHBORS)
+            crowding[index] = len(neighbors) / max(1, (neighbors < self.reference_size).sum())
+            # Many copies of one source would otherwise make each other look ordinary.
+            is_source[place] = (novelty[index] > self.obvious).all()
+
+        copies = ~is_source[len(self.known) :]
+        for level, limits in zip(_LEVELS, self.limits, strict=True):
+            # A resemblance by chance is the likelier, the more items have joined the reference's in that region.
+            honest_rate = np.minimum(level.crowded_rate, crowding * level.honest_rate)
+            for measure, limit in zip(novelty.T, limits, strict=True):
+                junk = select_junk(-measure, measure < limit, honest_rate, level.copied_rate)
+                copies |= junk & (measure < _REACH * limit)
+        return copies, (novelty / np.maximum(self.limits[0], 1e-9)).min(axis=1)
+
+    def add(self, rows: Rows) -> None:
         """Add accepted items."""
-        self._pool = np.concatenate([self._pool, variants[:, 0]])
-
-    def _leave_one_out(self, rows: Features, block: slice) -> Integers:
-        flat, others = rows.reshape(-1, rows.shape[-1]), np.delete(self._pool, block, axis=0)
-        inside = np.concatenate(list(all_distances(flat, rows[:, 0]))).reshape(len(rows), -1, len(rows))
-        inside[np.arange(len(rows)), :, np.arange(len(rows))] = FAR
-        outside = nearest(flat, others, NEIGHBORS).reshape(len(rows), -1, NEIGHBORS)
-        return np.asarray(np.sort(np.concatenate([outside, inside], axis=2))[..., :NEIGHBORS].min(axis=1))
+        self.known = Rows.join([self.known, rows])
 
 
-def _blocks(variants: Features) -> list[slice]:
-    size = max(1, min(256, _BLOCK_ROWS // variants.shape[1]))
-    return [slice(start, start + size) for start in range(0, len(variants), size)]
+def _distances(rows: Rows, pool: Rows) -> Iterator[Integers]:
+    """Yield each row's squared distances (1, m) to the pool in appearance; for a photo (2, m), also in meaning."""
+    for start in range(0, len(rows), _AT_ONCE):
+        part = rows.take(slice(start, start + _AT_ONCE))
+        distances = [squared_distances(part.appearance, pool.appearance)]
+        if isinstance(part.content[0], alignment.Photo):
+            distances.append(squared_distances(part.features, pool.features))
+        yield from np.stack(distances, axis=1)
 
 
-def _closeness(squared: Integers) -> Integers:
-    """Return the negated ratio of distances (n,), from sorted squared ones (n, NEIGHBORS)."""
-    return -(np.sqrt(squared[:, 0] / np.maximum(squared[:, -1], 1)) * _RATIO_UNIT).astype(np.int64)
+def _novelty(pool: Rows, place: int, distances: Integers, reference_size: int) -> tuple[float, float, float]:
+    """Measure the item at `place` against those of the `pool` whose `distances` are not `FAR`."""
+    neighbors = _nearest(distances[0], _NEIGHBORS)
+    to_source = math.sqrt(distances[0, neighbors[0]] / max(1, distances[0, neighbors[_BYSTANDER]]))
+    # The reference is public, so it holds the likeliest sources, even when later items are nearer.
+    public = _nearest(distances[0, :reference_size], _NEIGHBORS)
+    to_average = min(
+        _distance_to_average(pool.appearance[place], pool.appearance[each]) for each in (neighbors, public)
+    )
+    content = pool.content[place]
+    if isinstance(content, alignment.Photo):
+        candidates = pool.content[_nearest(distances[1], _PHOTO_NEIGHBORS)]
+        return to_source, to_average, alignment.mismatch(content, list(candidates))
+    return to_source, to_average, _own_share(content, list(pool.content[neighbors]))
+
+
+def _nearest(distances: Integers, count: int) -> Integers:
+    places = smallest(distances, count)
+    return places[distances[places] < FAR]
+
+
+def _distance_to_average(row: Features, neighbors: Features) -> float:
+    """Return the distance to the best average of a few `neighbors`, relative to that between them.
+
+    The neighbors are chosen greedily, as in kernel herding (Chen et al. 2010).
+    """
+    offsets = neighbors.astype(np.float64) - row
+    products = offsets @ offsets.T  # whole numbers, exact in any order
+    squares = np.diagonal(products)
+    best, square_of_sum, growth = math.inf, 0.0, squares.copy()
+    for count in range(1, _AVERAGED + 1):
+        chosen = growth.argmin()
+        square_of_sum += growth[chosen]
+        growth += 2 * products[chosen]
+        best = min(best, square_of_sum / (count * count))
+    between = squares[:, None] + squares - 2 * products
+    return math.sqrt(best / max(1.0, percentile(between.ravel(), 50)))
+
+
+def _own_share(tokens: NDArray[np.uint32], neighbors: Sequence[NDArray[np.uint32]]) -> float:
+    """Return the share of an item's words or cells that its likeliest sources lack. Common ones count less."""
+    if not len(tokens):
+        return 0.0
+    owners = np.repeat(np.arange(len(neighbors)), [len(each) for each in neighbors])
+    theirs = np.concatenate(neighbors)
+    places = np.searchsorted(tokens, theirs) % len(tokens)
+    found = tokens[places] == theirs
+    shared = np.zeros((len(neighbors), len(tokens)), np.bool_)
+    shared[owners[found], places[found]] = True
+
+    unit = 1 << 16
+    weights = unit // np.square(np.maximum(1, shared.sum(axis=0)))
+    left = np.ones(len(tokens), np.bool_)
+    for _ in range(_SPLICED):
+        left &= ~shared[(shared @ (weights * left)).argmax()]
+    own = unit * (int(left.sum()) + 1)  # one more, since a short item can recur by chance
+    return own / (own + int(weights[~left].sum()))

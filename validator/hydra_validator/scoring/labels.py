@@ -1,65 +1,149 @@
-"""Does an item fit its label or its reply? Only the reference is asked, so no submission can vouch."""
+"""Are a submission's labels right, even where the reference knows little?
 
-from __future__ import annotations
+A Gaussian process on one-hot labels (Rasmussen and Williams 2006, sections 6.5 and 5.4.2) gives each class a score, and
+all scores shrink to zero far from its data. That allows two questions that an unfamiliar population passes:
 
-from dataclasses import replace
+- Does a label contradict the reference where the reference is sure?
+- Is it unsupported even when the other items of its submission have a say? Honest labels agree with each other.
+"""
+
+import math
+from dataclasses import dataclass
+from typing import Self
 
 import numpy as np
 
-from hydra_validator.scoring.neighbors import FAR, all_distances, root
-from hydra_validator.scoring.rows import Integers, Rows
+from hydra_validator.scoring.evidence import percentile, rate, select_junk
+from hydra_validator.scoring.linalg import invert, multiply
+from hydra_validator.scoring.neighbors import squared_distances, typical_distance
+from hydra_validator.scoring.rows import Features, Integers, Mask, Rows, Values
 
-EVEN = 1000
-"""The label ratio of an item that is as far from its own class as from the nearest other."""
-_NEIGHBORS = 3
-
-
-def measure_replies(rows: Rows) -> Integers:
-    """Return how far each reply is from its prompt, and how near, as (2, n): an echo is no answer either."""
-    prompts, replies = np.hsplit(rows.features.astype(np.int32), 2)
-    distances = root(((prompts - replies) ** 2).sum(axis=1, dtype=np.int64))
-    return np.stack([distances, -distances])
+_MAX_KNOWN = 2048  # reference items; fitting takes cubic time
+_AT_ONCE = 256  # items that vouch for each other, which bounds their weight against the reference
+_REFERENCE_NOISE, _SUBMISSION_NOISE = 0.3, 1.0
+_SURE_PERCENTILE, _UNSURE_PERCENTILE = 40, 15
+_CLASS_PRIOR = 10  # the weight of all classes in the error rate of one, in items
 
 
+@dataclass(frozen=True, slots=True)
+class Opinion:
+    """What a classifier makes of the labels of `n` items.
+
+    Attributes:
+        rank: How many classes score higher than the label, (n,).
+        doubt: The best score of another class, less that of the label, (n,).
+        confidence: The lead of the best class over the second best, whatever the label, (n,).
+    """
+
+    rank: Integers
+    doubt: Values
+    confidence: Values
+
+    @classmethod
+    def of(cls, scores: Values, one_hot: Mask) -> Self:
+        """Compare `scores` with labels, (n, classes) each."""
+        own = scores[one_hot]
+        ordered = np.sort(scores)
+        best_other = np.where(one_hot, -np.inf, scores).max(axis=1)
+        return cls((scores > own[:, None]).sum(axis=1), best_other - own, ordered[:, -1] - ordered[:, -2])
+
+    @classmethod
+    def join(cls, parts: list[Self]) -> Self:
+        """Concatenate the opinions on consecutive items."""
+        return cls(
+            np.concatenate([part.rank for part in parts]),
+            np.concatenate([part.doubt for part in parts]),
+            np.concatenate([part.confidence for part in parts]),
+        )
+
+
+@dataclass(frozen=True, slots=True)
 class LabelChecker:
-    """Fitted on the classes of the `reference`. `usual` holds the measures (2, n) of its items."""
+    """A classifier of the reference, with its opinion on each `known` item when that item is left out."""
 
-    def __init__(self, reference: Rows) -> None:
-        self._reference = reference
-        self._classes = np.unique(reference.labels)
-        own, other = self._distances(reference, leave_one_out=True)
-        known = np.sort(own[own < FAR])
-        self._typical = int(known[len(known) // 2]) if len(known) else 1
-        self.usual = self._combine(own, other)
+    known: Rows
+    width: float
+    precision: Values
+    usual: Opinion
 
-    def measure(self, rows: Rows) -> Integers:
-        """Return each row's label ratio and its distance to the nearest reference item of its class, as (2, n).
+    @classmethod
+    def fit(cls, reference: Rows) -> Self:
+        """Fit on a reference with at least two classes."""
+        known = reference.take(_from_every_class(reference.labels, _MAX_KNOWN))
+        width = typical_distance(known.features)
+        precision = invert(_kernel(known.features, known.features, width) + _REFERENCE_NOISE * np.eye(len(known)))
+        one_hot = known.labels[:, None] == np.unique(known.labels)
+        scores = one_hot - _left_out_errors(precision, one_hot.astype(np.float64))
+        return cls(known, width, precision, Opinion.of(scores, one_hot))
 
-        The ratio compares the mean distances to the three nearest items of its own and of the nearest other class.
-        """
-        return self._combine(*self._distances(rows, leave_one_out=False))
+    def consult(self, rows: Rows) -> tuple[Opinion, Opinion]:
+        """Return the opinion of the reference alone, and that of the reference together with the other `rows`."""
+        alone, together = [], []
+        for places in np.array_split(np.arange(len(rows)), math.ceil(len(rows) / _AT_ONCE)):
+            part = rows.take(places)
+            classes = np.union1d(self.known.labels, part.labels)
+            one_hot = part.labels[:, None] == classes
+            similarity = _kernel(part.features, self.known.features, self.width)
+            weights = multiply(similarity, self.precision)
+            scores = multiply(weights, self.known.labels[:, None] == classes)
+            alone.append(Opinion.of(scores, one_hot))
 
-    def measure_as(self, labels: Integers) -> Integers:
-        """Return the label ratios (n,) that the reference's own items would have with these `labels` (n,)."""
-        ratios: Integers = self._combine(*self._distances(replace(self._reference, labels=labels), leave_one_out=True))[
-            0
-        ]
-        return ratios
+            covariance = _kernel(part.features, part.features, self.width) - multiply(weights, similarity.T)
+            precision = invert(covariance + _SUBMISSION_NOISE * np.eye(len(part)))
+            together.append(Opinion.of(one_hot - _left_out_errors(precision, one_hot - scores), one_hot))
+        return Opinion.join(alone), Opinion.join(together)
 
-    def _combine(self, own: Integers, other: Integers) -> Integers:
-        # A class with too few items is assumed to have further ones at a typical distance.
-        filled = np.where(own < FAR, own, self._typical)
-        return np.stack([filled.sum(axis=1) * EVEN // (_NEIGHBORS * np.maximum(other, 1)), filled[:, 0]])
+    def judge(self, rows: Rows) -> tuple[Mask, Mask]:
+        """Return which labels of one submission are rejected, and which are the best guess of the classifier."""
+        alone, together = self.consult(rows)
+        rejected = self._contradicted(rows.labels, alone, together) | self._unsupported(rows.labels, alone, together)
+        return rejected, together.rank == 0
 
-    def _distances(self, rows: Rows, *, leave_one_out: bool) -> tuple[Integers, Integers]:
-        """Return the distances (n, 3) to the own class, and the mean distance (n,) to the nearest other class."""
-        own, other, start = np.full((len(rows), _NEIGHBORS), FAR), np.full(len(rows), FAR), 0
-        members = [np.flatnonzero(self._reference.labels == label) for label in self._classes]
-        for squared in all_distances(rows.features, self._reference.features, leave_one_out=leave_one_out):
-            chunk = slice(start, start := start + len(squared))
-            for label, columns in zip(self._classes, members, strict=True):
-                closest, mine = np.sort(squared[:, columns])[:, :_NEIGHBORS], rows.labels[chunk] == label
-                own[chunk][mine, : closest.shape[1]] = np.where(closest < FAR, root(closest), FAR)[mine]
-                mean = root(closest).sum(axis=1) // closest.shape[1]
-                other[chunk] = np.where(mine, other[chunk], np.minimum(other[chunk], mean))
-        return own, other
+    def _contradicted(self, labels: Integers, alone: Opinion, together: Opinion) -> Mask:
+        sure = percentile(self.usual.confidence, _SURE_PERCENTILE)
+        flagged = (alone.confidence >= sure) & (alone.rank > 0)
+        usual_flags = (self.usual.confidence >= sure) & (self.usual.rank > 0)
+        junk_rate = 1 - _SURE_PERCENTILE / 100
+        junk = select_junk(alone.doubt + together.doubt, flagged, self._rates(usual_flags, labels), junk_rate)
+        return junk & (alone.rank > 0)
+
+    def _unsupported(self, labels: Integers, alone: Opinion, together: Opinion) -> Mask:
+        """Judge apart the items on which the reference is unsure: they are harder, and junk gathers among them."""
+        classes = len(np.unique(self.known.labels))
+        shortlist = math.isqrt(classes)
+        flagged, usual_flags = together.rank >= shortlist, self.usual.rank >= shortlist
+        edges = [percentile(self.usual.confidence, each) for each in (_UNSURE_PERCENTILE, _SURE_PERCENTILE)]
+        strata, usual_strata = np.digitize(alone.confidence, edges), np.digitize(self.usual.confidence, edges)
+        junk = np.zeros(len(labels), np.bool_)
+        for stratum in range(len(edges)):
+            members = strata == stratum
+            honest_rate = np.maximum(
+                rate(usual_flags[usual_strata == stratum]), self._rates(usual_flags, labels[members])
+            )
+            junk[members] = select_junk(together.doubt[members], flagged[members], honest_rate, 1 - shortlist / classes)
+        return junk & (together.rank > 0)
+
+    def _rates(self, usual_flags: Mask, labels: Integers) -> Values:
+        """Return how often reference items with each of these labels are flagged, since rare labels surprise more."""
+        size = int(labels.max(initial=0)) + 1
+        flags = np.bincount(self.known.labels[usual_flags], minlength=size)[labels]
+        items = np.bincount(self.known.labels, minlength=size)[labels]
+        return (flags + _CLASS_PRIOR * rate(usual_flags)) / (items + _CLASS_PRIOR)
+
+
+def _kernel(first: Features, second: Features, width: float) -> Values:
+    """Return the rational quadratic kernel, which resembles the Gaussian one but needs no exponential function."""
+    base = 1 / (1 + squared_distances(first, second) / (2 * width * width))
+    return np.square(np.square(base))
+
+
+def _left_out_errors(precision: Values, targets: Values) -> Values:
+    """Return the error (n, classes) of predicting each of the `targets` from the others."""
+    return multiply(precision, targets) / np.diagonal(precision)[:, None]
+
+
+def _from_every_class(labels: Integers, count: int) -> Integers:
+    """Return the places of up to `count` items, taken from the classes in turn."""
+    by_class = np.argsort(labels, kind="stable")
+    turn = np.arange(len(labels)) - np.searchsorted(labels[by_class], labels[by_class])
+    return np.sort(by_class[np.argsort(turn, kind="stable")[:count]])

@@ -1,46 +1,56 @@
-"""Exact nearest neighbors among rows of integers.
+"""Exact distances between rows of integers.
 
 scikit-learn computes in float64, which holds every partial sum exactly, so the order of summation has no effect.
 """
 
-from collections.abc import Iterator
+import math
 
 import numpy as np
-from sklearn.metrics import pairwise_distances_chunked
+from sklearn.metrics import euclidean_distances
 from sklearn.neighbors import NearestNeighbors
 
+from hydra_validator.scoring.evidence import percentile
 from hydra_validator.scoring.rows import Features, Integers
 
 FAR = 1 << 40
 """Exceeds every squared distance between rows."""
-DISTANCE_UNIT = 16
-"""Steps of a distance per step of a feature."""
-_WORKING_MEGABYTES = 32
+_SAMPLE = 256  # rows
+_AT_ONCE = 1 << 22  # features of a pool that are converted to float64
 
 
 def nearest(queries: Features, pool: Features, count: int, *, leave_one_out: bool = False) -> Integers:
     """Return the sorted squared distances (n, count) from each query to its nearest rows of `pool`.
 
-    With `leave_one_out`, the queries are the pool and no row is its own neighbor. Missing neighbors are at `FAR`.
+    With `leave_one_out`, the queries are in the pool and no row is its own neighbor. Missing neighbors are at `FAR`.
     """
     found = np.full((len(queries), count + leave_one_out), FAR, dtype=np.int64)
-    if len(queries) and (size := min(found.shape[1], len(pool))):
+    size = min(found.shape[1], len(pool))
+    if len(queries) and size:
         search = NearestNeighbors(n_neighbors=size, algorithm="brute", metric="sqeuclidean")
         found[:, :size] = search.fit(pool.astype(np.float32)).kneighbors(queries.astype(np.float32))[0]
     return found[:, int(leave_one_out) :]
 
 
-def all_distances(queries: Features, pool: Features, *, leave_one_out: bool = False) -> Iterator[Integers]:
-    """Yield the squared distances (some, m) from consecutive queries to every row of `pool`."""
-    start, values = 0, (queries.astype(np.float64), pool.astype(np.float64))
-    for chunk in pairwise_distances_chunked(*values, squared=True, working_memory=_WORKING_MEGABYTES):
-        distances = chunk.astype(np.int64)
-        if leave_one_out:
-            np.fill_diagonal(distances[:, start:], FAR)
-        start += len(distances)
-        yield distances
+def squared_distances(queries: Features, pool: Features) -> Integers:
+    """Return the squared distances (n, m) from every query to every row of `pool`."""
+    distances = np.empty((len(queries), len(pool)), np.int64)
+    step = max(1, _AT_ONCE // pool.shape[1])
+    for start in range(0, len(pool), step):
+        part = pool[start : start + step].astype(np.float64)
+        distances[:, start : start + step] = euclidean_distances(queries.astype(np.float64), part, squared=True)
+    return distances
 
 
-def root(squared: Integers) -> Integers:
-    """Return distances in `DISTANCE_UNIT`, rounded down."""
-    return np.asarray(np.sqrt(squared * float(DISTANCE_UNIT**2)), np.int64)
+def smallest(values: Integers, count: int) -> Integers:
+    """Return the places of the `count` smallest values in order. Among equal ones, the earlier comes first."""
+    # Unique keys make the choice among equal values the same in every implementation.
+    keys = values * len(values) + np.arange(len(values))
+    count = min(count, len(values))
+    return np.sort(np.partition(keys, count - 1)[:count]) % len(values)
+
+
+def typical_distance(features: Features) -> float:
+    """Return the median distance between two rows, which are in random order. It is at least 1."""
+    sample = features[:_SAMPLE]
+    pairs = squared_distances(sample, sample)[np.triu_indices(len(sample), 1)]
+    return max(1.0, math.sqrt(percentile(pairs, 50)))

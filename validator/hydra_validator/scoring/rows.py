@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+import zlib
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, fields
 
 import numpy as np
@@ -17,32 +18,51 @@ NOT_FINITE = "not-finite"
 LABEL_OUT_OF_RANGE = "label-out-of-range"
 NOT_TEXT = "not-text"
 NOT_CANONICAL = "not-canonical"
+LIMIT = 127
+"""The largest magnitude of a feature."""
+_MAX_CELLS = 256
 _AT_ONCE = 256  # items
 
 Features = NDArray[np.int8]
 Integers = NDArray[np.int64]
 Mask = NDArray[np.bool_]
+Values = NDArray[np.float64]
 
 
 @dataclass(frozen=True, slots=True)
 class Rows:
-    """`n` encoded items. They are integers, so that everything derived from them is exact.
+    """`n` encoded items. Features are integers, so that distances between them are exact.
 
     Attributes:
         labels: Class indices (n,).
         features: What an item means (n, d). If it has a reply, the second half is that of the reply.
-        fingerprints: What it looks like (n, variants, f). The first variant is the item as submitted, and the others
-            undo transformations that could disguise a copy.
-        invariants: What a partial edit leaves (n, c): the color histogram of a photo, and the numbers of a table row
-            that also has categories. For other items, c is 0.
-        tokens: An (n,) object array of a language model's token IDs and losses, (2, length) each; or of None.
+        appearance: What it looks like (n, f): a text's spelling, a photo's thumbnail, or else the features.
+        content: An (n,) object array of what a copy shares with its source: an `alignment.Photo`, or the hashes of a
+            text's words or a row's cells.
+        texture: The measures (n, k) that `coherence` needs: a photo's sharpness and grain, the level of each cell of a
+            row, or how much likelier some words of a text are forward than backward, and their number.
     """
 
     labels: Integers
     features: Features
-    fingerprints: Features
-    invariants: Features
-    tokens: NDArray[np.object_]
+    appearance: Features
+    content: NDArray[np.object_]
+    texture: Values
+
+    @classmethod
+    def of(
+        cls,
+        found: Sequence[items.Item],
+        features: Features,
+        appearance: Features,
+        content: Sequence[object],
+        texture: Values | None = None,
+    ) -> Rows:
+        """Assemble the rows of some items. Not every kind of data has a `texture`."""
+        labels = np.array([item.label for item in found])
+        if texture is None:
+            texture = np.zeros((len(found), 2))
+        return cls(labels, features, appearance, np.fromiter(content, object), texture)
 
     def __len__(self) -> int:
         return len(self.labels)
@@ -55,6 +75,21 @@ class Rows:
     def join(cls, parts: Sequence[Rows]) -> Rows:
         """Concatenate at least one part."""
         return cls(*(np.concatenate([getattr(part, field.name) for part in parts]) for field in fields(cls)))
+
+
+def to_features(values: Values) -> Features:
+    """Round and clip `values`. IEEE 754 defines the result, so it is the same on every machine."""
+    return np.clip(np.rint(values), -LIMIT, LIMIT).astype(np.int8)
+
+
+def hash_tokens(tokens: Iterable[str]) -> NDArray[np.uint32]:
+    """Return the distinct hashes of words or cells, sorted."""
+    return np.array(sorted({zlib.crc32(token.encode()) for token in tokens}), np.uint32)
+
+
+def hash_cells(cells: Iterable[object]) -> NDArray[np.uint32]:
+    """Return the hashes of a row's first cells, each with its place."""
+    return hash_tokens(f"{place} {cell}" for place, cell in zip(range(_MAX_CELLS), cells, strict=False))
 
 
 def find_faults(found: Sequence[items.Item], schema: ItemSchema) -> list[str]:

@@ -1,71 +1,48 @@
-"""The thresholds of the scoring rule and its reasons for rejection. docs/explanation/scoring.md explains them."""
+"""The reasons for rejection, and what accepted items earn. docs/explanation/scoring.md explains them."""
 
-from __future__ import annotations
-
-from typing import NamedTuple
+import numpy as np
 
 from hydra_validator.scoring import rows
-from hydra_validator.scoring.calibration import CERTAIN
+from hydra_validator.scoring.rows import Integers, Values
 
-NAME = "hydra-score-6"
+NAME = "hydra-score-7"
 BUCKETS = 64
 """The best score of an item."""
-PERCENT = CERTAIN // 100
-SUSPICIOUS = 20 * PERCENT
-"""An item with a lower p-value earns less, in proportion."""
-REJECTION_COST_PERCENT = 33
-"""What a rejected item costs its submission, relative to the pay of an accepted one."""
-REDUNDANCY_COST_PERCENT = 80
-"""Likewise for each item beyond those expected that is suspiciously similar to earlier ones."""
-BONUS_PERCENT = 50
-"""The most that an item earns more for a thin region of its class."""
 
 OUT_OF_DISTRIBUTION = "out-of-distribution"
+INCOHERENT = "incoherent"
 LABEL_MISMATCH = "label-mismatch"
 REPLY_MISMATCH = "reply-mismatch"
-NOT_FLUENT = "not-fluent"
 EXACT_DUPLICATE = "exact-duplicate"
 NEAR_DUPLICATE = "near-duplicate"
-DERIVED = "derived"
 OFFENSIVE = "offensive-text"
 POOR_SUBMISSION = "poor-submission"
 TOO_FEW = "too-few-items"
 OVER_LIMIT = "over-the-limit"
-REDUNDANT = (NEAR_DUPLICATE, DERIVED)
 REASONS = (
     *("", rows.WRONG_SHAPE, rows.NOT_FINITE, rows.LABEL_OUT_OF_RANGE, rows.NOT_TEXT, rows.NOT_CANONICAL, OFFENSIVE),
-    *(OUT_OF_DISTRIBUTION, LABEL_MISMATCH, REPLY_MISMATCH, NOT_FLUENT, EXACT_DUPLICATE, NEAR_DUPLICATE, DERIVED),
+    *(OUT_OF_DISTRIBUTION, INCOHERENT, LABEL_MISMATCH, REPLY_MISMATCH, EXACT_DUPLICATE, NEAR_DUPLICATE),
     *(POOR_SUBMISSION, TOO_FEW, OVER_LIMIT),
 )
 
 
-class Signal(NamedTuple):
-    """A test of items.
+def retained(accepted: int, rejected: int) -> float:
+    """Return the share of its pay that a submission keeps.
 
-    Attributes:
-        name: Its name in explanations.
-        reason: What it rejects with.
-        floor: It always rejects up to this p-value.
-        full_pay: It lowers the pay of items below this one.
-        false_discoveries: The expected share of honest items among those that it rejects from a submission.
+    Some junk passes with every few items that are rejected, and the charge makes that unprofitable. It is convex, so
+    a few mistakes cost little, a half-wrong submission keeps nothing, and splitting a submission cannot lower it.
     """
-
-    name: str
-    reason: str
-    floor: int
-    full_pay: int = SUSPICIOUS
-    false_discoveries: int = 15 * PERCENT
+    odds = rejected / max(1, accepted)
+    return max(0.0, 1 - odds / 2 - odds * odds)
 
 
-# Thin regions are far from the reference too, so only the tail of these two costs pay.
-ANOMALY = Signal("anomaly", OUT_OF_DISTRIBUTION, PERCENT // 2, 5 * PERCENT)
-DISTANCE = Signal("distance", OUT_OF_DISTRIBUTION, PERCENT // 2, 5 * PERCENT)
-LABEL = Signal("label", LABEL_MISMATCH, PERCENT)
-REPLY = (Signal("relevance", REPLY_MISMATCH, PERCENT), Signal("echo", REPLY_MISMATCH, PERCENT // 2, 5 * PERCENT))
-FLUENCY = Signal("fluency", NOT_FLUENT, PERCENT // 2)
-# Honest items resemble each other more often as a class fills than they do in the reference.
-COPY = Signal("copy", NEAR_DUPLICATE, 0, false_discoveries=10 * PERCENT)
-PARAPHRASE, INVARIANTS = (
-    Signal(name, NEAR_DUPLICATE, 0, false_discoveries=5 * PERCENT) for name in ("paraphrase", "invariants")
-)
-NOISE, SMOOTHNESS, BLEND, SPLICE = (Signal(name, DERIVED, 0) for name in ("noise", "smoothness", "blend", "splice"))
+def buckets(need: Values, novelty: Values, kept: float) -> Integers:
+    """Return the scores (n,) of a submission's accepted items.
+
+    Args:
+        need: From 0 to 1 for each item, (n,). The most needed item earns twice as much as the least needed.
+        novelty: For each item, (n,). Below 1 it may be a copy, and earns less.
+        kept: The share of its pay that the submission has `retained`.
+    """
+    worth = (1 + need) / 2 * np.minimum(1, np.square(novelty)) * kept
+    return np.maximum(1, np.rint(BUCKETS * worth).astype(np.int64))

@@ -3,18 +3,19 @@
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field, replace
+import itertools
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
 
 import numpy as np
 
-from hydra_node.campaigns.coverage import Group
+from hydra_node.campaigns.coverage import Group, distinct
 from hydra_node.campaigns.policy import MIN_REFERENCE, ItemSchema
 from hydra_node.campaigns.wants import Want
 from hydra_node.datasets.items import Item
 from hydra_node.errors import HydraError
 from hydra_node.inference.roles import Models
-from hydra_validator.scoring.encoders import Encoder
+from hydra_validator.scoring.encoders import Encoder, fit_encoder
 from hydra_validator.scoring.pieces import in_pieces
 from hydra_validator.scoring.rows import Rows, find_faults
 from hydra_validator.scoring.safety import mark_hateful
@@ -44,7 +45,7 @@ class Submission:
 class SubmissionScore:
     """Per item, in the submission's order: bucket (0 when rejected) and reason ("" when accepted).
 
-    `anomaly` and each signal's `p_values` cover the well-formed items. `matrix` is the SHA-256 of their features.
+    `anomaly` and `novelty` cover the well-formed items. `matrix` is the SHA-256 of their features.
     `extra` is what items of wanted groups earn beyond their buckets, in the same unit.
     """
 
@@ -54,7 +55,7 @@ class SubmissionScore:
     reasons: tuple[str, ...]
     fault: str
     anomaly: tuple[int, ...] = ()
-    p_values: Mapping[str, tuple[int, ...]] = field(default_factory=dict)
+    novelty: tuple[float, ...] = ()
     matrix: bytes = bytes(32)
     extra: int = 0
 
@@ -112,24 +113,19 @@ def score_campaign(
     check_reference(reference, schema)
     if not any(entry.items and not entry.fault for entry in submissions):
         return CampaignScore(tuple(_unscored(entry) for entry in submissions))
-    encoder = Encoder(schema, replace(models, safety=None), reference, seed)
-    scorer = Scorer(
-        in_pieces(encoder.encode, reference), schema.classes, seed, raw=encoder.is_raw, replies=schema.has_replies
-    )
+    # Sorting by hash makes any part of the reference a fair sample, and the sponsor's order irrelevant.
+    known = sorted(distinct(reference), key=lambda item: hashlib.sha256(item.features).digest())
+    encoder = fit_encoder(schema, replace(models, safety=None), known, seed)
+    scorer = Scorer.fit(known, encoder, seed)
+
     faults = [find_faults(() if entry.fault else entry.items, schema) for entry in submissions]
     if models.safety:
         mark_hateful(models.safety, [entry.items for entry in submissions], faults)
-    sound = [
-        item
-        for entry, each in zip(submissions, faults, strict=True)
-        for item, f in zip(entry.items, each, strict=False)
-        if not f
-    ]
-    encoded, start, scores = in_pieces(encoder.encode, sound) if sound else None, 0, []
-    tally = Tally(schema, wants, max_items_each)
-    for entry, reasons in zip(submissions, faults, strict=True):
-        part = slice(start, start := start + reasons.count(""))
-        score = _score(scorer, entry, reasons, encoded.take(part) if encoded else None) if reasons else _unscored(entry)
+    sound = [_without_faults(entry, each) for entry, each in zip(submissions, faults, strict=True)]
+
+    scores, tally = [], Tally(schema, wants, max_items_each)
+    for entry, each, rows in zip(submissions, faults, _encode(encoder, sound), strict=True):
+        score = _score(scorer, entry, each, rows) if each else _unscored(entry)
         scores.append(tally.add(score, entry.items))
     return CampaignScore(tuple(scores), tally.groups(reference))
 
@@ -137,19 +133,37 @@ def score_campaign(
 def check_reference(items: Sequence[Item], schema: ItemSchema) -> None:
     """Raise InvalidReferenceError unless items can be measured against these."""
     remedy = "use another reference set; for texts, put one in each row of a CSV or JSONL file"
-    if not MIN_REFERENCE <= len(items) <= MAX_REFERENCE:
-        expected = f"{MIN_REFERENCE} to {MAX_REFERENCE}"
-        raise InvalidReferenceError(f"the reference set has {len(items)} items", expected=expected, remedy=remedy)
+    count = len(distinct(items))
+    if count < MIN_REFERENCE or len(items) > MAX_REFERENCE:
+        raise InvalidReferenceError(
+            f"the reference set has {len(items)} items, {count} of them distinct",
+            expected=f"{MIN_REFERENCE} to {MAX_REFERENCE}",
+            remedy=remedy,
+        )
     for place, fault in enumerate(find_faults(items, schema)):
         if fault:
             raise InvalidReferenceError(f"item {place} of the reference set is malformed ({fault})", remedy=remedy)
+
+
+def _without_faults(entry: Submission, faults: Sequence[str]) -> list[Item]:
+    return [entry.items[place] for place, fault in enumerate(faults) if not fault]
+
+
+def _encode(encoder: Encoder, lots: Sequence[Sequence[Item]]) -> list[Rows | None]:
+    """Encode all submissions at once, so that many small ones keep a cluster busy too."""
+    if not any(lots):
+        return [None] * len(lots)
+    rows = in_pieces(encoder.encode, list(itertools.chain(*lots)))
+    bounds = itertools.accumulate(map(len, lots), initial=0)
+    return [rows.take(slice(start, end)) for start, end in itertools.pairwise(bounds)]
 
 
 def _score(scorer: Scorer, entry: Submission, faults: Sequence[str], rows: Rows | None) -> SubmissionScore:
     reasons, buckets = np.array(faults, dtype=object), np.zeros(len(faults), dtype=np.int64)
     if not rows:
         return SubmissionScore(entry.submission_id, entry.contributor, tuple(buckets.tolist()), tuple(faults), "")
-    sound, verdicts = reasons == "", scorer.score(rows)
+    verdicts = scorer.score(_without_faults(entry, faults), rows)
+    sound = reasons == ""
     buckets[sound], reasons[sound] = verdicts.buckets, verdicts.reasons
     return SubmissionScore(
         entry.submission_id,
@@ -158,7 +172,7 @@ def _score(scorer: Scorer, entry: Submission, faults: Sequence[str], rows: Rows 
         tuple(reasons),
         "",
         tuple(verdicts.anomaly.tolist()),
-        {signal.name: tuple(each.tolist()) for signal, each in verdicts.p_values.items()},
+        tuple(verdicts.novelty.tolist()),
         hashlib.sha256(rows.features.tobytes()).digest(),
     )
 

@@ -1,149 +1,137 @@
-"""The signals of a campaign, calibrated on its reference and applied to one submission after another."""
+"""The three questions about an item, asked of one submission after another: is it new, valid, and needed?"""
 
-from __future__ import annotations
-
-from typing import NamedTuple
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from typing import NamedTuple, Self
 
 import numpy as np
+from numpy.typing import NDArray
 
-from hydra_node.campaigns.coverage import class_weights
-from hydra_validator.scoring import evidence, rule
-from hydra_validator.scoring.anomaly import AnomalyDetector
-from hydra_validator.scoring.calibration import CERTAIN, Calibration
+from hydra_node.campaigns.policy import MIN_ITEMS
+from hydra_node.datasets.items import Item
+from hydra_validator.scoring import coherence, rule
+from hydra_validator.scoring.anomaly import AnomalyDetector, Topic
 from hydra_validator.scoring.duplicates import DuplicateIndex
-from hydra_validator.scoring.evidence import Reasons
-from hydra_validator.scoring.labels import EVEN, LabelChecker, measure_replies
-from hydra_validator.scoring.rows import Features, Integers, Rows
-from hydra_validator.scoring.rule import Signal
-from hydra_validator.scoring.synthetic import ResidualDetector, measure_mixture
+from hydra_validator.scoring.encoders import Encoder
+from hydra_validator.scoring.encoders.images import ImageEncoder
+from hydra_validator.scoring.encoders.tables import TableEncoder
+from hydra_validator.scoring.labels import LabelChecker
+from hydra_validator.scoring.need import DEGRADED_ITEMS, Need
+from hydra_validator.scoring.pieces import in_pieces
+from hydra_validator.scoring.rows import Integers, Mask, Rows, Values
+
+Reasons = NDArray[np.object_]
+Check = Callable[[Rows, Rows], Mask]
+"""Maps the reference and the items of one submission to those that it rejects."""
+_SAMPLE = 1024  # reference items that a `Check` sees
 
 
 class Verdicts(NamedTuple):
-    """For each of `n` items: its bucket (0 if rejected), reason ("" if accepted), anomaly score and p-values."""
+    """For each of `n` items: its bucket (0 if rejected), reason ("" if accepted), anomaly score and novelty."""
 
     buckets: Integers
     reasons: Reasons
     anomaly: Integers
-    p_values: dict[Signal, Integers]
+    novelty: Values
 
 
+@dataclass(frozen=True, slots=True)
 class Scorer:
-    """Scores submissions in commit order, since a copy belongs to the first.
+    """Scores submissions in commit order, since a copy belongs to the first."""
 
-    Args:
-        reference: The sponsor's encoded reference set.
-        classes: The number of classes in the schema.
-        seed: Fixes the isolation forests.
-        raw: Whether the features are the items' own numbers, in which noise and averaging can be seen.
-        replies: Whether they are those of a prompt and its reply.
-    """
+    sample: Rows
+    seen: set[bytes]
+    duplicates: DuplicateIndex
+    detector: AnomalyDetector
+    topic: Topic
+    checks: dict[str, Check]
+    labels: LabelChecker | None
+    need: Need
 
-    def __init__(self, reference: Rows, classes: int, seed: int, *, raw: bool, replies: bool) -> None:
-        self._anomalies, self._labels = AnomalyDetector(reference.features, seed), LabelChecker(reference)
-        usual = {rule.ANOMALY: self._anomalies.usual[0], rule.DISTANCE: self._anomalies.usual[1]}
-        usual[rule.LABEL], self._gaps = self._labels.usual[0], np.sort(self._labels.usual[1])
-        self._fluency = self._residuals = None
-        self._replies, self._raw = replies, raw
-        self._sources = self._surface(reference)
-        if replies:
-            usual |= zip(rule.REPLY, measure_replies(reference), strict=True)
-        if reference.tokens[0] is not None:
-            from hydra_validator.scoring.fluency import FluencyChecker
-
-            self._fluency = FluencyChecker(reference)
-            usual[rule.FLUENCY] = self._fluency.usual
-        if raw:
-            self._residuals = ResidualDetector(reference.features)
-            usual[rule.NOISE], usual[rule.SMOOTHNESS] = self._residuals.usual
-        usual[rule.BLEND], usual[rule.SPLICE] = measure_mixture(self._sources)
-        self._calibrations = {signal: Calibration(each, reference.labels, classes) for signal, each in usual.items()}
-        self._limits = {rule.LABEL: self._fit_label_limit(reference.labels, classes)} if classes > 1 else {}
-        self._indexes = {
-            signal: DuplicateIndex(variants, reference.labels, classes)
-            for signal, variants in _views(reference).items()
-        }
-        if np.array_equal(reference.features, reference.fingerprints[:, 0]):
-            del self._indexes[rule.PARAPHRASE]
-        self._class_weights = np.array(class_weights(np.bincount(reference.labels, minlength=classes).tolist()))
-
-    def score(self, rows: Rows) -> Verdicts:
-        """Score the well-formed items of the next submission, of which there must be at least one."""
-        measures, gaps = self._measure(rows)
-        found = {signal: self._p_values(signal, each, rows.labels) for signal, each in measures.items()}
-        reasons, everything = np.full(len(rows), "", dtype=object), np.ones(len(rows), dtype=np.bool_)
-        evidence.reject_items({s: p for s, p in found.items() if s.reason != rule.DERIVED}, reasons, everything)
-        # Copies are sought after these signals, so that a mislabeled early copy takes nothing from the owner.
-        copies = self._find_copies(rows, reasons)
-        # Copies of good items would dilute the evidence against the others.
-        original = (reasons != rule.EXACT_DUPLICATE) & (reasons != rule.NEAR_DUPLICATE)
-        evidence.reject_items(found, reasons, original)
-        found |= copies
-        evidence.reject_submission(found, reasons, reasons != rule.EXACT_DUPLICATE, self._limits)
-        accepted = reasons == ""
-        for signal, index in self._indexes.items():
-            index.add(_views(rows)[signal][accepted])
-        self._sources = np.concatenate([self._sources, self._surface(rows)[accepted]])
-        thinness = 100 + rule.BONUS_PERCENT * np.searchsorted(self._gaps, gaps) // len(self._gaps)
-        worth = evidence.confidence(found) * thinness * self._class_weights[rows.labels]
-        worth = worth * evidence.retained_percent(found, reasons) // 100
-        buckets = worth * rule.BUCKETS // (CERTAIN * (100 + rule.BONUS_PERCENT) * self._class_weights.max())
-        return Verdicts(np.maximum(buckets, 1) * accepted, reasons, measures[rule.ANOMALY], found)
-
-    def _p_values(self, signal: Signal, measures: Integers, labels: Integers) -> Integers:
-        found = self._calibrations[signal].p_values(measures, labels)
-        # However hard an example is for its class, a label is not doubted if no other class is nearer.
-        return np.maximum(found, rule.SUSPICIOUS * (measures <= EVEN)) if signal is rule.LABEL else found
-
-    def _fit_label_limit(self, labels: Integers, classes: int) -> int:
-        """Return the share of suspicious labels that marks a submission as mostly mislabeled.
-
-        Where classes overlap, few wrong labels are suspicious. The reference shows how few, if it is given wrong ones.
-        """
-        wrong = (labels + 1 + np.arange(len(labels)) % (classes - 1)) % classes
-        usual, mislabeled = (
-            int((self._p_values(rule.LABEL, self._labels.measure_as(each), each) < rule.SUSPICIOUS).sum())
-            for each in (labels, wrong)
+    @classmethod
+    def fit(cls, items: Sequence[Item], encoder: Encoder, seed: int) -> Self:
+        """Fit on the distinct `items` of a reference set, in random order. The `seed` fixes the isolation forests."""
+        reference = in_pieces(encoder.encode, items)
+        detector = AnomalyDetector.fit(reference.features, seed)
+        counts = np.bincount(reference.labels, minlength=encoder.schema.classes)
+        return cls(
+            sample=reference.take(slice(_SAMPLE)),
+            seen={item.features for item in items},
+            duplicates=DuplicateIndex.fit(reference),
+            detector=detector,
+            topic=Topic.fit(reference, detector, is_table=isinstance(encoder, TableEncoder)),
+            checks=_coherence_checks(encoder),
+            labels=LabelChecker.fit(reference) if np.count_nonzero(counts) > 1 else None,
+            need=Need.fit(reference.features, counts, encoder.degrade(items[:DEGRADED_ITEMS])),
         )
-        return (usual + 3 * mislabeled) * CERTAIN // (4 * len(labels))
 
-    def _measure(self, rows: Rows) -> tuple[dict[Signal, Integers], Integers]:
-        """Return the measures of all signals except those for copies, and the distances to the own class."""
-        (anomaly, distance), (label, gaps) = self._anomalies.measure(rows.features), self._labels.measure(rows)
-        measures = {rule.ANOMALY: anomaly, rule.DISTANCE: distance, rule.LABEL: label}
-        if self._replies:
-            measures |= zip(rule.REPLY, measure_replies(rows), strict=True)
-        if self._fluency is not None:
-            measures[rule.FLUENCY] = self._fluency.measure(rows)
-        if self._residuals is not None:
-            measures[rule.NOISE], measures[rule.SMOOTHNESS] = self._residuals.measure(rows.features)
-        measures[rule.BLEND], measures[rule.SPLICE] = measure_mixture(self._surface(rows), self._sources)
-        return measures, gaps
+    def score(self, items: Sequence[Item], rows: Rows) -> Verdicts:
+        """Score the well-formed `items` of the next submission, given as `rows`. There must be at least one."""
+        reasons = np.full(len(rows), "", dtype=object)
+        anomaly = self.detector.score(rows.features)
 
-    def _surface(self, rows: Rows) -> Features:
-        """Return the representation in which a mixture of items is their average."""
-        return rows.features if self._raw else rows.fingerprints[:, 0]
+        # New? Copies go first, or they would vouch for their sources and dilute the evidence against junk.
+        novelty = np.zeros(len(rows))
+        repeated = self._find_repeated(items)
+        copies = repeated.copy()
+        copies[~repeated], novelty[~repeated] = self.duplicates.find(rows.take(~repeated))
+        reasons[copies] = rule.NEAR_DUPLICATE
+        reasons[repeated] = rule.EXACT_DUPLICATE
 
-    def _find_copies(self, rows: Rows, reasons: Reasons) -> dict[Signal, Integers]:
-        """Give copies their reason, and return the p-values; those of items that were already rejected are 1."""
-        candidates, found = reasons == "", {}
-        identical, near = candidates.copy(), np.zeros_like(candidates)
-        for signal, index in self._indexes.items():
-            found[signal] = np.full(len(rows), CERTAIN)
-            variants, labels = _views(rows)[signal][candidates], rows.labels[candidates]
-            gaps, found[signal][candidates] = index.measure(variants, labels, signal.floor)
-            identical[candidates] &= gaps == 0
-            # Distinct items may share their colors or a few numbers, so only the ratio counts for those.
-            near[candidates] |= (gaps <= index.radius) & (signal is not rule.INVARIANTS)
-        reasons[near], reasons[identical] = rule.NEAR_DUPLICATE, rule.EXACT_DUPLICATE
-        evidence.reject_items(found, reasons, candidates)
-        return found
+        # Valid?
+        confirmed = np.zeros(len(rows), np.bool_)
+        if not copies.all():
+            reasons[~copies], confirmed[~copies] = self._validate(rows.take(~copies), anomaly[~copies])
+        for reason, check in self.checks.items():
+            reasons[check(self.sample, rows) & ~repeated] = reason
+        reasons[self.topic.find_unrelated(rows)] = rule.OUT_OF_DISTRIBUTION
+        passed = reasons == ""
+        rejected = int((~passed & ~repeated).sum())
+        if rejected > 2 * passed.sum():
+            reasons[passed] = rule.POOR_SUBMISSION  # the rest then passed by chance
+        elif passed.sum() < MIN_ITEMS:
+            reasons[passed] = rule.TOO_FEW
+
+        # Only accepted items are remembered, so a mislabeled early copy takes nothing from its owner.
+        accepted = reasons == ""
+        self.duplicates.add(rows.take(accepted))
+        self.seen.update(items[place].features for place in np.flatnonzero(accepted))
+
+        # Needed?
+        need = self.need.measure(rows, confirmed)
+        buckets = rule.buckets(need, novelty, rule.retained(int(accepted.sum()), rejected))
+        return Verdicts(np.where(accepted, buckets, 0), reasons, anomaly, novelty)
+
+    def _find_repeated(self, items: Sequence[Item]) -> Mask:
+        """Return which items occurred before, byte for byte."""
+        repeated, earlier = [], set()
+        for item in items:
+            repeated.append(item.features in self.seen or item.features in earlier)
+            earlier.add(item.features)
+        return np.array(repeated)
+
+    def _validate(self, rows: Rows, anomaly: Integers) -> tuple[Reasons, Mask]:
+        """Return why items are invalid, and whose labels are confirmed. The most basic fault is named."""
+        reasons = np.full(len(rows), "", dtype=object)
+        confirmed = np.ones(len(rows), np.bool_)
+        if self.labels is not None:
+            mislabeled, confirmed = self.labels.judge(rows)
+            reasons[mislabeled] = rule.LABEL_MISMATCH
+        reasons[self.topic.reject(rows, anomaly)] = rule.OUT_OF_DISTRIBUTION
+        return reasons, confirmed
 
 
-def _views(rows: Rows) -> dict[Signal, Features]:
-    """Return the representations (n, variants, f) in which copies are sought."""
-    views = {
-        rule.COPY: rows.fingerprints,
-        rule.PARAPHRASE: rows.features[:, None],
-        rule.INVARIANTS: rows.invariants[:, None],
-    }
-    return {signal: each for signal, each in views.items() if each.shape[-1]}
+def _coherence_checks(encoder: Encoder) -> dict[str, Check]:
+    """Return the checks that suit a campaign's kind of data, by the reason with which they reject."""
+    if encoder.schema.is_picture:
+        return {rule.INCOHERENT: coherence.blank_photos}
+    if isinstance(encoder, ImageEncoder):
+        return {rule.INCOHERENT: coherence.noisy_pixels}
+    if isinstance(encoder, TableEncoder):
+        return {rule.INCOHERENT: coherence.shuffled_rows}
+    checks: dict[str, Check] = {}
+    if encoder.schema.has_replies:
+        checks[rule.REPLY_MISMATCH] = coherence.unfitting_replies
+    if encoder.models.language is not None:
+        checks[rule.INCOHERENT] = coherence.word_salad
+    return checks

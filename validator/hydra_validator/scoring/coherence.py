@@ -1,0 +1,126 @@
+"""Do the parts of an item belong together: its words, its columns, its pixels, its prompt and its reply?
+
+Where it can, a check compares an item with a scrambled version of the same item or submission. Both share their
+dialect, their population and their light, so none of these counts against the item. Each check takes the reference and
+the items of one submission, and returns those that it rejects.
+"""
+
+import itertools
+from typing import Any
+
+import numpy as np
+from numpy.typing import NDArray
+
+from hydra_node.campaigns.policy import FLUENCY_TOKENS
+from hydra_validator.scoring.evidence import percentile, rate, select_junk
+from hydra_validator.scoring.linalg import invert, multiply, sum_rows
+from hydra_validator.scoring.rows import Features, Integers, Mask, Rows, Values
+
+_BLURRED, _STATIC = 0.45, 0.75  # photos have a sharpness of 1 to 2, and a grain below 0.5
+_REVERSIBLE = {range(2, 4): 0.3, range(4, 7): 0.15, range(7, FLUENCY_TOKENS + 1): 0.05}
+"""By their number of words, how often honest texts are assumed to read better backward, until the reference tells."""
+_PRIOR_TEXTS = 30
+_OTHER_REPLIES = 4
+_MAX_PIXELS = 256
+_RIDGE = 0.003  # of the mean variance of a pixel
+_NOISY = ((2, 0.15), (3, 0.03), (10, 0.0))
+"""Multiples of the median distance, and the share of an absent group that exceeds them beyond the reference's."""
+
+
+def word_salad(reference: Rows, rows: Rows) -> Mask:
+    """Reject texts that a language model finds no likelier forward than backward, as it does half of all salad."""
+    gain, words = rows.texture.T
+    usual_gain, usual_words = reference.texture.T
+    rejected = np.zeros(len(rows), np.bool_)
+    for lengths, prior in _REVERSIBLE.items():
+        members = np.isin(words, lengths)
+        usual = usual_gain[np.isin(usual_words, lengths)] < 0
+        honest_rate = (usual.sum() + _PRIOR_TEXTS * prior) / (len(usual) + _PRIOR_TEXTS)
+        rejected[members] = select_junk(-gain[members], gain[members] < 0, honest_rate, 0.5)
+    return rejected
+
+
+def blank_photos(reference: Rows, rows: Rows) -> Mask:
+    """Reject photos that show only a blur or only static, unless the reference has such pictures too."""
+    sharpness, grain = rows.texture.T
+    usual_sharpness, usual_grain = reference.texture.T
+    blurred = sharpness < min(_BLURRED, percentile(usual_sharpness, 2) / 2)
+    static = grain > max(_STATIC, percentile(usual_grain, 98) * 1.25)
+    return np.asarray(blurred | static)
+
+
+def unfitting_replies(reference: Rows, rows: Rows) -> Mask:
+    """Reject replies that echo their prompt, or that are no nearer to it than other replies of the submission."""
+    usual_distance, usual_excess = _measure_replies(reference.features)
+    distance, excess = _measure_replies(rows.features)
+    echoes = distance < percentile(usual_distance, 5) / 4
+    junk_rate = _OTHER_REPLIES / (_OTHER_REPLIES + 1)
+    return echoes | select_junk(excess, excess >= 0, rate(usual_excess >= 0), junk_rate)
+
+
+def _measure_replies(features: Features) -> tuple[Integers, Integers]:
+    """Return the squared distance (n,) from each prompt to its reply, and its excess over that to a few others."""
+    prompts, replies = np.hsplit(features.astype(np.int32), 2)
+    shifts = np.arange(_OTHER_REPLIES + 1) * len(features) // (_OTHER_REPLIES + 1)
+    own, *others = (np.square(prompts - np.roll(replies, shift, axis=0)).sum(axis=1) for shift in shifts)
+    return own, own - np.min(others, axis=0)
+
+
+def shuffled_rows(reference: Rows, rows: Rows) -> Mask:
+    """Reject rows with pairs of values that are common in the reference, but hardly ever occur together.
+
+    Rare values cannot form such a pair. Nor does a pair count if it is characteristic of its submission: a reference
+    may have many women and many engineers, and just lack the women who are engineers.
+    """
+    known, given = reference.texture.astype(np.int64), rows.texture.astype(np.int64)
+    shuffled = _shuffle(known)
+    usual, junk, conflict = np.zeros(len(known)), np.zeros(len(known)), np.zeros(len(given))
+    levels = 1 + max(known.max(), given.max())
+    for first, second in itertools.combinations(range(known.shape[1]), 2):
+        known_pairs, junk_pairs, pairs = (
+            each[:, first] * levels + each[:, second] for each in (known, shuffled, given)
+        )
+        observed = np.bincount(known_pairs, minlength=levels * levels)
+        table = observed.reshape(levels, levels)
+        expected = np.outer(table.sum(axis=1), table.sum(axis=0)).ravel() / len(known)
+        usual += _shortfall(expected[known_pairs], observed[known_pairs] - 1)
+        junk += _shortfall(expected[junk_pairs], observed[junk_pairs])
+        others = np.bincount(pairs)[pairs] - 1
+        is_characteristic = others > 1 + 2 * expected[pairs] * len(given) / len(known)
+        conflict += np.where(is_characteristic, 0, _shortfall(expected[pairs], observed[pairs]))
+    limit = max(percentile(usual, 98), percentile(junk, 25))
+    return select_junk(conflict, conflict > limit, rate(usual > limit), rate(junk > limit))
+
+
+def _shuffle(table: NDArray[Any]) -> NDArray[Any]:
+    """Take each column from another row."""
+    return np.column_stack([np.roll(column, place) for place, column in enumerate(table.T)])
+
+
+def _shortfall(expected: Values, observed: Integers) -> Values:
+    """Return how clearly counts lie below a quarter of their expectation, on a scale that evens out Poisson noise."""
+    return np.square(np.maximum(0, np.sqrt(expected / 4) - np.sqrt(observed + 0.25)))
+
+
+def noisy_pixels(reference: Rows, rows: Rows) -> Mask:
+    """Reject small images whose Mahalanobis distance is a multiple of the usual one, as it is with added noise.
+
+    Each set is measured from its own median, so another style of writing or drawing is no surprise.
+    """
+    known, given = _deviations(reference.features), _deviations(rows.features)
+    scatter = multiply(known.T, known)
+    ridge = max(1.0, _RIDGE * np.trace(scatter) / len(scatter))
+    precision = invert(scatter + ridge * np.eye(len(scatter)))
+    leverage, distance = (sum_rows(multiply(each, precision) * each) for each in (known, given))
+    usual = leverage / (1 - leverage)  # as if each item were left out (Sherman and Morrison 1950)
+    typical = percentile(usual, 50)
+    rejected = np.zeros(len(rows), np.bool_)
+    for factor, tolerance in _NOISY:
+        limit = factor * typical
+        rejected |= select_junk(distance, distance > limit, tolerance + rate(usual > limit), 0.7)
+    return rejected
+
+
+def _deviations(features: Features) -> Values:
+    values = features[:, :_MAX_PIXELS].astype(np.int64)
+    return np.asarray(values - np.rint(np.median(values, axis=0)))

@@ -1,0 +1,30 @@
+"""Encoding of well-formed items as `Rows`, with pretrained models or, without any, by built-in rules."""
+
+from collections.abc import Sequence
+
+from hydra_node.campaigns.policy import ItemSchema
+from hydra_node.datasets.items import Item
+from hydra_node.inference.roles import Models
+from hydra_validator.scoring.encoders.images import ImageEncoder
+from hydra_validator.scoring.encoders.tables import TableEncoder
+from hydra_validator.scoring.encoders.texts import TextEncoder, decode_text
+
+__all__ = ["Encoder", "decode_text", "fit_encoder"]
+
+Encoder = ImageEncoder | TableEncoder | TextEncoder
+
+
+def fit_encoder(schema: ItemSchema, models: Models, reference: Sequence[Item], seed: int) -> Encoder:
+    """Return the encoder of one campaign.
+
+    Args:
+        schema: The form of its items.
+        models: Its pretrained models, which must suit the schema's modality.
+        reference: Its well-formed reference set, from which the scale of columns and pixels is learned.
+        seed: Selects the part of long texts that the language model reads.
+    """
+    if schema.modality == "text":
+        return TextEncoder(schema, models, seed)
+    if schema.modality == "image":
+        return ImageEncoder.fit(schema, models, reference)
+    return TableEncoder.fit(schema, reference)

@@ -1,0 +1,102 @@
+"""Encoding of photos and of smaller arrays of pixels. Exposure is corrected first, so dim light costs nothing."""
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Any, Self
+
+import numpy as np
+from PIL import Image, ImageFilter, ImageOps
+
+from hydra_node.campaigns.policy import MIN_PICTURE_SIDE, ItemSchema
+from hydra_node.datasets.items import Item, numpy_dtype
+from hydra_node.inference.roles import Models
+from hydra_validator.scoring import alignment
+from hydra_validator.scoring.rows import LIMIT, Features, Rows, Values, hash_cells, to_features
+
+_THUMBNAIL_SIDE = 12
+_NOISE_LEVELS = 20
+
+
+@dataclass(frozen=True, slots=True)
+class ImageEncoder:
+    """Encodes the images of one campaign. Without a model, their pixels stand in for their meaning."""
+
+    schema: ItemSchema
+    models: Models
+    white: float
+
+    @classmethod
+    def fit(cls, schema: ItemSchema, models: Models, reference: Sequence[Item]) -> Self:
+        """Learn the level of white from the reference, since arrays do not say what their range is."""
+        if schema.is_picture and schema.dtype == "u1":
+            return cls(schema, models, 255)
+        brightest = max(np.abs(np.frombuffer(item.features, numpy_dtype(schema))).max() for item in reference)
+        return cls(schema, models, float(brightest) or 1.0)
+
+    def encode(self, items: Sequence[Item]) -> Rows:
+        """Encode at least one item. Each row is independent of the others."""
+        if not self.schema.is_picture:
+            pixels = to_features(np.array([self._levels(item) for item in items]) * LIMIT)
+            return Rows.of(items, pixels, pixels, [hash_cells(row) for row in pixels.tolist()])
+        photos = [self._photo(item) for item in items]
+        thumbnails = _pixels([photo.resize((_THUMBNAIL_SIDE, _THUMBNAIL_SIDE)) for photo in photos])
+        content = [alignment.prepare(photo) for photo in photos]
+        texture = np.array([(_sharpness(photo), _grain(photo)) for photo in photos])
+        return Rows.of(items, self._embed(photos), thumbnails, content, texture)
+
+    def degrade(self, items: Sequence[Item]) -> list[Features]:
+        """Return the features that photos would have without color, out of focus, and with noise."""
+        if not self.schema.is_picture:
+            return []
+        photos = [self._photo(item) for item in items]
+        return [self._embed([change(photo) for photo in photos]) for change in (_discolor, _blur, _add_noise)]
+
+    def _levels(self, item: Item) -> Values:
+        return np.frombuffer(item.features, numpy_dtype(self.schema)).astype(np.float64) / self.white
+
+    def _photo(self, item: Item) -> Image.Image:
+        pixels = np.rint(self._levels(item) * 255).clip(0, 255).astype(np.uint8)
+        return ImageOps.autocontrast(Image.fromarray(pixels.reshape(self.schema.shape)), preserve_tone=True)
+
+    def _embed(self, photos: Sequence[Image.Image]) -> Features:
+        model: Any = self.models.encoder
+        return np.asarray(model.embed(photos)) if model else _pixels(photos)
+
+
+def _pixels(photos: Sequence[Image.Image]) -> Features:
+    return np.array([np.ravel(photo) // 2 for photo in photos], np.int8)
+
+
+def _sharpness(photo: Image.Image) -> float:
+    """Return how abrupt the edges of a small copy are: near 0 for a blur, whatever its contrast."""
+    small = photo.resize((MIN_PICTURE_SIDE, MIN_PICTURE_SIDE))
+    return _difference_energy(small, 2) / (_difference_energy(small, 1) + 1)
+
+
+def _grain(photo: Image.Image) -> float:
+    """Return how much adjacent pixels differ, relative to any two: 1 for static."""
+    gray = photo.convert("L")
+    levels = np.asarray(gray, np.int64)
+    variance = int(np.square(levels - levels.sum() // levels.size).sum()) / levels.size
+    return _difference_energy(gray, 1) / (2 * variance + 1)
+
+
+def _difference_energy(photo: Image.Image, order: int) -> float:
+    """Return the mean square of the first or second differences between adjacent pixels."""
+    levels = np.asarray(photo, np.int64)
+    differences = np.concatenate([np.diff(levels, order, axis).ravel() for axis in (0, 1)])
+    return int(differences @ differences) / len(differences)
+
+
+def _discolor(photo: Image.Image) -> Image.Image:
+    return photo.convert("L").convert(photo.mode)
+
+
+def _blur(photo: Image.Image) -> Image.Image:
+    return photo.filter(ImageFilter.BoxBlur(max(1, photo.width // 64)))
+
+
+def _add_noise(photo: Image.Image) -> Image.Image:
+    levels = np.asarray(photo)
+    noise = np.random.RandomState(0).randint(-_NOISE_LEVELS, _NOISE_LEVELS + 1, levels.shape)
+    return Image.fromarray((levels + noise).clip(0, 255).astype(np.uint8))

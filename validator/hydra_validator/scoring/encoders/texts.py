@@ -1,0 +1,130 @@
+"""Encoding of texts and conversations. Capitals and punctuation are removed first, so they never affect a score."""
+
+from __future__ import annotations
+
+import hashlib
+import itertools
+import re
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Any
+from unicodedata import ucd_3_2_0
+
+import numpy as np
+from sklearn.feature_extraction.text import HashingVectorizer
+
+from hydra_node.campaigns.policy import FLUENCY_TOKENS, ItemSchema
+from hydra_node.datasets.columns import Column
+from hydra_node.datasets.features import ROLE_MARKS, split
+from hydra_node.datasets.items import Item
+from hydra_node.inference.roles import Models
+from hydra_validator.scoring.rows import Features, Rows, Values, hash_tokens, to_features
+
+if TYPE_CHECKING:
+    from hydra_node.inference.models import LanguageModel
+
+_TEXT_FEATURES = 512
+_TEXT_LENGTH = 400  # of an encoded text: single features seldom reach their limit
+_READ_WORDS = 12
+_PUNCTUATION = re.compile(r"""[.,;:!?'"()\u2018\u2019\u201c\u201d]""")
+_BOUNDARY = re.compile(rb"[\0-\3]+")
+_SYSTEM, _ASSISTANT = (re.compile(ROLE_MARKS[role].encode() + rb"[^\0-\3]*") for role in ("system", "assistant"))
+
+
+@dataclass(frozen=True, slots=True)
+class TextEncoder:
+    """Encodes the texts of one campaign. The `seed` selects the words of a long text that the language model reads."""
+
+    schema: ItemSchema
+    models: Models
+    seed: int
+
+    def encode(self, items: Sequence[Item]) -> Rows:
+        """Encode at least one item. Each row is independent of the others."""
+        parts = [self._parts(item) for item in items]
+        texts = [" ".join(each) for each in parts]
+        content = [_hash_words(text) for text in texts]
+        texture = self._read(self.models.language, texts) if self.models.language else None
+        return Rows.of(items, self._embed(parts), hash_characters(texts), content, texture)
+
+    def degrade(self, items: Sequence[Item]) -> list[Features]:
+        """Return the features that the items would have if they were misspelled."""
+        return [self._embed([[_misspell(text) for text in self._parts(item)] for item in items])]
+
+    def _parts(self, item: Item) -> list[str]:
+        """Return an item's text, or its prompt and its reply."""
+        if self.schema.has_replies:
+            return [_normalize(text) for text in split_reply(self.schema.typed_columns(), item.features)]
+        return [_normalize(decode_text(item.features))]
+
+    def _embed(self, parts: Sequence[Sequence[str]]) -> Features:
+        model: Any = self.models.encoder
+        embed = model.embed if model else hash_characters
+        return np.hstack([embed(texts) for texts in zip(*parts, strict=True)])
+
+    def _read(self, model: LanguageModel, texts: Sequence[str]) -> Values:
+        """Return how much lower the loss of some words of each text is forward than backward, and their number."""
+        windows = [self._choose_words(model, text) for text in texts]
+        forward = model.losses([list(itertools.chain(*words)) for words in windows])
+        backward = model.losses([list(itertools.chain(*reversed(words))) for words in windows])
+        gains = [second.sum() - first.sum() for first, second in zip(forward, backward, strict=True)]
+        return np.array([gains, [len(words) for words in windows]], np.float64).T
+
+    def _choose_words(self, model: LanguageModel, text: str) -> list[list[int]]:
+        """Return the tokens of consecutive words. Numbers, links and handles say nothing about word order."""
+        words = [word for word in text.split() if word.isalpha()]
+        draw = int.from_bytes(hashlib.sha256(f"{self.seed} {text}".encode()).digest()[:4])
+        start = draw % max(1, len(words) - _READ_WORDS + 1)
+        chosen, room = [], FLUENCY_TOKENS
+        for word in words[start : start + _READ_WORDS]:
+            tokens = model.tokenize(f" {word}")
+            if 0 < len(tokens) <= room:
+                chosen.append(tokens)
+                room -= len(tokens)
+        return chosen or [[0]]
+
+
+def hash_characters(texts: Sequence[str]) -> Features:
+    """Hash the runs of three to five characters within words to features (n, 512) (Weinberger et al. 2009)."""
+    hashed = HashingVectorizer(analyzer="char_wb", ngram_range=(3, 5), n_features=_TEXT_FEATURES, norm=None)
+    counts = hashed.transform(texts).toarray()
+    # The squared length is the sum of the counts: whole numbers, exact in any order.
+    length = np.sqrt(np.abs(counts).sum(axis=1, keepdims=True))
+    return to_features(np.sign(counts) * np.sqrt(np.abs(counts)) / np.maximum(length, 1) * _TEXT_LENGTH)
+
+
+def split_reply(columns: Sequence[Column], encoded: bytes) -> tuple[str, str]:
+    """Return the prompt and the reply of an item: the reply is the assistant's messages, or the last column."""
+    *parts, (column, last) = ((each, part.tobytes()) for each, part in split(columns, np.frombuffer(encoded, np.uint8)))
+    prompt = b"\0".join(part for _, part in parts)
+    if column.kind == "messages":
+        prompt, last = prompt + _ASSISTANT.sub(b"", last), b"".join(_ASSISTANT.findall(last))
+    return decode_text(_SYSTEM.sub(b"", prompt)), decode_text(last)
+
+
+def decode_text(features: bytes) -> str:
+    """Decode an item's text so that every Python release finds the same words and cases in it.
+
+    Releases differ in their Unicode version, so characters added since 3.2 become private-use ones, which are inert.
+    Columns and messages become lines.
+    """
+    text = _BOUNDARY.sub(b"\n", features.strip(b"\0\1\2\3")).decode(errors="replace")
+    if text.isascii():
+        return text
+    return "".join(chr(0xF0000 + ord(each) % 0xFFFE) if ucd_3_2_0.category(each) == "Cn" else each for each in text)
+
+
+def _normalize(text: str) -> str:
+    return " ".join(_PUNCTUATION.sub("", text.lower()).split())
+
+
+def _hash_words(text: str) -> Any:
+    words = text.split()
+    return hash_tokens([*words, *map(" ".join, itertools.pairwise(words))])
+
+
+def _misspell(text: str) -> str:
+    """Swap the second and third letter of every third word."""
+    words = text.split()
+    words[::3] = [word[:1] + word[2:0:-1] + word[3:] for word in words[::3]]
+    return " ".join(words)
