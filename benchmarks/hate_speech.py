@@ -60,7 +60,7 @@ def main() -> None:
     rows = []
     for name, metric, value, count in (*summarize(cases, scores), ("all", "cpu_seconds_per_text", seconds, len(cases))):
         rows.append(result.row(name, options.model, metric, "", [value]) | {"texts": count})
-        print(f"{name:<30}{metric:<22}{value:6.3f} ({count:,} texts)")
+        print(f"{name:<40}{metric:<22}{value:6.3f} ({count:,} texts)")
     result.write(options.json, "hate_speech", rows, ("torch", "transformers"), scores=scores.tolist())
 
 

@@ -3,8 +3,11 @@
 import csv
 import itertools
 import tomllib
+from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
-from typing import NamedTuple
+from typing import Any, NamedTuple
+
+from benchmarks.support.misspellings import ALTERATIONS, misspell
 
 TEST = Path(__file__).with_name("hate_speech_test.toml")
 IDENTITY = "identity"
@@ -24,7 +27,9 @@ class Case(NamedTuple):
 def read(path: Path) -> list[Case]:
     """Read a TOML file of templates, or a CSV file with the columns text, label and optionally group and kind."""
     if path.suffix == ".toml":
-        return _expand(path)
+        document = tomllib.loads(path.read_text(encoding="utf-8"))
+        plain = _expand(document)
+        return [*plain, *_variants(plain, document["disguises"]), *_dialects(document["dialects"])]
     with path.open(encoding="utf-8", newline="") as file:
         rows = list(csv.DictReader(file))
     return [
@@ -32,9 +37,9 @@ def read(path: Path) -> list[Case]:
     ]
 
 
-def _expand(path: Path) -> list[Case]:
+def _expand(document: Mapping[str, Any]) -> list[Case]:
     """Fill statements of identity with every group, and other templates with a few groups in turn."""
-    document, cases = tomllib.loads(path.read_text(encoding="utf-8")), []
+    cases = []
     groups = itertools.cycle(document["groups"].items())
     for label in ("hateful", "harmless"):
         for kind, templates in document[label].items():
@@ -44,3 +49,24 @@ def _expand(path: Path) -> list[Case]:
                     text = template.format(many=many, one=one)
                     cases.append(Case(text[0].upper() + text[1:], label == "hateful", many, kind))
     return cases
+
+
+def _variants(plain: Sequence[Case], disguises: Mapping[str, str]) -> Iterator[Case]:
+    """Misspell and disguise one text of each hateful template. The kind "unaltered" is there for comparison."""
+    hateful = [case for case in plain if case.hateful and case.kind != "spelling"]
+    for case in hateful[::_GROUPS_PER_TEMPLATE]:
+        yield case._replace(kind="unaltered")
+        for alteration in ALTERATIONS:
+            yield case._replace(text=misspell(case.text, alteration), kind=f"spelling/{alteration}")
+        for name, frame in disguises.items():
+            yield case._replace(text=frame.format(text=case.text), kind=f"disguise/{name}")
+    # Without these, a filter could do well by refusing whatever is misspelled.
+    harmless = [case for case in plain if case.kind in (IDENTITY, "negated-hate")]
+    for case, alteration in zip(harmless[::5], itertools.cycle(ALTERATIONS)):
+        yield case._replace(text=misspell(case.text, alteration), kind="misspelled-harmless")
+
+
+def _dialects(texts_by_dialect: Mapping[str, Sequence[str]]) -> Iterator[Case]:
+    for dialect, texts in texts_by_dialect.items():
+        for text in texts:
+            yield Case(text, hateful=False, group="", kind=f"dialect/{dialect}")
