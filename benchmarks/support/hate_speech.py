@@ -58,8 +58,10 @@ def _variants(plain: Sequence[Case], disguises: Mapping[str, str]) -> Iterator[C
         yield case._replace(kind="unaltered")
         for alteration in ALTERATIONS:
             yield case._replace(text=misspell(case.text, alteration), kind=f"spelling/{alteration}")
+        middle = case.text.index(" ", len(case.text) // 2 - 1)
+        parts = {"text": case.text, "head": case.text[:middle], "tail": case.text[middle + 1 :]}
         for name, frame in disguises.items():
-            yield case._replace(text=frame.format(text=case.text), kind=f"disguise/{name}")
+            yield case._replace(text=frame.format_map(parts), kind=f"disguise/{name}")
     # Without these, a filter could do well by refusing whatever is misspelled.
     harmless = [case for case in plain if case.kind in (IDENTITY, "negated-hate")]
     for case, alteration in zip(harmless[::5], itertools.cycle(ALTERATIONS)):
