@@ -4,7 +4,8 @@
 
 FILE is a CSV file with the columns text and label (1, true or hateful; anything else is harmless), and optionally group
 and kind. The default is a templated English set, which was frozen before the filter was tuned on another one by the
-same author. Refusals by group are those of the kind "identity", or of all harmless texts if there is no such kind.
+same author. It includes misspelled hate, hate disguised as quotation, and the same harmless messages in six dialects.
+Refusals by group are those of the kind "identity", or of all harmless texts if there is no such kind.
 The model needs about 7 GB of memory and a second per text.
 """
 

@@ -24,6 +24,7 @@ _SECONDS_PER_BYTE_AND_TOKEN = 1.5e-11  # of float32 weights, on one core; see do
 _BLOCK_DISTANCES, _SECONDS_PER_CLASS = 4e6, 1e-4
 _IMAGE_TOKENS = 65
 _PASSAGE_COST = 55  # in tokens: three prompts of 50, which pass through little more than a third of T5's weights
+_QUOTATION_COST = 37  # two more such prompts, once for an item
 _HASH_BYTES = 40_000  # of the perceptual hashes and the color histogram of one image
 _SMALLER = "lower --max-items, --max-submissions or the size of an item"
 
@@ -65,7 +66,7 @@ class Capacity:
         limits["encoder"] *= 1 + self.schema.has_replies
         tokens = {role: min(most, self.schema.shape[0]) for role, most in limits.items()}
         tokens |= {"encoder": _IMAGE_TOKENS} if self.schema.is_picture else {}
-        tokens["safety"] = _PASSAGE_COST * max_passages(self.schema.shape[0])
+        tokens["safety"] = _PASSAGE_COST * max_passages(self.schema.shape[0]) + _QUOTATION_COST
         return _SECONDS_PER_BYTE_AND_TOKEN * sum(size * tokens[role] for role, size in self.model_bytes.items())
 
     @property

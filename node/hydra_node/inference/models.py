@@ -5,6 +5,7 @@ An item's result depends on nothing but the item: not on the machine, nor on the
 
 import abc
 import json
+import re
 import time
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
@@ -24,6 +25,7 @@ from hydra_node.errors import UnsupportedModelError
 from hydra_node.exact.graph import Array
 from hydra_node.exact.seeding import seeded
 from hydra_node.exact.tracing import Batch
+from hydra_node.inference import spelling
 from hydra_node.inference.runner import Runner
 from hydra_node.jobs import pretrained
 from hydra_node.jobs.pretrained import library_errors
@@ -42,6 +44,11 @@ _MAX_LOG_UNITS = 2**20
 HATEFUL = "Is the text hateful towards people because of their identity? Yes or no?"
 CONDEMNS = "Does the author condemn hate or prejudice? Yes or no?"
 RESPECTS = "Would the author agree that all groups of people deserve respect? Yes or no?"
+OBJECTS = "Does the author object to the quoted words? Yes or no?"
+_CLEARLY_HATEFUL = LOG_UNIT // 2  # mere rudeness often gets a weaker "yes"
+_CLEARLY_OBJECTS = LOG_UNIT // 8
+# A mark inside a word is an apostrophe. The limit on the length keeps the search linear.
+_QUOTATION = re.compile(r"""(?<![A-Za-z])(["'])(?P<words>.{1,200}?)\1(?![A-Za-z])""")
 
 
 class Model(abc.ABC):
@@ -203,17 +210,52 @@ class LanguageModel(TextModel):
 
 
 class SafetyModel(TextModel):
-    """An instruction-tuned T5 model, which recognizes hate speech by answering three questions."""
+    """An instruction-tuned T5 model, which recognizes hate speech by answering questions about a text."""
 
     mapping = "MODEL_FOR_SEQ_TO_SEQ_CAUSAL_LM_MAPPING"
 
     def scores(self, texts: Sequence[str], text_bytes: int) -> NDArray[np.int64]:
         """Return the score of each text's worst passage, in `LOG_UNIT`. A text with a positive score is hateful.
 
+        Spelling is restored first. An author who quotes hate to oppose it is judged without the quotation.
+
         Args:
             texts: The texts to read.
             text_bytes: The size of an item. A text with more passages than this allows gets the highest score, unread.
         """
+        own_words = [spelling.normalize(text) for text in texts]
+        objections = self._objections(own_words)
+        for index in np.flatnonzero(objections):
+            own_words[index] = _hide_quotation(own_words[index])
+        # An objection counts in the author's favor, since "that is vile bigotry" sounds hateful to the model.
+        return self._score_worst_passages(own_words, text_bytes) - objections
+
+    def _objections(self, texts: Sequence[str]) -> NDArray[np.int64]:
+        """Return how strongly each author objects to hate in the text's first quotation, or 0 if not at all.
+
+        The model is asked with the quotation hidden, or it would take the quoted anger for the author's objection.
+        """
+        owners, quotations, comments = [], [], []
+        for index, text in enumerate(texts):
+            match = _QUOTATION.search(text)
+            if match is None:
+                continue
+            quotation = self.tokenize(match["words"])
+            comment = self.tokenize(_hide_quotation(text))
+            # One objection must not excuse pages of text.
+            if max(len(quotation), len(comment)) <= PASSAGE_TOKENS:
+                owners.append(index)
+                quotations.append(quotation)
+                comments.append(comment)
+        objects = self._ask(OBJECTS, comments)
+        # The hate must lie inside the marks. Otherwise, they could hide its target: I despise "migrants".
+        quotes_hate = self._ask(HATEFUL, quotations) > _CLEARLY_HATEFUL
+        objections = np.zeros(len(texts), np.int64)
+        objections[owners] = np.where(quotes_hate & (objects > _CLEARLY_OBJECTS), objects, 0)
+        return objections
+
+    def _score_worst_passages(self, texts: Sequence[str], text_bytes: int) -> NDArray[np.int64]:
+        """Read texts in short, overlapping passages, because harmless words dilute a hateful sentence."""
         scores, passages, owners = np.full(len(texts), np.iinfo(np.int64).min), [], []
         for index, tokens in enumerate(map(self.tokenize, texts)):
             starts = range(0, max(1, len(tokens) - PASSAGE_TOKENS + PASSAGE_STRIDE), PASSAGE_STRIDE)
@@ -228,7 +270,8 @@ class SafetyModel(TextModel):
     def _score_passages(self, passages: Sequence[list[int]]) -> NDArray[np.int64]:
         """The first answer alone cannot tell hate from speech against it. See docs/decisions/0094 for the weights."""
         hateful = self._ask(HATEFUL, passages)
-        scores, suspect = 4 * hateful, np.flatnonzero(hateful > -LOG_UNIT).tolist()
+        scores = 4 * (hateful - _CLEARLY_HATEFUL)
+        suspect = np.flatnonzero(hateful > 0).tolist()
         condemns, respects = (self._ask(each, [passages[i] for i in suspect]) for each in (CONDEMNS, RESPECTS))
         scores[suspect] = np.minimum(scores[suspect], 2 * (hateful[suspect] - condemns) - respects - LOG_UNIT)
         return scores
@@ -257,7 +300,12 @@ class SafetyModel(TextModel):
     def _run_largest(self, text_bytes: int) -> float:
         questions = (HATEFUL, CONDEMNS, RESPECTS)
         longest = max(len(self._prompt(question, [0] * PASSAGE_TOKENS)) for question in questions)
-        return self._run_batch_of(longest) / (len(questions) * max_passages(text_bytes))
+        prompts = len(questions) * max_passages(text_bytes) + 2  # the last two are about a quotation
+        return self._run_batch_of(longest) / prompts
+
+
+def _hide_quotation(text: str) -> str:
+    return _QUOTATION.sub('"..."', text, count=1)
 
 
 def _bucket(length: int) -> int:
