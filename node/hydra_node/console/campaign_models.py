@@ -33,7 +33,8 @@ CivilOption = Annotated[
     typer.Option(
         "--civil",
         help="Reject English hate speech with Flan-T5-large (3 GB, a second per sentence). On a templated test "
-        "(AUROC 0.92) it refused 77% of hate and 1 of 140 statements of identity, but also most counter-speech.",
+        "(AUROC 0.85) it refused 72% of plain hate and none of 140 statements of identity, but also 6 of 30 texts "
+        "against hate and 11 of 40 harmless ones in dialect. A disclaimer defeats it.",
     ),
 ]
 WantOption = Annotated[
