@@ -1,7 +1,7 @@
 """Undo the misspellings that hide English words from a model: "h4te", "h a t e", "htae" and "ihateyou".
 
-This is more timid than a spelling checker, which would turn names and dialect into words that nobody wrote. It changes a
-word only if the dictionary lacks it, and never removes a letter or exchanges it for one that looks different.
+This is more timid than a spelling checker, which would turn names and dialect into words that nobody wrote. It changes
+a word only if the dictionary lacks it, and never removes a letter or exchanges it for one that looks different.
 
 Validators must agree on the result. So it depends only on integers, on the data of two pinned libraries, and on
 Unicode 3.2, which every Python release carries. The time is linear in the length of the text.
@@ -48,12 +48,17 @@ def _restore(written: str, *, is_spaced: bool = False) -> str | None:
         return latin
     if is_spaced:
         return _split(latin)
-    length = len(latin) if latin[0].islower() else len(latin) - _NAME_MARGIN
-    if length < _SHORTEST_REPAIRED or _is_informal(latin.lower()):
+    return _guess(latin)
+
+
+def _guess(word: str) -> str | None:
+    """Repair or split a word that the dictionary lacks, if it is long enough for that to be safe."""
+    length = len(word) if word[0].islower() else len(word) - _NAME_MARGIN
+    if length < _SHORTEST_REPAIRED or _is_informal(word.lower()):
         return None
-    repaired = _repair(latin)
+    repaired = _repair(word)
     if repaired is None and length >= _SHORTEST_SPLIT:
-        return _split(latin)
+        return _split(word)
     return repaired
 
 
