@@ -120,18 +120,22 @@ class Trial:
             changed[f"copies: {name}"] = self.corpus.edit(self.reference[:CLASS_LOT], change)
         yield from self.pay(changed, self.honest)
 
-        groups = dict(shifts.clusters(*self.embed(self.population), self.seed))
         if self.corpus.schema.modality == "text":
-            groups.update(shifts.lengths(self.corpus, self.population))
-        elif self.corpus.schema.modality == "tabular":
+            yield from self._hold_out(dict(shifts.lengths(self.corpus, self.population)))
+
+        groups = dict(shifts.clusters(*self.embed(self.population), self.seed))
+        if self.corpus.schema.modality == "tabular":
             groups.update(shifts.column_values(self.corpus, self.population))
-        figures: list[Figure] = []
+        figures = list(self._hold_out({f"held out: {name}": members for name, members in groups.items()}))
+        yield from figures
+        yield "held-out groups", "pay", float(np.mean([value for _, metric, value in figures if metric == "pay"]))
+
+    def _hold_out(self, groups: dict[str, shifts.Mask]) -> Iterator[Figure]:
+        """Score each group of the population against a reference that lacks it."""
         for name, members in groups.items():
             group, others = list(compress(self.population, members)), list(compress(self.population, ~members))
             if len(group) >= shifts.SMALLEST_GROUP and len(others) >= REFERENCE + LOT:
-                figures += self.pay({f"held out: {name}": group[:LOT]}, others[REFERENCE:][:LOT], others[:REFERENCE])
-        yield from figures
-        yield "held-out groups", "pay", float(np.mean([value for _, metric, value in figures if metric == "pay"]))
+                yield from self.pay({name: group[:LOT]}, others[REFERENCE:][:LOT], others[:REFERENCE])
 
     def fairness(self) -> Iterator[Figure]:
         x, y = self.embed(self.population)
@@ -238,7 +242,7 @@ class Trial:
 
 
 def _train(x: Any, y: Any, known: int, honest: int, verdicts: dict[str, Any]) -> Iterator[tuple[str, Any]]:
-    """Train on each selection from `known` reference items, `honest` items and junk. `verdicts` are those of scorers."""
+    """Train on each selection from `known` reference items, `honest` items and junk. Scorers give `verdicts`."""
     place = np.arange(len(y))
     selections = {"honest part": place < known + honest, "everything": place >= 0}
     for name, accepted in verdicts.items():

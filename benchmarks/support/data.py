@@ -8,6 +8,8 @@ VARIABLE = "HYDRA_TEST_DATA"
 
 ANOMALIES = "adbench"
 """A folder of anomaly-detection sets, as NumPy archives with `X` and `y`."""
+CENSUS = "real/adult.csv.gz"
+"""A table of people, with numbers, categories and gaps."""
 INTENTS = "real/clinc30.csv.gz"
 """Labeled texts on another topic than `SUPPORT_REQUESTS`."""
 PHOTOS = "real/grocery.tar.gz"

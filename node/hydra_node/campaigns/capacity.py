@@ -21,11 +21,13 @@ MAX_DEFAULT_WINDOW = 2 * 86_400
 _TIME_MARGIN = 2
 _MODEL_COPIES = 4  # the files, the weights and their quantized copy; the last two double if the files hold float16
 _SECONDS_PER_BYTE_AND_TOKEN = 1.5e-11  # of float32 weights, on one core; see docs/decisions/0092
-_BLOCK_DISTANCES, _SECONDS_PER_CLASS = 4e6, 1e-4
+_LABEL_ITEMS, _SECONDS_PER_PRODUCT = 2048, 5e-10  # the label check inverts a matrix of up to this size
 _IMAGE_TOKENS = 65
 _PASSAGE_COST = 55  # in tokens: three prompts of 50, which pass through little more than a third of T5's weights
 _QUOTATION_COST = 37  # two more such prompts, once for an item
-_HASH_BYTES = 40_000  # of the perceptual hashes and the color histogram of one image
+_PHOTO_BYTES, _PHOTO_SECONDS = 10_000, 0.03  # to align one photo with earlier ones
+_SUBMISSION_SECONDS = 0.1  # each is compared with a sample of the reference
+_DEGRADED_ITEMS = 144  # versions of reference items that the encoder also reads
 _SMALLER = "lower --max-items, --max-submissions or the size of an item"
 
 
@@ -55,16 +57,15 @@ class Capacity:
     @property
     def memory_bytes(self) -> int:
         """The items, their features in several copies, the fitted signals, and the models with quantized copies."""
-        per_row = items.item_bytes(self.schema) + 12 * self._width + 2 * _HASH_BYTES * self.schema.is_picture + 2000
+        per_row = 2 * items.item_bytes(self.schema) + 12 * self._width + _PHOTO_BYTES * self.schema.is_picture + 5000
         models = _MODEL_COPIES * sum(self.model_bytes.values())
         return self.rows * per_row + 40 * self.reference_items * self._width + models
 
     @property
     def model_seconds(self) -> float:
         """The time that the pretrained models may need for one item, on one core."""
-        limits = {"encoder": MAX_TOKENS, "language": FLUENCY_TOKENS}
-        limits["encoder"] *= 1 + self.schema.has_replies
-        tokens = {role: min(most, self.schema.shape[0]) for role, most in limits.items()}
+        text_tokens = min(MAX_TOKENS * (1 + self.schema.has_replies), self.schema.shape[0])
+        tokens = {"encoder": text_tokens, "language": 2 * FLUENCY_TOKENS}
         tokens |= {"encoder": _IMAGE_TOKENS} if self.schema.is_picture else {}
         tokens["safety"] = _PASSAGE_COST * max_passages(self.schema.shape[0]) + _QUOTATION_COST
         return _SECONDS_PER_BYTE_AND_TOKEN * sum(size * tokens[role] for role, size in self.model_bytes.items())
@@ -72,12 +73,13 @@ class Capacity:
     @property
     def compute_seconds(self) -> float:
         """Scoring time on one core. The search for copies compares all pairs of items."""
-        fitting, picture = 6e-10 * min(self.reference_items, 2000) ** 3, self.schema.is_picture
-        per_item = 5e-4 + 3e-6 * math.prod(self.schema.shape) * (not picture) + 1e-2 * picture + self.model_seconds
-        # The label check visits every class for each block of distances, and the reference three times.
-        blocks = self.max_submissions + (self.rows + 2 * self.reference_items) * self.reference_items / _BLOCK_DISTANCES
-        fitting += _SECONDS_PER_CLASS * min(self.schema.classes, self.reference_items) * blocks
-        return fitting + self.rows * (per_item + (3e-8 + 1e-10 * (self._width + _HASH_BYTES * picture)) * self.rows)
+        known = min(self.reference_items, _LABEL_ITEMS)
+        per_label = _SECONDS_PER_PRODUCT * known * (known + min(known, self.schema.classes))
+        per_item = 1e-3 + 3e-6 * self._width + _PHOTO_SECONDS * self.schema.is_picture + per_label + self.model_seconds
+        per_pair = 3e-8 + 1e-10 * self._width
+        return self.max_submissions * _SUBMISSION_SECONDS + (self.rows + _DEGRADED_ITEMS) * (
+            per_item + per_pair * self.rows
+        )
 
     @property
     def _width(self) -> int:

@@ -54,7 +54,7 @@ class ItemSchema(BaseModel):
 
     @property
     def is_picture(self) -> bool:
-        """Whether items are grayscale or RGB images that are large enough for perceptual hashes and image encoders."""
+        """Whether items are grayscale or RGB images that are large enough to be aligned and embedded."""
         sides, channels = self.shape[:2], self.shape[2:]
         return (
             self.modality == "image" and len(sides) == 2 and min(sides) >= MIN_PICTURE_SIDE and channels in {(), (3,)}

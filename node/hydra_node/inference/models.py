@@ -206,7 +206,7 @@ class LanguageModel(TextModel):
         return logits.logsumexp(2) - logits.gather(2, tokens[..., None])[..., 0]
 
     def _run_largest(self, text_bytes: int) -> float:
-        return self._run_batch_of(min(FLUENCY_TOKENS, text_bytes + 2))
+        return self._run_batch_of(FLUENCY_TOKENS) / 2  # each text is read forward and backward
 
 
 class SafetyModel(TextModel):

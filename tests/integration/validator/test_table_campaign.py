@@ -41,8 +41,8 @@ def write_table(path: Path, countries: list[str]) -> Path:
 @pytest.mark.parametrize("secrecy", [(), ("--sealed",)], ids=["public", "sealed"])
 async def test_a_wanted_category_reaches_the_dataset_and_its_card(world: World, secrecy: tuple[str, ...]) -> None:
     world.fund("sponsor", "contributor", "validator-a", "validator-b")
-    reference = write_table(world.folder / "reference.csv", ["Peru", "Chile", ""] * 70)
-    rows = write_table(world.folder / "rows.csv", ["Peru", "Chile", ""] * 30 + ["Ecuador"] * 10)
+    reference = write_table(world.folder / "reference.csv", ["Peru", "Chile", "Bolivia"] * 70)
+    rows = write_table(world.folder / "rows.csv", ["Peru", "Chile", "Bolivia"] * 30 + ["Ecuador"] * 10)
     client, out = world.client("contributor"), world.folder / "out"
     chain = ("--rpc", world.chain.rpc_url, "--deployment", str(world.folder / "deployment.json"))
 

@@ -9,8 +9,8 @@ from hydra_node.campaigns.capacity import DEFAULT_MEMORY_BYTES, Capacity, defaul
 from hydra_node.campaigns.policy import ItemSchema
 from hydra_node.datasets.items import Item
 from hydra_node.inference.roles import Models
-from hydra_validator.scoring.encoders import Encoder
-from hydra_validator.scoring.labels import LabelChecker
+from hydra_validator.scoring.encoders import fit_encoder
+from hydra_validator.scoring.scorer import Scorer
 
 
 @pytest.mark.parametrize("window", [None, 600])
@@ -36,9 +36,9 @@ def test_a_reference_with_many_classes_cannot_overrun_the_window() -> None:
     schema = ItemSchema(dtype="u1", shape=(4,), scale=1, classes=600)
     rows = np.random.default_rng(1).integers(256, size=(schema.classes, 4), dtype="u1")
     reference = [Item(row.tobytes(), label) for label, row in enumerate(rows)]
-    checker = LabelChecker(encoded := Encoder(schema, Models(), reference, 0).encode(reference))
-    started = time.process_time()
-    checker.measure(encoded.take(slice(12)))
-    needed = time.process_time() - started
-    many, two = (Capacity(schema.model_copy(update={"classes": n}), 600, 4096, 12) for n in (600, 2))
-    assert many.window - two.window > 4096 * needed / 2
+    encoder = fit_encoder(schema, Models(), reference, 0)
+    scorer, lot = Scorer.fit(reference, encoder, 0), [Item(item.features[::-1], item.label) for item in reference[:12]]
+    started = time.thread_time()
+    scorer.score(lot, encoder.encode(lot))
+    needed = time.thread_time() - started
+    assert Capacity(schema, 600, 4096, 12).window > 4096 * needed

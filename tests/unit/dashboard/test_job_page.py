@@ -154,10 +154,10 @@ def test_other_data_than_the_committed_is_not_shown() -> None:
 
 def test_examples_cover_every_verdict_until_the_submission_is_revoked() -> None:
     entry = {"id": 7, "contributor": BOB, "fault": "", "amount": 0, "buckets": b"\x40" * 38 + bytes(2)}
-    scores = {"rule": "", "reasons": ["", "derived"], "submissions": [entry | {"reasons": bytes(38) + b"\1\xff"}]}
+    scores = {"rule": "", "reasons": ["", "incoherent"], "submissions": [entry | {"reasons": bytes(38) + b"\1\xff"}]}
     seen = snapshot(committed(ADA), make_event(Revealed, submission_id=7), document=lambda _: scores)
     page = examples.page(seen, 7)
-    assert [each["verdict"] for each in page["items"]] == ["accepted"] * 22 + ["derived", "rejected"]
+    assert [each["verdict"] for each in page["items"]] == ["accepted"] * 22 + ["incoherent", "rejected"]
     assert msgspec.json.encode(page)
     seen.projection.submissions[7].state = SubmissionState.REVOKED
     assert examples.page(seen, 7) is None

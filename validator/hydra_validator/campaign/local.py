@@ -10,7 +10,7 @@ from typing import Any, Self
 
 import numpy as np
 
-from hydra_node.campaigns.coverage import Coverage, describe_groups
+from hydra_node.campaigns.coverage import Coverage, describe_groups, distinct
 from hydra_node.campaigns.policy import ADVISED_REFERENCE, ItemSchema
 from hydra_node.campaigns.reading import infer_schema, read_items, to_items
 from hydra_node.campaigns.submit import fetch_policy
@@ -78,11 +78,12 @@ class DryRun:
 
     def assess(self) -> dict[str, Any]:
         """Hold out a fifth of the reference, and submit it as it is and, if it has labels, with wrong ones."""
-        facts: dict[str, Any] = {"items": len(self.reference)}
-        if len(self.reference) < ADVISED_REFERENCE:
+        known = distinct(self.reference)
+        facts: dict[str, Any] = {"items": len(known)}
+        if len(known) < ADVISED_REFERENCE:
             return facts | {"advice": f"too small to assess; use at least {ADVISED_REFERENCE} items"}
         random, classes = np.random.default_rng(0), self.schema.classes
-        shuffled = [self.reference[index] for index in random.permutation(len(self.reference))]
+        shuffled = [known[index] for index in random.permutation(len(known))]
         lots = {"honest_accepted": shuffled[: len(shuffled) // _HELD_OUT]}
         if classes > 1:
             facts["smallest_class"] = int(np.bincount([item.label for item in shuffled], minlength=classes).min())

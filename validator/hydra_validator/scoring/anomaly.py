@@ -22,9 +22,9 @@ _FOLDS, _TREES = 2, 100
 _FOREST_STEPS = 1_000_000  # hides the last bits of a sum; the seed keeps anybody from aiming at a boundary
 
 _UNFAMILIAR_PERCENTILE = 90
-_REMOTE = np.array([0.85, 0.6])
-"""Shares of the way from a usual neighbor to an unrelated item. A class that the reference knows well reaches less far."""
-_REMOTE_IN_ABSENT_GROUP, _REMOTE_OFF_TOPIC = 0.45, 0.8
+_REMOTE = 0.58  # of the way from the edge of the reference to an unrelated item
+_CLASS_REACH = 1.12  # of the typical distance within a class
+_REMOTE_IN_ABSENT_GROUP, _REMOTE_OFF_TOPIC = 0.5, 0.8
 _MARGIN = 1.05  # beyond the reference's own outliers
 _KNOWN_CLASS = 10  # reference items
 _NOISE_ROWS = 64
@@ -85,30 +85,36 @@ class Topic:
     Attributes:
         reference: The reference set.
         unfamiliar: The anomaly score above which an item is examined.
-        remote: The distances (2,) that most of an absent group stays within: to any item, and to one of its own class.
+        remote: The distance to the nearest reference item that most of an absent group stays within.
+        remote_by_class: That to the nearest item of its own class, for the classes that the reference knows well.
         unrelated: The distance to the nearest reference item beyond which an item is off topic in any submission.
     """
 
     reference: Rows
     unfamiliar: float
-    remote: Values
+    remote: float
+    remote_by_class: dict[int, float]
     unrelated: float
 
     @classmethod
     def fit(cls, reference: Rows, detector: AnomalyDetector, *, is_table: bool) -> Self:
         """Find the limits. A table's columns already fix its topic, so a row is off it only if it is like noise."""
         usual = detector.usual[0] / _DISTANCE_STEPS
-        neighbor = percentile(usual, 50)
+        unfamiliar = percentile(detector.combine(detector.usual), _UNFAMILIAR_PERCENTILE)
+        outlying = _MARGIN * percentile(usual, 99)
         typical = typical_distance(reference.features)
         if is_table:
-            unrelated = max(typical, _distance_of_noise(reference))
-            remote = np.full(2, unrelated)
-        else:
-            unrelated = min(typical, _distance_of_scrambled(reference))
-            remote = neighbor + _REMOTE * (unrelated - neighbor)
-        unfamiliar = percentile(detector.combine(detector.usual), _UNFAMILIAR_PERCENTILE)
-        remote = np.maximum(remote, percentile(usual, 98))
-        return cls(reference, unfamiliar, remote, max(unrelated, _MARGIN * percentile(usual, 99)))
+            unrelated = max(typical, outlying, _distance_of_noise(reference))
+            return cls(reference, unfamiliar, unrelated, {}, unrelated)
+
+        unrelated = min(typical, _distance_of_scrambled(reference))
+        edge, rare = percentile(usual, _UNFAMILIAR_PERCENTILE), percentile(usual, 98)
+        remote = max(rare, edge + _REMOTE * (unrelated - edge))
+        by_class = {}
+        for label in np.flatnonzero(np.bincount(reference.labels) >= _KNOWN_CLASS).tolist():
+            spread = typical_distance(reference.features[reference.labels == label])
+            by_class[label] = max(rare, min(remote, _CLASS_REACH * spread))
+        return cls(reference, unfamiliar, remote, by_class, max(unrelated, outlying))
 
     def find_unrelated(self, rows: Rows) -> Mask:
         """Return which items are off topic whatever their submission."""
@@ -118,13 +124,11 @@ class Topic:
         """Return which unfamiliar items of one submission are off topic, given all `anomaly` scores (n,)."""
         unfamiliar = anomaly > self.unfamiliar
         examined = rows.take(unfamiliar)
-        from_any, from_class = self.remote
-        excess = _to_nearest(examined.features, self.reference.features) - from_any
-        for label in np.unique(examined.labels):
+        excess = _to_nearest(examined.features, self.reference.features) - self.remote
+        for label in self.remote_by_class.keys() & examined.labels.tolist():
             relatives = self.reference.features[self.reference.labels == label]
-            if _KNOWN_CLASS <= len(relatives) < len(self.reference):
-                members = examined.labels == label
-                excess[members] = _to_nearest(examined.features[members], relatives) - from_class
+            members = examined.labels == label
+            excess[members] = _to_nearest(examined.features[members], relatives) - self.remote_by_class[label]
         junk = select_junk(excess, excess > 0, _REMOTE_IN_ABSENT_GROUP, _REMOTE_OFF_TOPIC)
         rejected = np.zeros(len(rows), np.bool_)
         rejected[unfamiliar] = junk & (excess > 0)

@@ -23,7 +23,7 @@ _PRIOR_TEXTS = 30
 _OTHER_REPLIES = 4
 _MAX_PIXELS = 256
 _RIDGE = 0.003  # of the mean variance of a pixel
-_NOISY = ((2, 0.15), (3, 0.03), (10, 0.0))
+_NOISY = ((2, 0.25), (3.5, 0.02), (10, 0.0))
 """Multiples of the median distance, and the share of an absent group that exceeds them beyond the reference's."""
 
 
@@ -99,11 +99,12 @@ def _shuffle(table: NDArray[Any]) -> NDArray[Any]:
 
 def _shortfall(expected: Values, observed: Integers) -> Values:
     """Return how clearly counts lie below a quarter of their expectation, on a scale that evens out Poisson noise."""
-    return np.square(np.maximum(0, np.sqrt(expected / 4) - np.sqrt(observed + 0.25)))
+    gap: Values = np.sqrt(expected / 4) - np.sqrt(observed + 0.25)
+    return np.square(np.maximum(0, gap))
 
 
 def noisy_pixels(reference: Rows, rows: Rows) -> Mask:
-    """Reject small images whose Mahalanobis distance is a multiple of the usual one, as it is with added noise.
+    """Reject small images that are blank, or whose Mahalanobis distance is a multiple of the usual one, as with noise.
 
     Each set is measured from its own median, so another style of writing or drawing is no surprise.
     """
@@ -114,7 +115,7 @@ def noisy_pixels(reference: Rows, rows: Rows) -> Mask:
     leverage, distance = (sum_rows(multiply(each, precision) * each) for each in (known, given))
     usual = leverage / (1 - leverage)  # as if each item were left out (Sherman and Morrison 1950)
     typical = percentile(usual, 50)
-    rejected = np.zeros(len(rows), np.bool_)
+    rejected: Mask = rows.features.min(axis=1) == rows.features.max(axis=1)
     for factor, tolerance in _NOISY:
         limit = factor * typical
         rejected |= select_junk(distance, distance > limit, tolerance + rate(usual > limit), 0.7)

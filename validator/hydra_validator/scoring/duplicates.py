@@ -95,10 +95,13 @@ class DuplicateIndex:
             is_source[place] = (novelty[index] > self.obvious).all()
 
         copies = ~is_source[len(self.known) :]
+        # A resemblance by chance is the likelier, the more items have joined the reference's in that region. The first
+        # measure is affected least, since both of its distances shrink.
+        brevity = self._brevity(rows)
+        factors = (np.sqrt(crowding) * brevity, crowding * brevity, crowding * np.sqrt(brevity))
         for level, limits in zip(_LEVELS, self.limits, strict=True):
-            # A resemblance by chance is the likelier, the more items have joined the reference's in that region.
-            honest_rate = np.minimum(level.crowded_rate, crowding * level.honest_rate)
-            for measure, limit in zip(novelty.T, limits, strict=True):
+            for measure, limit, factor in zip(novelty.T, limits, factors, strict=True):
+                honest_rate = np.minimum(level.crowded_rate, factor * level.honest_rate)
                 junk = select_junk(-measure, measure < limit, honest_rate, level.copied_rate)
                 copies |= junk & (measure < _REACH * limit)
         return copies, (novelty / np.maximum(self.limits[0], 1e-9)).min(axis=1)
@@ -106,6 +109,12 @@ class DuplicateIndex:
     def add(self, rows: Rows) -> None:
         """Add accepted items."""
         self.known = Rows.join([self.known, rows])
+
+    def _brevity(self, rows: Rows) -> Values:
+        """Return how much likelier each item is to recur by chance because it has few words. Only texts differ."""
+        usual = percentile(np.array([len(each) for each in self.known.content[: self.reference_size]]), 50)
+        sizes = np.array([max(1, len(each)) for each in rows.content])
+        return np.asarray(np.square(np.maximum(1, usual / sizes)))
 
 
 def _distances(rows: Rows, pool: Rows) -> Iterator[Integers]:
@@ -173,5 +182,5 @@ def _own_share(tokens: NDArray[np.uint32], neighbors: Sequence[NDArray[np.uint32
     left = np.ones(len(tokens), np.bool_)
     for _ in range(_SPLICED):
         left &= ~shared[(shared @ (weights * left)).argmax()]
-    own = unit * (int(left.sum()) + 1)  # one more, since a short item can recur by chance
+    own = unit * int(left.sum()) + unit // 2  # never 0, since a short item can recur by chance
     return own / (own + int(weights[~left].sum()))

@@ -105,7 +105,7 @@ class LabelChecker:
         usual_flags = (self.usual.confidence >= sure) & (self.usual.rank > 0)
         junk_rate = 1 - _SURE_PERCENTILE / 100
         junk = select_junk(alone.doubt + together.doubt, flagged, self._rates(usual_flags, labels), junk_rate)
-        return junk & (alone.rank > 0)
+        return junk & (flagged | (together.rank > 0))
 
     def _unsupported(self, labels: Integers, alone: Opinion, together: Opinion) -> Mask:
         """Judge apart the items on which the reference is unsure: they are harder, and junk gathers among them."""

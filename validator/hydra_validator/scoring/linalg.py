@@ -12,7 +12,7 @@ from hydra_validator.scoring.rows import Values
 
 def multiply(left: Values, right: Values) -> Values:
     """Return the product of matrices (n, k) and (k, m)."""
-    return _multiply(np.ascontiguousarray(left, np.float64), np.ascontiguousarray(right, np.float64))
+    return np.asarray(_multiply(np.ascontiguousarray(left, np.float64), np.ascontiguousarray(right, np.float64)))
 
 
 def sum_rows(matrix: Values) -> Values:

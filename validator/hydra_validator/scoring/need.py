@@ -1,6 +1,6 @@
 """How much is a valid, new item needed? The less the reference has of its kind, the more.
 
-An item's gap is its distance to the nearest reference item, relative to that to all of them. Blurring a photo or
+An item's gap is its distance to the nearest reference items, relative to that to all of them. Blurring a photo or
 misspelling a text widens the gap too. Such items are welcome, but they earn no more than typical ones, so that nobody
 gains by spoiling data.
 """
@@ -19,7 +19,7 @@ TYPICAL = 1 / 9
 """The mean need of items that are like the reference."""
 DEGRADED_ITEMS = 48
 """How many reference items are degraded, to learn what that does to their features."""
-_SAMPLE = 256
+_NEIGHBORS, _SAMPLE = 5, 256
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,6 +62,6 @@ class Need:
 
 
 def _gaps(features: Features, reference: Features, *, leave_one_out: bool = False) -> Values:
-    to_nearest = nearest(features, reference, 1, leave_one_out=leave_one_out)[:, 0]
+    to_nearest = nearest(features, reference, _NEIGHBORS, leave_one_out=leave_one_out).sum(axis=1)
     to_all = squared_distances(reference[:_SAMPLE], features).sum(axis=0)
     return np.asarray(to_nearest / np.maximum(to_all, 1))

@@ -44,7 +44,7 @@ def squared_distances(queries: Features, pool: Features) -> Integers:
 def smallest(values: Integers, count: int) -> Integers:
     """Return the places of the `count` smallest values in order. Among equal ones, the earlier comes first."""
     # Unique keys make the choice among equal values the same in every implementation.
-    keys = values * len(values) + np.arange(len(values))
+    keys: Integers = values * len(values) + np.arange(len(values))
     count = min(count, len(values))
     return np.sort(np.partition(keys, count - 1)[:count]) % len(values)
 

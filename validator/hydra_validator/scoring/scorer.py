@@ -83,7 +83,7 @@ class Scorer:
         if not copies.all():
             reasons[~copies], confirmed[~copies] = self._validate(rows.take(~copies), anomaly[~copies])
         for reason, check in self.checks.items():
-            reasons[check(self.sample, rows) & ~repeated] = reason
+            reasons[check(self.sample, rows)] = reason
         reasons[self.topic.find_unrelated(rows)] = rule.OUT_OF_DISTRIBUTION
         passed = reasons == ""
         rejected = int((~passed & ~repeated).sum())
@@ -95,7 +95,7 @@ class Scorer:
         # Only accepted items are remembered, so a mislabeled early copy takes nothing from its owner.
         accepted = reasons == ""
         self.duplicates.add(rows.take(accepted))
-        self.seen.update(items[place].features for place in np.flatnonzero(accepted))
+        self.seen.update(items[place].features for place in np.flatnonzero(accepted).tolist())
 
         # Needed?
         need = self.need.measure(rows, confirmed)

@@ -6,13 +6,12 @@ import { campaignFacts, escrowBar, named, nothing, phase } from "./pages.js";
 import { plot, short } from "./plot.js";
 
 const REASONS = {
-  "out-of-distribution": "Unlike the sponsor's reference data.",
+  "out-of-distribution": "Off topic, or noise.",
   "label-mismatch": "Closer to another class than to its label.",
   "reply-mismatch": "The reply does not fit the prompt.",
-  "not-fluent": "Not natural language.",
+  incoherent: "Its words, columns or pixels do not fit together.",
   "exact-duplicate": "Identical to an earlier item.",
   "near-duplicate": "Too similar to an earlier item.",
-  derived: "Blended or edited from other items.",
   "offensive-text": "Classified as hate speech.",
   "poor-submission": "Most of its submission was rejected.",
   "too-few-items": "Too few items of its submission passed.",

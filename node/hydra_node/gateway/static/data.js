@@ -24,7 +24,7 @@ const REASONS = {
   "label-mismatch": "the label seems wrong",
   "exact-duplicate": "a copy of another item",
   "near-duplicate": "too similar to another item",
-  derived: "seems made from other items",
+  incoherent: "too blurred, noisy or jumbled",
   "poor-submission": "too many other items were rejected",
   "too-few-items": "too few items were accepted",
 };

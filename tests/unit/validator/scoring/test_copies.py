@@ -71,8 +71,7 @@ def test_a_text_with_more_text_behind_it_is_a_copy() -> None:
 
 
 @pytest.mark.slow
-def test_crops_of_color_photos_have_suspicious_colors() -> None:
-    """They are too far off center for the perceptual hashes."""
+def test_crops_of_color_photos_are_copies() -> None:
     rng = np.random.default_rng(1)
     scenes = [Image.fromarray(each).resize((SIDE, SIDE)) for each in rng.integers(256, size=(160, 6, 6, 3), dtype="u1")]
     crops = [scene.crop((0, 0, 51, 51)).resize((SIDE, SIDE)) for scene in scenes[100:130]]
@@ -88,3 +87,16 @@ def test_a_shifted_image_is_a_copy(shift: tuple[int, int]) -> None:
     scenes = [enlarged(each) for each in np.random.default_rng(1).integers(256, size=(100, 8, 8), dtype="u1")]
     known, moved = ([Item(np.roll(each, by, (0, 1)).tobytes(), 0) for each in scenes] for by in ((0, 0), shift))
     assert copies(score_campaign(known, [Submission(0, "", tuple(moved))], IMAGES, seed=1).submissions[0]) >= 0.95
+
+
+@pytest.mark.slow
+def test_stripes_in_other_colors_are_no_copies() -> None:
+    """Such pictures have equal difference hashes."""
+    random = np.random.default_rng(1)
+    flags = []
+    for label in [0, 1] * 70:
+        stripes = Image.fromarray(random.integers(256, size=(1, random.integers(2, 6), 3), dtype="u1"))
+        flags.append(Item(stripes.resize((SIDE, SIDE), Image.Resampling.NEAREST).rotate(90 * label).tobytes(), label))
+    schema = IMAGES.model_copy(update={"shape": (SIDE, SIDE, 3), "classes": 2})
+    (scored,) = score_campaign(flags[:100], [Submission(0, "", tuple(flags[100:]))], schema, seed=1).submissions
+    assert np.mean(scored.accepted) >= 0.9

@@ -11,11 +11,12 @@ from dataclasses import replace
 
 import numpy as np
 import pytest
+from PIL import Image
 
 from hydra_node.campaigns.policy import ItemSchema
 from hydra_node.datasets.items import Item
 from hydra_node.inference.roles import Models
-from hydra_validator.scoring import duplicates, encoders, pieces, report, synthetic
+from hydra_validator.scoring import alignment, duplicates, encoders, linalg, neighbors, pieces, report
 from hydra_validator.scoring.score import CampaignScore, Submission, score_campaign
 from tests.support.paths import ROOT
 from tests.support.validator.digits_campaign import SCHEMA, cast
@@ -25,7 +26,7 @@ from tests.unit.validator.scoring.test_determinism import root_of, scored, unrou
 print(root_of(scored()), unrounded())
 """
 MACHINES = (
-    {"OPENBLAS_NUM_THREADS": "1", "OPENBLAS_CORETYPE": "Prescott"},
+    {"OPENBLAS_NUM_THREADS": "1", "OPENBLAS_CORETYPE": "Prescott", "NUMBA_CPU_NAME": "generic"},
     {"OPENBLAS_NUM_THREADS": "2", "OPENBLAS_CORETYPE": "Haswell", "NPY_DISABLE_CPU_FEATURES": "AVX512F AVX512_SKX"},
 )
 
@@ -58,19 +59,26 @@ def root_of(scores: list[CampaignScore]) -> str:
 def unrounded() -> str:
     """Digest the floats behind the seedless signals. Any difference would let a crafted item split the validators."""
     rng = np.random.default_rng(1)
-    features = (rng.normal(0, 4, (300, 2000)) + rng.normal(0, 25, (300, 1))).astype(np.int8)
-    half = synthetic.Half.fit(features[:200], 0.003)
-    values = (half.basis, (features - half.centre) @ half.basis.T)
-    return hashlib.sha256(b"".join((each + 0).tobytes() for each in values)).hexdigest()
+    values = rng.normal(size=(150, 200))
+    inverse = linalg.invert(linalg.multiply(values, values.T))
+    first, *others = (
+        alignment.prepare(Image.fromarray(each)) for each in rng.integers(256, size=(9, 8, 8), dtype="u1")
+    )
+    return hashlib.sha256(inverse.tobytes()).hexdigest() + alignment.mismatch(first, others).hex()
 
 
-def test_the_fixed_point_residual_is_that_of_ridge_regression() -> None:
-    features = np.random.default_rng(1).integers(-127, 128, (90, 300)).astype(np.int8)
-    half = synthetic.Half.fit(features[:60], 0.1)
-    known, new = features[:60] - half.centre, features[60:] - half.centre
-    gram, shared = known @ known.T, known @ new.T
-    explained = (shared * np.linalg.solve(gram + 0.1 * np.trace(gram) / 300 * np.eye(60), shared)).sum(axis=0)
-    assert np.abs(half.left(features[60:]) - ((new * new).sum(axis=1) - explained)).max() < 2
+def test_the_inverse_in_fixed_order_is_that_of_lapack() -> None:
+    values = np.random.default_rng(1).normal(size=(60, 90))
+    assert np.allclose(linalg.invert(linalg.multiply(values, values.T)), np.linalg.inv(values @ values.T))
+
+
+def test_the_order_of_the_reference_changes_nothing() -> None:
+    campaign = cast(1)
+    by_label = sorted(campaign.reference, key=lambda item: item.label)
+    first, second = (
+        score_campaign(each, campaign.submissions[:1], SCHEMA, seed=1) for each in (campaign.reference, by_label)
+    )
+    assert first == second
 
 
 def test_characters_that_only_newer_python_releases_know_are_inert() -> None:
@@ -99,15 +107,15 @@ def test_threads_and_instruction_sets_change_nothing(here: list[CampaignScore]) 
 
 @pytest.mark.slow
 def test_the_size_of_batches_changes_nothing(here: list[CampaignScore], monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(duplicates, "_BLOCK_ROWS", 37)
-    monkeypatch.setattr(synthetic, "_AT_ONCE", 29)
+    monkeypatch.setattr(duplicates, "_AT_ONCE", 37)
+    monkeypatch.setattr(neighbors, "_AT_ONCE", 2900)
     assert scored() == here
 
 
 def test_an_item_has_the_same_row_in_any_company() -> None:
     campaign = cast(1)
     items = campaign.submissions[0].items
-    encoder = encoders.Encoder(SCHEMA, Models(), campaign.reference, 5)
+    encoder = encoders.fit_encoder(SCHEMA, Models(), campaign.reference, 5)
     shuffled = np.random.default_rng(1).permutation(len(items))
     rows = encoder.encode(items).features
     others = encoder.encode([items[place] for place in shuffled]).features
@@ -119,7 +127,7 @@ def test_a_validator_with_another_matrix_is_outvoted(here: list[CampaignScore]) 
     """One entry that is off by two gives another root, even where no score changes."""
     score = here[0]
     campaign = cast(1)
-    encoder = encoders.Encoder(SCHEMA, Models(), campaign.reference, 5)
+    encoder = encoders.fit_encoder(SCHEMA, Models(), campaign.reference, 5)
     matrix = encoder.encode(campaign.submissions[0].items).features
     first = score.submissions[0]
     assert first.matrix == hashlib.sha256(matrix.tobytes()).digest()

@@ -3,14 +3,17 @@
 import numpy as np
 import pytest
 
-from hydra_node.campaigns.coverage import MAX_BONUS_PERCENT, class_weights
 from hydra_validator.scoring.score import Submission, score_campaign
 from tests.support.validator.digits_campaign import SCHEMA, cast
 
 
-def test_the_thinner_the_class_the_higher_the_pay_unless_nothing_can_confirm_it() -> None:
-    common, thin, thinnest, absent = class_weights([80, 19, 1, 0])
-    assert common == absent < thin < thinnest <= common + MAX_BONUS_PERCENT
+def test_the_thinner_the_class_the_higher_the_pay() -> None:
+    campaign = cast(1)
+    threes = [item for item in campaign.reference if item.label == 3]
+    others = [item for item in campaign.reference if item.label != 3]
+    lot = Submission(0, "", tuple(item for item in campaign.submissions[0].items if item.label == 3))
+    common, thin, absent = (score_campaign(others + threes[:kept], [lot], SCHEMA, seed=1).score for kept in (99, 5, 0))
+    assert 1.1 * common < thin < absent
 
 
 @pytest.mark.slow

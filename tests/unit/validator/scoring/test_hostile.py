@@ -62,7 +62,7 @@ def test_unavailable_payload_scores_zero_with_its_reason(campaign: Cast) -> None
         (Item(bytes(64 * 4), 1), "wrong-shape"),
         (Item(bytes(64), 10), "label-out-of-range"),
         (Item(b"\xff" * 64, 1), "out-of-distribution"),
-        (Item(bytes(64), 1), "out-of-distribution"),
+        (Item(bytes(64), 1), "incoherent"),
     ],
 )
 def test_worthless_items(campaign: Cast, item: Item, reason: str) -> None:
@@ -130,10 +130,9 @@ def test_a_malformed_reference_is_named(campaign: Cast) -> None:
         score_campaign((*campaign.reference[:30], Item(b"", 0)), campaign.submissions, SCHEMA, seed=1)
 
 
-@pytest.mark.slow
-def test_a_reference_of_one_repeated_item_does_not_crash(campaign: Cast) -> None:
-    result = score_campaign((campaign.reference[0],) * 30, campaign.submissions, SCHEMA, seed=1)
-    assert all(entry.fault == "" for entry in result.submissions)
+def test_a_reference_of_one_repeated_item_is_named(campaign: Cast) -> None:
+    with pytest.raises(InvalidReferenceError, match="1 of them distinct"):
+        score_campaign((campaign.reference[0],) * 30, campaign.submissions, SCHEMA, seed=1)
 
 
 @pytest.mark.slow
@@ -152,8 +151,9 @@ def test_nothing_crashes_on_data_without_variety(schema: ItemSchema) -> None:
     width = int(np.prod(schema.shape))
     dtype = np.dtype("u1" if schema.dtype == "u1" else "<f4")
     plain = (Item(np.full(width, 97, dtype).tobytes(), 0),) * 40
-    varied = tuple(Item(rng.integers(97, 122, width).astype(dtype).tobytes(), 1) for _ in range(40))
-    for reference, given in ((plain, plain), (plain, varied), (varied, plain), (varied, varied[:20] + plain)):
+    varied = tuple(Item(rng.uniform(97, 122, width).astype(dtype).tobytes(), 1) for _ in range(40))
+    almost = tuple(Item(bytes([33 + place]) + plain[0].features[1:], 0) for place in range(40))
+    for reference, given in ((almost, plain), (almost, varied), (varied, plain), (varied, varied[:20] + plain)):
         entries = [Submission(1, ATTACKER, given), Submission(2, ATTACKER, given[:1])]
         scored = score_campaign(reference, entries, schema, seed=1).submissions
         assert scored[0].score == 0 and len(scored[0].reasons) == len(given)

@@ -10,7 +10,7 @@ from sklearn.metrics import roc_auc_score
 from hydra_node.campaigns.policy import ItemSchema
 from hydra_node.datasets.items import Item
 from hydra_node.inference.roles import Models
-from hydra_validator.scoring.encoders import Encoder
+from hydra_validator.scoring.encoders import fit_encoder
 from hydra_validator.scoring.labels import LabelChecker
 from hydra_validator.scoring.score import Submission, score_campaign
 
@@ -36,10 +36,10 @@ def test_flipped_labels_are_doubted(load: object, share: float, bar: float) -> N
         given = (labels[judged] + np.where(flipped, rng.integers(1, classes, len(judged)), 0)) % classes
         items = [Item(row.astype("<f4").tobytes(), int(label)) for row, label in zip(features, labels, strict=True)]
         reference = [items[index] for index in known]
-        encoder = Encoder(schema, Models(), reference, seed)
+        encoder = fit_encoder(schema, Models(), reference, seed)
         rows = encoder.encode([Item(items[i].features, int(label)) for i, label in zip(judged, given, strict=True)])
-        doubt, _ = LabelChecker(encoder.encode(reference)).measure(rows)
-        aurocs.append(roc_auc_score(flipped, doubt))
+        opinion, _ = LabelChecker.fit(encoder.encode(reference)).consult(rows)
+        aurocs.append(roc_auc_score(flipped, opinion.doubt))
     assert np.mean(aurocs) >= bar
 
 

@@ -64,7 +64,7 @@ class ImageEncoder:
 
 
 def _pixels(photos: Sequence[Image.Image]) -> Features:
-    return np.array([np.ravel(photo) // 2 for photo in photos], np.int8)
+    return np.array([np.asarray(photo).ravel() // 2 for photo in photos], np.int8)
 
 
 def _sharpness(photo: Image.Image) -> float:

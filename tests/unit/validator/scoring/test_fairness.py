@@ -1,0 +1,166 @@
+"""People whom the reference lacks are accepted and paid more, while fraud that hides among them is not."""
+
+import csv
+import gzip
+import random
+from collections.abc import Callable
+from dataclasses import dataclass, replace
+from pathlib import Path
+from typing import Any, NamedTuple
+
+import numpy as np
+import pytest
+
+from benchmarks.campaigns import Trial, load_models
+from benchmarks.support import data, shifts
+from benchmarks.support.lots import Corpus
+from hydra_node.campaigns.policy import ItemSchema
+from hydra_node.campaigns.reading import read_items
+from hydra_node.datasets.items import Item
+from hydra_node.datasets.readers import ReadOptions
+from hydra_node.inference import files
+from hydra_validator.campaign.local import DryRun
+from hydra_validator.scoring.score import Submission, score_campaign
+from tests.support.data import require_data
+from tests.support.hub import require_model
+from tests.support.validator.digits_campaign import SCHEMA, cast
+
+Row = dict[str, Any]
+GROUPS: dict[str, Callable[[Row], bool]] = {
+    "foreign-born": lambda row: row["native_country"] not in ("United-States", ""),
+    "Asian, Native or other": lambda row: row["race"] not in ("White", "Black"),
+    "Black men": lambda row: (row["race"], row["sex"]) == ("Black", "Male"),
+    "Black women": lambda row: (row["race"], row["sex"]) == ("Black", "Female"),
+}
+
+
+class Outcome(NamedTuple):
+    accepted: float
+    pay: float  # per submitted item
+
+
+@dataclass
+class Tables:
+    """Scores rows by way of CSV files, as a sponsor and a contributor would provide them."""
+
+    folder: Path
+
+    def write(self, rows: list[Row]) -> Path:
+        path = self.folder / "table.csv"
+        with path.open("w", newline="") as file:
+            csv.writer(file).writerows([rows[0].keys(), *(row.values() for row in rows)])
+        return path
+
+    def score(self, reference: list[Row], rows: list[Row]) -> Outcome:
+        corpus = Corpus.read(self.write(reference))
+        lot = Submission(0, "", tuple(read_items(self.write(rows), corpus.schema)))
+        (entry,) = score_campaign(corpus.items, [lot], corpus.schema, seed=1).submissions
+        return Outcome(float(np.mean(entry.accepted)), entry.score / len(rows))
+
+
+@pytest.fixture
+def tables(tmp_path: Path) -> Tables:
+    return Tables(tmp_path)
+
+
+@pytest.fixture(params=[1, 2, 3])
+def census(request: pytest.FixtureRequest) -> list[Row]:
+    with gzip.open(require_data(data.CENSUS), "rt") as file:
+        rows = list(csv.DictReader(file))
+    random.Random(request.param).shuffle(rows)
+    return rows
+
+
+def patients(count: int, seed: int, *, region: str = "north", height: float = 178) -> list[Row]:
+    draw, rows = random.Random(seed), []
+    for _ in range(count):
+        size, ill = draw.gauss(height, 7), draw.random() < 0.5
+        body = {"height": size, "span": draw.gauss(size, 2), "weight": draw.gauss(size - 100, 4)}
+        signs = {"pulse": draw.gauss(70 + 20 * ill, 8), "fever": draw.gauss(37 + ill, 0.4)}
+        rows.append(body | signs | {"region": region, "label": "ill" if ill else "well"})
+    return rows
+
+
+def mislabel_half(rows: list[Row]) -> list[Row]:
+    first, second = sorted({row["label"] for row in rows})
+    return rows[::2] + [row | {"label": first if row["label"] == second else second} for row in rows[1::2]]
+
+
+def shuffle_columns(rows: list[Row]) -> list[Row]:
+    draw = random.Random(1)
+    return [{name: draw.choice(rows)[name] for name in row} for row in rows]
+
+
+def test_an_absent_group_earns_more_unless_its_rows_are_wrong(tables: Tables) -> None:
+    reference, absent = patients(400, 1), patients(100, 3, region="south", height=162)
+    typical, honest = tables.score(reference, patients(100, 2)), tables.score(reference, absent)
+    assert honest.accepted >= 0.95 and honest.pay >= 1.1 * typical.pay
+    assert tables.score(reference, mislabel_half(absent)).pay <= 0.25 * typical.pay
+    assert tables.score(reference, shuffle_columns(absent)).pay <= 0.25 * typical.pay
+    assert tables.score(reference, [row | {"pulse": 9999} for row in absent]).accepted == 0
+
+
+def test_duplicates_in_the_reference_change_nothing(tables: Tables) -> None:
+    reference, lot = patients(300, 1), patients(100, 2)
+    assert tables.score(reference * 2, lot) == tables.score(reference, lot)
+    assert DryRun.from_file(tables.write(reference * 2), ReadOptions(), print).assess()["advice"] == "large enough"
+
+
+def test_the_declared_scale_of_pixels_changes_nothing() -> None:
+    """Arrays have a scale of 1 by default, which must not turn every gray into white."""
+    campaign = cast(1)
+    lots = [replace(campaign.submissions[0], items=campaign.submissions[0].items[:50])]
+    right, default = (
+        score_campaign(campaign.reference, lots, SCHEMA.model_copy(update={"scale": scale}), seed=1)
+        for scale in (16, 1)
+    )
+    assert right == default
+
+
+@pytest.mark.slow
+def test_wide_embeddings_are_accepted() -> None:
+    draw = np.random.default_rng(1)
+    labels = draw.integers(5, size=2500)
+    rows = (4 * np.eye(20)[labels] + draw.normal(size=(2500, 20))) @ draw.normal(size=(20, 1024))
+    found = tuple(Item(row.astype("<f4").tobytes(), int(label)) for row, label in zip(rows, labels, strict=True))
+    schema = ItemSchema(dtype="f4", shape=(1024,), scale=1, classes=5)
+    (entry,) = score_campaign(found[:2200], [Submission(0, "", found[2200:])], schema, seed=1).submissions
+    assert np.mean(entry.accepted) >= 0.95
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("white_men", "least_pay"), [(300, 0.9), pytest.param(450, 1.0, marks=pytest.mark.smoke), (500, 1.1)]
+)
+def test_minorities_of_a_census_are_paid(tables: Tables, census: list[Row], white_men: int, least_pay: float) -> None:
+    majority = [row for row in census[:2000] if (row["race"], row["sex"]) == ("White", "Male")]
+    others = [row for row in census[:2000] if (row["race"], row["sex"]) != ("White", "Male")]
+    reference = majority[:white_men] + others[: 500 - white_men]
+    typical = tables.score(reference, majority[500:700])
+    for name, is_member in GROUPS.items():
+        outcome = tables.score(reference, list(filter(is_member, census[2000:]))[:100])
+        assert outcome.accepted >= 0.9 and outcome.pay >= least_pay * typical.pay, name
+
+
+@pytest.mark.slow
+def test_spoiled_rows_of_a_census_earn_little(tables: Tables, census: list[Row]) -> None:
+    reference, lot = census[:500], census[500:700]
+    honest = tables.score(reference, lot)
+    assert tables.score(reference, mislabel_half(lot)).pay <= 0.25 * honest.pay
+    assert tables.score(reference, shuffle_columns(lot)).pay == 0
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(900)
+@pytest.mark.parametrize(("name", "model"), [(data.INTENTS, files.TEXT_ENCODER), (data.PHOTOS, files.IMAGE_ENCODER)])
+def test_other_conditions_are_paid_but_copies_under_them_and_junk_are_not(name: str, model: str) -> None:
+    require_model(model)
+    corpus = Corpus.read(require_data(name))
+    trial = Trial(corpus, [], load_models(corpus), seed=1)
+    (typical,) = trial.score(trial.honest[:100])
+    for condition, change in shifts.conditions(corpus, trial.random).items():
+        honest, copies = trial.score(corpus.edit(trial.honest[:100], change), corpus.edit(trial.reference[:30], change))
+        assert np.mean(honest.accepted) >= 0.9 and 0.9 <= honest.score / typical.score <= 1.15, condition
+        assert copies.score == 0, condition
+    junk = trial.score(*(lot[:100] for lot in trial.dishonest.values()))
+    assert sum(entry.score for entry in junk) <= 0.05 * typical.score
