@@ -77,9 +77,8 @@ class Capacity:
         per_label = _SECONDS_PER_PRODUCT * known * (known + min(known, self.schema.classes))
         per_item = 1e-3 + 3e-6 * self._width + _PHOTO_SECONDS * self.schema.is_picture + per_label + self.model_seconds
         per_pair = 3e-8 + 1e-10 * self._width
-        return self.max_submissions * _SUBMISSION_SECONDS + (self.rows + _DEGRADED_ITEMS) * (
-            per_item + per_pair * self.rows
-        )
+        scoring = (self.rows + _DEGRADED_ITEMS) * (per_item + per_pair * self.rows)
+        return scoring + self.max_submissions * _SUBMISSION_SECONDS
 
     @property
     def _width(self) -> int:

@@ -30,6 +30,7 @@ LICENSE = "--licence=CC0-1.0"
 CAMPAIGN_TERMS = (
     "--title=handwritten digits",
     "--classes=10",
+    "--max-submissions=32",
     f"--scale={MAX_PIXEL}",
     "--reward=1000 HYDRA",
     "--bond=2 HYDRA",

@@ -65,8 +65,13 @@ class DuplicateIndex:
     limits: Values
 
     @classmethod
-    def fit(cls, reference: Rows) -> Self:
-        """Learn from a reference in random order how much distinct items resemble each other."""
+    def fit(cls, reference: Rows, numbers: int) -> Self:
+        """Learn how much distinct items resemble each other.
+
+        Args:
+            reference: The reference set, in random order.
+            numbers: How many features of an appearance are numbers rather than categories.
+        """
         usual = []
         for place, distances in enumerate(_distances(reference.take(slice(_CALIBRATION_ITEMS)), reference)):
             distances[:, place] = FAR
@@ -75,9 +80,12 @@ class DuplicateIndex:
         for measure in np.array(usual).T:
             # Near-copies within the reference must not excuse all copies.
             median = percentile(measure, 50)
-            obvious.append(np.clip(0.75 * percentile(measure, 1), _CERTAIN * median, _CLEAR * median))
+            obvious.append(np.clip(percentile(measure, 1) * 0.6, _CERTAIN * median, _CLEAR * median))
             distinct = measure[measure >= obvious[-1]]
             limits.append([min(percentile(distinct, level.percent), level.of_median * median) for level in _LEVELS])
+        if numbers <= 2 * _AVERAGED:
+            # With so few numbers, real people lie between each other too.
+            obvious[1], limits[1] = -1, [-1.0] * len(_LEVELS)
         return cls(reference, len(reference), np.array(obvious), np.array(limits).T)
 
     def find(self, rows: Rows) -> tuple[Mask, Values]:
@@ -97,14 +105,14 @@ class DuplicateIndex:
         copies = ~is_source[len(self.known) :]
         # A resemblance by chance is the likelier, the more items have joined the reference's in that region. The first
         # measure is affected least, since both of its distances shrink.
-        brevity = self._brevity(rows)
-        factors = (np.sqrt(crowding) * brevity, crowding * brevity, crowding * np.sqrt(brevity))
+        factors = np.array([np.sqrt(crowding), crowding, crowding]) * self._brevity(rows)
         for level, limits in zip(_LEVELS, self.limits, strict=True):
             for measure, limit, factor in zip(novelty.T, limits, factors, strict=True):
                 honest_rate = np.minimum(level.crowded_rate, factor * level.honest_rate)
                 junk = select_junk(-measure, measure < limit, honest_rate, level.copied_rate)
                 copies |= junk & (measure < _REACH * limit)
-        return copies, (novelty / np.maximum(self.limits[0], 1e-9)).min(axis=1)
+        used = self.limits[0] > 0
+        return copies, (novelty[:, used] / self.limits[0, used]).min(axis=1, initial=np.inf)
 
     def add(self, rows: Rows) -> None:
         """Add accepted items."""

@@ -15,6 +15,7 @@ from hydra_validator.scoring.rows import Mask, Values
 
 _CHANCE = 1.5  # standard deviations of the number of flags that are put down to chance
 _OVERSHOOT = 1.25  # the ranking is imperfect, so more items go than are estimated to be junk
+_RATE_SAMPLE = 500  # items from which a rate is typically estimated
 _LEAST_CONTRAST = 0.2  # between the two rates, below which flags say nothing
 
 
@@ -35,7 +36,8 @@ def select_junk(suspicion: NDArray[Any], flagged: Mask, honest_rate: float | Val
     contrast = junk_rate - expected / len(flagged)
     if contrast < _LEAST_CONTRAST:
         return selected
-    deviation = math.sqrt(math.fsum(rates * (1 - rates)))
+    # The rates are estimates themselves, and their error does not average out in a large submission.
+    deviation = math.sqrt(math.fsum(rates * (1 - rates)) * max(1, len(rates) / _RATE_SAMPLE))
     excess = max(0.0, int(flagged.sum()) - expected - _CHANCE * deviation)
     count = round(_OVERSHOOT * excess / contrast)
     selected[np.argsort(-suspicion, kind="stable")[:count]] = True

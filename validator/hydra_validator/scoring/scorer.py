@@ -54,10 +54,11 @@ class Scorer:
         reference = in_pieces(encoder.encode, items)
         detector = AnomalyDetector.fit(reference.features, seed)
         counts = np.bincount(reference.labels, minlength=encoder.schema.classes)
+        numbers = len(encoder.center) if isinstance(encoder, TableEncoder) else reference.appearance.shape[1]
         return cls(
             sample=reference.take(slice(_SAMPLE)),
             seen={item.features for item in items},
-            duplicates=DuplicateIndex.fit(reference),
+            duplicates=DuplicateIndex.fit(reference, numbers),
             detector=detector,
             topic=Topic.fit(reference, detector, is_table=isinstance(encoder, TableEncoder)),
             checks=_coherence_checks(encoder),
