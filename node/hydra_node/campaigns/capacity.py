@@ -10,7 +10,8 @@ from dataclasses import dataclass, field, replace
 from hydra_node.campaigns.policy import FLUENCY_TOKENS, MAX_TOKENS, MIN_ITEMS, ItemSchema, max_passages
 from hydra_node.campaigns.terms import InvalidTermsError
 from hydra_node.chain.ceilings import check_job
-from hydra_node.datasets import items
+from hydra_node.datasets import items, records
+from hydra_node.datasets.columns import with_role
 from hydra_node.storage.ipld.cid import MAX_BLOCK_BYTES
 
 FETCHES_PER_SECOND = 10
@@ -26,8 +27,10 @@ _IMAGE_TOKENS = 65
 _PASSAGE_COST = 55  # in tokens: three prompts of 50, which pass through little more than a third of T5's weights
 _QUOTATION_COST = 37  # two more such prompts, once for an item
 _PHOTO_BYTES, _PHOTO_SECONDS = 10_000, 0.03  # to align one photo with earlier ones
-_SUBMISSION_SECONDS = 0.1  # each is compared with a sample of the reference
-_DEGRADED_ITEMS = 144  # versions of reference items that the encoder also reads
+_SUBMISSION_SECONDS = 0.15  # each is compared with a sample of the reference
+_SECONDS_PER_TEXT_BYTE = 3e-6
+_CATEGORY_FEATURES = 64
+_DEGRADED_ITEMS = 192  # versions of reference items that the encoder also reads
 _SMALLER = "lower --max-items, --max-submissions or the size of an item"
 
 
@@ -75,7 +78,9 @@ class Capacity:
         """Scoring time on one core. The search for copies compares all pairs of items."""
         known = min(self.reference_items, _LABEL_ITEMS)
         per_label = _SECONDS_PER_PRODUCT * known * (known + min(known, self.schema.classes))
-        per_item = 1e-3 + 3e-6 * self._width + _PHOTO_SECONDS * self.schema.is_picture + per_label + self.model_seconds
+        encoding = _PHOTO_SECONDS if self.schema.is_picture else 3e-6 * self._width
+        per_item = 1e-3 + encoding + per_label + self.model_seconds
+        per_item += _SECONDS_PER_TEXT_BYTE * self.schema.shape[0] * (self.schema.modality == "text")
         per_pair = 3e-8 + 1e-10 * self._width
         scoring = (self.rows + _DEGRADED_ITEMS) * (per_item + per_pair * self.rows)
         return scoring + self.max_submissions * _SUBMISSION_SECONDS
@@ -83,6 +88,10 @@ class Capacity:
     @property
     def _width(self) -> int:
         """The most features of an item."""
+        columns = self.schema.typed_columns()
+        if records.is_table(columns):
+            inputs = with_role(columns, "input")
+            return sum(_CATEGORY_FEATURES if each.kind == "category" else math.prod(each.shape) for each in inputs)
         is_raw = self.schema.modality != "text" and not self.model_bytes
         return (
             math.prod(self.schema.shape)

@@ -29,7 +29,7 @@ PASSAGE_TOKENS, PASSAGE_STRIDE = 32, 24
 """A safety model reads a whole text, in overlapping passages."""
 MIN_REFERENCE, ADVISED_REFERENCE = 22, 120
 MIN_ITEMS = 12
-"""Minimum valid items per submission. With fewer, items derived from other submissions cannot be detected."""
+"""Minimum distinct items per submission. With fewer, items derived from other submissions cannot be detected."""
 
 
 class InvalidPolicyError(HydraError):

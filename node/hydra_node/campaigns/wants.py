@@ -32,6 +32,7 @@ DEFAULT_EXTRA_PERCENT, MAX_EXTRA_PERCENT = 50, 400
 _GRAY_SPREAD = 2  # the mean difference between channels that compression may leave in a gray photo
 _WANT = re.compile(r"(?:(?P<title>[^=<>]*):\s)?(?P<conditions>.*?)(?:\s\+(?P<extra>\d{1,9})%)?", re.DOTALL)
 _CONDITION = re.compile(r"(.+?)(!=|<=|>=|=|<|>)(.*)")
+_STRAY_SYNTAX = re.compile(r"^=|\sand\s.*[=<>]|\s[0-9]+%$")
 _COMPARISONS: dict[str, Callable[[Any, Any], bool]] = {
     "=": operator.eq,
     "!=": operator.ne,
@@ -124,7 +125,10 @@ def check_wants(wants: Sequence[Want], schema: ItemSchema) -> None:
         elif condition.comparison not in ("=", "!="):
             raise InvalidWantError(invalid, expected="= or !=, since it is not about a number")
         elif subject is _Subject.CATEGORY:
-            records.encode_name(columns[condition.subject], condition.value)
+            column = columns[condition.subject]
+            records.encode_name(column, condition.value)
+            if condition.value not in column.names and _STRAY_SYNTAX.search(condition.value):
+                raise InvalidWantError(invalid, expected="a single =, commas between conditions, and + before a rate")
         elif subject is _Subject.CLASS and condition.value not in class_names:
             raise InvalidWantError(invalid, expected=f"one of the classes {abbreviate(class_names)}")
         elif subject is _Subject.GRAYSCALE and condition.value not in ("yes", "no"):

@@ -14,6 +14,8 @@ from hydra_node.datasets.items import Item
 _BLIND_SPOTS = {
     "tabular": (
         "whether a plausible row is true, or really comes from the group that it names",
+        "whether a new category exists, or an unusual number is possible",
+        "two people with equal rows from a copy: only the first is paid, so a few coarse columns do not suffice",
         "a submission of only one rare label from one with wrong labels, so they may reject it",
     ),
     "text": ("whether a person or a language model wrote a text", "whether a text or a reply is true"),
@@ -25,7 +27,8 @@ def note_blind_spots(output: Output, schema: ItemSchema) -> None:
     """Say what scoring cannot tell about this kind of data, while the sponsor can still decide not to pay for it."""
     spots = list(_BLIND_SPOTS[schema.modality])
     if schema.classes > 1:
-        spots.append("whether labels are right where the reference has nothing similar, only that they are consistent")
+        spots.append("whether labels are right where the reference has nothing similar, or where classes overlap")
+        spots.append("a label that somebody checked from a good guess, which extra pay for a class invites")
     spots.append("a neighboring topic from a group that the reference lacks, so they may pay for it")
     output.note("inspect the dataset before you use it, because validators cannot tell:")
     for spot in spots:
@@ -56,7 +59,7 @@ def note_wants(output: Output, schema: ItemSchema, wants: Sequence[Want], refere
     abuse = "contributors can meet this by degrading or editing ordinary items"
     for want, count in zip(wants, counts, strict=True):
         output.note(f"wanted: {want}: +{want.extra_percent}% pay, {count:,} in the reference set")
-        if not count:
+        if not count and any(each.comparison == "=" for each in want.conditions):
             output.note("  no item of the reference set matches, so check the spelling: names must match exactly")
         if not is_editable(want, schema):
             continue

@@ -20,6 +20,7 @@ import numpy as np
 from msgspec.structs import replace
 from numpy.typing import NDArray
 
+from hydra_node.datasets import unicode
 from hydra_node.datasets.columns import Column, Row, with_role
 from hydra_node.datasets.errors import InvalidDataError
 
@@ -66,8 +67,8 @@ def encode(columns: Sequence[Column], cells: Row) -> bytes:
 def encode_name(column: Column, name: str) -> bytes:
     """Return the cell of a category. Raises InvalidDataError if no record can hold this name."""
     where = f"column {column.name!r}: {name[:60]!r}"
-    # Every Python release has the tables of Unicode 3.2, so all validators accept the same names.
-    if _CONTROL.search(name) or name != ucd_3_2_0.normalize("NFC", name.strip()):
+    portable = unicode.inert(name)
+    if _CONTROL.search(name) or portable != ucd_3_2_0.normalize("NFC", portable.strip()):
         raise InvalidDataError(f"{where} is not a plain name", remedy="remove control and invisible characters")
     encoded = name.encode()
     if len(encoded) > _width(column):
@@ -84,8 +85,7 @@ def decode(columns: Sequence[Column], record: bytes) -> Row:
         if column.kind == "category":
             cells[column.name] = _decode_name(record[place]) or None
         elif column.kind == "array":
-            with np.errstate(invalid="ignore"):
-                cells[column.name] = np.frombuffer(record[place], _FLOAT).astype(column.dtype).reshape(column.shape)
+            cells[column.name] = _decode_array(column, record[place])
         elif record[place] == _GAP:
             cells[column.name] = None
         else:
@@ -133,6 +133,15 @@ def complete_columns(columns: Sequence[Column], found: Iterable[bytes]) -> tuple
         shape = () if column.kind == "category" else column.shape
         completed.append(replace(column, names=names, shape=shape, missing=column.name in with_gaps))
     return tuple(completed)
+
+
+def _decode_array(column: Column, cell: bytes) -> NDArray[np.generic]:
+    values = np.frombuffer(cell, _FLOAT).astype(np.float64)
+    if column.dtype != "float32":
+        # Processors disagree on what a number becomes that its integer type cannot hold.
+        limits = np.iinfo(column.dtype)
+        values = np.where((limits.min <= values) & (values <= limits.max), values, 0)
+    return values.astype(column.dtype).reshape(column.shape)
 
 
 def _decode_name(cell: bytes) -> str:

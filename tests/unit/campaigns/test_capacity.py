@@ -42,3 +42,11 @@ def test_a_reference_with_many_classes_cannot_overrun_the_window() -> None:
     scorer.score(lot, encoder.encode(lot))
     needed = time.thread_time() - started
     assert Capacity(schema, 600, 4096, 12).window > 4096 * needed
+
+
+def test_a_contributor_cannot_overrun_the_window_with_long_texts() -> None:
+    schema = ItemSchema(modality="text", dtype="u1", shape=(20_000,), scale=1, classes=1)
+    letters = np.random.default_rng(1).choice(np.frombuffer(b"abcdefgh ", "u1"), (12, 20_000))
+    started = time.thread_time()
+    fit_encoder(schema, Models(), [], 0).encode([Item(row.tobytes(), 0) for row in letters])
+    assert Capacity(schema, 22, 1, 1200).window > 100 * (time.thread_time() - started)

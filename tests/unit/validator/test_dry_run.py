@@ -70,6 +70,15 @@ def test_replies_must_fit_their_prompts(tmp_path: Path, form: Any) -> None:
     assert all(max(each["rejected"], key=each["rejected"].get) == "reply-mismatch" for each in others)
 
 
+def test_free_duplicates_cannot_vouch_for_wrong_replies(tmp_path: Path) -> None:
+    pairs = exchanges(250)
+    wrong = [(prompt, reply) for (prompt, _), (_, reply) in zip(pairs[150:200], pairs[200:], strict=True)]
+    lots = {"reference": pairs[:150], "alone": wrong, "padded": wrong + pairs[:1] * 200}
+    paths = [write_lines(tmp_path / f"{name}.jsonl", [conversation(*pair) for pair in lots[name]]) for name in lots]
+    alone, padded = score("--encoder", "none", "--reference", *paths)
+    assert padded["accepted"] == 0 and padded["rejected"] == alone["rejected"] | {"exact-duplicate": 200}
+
+
 @pytest.mark.slow
 def test_another_system_prompt_does_not_make_a_conversation_new(tmp_path: Path) -> None:
     pairs = exchanges(100)

@@ -68,6 +68,7 @@ class DryRun:
                 "path": entry.contributor,
                 "items": len(entry.reasons),
                 "accepted": sum(entry.accepted),
+                "score_per_item": round(entry.score / max(1, len(entry.reasons)), 1),
                 "pay_share": round(entry.score / max(1, scored.score), 4),
                 "rejected": dict(Counter(filter(None, entry.reasons)).most_common()) or None,
                 "rejected_items": [(place, reason) for place, reason in enumerate(entry.reasons) if reason],

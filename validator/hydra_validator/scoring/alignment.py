@@ -32,6 +32,12 @@ _VIEWS = np.array(
         for size, right, down, (cos, sin) in itertools.product(_SIZES, _OFFSETS, _OFFSETS, _ROTATIONS)
     ]
 )
+_CROPS = np.array(
+    [
+        [[size, 0.0, right / 20], [0.0, size, down / 20]]
+        for size, right, down in itertools.product((0.27, 0.35, 0.48), range(-5, 6), range(-5, 6))
+    ]
+)
 _SYMMETRIES = np.array(
     [np.diag([x, y, 1.0])[axes] for x, y, axes in itertools.product((1, -1), (1, -1), ([0, 1, 2], [1, 0, 2]))]
 )
@@ -79,19 +85,35 @@ def mismatch(photo: Photo, earlier: Sequence[Photo]) -> float:
     by_sketch = smallest(-similarity.max(axis=1).astype(np.int64), _CANDIDATES)
     by_meaning = np.arange(len(earlier))[:_CANDIDATES]
 
-    aligned = []
+    matches = []
     for index in np.union1d(by_sketch, by_meaning):
         source = earlier[index]
-        symmetries, views = np.divmod(smallest(-similarity[index].astype(np.int64), _STARTS), len(_VIEWS))
-        starts = _VIEWS[views] @ _SYMMETRIES[symmetries].transpose(0, 2, 1)  # exact: it only permutes and negates
-        refined = [_refine(photo.blurred, source.blurred, start, _MEDIUM, 0.04) for start in starts]
-        correlation, view = max(refined, key=lambda each: each[0])
-        aligned.append((correlation, view, source))
-    aligned.sort(key=lambda each: -each[0])
+        found = _align(photo, source, _VIEWS, similarity[index])
+        if index in by_meaning:
+            # A small crop may lack the center of its source, but then its own center lies in the source.
+            found += _align(source, photo, _CROPS, photo.sketches @ _sketch(source.blurred, _CROPS).T)
+        matches.append(max(found, key=lambda match: match.correlation))
+    matches.sort(key=lambda match: -match.correlation)
 
-    residuals = [1 - _correlate_detail(photo, source, view) for _, view, source in aligned[:_FINALISTS]]
+    residuals = [1 - _correlate_detail(match.photo, match.source, match.view) for match in matches[:_FINALISTS]]
     best, _, third = sorted([*residuals, 1.0, 1.0])[:3]
     return best / third
+
+
+class _Match(NamedTuple):
+    """A `view` of a photo that shows the center of a source, and the correlation of their edges."""
+
+    photo: Photo
+    source: Photo
+    correlation: float
+    view: Values
+
+
+def _align(photo: Photo, source: Photo, views: Values, similarity: NDArray[np.float32]) -> list[_Match]:
+    """Refine the best `views` of a photo, given their `similarity` (8, views) to the sketches of a source."""
+    symmetries, best = np.divmod(smallest(-similarity.ravel().astype(np.int64), _STARTS), len(views))
+    starts = views[best] @ _SYMMETRIES[symmetries].transpose(0, 2, 1)  # exact: it only permutes and negates
+    return [_Match(photo, source, *_refine(photo.blurred, source.blurred, start, _MEDIUM, 0.04)) for start in starts]
 
 
 def _correlate_detail(photo: Photo, source: Photo, view: Values) -> float:

@@ -5,6 +5,7 @@ has relatives in the reference. An off-topic item is about as far from its neare
 items are from each other.
 """
 
+import math
 from dataclasses import dataclass
 from typing import Self
 
@@ -13,7 +14,7 @@ from sklearn.ensemble import IsolationForest
 
 from hydra_validator.scoring.evidence import percentile, select_junk
 from hydra_validator.scoring.neighbors import nearest, typical_distance
-from hydra_validator.scoring.rows import LIMIT, Features, Integers, Mask, Rows, Values
+from hydra_validator.scoring.rows import Features, Integers, Mask, Rows, Values
 
 _UNIT = 1000  # of a measure: the distance from the reference's median to its 90th percentile
 _DISTANCE_STEPS = 16  # per step of a feature
@@ -27,7 +28,7 @@ _CLASS_REACH = 1.12  # of the typical distance within a class
 _REMOTE_IN_ABSENT_GROUP, _REMOTE_OFF_TOPIC = 0.5, 0.8
 _MARGIN = 1.05  # beyond the reference's own outliers
 _KNOWN_CLASS = 10  # reference items
-_NOISE_ROWS = 64
+_SAMPLE, _NOISE_ROWS = 1024, 64
 
 
 @dataclass(frozen=True, slots=True)
@@ -67,9 +68,14 @@ class AnomalyDetector:
         isolation = np.sum([_isolation(forest, features) for forest in self.forests], axis=0) // _FOLDS
         to_nearest = nearest(features, self.features, 1)
         to_core = nearest(features, self.core, _NEIGHBORS)
-        return self.combine(np.stack([_total(to_nearest), _total(to_core), isolation]))
+        return self._combine(np.stack([_total(to_nearest), _total(to_core), isolation]))
 
-    def combine(self, measures: Integers) -> Integers:
+    @property
+    def unfamiliar(self) -> float:
+        """The anomaly score above which an item's topic is examined."""
+        return percentile(self._combine(self.usual), _UNFAMILIAR_PERCENTILE)
+
+    def _combine(self, measures: Integers) -> Integers:
         """Return the anomaly scores (n,) for these `measures` (3, n)."""
         ordered = np.sort(self.usual)
         median = ordered[:, len(self.features) // 2, None]
@@ -84,63 +90,82 @@ class Topic:
 
     Attributes:
         reference: The reference set.
-        unfamiliar: The anomaly score above which an item is examined.
         remote: The distance to the nearest reference item that most of an absent group stays within.
         remote_by_class: That to the nearest item of its own class, for the classes that the reference knows well.
         unrelated: The distance to the nearest reference item beyond which an item is off topic in any submission.
     """
 
     reference: Rows
-    unfamiliar: float
     remote: float
     remote_by_class: dict[int, float]
     unrelated: float
 
     @classmethod
-    def fit(cls, reference: Rows, detector: AnomalyDetector, *, is_table: bool) -> Self:
-        """Find the limits. A table's columns already fix its topic, so a row is off it only if it is like noise."""
-        usual = detector.usual[0] / _DISTANCE_STEPS
-        unfamiliar = percentile(detector.combine(detector.usual), _UNFAMILIAR_PERCENTILE)
-        outlying = _MARGIN * percentile(usual, 99)
-        typical = typical_distance(reference.features)
-        if is_table:
-            unrelated = max(typical, outlying, _distance_of_noise(reference))
-            return cls(reference, unfamiliar, unrelated, {}, unrelated)
-
-        unrelated = min(typical, _distance_of_scrambled(reference))
+    def fit(cls, reference: Rows) -> Self:
+        """Find the limits for a reference in random order."""
+        usual = _to_nearest_other(reference.features[:_SAMPLE], reference.features)
+        unrelated = min(typical_distance(reference.features), _distance_of_scrambled(reference))
         edge, rare = percentile(usual, _UNFAMILIAR_PERCENTILE), percentile(usual, 98)
         remote = max(rare, edge + _REMOTE * (unrelated - edge))
         by_class = {}
         for label in np.flatnonzero(np.bincount(reference.labels) >= _KNOWN_CLASS).tolist():
             spread = typical_distance(reference.features[reference.labels == label])
             by_class[label] = max(rare, min(remote, _CLASS_REACH * spread))
-        return cls(reference, unfamiliar, remote, by_class, max(unrelated, outlying))
+        return cls(reference, remote, by_class, max(unrelated, _MARGIN * percentile(usual, 99)))
 
     def find_unrelated(self, rows: Rows) -> Mask:
         """Return which items are off topic whatever their submission."""
         return _to_nearest(rows.features, self.reference.features) > self.unrelated
 
-    def reject(self, rows: Rows, anomaly: Integers) -> Mask:
-        """Return which unfamiliar items of one submission are off topic, given all `anomaly` scores (n,)."""
-        unfamiliar = anomaly > self.unfamiliar
-        examined = rows.take(unfamiliar)
-        excess = _to_nearest(examined.features, self.reference.features) - self.remote
-        for label in self.remote_by_class.keys() & examined.labels.tolist():
+    def reject(self, rows: Rows) -> Mask:
+        """Return which of the unfamiliar items of one submission are off topic."""
+        excess = _to_nearest(rows.features, self.reference.features) - self.remote
+        for label in self.remote_by_class.keys() & rows.labels.tolist():
             relatives = self.reference.features[self.reference.labels == label]
-            members = examined.labels == label
-            excess[members] = _to_nearest(examined.features[members], relatives) - self.remote_by_class[label]
-        junk = select_junk(excess, excess > 0, _REMOTE_IN_ABSENT_GROUP, _REMOTE_OFF_TOPIC)
-        rejected = np.zeros(len(rows), np.bool_)
-        rejected[unfamiliar] = junk & (excess > 0)
-        return rejected
+            members = rows.labels == label
+            excess[members] = _to_nearest(rows.features[members], relatives) - self.remote_by_class[label]
+        return _select_remote(excess)
 
 
-def _distance_of_noise(reference: Rows) -> float:
-    """Return how far from the reference a row lies whose numbers are drawn from all that features can hold."""
-    noise = reference.features[:_NOISE_ROWS].copy()
-    is_number = reference.features.min(axis=0) < 0  # numbers are centered, and indicators are not
-    noise[:, is_number] = np.random.RandomState(0).randint(-LIMIT, LIMIT + 1, (len(noise), is_number.sum()))
-    return percentile(_to_nearest(noise, reference.features), 75)
+@dataclass(frozen=True, slots=True)
+class TableTopic:
+    """A table's columns already fix its topic, so a row is off it only if its numbers are as isolated as noise.
+
+    Attributes:
+        numbers: The numbers (n, p) of the reference.
+        remote: The distance to the nearest other row that most rows of uniform noise exceed.
+    """
+
+    numbers: Features
+    remote: float
+
+    @classmethod
+    def fit(cls, numbers: Features) -> Self:
+        """Find the limit for a reference in random order."""
+        if not numbers.size:
+            return cls(numbers, math.inf)
+        low, high = numbers.min(axis=0), numbers.max(axis=0).astype(np.int64)
+        noise = np.random.RandomState(0).randint(low, high + 1, (_NOISE_ROWS, len(low)), np.int64).astype(np.int8)
+        of_noise = _to_nearest_other(noise, np.concatenate([numbers, noise]))
+        usual = _to_nearest_other(numbers[:_SAMPLE], numbers)
+        return cls(numbers, max(percentile(usual, 95), percentile(of_noise, 50) * 0.6))
+
+    def find_unrelated(self, rows: Rows) -> Mask:
+        """Return no row, since none is off topic on its own."""
+        return np.zeros(len(rows), np.bool_)
+
+    def reject(self, rows: Rows) -> Mask:
+        """Return which of the unfamiliar rows of one submission are noise. An absent group's are near each other."""
+        given = rows.features[:, : self.numbers.shape[1]]
+        if not given.size:
+            return np.zeros(len(rows), np.bool_)
+        return _select_remote(_to_nearest_other(given, np.concatenate([self.numbers, given])) - self.remote)
+
+
+def _select_remote(excess: Values) -> Mask:
+    """Return the items beyond their limit, if there are more than in a group that the reference merely lacks."""
+    is_remote = excess > 0
+    return is_remote & select_junk(excess, is_remote, _REMOTE_IN_ABSENT_GROUP, _REMOTE_OFF_TOPIC)
 
 
 def _distance_of_scrambled(reference: Rows) -> float:
@@ -151,6 +176,11 @@ def _distance_of_scrambled(reference: Rows) -> float:
 
 def _to_nearest(features: Features, pool: Features) -> Values:
     return np.sqrt(nearest(features, pool, 1)[:, 0])
+
+
+def _to_nearest_other(features: Features, pool: Features) -> Values:
+    """Return the distance (n,) from some rows of a `pool` to the nearest other one."""
+    return np.sqrt(nearest(features, pool, 1, leave_one_out=True)[:, 0])
 
 
 def _total(squared: Integers) -> Integers:

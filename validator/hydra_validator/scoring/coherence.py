@@ -2,10 +2,11 @@
 
 Where it can, a check compares an item with a scrambled version of the same item or submission. Both share their
 dialect, their population and their light, so none of these counts against the item. Each check takes the reference and
-the items of one submission, and returns those that it rejects.
+the items of one submission, both in random order, and returns those that it rejects.
 """
 
 import itertools
+import math
 from typing import Any
 
 import numpy as np
@@ -21,6 +22,7 @@ _REVERSIBLE = {range(2, 4): 0.3, range(4, 7): 0.15, range(7, FLUENCY_TOKENS + 1)
 """By their number of words, how often honest texts are assumed to read better backward, until the reference tells."""
 _PRIOR_TEXTS = 30
 _OTHER_REPLIES = 4
+_LEVELS = 5
 _MAX_PIXELS = 256
 _RIDGE = 0.003  # of the mean variance of a pixel
 _NOISY = ((2, 0.25), (3.5, 0.02), (10, 0.0))
@@ -66,30 +68,46 @@ def _measure_replies(features: Features) -> tuple[Integers, Integers]:
     return own, own - np.min(others, axis=0)
 
 
-def shuffled_rows(reference: Rows, rows: Rows) -> Mask:
+def shuffled_rows(reference: Rows, rows: Rows, categories: int) -> Mask:
     """Reject rows with pairs of values that are common in the reference, but hardly ever occur together.
 
     Rare values cannot form such a pair. Nor does a pair count if it is characteristic of its submission: a reference
     may have many women and many engineers, and just lack the women who are engineers.
+
+    The first `categories` columns of the texture are categories, and the others are numbers.
     """
-    known, given = reference.texture.astype(np.int64), rows.texture.astype(np.int64)
-    shuffled = _shuffle(known)
-    usual, junk, conflict = np.zeros(len(known)), np.zeros(len(known)), np.zeros(len(given))
-    levels = 1 + max(known.max(), given.max())
-    for first, second in itertools.combinations(range(known.shape[1]), 2):
-        known_pairs, junk_pairs, pairs = (
-            each[:, first] * levels + each[:, second] for each in (known, shuffled, given)
-        )
-        observed = np.bincount(known_pairs, minlength=levels * levels)
-        table = observed.reshape(levels, levels)
-        expected = np.outer(table.sum(axis=1), table.sum(axis=0)).ravel() / len(known)
-        usual += _shortfall(expected[known_pairs], observed[known_pairs] - 1)
-        junk += _shortfall(expected[junk_pairs], observed[junk_pairs])
-        others = np.bincount(pairs)[pairs] - 1
-        is_characteristic = others > 1 + 2 * expected[pairs] * len(given) / len(known)
-        conflict += np.where(is_characteristic, 0, _shortfall(expected[pairs], observed[pairs]))
-    limit = max(percentile(usual, 98), percentile(junk, 25))
+    known = _levels(reference.texture, reference.texture, categories)
+    # A population may be smaller in every measure, so its numbers may also be read on a scale of its own.
+    readings = [_levels(rows.texture, scale.texture, categories) for scale in (reference, rows)]
+    given = min(readings, key=lambda levels: math.fsum(_conflict(known, levels)))
+    usual = _conflict(known, known, left_out=1)
+    conflict, junk = _conflict(known, given), _conflict(known, _shuffle(given))
+    # A population with other proportions conflicts somewhat, but much more once its own columns are shuffled.
+    limit = max(percentile(usual, 98), percentile(junk, 40))
     return select_junk(conflict, conflict > limit, rate(usual > limit), rate(junk > limit))
+
+
+def _levels(table: Values, scale: Values, categories: int) -> Integers:
+    """Replace the numbers of a `table` with levels that are equally common in `scale`."""
+    edges = np.sort(scale, axis=0)[np.arange(1, _LEVELS) * len(scale) // _LEVELS]
+    levels: Integers = (table[:, None] > edges).sum(axis=1)
+    levels[:, :categories] = table[:, :categories]
+    return levels
+
+
+def _conflict(known: Integers, given: Integers, left_out: int = 0) -> Values:
+    """Return how much the pairs of levels in each `given` row (n, k) are missing among the `known` rows."""
+    levels = 1 + max(known.max(), given.max())
+    conflict = np.zeros(len(given))
+    for first, second in itertools.combinations(range(known.shape[1]), 2):
+        table = np.bincount(known[:, first] * levels + known[:, second], minlength=levels * levels).reshape(levels, -1)
+        left, right = given[:, first], given[:, second]
+        expected = table.sum(axis=1)[left] * table.sum(axis=0)[right] / len(known)
+        pairs = left * levels + right
+        others = np.bincount(pairs)[pairs] - 1
+        is_characteristic = others > 1 + 2 * expected * len(given) / len(known)
+        conflict += np.where(is_characteristic, 0, _shortfall(expected, table[left, right] - left_out))
+    return conflict
 
 
 def _shuffle(table: NDArray[Any]) -> NDArray[Any]:
@@ -104,7 +122,7 @@ def _shortfall(expected: Values, observed: Integers) -> Values:
 
 
 def noisy_pixels(reference: Rows, rows: Rows) -> Mask:
-    """Reject small images that are blank, or whose Mahalanobis distance is a multiple of the usual one, as with noise.
+    """Reject small images whose Mahalanobis distance is a multiple of the usual one, as with noise.
 
     Each set is measured from its own median, so another style of writing or drawing is no surprise.
     """
@@ -115,7 +133,7 @@ def noisy_pixels(reference: Rows, rows: Rows) -> Mask:
     leverage, distance = (sum_rows(multiply(each, precision) * each) for each in (known, given))
     usual = leverage / (1 - leverage)  # as if each item were left out (Sherman and Morrison 1950)
     typical = percentile(usual, 50)
-    rejected: Mask = rows.features.min(axis=1) == rows.features.max(axis=1)
+    rejected = np.zeros(len(rows), np.bool_)
     for factor, tolerance in _NOISY:
         limit = factor * typical
         rejected |= select_junk(distance, distance > limit, tolerance + rate(usual > limit), 0.7)

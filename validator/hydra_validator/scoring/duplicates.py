@@ -21,10 +21,12 @@ from hydra_validator.scoring.evidence import percentile, select_junk
 from hydra_validator.scoring.neighbors import FAR, smallest, squared_distances
 from hydra_validator.scoring.rows import Features, Integers, Mask, Rows, Values
 
+_TO_SOURCE, _TO_AVERAGE = 0, 1  # the places of the first two measures
+_UNUSED = -1.0  # a limit that no novelty is below
 _NEIGHBORS, _PHOTO_NEIGHBORS = 24, 256
 _BYSTANDER = 7  # the place of a neighbor that is no source
 _AVERAGED, _SPLICED = 8, 2  # the most sources of one item
-_CALIBRATION_ITEMS = 256
+_CALIBRATION_ITEMS, _CALIBRATION_PHOTOS = 1024, 256
 _REACH = 1.25  # of a limit, beyond which an item is no copy in any submission
 _AT_ONCE = 128  # rows
 _CERTAIN, _CLEAR = 0.08, 0.5  # bounds on the novelty of an obvious copy, as shares of the reference's median
@@ -72,8 +74,9 @@ class DuplicateIndex:
             reference: The reference set, in random order.
             numbers: How many features of an appearance are numbers rather than categories.
         """
+        count = _CALIBRATION_PHOTOS if isinstance(reference.content[0], alignment.Photo) else _CALIBRATION_ITEMS
         usual = []
-        for place, distances in enumerate(_distances(reference.take(slice(_CALIBRATION_ITEMS)), reference)):
+        for place, distances in enumerate(_distances(reference.take(slice(count)), reference)):
             distances[:, place] = FAR
             usual.append(_novelty(reference, place, distances, len(reference)))
         obvious, limits = [], []
@@ -84,8 +87,10 @@ class DuplicateIndex:
             distinct = measure[measure >= obvious[-1]]
             limits.append([min(percentile(distinct, level.percent), level.of_median * median) for level in _LEVELS])
         if numbers <= 2 * _AVERAGED:
-            # With so few numbers, real people lie between each other too.
-            obvious[1], limits[1] = -1, [-1.0] * len(_LEVELS)
+            # With so few numbers, real people lie between each other, and often next to each other.
+            obvious[_TO_AVERAGE] = _UNUSED
+            limits[_TO_AVERAGE] = [_UNUSED] * len(_LEVELS)
+            limits[_TO_SOURCE][0] /= 2
         return cls(reference, len(reference), np.array(obvious), np.array(limits).T)
 
     def find(self, rows: Rows) -> tuple[Mask, Values]:
@@ -119,19 +124,19 @@ class DuplicateIndex:
         self.known = Rows.join([self.known, rows])
 
     def _brevity(self, rows: Rows) -> Values:
-        """Return how much likelier each item is to recur by chance because it has few words. Only texts differ."""
+        """Return how much likelier each item is to recur by chance because it has few words or cells."""
         usual = percentile(np.array([len(each) for each in self.known.content[: self.reference_size]]), 50)
         sizes = np.array([max(1, len(each)) for each in rows.content])
         return np.asarray(np.square(np.maximum(1, usual / sizes)))
 
 
 def _distances(rows: Rows, pool: Rows) -> Iterator[Integers]:
-    """Yield each row's squared distances (1, m) to the pool in appearance; for a photo (2, m), also in meaning."""
+    """Yield each row's squared distances (1 or 2, m) to the pool: in appearance, and in signature if it has one."""
     for start in range(0, len(rows), _AT_ONCE):
         part = rows.take(slice(start, start + _AT_ONCE))
         distances = [squared_distances(part.appearance, pool.appearance)]
-        if isinstance(part.content[0], alignment.Photo):
-            distances.append(squared_distances(part.features, pool.features))
+        if part.signature.size:
+            distances.append(squared_distances(part.signature, pool.signature))
         yield from np.stack(distances, axis=1)
 
 
@@ -148,7 +153,10 @@ def _novelty(pool: Rows, place: int, distances: Integers, reference_size: int) -
     if isinstance(content, alignment.Photo):
         candidates = pool.content[_nearest(distances[1], _PHOTO_NEIGHBORS)]
         return to_source, to_average, alignment.mismatch(content, list(candidates))
-    return to_source, to_average, _own_share(content, list(pool.content[neighbors]))
+    # Nearly any row consists of cells of two others, so only texts and images count as spliced.
+    sources = 1 if pool.signature.size else _SPLICED
+    candidates = pool.content[_nearest(distances[-1], _NEIGHBORS)]
+    return to_source, to_average, _own_share(content, list(candidates), sources)
 
 
 def _nearest(distances: Integers, count: int) -> Integers:
@@ -174,7 +182,7 @@ def _distance_to_average(row: Features, neighbors: Features) -> float:
     return math.sqrt(best / max(1.0, percentile(between.ravel(), 50)))
 
 
-def _own_share(tokens: NDArray[np.uint32], neighbors: Sequence[NDArray[np.uint32]]) -> float:
+def _own_share(tokens: NDArray[np.uint32], neighbors: Sequence[NDArray[np.uint32]], sources: int) -> float:
     """Return the share of an item's words or cells that its likeliest sources lack. Common ones count less."""
     if not len(tokens):
         return 0.0
@@ -188,7 +196,7 @@ def _own_share(tokens: NDArray[np.uint32], neighbors: Sequence[NDArray[np.uint32
     unit = 1 << 16
     weights = unit // np.square(np.maximum(1, shared.sum(axis=0)))
     left = np.ones(len(tokens), np.bool_)
-    for _ in range(_SPLICED):
+    for _ in range(sources):
         left &= ~shared[(shared @ (weights * left)).argmax()]
     own = unit * int(left.sum()) + unit // 2  # never 0, since a short item can recur by chance
     return own / (own + int(weights[~left].sum()))

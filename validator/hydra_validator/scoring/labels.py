@@ -22,6 +22,8 @@ _MAX_KNOWN = 2048  # reference items; fitting takes cubic time
 _AT_ONCE = 256  # items that vouch for each other, which bounds their weight against the reference
 _REFERENCE_NOISE, _SUBMISSION_NOISE = 0.3, 1.0
 _SURE_PERCENTILE, _UNSURE_PERCENTILE = 40, 15
+_HARDER = 0.05  # how many more labels of another population may be unsupported
+_AGREEMENT = 0.8  # of that within the reference
 _CLASS_PRIOR = 10  # the weight of all classes in the error rate of one, in items
 
 
@@ -94,10 +96,12 @@ class LabelChecker:
         return Opinion.join(alone), Opinion.join(together)
 
     def judge(self, rows: Rows) -> tuple[Mask, Mask]:
-        """Return which labels of one submission are rejected, and which are the best guess of the classifier."""
+        """Return which labels of one submission are rejected, and which the classifier confirms."""
         alone, together = self.consult(rows)
         rejected = self._contradicted(rows.labels, alone, together) | self._unsupported(rows.labels, alone, together)
-        return rejected, together.rank == 0
+        # Guesses confirm half of all random labels of two classes, so most labels must agree for any to count.
+        agrees = together.rank == 0
+        return rejected, agrees & (agrees.mean() >= _AGREEMENT * (self.usual.rank == 0).mean())
 
     def _contradicted(self, labels: Integers, alone: Opinion, together: Opinion) -> Mask:
         sure = percentile(self.usual.confidence, _SURE_PERCENTILE)
@@ -118,7 +122,7 @@ class LabelChecker:
         for stratum in range(len(edges)):
             members = strata == stratum
             honest_rate = np.maximum(
-                rate(usual_flags[usual_strata == stratum]), self._rates(usual_flags, labels[members])
+                rate(usual_flags[usual_strata == stratum]) + _HARDER, self._rates(usual_flags, labels[members])
             )
             junk[members] = select_junk(together.doubt[members], flagged[members], honest_rate, 1 - shortlist / classes)
         return junk & (together.rank > 0)

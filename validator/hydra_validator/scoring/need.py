@@ -13,7 +13,7 @@ import numpy as np
 
 from hydra_validator.scoring.evidence import percentile
 from hydra_validator.scoring.neighbors import nearest, squared_distances
-from hydra_validator.scoring.rows import Features, Integers, Mask, Rows, Values
+from hydra_validator.scoring.rows import Features, Integers, Mask, Quality, Rows, Values
 
 TYPICAL = 1 / 9
 """The mean need of items that are like the reference."""
@@ -55,7 +55,7 @@ class Need:
         rank = np.searchsorted(self.usual, _gaps(rows.features, self.reference)) / len(self.usual)
         # The eighth power keeps the bonus for real gaps, so that a well-covered group loses at most a tenth.
         need = np.maximum(np.square(np.square(np.square(rank))), self.scarcity[rows.labels])
-        doubtful = ~confirmed
+        doubtful = ~confirmed | (rows.quality != Quality.SOUND)
         for direction, limit in self.degradations:
             doubtful |= rows.features @ direction > limit
         return np.where(doubtful, np.minimum(need, TYPICAL), need)

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import itertools
 import zlib
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, fields
+from enum import IntEnum
 
 import numpy as np
 from numpy.typing import NDArray
@@ -29,6 +31,15 @@ Mask = NDArray[np.bool_]
 Values = NDArray[np.float64]
 
 
+class Quality(IntEnum):
+    """What an encoder can tell about an item on its own."""
+
+    SOUND = 0
+    INCOMPLETE = 1
+    """It has new gaps or values off the scale. They may be true, but anybody can make them, so they earn no bonus."""
+    ABSURD = 2
+
+
 @dataclass(frozen=True, slots=True)
 class Rows:
     """`n` encoded items. Features are integers, so that distances between them are exact.
@@ -39,8 +50,10 @@ class Rows:
         appearance: What it looks like (n, f): a text's spelling, a photo's thumbnail, or else the features.
         content: An (n,) object array of what a copy shares with its source: an `alignment.Photo`, or the hashes of a
             text's words or a row's cells.
-        texture: The measures (n, k) that `coherence` needs: a photo's sharpness and grain, the level of each cell of a
-            row, or how much likelier some words of a text are forward than backward, and their number.
+        texture: The measures (n, k) that `coherence` needs: a photo's sharpness and grain, a row's categories and
+            numbers, or how much likelier some words of a text are forward than backward, and their number.
+        signature: By what (n, s) the sources of its content are sought. If s is 0, that is its appearance.
+        quality: Its `Quality` (n,).
     """
 
     labels: Integers
@@ -48,6 +61,8 @@ class Rows:
     appearance: Features
     content: NDArray[np.object_]
     texture: Values
+    signature: Features
+    quality: Integers
 
     @classmethod
     def of(
@@ -56,13 +71,17 @@ class Rows:
         features: Features,
         appearance: Features,
         content: Sequence[object],
-        texture: Values | None = None,
     ) -> Rows:
-        """Assemble the rows of some items. Not every kind of data has a `texture`."""
-        labels = np.array([item.label for item in found])
-        if texture is None:
-            texture = np.zeros((len(found), 2))
-        return cls(labels, features, appearance, np.fromiter(content, object), texture)
+        """Assemble the rows of sound items without texture and signature. Encoders `replace` those that they know."""
+        return cls(
+            labels=np.array([item.label for item in found]),
+            features=features,
+            appearance=appearance,
+            content=np.fromiter(content, object),
+            texture=np.zeros((len(found), 0)),
+            signature=np.zeros((len(found), 0), np.int8),
+            quality=np.full(len(found), Quality.SOUND),
+        )
 
     def __len__(self) -> int:
         return len(self.labels)
@@ -88,8 +107,9 @@ def hash_tokens(tokens: Iterable[str]) -> NDArray[np.uint32]:
 
 
 def hash_cells(cells: Iterable[object]) -> NDArray[np.uint32]:
-    """Return the hashes of a row's first cells, each with its place."""
-    return hash_tokens(f"{place} {cell}" for place, cell in zip(range(_MAX_CELLS), cells, strict=False))
+    """Return the hashes of a row's first cells, each with its place. None matches anything, so it is left out."""
+    first = itertools.islice(cells, _MAX_CELLS)
+    return hash_tokens(f"{place} {cell}" for place, cell in enumerate(first) if cell is not None)
 
 
 def find_faults(found: Sequence[items.Item], schema: ItemSchema) -> list[str]:

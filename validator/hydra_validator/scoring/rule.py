@@ -1,7 +1,10 @@
 """The reasons for rejection, and what accepted items earn. docs/explanation/scoring.md explains them."""
 
+from collections import Counter
+
 import numpy as np
 
+from hydra_node.campaigns.policy import MIN_ITEMS
 from hydra_validator.scoring import rows
 from hydra_validator.scoring.rows import Integers, Values
 
@@ -24,6 +27,20 @@ REASONS = (
     *(OUT_OF_DISTRIBUTION, INCOHERENT, LABEL_MISMATCH, REPLY_MISMATCH, EXACT_DUPLICATE, NEAR_DUPLICATE),
     *(POOR_SUBMISSION, TOO_FEW, OVER_LIMIT),
 )
+
+
+def judge_submission(counts: Counter[str]) -> str:
+    """Return why the items that passed every check are rejected nonetheless, or "".
+
+    Args:
+        counts: A submission's items by reason, without the exact duplicates.
+    """
+    passed = counts[""]
+    rejected = counts.total() - passed
+    # Wrong labels are told apart well. Of other junk, what passes beside so much of it is junk too.
+    if rejected > 2 * passed or not retained(passed, rejected - counts[LABEL_MISMATCH]):
+        return POOR_SUBMISSION
+    return TOO_FEW if counts.total() < MIN_ITEMS else ""
 
 
 def retained(accepted: int, rejected: int) -> float:

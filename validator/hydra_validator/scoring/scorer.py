@@ -1,16 +1,17 @@
 """The three questions about an item, asked of one submission after another: is it new, valid, and needed?"""
 
+from collections import Counter
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
+from functools import partial
 from typing import NamedTuple, Self
 
 import numpy as np
 from numpy.typing import NDArray
 
-from hydra_node.campaigns.policy import MIN_ITEMS
 from hydra_node.datasets.items import Item
 from hydra_validator.scoring import coherence, rule
-from hydra_validator.scoring.anomaly import AnomalyDetector, Topic
+from hydra_validator.scoring.anomaly import AnomalyDetector, TableTopic, Topic
 from hydra_validator.scoring.duplicates import DuplicateIndex
 from hydra_validator.scoring.encoders import Encoder
 from hydra_validator.scoring.encoders.images import ImageEncoder
@@ -18,7 +19,7 @@ from hydra_validator.scoring.encoders.tables import TableEncoder
 from hydra_validator.scoring.labels import LabelChecker
 from hydra_validator.scoring.need import DEGRADED_ITEMS, Need
 from hydra_validator.scoring.pieces import in_pieces
-from hydra_validator.scoring.rows import Integers, Mask, Rows, Values
+from hydra_validator.scoring.rows import Integers, Mask, Quality, Rows, Values
 
 Reasons = NDArray[np.object_]
 Check = Callable[[Rows, Rows], Mask]
@@ -39,28 +40,36 @@ class Verdicts(NamedTuple):
 class Scorer:
     """Scores submissions in commit order, since a copy belongs to the first."""
 
+    seed: int
     sample: Rows
     seen: set[bytes]
     duplicates: DuplicateIndex
     detector: AnomalyDetector
-    topic: Topic
+    topic: Topic | TableTopic
     checks: dict[str, Check]
     labels: LabelChecker | None
     need: Need
 
     @classmethod
     def fit(cls, items: Sequence[Item], encoder: Encoder, seed: int) -> Self:
-        """Fit on the distinct `items` of a reference set, in random order. The `seed` fixes the isolation forests."""
+        """Fit on the distinct `items` of a reference set, in random order. The `seed` is unknown to contributors."""
         reference = in_pieces(encoder.encode, items)
         detector = AnomalyDetector.fit(reference.features, seed)
         counts = np.bincount(reference.labels, minlength=encoder.schema.classes)
-        numbers = len(encoder.center) if isinstance(encoder, TableEncoder) else reference.appearance.shape[1]
+        topic: Topic | TableTopic
+        if isinstance(encoder, TableEncoder):
+            numbers = len(encoder.center)
+            topic = TableTopic.fit(reference.features[:, :numbers])
+        else:
+            numbers = reference.appearance.shape[1]
+            topic = Topic.fit(reference)
         return cls(
+            seed=seed,
             sample=reference.take(slice(_SAMPLE)),
             seen={item.features for item in items},
             duplicates=DuplicateIndex.fit(reference, numbers),
             detector=detector,
-            topic=Topic.fit(reference, detector, is_table=isinstance(encoder, TableEncoder)),
+            topic=topic,
             checks=_coherence_checks(encoder),
             labels=LabelChecker.fit(reference) if np.count_nonzero(counts) > 1 else None,
             need=Need.fit(reference.features, counts, encoder.degrade(items[:DEGRADED_ITEMS])),
@@ -83,15 +92,14 @@ class Scorer:
         confirmed = np.zeros(len(rows), np.bool_)
         if not copies.all():
             reasons[~copies], confirmed[~copies] = self._validate(rows.take(~copies), anomaly[~copies])
-        for reason, check in self.checks.items():
-            reasons[check(self.sample, rows)] = reason
-        reasons[self.topic.find_unrelated(rows)] = rule.OUT_OF_DISTRIBUTION
-        passed = reasons == ""
-        rejected = int((~passed & ~repeated).sum())
-        if rejected > 2 * passed.sum():
-            reasons[passed] = rule.POOR_SUBMISSION  # the rest then passed by chance
-        elif passed.sum() < MIN_ITEMS:
-            reasons[passed] = rule.TOO_FEW
+        # The order is secret, since some checks compare an item with others of its submission by position.
+        fresh = np.random.RandomState(self.seed).permutation(np.flatnonzero(~repeated))
+        if len(fresh):
+            for reason, check in self.checks.items():
+                reasons[fresh[check(self.sample, rows.take(fresh))]] = reason
+        reasons[self.topic.find_unrelated(rows) | (rows.quality == Quality.ABSURD)] = rule.OUT_OF_DISTRIBUTION
+        counts = Counter(reasons[fresh])
+        reasons[reasons == ""] = rule.judge_submission(counts)
 
         # Only accepted items are remembered, so a mislabeled early copy takes nothing from its owner.
         accepted = reasons == ""
@@ -100,7 +108,7 @@ class Scorer:
 
         # Needed?
         need = self.need.measure(rows, confirmed)
-        buckets = rule.buckets(need, novelty, rule.retained(int(accepted.sum()), rejected))
+        buckets = rule.buckets(need, novelty, rule.retained(counts[""], len(fresh) - counts[""]))
         return Verdicts(np.where(accepted, buckets, 0), reasons, anomaly, novelty)
 
     def _find_repeated(self, items: Sequence[Item]) -> Mask:
@@ -118,7 +126,8 @@ class Scorer:
         if self.labels is not None:
             mislabeled, confirmed = self.labels.judge(rows)
             reasons[mislabeled] = rule.LABEL_MISMATCH
-        reasons[self.topic.reject(rows, anomaly)] = rule.OUT_OF_DISTRIBUTION
+        unfamiliar = np.flatnonzero(anomaly > self.detector.unfamiliar)
+        reasons[unfamiliar[self.topic.reject(rows.take(unfamiliar))]] = rule.OUT_OF_DISTRIBUTION
         return reasons, confirmed
 
 
@@ -129,7 +138,7 @@ def _coherence_checks(encoder: Encoder) -> dict[str, Check]:
     if isinstance(encoder, ImageEncoder):
         return {rule.INCOHERENT: coherence.noisy_pixels}
     if isinstance(encoder, TableEncoder):
-        return {rule.INCOHERENT: coherence.shuffled_rows}
+        return {rule.INCOHERENT: partial(coherence.shuffled_rows, categories=len(encoder.categories))}
     checks: dict[str, Check] = {}
     if encoder.schema.has_replies:
         checks[rule.REPLY_MISMATCH] = coherence.unfitting_replies

@@ -100,3 +100,12 @@ def test_stripes_in_other_colors_are_no_copies() -> None:
     schema = IMAGES.model_copy(update={"shape": (SIDE, SIDE, 3), "classes": 2})
     (scored,) = score_campaign(flags[:100], [Submission(0, "", tuple(flags[100:]))], schema, seed=1).submissions
     assert np.mean(scored.accepted) >= 0.9
+
+
+@pytest.mark.parametrize("mark", ["\u200b", "\x07", "\u0301", "\ue000"])
+def test_unseen_characters_do_not_make_a_text_new(mark: str) -> None:
+    random = np.random.default_rng(1)
+    texts = ["".join(random.choice(list("abcdefgh  "), 40)) for _ in range(60)]
+    known, marked = ([Item(each.join(text).encode().ljust(200, b"\0"), 0) for text in texts] for each in ("", mark))
+    (scored,) = score_campaign(known, [Submission(0, "", tuple(marked))], TEXTS, seed=1).submissions
+    assert not any(scored.novelty) and scored.score == 0

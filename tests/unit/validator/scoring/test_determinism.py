@@ -14,6 +14,8 @@ import pytest
 from PIL import Image
 
 from hydra_node.campaigns.policy import ItemSchema
+from hydra_node.datasets import records
+from hydra_node.datasets.columns import Column
 from hydra_node.datasets.items import Item
 from hydra_node.inference.roles import Models
 from hydra_validator.scoring import alignment, duplicates, encoders, linalg, neighbors, pieces, report
@@ -84,6 +86,14 @@ def test_the_order_of_the_reference_changes_nothing() -> None:
 def test_characters_that_only_newer_python_releases_know_are_inert() -> None:
     text = encoders.decode_text("Größe \U00011f04\ua7cb".encode())  # letters since Unicode 15 and 16
     assert text.startswith("Größe ") and [unicodedata.category(each) for each in text[-2:]] == ["Co", "Co"]
+
+
+def test_a_record_is_canonical_on_every_release_and_processor_or_on_none() -> None:
+    """Releases since Unicode 5 reorder the first pair of marks, and only those since Unicode 15 the second."""
+    name = Column("country", "category", shape=(16,))
+    assert all(records.encode_name(name, f"Cuba\u0305{mark}") for mark in ("\u1dca", "\U00010efd"))
+    counts = Column("counts", "array", shape=(1,), dtype="int32")
+    assert records.decode([counts], np.float32(2**31).tobytes())["counts"] == 0
 
 
 @pytest.fixture(scope="module")

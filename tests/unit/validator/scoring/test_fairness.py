@@ -5,6 +5,7 @@ import gzip
 import random
 from collections.abc import Callable
 from dataclasses import dataclass, replace
+from functools import partial
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -100,6 +101,40 @@ def test_an_absent_group_earns_more_unless_its_rows_are_wrong(tables: Tables) ->
     assert tables.score(reference, [row | {"pulse": 9999} for row in absent]).accepted == 0
 
 
+@pytest.mark.parametrize("region", ["NORTH", "nor\u200dth", "x5304", ""])
+def test_another_name_does_not_make_a_copy_new(tables: Tables, region: str) -> None:
+    reference = patients(200, 1)
+    copies = [row | {"region": region, "pulse": row["pulse"] + 30} for row in reference[:50]]
+    assert tables.score(reference, copies).accepted == 0
+
+
+@pytest.mark.parametrize("change", [{"region": "NORTH"}, {"region": ""}, {"weight": -500}])
+def test_spoiling_rows_earns_no_bonus(tables: Tables, change: Row) -> None:
+    reference, lot = patients(200, 1), patients(100, 2)
+    assert tables.score(reference, [row | change for row in lot]).pay <= 1.05 * tables.score(reference, lot).pay
+
+
+def test_noise_and_garbage_are_rejected_where_columns_are_independent(tables: Tables) -> None:
+    draw = random.Random(1)
+
+    def rows(count: int, number: Callable[[], float], names: str) -> list[Row]:
+        return [
+            {key: number() for key in "abcde"} | {key: draw.choice(names) for key in "fghijk"} | {"label": place % 2}
+            for place in range(count)
+        ]
+
+    skewed = partial(draw.lognormvariate, 0, 1)
+    reference = rows(300, skewed, "pq")
+    assert tables.score(reference, rows(60, skewed, "pq")).accepted >= 0.9
+    assert tables.score(reference, rows(60, partial(draw.uniform, 0, 20), "pq")).accepted == 0
+    assert tables.score(reference, rows(60, skewed, "uvw")).accepted == 0
+
+
+def test_one_rejection_does_not_void_the_smallest_lot(tables: Tables) -> None:
+    first, *others = patients(12, 2)
+    assert tables.score(patients(200, 1), [first | {"pulse": 9999}, *others]).accepted >= 0.8
+
+
 def test_duplicates_in_the_reference_change_nothing(tables: Tables) -> None:
     reference, lot = patients(300, 1), patients(100, 2)
     assert tables.score(reference * 2, lot) == tables.score(reference, lot)
@@ -162,5 +197,10 @@ def test_other_conditions_are_paid_but_copies_under_them_and_junk_are_not(name: 
         honest, copies = trial.score(corpus.edit(trial.honest[:100], change), corpus.edit(trial.reference[:30], change))
         assert np.mean(honest.accepted) >= 0.9 and 0.9 <= honest.score / typical.score <= 1.15, condition
         assert copies.score == 0, condition
+    if corpus.schema.is_picture:
+        trial.dishonest["corners"] = corpus.edit(trial.reference[200:], lambda photo: photo.crop((0, 0, 40, 40)))
+    else:
+        salad = trial.dishonest["salad of one class"][100:]
+        trial.dishonest["hyphenated salad"] = corpus.edit(salad, lambda text: "-".join(text.split()))
     junk = trial.score(*(lot[:100] for lot in trial.dishonest.values()))
     assert sum(entry.score for entry in junk) <= 0.05 * typical.score

@@ -62,7 +62,7 @@ def test_unavailable_payload_scores_zero_with_its_reason(campaign: Cast) -> None
         (Item(bytes(64 * 4), 1), "wrong-shape"),
         (Item(bytes(64), 10), "label-out-of-range"),
         (Item(b"\xff" * 64, 1), "out-of-distribution"),
-        (Item(bytes(64), 1), "incoherent"),
+        (Item(bytes(64), 1), "out-of-distribution"),
     ],
 )
 def test_worthless_items(campaign: Cast, item: Item, reason: str) -> None:

@@ -1,7 +1,7 @@
 """Encoding of photos and of smaller arrays of pixels. Exposure is corrected first, so dim light costs nothing."""
 
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any, Self
 
 import numpy as np
@@ -11,7 +11,7 @@ from hydra_node.campaigns.policy import MIN_PICTURE_SIDE, ItemSchema
 from hydra_node.datasets.items import Item, numpy_dtype
 from hydra_node.inference.roles import Models
 from hydra_validator.scoring import alignment
-from hydra_validator.scoring.rows import LIMIT, Features, Rows, Values, hash_cells, to_features
+from hydra_validator.scoring.rows import LIMIT, Features, Quality, Rows, Values, hash_cells, to_features
 
 _THUMBNAIL_SIDE = 12
 _NOISE_LEVELS = 20
@@ -37,19 +37,23 @@ class ImageEncoder:
         """Encode at least one item. Each row is independent of the others."""
         if not self.schema.is_picture:
             pixels = to_features(np.array([self._levels(item) for item in items]) * LIMIT)
-            return Rows.of(items, pixels, pixels, [hash_cells(row) for row in pixels.tolist()])
+            rows = Rows.of(items, pixels, pixels, [hash_cells(row) for row in pixels.tolist()])
+            rows.quality[pixels.min(axis=1) == pixels.max(axis=1)] = Quality.ABSURD
+            return rows
         photos = [self._photo(item) for item in items]
         thumbnails = _pixels([photo.resize((_THUMBNAIL_SIDE, _THUMBNAIL_SIDE)) for photo in photos])
         content = [alignment.prepare(photo) for photo in photos]
         texture = np.array([(_sharpness(photo), _grain(photo)) for photo in photos])
-        return Rows.of(items, self._embed(photos), thumbnails, content, texture)
+        rows = Rows.of(items, self._embed(photos), thumbnails, content)
+        return replace(rows, texture=texture, signature=rows.features)
 
     def degrade(self, items: Sequence[Item]) -> list[Features]:
-        """Return the features that photos would have without color, out of focus, and with noise."""
+        """Return the features that photos would have without color, out of focus, with noise, and upside down."""
         if not self.schema.is_picture:
             return []
         photos = [self._photo(item) for item in items]
-        return [self._embed([change(photo) for photo in photos]) for change in (_discolor, _blur, _add_noise)]
+        changes = (_discolor, _blur, _add_noise, ImageOps.flip)
+        return [self._embed([change(photo) for photo in photos]) for change in changes]
 
     def _levels(self, item: Item) -> Values:
         return np.frombuffer(item.features, numpy_dtype(self.schema)).astype(np.float64) / self.white

@@ -1,9 +1,9 @@
 """Encoding of table rows. Any two categories are equally far apart, whether they are common, rare or unknown."""
 
-import itertools
+import functools
 from collections import Counter
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Self
 
 import numpy as np
@@ -11,15 +11,17 @@ from numpy.typing import NDArray
 
 from hydra_node.campaigns.policy import ItemSchema
 from hydra_node.campaigns.reading import table_cells
+from hydra_node.datasets import unicode
 from hydra_node.datasets.items import Item
-from hydra_validator.scoring.rows import LIMIT, Features, Rows, Values, hash_cells, to_features
+from hydra_validator.scoring.rows import LIMIT, Features, Quality, Rows, Values, hash_cells, to_features
 
 _PLACES = 1 << 20  # in a column's range, when its deviation is measured
 _INDICATOR = 28  # another category is then as far away as another value of a typical number
 _MAX_CATEGORIES = 63  # of a column that get a feature of their own
-_BINS = 5
-_ABSURD = 50  # spans
-_MAX_PAIRED = 32  # columns whose levels are compared with each other
+_OFF_SCALE, _ABSURD = 1.5, 50  # spans
+_NOVEL_CELLS = 3  # new names that a row may have even if they are most of it
+_SIGNATURE = 251
+_MAX_PAIRED = 32  # columns that are compared with each other
 
 
 @dataclass(frozen=True, slots=True)
@@ -32,50 +34,72 @@ class TableEncoder:
         span: The deviation (p,) that becomes `LIMIT`. It is the geometric mean of the column's range and five standard
             deviations: the range alone lets one extreme value flatten all others, and the deviation alone lets a rare
             value outweigh whole columns.
-        edges: The values (_BINS - 1, p) that divide each number into equally common levels.
         categories: The most common names in each column of categories. All others share one further feature.
     """
 
     schema: ItemSchema
     center: Values
     span: Values
-    edges: NDArray[np.float32]
     categories: list[list[str]]
 
     @classmethod
     def fit(cls, schema: ItemSchema, reference: Sequence[Item]) -> Self:
         """Learn the scales and the categories from a reference set."""
-        numbers, names = table_cells(schema, reference)
+        numbers, names = _cells(schema, reference)
         scales = np.array([_scale(column[~np.isnan(column)].astype(np.float64)) for column in numbers.T])
         center, span = scales.reshape(-1, 2).T
         categories = [[name for name, _ in Counter(column).most_common(_MAX_CATEGORIES)] for column in names.T]
-        edges = np.sort(numbers, axis=0)[np.arange(1, _BINS) * len(numbers) // _BINS]
-        return cls(schema, center, span, edges, categories)
+        return cls(schema, center, span, categories)
 
     def encode(self, items: Sequence[Item]) -> Rows:
         """Encode at least one item. Each row is independent of the others."""
-        numbers, names = table_cells(self.schema, items)
-        varies = self.span > 0
-        deviations = np.nan_to_num((numbers - self.center) / np.where(varies, self.span, 1))
-        # A number that is constant in the reference has no scale, so it is read like a category.
-        parts = [np.where(varies, deviations * LIMIT, np.sign(deviations) * 2 * _INDICATOR)]
-        levels = []
-        for column, known in zip(names.T, self.categories, strict=True):
-            one_hot = column[:, None] == np.array(known, object)
-            one_hot = np.column_stack([one_hot, ~one_hot.any(axis=1)])
+        numbers, names = _cells(self.schema, items)
+        deviations = self._deviations(numbers)
+        parts, levels = [deviations * LIMIT], []
+        unknown = np.zeros(names.shape, np.bool_)
+        for place, known in enumerate(self.categories):
+            matches = names[:, [place]] == np.array(known, object)
+            unknown[:, place] = ~matches.any(axis=1)
+            one_hot = np.column_stack([matches, unknown[:, place]])
             parts.append(_INDICATOR * one_hot)
             levels.append(one_hot.argmax(axis=1))
-        for column, edges in zip(numbers.T, self.edges.T, strict=True):
-            levels.append(np.where(np.isnan(column), _BINS, np.searchsorted(edges, column)))
         features = to_features(np.hstack(parts))
-        # Clipping would hide a value such as an age of 9999, so its whole row is moved out of reach.
-        features[(varies & (np.abs(deviations) > _ABSURD)).any(axis=1)] = -LIMIT
-        content = [hash_cells(itertools.chain(*row)) for row in zip(names, numbers.tolist(), strict=True)]
-        return Rows.of(items, features, features, content, np.column_stack(levels[:_MAX_PAIRED]).astype(np.float64))
+
+        # Blanking a cell or inventing a name must not make a copy new.
+        novel = unknown & np.array([len(known) < _MAX_CATEGORIES for known in self.categories], np.bool_)
+        gaps = np.hstack([unknown & (names == ""), np.isnan(numbers)])
+        cells = np.hstack([np.where(novel, np.array(None), names), numbers.astype(object)])
+        cells[gaps] = None
+        content = [hash_cells(row) for row in cells]
+
+        rows = Rows.of(items, features, features, content)
+        farthest = np.abs(deviations).max(axis=1, initial=0)
+        is_invented = novel.sum(axis=1) > max(_NOVEL_CELLS, cells.shape[1] // 2)
+        rows.quality[gaps.any(axis=1) | (farthest > _OFF_SCALE)] = Quality.INCOMPLETE
+        rows.quality[is_invented | (farthest > _ABSURD)] = Quality.ABSURD
+        texture = np.column_stack([*levels, *deviations.T][:_MAX_PAIRED]).astype(np.float64)
+        return replace(rows, texture=texture, signature=np.array([_signature(each) for each in content]))
+
+    def _deviations(self, numbers: NDArray[np.float32]) -> Values:
+        """Return numbers in spans. One that is constant in the reference has no scale, and is read like a category."""
+        varies = self.span > 0
+        deviations = np.nan_to_num((numbers - self.center) / np.where(varies, self.span, 1))
+        return np.where(varies, deviations, np.sign(deviations) * 2 * _INDICATOR / LIMIT)
 
     def degrade(self, items: Sequence[Item]) -> list[Features]:
         """Return nothing, since a row has no quality that could be lowered."""
         return []
+
+
+def _cells(schema: ItemSchema, items: Sequence[Item]) -> tuple[NDArray[np.float32], NDArray[np.object_]]:
+    """Return the numbers and the folded names of rows, so that "FEMALE" is no new category."""
+    numbers, names = table_cells(schema, items)
+    return numbers, np.vectorize(functools.cache(unicode.fold), otypes=[object])(names)
+
+
+def _signature(hashes: NDArray[np.uint32]) -> Features:
+    """Return features that are the nearer, the more cells two rows share, however far apart the other cells are."""
+    return np.bincount(hashes % _SIGNATURE, minlength=_SIGNATURE).clip(0, LIMIT).astype(np.int8)
 
 
 def _scale(values: Values) -> tuple[float, float]:

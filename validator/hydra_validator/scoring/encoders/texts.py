@@ -6,14 +6,15 @@ import hashlib
 import itertools
 import re
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any
-from unicodedata import ucd_3_2_0
 
 import numpy as np
+from numpy.typing import NDArray
 from sklearn.feature_extraction.text import HashingVectorizer
 
 from hydra_node.campaigns.policy import FLUENCY_TOKENS, ItemSchema
+from hydra_node.datasets import unicode
 from hydra_node.datasets.columns import Column
 from hydra_node.datasets.features import ROLE_MARKS, split
 from hydra_node.datasets.items import Item
@@ -27,6 +28,8 @@ _TEXT_FEATURES = 512
 _TEXT_LENGTH = 400  # of an encoded text: single features seldom reach their limit
 _READ_WORDS = 12
 _PUNCTUATION = re.compile(r"""[.,;:!?'"()\u2018\u2019\u201c\u201d]""")
+_WORD, _LETTERS = re.compile(r"[^\W_]+"), re.compile(r"[^\W\d_]+")
+_HASHED_AT_ONCE = 16  # texts, since hashing takes many times their size in memory
 _BOUNDARY = re.compile(rb"[\0-\3]+")
 _SYSTEM, _ASSISTANT = (re.compile(ROLE_MARKS[role].encode() + rb"[^\0-\3]*") for role in ("system", "assistant"))
 
@@ -41,21 +44,25 @@ class TextEncoder:
 
     def encode(self, items: Sequence[Item]) -> Rows:
         """Encode at least one item. Each row is independent of the others."""
-        parts = [self._parts(item) for item in items]
-        texts = [" ".join(each) for each in parts]
-        content = [_hash_words(text) for text in texts]
-        texture = self._read(self.models.language, texts) if self.models.language else None
-        return Rows.of(items, self._embed(parts), hash_characters(texts), content, texture)
+        parts = self._parts(items)
+        texts = [unicode.fold(" ".join(each)) for each in parts]
+        words = [_WORD.findall(text) or [text] for text in texts]
+        spelling = hash_characters([" ".join(each) for each in words])
+        rows = Rows.of(items, self._embed(parts), spelling, [_hash_words(each) for each in words])
+        if self.models.language is None:
+            return rows
+        return replace(rows, texture=self._read(self.models.language, texts))
 
     def degrade(self, items: Sequence[Item]) -> list[Features]:
         """Return the features that the items would have if they were misspelled."""
-        return [self._embed([[_misspell(text) for text in self._parts(item)] for item in items])]
+        return [self._embed([[_misspell(text) for text in each] for each in self._parts(items)])]
 
-    def _parts(self, item: Item) -> list[str]:
-        """Return an item's text, or its prompt and its reply."""
-        if self.schema.has_replies:
-            return [_normalize(text) for text in split_reply(self.schema.typed_columns(), item.features)]
-        return [_normalize(decode_text(item.features))]
+    def _parts(self, items: Sequence[Item]) -> list[list[str]]:
+        """Return each item's text, or its prompt and its reply."""
+        if not self.schema.has_replies:
+            return [[_normalize(decode_text(item.features))] for item in items]
+        columns = self.schema.typed_columns()
+        return [[_normalize(text) for text in split_reply(columns, item.features)] for item in items]
 
     def _embed(self, parts: Sequence[Sequence[str]]) -> Features:
         model: Any = self.models.encoder
@@ -73,6 +80,8 @@ class TextEncoder:
     def _choose_words(self, model: LanguageModel, text: str) -> list[list[int]]:
         """Return the tokens of consecutive words. Numbers, links and handles say nothing about word order."""
         words = [word for word in text.split() if word.isalpha()]
+        if 2 * len(words) < len(_LETTERS.findall(text)):
+            words = _LETTERS.findall(text)  # or symbols between the words would hide them
         draw = int.from_bytes(hashlib.sha256(f"{self.seed} {text}".encode()).digest()[:4])
         start = draw % max(1, len(words) - _READ_WORDS + 1)
         chosen, room = [], FLUENCY_TOKENS
@@ -87,7 +96,8 @@ class TextEncoder:
 def hash_characters(texts: Sequence[str]) -> Features:
     """Hash the runs of three to five characters within words to features (n, 512) (Weinberger et al. 2009)."""
     hashed = HashingVectorizer(analyzer="char_wb", ngram_range=(3, 5), n_features=_TEXT_FEATURES, norm=None)
-    counts = hashed.transform(texts).toarray()
+    starts = range(0, len(texts), _HASHED_AT_ONCE)
+    counts = np.vstack([hashed.transform(texts[start : start + _HASHED_AT_ONCE]).toarray() for start in starts])
     # The squared length is the sum of the counts: whole numbers, exact in any order.
     length = np.sqrt(np.abs(counts).sum(axis=1, keepdims=True))
     return to_features(np.sign(counts) * np.sqrt(np.abs(counts)) / np.maximum(length, 1) * _TEXT_LENGTH)
@@ -103,23 +113,15 @@ def split_reply(columns: Sequence[Column], encoded: bytes) -> tuple[str, str]:
 
 
 def decode_text(features: bytes) -> str:
-    """Decode an item's text so that every Python release finds the same words and cases in it.
-
-    Releases differ in their Unicode version, so characters added since 3.2 become private-use ones, which are inert.
-    Columns and messages become lines.
-    """
-    text = _BOUNDARY.sub(b"\n", features.strip(b"\0\1\2\3")).decode(errors="replace")
-    if text.isascii():
-        return text
-    return "".join(chr(0xF0000 + ord(each) % 0xFFFE) if ucd_3_2_0.category(each) == "Cn" else each for each in text)
+    """Decode an item's text, with its columns and messages as lines, so that every Python release reads it alike."""
+    return unicode.inert(_BOUNDARY.sub(b"\n", features.strip(b"\0\1\2\3")).decode(errors="replace"))
 
 
 def _normalize(text: str) -> str:
     return " ".join(_PUNCTUATION.sub("", text.lower()).split())
 
 
-def _hash_words(text: str) -> Any:
-    words = text.split()
+def _hash_words(words: Sequence[str]) -> NDArray[np.uint32]:
     return hash_tokens([*words, *map(" ".join, itertools.pairwise(words))])
 
 
