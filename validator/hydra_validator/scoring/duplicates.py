@@ -74,7 +74,8 @@ class DuplicateIndex:
             reference: The reference set, in random order.
             numbers: How many features of an appearance are numbers rather than categories.
         """
-        count = _CALIBRATION_PHOTOS if isinstance(reference.content[0], alignment.Photo) else _CALIBRATION_ITEMS
+        are_photos = isinstance(reference.content[0], alignment.Photo)
+        count = _CALIBRATION_PHOTOS if are_photos else _CALIBRATION_ITEMS
         usual = []
         for place, distances in enumerate(_distances(reference.take(slice(count)), reference)):
             distances[:, place] = FAR
@@ -86,7 +87,10 @@ class DuplicateIndex:
             obvious.append(np.clip(percentile(measure, 1) * 0.6, _CERTAIN * median, _CLEAR * median))
             distinct = measure[measure >= obvious[-1]]
             limits.append([min(percentile(distinct, level.percent), level.of_median * median) for level in _LEVELS])
-        if numbers <= 2 * _AVERAGED:
+        if are_photos:
+            # Different things before one background have similar thumbnails, so only obvious cases count.
+            limits[_TO_SOURCE] = limits[_TO_AVERAGE] = [_UNUSED] * len(_LEVELS)
+        elif numbers <= 2 * _AVERAGED:
             # With so few numbers, real people lie between each other, and often next to each other.
             obvious[_TO_AVERAGE] = _UNUSED
             limits[_TO_AVERAGE] = [_UNUSED] * len(_LEVELS)

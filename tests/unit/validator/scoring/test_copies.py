@@ -109,3 +109,13 @@ def test_unseen_characters_do_not_make_a_text_new(mark: str) -> None:
     known, marked = ([Item(each.join(text).encode().ljust(200, b"\0"), 0) for text in texts] for each in ("", mark))
     (scored,) = score_campaign(known, [Submission(0, "", tuple(marked))], TEXTS, seed=1).submissions
     assert not any(scored.novelty) and scored.score == 0
+
+
+@pytest.mark.slow
+def test_photos_with_the_layout_of_others_are_no_copies() -> None:
+    random = np.random.default_rng(1)
+    layouts = [enlarged(each) for each in random.integers(128, size=(60, 4, 4), dtype="u1")]
+    photos = [layout + enlarged(random.integers(128, size=(20, 20), dtype="u1")) for layout in layouts * 2]
+    found = tuple(Item(photo.tobytes(), 0) for photo in photos)
+    (scored,) = score_campaign(found[:60], [Submission(0, "", found[60:])], IMAGES, seed=1).submissions
+    assert copies(scored) <= 0.1
