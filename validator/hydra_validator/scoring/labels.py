@@ -9,6 +9,7 @@ all scores shrink to zero far from its data. That allows two questions that an u
 
 import math
 from dataclasses import dataclass
+from enum import IntEnum
 from typing import Self
 
 import numpy as np
@@ -22,9 +23,19 @@ _MAX_KNOWN = 2048  # reference items; fitting takes cubic time
 _AT_ONCE = 256  # items that vouch for each other, which bounds their weight against the reference
 _REFERENCE_NOISE, _SUBMISSION_NOISE = 0.3, 1.0
 _SURE_PERCENTILE, _UNSURE_PERCENTILE = 40, 15
-_HARDER = 0.05  # how many more labels of another population may be unsupported
+_IMPLAUSIBLE = 0.05  # the largest share of honest labels that may be unsupported, for that to cost pay
 _AGREEMENT = 0.8  # of that within the reference
 _CLASS_PRIOR = 10  # the weight of all classes in the error rate of one, in items
+
+
+class Verdict(IntEnum):
+    """What becomes of a label."""
+
+    REJECTED = 0
+    IMPLAUSIBLE = 1
+    """It is kept, but not paid, or a few wrong labels could ride along in every good submission."""
+    PLAUSIBLE = 2
+    CONFIRMED = 3
 
 
 @dataclass(frozen=True, slots=True)
@@ -95,13 +106,24 @@ class LabelChecker:
             together.append(Opinion.of(one_hot - _left_out_errors(precision, one_hot - scores), one_hot))
         return Opinion.join(alone), Opinion.join(together)
 
-    def judge(self, rows: Rows) -> tuple[Mask, Mask]:
-        """Return which labels of one submission are rejected, and which the classifier confirms."""
+    def judge(self, rows: Rows) -> Integers:
+        """Return the `Verdict` (n,) on each label of one submission."""
         alone, together = self.consult(rows)
-        rejected = self._contradicted(rows.labels, alone, together) | self._unsupported(rows.labels, alone, together)
+        verdicts = np.full(len(rows), Verdict.PLAUSIBLE)
         # Guesses confirm half of all random labels of two classes, so most labels must agree for any to count.
         agrees = together.rank == 0
-        return rejected, agrees & (agrees.mean() >= _AGREEMENT * (self.usual.rank == 0).mean())
+        if agrees.mean() >= _AGREEMENT * (self.usual.rank == 0).mean():
+            verdicts[agrees] = Verdict.CONFIRMED
+        is_telling = self._rates(self.usual.rank >= self._shortlist, rows.labels) < _IMPLAUSIBLE
+        verdicts[is_telling & (together.rank >= self._shortlist)] = Verdict.IMPLAUSIBLE
+        verdicts[self._contradicted(rows.labels, alone, together)] = Verdict.REJECTED
+        verdicts[self._unsupported(rows.labels, alone, together)] = Verdict.REJECTED
+        return verdicts
+
+    @property
+    def _shortlist(self) -> int:
+        """How many of the best classes count as supported."""
+        return math.isqrt(len(np.unique(self.known.labels)))
 
     def _contradicted(self, labels: Integers, alone: Opinion, together: Opinion) -> Mask:
         sure = percentile(self.usual.confidence, _SURE_PERCENTILE)
@@ -114,7 +136,7 @@ class LabelChecker:
     def _unsupported(self, labels: Integers, alone: Opinion, together: Opinion) -> Mask:
         """Judge apart the items on which the reference is unsure: they are harder, and junk gathers among them."""
         classes = len(np.unique(self.known.labels))
-        shortlist = math.isqrt(classes)
+        shortlist = self._shortlist
         flagged, usual_flags = together.rank >= shortlist, self.usual.rank >= shortlist
         edges = [percentile(self.usual.confidence, each) for each in (_UNSURE_PERCENTILE, _SURE_PERCENTILE)]
         strata, usual_strata = np.digitize(alone.confidence, edges), np.digitize(self.usual.confidence, edges)
@@ -122,7 +144,7 @@ class LabelChecker:
         for stratum in range(len(edges)):
             members = strata == stratum
             honest_rate = np.maximum(
-                rate(usual_flags[usual_strata == stratum]) + _HARDER, self._rates(usual_flags, labels[members])
+                rate(usual_flags[usual_strata == stratum]), self._rates(usual_flags, labels[members])
             )
             junk[members] = select_junk(together.doubt[members], flagged[members], honest_rate, 1 - shortlist / classes)
         return junk & (together.rank > 0)

@@ -16,7 +16,7 @@ from hydra_validator.scoring.duplicates import DuplicateIndex
 from hydra_validator.scoring.encoders import Encoder
 from hydra_validator.scoring.encoders.images import ImageEncoder
 from hydra_validator.scoring.encoders.tables import TableEncoder
-from hydra_validator.scoring.labels import LabelChecker
+from hydra_validator.scoring.labels import LabelChecker, Verdict
 from hydra_validator.scoring.need import DEGRADED_ITEMS, Need
 from hydra_validator.scoring.pieces import in_pieces
 from hydra_validator.scoring.rows import Integers, Mask, Quality, Rows, Values
@@ -27,7 +27,7 @@ Check = Callable[[Rows, Rows], Mask]
 _SAMPLE = 1024  # reference items that a `Check` sees
 
 
-class Verdicts(NamedTuple):
+class Scored(NamedTuple):
     """For each of `n` items: its bucket (0 if rejected), reason ("" if accepted), anomaly score and novelty."""
 
     buckets: Integers
@@ -75,7 +75,7 @@ class Scorer:
             need=Need.fit(reference.features, counts, encoder.degrade(items[:DEGRADED_ITEMS])),
         )
 
-    def score(self, items: Sequence[Item], rows: Rows) -> Verdicts:
+    def score(self, items: Sequence[Item], rows: Rows) -> Scored:
         """Score the well-formed `items` of the next submission, given as `rows`. There must be at least one."""
         reasons = np.full(len(rows), "", dtype=object)
         anomaly = self.detector.score(rows.features)
@@ -89,9 +89,9 @@ class Scorer:
         reasons[repeated] = rule.EXACT_DUPLICATE
 
         # Valid?
-        confirmed = np.zeros(len(rows), np.bool_)
+        labels = np.full(len(rows), Verdict.PLAUSIBLE)
         if not copies.all():
-            reasons[~copies], confirmed[~copies] = self._validate(rows.take(~copies), anomaly[~copies])
+            reasons[~copies], labels[~copies] = self._validate(rows.take(~copies), anomaly[~copies])
         # The order is secret, since some checks compare an item with others of its submission by position.
         fresh = np.random.RandomState(self.seed).permutation(np.flatnonzero(~repeated))
         if len(fresh):
@@ -107,9 +107,10 @@ class Scorer:
         self.seen.update(items[place].features for place in np.flatnonzero(accepted).tolist())
 
         # Needed?
-        need = self.need.measure(rows, confirmed)
+        need = self.need.measure(rows, confirmed=labels == Verdict.CONFIRMED)
         buckets = rule.buckets(need, novelty, rule.retained(counts[""], len(fresh) - counts[""]))
-        return Verdicts(np.where(accepted, buckets, 0), reasons, anomaly, novelty)
+        buckets[labels == Verdict.IMPLAUSIBLE] = 1
+        return Scored(np.where(accepted, buckets, 0), reasons, anomaly, novelty)
 
     def _find_repeated(self, items: Sequence[Item]) -> Mask:
         """Return which items occurred before, byte for byte."""
@@ -119,16 +120,14 @@ class Scorer:
             earlier.add(item.features)
         return np.array(repeated)
 
-    def _validate(self, rows: Rows, anomaly: Integers) -> tuple[Reasons, Mask]:
-        """Return why items are invalid, and whose labels are confirmed. The most basic fault is named."""
+    def _validate(self, rows: Rows, anomaly: Integers) -> tuple[Reasons, Integers]:
+        """Return why items are invalid, and the `Verdict` on each label. The most basic fault is named."""
         reasons = np.full(len(rows), "", dtype=object)
-        confirmed = np.ones(len(rows), np.bool_)
-        if self.labels is not None:
-            mislabeled, confirmed = self.labels.judge(rows)
-            reasons[mislabeled] = rule.LABEL_MISMATCH
+        labels = self.labels.judge(rows) if self.labels else np.full(len(rows), Verdict.CONFIRMED)
+        reasons[labels == Verdict.REJECTED] = rule.LABEL_MISMATCH
         unfamiliar = np.flatnonzero(anomaly > self.detector.unfamiliar)
         reasons[unfamiliar[self.topic.reject(rows.take(unfamiliar))]] = rule.OUT_OF_DISTRIBUTION
-        return reasons, confirmed
+        return reasons, labels
 
 
 def _coherence_checks(encoder: Encoder) -> dict[str, Check]:
