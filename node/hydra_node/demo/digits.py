@@ -30,14 +30,13 @@ LICENSE = "--licence=CC0-1.0"
 CAMPAIGN_TERMS = (
     "--title=handwritten digits",
     "--classes=10",
-    "--max-submissions=32",
     f"--scale={MAX_PIXEL}",
     "--reward=1000 HYDRA",
     "--bond=2 HYDRA",
     "--validator-fee=30 HYDRA",
     "--commit-seconds=90",  # of chain time, which `TimeWarp` advances once everyone has acted
     "--reveal-seconds=30",
-    "--window=120",
+    "--window=240",
 )
 JOB_TERMS = (
     "--model=cnn",
