@@ -74,6 +74,7 @@ nav:
           - reference/api/storage.md
           - reference/api/chain.md
       - reference/configuration.md
+      - reference/endpoints.md
       - reference/data-formats.md
       - reference/training.md
       - reference/arithmetic.md

@@ -76,7 +76,7 @@ def run(
         positive_amount(stake)  # before asking for a password
     budget = parse_hydra(appeal_budget) if appeal_budget else None
     prices = parse_hydra(hourly_fee), annual_return, budget, parse_hydra(storage_fee)
-    client = node.client()
+    client = node.client(daemon=True)
     if adversary:
         session.require_devnet(client, "--adversary")
     if ray:
@@ -101,7 +101,7 @@ def run(
             automatic = not (node.announce or no_announce)
             await Validator(services, node.secrets(), wei, Policy(*prices), agent_class, automatic).run()
 
-    session.run(main())
+    session.run(main(), daemon=client)
 
 
 @app.command()

@@ -22,7 +22,9 @@ class InvalidDeploymentError(HydraError):
 
 
 def chain_name(rpc: Rpc) -> str:
-    """Return "<chain ID>-<genesis hash prefix>" for use in file names. It changes when a devnet is reset."""
+    """Return a name of the chain for use in file names. It changes when a devnet is reset."""
+    if not rpc.is_local:
+        return str(rpc.chain_id)  # its nodes may have pruned the genesis block
     return f"{rpc.chain_id}-{rpc.w3.eth.get_block(0)['hash'][:4].hex()}"
 
 

@@ -59,6 +59,7 @@ def dashboard(
 
     Example: hydra-node dashboard
     """
+    from hydra_node.chain.rpc.client import RETRY_SECONDS
     from hydra_node.dashboard.exports import Exporter
     from hydra_node.dashboard.server import Dashboard
     from hydra_node.dashboard.watcher import Watcher
@@ -76,11 +77,12 @@ def dashboard(
             raise session.NoNetworkError(f"no demo is running in {demo}", remedy="start one: hydra-node demo")
         node = replace(node, rpc=running.rpc, deployment=demo / "deployment.json", bootstrap=list(running.bootstrap))
         keystores = sorted(demo.glob("*/keystore"))
-    client = node.reader()
+    client = node.reader(daemon=True)
 
     async def main() -> None:
         async with contextlib.AsyncExitStack() as stack:
             host = await stack.enter_async_context(node.host(client))
+            client.rpc.outages.patience = RETRY_SECONDS  # from now on, the page shows an outage and asks again
             watcher = Watcher(client, host.ipfs, keystores)
             stack.callback(watcher.close)
             exporter = Exporter(client, host.ipfs, host.directory / "export")
@@ -97,7 +99,8 @@ def dashboard(
                     await asyncio.to_thread(webbrowser.open, url)
                 await asyncio.Event().wait()
 
-    session.run(main(), exit_grace=0)  # an export's thread cannot be interrupted, and its output is discarded
+    # An export's thread cannot be interrupted, and its output is discarded.
+    session.run(main(), daemon=client, exit_grace=0)
 
 
 def _has_desktop() -> bool:

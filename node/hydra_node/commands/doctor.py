@@ -31,6 +31,7 @@ if TYPE_CHECKING:
 
 MIN_FREE_BYTES = 2 * 10**9
 MAX_CLOCK_SKEW = 120
+CHECK_SECONDS = 10.0
 MIN_GAS = 1_000_000
 """Gas for about ten transactions; see docs/reference/gas.md."""
 
@@ -132,14 +133,20 @@ def check_keys(folder: Path) -> str:
 
 
 def check_chain(account: AccountOptions) -> list[Finding]:
-    """Check the RPC connection and deployment, then the clock skew and the wallet's balances."""
+    """Check the RPC connection and deployment, what the endpoint offers, the clock skew and the wallet's balances."""
+    from hydra_node.chain import requirements
+
     try:
         client = account.reader()
     except HydraError as error:
         return [Finding("chain", "", str(error))]
+    client.rpc.outages.patience = CHECK_SECONDS
     found = f"connected to chain {client.deployment.chain_id} with {len(client.deployment.addresses)} contracts"
     return [
         Finding("chain", found),
+        run_check("history", partial(requirements.check_history, client)),
+        run_check("logs", partial(requirements.check_log_ranges, client)),
+        run_check("transactions", partial(requirements.check_transactions, client)),
         run_check("clock", lambda: check_clock(time.time() - chain_time(client.rpc))),
         run_check("balance", lambda: check_balance(client, account.wallet, account.address())),
     ]
@@ -167,7 +174,9 @@ def announced(chain: ChainOptions) -> list[str]:
     from hydra_node.jobs import rendezvous
 
     try:
-        return [str(address) for address in rendezvous.announced_peers(chain.reader())]
+        client = chain.reader()
+        client.rpc.outages.patience = CHECK_SECONDS
+        return [str(address) for address in rendezvous.announced_peers(client)]
     except HydraError:
         return []
 

@@ -80,7 +80,7 @@ def gateway(
         raise typer.BadParameter("expected HOST:PORT, such as 0.0.0.0:8480", param_hint="--web")
     (address, port), tls = parse_listen(web), load_certificate(certificate, key)
     budget = Cost(parse_hydra(relay_budget), round(gas_budget * 10**18), disk_budget * 2**20)
-    client = node.client()
+    client = node.client(daemon=True)
     wei = confirm_stake(client, Role.TRAINER, stake, output)
     least = positive_amount(min_payout)
     terms = ComputeOptions(round(100 * commission), check_rate)
@@ -115,4 +115,4 @@ def gateway(
                 output.event("gateway", text, url=url, port=chosen, peer=str(host.address))
                 await race(work(host, compute, *registrations), payouts.run())
 
-    session.run(main())
+    session.run(main(), daemon=client)

@@ -68,12 +68,13 @@ def start(
     # A wrong password, endpoint or amount is reported here, not in the background node's log.
     min_stake = positive_amount(service.min_stake) if service.min_stake else 0
     client = None
+    daemon = foreground and not service.until_idle  # the latter must notice that a devnet has stopped
     if not service.locked:
-        client = node.client()
+        client = node.client(daemon=daemon)
     elif node.rpc or min_stake or service.until_idle or session.read_devnet():
-        client = node.reader()
+        client = node.reader(daemon=daemon)
     if foreground:
-        session.run(_serve(node, service, client, min_stake, output))
+        session.run(_serve(node, service, client, min_stake, output), daemon=client)
         return
 
     background.stop(node.folder, background.START_SECONDS, only_on_demand=True)

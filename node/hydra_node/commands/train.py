@@ -70,7 +70,7 @@ def stake_and_train(
         raise InvalidOptionError("--job cannot be used with --follow", remedy="remove one of them")
     if stake:
         positive_amount(stake)  # before asking for a password
-    client = node.client()
+    client = node.client(daemon=True)
     if adversary:
         session.require_devnet(client, "--adversary")
     if job != "auto":
@@ -116,7 +116,7 @@ def stake_and_train(
                 screen.report("trainer_started", f"peer {host.peer_id} at {host.address}", {"peer": str(host.peer_id)})
                 await train(host, client, options, screen.report, attend)
 
-    session.run(main())
+    session.run(main(), daemon=client)
 
 
 def _require_one_process() -> None:

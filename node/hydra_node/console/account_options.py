@@ -61,9 +61,9 @@ class ChainOptions:
         typer.Option(envvar="HYDRA_DEPLOYMENT", help="File with the contract addresses. Default: the local devnet's."),
     ] = None
 
-    def reader(self) -> ChainClient:
+    def reader(self, *, daemon: bool = False) -> ChainClient:
         """Return a read-only chain client. Raises HydraError if a setting is missing or wrong."""
-        return session.open_chain(self.rpc, self.deployment)
+        return session.open_chain(self.rpc, self.deployment, daemon=daemon)
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -146,6 +146,6 @@ class AccountOptions(ChainOptions, WalletOptions):
 class SignerOptions(AccountOptions, UnlockOptions):
     """The options of a command that sends transactions."""
 
-    def client(self) -> ChainClient:
+    def client(self, *, daemon: bool = False) -> ChainClient:
         """Return a chain client that signs with the wallet. Raises HydraError if a setting is missing or wrong."""
-        return session.open_chain(self.rpc, self.deployment, self.unlock)
+        return session.open_chain(self.rpc, self.deployment, self.unlock, daemon=daemon)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
+import math
 import os
 import signal
 import sys
@@ -48,14 +49,19 @@ def read_devnet() -> Network | None:
     return network_file.read(default_devnet())
 
 
-def open_chain(rpc: str, deployment: Path | None, unlock: Callable[[], Wallet] | None = None) -> ChainClient:
-    """Connect to the chain and verify the deployment. Without `unlock`, the client is read-only. Raises HydraError."""
+def open_chain(
+    rpc: str, deployment: Path | None, unlock: Callable[[], Wallet] | None = None, *, daemon: bool = False
+) -> ChainClient:
+    """Connect to the chain and verify the deployment. Raises HydraError.
+
+    Without `unlock`, the client is read-only. That of a `daemon` outlasts any outage, and must be passed to `run`.
+    """
     from hydra_node.chain.contracts.client import connect
 
     url = endpoint(rpc)
     file = deployment or default_devnet() / "deployment.json"
     signer = unlock() if unlock else None
-    client = connect(url, file, signer, accounts_dir(), max_fee=max_fee())
+    client = connect(url, file, signer, accounts_dir(), max_fee=max_fee(), patience=math.inf if daemon else None)
     if client.sender is not None:
         _warn_unreported(client.sender)
     return client
@@ -132,12 +138,12 @@ def default_signals() -> Iterator[None]:
     try:
         yield
     finally:
-        _cancel_on_signals(loop, task)
+        _on_signals(loop, task.cancel)
 
 
-def _cancel_on_signals(loop: asyncio.AbstractEventLoop, task: asyncio.Task[Any]) -> None:
+def _on_signals(loop: asyncio.AbstractEventLoop, stop: Callable[[], object]) -> None:
     for number in _LOOP_SIGNALS:
-        loop.add_signal_handler(number, task.cancel)
+        loop.add_signal_handler(number, stop)
 
 
 def _schedule_exit(seconds: float) -> None:
@@ -156,20 +162,31 @@ def _schedule_exit(seconds: float) -> None:
     timer.start()
 
 
-def run(main: Coroutine[Any, Any, T], *, exit_grace: float = EXIT_GRACE_SECONDS) -> T:
+def run(
+    main: Coroutine[Any, Any, T], *, daemon: ChainClient | None = None, exit_grace: float = EXIT_GRACE_SECONDS
+) -> T:
     """Run a command's coroutine and return its result. SIGINT and SIGTERM cancel it so that it can clean up.
 
-    After that cleanup, threads that still run get `exit_grace` seconds.
+    After that cleanup, threads that still run get `exit_grace` seconds. From the signal or the coroutine's end on, the
+    client of a `daemon` waits no longer than that for the chain.
     """
     from hydra_node.p2p import event_loop
 
     async def cancellable() -> T:
         task = asyncio.create_task(main)
-        _cancel_on_signals(asyncio.get_running_loop(), task)
+
+        def stop() -> None:
+            if daemon is not None:
+                daemon.rpc.outages.patience = exit_grace
+            task.cancel()
+
+        _on_signals(asyncio.get_running_loop(), stop)
         try:
             return await task
         except asyncio.CancelledError:
             _schedule_exit(exit_grace)
             raise SystemExit(INTERRUPTED) from None
+        finally:
+            stop()
 
     return event_loop.run(cancellable())

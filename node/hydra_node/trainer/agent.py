@@ -194,7 +194,7 @@ class Trainer:
         self.job_id = job_id = job.job_id
         self._shared.take(job_id)
         bind_context(job=job_id)
-        is_new = await self._join(job_id)
+        is_new = await retry_rpc(lambda: self._join(job_id), self._report)
         fields = {"job": job_id, "steps": job.spec.steps, "rate_wei": job.terms.rate_per_sample}
         if not is_new:
             text = f"rejoined job {job_id} as {self._host.peer_id}; resuming training"
@@ -215,9 +215,7 @@ class Trainer:
         client, identity = self._client, self._host.identity
         if not lifecycle.job_state(self._history, job_id).started_at:
             self._report("awaiting_committee", f"job {job_id}: waiting for validators to accept it", {"job": job_id})
-            await retry_rpc(
-                lambda: lifecycle.wait_for(client, job_id, lambda job: job.started_at, "it started"), self._report
-            )
+            await lifecycle.wait_for(client, job_id, lambda job: job.started_at, "it started")
         if not await asyncio.to_thread(registration.has_joined, client, job_id):
             if added := await asyncio.to_thread(registration.stake_up_to, client, await self._planned_stake()):
                 self._report("staked", f"staked {format_hydra(added)}", {"amount_wei": added})

@@ -4,12 +4,11 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from typing import TypeVar
 
-from hydra_node.chain.events.logs import ChainUnsettledError
 from hydra_node.chain.rpc.errors import RpcError, RpcUnavailableError
 from hydra_node.trainer.reporting import Reporter
 
 POLL_SECONDS = 1.0
-CHAIN_OUTAGES = (RpcUnavailableError, RpcError, ChainUnsettledError)
+CHAIN_OUTAGES = (RpcUnavailableError, RpcError)
 T = TypeVar("T")
 
 

@@ -14,7 +14,7 @@ import pytest
 from hydra_node.chain.abi.reverts import RevertedError
 from hydra_node.chain.contracts.deploy import Parameters, deploy
 from hydra_node.chain.rpc.client import Rpc
-from hydra_node.chain.rpc.errors import RpcError, RpcUnavailableError, UnknownEndpointError
+from hydra_node.chain.rpc.errors import RpcError, RpcUnavailableError
 from hydra_node.chain.rpc.provider import SEND
 from hydra_node.chain.tx.outbox import TxState
 from hydra_node.chain.tx.sender import Sender
@@ -37,7 +37,6 @@ BY_HASH = ("eth_getTransactionByHash", "eth_getTransactionReceipt")
 REJECTIONS = ("nonce too low", "already known", "insufficient funds", "replacement transaction underpriced", "internal")
 BAD_RESPONSES = (
     RpcUnavailableError("timeout"),
-    UnknownEndpointError("HTTP status 524"),
     *(RpcError(SEND, message) for message in REJECTIONS),
 )
 REVERTS = ContractCall("failing creation", None, bytes.fromhex("60006000fd"), gas=100_000)
@@ -269,8 +268,10 @@ def test_unaffordable_call_is_not_signed(world: World) -> None:
 
 def test_invalid_transaction_does_not_block_the_account(world: World) -> None:
     sender = world.sender()
+    invalid = replace(gift(world.wallet.address), gas=1)
+    submit(sender, invalid)  # a simulation would raise its gas limit
     with pytest.raises(TransactionStatusUnknownError, match="intrinsic gas too low"):
-        sender.send(replace(gift(world.wallet.address), gas=1), timeout=0)
+        sender.send(invalid, timeout=0)
     sender.send(world.gift, timeout=10)
     world.mine(FINALITY)
     sender.refresh()

@@ -25,7 +25,7 @@ class Node:
     """A fake endpoint whose fields may be changed at any time."""
 
     chain_id: int = 1337
-    genesis: str | None = "0xaa"
+    genesis: str | None = "0x" + "aa" * 32
     head: int = 100
     status: int = 200
     hangs: bool = False
@@ -39,7 +39,7 @@ class Node:
         return {
             "eth_chainId": hex(self.chain_id),
             "eth_blockNumber": hex(self.head),
-            "eth_getBlockByNumber": self.genesis and {"hash": self.genesis},
+            "eth_getBlockByNumber": self.genesis and {"hash": self.genesis, "number": "0x0", "timestamp": "0x0"},
         }.get(method, self.name)
 
 
@@ -49,7 +49,7 @@ def serving(*nodes: Node) -> Iterator[str]:
     servers = [ThreadingHTTPServer(("127.0.0.1", 0), _handler(node)) for node in nodes]
     for node, server in zip(nodes, servers, strict=True):
         server.daemon_threads = True
-        threading.Thread(target=server.serve_forever, daemon=True).start()
+        threading.Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
         node.url = f"http://127.0.0.1:{server.server_port}/secret-access-key"
     try:
         yield ",".join(node.url for node in nodes)
@@ -63,13 +63,14 @@ def serving(*nodes: Node) -> Iterator[str]:
 def _handler(node: Node) -> type[BaseHTTPRequestHandler]:
     class Handler(BaseHTTPRequestHandler):
         def do_POST(self) -> None:
-            method = json.loads(self.rfile.read(int(self.headers["Content-Length"])))["method"]
+            request = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
+            method = request["method"]
             node.asked.append(method)
             if node.hangs:
                 node.released.wait()
                 return
             node.released.wait(node.seconds)
-            content = json.dumps({"jsonrpc": "2.0", "id": 0, "result": node.answer(method)}).encode()
+            content = json.dumps({"jsonrpc": "2.0", "id": request["id"], "result": node.answer(method)}).encode()
             self.send_response(node.status)
             self.send_header("Content-Length", str(len(content)))
             self.end_headers()
@@ -144,7 +145,7 @@ def test_health_check_timeout_grows_for_a_slow_endpoint(unused_port: int, monkey
         assert Rpc(f"http://127.0.0.1:{unused_port},{url}").request("web3_clientVersion") == "slow"
 
 
-@pytest.mark.parametrize("strange", [Node(chain_id=5, name="strange"), Node(genesis="0xbb", name="strange")])
+@pytest.mark.parametrize("strange", [Node(chain_id=5, name="strange"), Node(genesis="0x" + "bb" * 32, name="strange")])
 @pytest.mark.usefixtures("short_cooldown")
 def test_wrong_chain_endpoint_is_logged_and_banned(strange: Node, caplog: pytest.LogCaptureFixture) -> None:
     first = Node(name="first")
@@ -175,11 +176,9 @@ def test_wrong_chain_primary_is_skipped() -> None:
         assert Rpc(urls, chain_id=7).chain_id == 7
 
 
-def test_all_endpoints_invalid_fails_immediately() -> None:
-    first, second = Node(status=404), Node(genesis=None)
-    with serving(first, second) as urls, pytest.raises(UnknownEndpointError):
-        Rpc(urls).request("web3_clientVersion")
-    assert len(first.asked) == 1
+def test_public_endpoint_needs_no_genesis_block() -> None:
+    with serving(Node(status=404), Node(chain_id=10, genesis=None, name="pruned")) as urls:
+        assert Rpc(urls).request("web3_clientVersion") == "pruned"
 
 
 def test_lagging_endpoint_is_skipped_until_synced() -> None:

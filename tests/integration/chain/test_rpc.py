@@ -39,8 +39,10 @@ def server(answers: list[Answer]) -> Iterator[tuple[str, list[str]]]:
 
     class Handler(BaseHTTPRequestHandler):
         def do_POST(self) -> None:
-            asked.append(json.loads(self.rfile.read(int(self.headers["Content-Length"])))["method"])
+            request = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
+            asked.append(request["method"])
             status, content = answers[min(len(asked), len(answers)) - 1]
+            content = content.replace(b'"id": 0', b'"id": %d' % request["id"])
             self.send_response(status)
             self.send_header("Content-Length", str(len(content)))
             self.end_headers()
@@ -50,7 +52,7 @@ def server(answers: list[Answer]) -> Iterator[tuple[str, list[str]]]:
             pass
 
     with ThreadingHTTPServer(("127.0.0.1", 0), Handler) as http:
-        thread = threading.Thread(target=http.serve_forever, daemon=True)
+        thread = threading.Thread(target=http.serve_forever, args=(0.01,), daemon=True)
         thread.start()
         try:
             yield f"http://127.0.0.1:{http.server_port}/secret-access-key", asked
@@ -76,6 +78,9 @@ def test_unreachable_endpoint_gives_a_one_line_error(unused_port: int) -> None:
         (503, b""),
         (200, b'{"jsonrpc": "2.0", "res'),
         (500, b"<html>"),
+        (524, b""),
+        answer({**GOOD, "id": "another", "result": "0x1"}),
+        answer({"error": {"code": 12345, "message": "never seen before"}}, 418),
         (200, b'{"error": {"code": -32005, "message": "d\xe9bit"}}'),
         (200, b'{"error": {"message": "\xc3'),
         *(answer({**GOOD, "result": result}) for result in (None, "0x", "ok", [], {})),
@@ -98,8 +103,8 @@ def test_retries_until_the_endpoint_starts(unused_port: int) -> None:
 
     class Handler(BaseHTTPRequestHandler):
         def do_POST(self) -> None:
-            self.rfile.read(int(self.headers["Content-Length"]))
-            content = json.dumps(GOOD).encode()
+            request = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
+            content = json.dumps({**GOOD, "id": request["id"]}).encode()
             self.send_response(200)
             self.send_header("Content-Length", str(len(content)))
             self.end_headers()
@@ -109,7 +114,7 @@ def test_retries_until_the_endpoint_starts(unused_port: int) -> None:
             pass
 
     with ThreadingHTTPServer(("127.0.0.1", unused_port), Handler) as http:
-        serving = threading.Thread(target=http.serve_forever, daemon=True)
+        serving = threading.Thread(target=http.serve_forever, args=(0.01,), daemon=True)
         serving.start()
         asking.join(30)
         http.shutdown()
@@ -142,16 +147,15 @@ def test_hanging_endpoint_times_out(unused_port: int) -> None:
         (200, b"\xff\xfe"),
     ],
 )
-def test_non_rpc_server_fails_immediately(other: Answer) -> None:
-    with server([other]) as (url, asked), pytest.raises(UnknownEndpointError) as caught:
-        Rpc(url).request("eth_blockNumber")
-    assert len(asked) == 1
+def test_non_rpc_server_is_named(other: Answer) -> None:
+    with server([other]) as (url, _), pytest.raises(RpcUnavailableError, match=r"status 404|not JSON-RPC") as caught:
+        Rpc(url, retry_timeout=0).request("eth_blockNumber")
     assert "\n" not in str(caught.value)
 
 
 def test_api_key_is_redacted() -> None:
-    with server([(404, b"")]) as (url, _), pytest.raises(UnknownEndpointError) as caught:
-        Rpc(url).request("eth_blockNumber")
+    with server([(404, b"")]) as (url, _), pytest.raises(RpcUnavailableError) as caught:
+        Rpc(url, retry_timeout=0).request("eth_blockNumber")
     assert "secret-access-key" not in str(caught.value)
     assert "secret-access-key" not in repr(Rpc(url))
 
@@ -162,9 +166,9 @@ def test_invalid_url_is_rejected(url: str) -> None:
         Rpc(url)
 
 
-def test_dns_failure_is_not_retried() -> None:
-    with pytest.raises(UnknownEndpointError, match=r"cannot resolve host 'chain\.invalid'"):
-        Rpc("http://chain.invalid:8545").request("eth_blockNumber")
+def test_dns_failure_is_an_outage() -> None:
+    with pytest.raises(RpcUnavailableError, match=r"cannot resolve host 'chain\.invalid'"):
+        Rpc("http://chain.invalid:8545", retry_timeout=0).request("eth_blockNumber")
 
 
 def test_error_response_raises_rpc_error() -> None:

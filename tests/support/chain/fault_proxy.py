@@ -2,73 +2,83 @@
 
 from __future__ import annotations
 
+import contextlib
 import http.client
+import io
 import json
 import random
 import threading
 import time
-from collections.abc import Callable
+from collections import Counter
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
-from typing import Any
+from typing import Any, cast
 from urllib.parse import urlsplit
 
-FAULTS = ("lost request", "lost reply", "delay", "twice", "429", "500", "truncated", "stale")
-DELAY_SECONDS = 0.15
+from tests.support.chain import faults
+from tests.support.chain.faults import NETWORK_FAULTS, SEND, SLOW_FAULTS, Exchange, Fault, Json, Reply
+
+OUTAGE_SECONDS = 3.0
+_SLOW_WEIGHT = 0.1
 
 
 @dataclass
 class Plan:
-    """Fault probabilities. `on_send` is called before and after each transaction is forwarded."""
+    """Which requests meet which fault.
 
-    seed: int
-    rate: float
-    faults: tuple[str, ...] = FAULTS
+    Attributes:
+        rate: The fraction of requests that meet one of `faults`.
+        outage_every: Mean seconds between outages, in which one fault hits every request; 0 for none.
+        hosted: Whether the permanent limits of a hosted rollup endpoint apply.
+        rule: Answers the requests that meet no fault.
+        on_send: Called before and after each transaction is handled.
+    """
+
+    seed: int = 0
+    rate: float = 0.0
+    faults: Mapping[str, Fault] = field(default_factory=NETWORK_FAULTS.copy)
+    outage_every: float = 0.0
+    hosted: bool = False
+    rule: Fault = field(default_factory=lambda: faults.forward)
     on_send: Callable[[str], None] = lambda _moment: None
-    random: random.Random = field(init=False)
 
     def __post_init__(self) -> None:
         self.random = random.Random(self.seed)
+        self._started = time.monotonic()
 
     def next(self) -> str | None:
         """Return the fault for the next request, if any."""
-        return self.random.choice(self.faults) if self.random.random() < self.rate else None
+        names = list(self.faults)
+        if self.outage_every:
+            period, second = divmod(time.monotonic() - self._started, self.outage_every)
+            schedule = random.Random(f"{self.seed}/{period}")
+            start = schedule.uniform(0, self.outage_every - OUTAGE_SECONDS)
+            if start <= second < start + OUTAGE_SECONDS:
+                return schedule.choice(names)
+        if self.random.random() >= self.rate:
+            return None
+        return self.random.choices(names, [_SLOW_WEIGHT if name in SLOW_FAULTS else 1 for name in names])[0]
 
 
 class FaultProxy:
-    """A context manager that serves on a free port of `host`. `plan` may be changed at any time."""
+    """A context manager that serves on a free port of `host`. `plan` may be changed at any time.
+
+    Attributes:
+        seen: How often each fault was injected.
+        requests: The number of requests by method.
+    """
 
     def __init__(self, url: str, plan: Plan, host: str = "127.0.0.1") -> None:
         self.plan = plan
-        self.seen: dict[str, int] = {}
+        self.seen: Counter[str] = Counter()
+        self.requests: Counter[str] = Counter()
         self._target = urlsplit(url)
-        self._older: dict[str, bytes] = {}
+        self._cache: dict[str, Json] = {}
         self._lock = threading.Lock()
-        proxy = self
-
-        class Handler(BaseHTTPRequestHandler):
-            protocol_version = "HTTP/1.1"
-
-            def do_POST(self) -> None:
-                body = self.rfile.read(int(self.headers["Content-Length"]))
-                with proxy._lock:
-                    fault = proxy.plan.next()
-                if fault:
-                    proxy.seen[fault] = proxy.seen.get(fault, 0) + 1
-                proxy._serve(self, body, fault)
-
-            def handle(self) -> None:
-                try:
-                    super().handle()
-                except ConnectionError:
-                    """Ignore errors, since the tests kill clients on purpose."""
-
-            def log_message(self, *_arguments: Any) -> None:
-                """Suppress the access log."""
-
-        self._server = ThreadingHTTPServer((host, 0), Handler)
-        self._server.daemon_threads = True
-        self._thread = threading.Thread(target=self._server.serve_forever, daemon=True)
+        self._server = _Server((host, 0), _Handler)
+        self._server.reply = self._reply
+        self._thread = threading.Thread(target=self._server.serve_forever, args=(0.05,), daemon=True)
 
     @property
     def url(self) -> str:
@@ -84,53 +94,66 @@ class FaultProxy:
         self._server.server_close()
         self._thread.join()
 
-    def _serve(self, handler: BaseHTTPRequestHandler, body: bytes, fault: str | None) -> None:
-        request = json.loads(body)
-        sends = request["method"] == "eth_sendRawTransaction"
-        if sends:
-            self.plan.on_send("before")
-        if fault == "lost request":
-            return self._hang_up(handler)
-        if fault in {"429", "500"}:
-            return self._answer(handler, b"busy", int(fault))
-        if fault == "delay":
-            time.sleep(DELAY_SECONDS)
-        answer = self._forward(body)
-        if fault == "twice":
-            answer = self._forward(body)
-        if sends:
-            self.plan.on_send("after")
-        if fault == "lost reply":
-            return self._hang_up(handler)
-        if fault == "truncated":
-            answer = answer[: len(answer) // 2]
-        elif fault == "stale" and not sends:
-            answer = self._as_before(request, answer)
-        return self._answer(handler, answer)
+    def _reply(self, request: Json) -> Reply:
+        plan = self.plan
+        exchange = Exchange(request["method"], request["params"], self._ask, plan.random, self._cache)
+        limited = faults.hosted_limits(exchange) if plan.hosted else None
+        with self._lock:
+            self.requests[exchange.method] += 1
+            name = "limit" if limited else plan.next()
+            if name:
+                self.seen[name] += 1
+        if limited:
+            return limited
+        if exchange.method == SEND:
+            plan.on_send("before")
+        reply = plan.faults[name](exchange) if name else plan.rule(exchange)
+        if exchange.method == SEND:
+            plan.on_send("after")
+        return reply
 
-    def _as_before(self, request: dict[str, Any], answer: bytes) -> bytes:
-        """Return the first response to an identical request, like a lagging node."""
-        question = json.dumps([request["method"], request["params"]])
-        old = json.loads(self._older.setdefault(question, answer))
-        return json.dumps({**old, "id": request["id"]}).encode()
-
-    def _forward(self, body: bytes) -> bytes:
-        connection = http.client.HTTPConnection(self._target.hostname or "", self._target.port, timeout=20)
-        try:
+    def _ask(self, method: str, *params: Any) -> Json:
+        body = json.dumps({"jsonrpc": "2.0", "id": 1, "method": method, "params": params})
+        with contextlib.closing(http.client.HTTPConnection(self._target.netloc, timeout=20)) as connection:
             connection.request("POST", "/", body, {"Content-Type": "application/json"})
-            return connection.getresponse().read()
-        finally:
-            connection.close()
+            answer: Json = json.load(connection.getresponse())
+        del answer["id"]
+        return faults.with_l1_gas(method, answer) if self.plan.hosted else answer
 
-    @staticmethod
-    def _answer(handler: BaseHTTPRequestHandler, body: bytes, status: int = 200) -> None:
-        handler.send_response(status)
-        handler.send_header("Content-Type", "application/json")
-        handler.send_header("Content-Length", str(len(body)))
-        handler.end_headers()
-        handler.wfile.write(body)
 
-    @staticmethod
-    def _hang_up(handler: BaseHTTPRequestHandler) -> None:
-        handler.close_connection = True
-        handler.connection.close()
+class _Server(ThreadingHTTPServer):
+    request_queue_size = 128
+    reply: Callable[[Json], Reply]
+
+
+class _Handler(BaseHTTPRequestHandler):
+    protocol_version = "HTTP/1.1"
+    disable_nagle_algorithm = True
+
+    def handle(self) -> None:
+        with contextlib.suppress(ConnectionError):  # clients give up, and tests kill them
+            if cast(io.BufferedReader, self.rfile).peek(1).startswith(b"P"):  # not a TLS handshake
+                super().handle()
+
+    def do_POST(self) -> None:
+        request = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
+        reply = cast(_Server, self.server).reply(request)
+        body = reply.body
+        if body is None:
+            self.close_connection = True
+            return
+        if isinstance(body, dict):
+            body = json.dumps({"jsonrpc": "2.0", "id": request["id"], **body}).encode()
+        self.send_response_only(reply.status)
+        for name, value in {"Content-Length": str(len(body)), **reply.headers}.items():
+            self.send_header(name, value.format(host=self.headers["Host"]))
+        self.end_headers()
+        if not reply.seconds_per_byte:
+            self.wfile.write(body)
+            return
+        for byte in body:
+            self.wfile.write(bytes([byte]))
+            time.sleep(reply.seconds_per_byte)
+
+    def log_message(self, *_arguments: Any) -> None:
+        """Suppress the access log."""

@@ -145,8 +145,8 @@ def revert_data(error: RpcError) -> bytes | None:
 
 
 def _find_hex(data: Any) -> bytes | None:
-    if isinstance(data, str) and re.fullmatch(r"0x([0-9a-fA-F]{2})*", data):
-        return bytes.fromhex(data[2:])
+    if isinstance(data, str) and re.fullmatch(r"(Reverted )?0x([0-9a-fA-F]{2})*", data):  # Nethermind adds the word
+        return bytes.fromhex(data.partition("0x")[2])
     if isinstance(data, dict):
         for key in ("data", "result", "output", "return"):
             if (found := _find_hex(data.get(key))) is not None:

@@ -73,9 +73,8 @@ class Contract:
             self._views[name] = eth.contract(to_checksum_address(self.address), abi=[abi]).functions[name]
         function = self._views[name]
         title, outputs = f"{self.NAME}.{name}", function.abi["outputs"]
-        caller = {"from": self._sender.address} if self._sender else {}
         try:
-            result = function(*to_abi(function.abi["inputs"], args, name)).call(caller, block_identifier=at)
+            result = function(*to_abi(function.abi["inputs"], args, name)).call(block_identifier=at)
         except RpcError as error:
             data = revert_data(error)
             if data is None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 from collections.abc import Mapping
 from functools import cached_property
 from pathlib import Path
@@ -19,14 +20,20 @@ from hydra_node.chain.contracts.base import Contract, NoWalletError
 from hydra_node.chain.deployment import Deployment, chain_name
 from hydra_node.chain.events.logs import EventLog, LogDecoder
 from hydra_node.chain.events.store import EventStore
-from hydra_node.chain.finality import finality_depth
-from hydra_node.chain.rpc.client import Rpc
+from hydra_node.chain.files import private_directory
+from hydra_node.chain.finality import LOCAL_CHAINS, finality_depth
+from hydra_node.chain.rpc.client import RETRY_SECONDS, Rpc
 from hydra_node.chain.tx.sender import Sender
 from hydra_node.chain.tx.transactions import ContractCall, Receipt
 from hydra_node.chain.wallet.keystore import Wallet
 
 C = TypeVar("C", bound=Contract)
 CONNECT_TIMEOUT = 5.0
+FIRST_CONTACT_SECONDS = 20.0
+"""How long a public chain's endpoint is retried if it has never worked, and so may be a wrong URL."""
+OUTAGE_SECONDS = 120.0
+"""How long a command waits for a public chain's endpoint that has worked."""
+_HEAD_SAMPLES = 3
 
 
 class ChainClient:
@@ -133,6 +140,22 @@ class ChainClient:
         return kind(self.rpc, self.deployment.address(kind.NAME), self.sender)
 
 
+def open_endpoint(url: str, chain_id: int, state_dir: Path, patience: float | None = None) -> Rpc:
+    """Connect to a chain, and give up early only on a URL that has never worked. See `connect` for details."""
+    if chain_id in LOCAL_CHAINS:  # a devnet that does not answer has usually been stopped
+        Rpc(url, chain_id=chain_id, retry_timeout=CONNECT_TIMEOUT).check_chain(chain_id)
+        return Rpc(url, chain_id=chain_id, retry_timeout=patience or RETRY_SECONDS)
+    has_worked = state_dir / "endpoints" / hashlib.sha256(url.encode()).hexdigest()
+    if not has_worked.exists():
+        Rpc(url, chain_id=chain_id, retry_timeout=FIRST_CONTACT_SECONDS).check_chain(chain_id)
+        private_directory(has_worked.parent)
+        has_worked.touch()
+    rpc = Rpc(url, chain_id=chain_id, retry_timeout=patience or OUTAGE_SECONDS)
+    for _ in range(_HEAD_SAMPLES):  # a new process has seen no block by which to recognize a node that lags
+        rpc.request("eth_blockNumber")
+    return rpc
+
+
 def connect(
     rpc_url: str,
     deployment_path: Path,
@@ -140,6 +163,7 @@ def connect(
     state_dir: Path | None = None,
     *,
     max_fee: int | None = None,
+    patience: float | None = None,
 ) -> ChainClient:
     """Connect to a chain and verify that the contracts are deployed on it.
 
@@ -150,6 +174,7 @@ def connect(
         state_dir: Directory for the outbox and event store, by default that of the deployment file. Processes that send
             from the same account must share it.
         max_fee: Fee cap in wei per gas.
+        patience: Seconds for which an outage is retried once the endpoint has worked. The default suits a command.
 
     Returns:
         A client, read-only if there is no wallet.
@@ -157,13 +182,12 @@ def connect(
     Raises:
         InvalidDeploymentError: The file is unreadable or a contract is missing.
         WrongChainError: The endpoint serves another chain.
-        UnknownEndpointError: The URL is not a JSON-RPC endpoint.
+        UnknownEndpointError: The URL is malformed.
         RpcUnavailableError: No endpoint responded in time.
     """
     deployment = Deployment.load(deployment_path)
-    # Fail fast on a wrong URL; retry for longer once the endpoint is known to work.
-    deployment.check(Rpc(rpc_url, chain_id=deployment.chain_id, retry_timeout=CONNECT_TIMEOUT))
-    rpc = Rpc(rpc_url, chain_id=deployment.chain_id)
     folder = state_dir or deployment_path.parent
+    rpc = open_endpoint(rpc_url, deployment.chain_id, folder, patience)
+    deployment.check(rpc)
     sender = Sender(rpc, wallet, folder, max_fee=max_fee) if wallet else None
     return ChainClient(rpc, deployment, sender, folder)

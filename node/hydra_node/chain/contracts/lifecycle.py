@@ -10,6 +10,7 @@ from hydra_node.chain.bindings.structs import Job
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.events.base import E
 from hydra_node.chain.events.store import EventStore
+from hydra_node.chain.tx.transactions import UnconfirmedRevertError
 from hydra_node.errors import HydraError
 
 POLL_SECONDS = 0.4
@@ -50,6 +51,8 @@ def advance(client: ChainClient, job_id: int) -> bool:
         return False
     try:
         client.settlements.advance(job_id)
+    except UnconfirmedRevertError:
+        return False
     except RevertedError as error:
         # Another caller was first, which can also invalidate the gas estimate.
         if error.error_name != "NothingDue" and not error.transaction:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
-from functools import cache, lru_cache
+from functools import cache, lru_cache, partial
 from typing import Any
 
 from eth_abi.exceptions import DecodingError
@@ -16,25 +16,22 @@ from hydra_node.chain.abi.codec import from_abi, offline_web3
 from hydra_node.chain.bindings import events
 from hydra_node.chain.deployment import Deployment
 from hydra_node.chain.events.base import Event
+from hydra_node.chain.events.ranges import RECENT_BLOCKS, RangeFailedError, RangeReader
 from hydra_node.chain.rpc.client import Rpc
-from hydra_node.chain.rpc.errors import RpcError
+from hydra_node.chain.rpc.errors import NoResponseError
+from hydra_node.chain.rpc.schema import to_int
 from hydra_node.errors import HydraError
 
 CHUNK_BLOCKS = 2_000
 _TIMESTAMP_CACHE_SIZE = 4_096
-_REORG_RETRIES = 5
 
 
 class UndecodableLogError(HydraError):
     """A log does not match the ABI, so a different contract version is deployed."""
 
 
-class ChainUnsettledError(HydraError):
-    """Repeated reorgs prevented a consistent read of a block range."""
-
-
-class BlockReplacedError(HydraError):
-    """A reorg removed a block while it was being read."""
+class BlockReplacedError(NoResponseError):
+    """A reorg removed a block while it was being read, or the node that was asked does not have it yet."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -64,7 +61,7 @@ class BlockTimes:
     def _fetch(self, block_hash: bytes) -> int:
         block = self._rpc.find_block(Hash32(block_hash))
         if block is None:
-            raise BlockReplacedError(f"block 0x{block_hash.hex()} is no longer on the chain")
+            raise BlockReplacedError(f"block 0x{block_hash.hex()} is unknown to the node")
         return block["timestamp"]
 
 
@@ -100,7 +97,7 @@ class LogDecoder:
             args = event.process_log({**log, "topics": topics})["args"]
         except (LookupError, LogTopicError, DecodingError):
             raise UndecodableLogError(
-                f"{contract.name} emitted a log that is not in its ABI (block {_to_int(log['blockNumber'])})",
+                f"{contract.name} emitted a log that is not in its ABI (block {to_int(log['blockNumber'])})",
                 remedy="use the release that deployed the contracts",
             ) from None
         kind: type[Event] | None = getattr(events, event.abi["name"], None)
@@ -109,22 +106,23 @@ class LogDecoder:
         fields = {field_name(param["name"]): from_abi(param, args[param["name"]]) for param in event.abi["inputs"]}
         return kind(
             **fields,
-            block=_to_int(log["blockNumber"]),
+            block=to_int(log["blockNumber"]),
             block_hash=_to_bytes(log["blockHash"]),
             tx_hash=_to_bytes(log["transactionHash"]),
-            tx_index=_to_int(log["transactionIndex"]),
-            log_index=_to_int(log["logIndex"]),
+            tx_index=to_int(log["transactionIndex"]),
+            log_index=to_int(log["logIndex"]),
             timestamp=record.timestamp,
         )
 
 
 class EventLog:
-    """A paginated `eth_getLogs` reader. The range shrinks when the node rejects it and grows back to `chunk`."""
+    """A paginated `eth_getLogs` reader. The range shrinks after any failure, and grows back to `chunk`."""
 
     def __init__(self, rpc: Rpc, deployment: Deployment, *, chunk: int = CHUNK_BLOCKS) -> None:
         self._rpc = rpc
         self.first = deployment.block
         self._decoder = LogDecoder(rpc, deployment)
+        self._ranges = RangeReader(rpc, self._decoder.addresses)
         self._max_chunk = self._chunk = chunk
 
     def tip(self) -> tuple[int, str]:
@@ -140,31 +138,37 @@ class EventLog:
     def event(self, record: LogRecord) -> Event | None:
         return self._decoder.event(record)
 
-    def batches(self, from_block: int, to_block: int) -> Iterator[Batch]:
-        """Yield the logs of an inclusive block range in batches. Raises `RpcError`, `ChainUnsettledError`."""
-        start = max(from_block, self.first)
-        while start <= to_block:
-            end = min(to_block, start + self._chunk - 1)
-            try:
-                records = self._records(start, end)
-            except RpcError:
-                if self._chunk == 1:
-                    raise
-                self._chunk = max(1, self._chunk // 4)
-                continue
-            yield Batch(start, end, records)
-            start = end + 1
-            self._chunk = min(self._max_chunk, self._chunk * 2)
+    def observe(self, block: int) -> None:
+        """Make later reads at least as new as a block that another process has stored."""
+        self._rpc.observe(block)
 
-    def _records(self, start: int, end: int) -> list[LogRecord]:
-        # Not `eth.get_logs`: the store keeps raw JSON and rereads recent blocks, so formatting would be wasted.
-        query = {"address": self._decoder.addresses, "fromBlock": hex(start), "toBlock": hex(end)}
-        for _ in range(_REORG_RETRIES):
+    def batches(self, from_block: int, head: int) -> Iterator[Batch]:
+        """Yield all logs from a block up to and including `head`, in batches. Raises `RpcUnavailableError`."""
+        start = max(from_block, self.first)
+        while start <= head:
+            batch = self._rpc.outages.retry(partial(self._longest_batch, start, head))
+            yield batch
+            start = batch.last + 1
+
+    def _longest_batch(self, start: int, head: int) -> Batch:
+        last_old = head - RECENT_BLOCKS
+        if self._rpc.is_local:
+            read, limit = self._ranges.once, head
+        elif start <= last_old:
+            read, limit = self._ranges.twice, last_old
+        else:
+            read, limit = self._ranges.witnessed, head
+        while True:
+            end = min(limit, start + self._chunk - 1)
             try:
-                return self._decoder.records(self._rpc.request("eth_getLogs", query))
-            except BlockReplacedError:
-                continue
-        raise ChainUnsettledError(f"blocks {start} to {end} were replaced {_REORG_RETRIES} times while they were read")
+                logs = read(start, end)
+            except RangeFailedError:
+                if start == end:
+                    raise
+                self._chunk = (end - start + 1) // 2
+            else:
+                self._chunk = min(self._max_chunk, self._chunk + self._chunk // 4 + 1)
+                return Batch(start, end, self._decoder.records(logs))
 
 
 @cache
@@ -175,7 +179,3 @@ def _events_by_topic(contract: str) -> dict[bytes, Any]:
 
 def _to_bytes(value: str | bytes) -> bytes:
     return bytes.fromhex(value[2:]) if isinstance(value, str) else bytes(value)
-
-
-def _to_int(value: str | int) -> int:
-    return int(value, 16) if isinstance(value, str) else value

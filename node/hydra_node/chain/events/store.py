@@ -3,8 +3,9 @@
 SQLite stores raw logs, which are decoded on load. The processes on a machine share one file per deployment, and each
 resumes where the last one stopped, even after a crash.
 
-To detect reorgs, the store records the hash of an anchor block at least `depth` blocks below the head. Every refresh
-rereads the blocks above the anchor. If the anchor itself is replaced, the store resyncs from the start.
+To detect reorgs, the store records the hash of an anchor block at least `depth` blocks below the head. The blocks
+above the anchor are read again after a reorg, and before the anchor passes them. If the anchor itself is replaced, the
+store resyncs from the start.
 """
 
 from __future__ import annotations
@@ -70,7 +71,7 @@ class EventStore:
         path: SQLite file, or None for an in-memory store.
         finality: Confirmations after which a block is final. If zero (development chains), a lower head is a rollback
             and removes events; otherwise it is treated as a lagging node.
-        depth: Minimum number of recent blocks that each refresh rereads.
+        depth: Minimum number of recent blocks that stay above the anchor.
     """
 
     def __init__(self, log: EventLog, path: Path | None = None, *, finality: int = 0, depth: int = DEPTH) -> None:
@@ -127,17 +128,27 @@ class EventStore:
             self._head = tip[0]
             if not self._is_same_chain():
                 self._reset()
-            progress = self._progress()
-            window = progress.anchor + 1 if progress.anchor_hash else self._head - self._depth + 1
-            start = min(progress.next, window, self._head)
-            for batch in self._log.batches(max(self._log.first, start), self._head):
+            for batch in self._log.batches(self._first_to_read(), self._head):
                 self._replace(batch)
                 self._move_anchor(batch.last)
             self._tip = tip
 
+    def _first_to_read(self) -> int:
+        progress = self._progress()
+        if not progress.anchor_hash:
+            return min(progress.next, self._head - self._depth + 1)
+        start = progress.anchor + 1
+        anchor_stays = self._head < progress.anchor + 2 * self._depth
+        # Hosted endpoints serve as few as five blocks at a time, so a chain that has only grown is not read again.
+        if self._finality and anchor_stays and self._tip and self._log.block_hash(self._tip[0]) == self._tip[1]:
+            start = max(start, self._tip[0] + 1)
+        return min(progress.next, start, self._head)
+
     def _latest_block(self) -> tuple[int, str]:
         """Return the head's number and hash. A stale reply must not pass for a rollback, which removes events."""
-        tip, synced = self._log.tip(), self._progress().next - 1
+        synced = self._progress().next - 1
+        self._log.observe(synced)
+        tip = self._log.tip()
         if tip[0] < synced and not self._finality and (block_hash := self._log.block_hash(synced)):
             return synced, block_hash
         return tip
@@ -194,6 +205,7 @@ class EventStore:
     def _load(self) -> None:
         """Load the rows that any process has written since the last load."""
         progress = self._progress()
+        self._log.observe(progress.next - 1)
         start = self._log.first
         if self._loaded is not None and self._loaded[0] == progress.generation:
             start = self._loaded[1] + 1

@@ -4,15 +4,20 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
+from hydra_node.chain.finality import LOCAL_CHAINS
 from hydra_node.chain.rpc.errors import WrongChainError
 from hydra_node.chain.rpc.schema import FullBlock, parse_full_block
 
 if TYPE_CHECKING:
     from web3.types import BlockData, BlockIdentifier
 
+RETRY_SECONDS = 30.0
+
 
 class Rpc:
     """A thread-safe web3.py connection with retries and endpoint failover.
+
+    Once the chain is known not to be a development chain, reads never go back in time; see `Freshness`.
 
     Args:
         url: One HTTP(S) URL, or several separated by commas in order of preference.
@@ -22,6 +27,7 @@ class Rpc:
 
     Attributes:
         name: The URLs without credentials, paths and queries.
+        outages: The retry policy, which starts with a patience of `retry_timeout`.
         w3: The `Web3` instance. Its requests raise the same errors as `request`. Blocks and receipts contain only the
             fields that Hydra reads; `request` returns them in full.
 
@@ -30,12 +36,13 @@ class Rpc:
     """
 
     def __init__(
-        self, url: str, *, chain_id: int | None = None, retry_timeout: float = 30.0, timeout: float = 20.0
+        self, url: str, *, chain_id: int | None = None, retry_timeout: float = RETRY_SECONDS, timeout: float = 20.0
     ) -> None:
         from hydra_node.chain.rpc.provider import FailoverProvider, create_web3
 
         self._provider = FailoverProvider(url, chain_id, retry_timeout, timeout)
         self.name = self._provider.name
+        self.outages = self._provider.outages
         self._expected = chain_id
         self._chain_id: int | None = None
         self.w3 = create_web3(self._provider)
@@ -57,7 +64,17 @@ class Rpc:
             raise WrongChainError(
                 f"{self._provider.name} serves chain {reported}", expected=f"chain {expected}", remedy="use another URL"
             )
+        self._provider.chain_id = reported
         return reported
+
+    @property
+    def is_local(self) -> bool:
+        """Whether this is a development chain, which has a single node and can be reset or rolled back."""
+        return self.chain_id in LOCAL_CHAINS
+
+    def observe(self, block: int) -> None:
+        """Make all later reads at least as new as a block whose receipts or events the caller has seen."""
+        self._provider.freshness.observe(block)
 
     def balance_of(self, address: str) -> int:
         """Return an account's balance of the native currency, which pays for gas, in wei."""
@@ -87,9 +104,8 @@ class Rpc:
             The raw `result` of the response.
 
         Raises:
-            RpcError: The node returned an error.
+            RpcError: The call fails, or the node refuses something that not every node offers.
             RpcUnavailableError: No endpoint responded in time.
-            UnknownEndpointError: No URL is a JSON-RPC endpoint.
             WrongChainError: There are several endpoints and all serve other chains.
         """
         return self._provider.make_request(method, params)["result"]

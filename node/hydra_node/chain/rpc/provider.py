@@ -1,9 +1,9 @@
 """A web3.py provider that retries requests and fails over between HTTP endpoints.
 
-After a refused connection, timeout, 429 or 5xx, a request moves to the next endpoint or is retried with exponential
-backoff and jitter. The timeout starts short and grows quickly: a lost request is retried soon, but a slow node is not
-flooded with duplicates. With several endpoints, each must pass a health check (chain ID, genesis hash, head block)
-before first use and after every failure.
+Only a well-formed result or a definite error ends a request. After anything else, it moves to the next endpoint or is
+retried; see `Outages`. The timeout starts short and grows quickly: a lost request is retried soon, but a slow node is
+not flooded with duplicates. With several endpoints, each must pass a health check (chain ID and head block) before
+first use and after every failure.
 
 A signed transaction that may have arrived is never retried here, because Ganache executes a duplicate that arrives
 while the original is being mined. `Sender` first checks whether the node has it.
@@ -11,46 +11,34 @@ while the original is being mined. `Sender` first checks whether the node has it
 
 from __future__ import annotations
 
-import json
 import logging
-import random
 import threading
 import time
-from contextvars import ContextVar
+from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, cast
-from urllib.parse import SplitResult, urlsplit
 
-import msgspec
-import requests
 from eth_abi.codec import ABICodec
 from eth_abi.decoding import StringDecoder
 from eth_abi.registry import registry
-from web3 import HTTPProvider, Web3
+from web3 import Web3
 from web3.middleware import FormattingMiddlewareBuilder
 from web3.providers import BaseProvider, JSONBaseProvider
-from web3.types import RPCEndpoint, RPCResponse
+from web3.types import RPCResponse
 
+from hydra_node.chain.finality import LOCAL_CHAINS
 from hydra_node.chain.rpc.endpoints import ChainInfo, EndpointPool
-from hydra_node.chain.rpc.errors import RpcError, RpcUnavailableError, UnknownEndpointError, WrongChainError
-from hydra_node.chain.rpc.schema import RESULTS, parse_result
+from hydra_node.chain.rpc.errors import NoResponseError, RpcError, RpcUnavailableError, WrongChainError
+from hydra_node.chain.rpc.freshness import Freshness
+from hydra_node.chain.rpc.outages import Outages
+from hydra_node.chain.rpc.schema import RESULTS, STATE_READS, parse_result, to_int
+from hydra_node.chain.rpc.transport import HttpEndpoint
 
 INITIAL_TIMEOUT = 2.0
-INITIAL_BACKOFF = 0.05
-MAX_BACKOFF = 2.0
 SEND = "eth_sendRawTransaction"
 _TIMEOUT_FACTOR = 4.0
-_RETRY_STATUSES = frozenset({429, 500, 502, 503, 504})
-_RATE_LIMIT_CODES = frozenset({429, -32005, -32097})
-_LOOPBACK = frozenset({"localhost", "127.0.0.1", "::1"})
-_HEALTH_CHECK = (("eth_chainId", ()), ("eth_getBlockByNumber", ("0x0", False)), ("eth_blockNumber", ()))
 
 log = logging.getLogger(__name__)
-
-# These loggers print URLs, which often contain an API key. They are muted only during this module's requests.
-_in_request = ContextVar("in_rpc_request", default=False)
-for _name in (HTTPProvider.logger.name, "urllib3.connectionpool", "urllib3.connection"):
-    logging.getLogger(_name).addFilter(lambda _record: not _in_request.get())
 
 
 def create_web3(provider: BaseProvider | None = None) -> Web3:
@@ -66,12 +54,28 @@ def create_web3(provider: BaseProvider | None = None) -> Web3:
     return w3
 
 
-class NoResponseError(Exception):
-    """A retryable failure. If `arrived` is False, the endpoint certainly did not process the request."""
+@dataclass(slots=True)
+class _Request:
+    """A request, the seconds that its next attempt may take, and its latest failure at each endpoint."""
 
-    def __init__(self, reason: str, *, arrived: bool = True) -> None:
-        super().__init__(reason)
-        self.arrived = arrived
+    method: str
+    params: Any
+    timeout: float
+    failures: dict[str, NoResponseError] = field(default_factory=dict)
+
+    @property
+    def is_repeatable(self) -> bool:
+        """Whether it is sent again after it may have arrived. A range of logs is shortened by the caller instead."""
+        if self.method == "eth_getLogs":
+            return bool(self.params[0].get("fromBlock") == self.params[0].get("toBlock"))
+        return self.method != SEND
+
+    @property
+    def may_be_refused(self) -> bool:
+        """Whether a healthy endpoint may refuse it, so that the caller must be ready for any error."""
+        is_optional = self.method not in RESULTS or self.method == "eth_maxPriorityFeePerGas"
+        may_be_pruned = self.method in STATE_READS and self.params[-1] not in ("latest", "pending")
+        return is_optional or may_be_pruned or not self.is_repeatable
 
 
 class FailoverProvider(JSONBaseProvider):
@@ -84,63 +88,71 @@ class FailoverProvider(JSONBaseProvider):
         urls = dict.fromkeys(part.strip() for part in url.split(",") if part.strip()) or [url]
         self._http = [HttpEndpoint(each) for each in urls]
         self.name = ", ".join(endpoint.name for endpoint in self._http)
-        self._retry_timeout = retry_timeout
+        self.outages = Outages(self.name, retry_timeout)
+        self.freshness = Freshness()
+        self.chain_id = chain_id
         self._timeout = timeout
-        self._jitter = random.Random()
         self._lock = threading.Lock()
         self._endpoints = EndpointPool.create(len(urls), chain_id)
 
     def make_request(self, method: str, params: Any) -> RPCResponse:
-        """Return the first response. An error response raises `RpcError`, which keeps the node's revert data intact."""
-        deadline = time.monotonic() + self._retry_timeout
-        backoff = INITIAL_BACKOFF
-        timeout = self._timeout if method == SEND else min(INITIAL_TIMEOUT, self._timeout)
-        failures: dict[int, Exception] = {}
-        while True:
+        """Return the first answer. A definite error raises `RpcError`, which keeps the node's revert data intact."""
+        request = _Request(method, params, INITIAL_TIMEOUT)
+        if not request.is_repeatable:
+            request.timeout *= _TIMEOUT_FACTOR
+        return {"jsonrpc": "2.0", "id": 0, "result": self.outages.retry(partial(self._try_endpoints, request))}
+
+    def _try_endpoints(self, request: _Request) -> Any:
+        """Try the preferred endpoint, then those that are not in cooldown. Raises `NoResponseError`."""
+        for _ in self._http:
             index = self._select()
             try:
-                return {"jsonrpc": "2.0", "id": 0, "result": self._attempt(index, method, params, timeout)}
-            except (NoResponseError, UnknownEndpointError) as error:
-                failures[index] = error
-                if isinstance(error, UnknownEndpointError) and self._all_invalid(failures):
-                    raise
-                if method == SEND and (isinstance(error, UnknownEndpointError) or error.arrived):
-                    raise self._unavailable(failures) from None
-            all_in_cooldown = self._endpoints.in_cooldown(self._select(), time.monotonic())
-            pause = self._jitter.uniform(backoff / 2, backoff) if all_in_cooldown else 0.0
-            if time.monotonic() + pause > deadline:
-                raise self._unavailable(failures)
-            if pause:
-                time.sleep(pause)
-                backoff = min(2 * backoff, MAX_BACKOFF)
-            timeout = min(_TIMEOUT_FACTOR * timeout, self._timeout)
-
-    def _attempt(self, index: int, method: str, params: Any, timeout: float) -> Any:
-        state = self._endpoints.states[index]
-        try:
-            if len(self._http) > 1 and not state.healthy:
-                check_timeout = INITIAL_TIMEOUT * _TIMEOUT_FACTOR ** min(state.failures, 16)
-                self._check_health(index, min(check_timeout, self._timeout))
-            response = self._http[index].attempt(method, params, timeout)
-            _validate(method, params, response)
-        except (NoResponseError, UnknownEndpointError):
+                return self._attempt(index, request)
+            except NoResponseError as error:
+                failure = request.failures[self._http[index].name] = error
             with self._lock:
                 self._endpoints = self._endpoints.record_failure(index, time.monotonic())
-            raise
-        head = response.get("result") if method == "eth_blockNumber" else None
+            if failure.arrived and not request.is_repeatable:
+                raise RpcUnavailableError(f"{self._http[index].name} did not answer {request.method} ({failure})")
+            if failure.timed_out:
+                request.timeout = min(_TIMEOUT_FACTOR * request.timeout, self._timeout)
+            if self._endpoints.in_cooldown(self._select(), time.monotonic()):
+                break
+        if len(self._http) == 1:
+            raise failure
+        raise NoResponseError("; ".join(f"{name}: {error}" for name, error in request.failures.items()))
+
+    def _attempt(self, index: int, request: _Request) -> Any:
+        state = self._endpoints.states[index]
+        if len(self._http) > 1 and not state.healthy:
+            check_timeout = INITIAL_TIMEOUT * _TIMEOUT_FACTOR ** min(state.failures, 16)
+            self._check_health(index, min(check_timeout, self._timeout))
+        ask = partial(self._http[index].attempt, timeout=min(request.timeout, self._timeout))
+        try:
+            # A development chain has one node, and a lower head means that it was rolled back.
+            if self.chain_id is None or self.chain_id in LOCAL_CHAINS:
+                result = ask(request.method, request.params)
+            else:
+                result = self.freshness.request(ask, request.method, request.params)
+        except RpcError as error:
+            if error.is_verdict or request.may_be_refused:
+                raise
+            raise NoResponseError(error.what) from None
+        head = to_int(result) if request.method == "eth_blockNumber" else 0
         with self._lock:
-            self._endpoints = self._endpoints.record_success(index, int(str(head), 0) if head else 0)
-        return _unwrap(method, response)
+            self._endpoints = self._endpoints.record_success(index, head)
+        return result
 
     def _check_health(self, index: int, timeout: float) -> None:
         endpoint = self._http[index]
+        ask = partial(endpoint.attempt, timeout=timeout)
         try:
-            results = [_unwrap(method, endpoint.attempt(method, params, timeout)) for method, params in _HEALTH_CHECK]
-            reported = ChainInfo(int(results[0], 16), str(results[1]["hash"]), int(results[2], 16))
+            chain_id = to_int(ask("eth_chainId", ()))
+            # Development chains share their IDs. Other nodes may have pruned the genesis block.
+            genesis = ask("eth_getBlockByNumber", ("0x0", False)) if chain_id in LOCAL_CHAINS else None
+            reported = ChainInfo(chain_id, (genesis or {}).get("hash", ""), to_int(ask("eth_blockNumber", ())))
         except (NoResponseError, RpcError) as error:
             raise NoResponseError(str(error), arrived=False) from None
-        except (TypeError, ValueError, KeyError):
-            raise UnknownEndpointError(f"{endpoint.name} does not report which chain it serves") from None
         with self._lock:
             self._endpoints = self._endpoints.record_health_check(index, reported)
             state = self._endpoints.states[index]
@@ -155,113 +167,3 @@ class FailoverProvider(JSONBaseProvider):
             first = f"{self._http[0].name} {self._endpoints.states[0].ban_reason}"
             raise WrongChainError(f"every endpoint serves the wrong chain ({first})", remedy="use another URL")
         return index
-
-    def _all_invalid(self, failures: dict[int, Exception]) -> bool:
-        return all(
-            endpoint.ban_reason is not None or isinstance(failures.get(index), UnknownEndpointError)
-            for index, endpoint in enumerate(self._endpoints.states)
-        )
-
-    def _unavailable(self, failures: dict[int, Exception]) -> RpcUnavailableError:
-        reasons = [str(error) for error in failures.values()]
-        if len(self._http) > 1:
-            reasons = [f"{self._http[index].name}: {error}" for index, error in failures.items()]
-        return RpcUnavailableError(
-            f"the chain at {self.name} did not respond within {self._retry_timeout:g} s ({'; '.join(reasons)})",
-            remedy="check that the node is running and the URL is correct",
-        )
-
-
-class HttpEndpoint:
-    """One URL behind web3.py's `HTTPProvider`, with failures classified as retryable or permanent. Thread-safe."""
-
-    def __init__(self, url: str) -> None:
-        self.name = _redact(url)
-        parts = _split(url)
-        if parts is None or parts.scheme not in {"http", "https"} or not parts.hostname:
-            raise UnknownEndpointError(f"invalid RPC URL {self.name!r}", expected='one like "http://127.0.0.1:8545"')
-        self._url = url
-        self._host = parts.hostname
-        self._local = threading.local()
-
-    def attempt(self, method: str, params: Any, timeout: float) -> RPCResponse:
-        """Send a request exactly once. Raises `NoResponseError`, `UnknownEndpointError`."""
-        if not hasattr(self._local, "session"):
-            self._local.session = requests.Session()
-            self._local.session.trust_env = self._host not in _LOOPBACK  # ignore HTTP_PROXY for a local chain
-        # A provider's timeout is fixed, so each attempt gets its own. The session keeps the connection alive.
-        provider = _LenientHTTPProvider(
-            self._url, {"timeout": timeout}, self._local.session, exception_retry_configuration=None
-        )
-        token = _in_request.set(True)
-        try:
-            response = provider.make_request(RPCEndpoint(method), params)
-        except (requests.RequestException, ValueError) as failure:
-            raise self._classify(failure) from None
-        finally:
-            _in_request.reset(token)
-        if not isinstance(response, dict) or not response.keys() & {"error", "result"}:
-            raise self._not_json_rpc()
-        error = response.get("error")
-        # For eth_getLogs these codes mean "too many results", which a retry does not fix.
-        if isinstance(error, dict) and error.get("code") in _RATE_LIMIT_CODES and method != "eth_getLogs":
-            raise NoResponseError("rate limited", arrived=False)
-        return response
-
-    def _classify(self, error: Exception) -> Exception:
-        if isinstance(error, requests.HTTPError) and error.response is not None:
-            status = error.response.status_code
-            if status in _RETRY_STATUSES:
-                return NoResponseError(f"HTTP status {status}", arrived=status != 429)
-            return UnknownEndpointError(f"{self.name} returned HTTP status {status}", expected="a JSON-RPC endpoint")
-        if isinstance(error, ValueError):
-            body = error.doc.strip() if isinstance(error, json.JSONDecodeError) else ""
-            truncated = body.startswith("{") and not body.endswith("}")
-            return NoResponseError("truncated response") if truncated else self._not_json_rpc()
-        if isinstance(error, requests.Timeout):
-            return NoResponseError("timeout")
-        if "NameResolutionError" in repr(error):
-            return UnknownEndpointError(f"cannot resolve host {self._host!r}", remedy="check the RPC URL")
-        refused = "NewConnectionError" in repr(error)
-        return NoResponseError("connection refused" if refused else "connection lost", arrived=not refused)
-
-    def _not_json_rpc(self) -> UnknownEndpointError:
-        return UnknownEndpointError(f"{self.name} is not a JSON-RPC endpoint", remedy="check the RPC URL")
-
-
-class _LenientHTTPProvider(HTTPProvider):
-    @staticmethod
-    def decode_rpc_response(raw_response: bytes) -> RPCResponse:
-        # Error messages and truncated bodies may be invalid UTF-8, which does not make the endpoint unusable.
-        return cast(RPCResponse, json.loads(raw_response.decode(errors="replace")))
-
-
-def _validate(method: str, params: Any, response: RPCResponse) -> None:
-    if response.get("error") is None:
-        try:
-            parse_result(method, params, response.get("result"))
-        except msgspec.ValidationError as error:
-            raise NoResponseError(f"malformed result of {method}: {error}") from None
-
-
-def _unwrap(method: str, response: RPCResponse) -> Any:
-    if response.get("error") is not None:
-        raise RpcError(method, response["error"])
-    return response.get("result")
-
-
-def _redact(url: str) -> str:
-    """Return the URL without credentials, path and query, any of which may be secret."""
-    if not set(url) & set("@/?#"):
-        return url[:80]
-    parts = _split(url)
-    return f"{parts.scheme}://{parts.netloc.rpartition('@')[2]}" if parts and parts.netloc else "(redacted URL)"
-
-
-def _split(url: str) -> SplitResult | None:
-    try:
-        parts = urlsplit(url)
-        _ = parts.port  # validates the range
-    except ValueError:
-        return None
-    return parts

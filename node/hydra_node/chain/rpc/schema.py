@@ -8,10 +8,8 @@ from typing import Annotated, Any, NotRequired, TypedDict
 
 import msgspec
 
-from hydra_node.chain.rpc.errors import RpcError
-
-_Quantity = Annotated[str, msgspec.Meta(pattern=r"\A0x[0-9a-fA-F]{1,64}\Z")] | int
-_Data = Annotated[str, msgspec.Meta(pattern=r"\A0x[0-9a-fA-F]*\Z")]
+_Quantity = Annotated[str, msgspec.Meta(pattern=r"\A0x[0-9a-fA-F]{1,64}\Z")]
+_Data = Annotated[str, msgspec.Meta(pattern=r"\A0x(?:[0-9a-fA-F]{2})*+\Z")]
 _Hash = Annotated[str, msgspec.Meta(pattern=r"\A0x[0-9a-fA-F]{64}\Z")]
 _Address = Annotated[str, msgspec.Meta(pattern=r"\A0x[0-9a-fA-F]{40}\Z")]
 
@@ -22,6 +20,14 @@ class _Block(TypedDict):
     parentHash: NotRequired[_Hash]
     timestamp: _Quantity
     baseFeePerGas: NotRequired[_Quantity]
+
+
+class _Contents(TypedDict):
+    transactions: NotRequired[list[_Hash]]
+
+
+class _Known(TypedDict):
+    hash: _Hash
 
 
 class _Mined(TypedDict):
@@ -65,17 +71,19 @@ class FullBlock(msgspec.Struct, frozen=True):
     def find(self, sender: str, nonce: int) -> bytes | None:
         """Return the hash of the transaction with this sender and nonce, or None if the block has none."""
         for each in self.transactions:
-            if each.sender.lower() == sender.lower() and each.nonce is not None and int(str(each.nonce), 0) == nonce:
+            if each.sender.lower() == sender.lower() and each.nonce is not None and to_int(each.nonce) == nonce:
                 return bytes.fromhex(each.hash[2:])
         return None
 
 
+STATE_READS = frozenset({"eth_call", "eth_estimateGas", "eth_getBalance", "eth_getCode", "eth_getTransactionCount"})
 RESULTS: dict[str, Any] = {
     **dict.fromkeys(("eth_blockNumber", "eth_chainId", "eth_getBalance", "eth_getTransactionCount"), _Quantity),
     **dict.fromkeys(("eth_estimateGas", "eth_gasPrice", "eth_maxPriorityFeePerGas"), _Quantity),
     **dict.fromkeys(("eth_call", "eth_getCode"), _Data),
     **dict.fromkeys(("eth_getBlockByHash", "eth_getBlockByNumber"), _Block | None),
     "eth_getLogs": list[_Log],
+    "eth_getTransactionByHash": _Known | None,
     "eth_getTransactionReceipt": _Receipt | None,
     "eth_sendRawTransaction": _Hash,
 }
@@ -90,12 +98,34 @@ def parse_result(method: str, params: Any, result: Any) -> Any:
         result = {name: value for name, value in result.items() if value not in (None, "")}
         result = result if result.keys() & {"hash", "blockHash"} else None
     always_exists = method == "eth_getBlockByNumber" and "latest" in params
-    return msgspec.convert(result, _Block if always_exists else RESULTS[method])
+    parsed = msgspec.convert(result, _Block if always_exists else RESULTS[method])
+    if parsed and params:
+        if not _is_about(method, params[0], parsed):
+            raise msgspec.ValidationError("it answers another question")
+        if method.startswith("eth_getBlockBy"):
+            msgspec.convert(result, FullBlock if params[1] else _Contents)
+    return parsed
+
+
+def _is_about(method: str, subject: Any, result: Any) -> bool:
+    """Return whether a result concerns the block, transaction or range that was asked for."""
+    match method, subject:
+        case "eth_getBlockByNumber", str() if subject.startswith("0x"):
+            return to_int(result["number"]) == to_int(subject)
+        case "eth_getBlockByHash" | "eth_getTransactionByHash", str():
+            return to_int(result["hash"]) == to_int(subject)
+        case "eth_getTransactionReceipt", str():
+            return to_int(result["transactionHash"]) == to_int(subject)
+        case "eth_getLogs", {"fromBlock": first, "toBlock": last} if first[:2] == last[:2] == "0x":
+            return all(to_int(first) <= to_int(log["blockNumber"]) <= to_int(last) for log in result)
+    return True
 
 
 def parse_full_block(result: Any) -> FullBlock | None:
-    """Parse a block that was requested with its transactions. Raises `RpcError` if it is malformed."""
-    try:
-        return None if result is None else msgspec.convert(result, FullBlock)
-    except msgspec.ValidationError as error:
-        raise RpcError("eth_getBlockByNumber", f"malformed block: {error}") from None
+    """Parse a block that was requested with its transactions."""
+    return msgspec.convert(result, FullBlock) if result and result.get("hash") else None
+
+
+def to_int(quantity: str | int) -> int:
+    """Return a quantity from raw JSON or from web3.py as a number."""
+    return int(quantity, 16) if isinstance(quantity, str) else quantity

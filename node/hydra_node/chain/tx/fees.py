@@ -7,7 +7,6 @@ from dataclasses import dataclass
 from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.rpc.errors import RpcError
 
-DEFAULT_TIP = 10**9
 _BUMP = (5, 4)  # nodes require at least +10% for a replacement; +25% is accepted everywhere
 
 
@@ -44,5 +43,6 @@ def market_fees(rpc: Rpc) -> Fees:
     try:
         tip: int = rpc.w3.eth.max_priority_fee
     except RpcError:
-        tip = DEFAULT_TIP
+        tip = rpc.w3.eth.gas_price - base
+    tip = max(tip, 1)  # rollups suggest zero, which the pools of most clients refuse
     return Fees(limit=2 * base + tip, tip=tip)

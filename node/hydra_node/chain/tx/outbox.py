@@ -153,6 +153,11 @@ class Outbox:
         """Return the entries whose state can still change."""
         return self._select(_UNSETTLED)
 
+    def last_block(self) -> int:
+        """Return the highest block in which a transaction was seen, or 0."""
+        with self._lock, self._translate_errors():
+            return int(self._db.execute("SELECT MAX(block) FROM entries").fetchone()[0] or 0)
+
     def by_key(self, key: str) -> Entry | None:
         """Return the entry with this idempotency key, unless it failed or was replaced."""
         found = self._select("key = ? AND state NOT IN ('failed', 'replaced')", key)

@@ -18,19 +18,18 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
 
-from eth_utils.address import to_checksum_address
-
 from hydra_node.chain.abi.reverts import RevertedError
 from hydra_node.chain.amounts import format_gas_price
 from hydra_node.chain.deployment import chain_name
 from hydra_node.chain.events.logs import LogDecoder
 from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.rpc.clock import format_timestamp
-from hydra_node.chain.rpc.errors import RpcError, RpcUnavailableError, UnknownEndpointError, WrongChainError
+from hydra_node.chain.rpc.errors import RpcError, RpcUnavailableError, WrongChainError
 from hydra_node.chain.tx.fees import Fees, market_fees
 from hydra_node.chain.tx.nonces import AccountBusyError, NonceManager, lock_account
 from hydra_node.chain.tx.outbox import SCHEMA_VERSION, Entry, Outbox, TxAttempt, TxState
-from hydra_node.chain.tx.simulation import Simulation
+from hydra_node.chain.tx.rollups import TRANSFER_GAS, data_fee, data_gas
+from hydra_node.chain.tx.simulation import MAX_TRANSACTION_GAS, Simulation
 from hydra_node.chain.tx.tracking import Tracker
 from hydra_node.chain.tx.transactions import (
     TIMEOUT,
@@ -50,8 +49,9 @@ RESEND_SECONDS = 1.0
 BUMP_SECONDS = 8.0
 BUMP_BLOCKS = 4
 ALLOWANCE_SECONDS = 4 * TIMEOUT
+_HOSTED_SLOWDOWN = 4  # hosted endpoints count requests
 _RECENT_SECONDS = 24 * 3600
-_TRANSFER_GAS = 21_000
+_MAX_OVERBID = 10  # times the market rate; beyond it, fees are not what holds a transaction back
 # Responses of a node that already has a transaction with this nonce, which is usually the same one.
 _NONCE_IN_USE = ("already", "known transaction", "nonce", "replacement")
 
@@ -126,7 +126,7 @@ class Sender:
     @contextmanager
     def lock_allowances(self) -> Iterator[None]:
         """Lock the account's token allowances against other local senders. Raises `AccountBusyError`."""
-        with lock_account(self._allowances, self.address, ALLOWANCE_SECONDS):
+        with lock_account(self._allowances, self.address, ALLOWANCE_SECONDS, self._rpc.outages):
             yield
 
     def send(self, call: ContractCall, *, key: str | None = None, timeout: float = TIMEOUT) -> Receipt:
@@ -136,7 +136,7 @@ class Sender:
             call: Call to send.
             key: Idempotency key. Reusing it, even from a later process, resumes the existing transaction. Without a
                 key, an identical call is resumed if its outcome was never reported.
-            timeout: Seconds to wait for the outcome.
+            timeout: Seconds to wait for the outcome. A daemon, which outlasts any outage, then warns and waits on.
 
         Returns:
             The receipt of the successful transaction.
@@ -196,7 +196,7 @@ class Sender:
                 yield batch
             except TransactionStatusUnknownError:
                 raise
-            except (RpcUnavailableError, RpcError, UnknownEndpointError, AccountBusyError) as error:
+            except (RpcUnavailableError, RpcError, AccountBusyError) as error:
                 if not batch.entries:
                     raise
                 raise TransactionStatusUnknownError(batch.entries[-1].call.title, error.what) from error
@@ -212,6 +212,7 @@ class Sender:
         Raises:
             InsufficientFundsError: The account cannot pay for it. Nothing was signed.
         """
+        call = self._with_data_gas(call)
         fees = market_fees(self._rpc)
         if self._max_fee is not None:
             fees = fees.capped(self._max_fee)
@@ -284,10 +285,16 @@ class Sender:
             return self.outbox.by_key(key)
         return next(iter(self.outbox.interrupted(call)), None)
 
+    def _with_data_gas(self, call: ContractCall) -> ContractCall:
+        assert call.gas is not None
+        gas = call.gas + data_gas(self._rpc, self.address, call.data)
+        return replace(call, gas=min(gas, MAX_TRANSACTION_GAS))
+
     def _require_funds(self, call: ContractCall, fees: Fees) -> None:
         """Check the balance before signing, after which a rejection can no longer be trusted."""
         assert call.gas is not None
-        if self._rpc.w3.eth.get_balance(to_checksum_address(self.address)) < call.value + call.gas * fees.limit:
+        cost = call.value + call.gas * fees.limit + data_fee(self._rpc, call.data)
+        if self._rpc.balance_of(self.address) < cost:
             raise InsufficientFundsError(self.address, call.title)
 
     def _wait_for(self, number: int, timeout: float) -> Receipt:
@@ -304,8 +311,10 @@ class Sender:
             if time.monotonic() >= deadline:
                 entry = self.outbox.entry(number)
                 detail = entry.reason or "no block is known to contain it"
-                raise TransactionStatusUnknownError(entry.call.title, f"after {timeout:g} s, {detail}")
-            time.sleep(POLL_SECONDS)
+                if not self._rpc.outages.waits_forever:
+                    raise TransactionStatusUnknownError(entry.call.title, f"after {timeout:g} s, {detail}")
+                self._rpc.outages.report(f"still waiting for {entry.call.title}: {detail}")
+            time.sleep(POLL_SECONDS if self._rpc.is_local else _HOSTED_SLOWDOWN * POLL_SECONDS)
 
     def _push(self, waiting: Entry) -> None:
         """Help a transaction without an outcome along, and with it the lower nonces that must be mined first."""
@@ -335,8 +344,11 @@ class Sender:
         if time.time() - latest.signed_at < self._bump_seconds:
             return
         # Fees cannot be the obstacle if they match the market and the node still does not keep the transaction.
-        needs_higher_fees = self._tracker.node_has(latest) or latest.fees.limit < market_fees(self._rpc).limit
+        market = market_fees(self._rpc).limit
+        needs_higher_fees = self._tracker.node_has(latest) or latest.fees.limit < market
         if needs_higher_fees:
+            if latest.fees.limit > _MAX_OVERBID * market:
+                return
             if self._rpc.w3.eth.block_number - latest.signed_block < self._bump_blocks:
                 return
             cancels = latest.cancels
@@ -361,7 +373,9 @@ class Sender:
                 expected=f"at most {format_gas_price(self._max_fee)}",
                 remedy="raise the cap with HYDRA_MAX_FEE, or wait",
             )
-        call = ContractCall(entry.call.title, self.address, b"", gas=_TRANSFER_GAS) if cancels else entry.call
+        call = entry.call
+        if cancels:
+            call = self._with_data_gas(ContractCall(call.title, self.address, b"", gas=TRANSFER_GAS))
         self.outbox.add_attempt(entry.number, replace(self._sign(call, entry.nonce, fees), cancels=cancels))
         self._broadcast(self.outbox.entry(entry.number))
 
@@ -383,7 +397,7 @@ class Sender:
         """Send an entry's latest attempt once, and return whether the node rejected it. It may be mined either way."""
         try:
             self._rpc.w3.eth.send_raw_transaction(entry.latest.raw)
-        except (RpcUnavailableError, UnknownEndpointError) as error:
+        except RpcUnavailableError as error:
             log.debug("no response to the broadcast of %s: %s", entry.call.title, error)
         except RpcError as error:
             if error.matches(_NONCE_IN_USE):
@@ -391,7 +405,7 @@ class Sender:
             if error.what != entry.reason:
                 log.warning("%s is delayed: %s", entry.call.title, error)
                 self.outbox.set_reason(entry.number, error.what)
-            return True
+            return error.is_verdict
         return False
 
     def _require_same_chain(self) -> None:

@@ -9,14 +9,14 @@ from eth_utils.address import to_checksum_address
 
 from hydra_node.chain.abi.reverts import RevertedError, decode_revert, revert_data
 from hydra_node.chain.rpc.client import Rpc
-from hydra_node.chain.rpc.errors import RpcError
+from hydra_node.chain.rpc.errors import INSUFFICIENT_FUNDS, RpcError
 from hydra_node.chain.tx.transactions import ContractCall, InsufficientFundsError, TransactionRejectedError
 
 if TYPE_CHECKING:
     from web3.types import TxParams, TxReceipt, Wei
 
 _GAS_MARGIN = (6, 5)
-_INSUFFICIENT_FUNDS = ("insufficient funds", "insufficient balance", "enough funds", "enough balance")
+MAX_TRANSACTION_GAS = 2**24  # EIP-7825
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,14 +38,19 @@ class Simulation:
         try:
             if call.address is not None:
                 eth.call(fields, "latest")
-            if call.gas is not None:
+            if call.gas is not None and self.rpc.is_local:
                 return call.gas
-            return eth.estimate_gas(fields, "latest") * numerator // denominator
+            estimate = eth.estimate_gas(fields, "latest")
         except RpcError as error:
             data = revert_data(error)
             if data is None:
                 raise self._rejection(call, error) from None
             raise decode_revert(call.title, data, error.message) from None
+        if estimate > MAX_TRANSACTION_GAS:
+            raise TransactionRejectedError(
+                f"{call.title} needs {estimate:,} gas", expected=f"at most {MAX_TRANSACTION_GAS:,} in one transaction"
+            )
+        return max(call.gas or 0, estimate * numerator // denominator)
 
     def failure(self, call: ContractCall, mined: TxReceipt) -> RevertedError:
         """Find the revert reason of a mined transaction by replaying it at its block."""
@@ -60,7 +65,7 @@ class Simulation:
 
     def _rejection(self, call: ContractCall, error: RpcError) -> TransactionRejectedError:
         """Convert a node's rejection of the call to a specific error."""
-        if error.matches(_INSUFFICIENT_FUNDS):
+        if error.matches(INSUFFICIENT_FUNDS):
             return InsufficientFundsError(self.address, call.title)
         return TransactionRejectedError(f"the node rejected {call.title} ({' '.join(error.message.split())[:300]})")
 

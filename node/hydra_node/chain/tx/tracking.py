@@ -20,7 +20,7 @@ from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.rpc.errors import RpcError
 from hydra_node.chain.tx.outbox import Entry, Outbox, TxAttempt, TxState
 from hydra_node.chain.tx.simulation import Simulation
-from hydra_node.chain.tx.transactions import Receipt, TransactionReplacedError, TransactionStatusUnknownError
+from hydra_node.chain.tx.transactions import Receipt, TransactionReplacedError, UnconfirmedRevertError
 
 if TYPE_CHECKING:
     from web3.types import BlockIdentifier, TxReceipt
@@ -54,7 +54,7 @@ class Tracker:
         Raises:
             RevertedError: It reverted in a final block.
             TransactionReplacedError: A cancellation or another transaction has its nonce in a final block.
-            TransactionStatusUnknownError: It reverted in a block that is not final.
+            UnconfirmedRevertError: It reverted in a block that is not final.
         """
         entry = self._outbox.entry(number)
         if entry.state is TxState.REPLACED:
@@ -64,6 +64,7 @@ class Tracker:
 
     def refresh_all(self) -> None:
         """Update the status of all transactions that are not final."""
+        self._rpc.observe(self._outbox.last_block())
         for entry in self._outbox.unsettled():
             self.refresh(entry)
 
@@ -71,7 +72,7 @@ class Tracker:
         """Update a transaction's status from its receipt, or else from the block that used its nonce."""
         mined = self._find_receipt(entry)
         if mined is not None:
-            recorded = (RevertedError, TransactionReplacedError, TransactionStatusUnknownError)  # in the outbox
+            recorded = (RevertedError, TransactionReplacedError, UnconfirmedRevertError)  # in the outbox
             with contextlib.suppress(*recorded):
                 self._record(entry, mined)
             return
@@ -92,6 +93,7 @@ class Tracker:
     def _record(self, entry: Entry, mined: TxReceipt) -> Receipt | None:
         """Record a receipt and return the outcome, as `outcome` does."""
         block, block_hash = mined["blockNumber"], bytes(mined["blockHash"])
+        self._rpc.observe(block)
         is_canceled = any(each.cancels and each.tx_hash == mined["transactionHash"] for each in entry.attempts)
         if mined["status"] == 1 and not is_canceled:
             return self._record_success(entry, mined)
@@ -103,7 +105,7 @@ class Tracker:
             if is_canceled:
                 return None
             # Finality can take a quarter of an hour, and whoever lost a race has other things to send meanwhile.
-            raise TransactionStatusUnknownError(entry.call.title, reason)
+            raise UnconfirmedRevertError(entry.call.title, reason)
         if is_canceled:
             reason = f"{entry.call.title} was canceled"
             self._outbox.set_state(entry.number, TxState.REPLACED, block, reason)
@@ -126,7 +128,7 @@ class Tracker:
             )
         except BlockReplacedError:
             return None  # a reorg removed the block, or this node does not have it yet
-        is_final = self._finality == 0 or self._is_final(receipt.block, receipt.block_hash)
+        is_final = self._finality == 0 or self._is_buried(receipt)
         self._outbox.set_state(entry.number, TxState.FINAL if is_final else TxState.MINED, receipt.block)
         return receipt
 
@@ -169,6 +171,13 @@ class Tracker:
             else:
                 unused_at = middle
         return used_at
+
+    def _is_buried(self, receipt: Receipt) -> bool:
+        """Return whether a success is final. A daemon leaves too many old ones to trace block by block."""
+        if self._rpc.w3.eth.block_number < receipt.block + 2 * self._finality:
+            return self._is_final(receipt.block, receipt.block_hash)
+        block = self._rpc.find_block(receipt.block)
+        return block is not None and block["hash"] == receipt.block_hash
 
     def _is_final(self, number: int, block_hash: bytes) -> bool:
         """Return whether a block has `finality` descendants.

@@ -35,6 +35,10 @@ class TransactionStatusUnknownError(RpcUnavailableError):
         )
 
 
+class UnconfirmedRevertError(TransactionStatusUnknownError):
+    """The transaction reverted in a block that is not final, usually because another account was first."""
+
+
 class TransactionReplacedError(HydraError):
     """The transaction will never be mined: it was canceled, or another one used its nonce."""
 
@@ -55,7 +59,7 @@ class EventMissingError(HydraError):
 class ContractCall:
     """An unsigned call, named `title` in errors (for example, JobEscrow.open).
 
-    An `address` of None creates a contract. `value` is in wei of the native coin. Setting `gas` skips estimation.
+    An `address` of None creates a contract. `value` is in wei of the native coin. `gas` is the least gas limit.
     """
 
     title: str

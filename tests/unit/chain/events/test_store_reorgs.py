@@ -75,6 +75,9 @@ class Chain:
     def block_hash(self, number: int) -> str | None:
         return f"0x{self.blocks[number][0]:064x}" if number <= self.head() else None
 
+    def observe(self, block: int) -> None:
+        """Let the node lag all the same."""
+
     def batches(self, from_block: int, to_block: int) -> Iterator[Batch]:
         for start in range(max(from_block, FIRST), to_block + 1, self.chunk):
             if self.dies_after is not None:

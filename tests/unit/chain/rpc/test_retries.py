@@ -4,10 +4,10 @@ from typing import Any
 
 import pytest
 
-from hydra_node.chain.rpc import provider
+from hydra_node.chain.rpc import outages
 from hydra_node.chain.rpc.client import Rpc
-from hydra_node.chain.rpc.errors import RpcUnavailableError
-from hydra_node.chain.rpc.provider import HttpEndpoint, NoResponseError
+from hydra_node.chain.rpc.errors import NoResponseError, RpcUnavailableError
+from hydra_node.chain.rpc.transport import HttpEndpoint
 
 
 class Clock:
@@ -33,9 +33,9 @@ def test_slow_node_is_not_flooded_with_retries(monkeypatch: pytest.MonkeyPatch) 
         sent.append(clock.now)
         waited.append(timeout)
         clock.now += timeout
-        raise NoResponseError("timeout")
+        raise NoResponseError("timeout", timed_out=True)
 
-    monkeypatch.setattr(provider, "time", clock)
+    monkeypatch.setattr(outages, "time", clock)
     monkeypatch.setattr(HttpEndpoint, "attempt", never_answers)
     with pytest.raises(RpcUnavailableError):
         Rpc("http://127.0.0.1:8545").request("eth_estimateGas", {})

@@ -1,0 +1,63 @@
+"""Checks of what Hydra needs of an endpoint; see docs/reference/endpoints.md.
+
+Each returns a summary, or raises a `HydraError` that says what is missing.
+"""
+
+from __future__ import annotations
+
+from hydra_node.chain.amounts import format_gas_price
+from hydra_node.chain.contracts.client import ChainClient
+from hydra_node.chain.events.logs import EventLog
+from hydra_node.chain.events.ranges import RECENT_BLOCKS
+from hydra_node.chain.rpc.errors import RpcError
+from hydra_node.chain.tx.fees import market_fees
+from hydra_node.chain.tx.rollups import data_fee, data_gas
+from hydra_node.errors import HydraError
+
+DEPLOYMENT_BLOCKS = 256
+"""A deployment emits its first log within this many blocks."""
+_METHOD_NOT_FOUND = -32601
+_NOBODY = "0x" + "00" * 20
+_REMEDY = "use another endpoint, or list several: hydra-node config set rpc URL,URL"
+
+
+class UnsuitableEndpointError(HydraError):
+    """The endpoint lacks something that Hydra needs."""
+
+
+def check_history(client: ChainClient) -> str:
+    """Check that the headers, receipts and logs of the deployment's first blocks have not been pruned."""
+    first = client.deployment.block
+    last = min(client.rpc.w3.eth.block_number, first + DEPLOYMENT_BLOCKS)
+    if not any(batch.records for batch in client.events.batches(first, last)):
+        raise UnsuitableEndpointError(f"the endpoint has no logs of the deployment in block {first}", remedy=_REMEDY)
+    return f"logs and receipts reach back to the deployment in block {first}"
+
+
+def check_log_ranges(client: ChainClient) -> str:
+    """Check that recent logs can be read, and find out roughly how many blocks one request may span."""
+    head = client.rpc.w3.eth.block_number
+    start = max(client.deployment.block, head - RECENT_BLOCKS + 1)
+    batch = next(EventLog(client.rpc, client.deployment).batches(start, head), None)
+    if batch is None or batch.last == head:
+        return f"the last {head - start + 1:,} blocks in one request"
+    blocks = batch.last - batch.first + 1
+    ranges = (head - client.deployment.block) // blocks + 1
+    return f"limited to about {blocks:,} blocks per request, so a first start reads {ranges:,} ranges"
+
+
+def check_transactions(client: ChainClient) -> str:
+    """Check the methods that simulate, price, send and track a transaction. Nothing is spent."""
+    rpc = client.rpc
+    client.escrow.job_count()
+    rpc.request("eth_getTransactionCount", _NOBODY, "pending")
+    rpc.request("eth_getTransactionByHash", "0x" + "00" * 32)
+    try:
+        rpc.request("eth_sendRawTransaction", "0x00")
+    except RpcError as error:  # expected, since this is not a transaction
+        if error.code == _METHOD_NOT_FOUND:
+            raise UnsuitableEndpointError("the endpoint accepts no transactions", remedy=_REMEDY) from None
+    found = f"gas costs up to {format_gas_price(market_fees(rpc).limit)}"
+    if data_gas(rpc, _NOBODY, b"") or data_fee(rpc, b""):
+        found += ", plus a rollup's charge for data"
+    return found

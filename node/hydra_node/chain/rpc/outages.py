@@ -1,0 +1,70 @@
+"""The one retry loop of the chain client: how long an outage is waited for, and how it is reported."""
+
+from __future__ import annotations
+
+import logging
+import math
+import random
+import time
+from collections.abc import Callable
+from typing import TypeVar
+
+from hydra_node.chain.rpc.errors import NoResponseError, RpcUnavailableError
+
+INITIAL_BACKOFF = 0.05
+MAX_BACKOFF = 2.0
+QUIET_SECONDS = 2.0
+"""Shorter outages are routine on a hosted endpoint, and are not reported."""
+REPORT_SECONDS = 30.0
+
+T = TypeVar("T")
+log = logging.getLogger(__name__)
+
+
+class Outages:
+    """The retry policy of one connection. Thread-safe.
+
+    Attributes:
+        patience: Seconds for which an operation is retried. A change also applies to those that are under way.
+    """
+
+    def __init__(self, name: str, patience: float) -> None:
+        self.patience = patience
+        self._name = name
+        self._reported_at = -math.inf
+        self._jitter = random.Random()
+
+    @property
+    def waits_forever(self) -> bool:
+        return math.isinf(self.patience)
+
+    def retry(self, attempt: Callable[[], T]) -> T:
+        """Repeat `attempt`, with exponential backoff and jitter, for as long as it raises `NoResponseError`.
+
+        Raises:
+            RpcUnavailableError: It still failed after `patience` seconds.
+        """
+        started = time.monotonic()
+        backoff = INITIAL_BACKOFF
+        while True:
+            try:
+                return attempt()
+            except NoResponseError as error:
+                failure = error
+            waited = time.monotonic() - started
+            if waited >= self.patience:
+                raise RpcUnavailableError(
+                    f"the chain at {self._name} did not respond within {self.patience:g} s ({failure})",
+                    remedy="check that the node is running and the URL is correct",
+                )
+            if waited >= QUIET_SECONDS:
+                self.report(f"the chain at {self._name} is unavailable ({failure}); retrying")
+            pause = max(failure.retry_after, self._jitter.uniform(backoff / 2, backoff))
+            time.sleep(max(0.0, min(pause, self.patience - waited)))
+            backoff = min(2 * backoff, MAX_BACKOFF)
+
+    def report(self, text: str) -> None:
+        """Warn of a delay, unless any thread has done so recently."""
+        if time.monotonic() - self._reported_at >= REPORT_SECONDS:
+            self._reported_at = time.monotonic()
+            log.warning("%s", text)

@@ -1,0 +1,146 @@
+"""One JSON-RPC request over HTTP, bounded in time and size.
+
+The body decides what a response means, because providers send the same JSON-RPC error under many HTTP statuses.
+"""
+
+from __future__ import annotations
+
+import itertools
+import json
+import logging
+import threading
+import time
+from contextvars import ContextVar
+from http import HTTPStatus
+from typing import Any
+from urllib.parse import SplitResult, urlsplit
+
+import msgspec
+import requests
+import urllib3
+from web3 import Web3
+
+from hydra_node.chain.rpc.errors import NoResponseError, RpcError, UnknownEndpointError
+from hydra_node.chain.rpc.schema import parse_result
+
+MAX_RESPONSE_BYTES = 64 * 2**20
+MIN_BYTES_PER_SECOND = 20_000
+MAX_RETRY_AFTER = 10
+_READ_BYTES = 2**16
+_LOOPBACK = frozenset({"localhost", "127.0.0.1", "::1"})
+
+# These loggers print URLs, which often contain an API key. They are muted only during this module's requests.
+_in_request = ContextVar("in_rpc_request", default=False)
+for _name in ("urllib3.connectionpool", "urllib3.connection"):
+    logging.getLogger(_name).addFilter(lambda _record: not _in_request.get())
+
+
+class HttpEndpoint:
+    """One URL. Thread-safe. Raises `UnknownEndpointError` if the URL is malformed."""
+
+    def __init__(self, url: str) -> None:
+        self.name = _redact(url)
+        parts = _split(url)
+        if parts is None or parts.scheme not in {"http", "https"} or not parts.hostname:
+            raise UnknownEndpointError(f"invalid RPC URL {self.name!r}", expected='one like "http://127.0.0.1:8545"')
+        self._url = url
+        self._host = parts.hostname
+        self._local = threading.local()
+        self._ids = itertools.count(1)
+
+    def attempt(self, method: str, params: Any, timeout: float) -> Any:
+        """Send a request exactly once and return its result. A large response gets more than `timeout` seconds.
+
+        Raises:
+            RpcError: The response is a JSON-RPC error.
+            NoResponseError: Anything else happened than a well-formed answer to this very request.
+        """
+        request: dict[Any, Any] = {"jsonrpc": "2.0", "id": next(self._ids), "method": method, "params": params}
+        status, body = self._post(Web3.to_json(request), timeout)
+        response = _parse_object(body)
+        # A proxy that has not read the request cannot repeat its ID.
+        if response.get("error") and response.get("id") in (request["id"], None):
+            raise RpcError(method, response["error"])
+        if status != HTTPStatus.OK:
+            raise NoResponseError(f"HTTP status {status}")
+        if "result" not in response:
+            raise NoResponseError("the response is not JSON-RPC")
+        if response.get("id") != request["id"]:
+            raise NoResponseError("the response belongs to another request")
+        try:
+            parse_result(method, params, response["result"])
+        except msgspec.ValidationError as error:
+            raise NoResponseError(f"malformed result of {method}: {error}") from None
+        return response["result"]
+
+    def _post(self, body: str, timeout: float) -> tuple[int, bytes]:
+        if not hasattr(self._local, "session"):
+            self._local.session = requests.Session()
+            self._local.session.trust_env = self._host not in _LOOPBACK  # ignore HTTP_PROXY for a local chain
+            self._local.session.headers["Content-Type"] = "application/json"
+        deadline = time.monotonic() + timeout
+        token = _in_request.set(True)
+        try:
+            with self._local.session.post(self._url, body, timeout=timeout, stream=True) as response:
+                if response.status_code == HTTPStatus.TOO_MANY_REQUESTS:
+                    raise NoResponseError("HTTP status 429", arrived=False, retry_after=_retry_after(response))
+                return response.status_code, _read(response, deadline)
+        except (OSError, ValueError, urllib3.exceptions.HTTPError) as failure:
+            raise self._describe(failure) from None
+        finally:
+            _in_request.reset(token)
+
+    def _describe(self, error: Exception) -> NoResponseError:
+        """Name a failure without the library's message, which contains the URL."""
+        if isinstance(error, requests.Timeout | urllib3.exceptions.ReadTimeoutError):
+            return NoResponseError("timeout", timed_out=True)
+        if isinstance(error, requests.exceptions.SSLError):
+            return NoResponseError("the TLS handshake or certificate check failed")
+        if "NameResolutionError" in repr(error):
+            return NoResponseError(f"cannot resolve host {self._host!r}", arrived=False)
+        if "NewConnectionError" in repr(error):
+            return NoResponseError("connection refused", arrived=False)
+        return NoResponseError("connection lost")
+
+
+def _read(response: requests.Response, deadline: float) -> bytes:
+    """Read a body. The socket's timeout alone would let one that trickles in take for ever."""
+    body = bytearray()
+    while chunk := response.raw.read1(_READ_BYTES, decode_content=True):
+        body += chunk
+        if len(body) > MAX_RESPONSE_BYTES:
+            raise NoResponseError(f"the response exceeds {MAX_RESPONSE_BYTES} bytes")
+        if time.monotonic() > deadline + len(body) / MIN_BYTES_PER_SECOND:
+            raise NoResponseError("timeout", timed_out=True)
+    return bytes(body)
+
+
+def _parse_object(body: bytes) -> dict[str, Any]:
+    """Return the JSON object in a body, or an empty one. Error messages are not always valid UTF-8."""
+    try:
+        parsed = json.loads(body.decode(errors="replace"))
+    except (ValueError, RecursionError):
+        return {}
+    return parsed if isinstance(parsed, dict) else {}
+
+
+def _retry_after(response: requests.Response) -> int:
+    seconds = response.headers.get("Retry-After", "")
+    return min(int(seconds), MAX_RETRY_AFTER) if seconds.isdecimal() else 0
+
+
+def _redact(url: str) -> str:
+    """Return the URL without credentials, path and query, any of which may be secret."""
+    if not set(url) & set("@/?#"):
+        return url[:80]
+    parts = _split(url)
+    return f"{parts.scheme}://{parts.netloc.rpartition('@')[2]}" if parts and parts.netloc else "(redacted URL)"
+
+
+def _split(url: str) -> SplitResult | None:
+    try:
+        parts = urlsplit(url)
+        _ = parts.port  # validates the range
+    except ValueError:
+        return None
+    return parts
