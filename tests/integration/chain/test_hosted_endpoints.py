@@ -144,8 +144,8 @@ def test_reverts_keep_their_reasons(world: World) -> None:
     client = world.connect()
     with pytest.raises(RevertedError, match="are needed"):
         client.token.transfer(client.escrow.address, 10**30)
-    with pytest.raises(RevertedError, match="overflows"):
-        client.escrow.opening_fee(2**256 - 1)
+    with pytest.raises(RevertedError, match="unknown job"):
+        client.escrow.job(10**9)
 
 
 def test_fixed_gas_limits_fit_a_rollup(world: World) -> None:

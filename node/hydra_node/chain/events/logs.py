@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from functools import cache, lru_cache, partial
 from typing import Any
@@ -16,7 +16,7 @@ from hydra_node.chain.abi.codec import from_abi, offline_web3
 from hydra_node.chain.bindings import events
 from hydra_node.chain.deployment import Deployment
 from hydra_node.chain.events.base import Event
-from hydra_node.chain.events.ranges import RECENT_BLOCKS, RangeFailedError, RangeReader
+from hydra_node.chain.events.ranges import RECENT_BLOCKS, Log, RangeFailedError, RangeReader
 from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.rpc.errors import NoResponseError
 from hydra_node.chain.rpc.schema import to_int
@@ -152,6 +152,7 @@ class EventLog:
 
     def _longest_batch(self, start: int, head: int) -> Batch:
         last_old = head - RECENT_BLOCKS
+        read: Callable[[int, int], list[Log]]
         if self._rpc.is_local:
             read, limit = self._ranges.once, head
         elif start <= last_old:
