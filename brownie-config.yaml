@@ -16,6 +16,7 @@ compiler:
       runs: 200
     remappings:
       - "@openzeppelin=node_modules/@openzeppelin"
+      - "@kevincharm=node_modules/@kevincharm"
 
 networks:
   default: hydra-test

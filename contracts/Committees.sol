@@ -1,31 +1,31 @@
 // SPDX-License-Identifier: MIT
 pragma solidity 0.8.28;
 
+import {ECDSA} from "@openzeppelin/contracts/utils/cryptography/ECDSA.sol";
 import {Math} from "@openzeppelin/contracts/utils/math/Math.sol";
 import {SafeCast} from "@openzeppelin/contracts/utils/math/SafeCast.sol";
 import {Bounds} from "./base/Bounds.sol";
 import {Controlled} from "./base/Controlled.sol";
-import {Sortition} from "./base/Sortition.sol";
 import {IBeacon} from "./interfaces/IBeacon.sol";
 import {Job, JobEscrow, State} from "./JobEscrow.sol";
 import {Role, StakeManager} from "./StakeManager.sol";
 
-/// @notice A job's latest draw. Weights are tickets, or matured stake once all validators are invited.
+/// @notice A job's latest draw. Weights are tickets.
 /// @param draw Counts from one.
-/// @param deadline For the seed while `total` is zero, and then for acceptance.
+/// @param deadline For acceptance. Like `total`, it is zero while the seed is awaited.
 struct Committee {
     uint8 draw;
     uint40 snapshot;
     uint40 deadline;
-    uint96 total;
-    uint96 quorum;
-    uint96 accepted;
-    uint96 declined;
+    uint8 total;
+    uint8 quorum;
+    uint8 accepted;
+    uint8 declined;
 }
 
 /// @notice A validator's part in a draw.
 struct Seat {
-    uint96 weight;
+    uint8 weight;
     uint96 allocation;
     bool accepted;
     bool declined;
@@ -33,10 +33,12 @@ struct Seat {
 
 /// @title Sortition and acceptance of a job's committee
 contract Committees is Controlled {
-    uint96 public constant TICKETS = 18;
-    uint96 public constant QUORUM = 12;
-    /// @notice After this many draws, all validators are invited.
-    uint8 public constant DRAWS = 2;
+    uint8 public constant TICKETS = 18;
+    uint8 public constant QUORUM = 12;
+    uint8 public constant DRAWS = 3;
+    /// @notice The last draw needs only a majority, so that a third of the stake can seldom keep a job from starting.
+    uint8 public constant LAST_QUORUM = 10;
+    uint256 private constant SIGNATURE_BYTES = 65;
     uint256 private constant MAX_REASON_BYTES = 256;
 
     StakeManager public immutable stakes;
@@ -52,9 +54,9 @@ contract Committees is Controlled {
     mapping(uint256 jobId => mapping(uint8 draw => mapping(address => Seat))) private _seats;
     mapping(uint256 => address[]) private _members;
 
-    event DrawRequested(uint256 indexed jobId, uint8 draw, uint40 snapshot);
-    /// @param weights One for each seat of the validator set; zero for a validator that was not drawn.
-    event CommitteeDrawn(uint256 indexed jobId, Committee committee, address[] validators, uint256[] weights);
+    event DrawRequested(uint256 indexed jobId, uint8 draw, uint40 snapshot, uint256 seedRequest);
+    /// @param holders The validator of each ticket.
+    event CommitteeDrawn(uint256 indexed jobId, Committee committee, address[] holders);
     event Accepted(uint256 indexed jobId, address indexed validator, uint8 draw, uint96 weight, uint96 allocation);
     event Declined(uint256 indexed jobId, address indexed validator, uint8 draw, string reason);
 
@@ -65,8 +67,8 @@ contract Committees is Controlled {
     error UnorderedSigners(uint256 jobId, address validator);
     error NoQuorum(uint256 jobId, uint256 weight, uint256 quorum);
 
-    constructor(StakeManager stakes_, JobEscrow escrow_, IBeacon beacon_, uint256 collateralPercent_, address admin)
-        Controlled(admin)
+    constructor(StakeManager stakes_, JobEscrow escrow_, IBeacon beacon_, uint256 collateralPercent_, address deployer)
+        Controlled(deployer)
     {
         Bounds.check("collateralPercent", collateralPercent_, 1, 1000);
         (stakes, escrow, beacon, collateralPercent) = (stakes_, escrow_, beacon_, collateralPercent_);
@@ -96,48 +98,43 @@ contract Committees is Controlled {
     }
 
     /// @notice Take the next step of forming a committee. The caller has checked `isDue`.
-    /// @return viable False if the last invitation has failed.
-    function advance(uint256 jobId) external onlyRole(CONTROLLER_ROLE) returns (bool viable) {
+    /// @return viable False if the last draw has failed.
+    function advance(uint256 jobId) external onlyController returns (bool viable) {
         Committee storage committee_ = _committees[jobId];
-        Job memory job = escrow.job(jobId);
-        uint40 deadline = uint40(Math.min(block.timestamp + job.window, job.formBy));
-        bytes32 seed = _pendingSeed(jobId);
-        if (seed != 0) {
-            committee_.deadline = deadline;
-            _seat(jobId, keccak256(abi.encode(seed, jobId)));
+        if (_awaitsSeed(committee_)) {
+            _seat(jobId, keccak256(abi.encode(beacon.seed(_seedRequests[jobId]), jobId)));
             return true;
         }
-        if (committee_.draw > DRAWS) return false;
+        if (committee_.draw == DRAWS) return false;
         _release(jobId);
         delete _members[jobId];
         // The current second's checkpoints can still change.
-        _committees[jobId] = Committee(committee_.draw + 1, uint40(block.timestamp - 1), deadline, 0, 0, 0, 0);
-        emit DrawRequested(jobId, committee_.draw, committee_.snapshot);
-        if (committee_.draw > DRAWS) _seat(jobId, 0);
-        else _seedRequests[jobId] = beacon.request();
+        _committees[jobId] = Committee(committee_.draw + 1, uint40(block.timestamp - 1), 0, 0, 0, 0, 0);
+        _seedRequests[jobId] = beacon.request();
+        emit DrawRequested(jobId, committee_.draw, committee_.snapshot, _seedRequests[jobId]);
         return true;
     }
 
-    /// @notice Slash a member's allocation and transfer it to the caller.
-    function slash(uint256 jobId, address validator) external onlyRole(CONTROLLER_ROLE) returns (uint96 amount) {
+    /// @notice Slash a member's allocation and transfer it to the escrow.
+    function slash(uint256 jobId, address validator) external onlyController returns (uint96 amount) {
         Seat storage seat_ = _seatOf(jobId, validator);
         (amount, seat_.allocation) = (seat_.allocation, 0);
-        stakes.slash(Role.Validator, validator, jobId, amount, msg.sender);
+        stakes.slash(Role.Validator, validator, jobId, amount, address(escrow));
     }
 
     /// @notice Release all allocations.
-    function release(uint256 jobId) external onlyRole(CONTROLLER_ROLE) {
+    function release(uint256 jobId) external onlyController {
         _release(jobId);
     }
 
     /// @notice Whether a job that is Forming can take its next step.
     function isDue(uint256 jobId) external view returns (bool) {
-        if (_pendingSeed(jobId) != 0) return true;
         Committee storage committee_ = _committees[jobId];
+        // A request never times out, or whoever delays a seed could choose between two draws.
+        if (_awaitsSeed(committee_)) return beacon.seed(_seedRequests[jobId]) != 0;
         bool attainable = committee_.total - committee_.declined >= committee_.quorum;
         if (attainable && block.timestamp < committee_.deadline) return false;
-        (,, uint256 total) = stakes.validatorsAt(uint40(block.timestamp - 1));
-        return total != 0;
+        return stakes.totalWeightAt(uint40(block.timestamp - 1)) != 0;
     }
 
     /// @notice The stake that a validator allocates by accepting the current draw, in wei.
@@ -154,14 +151,17 @@ contract Committees is Controlled {
         return seat_.accepted ? seat_.weight : 0;
     }
 
-    /// @notice Revert unless `signers` are members, in ascending order, whose weights add up to a quorum.
-    function requireQuorum(uint256 jobId, address[] calldata signers) external view {
+    /// @notice Revert unless members whose weights add up to a quorum have signed `message`.
+    /// @param signatures Concatenated, in ascending order of signer.
+    function requireQuorum(uint256 jobId, bytes32 message, bytes calldata signatures) external view returns (uint16 signers) {
+        if (signatures.length % SIGNATURE_BYTES != 0) revert ECDSA.ECDSAInvalidSignatureLength(signatures.length);
+        signers = uint16(signatures.length / SIGNATURE_BYTES);
         Committee storage committee_ = _committees[jobId];
         mapping(address => Seat) storage seats = _seats[jobId][committee_.draw];
         uint256 weight = 0;
         address previous = address(0);
-        for (uint256 i = 0; i < signers.length; ++i) {
-            address signer = signers[i];
+        for (uint256 i = 0; i < signers; ++i) {
+            address signer = _signerOf(message, signatures, i);
             Seat storage seat_ = seats[signer];
             if (!seat_.accepted) revert NotMember(jobId, signer);
             if (signer <= previous) revert UnorderedSigners(jobId, signer);
@@ -186,17 +186,14 @@ contract Committees is Controlled {
 
     function _seat(uint256 jobId, bytes32 seed) private {
         Committee storage committee_ = _committees[jobId];
-        (address[] memory validators, uint256[] memory weights, uint256 total) = stakes.validatorsAt(committee_.snapshot);
-        if (committee_.draw > DRAWS) {
-            (committee_.total, committee_.quorum) = (uint96(total), uint96(total / 2 + 1));
-        } else {
-            weights = Sortition.draw(weights, total, TICKETS, seed);
-            (committee_.total, committee_.quorum) = (TICKETS, QUORUM);
+        Job memory job = escrow.job(jobId);
+        committee_.deadline = uint40(Math.min(block.timestamp + job.window, job.formBy));
+        (committee_.total, committee_.quorum) = (TICKETS, committee_.draw == DRAWS ? LAST_QUORUM : QUORUM);
+        address[] memory holders = stakes.draw(committee_.snapshot, TICKETS, seed);
+        for (uint256 i = 0; i < TICKETS; ++i) {
+            _seatOf(jobId, holders[i]).weight += 1;
         }
-        for (uint256 i = 0; i < validators.length; ++i) {
-            if (weights[i] != 0) _seatOf(jobId, validators[i]).weight = uint96(weights[i]);
-        }
-        emit CommitteeDrawn(jobId, committee_, validators, weights);
+        emit CommitteeDrawn(jobId, committee_, holders);
     }
 
     function _release(uint256 jobId) private {
@@ -209,10 +206,22 @@ contract Committees is Controlled {
         }
     }
 
-    /// @dev The seed of a draw that has not been seated yet, or zero.
-    function _pendingSeed(uint256 jobId) private view returns (bytes32) {
-        Committee storage committee_ = _committees[jobId];
-        return committee_.draw != 0 && committee_.total == 0 ? beacon.seed(_seedRequests[jobId]) : bytes32(0);
+    function _awaitsSeed(Committee storage committee_) private view returns (bool) {
+        return committee_.draw != 0 && committee_.total == 0;
+    }
+
+    /// @dev Reads the signature in place, because every certificate pays for this twelve times.
+    function _signerOf(bytes32 message, bytes calldata signatures, uint256 index) private pure returns (address) {
+        bytes32 r;
+        bytes32 s;
+        uint8 v;
+        assembly ("memory-safe") {
+            let start := add(signatures.offset, mul(index, SIGNATURE_BYTES))
+            r := calldataload(start)
+            s := calldataload(add(start, 32))
+            v := byte(0, calldataload(add(start, 64)))
+        }
+        return ECDSA.recover(message, v, r, s);
     }
 
     function _unanswered(uint256 jobId, uint8 draw, Job memory job) private view returns (Seat storage seat_) {

@@ -1,11 +1,12 @@
 // SPDX-License-Identifier: MIT
 pragma solidity 0.8.28;
 
-import {ERC20Burnable} from "@openzeppelin/contracts/token/ERC20/extensions/ERC20Burnable.sol";
+import {IERC20} from "@openzeppelin/contracts/token/ERC20/IERC20.sol";
 import {SafeERC20} from "@openzeppelin/contracts/token/ERC20/utils/SafeERC20.sol";
 import {MerkleProof} from "@openzeppelin/contracts/utils/cryptography/MerkleProof.sol";
 import {Math} from "@openzeppelin/contracts/utils/math/Math.sol";
 import {Bounds} from "./base/Bounds.sol";
+import {Deposits} from "./base/Deposits.sol";
 import {PausableEntry} from "./base/PausableEntry.sol";
 
 enum Kind {
@@ -39,6 +40,8 @@ struct JobTerms {
 /// @param minValidatorFee What one round costs the validators. No round is planned with a smaller fee.
 /// @param appealSeconds A job's appeal period is this plus `appealWindows` of its windows.
 /// @param noticeSeconds A job's notice period is this plus its window.
+/// @param roundSeconds Interim rounds are at least this far apart, which bounds a job's gas per day.
+/// @param maxMemoryBytes With `maxDiskBytes`, the machine that a job may assume; zero for any. Validators enforce both.
 struct Limits {
     uint96 minOpeningFee;
     uint96 minValidatorFee;
@@ -48,6 +51,9 @@ struct Limits {
     uint32 appealSeconds;
     uint8 appealWindows;
     uint32 noticeSeconds;
+    uint32 roundSeconds;
+    uint64 maxMemoryBytes;
+    uint64 maxDiskBytes;
 }
 
 /// @notice A job's terms and schedule. Times that have not occurred are zero.
@@ -75,7 +81,7 @@ struct Job {
 
 /// @notice A job's payments.
 /// @param total Cumulative rewards under `root`.
-/// @param feeSpent The part of the validator fee that has left the escrow.
+/// @param feeSpent The part of the validator fee that rounds have used.
 struct Ledger {
     bytes32 root;
     uint96 total;
@@ -86,8 +92,10 @@ struct Ledger {
 
 /// @title The terms, schedule and funds of jobs
 /// @notice Amounts are in wei and times in seconds. Only final results are published here, so every root is claimable.
+/// It holds all funds but stake. Payments are pulled, so an account that the token blocks delays nobody else.
 contract JobEscrow is PausableEntry {
-    using SafeERC20 for ERC20Burnable;
+    using Deposits for IERC20;
+    using SafeERC20 for IERC20;
 
     uint256 public constant MIN_FEE_PERCENT = 1;
     uint256 public constant MAX_FEE_PERCENT = 20;
@@ -96,11 +104,15 @@ contract JobEscrow is PausableEntry {
     /// @dev A committee vote, a jury vote, its repetition with double windows, and a window of slack per transition.
     uint40 private constant ROUND_WINDOWS = 16;
 
-    ERC20Burnable public immutable token;
+    IERC20 public immutable token;
     /// @notice The ID of the latest job; IDs start at one.
     uint256 public jobCount;
     /// @notice What each account has received, by job.
     mapping(uint256 jobId => mapping(address account => uint256)) public claimed;
+    /// @notice Fees, refunds, bonds and bounties that await `collect`.
+    mapping(address account => uint256) public owed;
+    /// @notice What has been forfeited. It stays here for ever, because not every token can be destroyed.
+    uint256 public burned;
     Limits private _limits;
     mapping(uint256 => Job) private _jobs;
     mapping(uint256 => Ledger) private _ledgers;
@@ -109,6 +121,7 @@ contract JobEscrow is PausableEntry {
     /// @notice Emitted when a job opens and whenever its `Job` changes.
     event JobUpdated(uint256 indexed jobId, Job job);
     event Claimed(uint256 indexed jobId, address indexed account, uint256 amount, uint256 cumulative);
+    event Collected(address indexed account, uint256 amount);
     event JobEnded(uint256 indexed jobId, address indexed sponsor, State state, uint256 refund);
 
     error UnknownJob(uint256 jobId);
@@ -116,11 +129,12 @@ contract JobEscrow is PausableEntry {
     error NothingToClaim(uint256 jobId, address account, uint256 claimed, uint256 cumulative);
     error ExceedsTotal(uint256 jobId, uint256 sum, uint256 total);
 
-    constructor(ERC20Burnable token_, Limits memory limits_, address admin, address guardian)
-        PausableEntry(admin, guardian)
+    constructor(IERC20 token_, Limits memory limits_, address deployer, address guardian_)
+        PausableEntry(deployer, guardian_)
     {
         Bounds.check("minWindow", limits_.minWindow, 1, limits_.maxWindow);
         Bounds.check("minValidatorFee", limits_.minValidatorFee, 1, type(uint96).max);
+        Bounds.check("roundSeconds", limits_.roundSeconds, 1, type(uint32).max);
         token = token_;
         _limits = limits_;
     }
@@ -128,7 +142,7 @@ contract JobEscrow is PausableEntry {
     /// @notice Open a job for a registry's caller, who must have approved the reward and the opening fee to this contract.
     function open(address sponsor, Kind kind, JobTerms calldata terms)
         external
-        onlyRole(CONTROLLER_ROLE)
+        onlyController
         whenNotPaused
         returns (uint256 jobId)
     {
@@ -143,27 +157,25 @@ contract JobEscrow is PausableEntry {
         job_.formBy = uint40(block.timestamp) + FORMATION_WINDOWS * terms.window;
         emit JobOpened(jobId, sponsor, kind, terms, openingFee(terms.reward));
         _schedule(jobId, job_.formBy + terms.duration);
-        // The registries pass their own caller as the sponsor.
-        // slither-disable-next-line arbitrary-send-erc20
-        token.safeTransferFrom(sponsor, address(this), terms.reward);
-        token.burnFrom(sponsor, openingFee(terms.reward));
+        burned += openingFee(terms.reward);
+        token.deposit(sponsor, address(this), terms.reward + openingFee(terms.reward));
     }
 
     /// @notice Start the work, because the committee has formed.
-    function start(uint256 jobId) external onlyRole(CONTROLLER_ROLE) {
+    function start(uint256 jobId) external onlyController {
         Job storage job_ = _jobs[jobId];
         (job_.state, job_.startedAt) = (State.Active, uint40(block.timestamp));
         _schedule(jobId, job_.startedAt + job_.duration);
     }
 
     /// @notice Record that there is work to judge.
-    function recordWork(uint256 jobId) external onlyRole(CONTROLLER_ROLE) {
+    function recordWork(uint256 jobId) external onlyController {
         _jobs[jobId].hasWork = true;
         emit JobUpdated(jobId, _jobs[jobId]);
     }
 
     /// @notice Close a job to new participants. A campaign keeps its schedule, so that contributors can reveal as planned.
-    function giveNotice(uint256 jobId) external onlyRole(CONTROLLER_ROLE) {
+    function giveNotice(uint256 jobId) external onlyController {
         Job storage job_ = _jobs[jobId];
         job_.cancelledAt = uint40(block.timestamp);
         uint40 noticeEnd = job_.cancelledAt + job_.noticeSeconds;
@@ -171,30 +183,44 @@ contract JobEscrow is PausableEntry {
     }
 
     /// @notice End the work now, unless it has already ended.
-    function endWork(uint256 jobId) external onlyRole(CONTROLLER_ROLE) {
+    function endWork(uint256 jobId) external onlyController {
         if (block.timestamp < _jobs[jobId].workEnd) _schedule(jobId, uint40(block.timestamp));
     }
 
-    /// @notice Transfer part of the validator fee to the caller.
-    function spendFee(uint256 jobId, uint96 amount) external onlyRole(CONTROLLER_ROLE) {
+    /// @notice Set part of the validator fee aside, for the caller to `credit`.
+    function spendFee(uint256 jobId, uint96 amount) external onlyController {
         _ledgers[jobId].feeSpent += amount;
-        token.safeTransfer(msg.sender, amount);
+    }
+
+    /// @notice Award funds that the caller has deposited or set aside. Account zero burns them.
+    function credit(address account, uint256 amount) external onlyController {
+        if (account == address(0)) burned += amount;
+        else owed[account] += amount;
     }
 
     /// @notice Publish a final root, for which the caller has checked `covers`.
-    function publish(uint256 jobId, bytes32 root, uint96 total) external onlyRole(CONTROLLER_ROLE) {
+    function publish(uint256 jobId, bytes32 root, uint96 total) external onlyController {
         Ledger storage ledger_ = _ledgers[jobId];
         (ledger_.root, ledger_.total) = (root, total);
     }
 
-    /// @notice End a job and refund its sponsor.
-    function end(uint256 jobId, State state) external onlyRole(CONTROLLER_ROLE) {
+    /// @notice End a job and credit the rest of its reward to its sponsor.
+    function end(uint256 jobId, State state) external onlyController {
         (Job storage job_, Ledger storage ledger_) = (_jobs[jobId], _ledgers[jobId]);
         (job_.state, job_.endedAt) = (state, uint40(block.timestamp));
         ledger_.refunded = job_.reward - ledger_.feeSpent - ledger_.total;
         emit JobUpdated(jobId, job_);
         emit JobEnded(jobId, job_.sponsor, state, ledger_.refunded);
-        token.safeTransfer(job_.sponsor, ledger_.refunded);
+        owed[job_.sponsor] += ledger_.refunded;
+    }
+
+    /// @notice Pay an account what it is `owed`, if anything. Anyone may call this.
+    function collect(address account) external {
+        uint256 amount = owed[account];
+        if (amount == 0) return;
+        owed[account] = 0;
+        emit Collected(account, amount);
+        token.safeTransfer(account, amount);
     }
 
     /// @notice Pay an account its cumulative reward minus earlier claims. Anyone may call this.

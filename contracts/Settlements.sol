@@ -1,12 +1,12 @@
 // SPDX-License-Identifier: MIT
 pragma solidity 0.8.28;
 
-import {ERC20Burnable} from "@openzeppelin/contracts/token/ERC20/extensions/ERC20Burnable.sol";
-import {SafeERC20} from "@openzeppelin/contracts/token/ERC20/utils/SafeERC20.sol";
+import {IERC20} from "@openzeppelin/contracts/token/ERC20/IERC20.sol";
 import {Math} from "@openzeppelin/contracts/utils/math/Math.sol";
+import {Deposits} from "./base/Deposits.sol";
 import {Committee, Committees} from "./Committees.sol";
 import {IRegistry} from "./interfaces/IRegistry.sol";
-import {Job, JobEscrow, Kind, State} from "./JobEscrow.sol";
+import {Job, JobEscrow, Kind, Limits, State} from "./JobEscrow.sol";
 import {Result, Vote, Voting} from "./Voting.sol";
 
 enum Stage {
@@ -30,7 +30,7 @@ enum Review {
 /// @param escalated Whether the jury has replaced the committee for the rest of the job.
 /// @param attempt Zero in the committee's vote; counts the jury's votes since its failure or the appeal.
 /// @param appealEnd The deadline for appeals; zero unless a committee's result is pending.
-/// @param juryFee The challenger's payment, while this contract holds it.
+/// @param juryFee The challenger's payment, until the appeal is decided.
 struct Round {
     uint32 number;
     Stage stage;
@@ -47,9 +47,16 @@ struct Round {
 }
 
 /// @title The life cycle of jobs: rounds, appeals, fees and slashing
-/// @notice Implements docs/protocol.md. Between transactions it holds only the fees of open appeals.
+/// @notice Implements docs/protocol.md. Holds no funds: payments are credits in the escrow.
 contract Settlements {
-    using SafeERC20 for ERC20Burnable;
+    using Deposits for IERC20;
+
+    /// @dev A fee for the backers of a vote, of which `rest` is left for those from `page` on.
+    struct Payout {
+        uint96 amount;
+        uint96 rest;
+        uint64 page;
+    }
 
     /// @notice An appeal costs this multiple of the job's validator fee.
     uint96 public constant APPEAL_FEE_MULTIPLE = 2;
@@ -58,7 +65,7 @@ contract Settlements {
     uint8 private constant JURY_ATTEMPTS = 2;
     uint8 private constant CLOSING_ATTEMPTS = 5;
 
-    ERC20Burnable public immutable token;
+    IERC20 public immutable token;
     JobEscrow public immutable escrow;
     Committees public immutable committees;
     Voting public immutable voting;
@@ -66,6 +73,7 @@ contract Settlements {
     IRegistry public immutable training;
 
     mapping(uint256 => Round) private _rounds;
+    mapping(uint256 voteId => Payout) private _payouts;
 
     /// @notice The round judges the events that precede this one.
     event RoundOpened(uint256 indexed jobId, uint32 indexed round, bool closing, address opener);
@@ -76,8 +84,10 @@ contract Settlements {
     /// review is Undecided.
     event RoundSettled(uint256 indexed jobId, uint32 indexed round, uint64 voteId, Result result, Review review);
     event RoundFailed(uint256 indexed jobId, uint32 indexed round);
-    /// @notice A validator's fee or a challenger's reward was paid, or burned if `account` is zero.
+    /// @notice A validator's fee or a challenger's reward was credited, or burned if `account` is zero.
     event FeePaid(uint256 indexed jobId, address indexed account, uint256 amount);
+    /// @notice A jury had more backers than one transaction pays. `continuePayout` pays the others.
+    event PayoutSuspended(uint256 indexed jobId, uint64 voteId);
 
     error NothingDue(uint256 jobId);
     error CannotOpenRound(uint256 jobId, uint32 round);
@@ -86,7 +96,7 @@ contract Settlements {
     error NotCancellable(uint256 jobId);
 
     constructor(
-        ERC20Burnable token_,
+        IERC20 token_,
         JobEscrow escrow_,
         Committees committees_,
         Voting voting_,
@@ -135,8 +145,15 @@ contract Settlements {
         }
         (round_.challenger, round_.juryFee) = (msg.sender, appealFee(jobId));
         emit Appealed(jobId, number, msg.sender, round_.juryFee);
-        token.safeTransferFrom(msg.sender, address(this), round_.juryFee);
         _openVote(jobId, escrow.job(jobId), 1);
+        token.deposit(msg.sender, address(escrow), round_.juryFee);
+    }
+
+    /// @notice Credit the next page of a vote's backers, while `unpaid` is not zero. Anyone may call this, at any time.
+    function continuePayout(uint64 voteId) external {
+        Payout memory payout = _payouts[voteId];
+        delete _payouts[voteId];
+        _payPage(voteId, payout);
     }
 
     /// @notice Cancel a job as its sponsor: at once if it has no work, and otherwise after that work is settled.
@@ -170,6 +187,11 @@ contract Settlements {
 
     function appealFee(uint256 jobId) public view returns (uint96) {
         return APPEAL_FEE_MULTIPLE * escrow.job(jobId).validatorFee;
+    }
+
+    /// @notice The part of a vote's fee that awaits `continuePayout`.
+    function unpaid(uint64 voteId) external view returns (uint96) {
+        return _payouts[voteId].rest;
     }
 
     function round(uint256 jobId) external view returns (Round memory) {
@@ -216,7 +238,7 @@ contract Settlements {
             _pay(jobId, round_.challenger, juryFee / 2);
             _pay(jobId, address(0), juryFee / 2);
         } else {
-            _payBackers(jobId, round_.voteId, juryFee);
+            _payBackers(round_.voteId, juryFee);
         }
         if (pending) {
             if (!decided) _review(jobId, Review.Undecided);
@@ -248,7 +270,7 @@ contract Settlements {
         if (review > round_.review) round_.review = review;
         if (review >= Review.Replaced) (round_.appealEnd, round_.escalated) = (0, true);
         if (review != Review.Faulted) return;
-        (address[] memory backers,) = voting.backers(round_.committeeVoteId);
+        (address[] memory backers,) = voting.backers(round_.committeeVoteId, 0);
         uint256 slashed = 0;
         for (uint256 i = 0; i < backers.length; ++i) {
             slashed += committees.slash(jobId, backers[i]);
@@ -283,10 +305,13 @@ contract Settlements {
         return last ? rest : rest / 2;
     }
 
-    /// @dev As many as half of the fee can pay for.
+    /// @dev As many as half of the fee can pay for, and as fit into the duration.
     function _interimRounds(Job memory job) private view returns (uint256) {
         if (job.kind != Kind.Training) return 0;
-        return Math.min(MAX_INTERIM_ROUNDS, job.validatorFee / 2 / escrow.limits().minValidatorFee);
+        Limits memory limits = escrow.limits();
+        uint256 affordable = job.validatorFee / 2 / limits.minValidatorFee;
+        uint256 fitting = Math.max(job.duration / limits.roundSeconds, 1) - 1;
+        return Math.min(MAX_INTERIM_ROUNDS, Math.min(affordable, fitting));
     }
 
     function _registry(Job memory job) private view returns (IRegistry) {
@@ -299,7 +324,7 @@ contract Settlements {
         bool blocked = round_.review == Review.None && round_.committeeVoteId != 0 && round_.committeeVoteId != voteId;
         if (round_.review == Review.Faulted) _pay(jobId, round_.challenger, fee);
         else if (blocked) _payAfterFallback(jobId, fee);
-        else _payBackers(jobId, voteId, fee);
+        else _payBackers(voteId, fee);
     }
 
     /// @dev Ends a job without work, paying the committee for the time that its stake was allocated.
@@ -312,7 +337,7 @@ contract Settlements {
         }
         uint96 fee = uint96(job.validatorFee * elapsed / job.duration / 2);
         escrow.spendFee(jobId, fee);
-        _split(jobId, members, weights, committees.committee(jobId).total, fee);
+        _pay(jobId, address(0), fee - _split(jobId, members, weights, committees.committee(jobId).total, fee));
         _end(jobId, State.Refunded);
     }
 
@@ -340,33 +365,41 @@ contract Settlements {
         Committee memory committee = committees.committee(jobId);
         uint256 blocking = committee.accepted - committee.quorum + 1;
         uint256 juryFee = amount * Math.min(committee.accepted, 3 * blocking) / committee.total;
-        _payBackers(jobId, _rounds[jobId].voteId, juryFee);
+        _payBackers(_rounds[jobId].voteId, juryFee);
         _pay(jobId, address(0), amount - juryFee);
     }
 
-    function _payBackers(uint256 jobId, uint64 voteId, uint256 amount) private {
-        if (amount == 0) return;
-        (address[] memory accounts, uint256[] memory weights) = voting.backers(voteId);
-        _split(jobId, accounts, weights, voting.vote(voteId).total, amount);
+    /// @dev Called at most once for each vote with an amount above zero.
+    function _payBackers(uint64 voteId, uint256 amount) private {
+        _payPage(voteId, Payout(uint96(amount), uint96(amount), 0));
     }
 
-    /// @dev Burns the shares of everyone else, so that nobody gains by excluding a voter.
-    function _split(uint256 jobId, address[] memory accounts, uint256[] memory weights, uint256 total, uint256 amount)
+    /// @dev The last page burns the shares of everyone else, so that nobody gains by excluding a voter.
+    function _payPage(uint64 voteId, Payout memory payout) private {
+        if (payout.rest == 0) return;
+        Vote memory vote = voting.vote(voteId);
+        (address[] memory accounts, uint256[] memory weights) = voting.backers(voteId, payout.page);
+        payout.rest -= _split(vote.jobId, accounts, weights, vote.total, payout.amount);
+        if (accounts.length < voting.PAGE()) return _pay(vote.jobId, address(0), payout.rest);
+        payout.page += 1;
+        _payouts[voteId] = payout;
+        emit PayoutSuspended(vote.jobId, voteId);
+    }
+
+    function _split(uint256 jobId, address[] memory accounts, uint256[] memory weights, uint256 total, uint96 amount)
         private
+        returns (uint96 paid)
     {
-        uint256 rest = amount;
         for (uint256 i = 0; i < accounts.length; ++i) {
-            uint256 share = amount * weights[i] / total;
-            rest -= share;
+            uint96 share = uint96(amount * weights[i] / total);
+            paid += share;
             _pay(jobId, accounts[i], share);
         }
-        _pay(jobId, address(0), rest);
     }
 
     function _pay(uint256 jobId, address account, uint256 amount) private {
         if (amount == 0) return;
         emit FeePaid(jobId, account, amount);
-        if (account == address(0)) token.burn(amount);
-        else token.safeTransfer(account, amount);
+        escrow.credit(account, amount);
     }
 }

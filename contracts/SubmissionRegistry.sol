@@ -1,13 +1,13 @@
 // SPDX-License-Identifier: MIT
 pragma solidity 0.8.28;
 
-import {ERC20Burnable} from "@openzeppelin/contracts/token/ERC20/extensions/ERC20Burnable.sol";
-import {SafeERC20} from "@openzeppelin/contracts/token/ERC20/utils/SafeERC20.sol";
+import {IERC20} from "@openzeppelin/contracts/token/ERC20/IERC20.sol";
 import {EIP712} from "@openzeppelin/contracts/utils/cryptography/EIP712.sol";
 import {SignatureChecker} from "@openzeppelin/contracts/utils/cryptography/SignatureChecker.sol";
 import {Nonces} from "@openzeppelin/contracts/utils/Nonces.sol";
 import {Bounds} from "./base/Bounds.sol";
 import {Controlled} from "./base/Controlled.sol";
+import {Deposits} from "./base/Deposits.sol";
 import {IRegistry} from "./interfaces/IRegistry.sol";
 import {Job, JobEscrow, JobTerms, Kind, State} from "./JobEscrow.sol";
 import {Result} from "./Voting.sol";
@@ -43,14 +43,14 @@ struct Submission {
 /// @title Data submissions by commit and reveal
 /// @notice A submission's ID is `jobId << 32 | number`, where numbers count from one in commit order.
 contract SubmissionRegistry is IRegistry, Controlled, EIP712, Nonces {
-    using SafeERC20 for ERC20Burnable;
+    using Deposits for IERC20;
 
     uint256 public constant MIN_CAPACITY = 64;
     uint256 public constant MAX_CAPACITY = 4096;
     bytes32 private constant COMMIT_TYPEHASH =
         keccak256("Commit(uint256 jobId,address contributor,bytes32 commitment,uint256 nonce,uint256 deadline)");
 
-    ERC20Burnable public immutable token;
+    IERC20 public immutable token;
     JobEscrow public immutable escrow;
     uint96 public immutable minSubmissionFee;
     uint96 public immutable maxBond;
@@ -82,7 +82,7 @@ contract SubmissionRegistry is IRegistry, Controlled, EIP712, Nonces {
     );
     /// @param deferred Whether the submission is still scored. Its keys are then kept until the notice after the job's end.
     event Revoked(uint256 indexed submissionId, uint256 indexed jobId, address indexed contributor, bool deferred);
-    /// @param returned Whether the bond went back to its payer; otherwise it was burned.
+    /// @param returned Whether the bond was credited to its payer; otherwise it was burned.
     event BondSettled(
         uint256 indexed submissionId, uint256 indexed jobId, address indexed payer, uint256 bond, bool returned
     );
@@ -98,8 +98,8 @@ contract SubmissionRegistry is IRegistry, Controlled, EIP712, Nonces {
     /// @notice The job has not ended, or the bond is already settled.
     error BondNotDue(uint256 submissionId);
 
-    constructor(ERC20Burnable token_, JobEscrow escrow_, uint96 minSubmissionFee_, uint96 maxBond_, address admin)
-        Controlled(admin)
+    constructor(IERC20 token_, JobEscrow escrow_, uint96 minSubmissionFee_, uint96 maxBond_, address deployer)
+        Controlled(deployer)
         EIP712("Hydra submissions", "1")
     {
         (token, escrow, minSubmissionFee, maxBond) = (token_, escrow_, minSubmissionFee_, maxBond_);
@@ -184,7 +184,7 @@ contract SubmissionRegistry is IRegistry, Controlled, EIP712, Nonces {
     function cutOff(uint256) external pure {}
 
     /// @inheritdoc IRegistry
-    function applyResult(uint256 jobId, Result calldata result, bool) external onlyRole(CONTROLLER_ROLE) {
+    function applyResult(uint256 jobId, Result calldata result, bool) external onlyController {
         _unavailable[jobId] = result.penalties;
     }
 
@@ -252,8 +252,8 @@ contract SubmissionRegistry is IRegistry, Controlled, EIP712, Nonces {
         _submissions[submissionId] = Submission(contributor, SubmissionState.Committed, false, msg.sender, commitment);
         emit Committed(submissionId, jobId, contributor, commitment, msg.sender, fee);
         if (!job.hasWork) escrow.recordWork(jobId);
-        token.burnFrom(msg.sender, fee);
-        token.safeTransferFrom(msg.sender, address(this), _terms[jobId].bond);
+        escrow.credit(address(0), fee);
+        token.deposit(msg.sender, address(escrow), fee + _terms[jobId].bond);
     }
 
     function _checkReveal(uint256 jobId, uint32 itemCount, string calldata cid) private view {
@@ -269,7 +269,6 @@ contract SubmissionRegistry is IRegistry, Controlled, EIP712, Nonces {
         (address payer, uint256 bond) = (_submissions[submissionId].payer, _terms[submissionId >> 32].bond);
         _submissions[submissionId].payer = address(0);
         emit BondSettled(submissionId, submissionId >> 32, payer, bond, returned);
-        if (returned) token.safeTransfer(payer, bond);
-        else token.burn(bond);
+        escrow.credit(returned ? payer : address(0), bond);
     }
 }

@@ -1,9 +1,6 @@
 // SPDX-License-Identifier: MIT
 pragma solidity 0.8.28;
 
-import {ERC20Burnable} from "@openzeppelin/contracts/token/ERC20/extensions/ERC20Burnable.sol";
-import {SafeERC20} from "@openzeppelin/contracts/token/ERC20/utils/SafeERC20.sol";
-import {ECDSA} from "@openzeppelin/contracts/utils/cryptography/ECDSA.sol";
 import {MessageHashUtils} from "@openzeppelin/contracts/utils/cryptography/MessageHashUtils.sol";
 import {Bounds} from "./base/Bounds.sol";
 import {Controlled} from "./base/Controlled.sol";
@@ -89,10 +86,8 @@ struct Docket {
 }
 
 /// @title Trainers and their stake, the committee's moves, and accusations
-/// @notice Implements docs/explanation/audit.md. Holds no funds between transactions.
+/// @notice Implements docs/explanation/audit.md. Holds no funds.
 contract TrainingRegistry is IRegistry, Controlled {
-    using SafeERC20 for ERC20Burnable;
-
     enum Move {
         Certify,
         Restart
@@ -108,10 +103,8 @@ contract TrainingRegistry is IRegistry, Controlled {
     uint96 private constant STAKE_DIVISOR = 4;
     /// @dev Half of the fee must pay for two closing rounds.
     uint256 private constant MIN_FEE_MULTIPLE = 4;
-    uint256 private constant SIGNATURE_BYTES = 65;
     address private constant OUTSIDERS = address(0);
 
-    ERC20Burnable public immutable token;
     StakeManager public immutable stakes;
     JobEscrow public immutable escrow;
     Committees public immutable committees;
@@ -160,16 +153,15 @@ contract TrainingRegistry is IRegistry, Controlled {
     error BondNotReleasable(uint256 jobId, uint32 number);
 
     constructor(
-        ERC20Burnable token_,
         StakeManager stakes_,
         JobEscrow escrow_,
         Committees committees_,
         uint96 minTrainerStake_,
         uint96 maxTrainerStake_,
-        address admin
-    ) Controlled(admin) {
+        address deployer
+    ) Controlled(deployer) {
         Bounds.check("minTrainerStake", minTrainerStake_, STAKE_DIVISOR, maxTrainerStake_);
-        (token, stakes, escrow, committees) = (token_, stakes_, escrow_, committees_);
+        (stakes, escrow, committees) = (stakes_, escrow_, committees_);
         (minTrainerStake, maxTrainerStake) = (minTrainerStake_, maxTrainerStake_);
     }
 
@@ -225,8 +217,8 @@ contract TrainingRegistry is IRegistry, Controlled {
     }
 
     /// @notice Extend the head. Certifying the last step ends the work. Anyone may send a signed move.
-    /// @param signatures EIP-191 signatures of the move's digest by a quorum, in ascending order of signer.
-    function certify(uint256 jobId, Certificate calldata certificate, bytes[] calldata signatures) external {
+    /// @param signatures Concatenated EIP-191 signatures of the move's digest by a quorum, in ascending order of signer.
+    function certify(uint256 jobId, Certificate calldata certificate, bytes calldata signatures) external {
         Head storage head_ = _heads[jobId];
         uint32 steps = _terms[jobId].steps;
         if (head_.attempt == 0) revert NoAttempt(jobId);
@@ -234,19 +226,19 @@ contract TrainingRegistry is IRegistry, Controlled {
         if (block.timestamp >= escrow.workEndOf(jobId)) revert NotRunning(jobId);
         Bounds.check("step", certificate.step, uint256(head_.step) + 1, steps);
         Bounds.checkCid(certificate.segmentCid);
-        bytes32 link = _move(jobId, Move.Certify, keccak256(abi.encode(certificate)), signatures);
+        (bytes32 link, uint16 signers) = _move(jobId, Move.Certify, keccak256(abi.encode(certificate)), signatures);
         head_.step = certificate.step;
-        emit Certified(jobId, head_.attempt, certificate, uint16(signatures.length), link);
+        emit Certified(jobId, head_.attempt, certificate, signers, link);
         if (certificate.step == steps) escrow.endWork(jobId);
     }
 
     /// @notice Begin the next attempt from the head. The contract does not check whom the committee names.
     /// @param signatures As for `certify`.
-    function restart(uint256 jobId, Attempt calldata attempt, bytes[] calldata signatures) external {
+    function restart(uint256 jobId, Attempt calldata attempt, bytes calldata signatures) external {
         Job memory job = _requireRunning(jobId);
         Bounds.check("roster length", attempt.roster.length, 1, MAX_ROSTER);
         Bounds.check("expelled length", attempt.expelled.length, 0, MAX_EXPELLED);
-        bytes32 link = _move(jobId, Move.Restart, keccak256(abi.encode(attempt)), signatures);
+        (bytes32 link,) = _move(jobId, Move.Restart, keccak256(abi.encode(attempt)), signatures);
         Head storage head_ = _heads[jobId];
         head_.attempt += 1;
         emit Restarted(jobId, head_.attempt, head_.step, attempt, link);
@@ -281,13 +273,13 @@ contract TrainingRegistry is IRegistry, Controlled {
     }
 
     /// @inheritdoc IRegistry
-    function cutOff(uint256 jobId) external onlyRole(CONTROLLER_ROLE) {
+    function cutOff(uint256 jobId) external onlyController {
         Docket storage docket_ = _dockets[jobId];
         docket_.heard = docket_.count;
     }
 
     /// @inheritdoc IRegistry
-    function applyResult(uint256 jobId, Result calldata result, bool closing) external onlyRole(CONTROLLER_ROLE) {
+    function applyResult(uint256 jobId, Result calldata result, bool closing) external onlyController {
         Docket storage docket_ = _dockets[jobId];
         for (uint256 i = 0; i < result.penalties.length; ++i) {
             uint256 number = result.penalties[i] >> 160;
@@ -359,23 +351,14 @@ contract TrainingRegistry is IRegistry, Controlled {
 
     /// @dev Checks a move's signatures and makes its digest the new link. The digest covers the previous link, so
     /// signatures are valid once, and only directly after the move that their signers saw last.
-    function _move(uint256 jobId, Move kind, bytes32 content, bytes[] calldata signatures) private returns (bytes32 link) {
+    function _move(uint256 jobId, Move kind, bytes32 content, bytes calldata signatures)
+        private
+        returns (bytes32 link, uint16 signers)
+    {
         Head storage head_ = _heads[jobId];
         link = keccak256(abi.encode(block.chainid, address(this), jobId, head_.link, kind, content));
         head_.link = link;
-        bytes32 message = MessageHashUtils.toEthSignedMessageHash(link);
-        address[] memory signers = new address[](signatures.length);
-        for (uint256 i = 0; i < signers.length; ++i) {
-            signers[i] = _signerOf(message, signatures[i]);
-        }
-        committees.requireQuorum(jobId, signers);
-    }
-
-    /// @dev Reads the signature in place, which is cheaper than copying it to memory for `ECDSA.recover`.
-    function _signerOf(bytes32 message, bytes calldata signature) private pure returns (address) {
-        if (signature.length != SIGNATURE_BYTES) revert ECDSA.ECDSAInvalidSignatureLength(signature.length);
-        (bytes32 r, bytes32 s) = abi.decode(signature, (bytes32, bytes32));
-        return ECDSA.recover(message, uint8(signature[64]), r, s);
+        signers = committees.requireQuorum(jobId, MessageHashUtils.toEthSignedMessageHash(link), signatures);
     }
 
     /// @dev The accuser may be the culprit, so most of the stake is burned.
@@ -388,9 +371,9 @@ contract TrainingRegistry is IRegistry, Controlled {
         address accuser = _accusations[jobId][number].accuser;
         uint96 reward = amount / STAKE_DIVISOR;
         emit AccuserRewarded(jobId, number, accuser, reward);
-        stakes.slash(Role.Trainer, culprit, jobId, amount, address(this));
-        token.safeTransfer(accuser, reward);
-        token.burn(amount - reward);
+        stakes.slash(Role.Trainer, culprit, jobId, amount, address(escrow));
+        escrow.credit(accuser, reward);
+        escrow.credit(address(0), amount - reward);
     }
 
     function _dismiss(uint256 jobId, uint32 number) private {
@@ -399,8 +382,8 @@ contract TrainingRegistry is IRegistry, Controlled {
         accusation_.bonded = false;
         uint96 bond = bondOf(jobId);
         emit BondForfeited(jobId, number, accusation_.accuser, bond);
-        stakes.slash(accusation_.role, accusation_.accuser, jobId, bond, address(this));
-        token.burn(bond);
+        stakes.slash(accusation_.role, accusation_.accuser, jobId, bond, address(escrow));
+        escrow.credit(address(0), bond);
     }
 
     /// @dev Returns a training job between its start and the end of work, and reverts otherwise.

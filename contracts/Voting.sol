@@ -1,6 +1,7 @@
 // SPDX-License-Identifier: MIT
 pragma solidity 0.8.28;
 
+import {Math} from "@openzeppelin/contracts/utils/math/Math.sol";
 import {Bounds} from "./base/Bounds.sol";
 import {Controlled} from "./base/Controlled.sol";
 import {Committee, Committees} from "./Committees.sol";
@@ -65,6 +66,15 @@ struct Voter {
 /// @title Availability reports and commit-reveal ballots, for committees and juries alike
 /// @notice Holds no funds. `Settlements` opens votes and acts on their outcome.
 contract Voting is Controlled {
+    /// @dev The voters that revealed one result, and their weight, in all and by witness.
+    struct Support {
+        address[] backers;
+        uint256 weight;
+        mapping(int64 witness => uint256) witnesses;
+    }
+
+    /// @notice A jury has any number of voters, so `backers` lists this many at a time. A committee fits on one page.
+    uint256 public constant PAGE = 64;
     uint256 public constant MAX_REPORT_BYTES = 32_768;
     uint256 public constant MAX_PENALTIES = 64;
 
@@ -77,8 +87,7 @@ contract Voting is Controlled {
     uint64 public voteCount;
     mapping(uint256 => Vote) private _votes;
     mapping(uint256 => mapping(address => Voter)) private _voters;
-    mapping(uint256 voteId => mapping(bytes32 result => address[])) private _backers;
-    mapping(uint256 voteId => mapping(bytes32 result => uint256)) private _support;
+    mapping(uint256 voteId => mapping(bytes32 result => Support)) private _support;
     mapping(bytes32 => Result) private _results;
 
     event VoteOpened(uint256 indexed jobId, uint256 indexed voteId, uint32 round, Vote vote);
@@ -93,14 +102,14 @@ contract Voting is Controlled {
     error AlreadyVoted(uint256 voteId, address validator);
     error BallotMismatch(uint256 voteId, address validator);
 
-    constructor(StakeManager stakes_, Committees committees_, uint40 graceSeconds_, address admin) Controlled(admin) {
+    constructor(StakeManager stakes_, Committees committees_, uint40 graceSeconds_, address deployer) Controlled(deployer) {
         (stakes, committees, graceSeconds) = (stakes_, committees_, graceSeconds_);
     }
 
     /// @param attempt Zero for the committee; counts from one for the jury.
     function open(uint256 jobId, uint32 round, uint32 window, uint8 attempt, bytes32 contested)
         external
-        onlyRole(CONTROLLER_ROLE)
+        onlyController
         returns (uint64 voteId)
     {
         voteId = ++voteCount;
@@ -115,8 +124,8 @@ contract Voting is Controlled {
             (vote_.total, vote_.quorum) = (committee.total, committee.quorum);
         } else {
             vote_.snapshot = vote_.openedAt - 1;
-            (,, uint256 total) = stakes.validatorsAt(vote_.snapshot);
-            (vote_.total, vote_.quorum) = (uint96(total), uint96(total / 2 + 1));
+            vote_.total = stakes.totalWeightAt(vote_.snapshot);
+            vote_.quorum = vote_.total / 2 + 1;
         }
         emit VoteOpened(jobId, voteId, round, vote_);
     }
@@ -150,12 +159,12 @@ contract Voting is Controlled {
         Voter storage voter_ = _enter(voteId, vote_.commitEnd, vote_.revealEnd);
         if (voter_.revealed) revert AlreadyVoted(voteId, msg.sender);
         if (commitmentOf(voteId, msg.sender, ballot, salt) != voter_.content) revert BallotMismatch(voteId, msg.sender);
-        bytes32 hash = bytes(ballot.result.evidenceCid).length == 0 ? bytes32(0) : _back(voteId, ballot.result);
+        bytes32 hash = bytes(ballot.result.evidenceCid).length == 0 ? bytes32(0) : _back(voteId, ballot);
         (voter_.revealed, voter_.witness, voter_.content) = (true, ballot.witness, hash);
         vote_.revealed += voter_.weight;
         if (ballot.fault && hash != vote_.contested) vote_.faulted += voter_.weight;
         emit BallotRevealed(voteId, msg.sender, voter_.weight, ballot);
-        uint40 end = _phaseEnd(vote_, vote_.commitEnd, vote_.revealed == vote_.committed, _support[voteId][hash]);
+        uint40 end = _phaseEnd(vote_, vote_.commitEnd, vote_.revealed == vote_.committed, _support[voteId][hash].weight);
         if (end < vote_.revealEnd) _reschedule(voteId, vote_.reportEnd, vote_.commitEnd, end);
     }
 
@@ -179,16 +188,18 @@ contract Voting is Controlled {
         return block.timestamp >= _votes[voteId].revealEnd;
     }
 
-    /// @notice The backers of the winning result, and their weights for fees: zero if a quorum has another witness.
-    function backers(uint256 voteId) external view returns (address[] memory accounts, uint256[] memory weights) {
-        accounts = _backers[voteId][_votes[voteId].winner];
+    /// @notice One page of the backers of the winning result. The last page is the first that is not full.
+    /// @return accounts In the order of their reveals.
+    /// @return weights For fees: zero if a quorum has another witness.
+    function backers(uint256 voteId, uint256 page) external view returns (address[] memory accounts, uint256[] memory weights) {
+        Support storage support = _support[voteId][_votes[voteId].winner];
+        accounts = new address[](Math.min(PAGE, support.backers.length - page * PAGE));
         weights = new uint256[](accounts.length);
-        Voter[] memory voters = new Voter[](accounts.length);
         for (uint256 i = 0; i < accounts.length; ++i) {
-            voters[i] = _voters[voteId][accounts[i]];
-        }
-        for (uint256 i = 0; i < accounts.length; ++i) {
-            if (_disagreeing(voters, voters[i].witness) < _votes[voteId].quorum) weights[i] = voters[i].weight;
+            accounts[i] = support.backers[page * PAGE + i];
+            Voter storage voter_ = _voters[voteId][accounts[i]];
+            uint256 disagreeing = support.weight - support.witnesses[voter_.witness];
+            if (disagreeing < _votes[voteId].quorum) weights[i] = voter_.weight;
         }
     }
 
@@ -213,14 +224,17 @@ contract Voting is Controlled {
     }
 
     /// @dev The first backer stores the result, so that a reveal's gas does not jump when it completes the quorum.
-    function _back(uint256 voteId, Result calldata result_) private returns (bytes32 hash) {
+    function _back(uint256 voteId, Ballot calldata ballot) private returns (bytes32 hash) {
+        Result calldata result_ = ballot.result;
         Bounds.checkCid(result_.evidenceCid);
         Bounds.check("penalties", result_.penalties.length, 0, MAX_PENALTIES);
         hash = keccak256(abi.encode(result_));
         if (bytes(_results[hash].evidenceCid).length == 0) _results[hash] = result_;
-        _backers[voteId][hash].push(msg.sender);
-        _support[voteId][hash] += _voters[voteId][msg.sender].weight;
-        if (_support[voteId][hash] >= _votes[voteId].quorum) _votes[voteId].winner = hash;
+        (Support storage support, uint96 weight) = (_support[voteId][hash], _voters[voteId][msg.sender].weight);
+        support.backers.push(msg.sender);
+        support.weight += weight;
+        support.witnesses[ballot.witness] += weight;
+        if (support.weight >= _votes[voteId].quorum) _votes[voteId].winner = hash;
     }
 
     function _reschedule(uint256 voteId, uint40 reportEnd, uint40 commitEnd, uint40 revealEnd) private {
@@ -239,11 +253,5 @@ contract Voting is Controlled {
 
     function _eligible(Vote storage vote_) private view returns (uint96) {
         return vote_.snapshot == 0 ? committees.committee(vote_.jobId).accepted : vote_.total;
-    }
-
-    function _disagreeing(Voter[] memory voters, int64 witness) private pure returns (uint256 weight) {
-        for (uint256 i = 0; i < voters.length; ++i) {
-            if (voters[i].witness != witness) weight += voters[i].weight;
-        }
     }
 }

@@ -1,23 +1,20 @@
 // Compiles the contracts with the npm compiler and writes the packaged artifacts, one JSON file per contract.
 // The output depends only on the sources and the compiler.
 //
-// "runtime" identifies a deployed contract: its code size without the trailing metadata (which varies with compiler
-// settings), the offsets of each immutable's copies, and the keccak-256 of that code with the immutables zeroed.
-//
 //     node scripts/compile.js            write node/hydra_node/chain/artifacts
 //     node scripts/compile.js --out DIR  write DIR instead
 
 "use strict";
 
 const fs = require("node:fs");
-const { createRequire } = require("node:module");
 const path = require("node:path");
 const solc = require("solc");
-const { keccak256 } = createRequire(require.resolve("solc"))("js-sha3"); // the compiler brings it
 
 const ROOT = path.resolve(__dirname, "..");
 const SHIPPED = [
+  "Factory",
   "HydraToken",
+  "DrandBeacon",
   "BlockhashBeacon",
   "StakeManager",
   "JobEscrow",
@@ -28,7 +25,6 @@ const SHIPPED = [
   "Settlements",
 ];
 const MAX_RUNTIME_BYTES = 24576; // EIP-170
-const RUNTIME_OUTPUT = ["evm.deployedBytecode.object", "evm.deployedBytecode.immutableReferences"];
 
 function readSource(name) {
   const base = name.startsWith("@") ? path.join(ROOT, "node_modules") : ROOT;
@@ -53,7 +49,7 @@ function compile() {
       optimizer: { enabled: true, runs: 200 },
       metadata: { bytecodeHash: "none" },
       outputSelection: {
-        "*": { "*": ["abi", "evm.bytecode.object", ...RUNTIME_OUTPUT] },
+        "*": { "*": ["abi", "evm.bytecode.object", "evm.deployedBytecode.object"] },
       },
     },
   };
@@ -62,16 +58,6 @@ function compile() {
   for (const problem of problems) process.stderr.write(problem.formattedMessage);
   if (problems.length > 0) throw new Error("the contracts do not compile without errors and warnings");
   return output.contracts;
-}
-
-function describeRuntime({ object, immutableReferences }) {
-  const whole = Buffer.from(object, "hex");
-  const code = whole.subarray(0, whole.length - 2 - whole.readUInt16BE(whole.length - 2));
-  const immutables = Object.values(immutableReferences)
-    .map((copies) => copies.map(({ start }) => start).sort((left, right) => left - right))
-    .sort(([left], [right]) => left - right);
-  for (const start of immutables.flat()) code.fill(0, start, start + 32);
-  return { size: code.length, immutables, hash: `0x${keccak256(code)}` };
 }
 
 function sortKeys(value) {
@@ -93,7 +79,6 @@ function main() {
       name,
       abi: contract.abi,
       bytecode: `0x${contract.evm.bytecode.object}`,
-      runtime: describeRuntime(contract.evm.deployedBytecode),
       compiler: `solc ${solc.version()}, paris, optimizer 200 runs`,
     };
     fs.writeFileSync(path.join(out, `${name}.json`), `${JSON.stringify(sortKeys(artifact), null, 1)}\n`);

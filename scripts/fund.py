@@ -15,7 +15,7 @@ from typing import Any
 
 from brownie import web3
 
-from scripts.deploy import DeploymentError, confirm, contract_class, default_path, deployer, read_record, verify
+from scripts.deploy import DeploymentError, confirm, contract_at, default_path, deployer, read_record
 
 DECIMALS = 18
 EXACT = Context(prec=100, traps=[Inexact, InvalidOperation])
@@ -82,11 +82,9 @@ def missing_funds(sender: Any, wanted: dict[str, dict[str, int]], token: Any) ->
 
 def fund(sender: Any, wanted: dict[str, dict[str, int]], path: Path) -> dict[str, dict[str, int]]:
     """Top up each address to its target balances and return the amounts sent, in wei. Raises `DeploymentError`."""
-    address = read_record(path)["addresses"].get("HydraToken")
-    if address is None:
-        raise DeploymentError(f"{path} has no HydraToken; finish the deployment first")
-    verify("HydraToken", address, {})
-    token = contract_class("HydraToken").at(address)
+    token = contract_at("HydraToken", read_record(path)["addresses"]["HydraToken"])
+    if token.decimals() != DECIMALS:
+        raise DeploymentError(f"the token does not have {DECIMALS} decimals", remedy="use: hydra-node transfer")
     # Balances do not show the pending transfers of an interrupted run, which would be made again.
     if web3.eth.get_transaction_count(sender.address, "pending") > web3.eth.get_transaction_count(sender.address):
         raise DeploymentError(f"{sender.address} has pending transactions; run again when they are mined")

@@ -27,12 +27,12 @@ from hydra_node.chain.events.base import Event
 
 BINDINGS = Path(__file__).parents[1] / "node" / "hydra_node" / "chain" / "bindings"
 FUNCTIONS = {
-    "BlockhashBeacon": "seed",
     "Committees": "collateral_percent members quorum required_stake tickets",
+    "DrandBeacon": "genesis period relay round_after seed verify",
     "HydraToken": "allowance approve balance_of nonces permit total_supply transfer transfer_from",
-    "JobEscrow": "claim claimed job job_count ledger limits opening_fee",
-    "Settlements": "advance appeal appeal_fee cancel is_due next_round_at round",
-    "StakeManager": "account_of maturity_seconds request_withdraw stake stake_of take_seat validators_at withdraw",
+    "JobEscrow": "burned claim claimed collect job job_count ledger limits opening_fee owed",
+    "Settlements": "advance appeal appeal_fee cancel continue_payout is_due next_round_at round unpaid",
+    "StakeManager": "account_of mature maturity_seconds request_withdraw stake stake_of total_weight_at withdraw",
     "SubmissionRegistry": (
         "check_terms commit deadlines nonces open_campaign reveal revoke settle_bond submission "
         "submission_count submission_fee terms"
@@ -58,9 +58,9 @@ KEYED = {
 EVENTS = {
     "Committees": "Accepted CommitteeDrawn Declined DrawRequested",
     "HydraToken": "Transfer",
-    "JobEscrow": "Claimed JobEnded JobOpened JobUpdated",
-    "Settlements": "AppealDecided Appealed FeePaid ResultProposed RoundFailed RoundOpened RoundSettled",
-    "StakeManager": "Allocated SeatChanged Slashed Staked WithdrawRequested Withdrawn",
+    "JobEscrow": "Claimed Collected JobEnded JobOpened JobUpdated",
+    "Settlements": "AppealDecided Appealed FeePaid PayoutSuspended ResultProposed RoundFailed RoundOpened RoundSettled",
+    "StakeManager": "Allocated Slashed Staked WeightChanged WithdrawRequested Withdrawn",
     "SubmissionRegistry": "BondSettled CampaignOpened Committed Revealed Revoked",
     "TrainingRegistry": (
         "Accused AccuserRewarded BondForfeited Certified PeerAnnounced PeerBound Restarted TrainerBanned "

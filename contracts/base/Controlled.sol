@@ -1,17 +1,37 @@
 // SPDX-License-Identifier: MIT
 pragma solidity 0.8.28;
 
-import {AccessControl} from "@openzeppelin/contracts/access/AccessControl.sol";
-
 /// @title A contract with functions that only other protocol contracts may call
-/// @notice The admin grants the roles during deployment and then renounces, so they never change afterward.
-abstract contract Controlled is AccessControl {
-    bytes32 public constant CONTROLLER_ROLE = keccak256("CONTROLLER_ROLE");
+/// @notice The deployer names those contracts once, and has no power afterward.
+abstract contract Controlled {
+    /// @notice No event of this contract is older.
+    uint256 public immutable createdAt = block.timestamp;
+    address private immutable _deployer;
 
-    error ZeroAdmin();
+    address[] private _controllers;
+    mapping(address => bool) private _isController;
 
-    constructor(address admin) {
-        if (admin == address(0)) revert ZeroAdmin();
-        _grantRole(DEFAULT_ADMIN_ROLE, admin);
+    error Unauthorized(address account);
+
+    modifier onlyController() {
+        if (!_isController[msg.sender]) revert Unauthorized(msg.sender);
+        _;
+    }
+
+    constructor(address deployer) {
+        _deployer = deployer;
+    }
+
+    function setControllers(address[] calldata accounts) external {
+        if (msg.sender != _deployer || _controllers.length != 0) revert Unauthorized(msg.sender);
+        for (uint256 i = 0; i < accounts.length; ++i) {
+            _controllers.push(accounts[i]);
+            _isController[accounts[i]] = true;
+        }
+    }
+
+    /// @notice Every account that has ever been a controller.
+    function controllers() external view returns (address[] memory) {
+        return _controllers;
     }
 }

@@ -1,23 +1,45 @@
 // SPDX-License-Identifier: MIT
 pragma solidity 0.8.28;
 
-import {Pausable} from "@openzeppelin/contracts/utils/Pausable.sol";
 import {Controlled} from "./Controlled.sol";
 
-/// @title A contract whose guardian can pause new deposits
+/// @title A contract whose guardian can pause new deposits, for at most one week in four
 /// @notice Votes, appeals, claims and withdrawals are never paused, so the guardian cannot hold funds back.
-abstract contract PausableEntry is Controlled, Pausable {
-    bytes32 public constant GUARDIAN_ROLE = keccak256("GUARDIAN_ROLE");
+abstract contract PausableEntry is Controlled {
+    uint40 public constant PAUSE_SECONDS = 7 days;
+    uint40 public constant PAUSE_INTERVAL = 28 days;
 
-    constructor(address admin, address guardian) Controlled(admin) {
-        _grantRole(GUARDIAN_ROLE, guardian);
+    address public immutable guardian;
+    uint40 public pausedUntil;
+    uint40 public nextPauseAt;
+
+    event PauseChanged(uint40 until);
+
+    error Paused(uint40 until);
+    error PausedRecently(uint40 nextPauseAt);
+
+    modifier whenNotPaused() {
+        if (block.timestamp < pausedUntil) revert Paused(pausedUntil);
+        _;
     }
 
-    function pause() external onlyRole(GUARDIAN_ROLE) {
-        _pause();
+    constructor(address deployer, address guardian_) Controlled(deployer) {
+        guardian = guardian_;
     }
 
-    function unpause() external onlyRole(GUARDIAN_ROLE) {
-        _unpause();
+    function pause() external {
+        _pauseUntil(uint40(block.timestamp) + PAUSE_SECONDS);
+        if (block.timestamp < nextPauseAt) revert PausedRecently(nextPauseAt);
+        nextPauseAt = uint40(block.timestamp) + PAUSE_INTERVAL;
+    }
+
+    function unpause() external {
+        _pauseUntil(uint40(block.timestamp));
+    }
+
+    function _pauseUntil(uint40 time) private {
+        if (msg.sender != guardian) revert Unauthorized(msg.sender);
+        pausedUntil = time;
+        emit PauseChanged(time);
     }
 }

@@ -63,6 +63,7 @@ def test_an_appeal_pays_a_sponsored_contributor_and_slashes_the_committee(world,
     world.fund(juror, world.stakes)
     world.stakes.stake(VALIDATOR, 4 * VALIDATOR_STAKE, {"from": juror})
     submissions = submit(world, job)
+    world.stakes.mature(juror, {"from": juror})
     wait_until(world.escrow.job(job)["workEnd"])
     world.advance("open the last round", job)
 
@@ -87,7 +88,7 @@ def test_an_appeal_pays_a_sponsored_contributor_and_slashes_the_committee(world,
     assert (world.contributor.nonce, world.contributor.balance()) == (0, 0)
     lost = [VALIDATOR_STAKE - world.stakes.stakeOf(VALIDATOR, each) for each in world.validators]
     assert lost == [REWARD // 2, REWARD // 2, 0]
-    assert world.balances(world.escrow, world.settlements, world.submissions) == [0, 0, 0]
+    assert world.left_in_escrow() == world.escrow.owed(juror) > 0
 
 
 @pytest.fixture
@@ -104,7 +105,7 @@ def test_a_canceled_job_pays_for_certified_work_and_a_cheater_pays_its_accuser(w
     honest, other, cheater = world.trainers
     accuser = world.validators[0]
     paid = (honest, world.sponsor, *world.validators)
-    before, supply = world.balances(*paid), world.token.totalSupply()
+    before, burned = world.balances(*paid), world.escrow.burned()
     world.move("certify", "certify", job, (20, HASH, HASH, CID))
     world.send("accuse", accuser, world.training.accuse, job, VALIDATOR, CID)
     world.move("restart", "restart", job, ([honest.address, other.address], [cheater.address], 0))
@@ -127,9 +128,9 @@ def test_a_canceled_job_pays_for_certified_work_and_a_cheater_pays_its_accuser(w
 
     gains = [after - earlier for after, earlier in zip(world.balances(*paid), before, strict=True)]
     assert gains == [last.total, REWARD - FEE - last.total, FEE // 3 + TRAINER_STAKE // 4, FEE // 3, FEE // 3]
-    assert supply - world.token.totalSupply() == TRAINER_STAKE * 3 // 4
+    assert world.escrow.burned() - burned == TRAINER_STAKE * 3 // 4
     assert [world.stakes.accountOf(TRAINER, each)[:2] for each in (honest, cheater)] == [(TRAINER_STAKE, 0), (0, 0)]
-    assert (world.escrow.job(job)["state"], world.token.balanceOf(world.escrow)) == (SETTLED, 0)
+    assert (world.escrow.job(job)["state"], world.left_in_escrow()) == (SETTLED, 0)
 
 
 def test_a_false_accusation_during_the_closing_round_costs_its_bond_and_delays_no_pay(world, job):
@@ -145,7 +146,7 @@ def test_a_false_accusation_during_the_closing_round_costs_its_bond_and_delays_n
 
     world.settle("finalize and end the job", job, Result(earned.root, earned.total, penalties=(0,)))
     assert world.stakes.accountOf(VALIDATOR, accuser)[:2] == (VALIDATOR_STAKE - TRAINER_STAKE // 4, 0)
-    assert (world.escrow.job(job)["state"], world.token.balanceOf(world.escrow)) == (SETTLED, 0)
+    assert (world.escrow.job(job)["state"], world.left_in_escrow()) == (SETTLED, 0)
 
 
 def test_the_guardian_pauses_deposits_but_no_refund_or_withdrawal(world):
@@ -153,12 +154,12 @@ def test_the_guardian_pauses_deposits_but_no_refund_or_withdrawal(world):
     before = world.balances(world.sponsor, trainer)
     world.training.openTraining(JOB, TRAINING, {"from": world.sponsor})
     for contract in (world.stakes, world.escrow):
-        with reverts(revert_pattern="AccessControlUnauthorizedAccount: .*"):
+        with reverts(revert_pattern="Unauthorized: .*"):
             contract.pause.call({"from": world.stranger})
         contract.pause({"from": world.treasury})
-    with reverts(revert_pattern="EnforcedPause.*"):
+    with reverts(revert_pattern="Paused.*"):
         world.stakes.stake.call(TRAINER, HYDRA, {"from": trainer})
-    with reverts(revert_pattern="EnforcedPause.*"):
+    with reverts(revert_pattern="Paused.*"):
         world.submissions.openCampaign.call(JOB, CAMPAIGN, {"from": world.sponsor})
 
     world.send("cancel before the start", world.sponsor, world.settlements.cancel, 1)
@@ -167,8 +168,7 @@ def test_the_guardian_pauses_deposits_but_no_refund_or_withdrawal(world):
     world.send("withdrawal", trainer, world.stakes.withdraw, TRAINER)
     assert world.escrow.job(1)["state"] == REFUNDED
     assert world.balances(world.sponsor, trainer) == [before[0] - OPENING_FEE, before[1] + TRAINER_STAKE]
-    world.stakes.unpause({"from": world.treasury})
-    world.stakes.stake(TRAINER, HYDRA, {"from": trainer})
+    world.stakes.stake(TRAINER, HYDRA, {"from": trainer})  # the pause has expired
 
 
 def test_gas_of_the_preceding_tests_is_as_documented_and_below_the_ceilings(world):

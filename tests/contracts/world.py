@@ -9,7 +9,7 @@ from eth_account.messages import encode_defunct
 from eth_utils import keccak
 
 HYDRA, HOUR, DAY = 10**18, 3600, 86_400
-PARAMETERS = {"profile": "public"}
+PARAMETERS = {"profile": "public", "drand_key": ""}  # tests/forge has the gas of drand
 CID = "bafkreigh2akiscaildcqabsyg3dfr6chu3fgpregiymsck7e7aqa4s52zy"
 HASH = b"\x01" * 32
 VALIDATOR, TRAINER = 0, 1
@@ -60,6 +60,9 @@ class World:
             self.send("stake, trainer", trainer, self.stakes.stake, TRAINER, TRAINER_STAKE)
             self.send("bind a peer key", trainer, self.training.bindPeer, HASH, 2 * HASH)
         wait_until(now() + 8 * DAY)
+        for validator in self.validators:
+            self.send("stake, mature", validator, self.stakes.mature, validator)
+        wait_until(now() + 1)
 
     def send(self, action, sender, function, *arguments):
         tx = function(*arguments, {"from": sender})
@@ -71,7 +74,15 @@ class World:
             self.token.approve(spender, 10_000 * HYDRA, {"from": account})
 
     def balances(self, *accounts):
+        """Return the accounts' tokens, after collecting what they are owed."""
+        for account in filter(self.escrow.owed, accounts):
+            self.send("collect", self.stranger, self.escrow.collect, account)
         return [self.token.balanceOf(account) for account in accounts]
+
+    def left_in_escrow(self):
+        """Return what is neither burned nor collected by the sponsor and the validators."""
+        self.balances(self.sponsor, *self.validators)
+        return self.token.balanceOf(self.escrow) - self.escrow.burned()
 
     def advance(self, action, job):
         self.send(f"advance, {action}", self.stranger, self.settlements.advance, job)
@@ -96,7 +107,7 @@ class World:
         signatures = [
             Account.sign_message(encode_defunct(digest), each.private_key).signature for each in self.validators
         ]
-        self.send(action, self.stranger, getattr(self.training, function), job, content, signatures)
+        self.send(action, self.stranger, getattr(self.training, function), job, content, b"".join(signatures))
 
     def vote(self, job, result, voters=None, fault=False):
         """Run the three phases of a job's current vote."""

@@ -4,9 +4,8 @@ import asyncio
 from dataclasses import dataclass, field
 from ipaddress import ip_address
 
-from hydra_node.chain.abi.reverts import RevertedError
 from hydra_node.chain.amounts import format_hydra
-from hydra_node.chain.bindings.events import JobOpened, ResultProposed, RoundSettled, SeatChanged, Staked
+from hydra_node.chain.bindings.events import JobOpened, ResultProposed, RoundSettled, Staked
 from hydra_node.chain.contracts import actions, lifecycle
 from hydra_node.chain.enums import Kind, Role
 from hydra_node.chain.finality import LOCAL_CHAINS
@@ -15,13 +14,12 @@ from hydra_node.chain.wallet.secrets import SecretStore
 from hydra_node.errors import HydraError
 from hydra_node.jobs import registration, rendezvous
 from hydra_validator.campaign.judge import CampaignJudge
-from hydra_validator.committee import resources, retention
+from hydra_validator.committee import funds, resources, retention
 from hydra_validator.committee.agent import JobAgent
 from hydra_validator.committee.judge import Check, Judge, Services
 from hydra_validator.committee.policy import Policy
 from hydra_validator.committee.votes import proposal_of
 
-SEAT_RETRY_SECONDS = 3600
 MIN_CHECK_SECONDS = 60
 
 
@@ -67,9 +65,9 @@ class Validator:
         seen: set[int] = set()
         try:
             async with asyncio.TaskGroup() as group:
-                for service in (watch.run, self.services.keys.follow_revocations, self._keep_seat):
+                for service in (watch.run, self.services.keys.follow_revocations):
                     group.create_task(service(), name=service.__qualname__)
-                for duty in (retention.fetch_results, retention.delete_expired):
+                for duty in (retention.fetch_results, retention.delete_expired, funds.mature_stake, funds.collect_fees):
                     group.create_task(duty(self.services), name=duty.__qualname__)
                 while True:
                     await watch.next_update()
@@ -79,20 +77,6 @@ class Validator:
                         group.create_task(agent.run(), name=f"job {job_id}")
         except* HydraError as failed:
             raise failed.exceptions[0] from None
-
-    async def _keep_seat(self) -> None:
-        """Enter the validator set whenever this validator is outside it and its stake suffices."""
-        watch, client = self.services.watch, self.services.watch.client
-        while True:
-            await watch.next_update()
-            if any(event.seated for event in watch.find(SeatChanged, operator=client.address)[-1:]):
-                continue
-            try:
-                await asyncio.to_thread(client.stakes.take_seat)
-            except HydraError as error:
-                reason = error.reason if isinstance(error, RevertedError) else error
-                self.services.report("not_seated", f"not in the validator set: {reason}", {})
-            await watch.until_time(watch.now + SEAT_RETRY_SECONDS)
 
     def _announce(self) -> None:
         host, client = self.services.host, self.services.watch.client

@@ -8,8 +8,9 @@ from functools import partial
 from typing import Any, TypeVar
 
 from hydra_node.chain.bindings.events import Accepted, DrawRequested
+from hydra_node.chain.contracts import beacon
 from hydra_node.chain.contracts.client import ChainClient
-from hydra_node.chain.events.base import E
+from hydra_node.chain.events.base import E, Event
 from hydra_node.chain.finality import finality_depth
 from hydra_node.chain.rpc.clock import chain_time
 from hydra_node.chain.rpc.errors import RpcError, RpcUnavailableError
@@ -33,6 +34,7 @@ class Watch:
         self.now = 0  # chain time, seconds
         self._report = report
         self._history = client.history
+        self._seeds: dict[bytes, bytes] = {}  # by block hash
         self._updated = asyncio.Condition()
         self._threads = ThreadPoolExecutor(CHAIN_THREADS, "chain")
 
@@ -89,3 +91,10 @@ class Watch:
     async def until_time(self, timestamp: int) -> None:
         """Wait until chain time has reached `timestamp`."""
         await self.until(lambda: self.now >= timestamp or None, "a time")
+
+    async def seed_after(self, event: Event) -> bytes:
+        """Wait for the beacon's seed that was unknown when `event` occurred. Raises SeedUnavailableError."""
+        if event.block_hash not in self._seeds:
+            await self.until_time(await self.call(beacon.seed_time, self.client, event))
+            self._seeds[event.block_hash] = await self.call(beacon.seed_after, self.client, event)
+        return self._seeds[event.block_hash]

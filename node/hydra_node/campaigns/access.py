@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping
 from enum import Enum
 
 from hydra_node.campaigns.keyring import KeyRecord
-from hydra_node.chain.bindings.events import Accepted, CommitteeDrawn, Revealed, Revoked, SeatChanged, VoteOpened
+from hydra_node.chain.bindings.events import Accepted, CommitteeDrawn, Revealed, Revoked, VoteOpened
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.lifecycle import job_state
+from hydra_node.chain.contracts.weights import validator_weights
 from hydra_node.chain.enums import State
 from hydra_node.chain.events.store import EventStore
 
@@ -24,7 +25,7 @@ class Access(Enum):
 
 
 def get_access(client: ChainClient, job_id: int, wallet: str) -> Access:
-    """Return what `wallet` may decrypt of a campaign's revealed, unrevoked submissions. Blocking.
+    """Return what `wallet` may decrypt of a campaign's revealed, unrevoked submissions.
 
     Committee members and jurors may decrypt all items until the campaign ends. The sponsor may decrypt accepted items
     after settlement, when the rewards are final.
@@ -36,22 +37,11 @@ def get_access(client: ChainClient, job_id: int, wallet: str) -> Access:
         return Access.NONE
     draw = history.find(CommitteeDrawn, job_id=job_id)[-1].committee.draw
     members = {event.validator.lower() for event in history.find(Accepted, job_id=job_id, draw=draw)}
-    if wallet in members & eligible_members(history, job_id):
+    if wallet in members:
         return Access.ALL
-    if not any(event.operator.lower() == wallet for event in history.find(SeatChanged)):
-        return Access.NONE  # without a call to the chain, since anyone can ask
     snapshots = {event.vote.snapshot for event in history.find(VoteOpened, job_id=job_id)} - {0}
-    juries = (client.stakes.validators_at(snapshot) for snapshot in snapshots)
-    return Access.ALL if any(wallet in _largest(jurors, weights) for jurors, weights, _ in juries) else Access.NONE
-
-
-def eligible_members(history: EventStore, job_id: int) -> set[str]:
-    """Return the lowercase addresses in the latest draw that receive keys if they accept.
-
-    One ticket outweighs the share that is cut off, so this includes every ticket holder.
-    """
-    drawn = history.find(CommitteeDrawn, job_id=job_id)[-1]
-    return _largest(drawn.validators, drawn.weights)
+    juries = (validator_weights(history, snapshot) for snapshot in snapshots)
+    return Access.ALL if any(wallet in _largest(jury) for jury in juries) else Access.NONE
 
 
 def is_revoked(history: EventStore, record: KeyRecord, now: int) -> bool:
@@ -70,11 +60,12 @@ def is_revoked(history: EventStore, record: KeyRecord, now: int) -> bool:
     return all(event.submission_id in revoked for event in owners)
 
 
-def _largest(validators: Sequence[str], weights: Sequence[int]) -> set[str]:
+def _largest(weights: Mapping[str, int]) -> set[str]:
     """Return the lowercase addresses of the fewest validators that hold KEY_STAKE_PERCENT of the weight."""
     chosen, held = set(), 0
-    for weight, validator in sorted(zip(weights, map(str.lower, validators), strict=True), reverse=True):
-        if 100 * held < KEY_STAKE_PERCENT * sum(weights):
+    total = sum(weights.values())
+    for weight, validator in sorted(((weight, name.lower()) for name, weight in weights.items()), reverse=True):
+        if 100 * held < KEY_STAKE_PERCENT * total:
             chosen.add(validator)
             held += weight
     return chosen

@@ -1,11 +1,11 @@
-"""Refunds of unspent escrow, which the contracts pay when a job ends."""
+"""Refunds of unspent escrow, which a sponsor collects when its job has ended."""
 
 from __future__ import annotations
 
 import asyncio
 
 from hydra_node.chain.amounts import format_hydra
-from hydra_node.chain.contracts import lifecycle
+from hydra_node.chain.contracts import actions, lifecycle
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.phases import display_name
 from hydra_node.chain.enums import Kind
@@ -24,8 +24,10 @@ async def refund(client: ChainClient, job: int) -> int:
     if not found.ended_at:
         raise NotRefundableError(
             f"{display_name(found.kind, job)} has not ended yet",
-            remedy=f"the refund is automatic when it ends; otherwise retry after {format_timestamp(found.expiry)}",
+            remedy=f"retry when it has, at the latest after {format_timestamp(found.expiry)}",
         )
+    if client.sender is not None:
+        await asyncio.to_thread(actions.collect, client, found.sponsor)
     return (await asyncio.to_thread(client.escrow.ledger, job)).refunded
 
 

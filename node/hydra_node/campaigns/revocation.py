@@ -6,6 +6,7 @@ from pathlib import Path
 
 from hydra_node.campaigns.keyring import KEYS_FOLDER, KeyRing
 from hydra_node.chain.bindings.events import Committed, Revealed
+from hydra_node.chain.contracts import actions
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.enums import SubmissionState
 from hydra_node.chain.wallet.secrets import SecretStore
@@ -47,4 +48,5 @@ def forget_submission(client: ChainClient, folder: Path, secrets: SecretStore, s
     destroyed = sum(ring.forget(payload, job) for payload in payloads)
     for payload in payloads:
         BlockStore(folder / "store").discard(payload)
+    actions.collect(client)  # the bond, if the commit window was still open
     return destroyed

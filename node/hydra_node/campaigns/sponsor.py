@@ -237,7 +237,10 @@ class Sponsor:
 
     def _failure(self, campaign: int, reason: str) -> CampaignFailedError:
         refunded = format_hydra(self._history.find(JobEnded, job_id=campaign)[0].refund)
-        return CampaignFailedError(f"campaign {campaign} has no dataset: {reason}; {refunded} was refunded")
+        return CampaignFailedError(
+            f"campaign {campaign} has no dataset: {reason}; {refunded} was refunded",
+            remedy=f"unless your node has collected the refund, run: {self.client.command('claim')}",
+        )
 
     def _manifest(self, campaign: int, policy: CampaignPolicy, scores: Scores) -> dataset.Manifest:
         revealed = {event.submission_id: event for event in self._history.find(Revealed, job_id=campaign)}

@@ -310,6 +310,7 @@ class Submitter:
             repair.cancel()
             await asyncio.wait([repair])
         await asyncio.to_thread(settle_bonds, self._client, submission_id=submission)
+        await asyncio.to_thread(actions.collect, self._client)
         await asyncio.to_thread(self._history.refresh)
         for event in self._history.find(events.BondSettled, submission_id=submission):
             bond, returned = event.bond, event.returned

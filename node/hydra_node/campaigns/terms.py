@@ -54,8 +54,8 @@ def default_window(client: ChainClient, needed: float) -> int:
 
 
 def validator_stake(client: ChainClient) -> int:
-    """Return the matured stake of the validator set, in wei."""
-    return client.stakes.validators_at(chain_time(client.rpc) - 1).total
+    """Return the matured stake of all validators, in wei."""
+    return client.stakes.total_weight_at(chain_time(client.rpc) - 1)
 
 
 def check_campaign(client: ChainClient, offer: Offer, terms: CampaignTerms) -> None:

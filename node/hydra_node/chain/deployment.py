@@ -38,6 +38,15 @@ def _checksummed(address: str) -> str:
 Address = Annotated[str, AfterValidator(_checksummed)]
 
 
+class Origin(BaseModel):
+    """How the contracts were created, from which `contracts.plan` derives their addresses."""
+
+    model_config = ConfigDict(frozen=True, extra="forbid")
+
+    factory: Address
+    parameters: dict[str, int | str] = Field(max_length=64)
+
+
 class Deployment(BaseModel):
     """The contract addresses on one chain. `block` is the first deployment block, where event scans start."""
 
@@ -46,6 +55,7 @@ class Deployment(BaseModel):
     chain_id: int = Field(ge=1)
     block: int = Field(ge=0)
     addresses: dict[str, Address] = Field(min_length=1, max_length=64)
+    origin: Origin | None = None
 
     @classmethod
     def load(cls, path: Path) -> Deployment:

@@ -25,14 +25,20 @@ class AlreadyDeployedError(HydraError):
 def deploy(
     out: Annotated[Path, typer.Argument(help="Deployment file to write. Every participant needs a copy.")],
     profile: Annotated[
-        Literal["public", "devnet"] | None,
-        typer.Option(help="Limits and delays. Default: devnet on a local chain, and public elsewhere."),
+        Literal["public", "testnet", "devnet"] | None,
+        typer.Option(
+            help="Delays of days, minutes or seconds. Default: devnet on a local chain, and public elsewhere."
+        ),
     ] = None,
     overrides: Annotated[
         list[str],
-        typer.Option("--set", metavar="NAME=VALUE", help="Override a parameter, in wei or seconds. Repeatable."),
+        typer.Option(
+            "--set",
+            metavar="NAME=VALUE",
+            help="Override a parameter, in seconds, bytes or the token's smallest unit. Repeatable.",
+        ),
     ] = [],
-    beacon: Annotated[str, typer.Option(help="Address of an IBeacon that seeds committee draws.")] = "",
+    token: Annotated[str, typer.Option(help="Address of an existing ERC-20, such as USDC, for stakes and pay.")] = "",
     *,
     wallet: UnlockOptions,
     rpc: RpcOption = "",
@@ -40,9 +46,9 @@ def deploy(
 ) -> None:
     """Deploy the Hydra contracts to a chain.
 
-    Your wallet receives the entire token supply. The contracts are immutable, even for the deployer.
+    Without --token, your wallet receives all of a new token. The contracts are immutable, even for the deployer.
 
-    Example: hydra-node deploy sepolia.json --rpc https://... --set appeal_seconds=43200
+    Example: hydra-node deploy sepolia.json --rpc https://... --profile testnet --set max_memory_bytes=16000000000
     """
     from hydra_node.chain.contracts.deploy import Parameters, check_parameters
     from hydra_node.chain.contracts.deploy import deploy as send
@@ -57,12 +63,12 @@ def deploy(
     chain = Rpc(session.endpoint(rpc))
     local = chain.chain_id in LOCAL_CHAINS
     profile = profile or ("devnet" if local else "public")
-    changed = dict(each.partition("=")[::2] for each in overrides) | ({"beacon": beacon} if beacon else {})
+    changed = dict(each.partition("=")[::2] for each in overrides) | ({"token": token} if token else {})
     parameters = Parameters(profile, **changed)
     sender = Sender(chain, signer, session.accounts_dir(), max_fee=session.max_fee())
     check_parameters(chain, signer.address, parameters)
-    if not local and "beacon" not in changed:
-        output.note("warning: without --beacon, this chain's block producers can choose committees")
+    if not local and not parameters.values(signer.address)["drand_key"]:
+        output.note("warning: without drand, this chain's block producers can choose committees")
     output.confirm(f"Deploy the {profile} profile on chain {chain.chain_id} from {signer.address}?")
     with waiting_for("the chain"):
         deployment = send(chain, sender, out, parameters, timeout=DEPLOY_TIMEOUT)

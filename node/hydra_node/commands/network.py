@@ -42,7 +42,7 @@ def invite(
 ) -> None:
     """Print a link with which others can join this network.
 
-    The link holds the contract addresses and bootstrap peers. Your RPC URL is included only if it is a bare IP address
+    The link holds the deployment and bootstrap peers. Your RPC URL is included only if it is a bare IP address
     and port, which cannot contain an API key.
 
     Example: hydra-node invite
@@ -78,7 +78,7 @@ def join(
     Example: hydra-node join hydra://join/LINK
     """
     from hydra_node.chain.contracts.client import CONNECT_TIMEOUT, ChainClient
-    from hydra_node.chain.contracts.verification import verify
+    from hydra_node.chain.contracts.verification import trusted_parties, verify
     from hydra_node.chain.rpc.client import Rpc
     from hydra_node.console.join_link import JoinLink
 
@@ -97,11 +97,11 @@ def join(
     if not rpc and chain_id not in LOCAL_CHAINS:
         output.note("warning: a dishonest endpoint can make you sign away real funds; pass your own with --rpc")
     chain = Rpc(url, chain_id=chain_id, retry_timeout=CONNECT_TIMEOUT)
-    if "BlockhashBeacon" not in deployment.addresses:
-        output.note("warning: this network draws its committees with a beacon of its own, which is not verified")
+    verify(chain, deployment)
+    trusted = trusted_parties(ChainClient(chain, deployment))
+    output.note("\n- ".join(["The contracts are this release's, and nobody else controls them. You trust:", *trusted]))
     using = f"{'your existing' if address else 'a new'} wallet {wallet!r}"
     output.confirm(f"Join chain {chain_id} through {chain.name} with {using}?")
-    verify(chain, deployment)
     address = address or store.new(wallet, read_password(account.password_file, confirm=True)).address
     deployment.save(file)
     settings.update(wanted)

@@ -152,6 +152,7 @@ def balance(account: AccountOptions, swarm: SwarmOptions, output: Output) -> Non
         if each.thawing:
             lines.append(format_withdrawal(role, account.wallet, each.thawing, each.ready_at, chain_time(client.rpc)))
     client.history.refresh()
+    owed = client.escrow.owed(address)
     documents = latest_evidence(client.history)
     fields["pending"] = _pending_results(client, address)
     lines += [each["message"] for each in fields["pending"]]
@@ -161,7 +162,7 @@ def balance(account: AccountOptions, swarm: SwarmOptions, output: Output) -> Non
         if documents:
             async with swarm.ephemeral_host(client) as host:
                 found = await claimable(client, host.ipfs, address, documents)
-        fields["claimable_wei"] = sum(found.amounts.values())
+        fields["claimable_wei"] = sum(found.amounts.values()) + owed
         fields["unreadable_jobs"] = list(found.unreadable)
         if fields["claimable_wei"]:
             lines.append(
@@ -182,11 +183,12 @@ def format_withdrawal(role: str, wallet: str, amount: int, ready_at: int, now: i
 
 
 def claim(signer: SignerOptions, swarm: SwarmOptions, output: Output) -> None:
-    """Claim your rewards from all campaigns and jobs, and release the stake and bonds that they no longer need.
+    """Claim your rewards, fees and refunds, and release the stake and bonds that jobs no longer need.
 
     Example: hydra-node claim --wallet me
     """
     from hydra_node.campaigns.claims import claim_everything
+    from hydra_node.chain.contracts import actions
 
     client = signer.client()
 
@@ -198,6 +200,9 @@ def claim(signer: SignerOptions, swarm: SwarmOptions, output: Output) -> None:
         for job, amount in paid.amounts.items():
             text = f"{job_name(client, job)}: {format_hydra(amount)}"
             output.event("claimed", text, job=job, amount_wei=amount)
+        collected = await asyncio.to_thread(actions.collect, client)
+        if collected:
+            output.event("collected", f"{format_hydra(collected)} in fees, refunds and bonds", amount_wei=collected)
         released = await asyncio.to_thread(_release_stake, client)
         if released:
             output.event("released", f"{format_hydra(released)} of stake is free again", amount_wei=released)
@@ -205,7 +210,7 @@ def claim(signer: SignerOptions, swarm: SwarmOptions, output: Output) -> None:
             output.event("pending", each["message"], **each)
         if paid.unreadable:
             raise RewardsUnreadableError(_fetch_failure(client, paid.unreadable), remedy="claim again in a minute")
-        if not (paid.amounts or released):
+        if not (paid.amounts or collected or released):
             output.event("nothing_to_claim", "nothing to claim")
 
     session.run(main())

@@ -11,7 +11,6 @@ import typer
 
 from hydra_node.chain.amounts import WEI_PER_HYDRA, format_hydra
 from hydra_node.chain.bindings.structs import TrainingTerms
-from hydra_node.chain.rpc.clock import chain_time
 from hydra_node.console.options import InvalidOptionError, positive_amount
 
 if TYPE_CHECKING:
@@ -135,8 +134,10 @@ def quote(
 
 def count_auditors(client: ChainClient) -> int:
     """Return the largest possible number of validators in a drawn committee."""
-    weights = client.stakes.validators_at(chain_time(client.rpc)).weights
-    return min(sum(weight > 0 for weight in weights), client.committees.tickets())
+    from hydra_node.chain.contracts.weights import validator_weights
+
+    client.history.refresh()
+    return min(len(validator_weights(client.history)), client.committees.tickets())
 
 
 def _default_stake(spec: TrainingSpec, payment: PaymentOptions, rate: int) -> int:

@@ -138,6 +138,7 @@ def resume_opening(client: ChainClient, key: str, output: Output) -> int | None:
 def cancel_job(client: ChainClient, number: int, kind: Kind, output: InteractiveOutput) -> None:
     """End a job that is overdue, or else cancel it as its sponsor. Raises NoSuchJobError, RevertedError."""
     from hydra_node.campaigns.refund import format_refund
+    from hydra_node.chain.contracts.actions import collect
     from hydra_node.chain.contracts.lifecycle import advance
 
     require_job(client, number, kind)
@@ -148,6 +149,7 @@ def cancel_job(client: ChainClient, number: int, kind: Kind, output: Interactive
         client.settlements.cancel(number)
         job = client.escrow.job(number)
     if job.ended_at:
+        collect(client, job.sponsor)
         amount = client.escrow.ledger(number).refunded
         output.event("refunded", format_refund(kind, number, amount), job=number, amount_wei=amount)
     else:

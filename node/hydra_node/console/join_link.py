@@ -1,4 +1,7 @@
-"""The link that `hydra-node invite` prints and `hydra-node join` reads: base64url of a MessagePack array."""
+"""The link that `hydra-node invite` prints and `hydra-node join` reads: base64url of a MessagePack array.
+
+It holds a deployment's parameters and no addresses, so it can name only contracts that this release's code created.
+"""
 
 from __future__ import annotations
 
@@ -10,8 +13,8 @@ from urllib.parse import urlsplit
 
 import msgspec
 
-from hydra_node.chain.abi import artifacts
-from hydra_node.chain.deployment import Deployment
+from hydra_node.chain.contracts import plan
+from hydra_node.chain.deployment import Deployment, Origin
 from hydra_node.errors import HydraError
 from hydra_node.p2p.address import PeerAddress
 from hydra_node.p2p.dualstack import is_unicast_ip
@@ -25,7 +28,10 @@ _Wire = tuple[
     Annotated[str, msgspec.Meta(pattern=_URL)],
     Annotated[int, msgspec.Meta(ge=1, le=2**53)],
     Annotated[int, msgspec.Meta(ge=0, le=2**53)],
-    list[bytes],
+    bytes,
+    str,
+    str,
+    dict[str, str],
     Annotated[list[str], msgspec.Meta(max_length=MAX_PEERS)],
 ]
 
@@ -46,8 +52,13 @@ class JoinLink:
         """Return the link. Raises InvalidLinkError if the URL is invalid."""
         if not re.match(_URL, self.rpc):
             raise InvalidLinkError("invalid RPC URL for a link", expected="one HTTP or HTTPS URL")
-        addresses = [bytes.fromhex(self.deployment.addresses.get(name, "")[2:]) for name in artifacts.names()]
-        fields = (self.rpc, self.deployment.chain_id, self.deployment.block, addresses, self.peers[:MAX_PEERS])
+        origin = self.deployment.origin
+        if origin is None:
+            raise InvalidLinkError("the deployment file has no origin", remedy="use the file that deploying wrote")
+        shortest = plan.Parameters.nearest(origin.parameters)
+        overrides = {name: str(value) for name, value in shortest.overrides.items()}
+        creation = (bytes.fromhex(origin.factory[2:]), origin.parameters["deployer"], shortest.profile, overrides)
+        fields = (self.rpc, self.deployment.chain_id, self.deployment.block, *creation, self.peers[:MAX_PEERS])
         return PREFIX + base64.urlsafe_b64encode(msgspec.msgpack.encode(fields)).decode().rstrip("=")
 
     @classmethod
@@ -57,9 +68,12 @@ class JoinLink:
             if len(text) > MAX_LENGTH or not text.startswith(PREFIX):
                 raise ValueError("wrong prefix or length")
             packed = base64.urlsafe_b64decode(text.removeprefix(PREFIX).strip() + "==")
-            rpc, chain_id, block, addresses, peers = msgspec.msgpack.decode(packed, type=_Wire)
-            named = {name: f"0x{each.hex()}" for name, each in zip(artifacts.names(), addresses, strict=True) if each}
-            deployment = Deployment(chain_id=chain_id, block=block, addresses=named)
+            fields = msgspec.msgpack.decode(packed, type=_Wire)
+            rpc, chain_id, block, factory, deployer, profile, overrides, peers = fields
+            values = plan.Parameters(profile, **overrides).values(deployer)
+            origin = Origin(factory=f"0x{factory.hex()}", parameters=values)
+            addresses = plan.addresses_of(origin.factory, values)
+            deployment = Deployment(chain_id=chain_id, block=block, addresses=addresses, origin=origin)
             return cls(rpc, deployment, tuple(str(PeerAddress.parse(each)) for each in peers))
         except (ValueError, msgspec.DecodeError, RecursionError, HydraError):
             raise InvalidLinkError(

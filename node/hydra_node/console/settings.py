@@ -82,6 +82,7 @@ SETTINGS: Mapping[str, Setting] = {
     "password_file": Setting("HYDRA_PASSWORD_FILE", "file with the wallet password", _path),
     "keystore": Setting("HYDRA_KEYSTORE", "wallet keystore directory", _path),
     "rpc": Setting("HYDRA_RPC", "JSON-RPC endpoint URL, or a comma-separated list"),
+    "drand": Setting("HYDRA_DRAND", "URLs of drand relays, each up to the chain hash"),
     "deployment": Setting("HYDRA_DEPLOYMENT", "file with the contract addresses", _path),
     "bootstrap": Setting("HYDRA_BOOTSTRAP", "space-separated multiaddrs of bootstrap peers", _addresses),
     "listen": Setting("HYDRA_LISTEN", "HOST:PORT to listen on for peers; port 0 picks a free port", _host_port),

@@ -15,7 +15,7 @@ from hydra_node.campaigns.sponsor import CampaignFailedError, Sponsor
 from hydra_node.campaigns.submit import reveal_due
 from hydra_node.chain.amounts import format_hydra
 from hydra_node.chain.bindings.events import Committed, JobOpened, TrainerJoined, TrainerLeft
-from hydra_node.chain.contracts import lifecycle
+from hydra_node.chain.contracts import actions, lifecycle
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.deployment import chain_name
 from hydra_node.chain.enums import Kind
@@ -176,6 +176,8 @@ class Duties:
             sponsor = Sponsor(host, client, lambda _kind, text, _fields: log.info("job %d: %s", duty.job, text))
             with contextlib.suppress(CampaignFailedError):
                 await sponsor.build_dataset(duty.job)
+        if client.sender is not None:
+            await asyncio.to_thread(actions.collect, client)
 
     async def _claim(self, job: int) -> None:
         if (result := final_result(self._client.history, job)) != self._claimed.get(job):

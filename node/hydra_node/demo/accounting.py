@@ -13,7 +13,7 @@ from hydra_node.chain.bindings import events
 from hydra_node.chain.enums import Role
 from hydra_node.chain.events.base import Event, JobEvent
 
-ESCROW, STAKES, BONDS = "JobEscrow", "StakeManager", "SubmissionRegistry"
+ESCROW, STAKES = "JobEscrow", "StakeManager"
 ZERO_ADDRESS = "0x" + "0" * 40
 _STAKE_COLUMNS = {events.Staked: "deposited", events.Withdrawn: "refunded", events.Slashed: "slashed"}
 
@@ -22,7 +22,8 @@ _STAKE_COLUMNS = {events.Staked: "deposited", events.Withdrawn: "refunded", even
 class Account:
     """An escrow, stake or bond, in wei: deposited = paid + refunded + slashed + burned + remaining.
 
-    A job's escrow also counts its opening and appeal fees, and the stake that is slashed in it.
+    A job's escrow also counts its opening and appeal fees, and the stake that is slashed in it. Burned tokens stay in
+    the contract.
     """
 
     contract: str
@@ -57,16 +58,23 @@ def accounts(history: Iterable[Event], name_of: Callable[[str], str]) -> dict[st
                 bonds[event.job_id] = event.terms.bond
             case events.Committed():
                 deposited = bonds[event.job_id] + event.fee
-                post(f"bonds of campaign {event.job_id}", BONDS, {"deposited": deposited, "burned": event.fee})
+                post(f"bonds of campaign {event.job_id}", ESCROW, {"deposited": deposited, "burned": event.fee})
             case events.BondSettled():
                 post(
-                    f"bonds of campaign {event.job_id}", BONDS, {"refunded" if event.returned else "burned": event.bond}
+                    f"bonds of campaign {event.job_id}",
+                    ESCROW,
+                    {"refunded" if event.returned else "burned": event.bond},
                 )
+            case events.Collected():
+                post("credits", ESCROW, {"paid": event.amount})
             case events.Staked() | events.Withdrawn() | events.Slashed():
                 owner = f"{Role(event.role).name.lower()} stake of {name_of(event.operator)}"
                 post(owner, STAKES, {_STAKE_COLUMNS[type(event)]: event.amount})
         if isinstance(event, JobEvent) and (amounts := _escrow_amounts(event)):
             post(f"escrow of job {event.job_id}", ESCROW, amounts)
+        credited = _credited(event)
+        if credited:
+            post("credits", ESCROW, {"deposited": credited})
     return by_name
 
 
@@ -87,7 +95,7 @@ def to_report(
     """Reconcile the accounts with the contracts' token balances (`held`) and the total supply."""
     owed = dict.fromkeys(held, 0)
     for account in by_name.values():
-        owed[account.contract] = owed.get(account.contract, 0) + account.remaining
+        owed[account.contract] = owed.get(account.contract, 0) + account.remaining + account.burned
     balances = token_balances(history)
     contracts = {name: {"owed_wei": owed[name], "held_wei": held.get(name, 0)} for name in owed}
     supply_matches = -balances.get(ZERO_ADDRESS, 0) == supply
@@ -105,6 +113,20 @@ def to_report(
         "supply_matches_transfers": supply_matches,
         "balanced": balanced,
     }
+
+
+def _credited(event: Event) -> int:
+    """Return what an event leaves in the escrow for somebody to collect."""
+    match event:
+        case events.FeePaid() if event.account != ZERO_ADDRESS:
+            return event.amount
+        case events.AccuserRewarded():
+            return event.amount
+        case events.BondSettled() if event.returned:
+            return event.bond
+        case events.JobEnded():
+            return event.refund
+    return 0
 
 
 def _escrow_amounts(event: JobEvent) -> dict[str, int]:  # noqa: PLR0911  one for each event

@@ -86,9 +86,8 @@ def compute(folder: Path, client: ChainClient, ipfs: IpfsClient) -> dict[str, An
 def _books(sources: Sources) -> dict[str, Any]:
     """Reconcile the accounts that follow from the events with the tokens that the contracts hold."""
     client, events = sources.client, sources.history.all()
-    custodians = (client.escrow, client.stakes, client.submissions, client.settlements)
+    custodians = (client.escrow, client.stakes)
     held = {contract.NAME: client.token.balance_of(contract.address) for contract in custodians}
-    held[accounting.ESCROW] += held.pop(client.settlements.NAME)
     by_name = accounting.accounts(events, sources.name_of)
     return accounting.to_report(by_name, held, client.token.total_supply(), events)
 

@@ -36,8 +36,7 @@ def deploy(rpc_url: str, deployment: Path, parameters: Parameters, workspace: Pa
     home = workspace / "brownie-home"
     chain_id = Rpc(rpc_url).chain_id
     file = workspace / "deployment-parameters.json"
-    # The script fills in its own deployer.
-    wanted = {name: value for name, value in parameters.values(deployer="").items() if value != ""}
+    wanted = {"profile": parameters.profile, **parameters.overrides}
     file.write_text(json.dumps(wanted), encoding="utf-8")
     environment = {**os.environ, "HOME": str(home.resolve())}
     prepare = python_command("scripts/brownie_home.py", "--home", str(home.resolve()))

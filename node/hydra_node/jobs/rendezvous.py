@@ -8,7 +8,7 @@ import random
 from collections.abc import AsyncIterator
 from ipaddress import IPv6Address, ip_address
 
-from hydra_node.chain.bindings.events import JobEnded, JobOpened, PeerAnnounced, PeerBound, SeatChanged
+from hydra_node.chain.bindings.events import JobEnded, JobOpened, PeerAnnounced, PeerBound, WeightChanged
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.enums import Role
 from hydra_node.errors import HydraError
@@ -48,13 +48,13 @@ def announced_peers(client: ChainClient) -> list[PeerAddress]:
 
 
 def validator_peers(client: ChainClient) -> list[PeerAddress]:
-    """Return the addresses of all possible voters: those seated at any time since the oldest running job opened."""
+    """Return the addresses of all possible voters: those that had weight since the oldest running job opened."""
     history = client.history
     history.refresh()
     ended = {event.job_id for event in history.find(JobEnded)}
     since = min((each.block for each in history.find(JobOpened) if each.job_id not in ended), default=math.inf)
-    seats = {event.operator: event for event in history.find(SeatChanged)}
-    return _addresses(client, {wallet for wallet, last in seats.items() if last.seated or last.block >= since})
+    changes = {event.operator: event for event in history.find(WeightChanged)}
+    return _addresses(client, {wallet for wallet, last in changes.items() if last.weight or last.block >= since})
 
 
 def _addresses(client: ChainClient, wallets: set[str]) -> list[PeerAddress]:

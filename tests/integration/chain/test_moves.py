@@ -58,11 +58,11 @@ def test_a_signature_has_a_signer_only_if_the_contract_accepts_it(validator: Cha
     for malformed in (b"", r + s, signature + b"\0", mirrored, *other_recovery_ids, *invalid_points):
         assert signer_of(digest, malformed) is None
         with pytest.raises(RevertedError):
-            validator.training.restart(job, attempt, [malformed])
+            validator.training.restart(job, attempt, malformed)
     assert signer_of(digest, signature) == validator.address
-    validator.training.restart(job, attempt, [signature])
+    validator.training.restart(job, attempt, signature)
     with pytest.raises(RevertedError, match="another move came first"):
-        validator.training.restart(job, attempt, [signature])
+        validator.training.restart(job, attempt, signature)
 
 
 def test_projection_and_phase_follow_two_closing_rounds(network: Network, validator: ChainClient, job: int) -> None:

@@ -62,24 +62,25 @@ def test_deploy(hydra: Command, tmp_path: Path) -> None:
     assert "choose another path" in hydra("deploy", file, "--yes").stderr
 
 
-def test_deploy_with_a_profile_overrides_and_a_beacon(hydra: Command, home: Path, tmp_path: Path) -> None:
+def test_deploy_with_a_profile_overrides_and_an_existing_token(hydra: Command, home: Path, tmp_path: Path) -> None:
     contracts = json.loads(hydra("deploy", str(tmp_path / "first.json"), "--yes", "--json").stdout)["contracts"]
-    file, beacon = tmp_path / "chain.json", contracts["BlockhashBeacon"]
+    file, token = tmp_path / "chain.json", contracts["HydraToken"]
     command = ("deploy", str(file), "--yes", "--profile", "public")
     sent = hydra("tx", "list", "--json").stdout
     for option, message in (
         ("--set=apeal_seconds=1", "unknown parameter"),
         ("--set=appeal_seconds=1h", "integer"),
-        ("--set=thaw_seconds=60", "maturitySeconds"),
-        (f"--beacon={contracts['HydraToken']}", "IBeacon"),
+        ("--set=min_window=0", "minWindow"),
+        ("--set=appeal_windows=256", "too large"),
+        (f"--token={contracts['Voting']}", "ERC-20"),
     ):
         assert message in hydra(*command, option).stderr
     assert hydra("tx", "list", "--json").stdout == sent
-    done = hydra(*command, "--set", "appeal_seconds=77", "--beacon", beacon)
+    done = hydra(*command, "--set", "appeal_seconds=77", "--token", token)
     assert done.returncode == 0, done.stderr
     client = ChainClient(client_of(home, "me").rpc, Deployment.load(file))
     limits = client.escrow.limits()
-    assert (limits.min_window, limits.appeal_seconds, client.committees.view("beacon")) == (3600, 77, beacon)
+    assert (limits.min_window, limits.appeal_seconds, client.escrow.view("token")) == (3600, 77, token)
 
 
 def test_mistyped_address_is_rejected(hydra: Command) -> None:

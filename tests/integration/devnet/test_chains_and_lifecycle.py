@@ -13,7 +13,8 @@ import pytest
 import requests
 
 from hydra_node.chain.contracts.client import ChainClient
-from hydra_node.chain.contracts.deploy import ADMIN_ROLE, HYDRA, Funds, Parameters, creation_address, deploy, fund
+from hydra_node.chain.contracts.deploy import HYDRA, Funds, Parameters, creation_address, deploy, fund
+from hydra_node.chain.contracts.verification import verify
 from hydra_node.chain.deployment import Deployment
 from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.rpc.clock import chain_time, wait_until
@@ -56,15 +57,7 @@ def test_contracts_deploy_without_an_admin(kind: str, tmp_path: Path) -> None:
         assert Deployment.load(tmp_path / "deployment.json") == deployment
         client = ChainClient(rpc, deployment)
         assert client.token.balance_of(sender.address) == 1000 * HYDRA
-        for contract in (
-            client.stakes,
-            client.escrow,
-            client.submissions,
-            client.committees,
-            client.training,
-            client.voting,
-        ):
-            assert contract.view("hasRole", ADMIN_ROLE, sender.address) is False
+        verify(rpc, deployment)
         newcomers = [Wallet.create().address for _ in range(3)]
         receipts = fund(sender, deployment, {each: Funds(ether=10**18, tokens=5 * HYDRA) for each in newcomers})
         assert len(receipts) == 6

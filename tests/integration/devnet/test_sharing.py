@@ -8,10 +8,7 @@ from pathlib import Path
 import pytest
 import requests
 
-from hydra_node.chain.abi import artifacts
 from hydra_node.chain.contracts.client import ChainClient
-from hydra_node.chain.contracts.verification import verify
-from hydra_node.chain.deployment import InvalidDeploymentError
 from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.rpc.errors import RpcError
 from hydra_node.chain.wallet.keystore import Wallet
@@ -76,23 +73,11 @@ def test_well_known_keys_own_nothing(link: JoinLink) -> None:
 
 
 def test_a_false_deployment_is_rejected(link: JoinLink, tmp_path: Path) -> None:
-    true = link.deployment.addresses
-    for addresses in ({**true, "StakeManager": true["JobEscrow"]}, {"HydraToken": true["HydraToken"]}):
-        false = link.deployment.model_copy(update={"addresses": addresses})
-        with pytest.raises(InvalidDeploymentError, match="StakeManager"):
-            verify(Rpc(link.rpc), false)
+    assert link.deployment.origin is not None
+    origin = link.deployment.origin.model_copy(update={"factory": Wallet.create().address})
+    false = link.deployment.model_copy(update={"origin": origin})
     assert run_in(tmp_path, "join", replace(link, deployment=false).encode(), "--yes").returncode == 2
     assert list(tmp_path.iterdir()) == []
-
-
-def test_code_whose_getter_hides_another_address_is_rejected(link: JoinLink, monkeypatch: pytest.MonkeyPatch) -> None:
-    rpc, address = Rpc(link.rpc), link.deployment.address("StakeManager")
-    request, code = rpc.request, bytearray.fromhex(rpc.request("eth_getCode", address, "latest")[2:])
-    code[max(artifacts.load("StakeManager").runtime["immutables"], key=len)[0] + 31] ^= 1
-    forged = {("eth_getCode", address): f"0x{code.hex()}"}
-    monkeypatch.setattr(rpc, "request", lambda *call: forged.get(tuple(map(str, call[:2]))) or request(*call))
-    with pytest.raises(InvalidDeploymentError, match="not this release's StakeManager"):
-        verify(rpc, link.deployment)
 
 
 def test_join_funds_once_and_overwrites_nothing_unasked(link: JoinLink, tmp_path: Path) -> None:

@@ -25,7 +25,7 @@ def form_committee(validator: ChainClient, job_id: int) -> None:
     needed = validator.escrow.job(job_id).reward * committees.collateral_percent() // 50
     if (missing := needed - account.active + account.allocated) > 0:
         actions.stake(validator, Role.VALIDATOR, max(missing, validator.stakes.view("minValidatorStake")))
-        skip_time(validator, validator.stakes.maturity_seconds() + 1)
+        skip_time(validator, 1)
     for _ in range(MAX_BLOCKS):
         if committees.view("committee", job_id).total:
             break
@@ -37,7 +37,7 @@ def form_committee(validator: ChainClient, job_id: int) -> None:
 def make_move(validator: ChainClient, job_id: int, move: Move) -> Receipt:
     """Sign a certificate or an attempt as the whole committee, and send it."""
     _, _, link = validator.training.view("head", job_id)
-    signatures = [validator.sign_message(move_digest(validator.deployment, job_id, link, move))]
+    signatures = validator.sign_message(move_digest(validator.deployment, job_id, link, move))
     if isinstance(move, Certificate):
         return validator.training.certify(job_id, move, signatures)
     return validator.training.restart(job_id, move, signatures)

@@ -4,7 +4,7 @@ import contextlib
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Any
-from unittest.mock import MagicMock
+from unittest.mock import AsyncMock, MagicMock
 
 from hydra_node.chain.bindings import events
 from hydra_node.chain.bindings.structs import Attempt, Certificate, Result, TrainingTerms
@@ -65,6 +65,7 @@ class RecordedJob:
         self.client.rpc.w3.eth.get_block.return_value = {"hash": bytes(32)}
         services = MagicMock()
         services.watch.configure_mock(client=self.client, find=self.history.find)
+        services.watch.seed_after = AsyncMock(side_effect=lambda event: event.block_hash)
         services.host.configure_mock(ipfs=ipfs, directory=folder)
         self.job = Job(JOB_ID, program(), TrainingTerms(RATE, 1000, 8, 4, 60, 2), DATA, DATA.head(0))
         self.model = FlatModel.of(self.job.program)

@@ -18,8 +18,8 @@ from hydra_node.chain.bindings.events import (
     JobUpdated,
     Revealed,
     Revoked,
-    SeatChanged,
     VoteOpened,
+    WeightChanged,
 )
 from hydra_node.chain.enums import State
 from hydra_node.chain.events.base import Event
@@ -42,9 +42,9 @@ def job(state: State) -> Event:
     return make_event(JobUpdated, job_id=1, job=SimpleNamespace(sponsor=SPONSOR, state=state, **times))
 
 
-def drawn(draw: int, *weights: int) -> Event:
+def drawn(draw: int) -> Event:
     committee = SimpleNamespace(draw=draw)
-    return make_event(CommitteeDrawn, job_id=1, committee=committee, validators=[VALIDATOR, JUROR], weights=weights)
+    return make_event(CommitteeDrawn, job_id=1, committee=committee)
 
 
 def accepted(draw: int, job_id: int = 1) -> Event:
@@ -59,7 +59,11 @@ ACTIVE, SETTLED = job(State.ACTIVE), job(State.SETTLED)
 REVEALED = make_event(Revealed, job_id=1, submission_id=7, cid=str(PAYLOAD), items_root=ROOT)
 COPY = make_event(Revealed, job_id=1, submission_id=6, cid=str(PAYLOAD), items_root=bytes(32))
 JURY = make_event(VoteOpened, job_id=1, vote=SimpleNamespace(snapshot=5))
-SEATS = [make_event(SeatChanged, operator=each) for each in (JUROR, STRANGER)]
+WEIGHTS = [
+    make_event(WeightChanged, operator=JUROR, weight=300, timestamp=5),
+    make_event(WeightChanged, operator=STRANGER, weight=1, timestamp=5),
+    make_event(WeightChanged, operator=STRANGER, weight=300, timestamp=6),
+]
 
 
 @pytest.mark.parametrize(
@@ -69,9 +73,7 @@ SEATS = [make_event(SeatChanged, operator=each) for each in (JUROR, STRANGER)]
         ([accepted(1)], VALIDATOR, Access.ALL),
         ([accepted(1, job_id=2)], VALIDATOR, Access.NONE),
         ([accepted(1), job(State.FORMING)], VALIDATOR, Access.NONE),
-        ([accepted(1), drawn(2, 1, 17)], VALIDATOR, Access.NONE),
-        ([drawn(3, 1, 300), accepted(3)], VALIDATOR, Access.NONE),
-        ([drawn(3, 10, 300), accepted(3)], VALIDATOR, Access.ALL),
+        ([accepted(1), drawn(2)], VALIDATOR, Access.NONE),
         ([], JUROR, Access.NONE),
         ([JURY], JUROR, Access.ALL),
         ([JURY], STRANGER, Access.NONE),
@@ -82,10 +84,7 @@ SEATS = [make_event(SeatChanged, operator=each) for each in (JUROR, STRANGER)]
     ],
 )
 def test_access_follows_the_chain(events: list[Event], wallet: str, access: Access) -> None:
-    client: Any = SimpleNamespace(
-        history=FakeHistory(ACTIVE, drawn(1, 1, 17), *SEATS, *events),
-        stakes=SimpleNamespace(validators_at=lambda _time: ([STRANGER, JUROR], [1, 300], 301)),
-    )
+    client: Any = SimpleNamespace(history=FakeHistory(ACTIVE, drawn(1), *WEIGHTS, *events))
     assert get_access(client, 1, wallet) is access
 
 

@@ -10,6 +10,7 @@ from typing import Any
 
 import pytest
 
+from hydra_node.chain.abi.artifacts import snake
 from tests.support.paths import ROOT
 
 ARTIFACTS = ROOT / "node" / "hydra_node" / "chain" / "artifacts"
@@ -38,27 +39,14 @@ def test_artifacts_match_the_compiled_sources(tmp_path: Path) -> None:
     assert [name for name in compiled if compiled[name] != shipped[name]] == [], "run `make generate`"
 
 
-@pytest.mark.parametrize("step", PLAN["deployments"], ids=lambda step: step["contract"])
+@pytest.mark.parametrize("step", PLAN["contracts"], ids=lambda step: step["name"])
 def test_the_plan_gives_every_constructor_its_arguments(step: dict[str, Any]) -> None:
-    constructors = (entry for entry in artifact(step["contract"])["abi"] if entry["type"] == "constructor")
-    kinds = [parameter["type"] == "address" for entry in constructors for parameter in entry["inputs"]]
-    addresses = [
-        "address" in argument or argument.get("parameter") in {"admin", "guardian", "treasury"}
-        for argument in step["args"]
-    ]
-    assert addresses == kinds
-
-
-def test_plan_references_resolve_in_order() -> None:
-    deployed: list[str] = []
-    for step in PLAN["deployments"]:
-        for argument in step["args"]:
-            assert argument.get("address", deployed[0] if deployed else None) in {*deployed, None}
-            assert argument.get("parameter", "admin") in PLAN["parameters"]
-        deployed.append(step["contract"])
-    for grant in PLAN["grants"]:
-        names = {entry.get("name") for entry in artifact(grant["contract"])["abi"]}
-        assert grant["role"] in names
-        assert grant["to"] in deployed
-    ownerless = {"HydraToken", "BlockhashBeacon", "Settlements"}
-    assert set(PLAN["renounce"]) == set(deployed) - ownerless
+    abi = artifact(step["name"])["abi"]
+    inputs = [each for entry in abi if entry["type"] == "constructor" for each in entry["inputs"]]
+    fields = [field for each in inputs for field in each.get("components", [each])]
+    for field, argument in zip(fields, step["arguments"], strict=True):
+        if argument in PLAN["parameters"]:
+            assert snake(field["name"]).removesuffix("_") == argument.removeprefix("drand_")
+        else:
+            assert field["type"] == "address"
+    assert bool(step["controllers"]) == any(entry.get("name") == "setControllers" for entry in abi)

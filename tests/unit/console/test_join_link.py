@@ -8,13 +8,15 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from hydra_node.chain.abi import artifacts
-from hydra_node.chain.deployment import Deployment
+from hydra_node.chain.contracts import plan
+from hydra_node.chain.deployment import Deployment, Origin
 from hydra_node.console.join_link import PREFIX, InvalidLinkError, JoinLink, shareable_url
 
 PEER = "/ip4/203.0.113.7/tcp/4001/p2p/12D3KooWMoKXJoSKsJkdcU5FhkfXdvK1QdvswF2QW91B7foR8FJY"
-ADDRESSES = {name: f"0x{number + 1:040x}" for number, name in enumerate(artifacts.names())}
-LINK = JoinLink("http://192.168.1.5:8546", Deployment(chain_id=1337, block=3, addresses=ADDRESSES), (PEER,))
+ORIGIN = Origin(factory="0x" + "11" * 20, parameters=plan.Parameters("testnet", supply=2**90).values("0x" + "22" * 20))
+ADDRESSES = plan.addresses_of(ORIGIN.factory, ORIGIN.parameters)
+DEPLOYMENT = Deployment(chain_id=1337, block=3, addresses=ADDRESSES, origin=ORIGIN)
+LINK = JoinLink("http://192.168.1.5:8546", DEPLOYMENT, (PEER,))
 
 
 def test_round_trip_and_truncation() -> None:
@@ -39,7 +41,8 @@ def test_damage_raises_only_the_named_error(place: int, inserted: str) -> None:
             (0, url)
             for url in ("file:///etc/passwd", "http://a,http://b", "http://a\n", "http://\x1b[2J", "http://a\\@b")
         ],
-        *[(1, 0), (2, -1), (3, [b"short"] * len(ADDRESSES)), (3, []), (4, [PEER] * 9), (4, [f"{PEER} {PEER}"])],
+        *[(1, 0), (2, -1), (3, b"short"), (4, ""), (5, "other"), (7, [PEER] * 9), (7, [f"{PEER} {PEER}"])],
+        *[(6, {"supply": "9" * 99}), (6, {"self": "1"}), (6, {"token": "\x1b[2J"}), (6, {"drand_key": "00"})],
     ],
 )
 def test_hostile_fields_are_rejected(field: int, value: object) -> None:

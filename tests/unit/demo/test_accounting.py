@@ -11,6 +11,7 @@ from hydra_node.chain.bindings.events import (
     BondSettled,
     CampaignOpened,
     Claimed,
+    Collected,
     Committed,
     FeePaid,
     JobEnded,
@@ -51,6 +52,7 @@ def sample_events() -> list[Event]:
         make_event(Slashed, job_id=1, role=1, operator=WORKER, amount=24),
         make_event(BondForfeited, job_id=1, accuser=WORKER, amount=6),
         make_event(Slashed, job_id=1, role=1, operator=WORKER, amount=6),
+        make_event(Collected, account=SPONSOR, amount=350 + 7 + 6),
         make_event(Withdrawn, role=1, operator=WORKER, amount=20),
     ]
 
@@ -59,7 +61,7 @@ def report(events: list[Event], held: dict[str, int], supply: int = 1000) -> dic
     return accounting.to_report(accounting.accounts(events, lambda a: NAMES[a]), held, supply, events)
 
 
-HELD = {"JobEscrow": 0, "StakeManager": 40, "SubmissionRegistry": 7}
+HELD = {"JobEscrow": 7 + 80 + 38, "StakeManager": 40}  # a bond, an uncollected fee, and what was burned
 
 
 def test_every_wei_is_accounted_for() -> None:
@@ -82,7 +84,7 @@ def test_missing_contract_is_unbalanced() -> None:
 
 def test_overpayment_is_unbalanced() -> None:
     events = [*sample_events(), make_event(Claimed, job_id=1, account=WORKER, amount=1)]
-    assert not report(events, {**HELD, "JobEscrow": -1})["balanced"]
+    assert not report(events, {**HELD, "JobEscrow": HELD["JobEscrow"] - 1})["balanced"]
 
 
 def test_supply_mismatch_is_unbalanced() -> None:

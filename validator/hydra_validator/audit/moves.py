@@ -154,9 +154,9 @@ class Moves:
         registry, history = self._client.training, self._client.history
         try:
             if isinstance(move, Certificate):
-                registry.certify(self._job_id, move, signatures)
+                registry.certify(self._job_id, move, b"".join(signatures))
             else:
-                registry.restart(self._job_id, move, signatures)
+                registry.restart(self._job_id, move, b"".join(signatures))
         except RevertedError:
             history.refresh()
             if head_of(history, self._job_id).link == link:

@@ -187,13 +187,14 @@ class Round:
             return self._at_head
         bench = self._bench
         state = await self._state()
+        seed = await bench.services.watch.seed_after(self.opened)
 
         def work(job: Job, model: FlatModel) -> AtHead:
             if state.step and state.step not in bench.journal.states():
                 bench.journal.add_state(state)
-            # The round's block did not exist when the head was certified.
+            # The round's seed did not exist when the head was certified.
             positions = job.spec.steps * job.spec.global_batch
-            position = int.from_bytes(self.opened.block_hash) % positions
+            position = int.from_bytes(seed) % positions
             stop = min(position + job.program.manifest.micro_batch, positions)
             model.load(state.parameters)
             drawn = model.gradient(job.samples.draw(Sampler(job.spec.seed, len(job.samples)), [(position, stop)]))

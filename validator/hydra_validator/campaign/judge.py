@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import partial
 
-from hydra_node.campaigns.access import Access, eligible_members, get_access
+from hydra_node.campaigns.access import Access, get_access
 from hydra_node.campaigns.capacity import FETCHES_PER_SECOND, Capacity, payload_limit
 from hydra_node.campaigns.policy import MAX_POLICY_BYTES, CampaignPolicy, InvalidPolicyError
 from hydra_node.campaigns.scores import submission_bit
@@ -266,7 +266,7 @@ class CampaignJudge(Judge):
         if self._client.sender is None:
             return False
         if not self._job.started_at:
-            return self._client.address.lower() in eligible_members(self._history, self.job_id)
+            return True  # every member receives them
         return await asyncio.to_thread(get_access, self._client, self.job_id, self._client.address) is Access.ALL
 
     async def _require_keys(self) -> None:
@@ -298,7 +298,7 @@ class CampaignJudge(Judge):
                 await campaign.payloads.load(reveal) if reveal in included else reveal.rejected(UNAVAILABLE)
                 for reveal in self._reveals()
             ]
-            policy, seed = campaign.policy, seed_of(opened.block_hash, self.job_id)
+            policy, seed = campaign.policy, seed_of(await self._watch.seed_after(opened), self.job_id)
             await self._fetch_models(policy)
             self._scores[key] = await self.services.workers.run(
                 lambda: self._score(
@@ -334,7 +334,7 @@ class CampaignJudge(Judge):
             job_id=self.job_id,
             round_id=opened.round,
             budget=job.reward - job.validator_fee,
-            seed=opened.block_hash,
+            seed=await self._watch.seed_after(opened),
             reference=str(Cid.parse(policy.reference)),
             price=policy.price_wei and min(policy.price_wei, 2**120),
         )

@@ -14,8 +14,9 @@ from hydra_node.chain.abi.reverts import RevertedError
 from hydra_node.chain.amounts import format_hydra
 from hydra_node.chain.bindings import events
 from hydra_node.chain.bindings.structs import Ballot, Job
-from hydra_node.chain.contracts import actions, lifecycle
+from hydra_node.chain.contracts import actions, beacon, lifecycle
 from hydra_node.chain.contracts.base import Contract
+from hydra_node.chain.contracts.weights import validator_weights
 from hydra_node.chain.enums import Review, Role
 from hydra_node.chain.events.base import E, Event
 from hydra_node.chain.finality import LOCAL_CHAINS
@@ -69,7 +70,7 @@ class JobAgent:
         async with asyncio.TaskGroup() as group:
             group.create_task(self._retry(self._judge.run, permanent=()))
             if not ended():
-                loops = (self._act, self._advance, self._follow)
+                loops = (self._act, self._relay_seed, self._advance, self._follow)
                 tasks = [group.create_task(self._repeat(loop)) for loop in loops]
                 await self._watch.until(lambda: ended() or None, "the end of the job")
                 for task in tasks:
@@ -114,6 +115,15 @@ class JobAgent:
         if self._job.started_at and self._watch.is_member(self._job_id):
             await self._judge.follow()
 
+    async def _relay_seed(self) -> None:
+        requests = self._find(events.DrawRequested)
+        if self._job.ended_at or len(requests) == len(self._find(events.CommitteeDrawn)):
+            return
+        if await self._watch.call(beacon.awaits_relay, self._client, requests[-1]):
+            await self._watch.until_time(await self._watch.call(beacon.seed_time, self._client, requests[-1]))
+            await self._stagger()
+            await self._watch.call(beacon.relay, self._client, requests[-1])
+
     async def _advance(self) -> None:
         job, stage = self._job, self._stage()
         if stage is None:
@@ -128,9 +138,8 @@ class JobAgent:
 
     async def _stagger(self) -> None:
         """Wait in proportion to this validator's rank, so that usually only one pays for a permissionless call."""
-        seats = {event.operator: event.seated for event in self._history.find(events.SeatChanged)}
-        seated = sorted({self._me, *filter(seats.get, seats)})
-        rank = (seated.index(self._me) + self._job_id) % len(seated)
+        validators = sorted({self._me, *validator_weights(self._history)})
+        rank = (validators.index(self._me) + self._job_id) % len(validators)
         seconds = 2 if self._client.deployment.chain_id in LOCAL_CHAINS else 30
         await asyncio.sleep(min(rank * seconds, self._job.window * MARGIN))
 
@@ -138,7 +147,7 @@ class JobAgent:
         if not (draws := self._find(events.CommitteeDrawn)):
             return
         drawn, committee = draws[-1], draws[-1].committee
-        weight = dict(zip(drawn.validators, drawn.weights, strict=True)).get(self._me)
+        weight = drawn.holders.count(self._me)
 
         def deadline() -> int:
             return committee.deadline if len(self._find(events.DrawRequested)) == committee.draw else 0

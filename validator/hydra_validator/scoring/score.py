@@ -80,9 +80,9 @@ class CampaignScore:
         return sum(submission.score for submission in self.submissions)
 
 
-def seed_of(block_hash: bytes, job_id: int) -> int:
+def seed_of(round_seed: bytes, job_id: int) -> int:
     """The campaign's seed: nobody knew it when the last payload was committed."""
-    digest = hashlib.sha256(b"hydra-score" + block_hash + job_id.to_bytes(32, "big")).digest()
+    digest = hashlib.sha256(b"hydra-score" + round_seed + job_id.to_bytes(32, "big")).digest()
     return int.from_bytes(digest[:4], "big") >> 1
 
 

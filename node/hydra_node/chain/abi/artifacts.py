@@ -27,12 +27,11 @@ class UnknownFunctionError(HydraError):
 
 @dataclass(frozen=True, slots=True)
 class Artifact:
-    """A contract's JSON ABI, hex-encoded creation bytecode, and the `hash` and `immutables` of its runtime code."""
+    """A contract's JSON ABI and hex-encoded creation bytecode."""
 
     name: str
     abi: list[Any]
     bytecode: str
-    runtime: dict[str, Any]
 
     def entries(self, kind: str) -> list[Any]:
         """Return the ABI entries of one type: "function", "event", "error" or "constructor"."""
@@ -58,7 +57,7 @@ def load(name: str) -> Artifact:
     if name not in names():
         raise UnknownContractError(f"unknown contract {name[:80]!r}", expected=f"one of {', '.join(names())}")
     artifact = json.loads((ARTIFACTS / f"{name}.json").read_text())
-    return Artifact(name, artifact["abi"], artifact["bytecode"], artifact["runtime"])
+    return Artifact(name, artifact["abi"], artifact["bytecode"])
 
 
 def snake(name: str) -> str:

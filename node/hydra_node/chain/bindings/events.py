@@ -102,6 +102,12 @@ class Claimed(JobEvent):
 
 
 @dataclass(frozen=True, slots=True)
+class Collected(Event):
+    account: str
+    amount: int
+
+
+@dataclass(frozen=True, slots=True)
 class Committed(JobEvent):
     submission_id: int
     contributor: str
@@ -113,8 +119,7 @@ class Committed(JobEvent):
 @dataclass(frozen=True, slots=True)
 class CommitteeDrawn(JobEvent):
     committee: structs.Committee
-    validators: list[str]
-    weights: list[int]
+    holders: list[str]
 
 
 @dataclass(frozen=True, slots=True)
@@ -128,6 +133,7 @@ class Declined(JobEvent):
 class DrawRequested(JobEvent):
     draw: int
     snapshot: int
+    seed_request: int
 
 
 @dataclass(frozen=True, slots=True)
@@ -154,6 +160,11 @@ class JobOpened(JobEvent):
 @dataclass(frozen=True, slots=True)
 class JobUpdated(JobEvent):
     job: structs.Job
+
+
+@dataclass(frozen=True, slots=True)
+class PayoutSuspended(JobEvent):
+    vote_id: int
 
 
 @dataclass(frozen=True, slots=True)
@@ -233,12 +244,6 @@ class RoundSettled(JobEvent):
 
 
 @dataclass(frozen=True, slots=True)
-class SeatChanged(Event):
-    operator: str
-    seated: bool
-
-
-@dataclass(frozen=True, slots=True)
 class Slashed(JobEvent):
     role: Role
     operator: str
@@ -294,6 +299,12 @@ class VoteRescheduled(Event):
     report_end: int
     commit_end: int
     reveal_end: int
+
+
+@dataclass(frozen=True, slots=True)
+class WeightChanged(Event):
+    operator: str
+    weight: int
 
 
 @dataclass(frozen=True, slots=True)

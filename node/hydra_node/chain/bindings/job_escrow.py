@@ -11,11 +11,17 @@ from hydra_node.chain.tx.transactions import Receipt
 class JobEscrow(Contract):
     NAME = "JobEscrow"
 
+    def burned(self) -> int:
+        return cast(int, self.view("burned"))
+
     def claim(self, job_id: int, account: str, cumulative: int, evidence: bytes, proof: Sequence[bytes]) -> Receipt:
         return self.send("claim", job_id, account, cumulative, evidence, proof)
 
     def claimed(self, job_id: int, account: str) -> int:
         return cast(int, self.view("claimed", job_id, account))
+
+    def collect(self, account: str) -> Receipt:
+        return self.send("collect", account)
 
     def job(self, job_id: int) -> structs.Job:
         return cast("structs.Job", self.view("job", job_id))
@@ -31,3 +37,6 @@ class JobEscrow(Contract):
 
     def opening_fee(self, reward: int) -> int:
         return cast(int, self.view("openingFee", reward))
+
+    def owed(self, account: str) -> int:
+        return cast(int, self.view("owed", account))

@@ -22,6 +22,9 @@ class Settlements(Contract):
     def cancel(self, job_id: int) -> Receipt:
         return self.send("cancel", job_id)
 
+    def continue_payout(self, vote_id: int) -> Receipt:
+        return self.send("continuePayout", vote_id)
+
     def is_due(self, job_id: int) -> bool:
         return cast(bool, self.view("isDue", job_id))
 
@@ -30,3 +33,6 @@ class Settlements(Contract):
 
     def round(self, job_id: int) -> structs.Round:
         return cast("structs.Round", self.view("round", job_id))
+
+    def unpaid(self, vote_id: int) -> int:
+        return cast(int, self.view("unpaid", vote_id))

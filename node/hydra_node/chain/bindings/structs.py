@@ -134,6 +134,9 @@ class Limits:
     appeal_seconds: int
     appeal_windows: int
     notice_seconds: int
+    round_seconds: int
+    max_memory_bytes: int
+    max_disk_bytes: int
 
 
 @dataclass(frozen=True, slots=True)
@@ -156,9 +159,10 @@ class Round:
 class Account:
     active: int
     allocated: int
-    seat: int
+    matures_at: int
     ready_at: int
     thawing: int
+    number: int
 
 
 @dataclass(frozen=True, slots=True)

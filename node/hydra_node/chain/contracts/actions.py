@@ -1,11 +1,11 @@
-"""Contract calls that need an ERC-20 approval first."""
+"""Contract calls that move tokens: deposits, which need an approval first, and the collection of credits."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from hydra_node.chain.bindings.events import Committed, JobOpened
+from hydra_node.chain.bindings.events import Collected, Committed, JobOpened
 from hydra_node.chain.bindings.structs import CampaignTerms, JobTerms, TrainingTerms
 from hydra_node.chain.contracts.base import NoWalletError
 from hydra_node.chain.contracts.client import ChainClient
@@ -77,3 +77,19 @@ def appeal(client: ChainClient, job_id: int, round_number: int) -> Receipt:
     """Pay the jury to repeat a round. Raises `RevertedError`."""
     with ensure_allowance(client, client.settlements.address, client.settlements.appeal_fee(job_id)):
         return client.settlements.appeal(job_id, round_number)
+
+
+def collect(client: ChainClient, account: str | None = None) -> int:
+    """Have the escrow pay the fees, refunds and bonds that it owes an account, by default the client's.
+
+    Returns:
+        The amount paid, which is zero if nothing was owed or somebody else was first.
+
+    Raises:
+        RevertedError: The token refuses the transfer. The amount remains owed.
+    """
+    account = account or client.address
+    if not client.escrow.owed(account):
+        return 0
+    receipt = client.escrow.collect(account)
+    return sum(event.amount for event in receipt.events if isinstance(event, Collected))

@@ -1,7 +1,7 @@
 """Deployment of the contracts according to `plan.json`, in as few blocks as possible.
 
-All transactions are sent before any receipt is awaited. This works because a contract's address follows from the
-deployer's nonce, and an account's transactions execute in nonce order.
+All transactions are sent before any receipt is awaited. This works because all addresses follow from the deployer's
+nonce and the parameters, and an account's transactions execute in nonce order.
 """
 
 from __future__ import annotations
@@ -10,69 +10,33 @@ import json
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import Any, Literal
 
 import rlp  # type: ignore[import-untyped]  # it ships no types
 from eth_hash.auto import keccak
 from eth_utils.address import to_canonical_address, to_checksum_address
 
-from hydra_node.chain.abi import artifacts
 from hydra_node.chain.abi.codec import encode_call, encode_deployment
 from hydra_node.chain.abi.reverts import RevertedError
-from hydra_node.chain.addresses import parse_address
-from hydra_node.chain.bindings.blockhash_beacon import BlockhashBeacon
+from hydra_node.chain.bindings.hydra_token import HydraToken
+from hydra_node.chain.contracts import plan
 from hydra_node.chain.contracts.base import InvalidReturnDataError, NotAContractError
-from hydra_node.chain.deployment import Deployment
+from hydra_node.chain.contracts.plan import InvalidPlanError, Parameters
+from hydra_node.chain.deployment import Deployment, Origin
+from hydra_node.chain.finality import finality_depth
 from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.tx.sender import Sender
 from hydra_node.chain.tx.simulation import Simulation
 from hydra_node.chain.tx.transactions import TIMEOUT, ContractCall, Receipt
-from hydra_node.errors import HydraError
+
+__all__ = ["HYDRA", "Funds", "Parameters", "check_parameters", "creation_address", "deploy", "fund"]
 
 HYDRA = 10**18
-PLAN = artifacts.ARTIFACTS / "plan.json"
-ADMIN_ROLE = bytes(32)
+_TOKEN_DECIMALS = range(3, 19)  # so that the smallest fee is above zero, and amounts fit into 96 bits
 # Gas cannot be estimated before a transaction's dependencies are mined, so these are upper bounds.
 _CREATION_GAS = 1_500_000
 _CREATION_GAS_PER_BYTE = 250
-_ROLE_GAS = 120_000
+_WIRING_GAS = 400_000
 _TRANSFER_GAS = 100_000
-
-
-class InvalidPlanError(HydraError):
-    """A deployment parameter is invalid, or the plan refers to an unknown contract."""
-
-
-class Parameters:
-    """Deployment parameters: a profile of `plan.json`, with overrides. Amounts are in wei and durations in seconds.
-
-    Args:
-        profile: "devnet" or "public".
-        **overrides: Values by snake_case name, such as `appeal_seconds`. Treasury and guardian default to the deployer.
-
-    Raises:
-        InvalidPlanError: A name is unknown, or a number is invalid.
-        InvalidAccountError: An address is invalid.
-    """
-
-    def __init__(self, profile: Literal["devnet", "public"] = "devnet", /, **overrides: int | str) -> None:
-        declared = json.loads(PLAN.read_text())["parameters"]
-        names = {artifacts.snake(name): name for name in declared if name != "admin"}
-        if unknown := overrides.keys() - names.keys():
-            raise InvalidPlanError(f"unknown parameter {min(unknown)!r}", expected=f"one of {', '.join(names)}")
-        self._values = {name: entry.get(profile) for name, entry in declared.items()}
-        for name, value in overrides.items():
-            numeric = isinstance(self._values[names[name]], int)
-            if numeric and not str(value).isdecimal():
-                raise InvalidPlanError(f"{name} is {value!r}", expected="a non-negative integer, in wei or seconds")
-            self._values[names[name]] = int(value) if numeric else parse_address(str(value))
-
-    def __repr__(self) -> str:
-        return f"Parameters({self._values})"
-
-    def values(self, deployer: str) -> dict[str, Any]:
-        """Return the parameters under their names in `plan.json`."""
-        return {name: deployer if value is None else value for name, value in self._values.items()}
 
 
 @dataclass(frozen=True, slots=True)
@@ -84,49 +48,44 @@ class Funds:
 
 
 def check_parameters(rpc: Rpc, deployer: str, parameters: Parameters) -> None:
-    """Query the beacon and simulate the constructors, so that invalid values cost no gas. Raises `HydraError`."""
-    steps, values = json.loads(PLAN.read_text())["deployments"], parameters.values(deployer)
-    if values["beacon"]:
+    """Query the token and simulate the constructors, so that invalid values cost no gas. Raises `HydraError`."""
+    values = _values(rpc, deployer, parameters)
+    _check_window(rpc, int(values["min_window"]))
+    for contract in plan.contracts_of(deployer, values):
         try:
-            BlockhashBeacon(rpc, values["beacon"], None).seed(0)
-        except (RevertedError, NotAContractError, InvalidReturnDataError) as error:
-            raise InvalidPlanError(f"{values['beacon']} does not answer seed(0)", expected="an IBeacon") from error
-    placeholders = {step["contract"]: deployer for step in steps}
-    for step in steps:
-        arguments = [_resolve(argument, values, placeholders) for argument in step["args"]]
-        Simulation(rpc, deployer).run(replace(_creation(step["contract"], arguments), gas=None))
+            Simulation(rpc, deployer).run(ContractCall(f"creation of {contract.name}", None, contract.code))
+        except RevertedError as error:
+            reason = error.reason if error.error_name else "one is too large"
+            raise InvalidPlanError(f"{contract.name} refuses its parameters: {reason}") from error
 
 
 def deploy(
     rpc: Rpc, sender: Sender, path: Path, parameters: Parameters | None = None, *, timeout: float = TIMEOUT
 ) -> Deployment:
-    """Deploy all contracts, grant roles, renounce the admin role and write the deployment file.
+    """Deploy all contracts, name their controllers and write the deployment file.
 
     The file is written only after everything is mined. Repeating an interrupted call with the same parameters resumes
     its transactions. Raises `InvalidPlanError` and the errors of `Sender.send`.
     """
-    plan = json.loads(PLAN.read_text())
-    values = (parameters or Parameters()).values(sender.address)
-    addresses: dict[str, str] = {}
-    external: dict[str, str] = {}
+    values = _values(rpc, sender.address, parameters or Parameters())
     # Titles are part of a call's identity, so contracts of a run with other parameters are never mixed in.
-    label = keccak(json.dumps([plan, values], sort_keys=True).encode())[:4].hex()
+    label = keccak(json.dumps(plan.addresses_of(sender.address, values)).encode())[:4].hex()
     with sender.batch() as batch:
 
         def submit(call: ContractCall) -> int:
             return sender.submit(batch, replace(call, title=f"{call.title} (deployment {label})")).nonce
 
-        for step in plan["deployments"]:
-            name = step["contract"]
-            if replacement := values.get(step.get("replacedBy", "")):
-                external[name] = replacement
-                continue
-            arguments = [_resolve(argument, values, addresses | external) for argument in step["args"]]
-            addresses[name] = creation_address(sender.address, submit(_creation(name, arguments)))
-        for call in _wiring(plan, addresses, sender.address):
+        nonce = submit(ContractCall("creation of Factory", None, encode_deployment("Factory", ()), gas=_CREATION_GAS))
+        factory = creation_address(sender.address, nonce)
+        for call in _calls(factory, plan.contracts_of(factory, values)):
             submit(call)
         receipts = sender.wait(batch, timeout=timeout)
-    deployment = Deployment(chain_id=rpc.chain_id, block=receipts[0].block, addresses=addresses)
+    deployment = Deployment(
+        chain_id=rpc.chain_id,
+        block=receipts[0].block,
+        addresses=plan.addresses_of(factory, values),
+        origin=Origin(factory=factory, parameters=values),
+    )
     deployment.check(rpc)
     deployment.save(path)
     return deployment
@@ -152,32 +111,38 @@ def creation_address(deployer: str, nonce: int) -> str:
     return to_checksum_address(keccak(rlp.encode([to_canonical_address(deployer), nonce]))[-20:])
 
 
-def _creation(name: str, arguments: Sequence[Any]) -> ContractCall:
-    payload = encode_deployment(name, arguments)
-    gas = _CREATION_GAS + _CREATION_GAS_PER_BYTE * len(payload)
-    return ContractCall(f"creation of {name}", None, payload, gas=gas)
-
-
-def _wiring(plan: Mapping[str, Any], addresses: Mapping[str, str], admin: str) -> Iterator[ContractCall]:
-    for grant in plan["grants"]:
-        role = keccak(grant["role"].encode())
-        yield _call(grant["contract"], addresses, "grantRole", (role, addresses[grant["to"]]))
-    for name in plan["renounce"]:
-        yield _call(name, addresses, "renounceRole", (ADMIN_ROLE, admin))
-
-
-def _call(name: str, addresses: Mapping[str, str], function: str, arguments: Sequence[Any]) -> ContractCall:
-    payload = encode_call(name, function, arguments)
-    return ContractCall(f"{name}.{function}", addresses[name], payload, gas=_ROLE_GAS)
-
-
-def _resolve(argument: Mapping[str, Any], values: Mapping[str, Any], addresses: Mapping[str, str]) -> Any:
+def _values(rpc: Rpc, deployer: str, parameters: Parameters) -> dict[str, int | str]:
+    if not parameters.token:
+        return parameters.values(deployer)
     try:
-        if "struct" in argument:
-            return [values[name] for name in argument["struct"]]
-        return addresses[argument["address"]] if "address" in argument else values[argument["parameter"]]
-    except KeyError as error:
+        decimals = HydraToken(rpc, parameters.token).view("decimals")
+    except (RevertedError, NotAContractError, InvalidReturnDataError) as error:
+        raise InvalidPlanError(f"{parameters.token} has no decimals()", expected="an ERC-20 on this chain") from error
+    if decimals not in _TOKEN_DECIMALS:
+        expected = f"{_TOKEN_DECIMALS[0]} to {_TOKEN_DECIMALS[-1]}"
+        raise InvalidPlanError(f"the token has {decimals} decimals", expected=expected)
+    return parameters.values(deployer, decimals)
+
+
+def _check_window(rpc: Rpc, window: int) -> None:
+    """Refuse phases in which nobody could vote, because voters first wait until the previous phase is final."""
+    latest = rpc.w3.eth.get_block("latest")
+    final = rpc.w3.eth.get_block(max(0, latest["number"] - finality_depth(rpc.chain_id)))
+    seconds = latest["timestamp"] - final["timestamp"]
+    if window < 2 * seconds:
         raise InvalidPlanError(
-            f"the deployment plan refers to {error.args[0]!r}, which is not known at that point",
-            remedy="compile the contracts again: make generate",
-        ) from error
+            f"blocks of this chain take {seconds} s to become final, which leaves too little of a window of {window} s",
+            remedy=f"pass --set min_window={3 * seconds} --set grace_seconds={seconds}, or choose a faster chain",
+        )
+
+
+def _calls(factory: str, contracts: Sequence[plan.PlannedContract]) -> Iterator[ContractCall]:
+    addresses = {contract.name: contract.address for contract in contracts}
+    for contract in contracts:
+        creation = encode_call("Factory", "create", (contract.code,))
+        gas = _CREATION_GAS + _CREATION_GAS_PER_BYTE * len(creation)
+        yield ContractCall(f"creation of {contract.name}", factory, creation, gas=gas)
+        if contract.controllers:
+            controllers = [addresses[name] for name in contract.controllers]
+            wiring = encode_call(contract.name, "setControllers", (controllers,))
+            yield ContractCall(f"{contract.name}.setControllers", contract.address, wiring, gas=_WIRING_GAS)

@@ -1,59 +1,85 @@
-"""Verification of a deployment that comes from an untrusted source."""
+"""Verification of a deployment that comes from an untrusted source, and what remains a matter of trust."""
 
 from __future__ import annotations
 
-import json
-from collections.abc import Mapping
-from typing import Any
-
-from eth_hash.auto import keccak
-
-from hydra_node.chain.abi import artifacts
 from hydra_node.chain.abi.codec import encode_call
-from hydra_node.chain.contracts.deploy import PLAN
-from hydra_node.chain.deployment import Deployment, InvalidDeploymentError
+from hydra_node.chain.contracts import plan
+from hydra_node.chain.contracts.client import ChainClient
+from hydra_node.chain.deployment import Deployment, InvalidDeploymentError, Origin
 from hydra_node.chain.rpc.client import Rpc
 
 _REMEDY = "use the release of Hydra that deployed the contracts, or ask for a new link"
+_ACCOUNTS = {"deployer", "treasury", "guardian", "token"}
+_DRAND_NETWORK = {"drand_key", "drand_genesis", "drand_period"}
 
 
 def verify(rpc: Rpc, deployment: Deployment) -> None:
-    """Check that the contracts have this release's bytecode and refer to each other.
+    """Check that this release's code created the contracts, and that only they control each other.
 
-    Parameters and role holders are not checked, and the endpoint is trusted to report the chain truthfully.
+    The addresses prove the creation code and its arguments. The endpoint is trusted to report the controllers.
 
     Raises:
         WrongChainError: The endpoint serves another chain.
-        InvalidDeploymentError: A contract is missing, different or part of another deployment.
+        InvalidDeploymentError: A contract is missing, of another origin, or has other controllers.
     """
-    deployment.check(rpc)
+    origin = _origin_of(deployment)
+    values = plan.parse_values(origin.parameters)
+    if plan.addresses_of(origin.factory, values) != deployment.addresses:
+        raise InvalidDeploymentError("this release's code did not create these contracts", remedy=_REMEDY)
+    try:
+        deployment.check(rpc)
+    except InvalidDeploymentError as error:
+        raise InvalidDeploymentError(error.what, remedy=_REMEDY) from error
     if deployment.block > rpc.w3.eth.block_number:
         raise InvalidDeploymentError(f"the chain has no block {deployment.block}", remedy=_REMEDY)
-    for step in json.loads(PLAN.read_bytes())["deployments"]:
-        if step["contract"] in deployment.addresses or "replacedBy" not in step:
-            _verify_code(rpc, artifacts.load(step["contract"]), deployment.address(step["contract"]))
-            _verify_references(rpc, deployment, step)
+    scanned_from = rpc.w3.eth.get_block(deployment.block)["timestamp"]
+    for contract in plan.contracts_of(origin.factory, values):
+        if not contract.controllers:
+            continue
+        expected = [deployment.address(name) for name in contract.controllers]
+        if _read(rpc, contract, "controllers") != rpc.w3.codec.encode(["address[]"], [expected]):
+            raise InvalidDeploymentError(
+                f"{contract.name} has the wrong controllers, so its deployer could take your funds",
+                expected=f"exactly {', '.join(contract.controllers)}",
+                remedy="do not use this deployment",
+            )
+        if int.from_bytes(_read(rpc, contract, "createdAt")) < scanned_from:
+            raise InvalidDeploymentError(f"starting at block {deployment.block} would hide events", remedy=_REMEDY)
 
 
-def _verify_code(rpc: Rpc, artifact: artifacts.Artifact, address: str) -> None:
-    code = bytes.fromhex(rpc.request("eth_getCode", address, "latest")[2:])
-    # The artifact's hash leaves out the trailing metadata and the values of immutables.
-    kept = bytearray(code[: max(len(code) - 2 - int.from_bytes(code[-2:]), 0)])
-    for copies in artifact.runtime["immutables"]:
-        # A getter reads only one copy, so copies that differ are left in place and fail the hash.
-        if len({code[offset : offset + 32] for offset in copies}) == 1:
-            for offset in copies:
-                kept[offset : offset + 32] = bytes(32)
-    if "0x" + keccak(bytes(kept)).hex() != artifact.runtime["hash"]:
-        raise InvalidDeploymentError(f"the code at {address} is not this release's {artifact.name}", remedy=_REMEDY)
+def trusted_parties(client: ChainClient) -> list[str]:
+    """Return a sentence for each party or choice on which a user of a verified deployment still depends."""
+    values = plan.parse_values(_origin_of(client.deployment).parameters)
+    decimals = client.token.view("decimals")
+    deployer = str(values["deployer"])
+    nearest = plan.Parameters.nearest(values, decimals)
+    usual = plan.Parameters(nearest.profile).values(deployer, decimals)
+    public = plan.Parameters(plan.Profile.PUBLIC).values(deployer)
+
+    parties = ["the validators: whoever holds a third of their stake may be able to take rewards and stake in jobs"]
+    if values["token"]:
+        parties.append(f"the issuer of the token {values['token']}, whose code is not verified: check that address")
+    else:
+        parties.append(f"the treasury {values['treasury']}, which received all of this network's own token")
+    parties.append(f"the guardian {values['guardian']}, who can pause new stakes and jobs for one week in four")
+    if not values["drand_key"]:
+        parties.append("the chain's block producers, who can choose committees")
+    elif any(values[name] != public[name] for name in _DRAND_NETWORK):
+        parties.append("the deployer, who has replaced drand's key or schedule and so can choose committees")
+    else:
+        parties.append("drand's League of Entropy, whose signatures draw committees")
+    parties.append(f"the limits and delays of the {nearest.profile} profile")
+    for name in sorted(nearest.overrides.keys() - _ACCOUNTS - _DRAND_NETWORK):
+        parties.append(f"the deployer's choice of {values[name]} for {name}, which is usually {usual[name]}")
+    return parties
 
 
-def _verify_references(rpc: Rpc, deployment: Deployment, step: Mapping[str, Any]) -> None:
-    name = step["contract"]
-    inputs = [each for entry in artifacts.load(name).entries("constructor") for each in entry["inputs"]]
-    for parameter, argument in zip(inputs, step["args"], strict=True):
-        if expected := deployment.addresses.get(argument.get("address")):
-            getter = encode_call(name, parameter["name"].removesuffix("_"), ())
-            found = rpc.request("eth_call", {"to": deployment.address(name), "data": f"0x{getter.hex()}"}, "latest")
-            if not found.lower().endswith(expected[2:].lower()):
-                raise InvalidDeploymentError(f"{name} uses another {argument['address']}", remedy=_REMEDY)
+def _origin_of(deployment: Deployment) -> Origin:
+    if deployment.origin is None:
+        raise InvalidDeploymentError("the deployment file does not say how the contracts were created", remedy=_REMEDY)
+    return deployment.origin
+
+
+def _read(rpc: Rpc, contract: plan.PlannedContract, getter: str) -> bytes:
+    call = {"to": contract.address, "data": "0x" + encode_call(contract.name, getter, ()).hex()}
+    return bytes.fromhex(rpc.request("eth_call", call, "latest").removeprefix("0x"))

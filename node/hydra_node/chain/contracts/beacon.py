@@ -1,0 +1,106 @@
+"""Seeds that nobody can choose: rounds of drand, fetched from untrusted relays and verified by `DrandBeacon`.
+
+A deployment without that contract is a devnet, and uses block hashes.
+"""
+
+from __future__ import annotations
+
+import os
+import time
+
+import msgspec
+import requests
+
+from hydra_node.chain.abi.reverts import RevertedError
+from hydra_node.chain.bindings.drand_beacon import DrandBeacon
+from hydra_node.chain.bindings.events import DrawRequested
+from hydra_node.chain.contracts.client import ChainClient
+from hydra_node.chain.events.base import Event
+from hydra_node.errors import HydraError
+
+RELAYS_VARIABLE = "HYDRA_DRAND"
+_EVMNET = "04f1e9062b8a81f848fded9c12306733282b2727ecced50032187751166ec8c3"
+_PUBLIC_RELAYS = [f"https://{host}.drand.sh/{_EVMNET}" for host in ("api", "api2", "api3")]
+_TIMEOUT = 5.0
+_MAX_ANSWER_BYTES = 4096
+
+
+class SeedUnavailableError(HydraError):
+    """No relay has served a valid signature of a drand round."""
+
+
+class _Answer(msgspec.Struct):
+    signature: str
+
+
+def seed_time(client: ChainClient, event: Event) -> int:
+    """Return the chain time from which the seed that follows an event can be known."""
+    beacon = _drand(client)
+    if beacon is None:
+        return 0
+    return beacon.genesis() + (beacon.round_after(event.timestamp) - 1) * beacon.period()
+
+
+def seed_after(client: ChainClient, event: Event) -> bytes:
+    """Return 32 bytes that were unknown when `event` occurred, without a transaction. Raises SeedUnavailableError."""
+    beacon = _drand(client)
+    if beacon is None:
+        return event.block_hash
+    _, seed = _fetch(beacon, beacon.round_after(event.timestamp))
+    return seed
+
+
+def awaits_relay(client: ChainClient, request: DrawRequested) -> bool:
+    """Return whether a committee's draw cannot proceed until somebody calls `relay`."""
+    beacon = _drand(client)
+    return beacon is not None and not any(beacon.seed(request.seed_request))
+
+
+def relay(client: ChainClient, request: DrawRequested) -> None:
+    """Bring the seed of a committee's draw on chain, unless it is there. Raises SeedUnavailableError."""
+    beacon = _drand(client)
+    if beacon is not None and awaits_relay(client, request):
+        signature, _ = _fetch(beacon, request.seed_request)
+        beacon.relay(request.seed_request, signature)
+
+
+def check_relays(client: ChainClient) -> None:
+    """Raise SeedUnavailableError if the deployment uses drand, and no relay serves its network."""
+    beacon = _drand(client)
+    if beacon is not None:
+        _fetch(beacon, 1)
+
+
+def _drand(client: ChainClient) -> DrandBeacon | None:
+    address = client.deployment.addresses.get(DrandBeacon.NAME)
+    return DrandBeacon(client.rpc, address, client.sender) if address else None
+
+
+def _fetch(beacon: DrandBeacon, number: int) -> tuple[bytes, bytes]:
+    """Return a round's signature and seed, from the first relay that tells the truth."""
+    failures = set()
+    for url in os.environ.get(RELAYS_VARIABLE, "").replace(",", " ").split() or _PUBLIC_RELAYS:
+        try:
+            answer = msgspec.json.decode(_download(f"{url.rstrip('/')}/public/{number}"), type=_Answer)
+            signature = bytes.fromhex(answer.signature)
+            return signature, beacon.verify(number, signature)
+        except OSError:
+            failures.add("no answer")
+        except (ValueError, msgspec.DecodeError, RecursionError, RevertedError):
+            failures.add("an invalid answer")
+    raise SeedUnavailableError(
+        f"the drand relays gave {' or '.join(sorted(failures))} for round {number}",
+        remedy="if this lasts, name other relays with: hydra-node config set drand URL",
+    )
+
+
+def _download(url: str) -> bytes:
+    deadline = time.monotonic() + _TIMEOUT
+    body = bytearray()
+    with requests.get(url, timeout=_TIMEOUT, stream=True, allow_redirects=False) as response:
+        response.raise_for_status()
+        for byte in response.iter_content():
+            body += byte
+            if len(body) > _MAX_ANSWER_BYTES or time.monotonic() > deadline:
+                raise TimeoutError
+    return bytes(body)

@@ -1,0 +1,175 @@
+"""The contracts of a deployment, as a pure function of its parameters.
+
+`plan.json` lists the parameters of each profile, each contract's arguments, and who controls whom. Contracts are
+created with CREATE2, so their addresses follow from all of this. Deploying and verifying both use `contracts_of`.
+The brownie scripts import this module too, so it needs only packages that brownie's environment has.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Mapping
+from dataclasses import dataclass
+from enum import StrEnum
+from functools import cache
+from typing import Any
+
+from eth_hash.auto import keccak
+from eth_utils.address import to_canonical_address, to_checksum_address
+
+from hydra_node.chain.abi import artifacts
+from hydra_node.chain.addresses import parse_address
+from hydra_node.errors import HydraError
+
+TOKEN = "HydraToken"  # noqa: S105  the name under which a deployment lists its token, also an existing one
+DECIMALS = 18
+"""The decimals of HYDRA, and of the amounts in `plan.json`."""
+
+Values = Mapping[str, int | str]
+"""Every parameter by name."""
+
+
+class InvalidPlanError(HydraError):
+    """A deployment parameter is unknown or invalid."""
+
+
+class Profile(StrEnum):
+    """A set of limits and delays: of days on a public network, minutes among friends, and seconds on a devnet."""
+
+    PUBLIC = "public"
+    TESTNET = "testnet"
+    DEVNET = "devnet"
+
+
+class Unit(StrEnum):
+    """What a parameter holds. An amount is in the token's smallest unit."""
+
+    AMOUNT = "amount"
+    NUMBER = "number"
+    ADDRESS = "address"
+    KEY = "key"
+
+
+@dataclass(frozen=True, slots=True)
+class PlannedContract:
+    """A contract to create. `code` is its creation code with the arguments, and `controllers` are contract names."""
+
+    name: str
+    address: str
+    code: bytes
+    controllers: tuple[str, ...]
+
+
+class Parameters:
+    """A profile with overrides, such as `Parameters("testnet", token=address, appeal_seconds=600)`."""
+
+    def __init__(self, profile: str = Profile.DEVNET, /, **overrides: int | str) -> None:
+        self.profile = profile
+        self.overrides = overrides
+
+    def __repr__(self) -> str:
+        return f"Parameters({self.profile}, {self.overrides})"
+
+    @classmethod
+    def nearest(cls, values: Values, decimals: int = DECIMALS) -> Parameters:
+        """Return the profile that needs the fewest overrides to give these values."""
+        candidates = []
+        for profile in Profile:
+            usual = cls(profile).values(str(values["deployer"]), decimals)
+            candidates.append(cls(profile, **{name: values[name] for name in usual if values[name] != usual[name]}))
+        return min(candidates, key=lambda candidate: len(candidate.overrides))
+
+    @property
+    def token(self) -> str:
+        """The address of the existing token, or "" if the deployment creates HYDRA. Raises InvalidAccountError."""
+        return str(_parse("token", self.overrides.get("token", "")))
+
+    def values(self, deployer: str, decimals: int = DECIMALS) -> dict[str, int | str]:
+        """Return every parameter.
+
+        Args:
+            deployer: The account that deploys, which is also the default treasury and guardian.
+            decimals: Those of the token. The profile's amounts are scaled to them; overrides are not.
+
+        Raises:
+            InvalidPlanError: The profile or a name is unknown, or a value is invalid.
+            InvalidAccountError: An address is invalid.
+        """
+        if self.profile not in set(Profile):
+            raise InvalidPlanError(f"unknown profile {self.profile!r}", expected=f"one of {', '.join(Profile)}")
+        settable = [name for name in parameter_names() if name != "deployer"]
+        unknown = self.overrides.keys() - settable
+        if unknown:
+            raise InvalidPlanError(f"unknown parameter {min(unknown)!r}", expected=f"one of {', '.join(settable)}")
+        values = {}
+        for name, entry in _plan()["parameters"].items():
+            default = entry.get(self.profile, deployer)
+            if entry["unit"] == Unit.AMOUNT:
+                default = default * 10**decimals // 10**DECIMALS
+            values[name] = _parse(name, self.overrides.get(name, default))
+        return values
+
+
+def parameter_names() -> list[str]:
+    return list(_plan()["parameters"])
+
+
+def parse_values(untrusted: Values) -> dict[str, int | str]:
+    """Return a complete set of parameters in canonical form. Raises InvalidPlanError, InvalidAccountError."""
+    if untrusted.keys() != set(parameter_names()):
+        raise InvalidPlanError("the deployment has other parameters than this release", remedy="use its release")
+    return {name: _parse(name, untrusted[name]) for name in parameter_names()}
+
+
+def contracts_of(factory: str, values: Values) -> list[PlannedContract]:
+    """Return the contracts that `factory` creates for these parameters, in order."""
+    unused = {"BlockhashBeacon" if values["drand_key"] else "DrandBeacon"}
+    if values["token"]:
+        unused.add(TOKEN)
+    known = dict(values)
+    contracts = []
+    for step in _plan()["contracts"]:
+        name = step["name"]
+        if name in unused:
+            continue
+        arguments = b"".join(_encode(known[argument]) for argument in step["arguments"])
+        code = bytes.fromhex(artifacts.load(name).bytecode.removeprefix("0x")) + arguments
+        digest = keccak(b"\xff" + to_canonical_address(factory) + bytes(32) + keccak(code))  # EIP-1014
+        address = to_checksum_address(digest[-20:])
+        known[step.get("serves_as", name)] = address
+        contracts.append(PlannedContract(name, address, code, tuple(step["controllers"])))
+    return contracts
+
+
+def addresses_of(factory: str, values: Values) -> dict[str, str]:
+    """Return the addresses of a deployment's token and contracts by name."""
+    created = {contract.name: contract.address for contract in contracts_of(factory, values)}
+    return {TOKEN: str(values["token"])} | created
+
+
+@cache
+def _plan() -> Any:
+    return json.loads((artifacts.ARTIFACTS / "plan.json").read_bytes())
+
+
+def _parse(name: str, value: int | str) -> int | str:
+    unit, text = Unit(_plan()["parameters"][name]["unit"]), str(value)
+    if unit is Unit.ADDRESS:
+        return "" if name == "token" and not text else parse_address(text)
+    if unit is Unit.KEY:
+        digits = text.removeprefix("0x").lower()
+        if not re.fullmatch("([0-9a-f]{256})?", digits):
+            raise InvalidPlanError(f"{name} is invalid", expected="the 256 hex digits of a public key on BN254")
+        return digits
+    if not re.fullmatch("[0-9]{1,60}", text):
+        expected = "a non-negative integer, in seconds, bytes or the token's smallest unit"
+        raise InvalidPlanError(f"{name} is {text[:80]!r}", expected=expected)
+    return int(text)
+
+
+def _encode(argument: int | str) -> bytes:
+    """Return an argument's ABI encoding. All constructors take static types, which are sequences of words."""
+    if isinstance(argument, int):
+        return argument.to_bytes(32)
+    return bytes.fromhex(argument.removeprefix("0x")).rjust(32, b"\0")
