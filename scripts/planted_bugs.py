@@ -25,24 +25,31 @@ COMPILER = ROOT / ".home" / ".solcx" / "solc-v0.8.28"
 BATCH = 6
 GUARDS = {
     r"\brevert \w+\([^;]*;|(?<=[ )] )(?:Bounds\.check|(?:committees\.|_)?(?:require|check|verify))\w*\([^;{]*;": "{}",
-    r"onlyRole\(\w+\)|whenNotPaused": "",
+    r"(?<!modifier )(?:onlyController|whenNotPaused)": "",
 }
 # The deployed contract in which each base contract or library is tested.
-HOSTS = {"Bounds": "JobEscrow", "Controlled": "Voting", "PausableEntry": "StakeManager", "Sortition": "Committees"}
+HOSTS = {
+    "Bounds": "JobEscrow",
+    "Controlled": "Voting",
+    "PausableEntry": "StakeManager",
+    "Sortition": "StakeManager",
+    "Deposits": "StakeManager",
+}
 RULES = {
     "BlockhashBeacon": {"block.number + 1": "block.number - 1"},
+    "DrandBeacon": {"time + leadSeconds": "time", "period + 2": "period + 1"},
     "Sortition": {"abi.encode(seed, stratum)": "abi.encode(seed)"},
     "StakeManager": {
-        "_matured(operator, uint96(entry), time)": "uint96(entry)",
-        "_matured(msg.sender, account.active, uint40(block.timestamp))": "account.active",
-        "entry < SEATED": "false",
+        "uint40(block.timestamp) + maturitySeconds": "uint40(block.timestamp)",
+        "matured < minValidatorStake ? 0 : matured": "matured",
         "account.active - account.allocated": "account.active",
         "account.thawing = 0;": "",
-        "_checkpoint(members[index]);": "",
-        "if (role == Role.Validator) _checkpoint(operator);": "",
+        "if (role == Role.Validator) _limitWeight(msg.sender);": "",
+        "if (role == Role.Validator) _limitWeight(operator);": "",
     },
     "JobEscrow": {
-        "token.burnFrom(sponsor, openingFee(terms.reward));": "",
+        "terms.reward + openingFee(terms.reward)": "terms.reward",
+        "owed[account] = 0;": "",
         "reward / OPENING_FEE_DIVISOR": "0",
         "terms.reward * MIN_FEE_PERCENT / 100": "0",
         "terms.reward * MAX_FEE_PERCENT / 100": "terms.reward",
@@ -58,12 +65,12 @@ RULES = {
     },
     "Committees": {
         "QUORUM = 12": "QUORUM = 6",
-        "total / 2 + 1": "total / 2",
-        "validatorsAt(committee_.snapshot)": "validatorsAt(uint40(block.timestamp))",
-        "uint40(block.timestamp - 1), deadline": "uint40(block.timestamp), deadline",
+        "LAST_QUORUM = 10": "LAST_QUORUM = 9",
+        "draw(committee_.snapshot": "draw(uint40(block.timestamp)",
+        "uint40(block.timestamp - 1), 0": "uint40(block.timestamp), 0",
         "requiredStake(jobId, msg.sender)": "0",
         "seat_.accepted ? seat_.weight : 0": "seat_.weight",
-        "if (committee_.draw > DRAWS) return false;": "",
+        "if (committee_.draw == DRAWS) return false;": "",
         "Math.min(block.timestamp + job.window, job.formBy)": "block.timestamp + job.window",
         " || job.endedAt != 0": "",
         "signer <= previous": "signer < previous",
@@ -79,7 +86,7 @@ RULES = {
         "vote_.attempt != 0 || ": "vote_.attempt > 1 || ",
         " || acted < vote_.quorum": "",
         " + graceSeconds;": ";",
-        "_disagreeing(voters, voters[i].witness) < _votes[voteId].quorum": "true",
+        "disagreeing < _votes[voteId].quorum": "true",
     },
     "Settlements": {
         "uint40(block.timestamp) + job.appealSeconds": "uint40(block.timestamp)",
@@ -96,7 +103,9 @@ RULES = {
         "if (block.timestamp >= job.expiry) return true;": "",
         " && block.timestamp >= nextRoundAt(jobId)": "",
         " || round_.number >= rounds": "",
-        "job.validatorFee / 2 / escrow.limits().minValidatorFee": "12",
+        "job.validatorFee / 2 / limits.minValidatorFee": "12",
+        "delete _payouts[voteId];": "",
+        "payout.page += 1;": "",
         "= result.last || voteId": "= voteId",
         " || voteId != round_.committeeVoteId": "",
         "            escrow.endWork(jobId);": "",
@@ -111,7 +120,7 @@ RULES = {
         "round_.review == Review.Replaced": "false",
     },
     "SubmissionRegistry": {
-        "token.burnFrom(msg.sender, fee);": "",
+        "fee + _terms[jobId].bond": "_terms[jobId].bond",
         "(number ** 4 - (number - 1) ** 4)": "1",
         "_useNonce(contributor)": "nonces(contributor)",
         "if (!job.hasWork) escrow.recordWork(jobId);": "",
@@ -211,7 +220,7 @@ def compile_bugs(bugs: list[Bug]) -> Iterator[tuple[Bug, str]]:
     targets = {f"{index}/contracts/{bug.contract}.sol": bug for index, bug in enumerate(bugs)}
     settings = {
         "evmVersion": "paris",
-        "remappings": ["@openzeppelin/=node_modules/@openzeppelin/"],
+        "remappings": ["@openzeppelin/=node_modules/@openzeppelin/", "@kevincharm/=node_modules/@kevincharm/"],
         "outputSelection": {name: {bug.contract: ["evm.bytecode.object"]} for name, bug in targets.items()},
     }
     request = json.dumps({"language": "Solidity", "sources": sources, "settings": settings})

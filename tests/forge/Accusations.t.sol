@@ -54,21 +54,21 @@ contract AccusationsTest is World {
         join(openTraining(), WORKER);
         accuse(ID, STRANGER);
         accuse(ID, person(0));
-        uint256 before = token.totalSupply();
+        uint256 before = escrow.burned();
         settle(ID, judging(judging(_ballot(), 0, WORKER), 1, WORKER));
         require(training.trainer(ID, WORKER).banned && staked(WORKER) == TRAINER_STAKE);
         require(wealth(STRANGER) == FUNDS + TRAINER_STAKE / 4 && wealth(person(0)) == FUNDS);
-        eq(before - token.totalSupply(), TRAINER_STAKE * 3 / 4);
+        eq(escrow.burned() - before, TRAINER_STAKE * 3 / 4);
         fails(TrainingRegistry.NotTrainer.selector, WORKER);
         training.leave(ID);
     }
 
     function test_a_dismissal_burns_the_bond_once() public {
         _accuseAsMember(0);
-        uint256 before = token.totalSupply();
+        uint256 before = escrow.burned();
         settle(ID, judging(judging(_ballot(), 0, DISMISSED), 0, DISMISSED));
         eq(stakes.weightAt(validator(0), uint40(block.timestamp)), STAKE - BOND);
-        eq(before - token.totalSupply(), BOND);
+        eq(escrow.burned() - before, BOND);
         _cannotRelease(0);
     }
 

@@ -38,7 +38,7 @@ contract AttacksTest is Coalition {
     function test_sponsor_withholds_the_reference() public {
         _baseline();
         id = open(Kind.Campaign, EVE);
-        invite(id);
+        drawLast(id);
         accept(id, 0, CORRUPT);
         fails(SubmissionRegistry.CommitClosed.selector);
         submit(id, WORKER);
@@ -69,7 +69,7 @@ contract AttacksTest is Coalition {
         _rejected(JobTerms("spec", CID, REWARD, REWARD / 100 - 1, DURATION, WINDOW));
         (offer.reward, offer.validatorFee, trainingTerms.steps) = (200 ether, 40 ether, type(uint32).max);
         id = open(Kind.Training, EVE);
-        invite(id);
+        drawLast(id);
         reach(jobOf(id).formBy);
         advance(id);
         eq(voting.voteCount(), 0);
@@ -203,12 +203,12 @@ contract AttacksTest is Coalition {
         _judge();
     }
 
-    function test_eviction_just_in_time() public {
+    function test_many_accounts_staked_just_in_time() public {
         _begin(Kind.Training, SPONSOR, 12);
         _capture(theft(id));
         _addSybils(64, Role.Validator, STAKE);
         for (uint256 i = 0; i < 64; ++i) {
-            require(!attempt(_sybils[i], address(stakes), abi.encodeCall(stakes.takeSeat, ())));
+            require(!attempt(_sybils[i], address(stakes), abi.encodeCall(stakes.mature, (_sybils[i]))));
         }
         skip(1);
         _overrule(WATCHER);
@@ -222,8 +222,7 @@ contract AttacksTest is Coalition {
         stake(Role.Trainer, WORKER, TRAINER_STAKE);
         stake(Role.Validator, WATCHER, 1001 ether);
         mature();
-        by(WATCHER);
-        stakes.takeSeat();
+        eq(stakes.weightAt(WATCHER, uint40(block.timestamp)), 1001 ether);
         _judge();
     }
 
@@ -424,7 +423,7 @@ contract AttacksTest is Coalition {
 
     function test_a_third_of_the_stake_moves_the_head() public {
         _begin(Kind.Training, SPONSOR, 6);
-        bytes[] memory signatures = signedBy(id, 0, CORRUPT, digestOf(id, upTo(100)));
+        bytes memory signatures = signedBy(id, 0, CORRUPT, digestOf(id, upTo(100)));
         fails(Committees.NoQuorum.selector);
         training.certify(id, upTo(100), signatures);
         signatures = signedBy(id, 0, CORRUPT, digestOf(id, alone(EVE)));

@@ -23,12 +23,13 @@ contract CommitteesTest is World {
         _accept(0, 1);
     }
 
-    function test_an_expired_seed_uses_up_the_draw() public {
+    function test_a_late_call_does_not_use_up_the_draw() public {
         advance(ID);
         vm.roll(block.number + 300);
         skip(WINDOW);
         advance(ID);
-        eq(committees.committee(ID).draw, 2);
+        eq(committees.committee(ID).draw, 1);
+        eq(committees.seat(ID, validator(0)).weight, 3);
     }
 
     function test_a_quorum_starts_the_job_and_others_may_still_accept() public {
@@ -50,7 +51,7 @@ contract CommitteesTest is World {
 
     function test_nobody_has_a_quorum_before_the_draw() public {
         fails(Committees.NoQuorum.selector);
-        committees.requireQuorum(ID, new address[](0));
+        committees.requireQuorum(ID, SALT, "");
     }
 
     function test_invalid_responses() public {
@@ -85,17 +86,17 @@ contract CommitteesTest is World {
         _accept(1, 2);
     }
 
-    function test_an_invitation_needs_more_than_half_of_the_stake() public {
-        invite(ID);
+    function test_the_last_draw_needs_more_than_half_of_the_tickets() public {
+        drawLast(ID);
         accept(ID, 0, 3);
         eq(jobOf(ID).startedAt, 0);
         _accept(3, 3);
         eq(jobOf(ID).startedAt, block.timestamp);
-        eq(allocated(Role.Validator, validator(3)), REWARD / 3);
+        eq(allocated(Role.Validator, validator(3)), REWARD * 3 / 10);
     }
 
-    function test_a_failed_invitation_refunds_the_sponsor() public {
-        invite(ID);
+    function test_a_failed_last_draw_refunds_the_sponsor() public {
+        drawLast(ID);
         accept(ID, 0, 3);
         skip(WINDOW);
         advance(ID);

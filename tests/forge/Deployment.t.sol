@@ -1,9 +1,9 @@
 // SPDX-License-Identifier: MIT
 pragma solidity 0.8.28;
 
-import {IAccessControl} from "@openzeppelin/contracts/access/IAccessControl.sol";
-import {Pausable} from "@openzeppelin/contracts/utils/Pausable.sol";
 import {Controlled} from "../../contracts/base/Controlled.sol";
+import {PausableEntry} from "../../contracts/base/PausableEntry.sol";
+import {Factory} from "../../contracts/Factory.sol";
 import {Limits} from "../../contracts/JobEscrow.sol";
 import "./World.sol";
 
@@ -14,6 +14,8 @@ contract DeploymentTest is World {
         _restricted(address(stakes), stakes.slash.selector);
         _restricted(address(stakes), stakes.pause.selector);
         _restricted(address(stakes), stakes.unpause.selector);
+        _restricted(address(voting), voting.setControllers.selector);
+        _restricted(address(escrow), escrow.credit.selector);
         _restricted(address(escrow), escrow.open.selector);
         _restricted(address(escrow), escrow.start.selector);
         _restricted(address(escrow), escrow.recordWork.selector);
@@ -37,9 +39,9 @@ contract DeploymentTest is World {
         stakes.pause();
         by(GUARDIAN);
         escrow.pause();
-        fails(Pausable.EnforcedPause.selector);
+        fails(PausableEntry.Paused.selector);
         stake(Role.Trainer, WORKER, 1);
-        fails(Pausable.EnforcedPause.selector);
+        fails(PausableEntry.Paused.selector);
         open(Kind.Campaign, SPONSOR);
         settle(id, paying(id, WORKER, PAY));
         eq(claim(id, WORKER, PAY), PAY);
@@ -49,17 +51,42 @@ contract DeploymentTest is World {
         stake(Role.Trainer, WORKER, 1);
     }
 
+    function test_a_pause_expires_and_cannot_be_renewed_at_once() public {
+        by(GUARDIAN);
+        stakes.pause();
+        skip(7 days);
+        stake(Role.Trainer, WORKER, 1);
+        skip(21 days - 1);
+        fails(PausableEntry.PausedRecently.selector, GUARDIAN);
+        stakes.pause();
+        skip(1);
+        by(GUARDIAN);
+        stakes.pause();
+    }
+
+    function test_running_ahead_of_a_deployment_gains_nothing() public {
+        bytes memory code = bytes.concat(system.codeOf("Voting", false), abi.encode(0, 0, 0, TREASURY));
+        Factory factory = new Factory();
+        Controlled created = Controlled(factory.create(code));
+        vm.assertEq(factory.create(code), address(created));
+        fails(Controlled.Unauthorized.selector);
+        created.setControllers(new address[](1));
+        eq(created.controllers().length, 0);
+    }
+
     function test_invalid_parameters() public {
-        _invalid("Voting", abi.encode(0, 0, 0, 0), Controlled.ZeroAdmin.selector);
+        _invalid("DrandBeacon", abi.encode(1, 2, 3, 4, 0, 3, 0), DrandBeacon.InvalidKey.selector);
         _invalid("HydraToken", abi.encode(TREASURY, 2 ** 96), HydraToken.SupplyTooLarge.selector);
         bytes4 range = Bounds.OutOfRange.selector;
         _invalid("StakeManager", abi.encode(token, 0, 1, 1, TREASURY, GUARDIAN), range);
-        _invalid("StakeManager", abi.encode(token, 1, 2, 1, TREASURY, GUARDIAN), range);
-        _invalid("JobEscrow", abi.encode(token, Limits(1, 1, 2, 1, 1, 1, 1, 1), TREASURY, GUARDIAN), range);
-        _invalid("JobEscrow", abi.encode(token, Limits(1, 0, 1, 1, 1, 1, 1, 1), TREASURY, GUARDIAN), range);
+        _invalid("DrandBeacon", bytes.concat(system.parameter("drand_key"), abi.encode(2 * START, 3, 0)), range);
+        _invalid("DrandBeacon", bytes.concat(system.parameter("drand_key"), abi.encode(START, 0, 0)), range);
+        _invalid("JobEscrow", abi.encode(token, Limits(1, 1, 1, 1, 1, 1, 1, 1, 0, 0, 0), TREASURY, GUARDIAN), range);
+        _invalid("JobEscrow", abi.encode(token, Limits(1, 1, 2, 1, 1, 1, 1, 1, 1, 0, 0), TREASURY, GUARDIAN), range);
+        _invalid("JobEscrow", abi.encode(token, Limits(1, 0, 1, 1, 1, 1, 1, 1, 1, 0, 0), TREASURY, GUARDIAN), range);
         _invalid("Committees", abi.encode(stakes, escrow, 0, 0, TREASURY), range);
-        _invalid("TrainingRegistry", abi.encode(token, stakes, escrow, committees, 5, 4, TREASURY), range);
-        _invalid("TrainingRegistry", abi.encode(token, stakes, escrow, committees, 3, 4, TREASURY), range);
+        _invalid("TrainingRegistry", abi.encode(stakes, escrow, committees, 5, 4, TREASURY), range);
+        _invalid("TrainingRegistry", abi.encode(stakes, escrow, committees, 3, 4, TREASURY), range);
     }
 
     function _invalid(string memory name, bytes memory arguments, bytes4 expected) private {
@@ -74,9 +101,8 @@ contract DeploymentTest is World {
     }
 
     function _restricted(address target, bytes4 selector) private {
-        require(!IAccessControl(target).hasRole(0, address(system)));
         by(address(system));
         (bool success, bytes memory reason) = target.call(bytes.concat(selector, new bytes(512)));
-        require(!success && bytes4(reason) == IAccessControl.AccessControlUnauthorizedAccount.selector);
+        require(!success && bytes4(reason) == Controlled.Unauthorized.selector);
     }
 }

@@ -10,35 +10,30 @@ contract GasTest is World {
 
     event log_named_uint(string key, uint256 value);
 
-    /// @dev All 64 validators are invited, allocate all their stake, hold no tokens, and find themselves at fault.
+    /// @dev A jury of 256 validators, with long histories of stake, finds a full committee at fault.
     function setUp() public override {
         deploy(true);
-        addValidators(64, 1000 ether);
-        for (uint256 i = 0; i < 64 * 8; ++i) {
-            skip(1);
-            stake(Role.Validator, validator(i % 64), 125 ether);
-        }
+        addValidators(256, 2001 ether);
         mature();
-        offer.reward = 64_000 ether;
-        _id = open(Kind.Training, SPONSOR);
-        invite(_id);
-        accept(_id, 0, 64);
+        for (uint256 i = 0; i < 256; ++i) {
+            unstake(Role.Validator, validator(i), 1 ether);
+            skip(1);
+        }
+        _id = work(openTraining());
         Ballot memory ballot = faulting(paying(_id, WORKER, PAY));
-        work(_id);
+        address[] memory members = committees.members(_id);
         for (uint256 i = 0; i < 64; ++i) {
             supply(person(i));
             join(_id, person(i));
-            // The most penalties that a result can hold, each for another account.
-            accuse(_id, validator(i));
+            // The most penalties that a result can hold.
+            accuse(_id, members[i % members.length]);
             judging(ballot, i, person(i));
-            by(validator(i));
-            token.burn(FUNDS - 2000 ether - BOND);
         }
         openRound(_id, WORKER);
-        decide(_id, 64, paying(_id, STRANGER, PAY));
+        decide(_id, 256, paying(_id, STRANGER, PAY));
         appeal(_id, WORKER);
-        commit(_id, 0, 64, ballot);
-        reveal(_id, 0, 64, ballot);
+        commit(_id, 0, 256, ballot);
+        reveal(_id, 0, 256, ballot);
     }
 
     function test_worst_advance_that_opens_the_last_round() public {
@@ -77,37 +72,164 @@ contract GasTest is World {
         gas -= gasleft();
         emit log_named_uint("advance", gas);
         vm.assertLe(gas, LIMIT, "gas");
-        eq(stakes.stakeOf(Role.Validator, validator(63)) + staked(person(63)), 0);
+        eq(staked(person(63)), 0);
+        eq(stakes.totalWeightAt(uint40(block.timestamp)), 256 * 2000 ether - REWARD * 3 / 2);
     }
 }
 
-/// @notice The gas of a certificate, as a transaction of its own.
-contract CertificateGasTest is World {
-    uint256 private constant TRANSACTION_GAS = 21_000;
-    bytes private _call;
+/// @notice Every transaction of a training job of one day, with 64 equal validators, eight trainers and drand.
+/// @dev The figures are those of docs/reference/gas.md. Isolation makes each call a transaction with cold storage.
+/// forge-config: default.isolate = true
+contract JobGasTest is World {
+    uint256 private constant ID = 1;
+    uint256 private constant TRAINERS = 8;
+    uint256 private _part;
+    uint256 private _whole;
 
     event log_named_uint(string key, uint256 value);
 
-    /// @dev Eighteen equal validators hold one ticket each, so a quorum has as many signers as it can.
     function setUp() public override {
+        usesDrand = true;
         deploy(true);
-        addValidators(18, STAKE);
+        addValidators(64, STAKE + 1);
         mature();
-        uint256 id = work(openTraining());
-        _call = abi.encodeCall(training.certify, (id, upTo(20), signedBy(id, 0, 12, digestOf(id, upTo(20)))));
+        // Each change of stake lengthens the histories that a draw searches.
+        for (uint256 i = 0; i < 64; ++i) {
+            unstake(Role.Validator, validator(i), 1);
+            skip(1);
+        }
+        for (uint256 i = 0; i < TRAINERS; ++i) {
+            supply(person(i));
+        }
+        offer.duration = 1 days;
     }
 
-    function test_a_certificate_of_twelve_signers() public {
-        (address target, bytes memory data) = (address(training), _call);
-        require(target.code.length != 0); // the target of a transaction is warm
-        uint256 gas = gasleft();
-        (bool success,) = target.call(data);
-        gas = gas - gasleft() + TRANSACTION_GAS;
-        for (uint256 i = 0; i < data.length; ++i) {
-            gas += data[i] == 0 ? 4 : 16;
+    function test_a_whole_job() public {
+        _form();
+        _begin();
+        while (settlements.nextRoundAt(ID) != type(uint40).max) {
+            openRound(ID, STRANGER);
+            _count();
+            _vote();
+            _finalize("interim round");
         }
-        emit log_named_uint("certify", gas);
-        require(success);
-        vm.assertLe(gas, 170_000, "gas");
+        vm.assertLe(_certify(20), 150_000, "certificate");
+        _part += _certify(100);
+        _advance();
+        _vote();
+        _finalize("closing round");
+        require(jobOf(ID).state == State.Settled);
+        _leave();
+        emit log_named_uint("whole job", _whole);
+        vm.assertLe(_whole, 25_000_000, "job");
+    }
+
+    function test_an_appeal() public {
+        _form();
+        _begin();
+        next(ID);
+        decide(ID, 64, paying(ID, person(0), 1));
+        appeal(ID, STRANGER);
+        _count();
+        _vote();
+        _log("appeal");
+    }
+
+    function _form() private {
+        DrandBeacon beacon = DrandBeacon(address(committees.beacon()));
+        reach(DRAND_TIME - beacon.leadSeconds() - 1);
+        open(Kind.Training, SPONSOR);
+        _count();
+        _advance();
+        beacon.relay(DRAND_ROUND, DRAND_SIGNATURE);
+        _count();
+        _advance();
+        for (uint256 i = 0; i < 64; ++i) {
+            if (committees.seat(ID, validator(i)).weight == 0) continue;
+            accept(ID, i, i + 1);
+            _count();
+        }
+        eq(committees.members(ID).length, 18);
+        _log("open and form");
+    }
+
+    function _begin() private {
+        for (uint256 i = 0; i < TRAINERS; ++i) {
+            join(ID, person(i));
+            _count();
+        }
+        training.restart(ID, alone(person(0)), _quorum(digestOf(ID, alone(person(0)))));
+        _count();
+        _log("join and begin");
+    }
+
+    function _certify(uint32 step) private returns (uint256 gas) {
+        training.certify(ID, upTo(step), _quorum(digestOf(ID, upTo(step))));
+        gas = vm.lastCallGas().gasTotalUsed;
+        emit log_named_uint("certificate", gas);
+    }
+
+    function _vote() private {
+        uint256 voteId = roundOf(ID).voteId;
+        Ballot memory ballot = paying(ID, person(0), roundOf(ID).number);
+        ballot.witness = -1;
+        for (uint256 turn = 0; turn < 3 * 64; ++turn) {
+            address voter = validator(turn % 64);
+            if (voting.weightOf(voteId, voter) == 0) continue;
+            bytes32 commitment = voting.commitmentOf(voteId, voter, ballot, SALT);
+            by(voter);
+            if (turn < 64) voting.report(voteId, hex"ffffffffffffffff");
+            else if (turn < 128) voting.commit(voteId, commitment);
+            else voting.reveal(voteId, ballot, SALT);
+            _count();
+        }
+        _advance();
+    }
+
+    /// @dev One claim stands for that of each trainer.
+    function _finalize(string memory title) private {
+        reach(roundOf(ID).appealEnd);
+        _advance();
+        claim(ID, person(0), roundOf(ID).number);
+        _part += TRAINERS * vm.lastCallGas().gasTotalUsed;
+        _log(title);
+    }
+
+    function _leave() private {
+        address[] memory members = committees.members(ID);
+        for (uint256 i = 0; i <= members.length; ++i) {
+            escrow.collect(i < members.length ? members[i] : SPONSOR);
+            _count();
+        }
+        for (uint256 i = 0; i < TRAINERS; ++i) {
+            training.release(ID, person(i));
+            _count();
+        }
+        _log("collect and release");
+    }
+
+    /// @dev Twelve signatures, the most that a quorum needs.
+    function _quorum(bytes32 digest) private view returns (bytes memory signatures) {
+        signatures = signedBy(ID, 0, 64, digest);
+        assembly {
+            mstore(signatures, mul(12, 65))
+        }
+    }
+
+    function _advance() private {
+        advance(ID);
+        _count();
+    }
+
+    function _count() private {
+        uint256 gas = vm.lastCallGas().gasTotalUsed;
+        require(gas > 21_000, "not a whole transaction");
+        _part += gas;
+    }
+
+    function _log(string memory title) private {
+        emit log_named_uint(title, _part);
+        _whole += _part;
+        _part = 0;
     }
 }

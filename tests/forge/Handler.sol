@@ -106,6 +106,8 @@ contract Handler is Coalition {
         for (uint256 i = 0; i < CORRUPT; ++i) {
             room -= stakes.stakeOf(Role.Validator, validator(i));
         }
+        attempt(account, address(stakes), abi.encodeCall(stakes.mature, (account)));
+        escrow.collect(account);
         // Withdrawals are rare, because any change of stake makes the coalition's choice of seeds less effective.
         if (_pick(random, "withdraw", 16) == 0) {
             uint96 amount = uint96(_between(random, "amount", 1, stakes.stakeOf(Role.Validator, account) + 2) - 1);
@@ -151,11 +153,11 @@ contract Handler is Coalition {
             reach(_records[_live[i]].expiry);
             advance(_live[i]);
             require(jobOf(_live[i]).endedAt != 0, "I6: open after expiry");
+            vm.assertEq(roundOf(_live[i]).juryFee, 0, "I6: appeal fee still held");
         }
         for (uint256 i = 0; i < ALL; ++i) {
             vm.assertEq(allocated(Role.Validator, validator(i)), 0, "I6: stake still allocated");
         }
-        vm.assertEq(balance(address(settlements)), 0, "I6: appeal fee still held");
         vm.revertToState(snapshot);
     }
 
@@ -170,11 +172,8 @@ contract Handler is Coalition {
         for (uint256 i = 0; i < ALL; ++i) {
             total += staked(validator(i));
         }
-        vm.assertEq(balance(address(escrow)), deposits, "solvency: escrow");
-        vm.assertEq(balance(address(settlements)), appeals, "solvency: appeals");
+        vm.assertEq(unowed(), deposits + appeals + _bonds, "solvency: escrow");
         vm.assertEq(balance(address(stakes)), total, "solvency: stake");
-        vm.assertEq(balance(address(submissions)), _bonds, "solvency: bonds");
-        vm.assertEq(balance(address(training)), 0, "solvency: slashed stake");
     }
 
     /// @notice No token backs two jobs.
@@ -253,7 +252,7 @@ contract Handler is Coalition {
             return;
         }
         Certificate memory certificate = upTo(uint32(_between(random, "step", 1, trainingTerms.steps)));
-        bytes[] memory signatures = signedBy(id, 0, _pick(random, "all", 4) == 0 ? CORRUPT : ALL, digestOf(id, certificate));
+        bytes memory signatures = signedBy(id, 0, _pick(random, "all", 4) == 0 ? CORRUPT : ALL, digestOf(id, certificate));
         if (attempt(EVE, address(training), abi.encodeCall(training.certify, (id, certificate, signatures)))) {
             ++seen["certificates"];
         }
@@ -312,7 +311,7 @@ contract Handler is Coalition {
             attempt(validator(i), address(committees), abi.encodeCall(committees.decline, (id, committee.draw, "")));
         }
         if (jobOf(id).state != State.Active || _pick(plan, "unused", 6) == 0) return;
-        if (committee.draw == 3) ++seen["invitations"];
+        if (committee.draw == 3) ++seen["last draws"];
         _records[id].worked = true;
         _workerStake += training.terms(id).stake;
         _bonds += submissions.terms(id).bond;

@@ -18,7 +18,7 @@ contract InvariantsTest {
         "settlements",
         "refunds",
         "cancellations",
-        "invitations",
+        "last draws",
         "honest appeals",
         "coalition appeals",
         "faults",

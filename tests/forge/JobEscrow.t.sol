@@ -7,7 +7,7 @@ contract JobEscrowTest is World {
     function test_opening_burns_a_fee_and_fixes_the_schedule() public {
         Job memory job = jobOf(open(Kind.Training, SPONSOR));
         eq(balance(SPONSOR), FUNDS - REWARD - OPENING_FEE);
-        eq(token.cap() - token.totalSupply(), OPENING_FEE);
+        eq(escrow.burned(), OPENING_FEE);
         eq(escrow.openingFee(50 ether), 10 ether);
         eq(job.appealSeconds, 6 hours + 2 * WINDOW);
         eq(job.formBy, block.timestamp + 8 * WINDOW);
@@ -51,7 +51,7 @@ contract JobEscrowTest is World {
         advance(id);
         eq(claim(id, STRANGER, 8), 3);
         eq(balance(STRANGER), FUNDS + 8);
-        eq(balance(address(escrow)), 0);
+        eq(unowed(), 0);
     }
 
     function test_a_root_cannot_pay_more_than_its_total() public {

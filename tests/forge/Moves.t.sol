@@ -19,7 +19,7 @@ contract MovesTest is World {
     function test_the_first_restart_begins_the_work() public {
         _cannotCertify(upTo(1), _quorum(upTo(1)), TrainingRegistry.NoAttempt.selector);
         bytes32 link = digestOf(ID, alone(WORKER));
-        bytes[] memory signatures = signedBy(ID, 0, 4, link);
+        bytes memory signatures = signedBy(ID, 0, 4, link);
         vm.expectEmit(address(training));
         emit TrainingRegistry.Restarted(ID, 1, 0, alone(WORKER), link);
         training.restart(ID, alone(WORKER), signatures);
@@ -29,7 +29,7 @@ contract MovesTest is World {
     function test_a_restart_continues_from_the_head() public {
         work(ID);
         bytes32 link = digestOf(ID, upTo(20));
-        bytes[] memory signatures = _quorum(upTo(20));
+        bytes memory signatures = _quorum(upTo(20));
         vm.expectEmit(address(training));
         emit TrainingRegistry.Certified(ID, 1, upTo(20), 4, link);
         training.certify(ID, upTo(20), signatures);
@@ -73,27 +73,23 @@ contract MovesTest is World {
 
     function test_a_move_needs_a_quorum_of_distinct_members() public {
         bytes32 digest = digestOf(work(ID), upTo(1));
-        _cannotCertify(upTo(1), new bytes[](0), Committees.NoQuorum.selector);
+        _cannotCertify(upTo(1), "", Committees.NoQuorum.selector);
         _cannotCertify(upTo(1), signedBy(ID, 0, 3, digest), Committees.NoQuorum.selector);
-        bytes[] memory signatures = _quorum(upTo(1));
-        (signatures[0], signatures[1]) = (signatures[1], signatures[0]);
-        _cannotCertify(upTo(1), signatures, Committees.UnorderedSigners.selector);
-        signatures[1] = signatures[0];
-        _cannotCertify(upTo(1), signatures, Committees.UnorderedSigners.selector);
-        signatures[0] = signedBy(5, digest);
-        _cannotCertify(upTo(1), signatures, Committees.NotMember.selector);
+        (uint256 low, uint256 high) = validator(0) < validator(1) ? (0, 1) : (1, 0);
+        bytes memory first = signedBy(high, digest);
+        _cannotCertify(upTo(1), bytes.concat(first, signedBy(low, digest)), Committees.UnorderedSigners.selector);
+        _cannotCertify(upTo(1), bytes.concat(first, first, first, first), Committees.UnorderedSigners.selector);
+        _cannotCertify(upTo(1), signedBy(5, digest), Committees.NotMember.selector);
     }
 
     function test_only_canonical_signatures_count() public {
         work(ID);
-        bytes[] memory signatures = _quorum(upTo(1));
-        (bytes32 r, uint256 s) = abi.decode(signatures[0], (bytes32, uint256));
-        signatures[0] = abi.encodePacked(r, CURVE_ORDER - s, 55 - uint8(signatures[0][64]));
-        _cannotCertify(upTo(1), signatures, ECDSA.ECDSAInvalidSignatureS.selector);
-        signatures[0] = abi.encodePacked(r, s);
-        _cannotCertify(upTo(1), signatures, ECDSA.ECDSAInvalidSignatureLength.selector);
-        signatures[0] = abi.encodePacked(r, s, uint8(0));
-        _cannotCertify(upTo(1), signatures, ECDSA.ECDSAInvalidSignature.selector);
+        bytes memory signatures = _quorum(upTo(1));
+        (bytes32 r, uint256 s) = abi.decode(signatures, (bytes32, uint256));
+        bytes memory mirrored = abi.encodePacked(r, CURVE_ORDER - s, 55 - uint8(signatures[64]));
+        _cannotCertify(upTo(1), mirrored, ECDSA.ECDSAInvalidSignatureS.selector);
+        _cannotCertify(upTo(1), abi.encodePacked(signatures, r, s), ECDSA.ECDSAInvalidSignatureLength.selector);
+        _cannotCertify(upTo(1), abi.encodePacked(r, s, uint8(0)), ECDSA.ECDSAInvalidSignature.selector);
     }
 
     function test_signatures_cover_every_field() public {
@@ -107,8 +103,8 @@ contract MovesTest is World {
 
     function test_signatures_are_valid_once_and_only_directly_after_their_link() public {
         work(ID);
-        bytes[] memory certified = _quorum(upTo(20));
-        bytes[] memory restarted = signedBy(ID, 0, 4, digestOf(ID, alone(WORKER)));
+        bytes memory certified = _quorum(upTo(20));
+        bytes memory restarted = signedBy(ID, 0, 4, digestOf(ID, alone(WORKER)));
         training.restart(ID, alone(WORKER), restarted);
         fails(Committees.NotMember.selector);
         training.restart(ID, alone(WORKER), restarted);
@@ -116,7 +112,7 @@ contract MovesTest is World {
     }
 
     function test_signatures_are_valid_for_one_job_on_one_chain() public {
-        bytes[] memory signatures = signedBy(ID, 0, 4, digestOf(ID, alone(WORKER)));
+        bytes memory signatures = signedBy(ID, 0, 4, digestOf(ID, alone(WORKER)));
         uint256 other = openTraining();
         fails(Committees.NotMember.selector);
         training.restart(other, alone(WORKER), signatures);
@@ -125,17 +121,17 @@ contract MovesTest is World {
         training.restart(ID, alone(WORKER), signatures);
     }
 
-    function _quorum(Certificate memory certificate) private view returns (bytes[] memory) {
+    function _quorum(Certificate memory certificate) private view returns (bytes memory) {
         return signedBy(ID, 0, 4, digestOf(ID, certificate));
     }
 
-    function _cannotCertify(Certificate memory certificate, bytes[] memory signatures, bytes4 reason) private {
+    function _cannotCertify(Certificate memory certificate, bytes memory signatures, bytes4 reason) private {
         fails(reason);
         training.certify(ID, certificate, signatures);
     }
 
     function _cannotRestart(uint256 id, Attempt memory attempt, bytes4 reason) private {
-        bytes[] memory signatures = signedBy(id, 0, 4, digestOf(id, attempt));
+        bytes memory signatures = signedBy(id, 0, 4, digestOf(id, attempt));
         fails(reason);
         training.restart(id, attempt, signatures);
     }

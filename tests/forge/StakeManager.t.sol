@@ -27,8 +27,6 @@ contract StakeManagerTest is World {
         unstake(Role.Trainer, WORKER, 0);
         fails(StakeManager.BelowMinimumStake.selector);
         stake(Role.Validator, WORKER, 1000 ether - 1);
-        fails(StakeManager.BelowMinimumStake.selector);
-        unstake(Role.Validator, validator(0), STAKE - 1);
         openTraining();
         fails(StakeManager.InsufficientStake.selector);
         unstake(Role.Validator, validator(0), STAKE - REWARD / 4 + 1);
@@ -37,60 +35,54 @@ contract StakeManagerTest is World {
     function test_weight_rises_after_maturity_and_falls_at_once() public {
         stake(Role.Validator, validator(0), STAKE);
         skip(7 days - 1);
+        fails(StakeManager.NothingToMature.selector);
+        stakes.mature(validator(0));
+        unstake(Role.Validator, validator(0), 1);
         eq(_weight(0, 0), STAKE);
         skip(1);
-        eq(_weight(0, 0), 2 * STAKE);
+        stakes.mature(validator(0));
+        eq(_weight(0, 0), 2 * STAKE - 1);
         skip(1);
-        unstake(Role.Validator, validator(0), STAKE + 1);
-        eq(_weight(0, 0), STAKE - 1);
-        eq(_weight(0, 1), 2 * STAKE);
-    }
-
-    function test_nothing_is_mature_on_a_young_chain() public {
-        vm.warp(1);
-        stakes = new StakeManager(token, 1, 10, 10, TREASURY, GUARDIAN);
-        validators = 0;
-        addValidators(1, 1);
-        eq(_weight(0, 0), 0);
-    }
-
-    function test_a_vacated_seat_is_reused_without_changing_the_past() public {
-        unstake(Role.Validator, validator(2), STAKE);
-        addValidators(1, STAKE);
-        (address[] memory members,, uint256 total) = stakes.validatorsAt(uint40(block.timestamp));
-        require(members.length == 6 && members[2] == validator(6) && total == 5 * STAKE);
-        (members,, total) = stakes.validatorsAt(uint40(block.timestamp - 1));
-        require(members[2] == validator(2) && total == 6 * STAKE);
-    }
-
-    function test_eviction_needs_more_matured_stake_than_the_smallest_member() public {
-        addValidators(59, 1000 ether);
-        mature();
-        eq(_weight(64, 0), 0);
-        stake(Role.Validator, validator(64), 1);
-        fails(StakeManager.ValidatorSetFull.selector);
-        _takeSeat(64);
-        mature();
-        _takeSeat(64);
-        eq(_weight(64, 0), 1000 ether + 1);
-        eq(_weight(6, 0), 0);
-        eq(_weight(6, 1), 1000 ether);
-        fails(StakeManager.AlreadySeated.selector);
-        _takeSeat(64);
         unstake(Role.Validator, validator(0), STAKE);
-        fails(StakeManager.BelowMinimumStake.selector);
-        _takeSeat(0);
-        _takeSeat(6);
-        eq(_weight(6, 0), 1000 ether);
+        eq(_weight(0, 0), STAKE - 1);
+        eq(_weight(0, 1), 2 * STAKE - 1);
+    }
+
+    function test_a_small_job_pins_only_what_it_allocates() public {
+        offer = JobTerms("spec", CID, 50 ether, 10 ether, 90 days, 1 hours);
+        uint256 id = openCampaign();
+        unstake(Role.Validator, validator(0), STAKE - offer.reward / 4);
+        eq(_weight(0, 0), 0);
+        eq(committees.weightOf(id, validator(0)), 3);
+    }
+
+    function test_a_fifth_of_all_stake_cannot_seize_the_jury_however_the_rest_is_divided() public {
+        addValidators(122, STAKE);
+        addValidators(33, STAKE + 1);
+        mature();
+        uint256 id = work(openTraining());
+        Ballot memory truth = paying(id, WORKER, PAY);
+        next(id);
+        decide(id, 128, truth);
+        appeal(id, STRANGER);
+        uint64 voteId = roundOf(id).voteId;
+        decide(id, 128, truth, faulting(paying(id, STRANGER, PAY)));
+        next(id);
+        eq(claim(id, WORKER, PAY), PAY);
+        eq(stakes.totalWeightAt(uint40(block.timestamp)), 161 * STAKE + 33);
+
+        // Every honest juror is paid once, however many there are.
+        uint256 before = balance(validator(127));
+        require(settlements.unpaid(voteId) != 0);
+        for (uint256 i = 0; i < 4; ++i) {
+            settlements.continuePayout(voteId);
+        }
+        eq(balance(validator(127)) - before, 2 * uint256(FEE) * STAKE / (161 * STAKE + 33));
+        eq(settlements.unpaid(voteId) + unowed(), 0);
     }
 
     function _weight(uint256 i, uint256 ago) private view returns (uint256) {
         return stakes.weightAt(validator(i), uint40(block.timestamp - ago));
-    }
-
-    function _takeSeat(uint256 i) private {
-        by(validator(i));
-        stakes.takeSeat();
     }
 
     function _withdraw() private {

@@ -108,7 +108,7 @@ contract SubmissionRegistryTest is World {
         next(ID);
         require(!_returned(0) && !_returned(2) && !_returned(257));
         require(_returned(1) && _returned(3) && _returned(256));
-        eq(balance(address(submissions)), 252 * SUBMISSION_BOND);
+        eq(unowed() - escrow.ledger(1).total, 252 * SUBMISSION_BOND);
         fails(SubmissionRegistry.BondNotDue.selector);
         submissions.settleBond(FIRST + 1);
     }

@@ -99,7 +99,7 @@ contract VotingTest is World {
         commit(ID, 1, 6, _ballot());
         reveal(ID, 0, 1, near);
         reveal(ID, 1, 6, _ballot());
-        (, uint256[] memory weights) = voting.backers(ID);
+        (, uint256[] memory weights) = voting.backers(ID, 0);
         require(weights[0] == 0 && weights[1] == 3);
     }
 

@@ -5,6 +5,7 @@ pragma solidity 0.8.28;
 import {Bounds} from "../../contracts/base/Bounds.sol";
 import {BlockhashBeacon} from "../../contracts/BlockhashBeacon.sol";
 import {Committee, Committees, Seat} from "../../contracts/Committees.sol";
+import {DrandBeacon} from "../../contracts/DrandBeacon.sol";
 import {HydraToken} from "../../contracts/HydraToken.sol";
 import {Job, JobEscrow, JobTerms, Kind, Ledger, State} from "../../contracts/JobEscrow.sol";
 import {Review, Round, Settlements, Stage} from "../../contracts/Settlements.sol";
@@ -19,7 +20,12 @@ import {Vm, vm} from "./Vm.sol";
 abstract contract World {
     string internal constant CID = "bafkreigh2akiscaildcqabsyg3dfr6chu3fgpregiymsck7e7aqa4s52zy";
     bytes32 internal constant SALT = "salt";
-    uint256 internal constant START = 1_700_000_000;
+    uint256 internal constant START = 1_728_000_000;
+    /// @dev A round of drand's evmnet, and when it was published.
+    uint64 internal constant DRAND_ROUND = 1_000_000;
+    uint256 internal constant DRAND_TIME = 1_730_521_072;
+    bytes internal constant DRAND_SIGNATURE = hex"139a803860ff6d842b822b8b37eaeccc4e278dd44440535a976530a1a503e85e"
+        hex"11d84b824f18e608a85e627e6b1b08322060cbcf7eca1ea78489252907e8473a";
     uint256 internal constant KEYS = 0xBEEF00;
     uint256 internal constant VALIDATOR_KEYS = 0xA0000;
     uint96 internal constant FUNDS = 500_000 ether;
@@ -41,6 +47,8 @@ abstract contract World {
     address internal constant STRANGER = address(0x57A);
     address internal constant WORKER = address(0x30B);
 
+    /// @dev Otherwise seeds are block hashes, which a test can choose.
+    bool internal usesDrand;
     System internal system;
     HydraToken internal token;
     StakeManager internal stakes;
@@ -52,6 +60,8 @@ abstract contract World {
     TrainingRegistry internal training;
     /// @dev Cached, because deriving an address from its key is slow.
     address[72] private _validatorAddresses;
+    address[] private _supplied;
+    mapping(address => bool) private _isSupplied;
 
     /// @dev The number of validators, and the terms of the next job.
     uint256 internal validators;
@@ -73,8 +83,8 @@ abstract contract World {
         vm.warp(START);
         vm.roll(1000);
         system = new System();
-        system.deploy(TREASURY, GUARDIAN, packaged);
-        token = HydraToken(system.addressOf("HydraToken"));
+        system.deploy(TREASURY, GUARDIAN, packaged, address(token), usesDrand);
+        token = HydraToken(system.addressOf("token"));
         stakes = StakeManager(system.addressOf("StakeManager"));
         escrow = JobEscrow(system.addressOf("JobEscrow"));
         committees = Committees(system.addressOf("Committees"));
@@ -98,10 +108,12 @@ abstract contract World {
     }
 
     function validator(uint256 i) internal view returns (address) {
-        return _validatorAddresses[i];
+        return i < _validatorAddresses.length ? _validatorAddresses[i] : vm.addr(VALIDATOR_KEYS + i);
     }
 
     function supply(address who) internal {
+        if (!_isSupplied[who]) _supplied.push(who);
+        _isSupplied[who] = true;
         by(TREASURY);
         token.transfer(who, FUNDS);
         address[4] memory spenders = [address(stakes), address(escrow), address(submissions), address(settlements)];
@@ -129,11 +141,24 @@ abstract contract World {
     }
 
     function mature() internal {
-        skip(stakes.maturitySeconds() + 1);
+        skip(stakes.maturitySeconds());
+        for (uint256 i = 0; i < _supplied.length; ++i) {
+            if (stakes.accountOf(Role.Validator, _supplied[i]).maturesAt != 0) stakes.mature(_supplied[i]);
+        }
+        skip(1);
     }
 
+    /// @notice An account's tokens, with those that it can collect.
     function balance(address who) internal view returns (uint256) {
-        return token.balanceOf(who);
+        return token.balanceOf(who) + escrow.owed(who);
+    }
+
+    /// @notice What the escrow holds beyond credits and burned tokens.
+    function unowed() internal view returns (uint256 rest) {
+        rest = token.balanceOf(address(escrow)) - escrow.burned();
+        for (uint256 i = 0; i < _supplied.length; ++i) {
+            rest -= escrow.owed(_supplied[i]);
+        }
     }
 
     /// @notice Active and thawing stake in both roles.
@@ -193,13 +218,13 @@ abstract contract World {
         advance(id);
     }
 
-    /// @notice Let both draws time out, so that all validators are invited.
-    function invite(uint256 id) internal {
+    /// @notice Let two draws time out, and make the last.
+    function drawLast(uint256 id) internal {
         for (uint256 i = 0; i < 2; ++i) {
             draw(id, SALT);
             skip(offer.window);
         }
-        advance(id);
+        draw(id, SALT);
     }
 
     /// @notice The drawn validators in the range [from, to) accept.
@@ -275,7 +300,7 @@ abstract contract World {
     }
 
     /// @notice The signatures of the members in the range [from, to), in ascending order of signer.
-    function signedBy(uint256 id, uint256 from, uint256 to, bytes32 digest) internal view returns (bytes[] memory signatures) {
+    function signedBy(uint256 id, uint256 from, uint256 to, bytes32 digest) internal view returns (bytes memory signatures) {
         uint256[] memory order = new uint256[](to - from);
         uint256 count = 0;
         for (uint256 i = from; i < to; ++i) {
@@ -286,9 +311,8 @@ abstract contract World {
             }
             order[place] = i;
         }
-        signatures = new bytes[](count);
         for (uint256 i = 0; i < count; ++i) {
-            signatures[i] = signedBy(order[i], digest);
+            signatures = bytes.concat(signatures, signedBy(order[i], digest));
         }
     }
 

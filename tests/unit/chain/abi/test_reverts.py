@@ -26,7 +26,7 @@ def test_a_custom_error_keeps_its_name_and_arguments() -> None:
 
 @pytest.mark.parametrize("error", all_errors().values(), ids=lambda error: error["name"])
 def test_every_custom_error_has_a_message(error) -> None:
-    samples = {"address": ACCOUNT, "string": "text", "bool": True}
+    samples = {"address": ACCOUNT, "string": "text", "bool": True, "bytes": b"", "uint256[4]": [1] * 4}
     values = [samples.get(param["type"], bytes(32) if param["type"] == "bytes32" else 1) for param in error["inputs"]]
     shown = decode_revert("X.y", function_abi_to_4byte_selector(error) + encode(get_abi_input_types(error), values))
     assert shown.error_name == error["name"]
