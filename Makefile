@@ -5,6 +5,7 @@ PYTHON ?= python3
 PIP_ARGS ?=
 CHAIN ?= embedded
 SEED ?= 1
+SEEDS ?= 1
 MINUTES ?= 60
 WORKERS ?= 2
 
@@ -36,8 +37,8 @@ BROWNIE := .venv-contracts/.installed
 SLITHER := .venv-slither/.installed
 OTHERS := .venv-others/.installed
 
-.PHONY: help demo demo-finetune test install lint verify test-attacks test-phones chaos generate docs bench release clean \
-	_python _contracts _smoke _slow _schedules
+.PHONY: help demo demo-finetune test install lint verify test-attacks test-phones test-testnet chaos generate docs bench \
+	release clean _python _contracts _smoke _slow _schedules
 
 help:
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "make %-14s %s\n", $$1, $$2 }' Makefile
@@ -79,6 +80,9 @@ test-attacks: $(NODE) ## play the known attacks on the protocol and print who ga
 
 test-phones: $(NODE) ## emulated phones give photos and train a paid job through a gateway (needs Chromium)
 	$(PYTEST) -rP tests/browser/gateway
+
+test-testnet: $(NODE) ## a campaign and a job under the testnet profile, behind a faulty endpoint (SEED=n SEEDS=count)
+	HYDRA_SEEDS=$(SEEDS) $(PYTEST) -n $(WORKERS) --maxschedchunk 1 -rfEP tests/faults/testnet
 
 chaos: $(NODE) ## the demo under injected faults (SEED=n MINUTES=60)
 	HYDRA_MINUTES=$(MINUTES) $(PYTEST) -s -m stress tests/faults/demo/test_economy.py

@@ -81,9 +81,13 @@ def entry_of(payload: Cid, submission: int, accepted: tuple[int, ...]) -> Entry:
 
 
 @contextlib.contextmanager
-def started(home: Path, *arguments: str, module: str = "hydra_node") -> Iterator[subprocess.Popen[str]]:
+def started(
+    home: Path, *arguments: str, module: str = "hydra_node", confirms: bool = True
+) -> Iterator[subprocess.Popen[str]]:
     """Run a command in the background and kill it on exit."""
-    command = [sys.executable, "-m", module, *arguments, "--json", "--yes"]
+    command = [sys.executable, "-m", module, *arguments, "--json"]
+    if confirms:
+        command.append("--yes")
     environment = {**os.environ, "HYDRA_HOME": str(home), "HYDRA_PASSWORD": PASSWORD}
     with subprocess.Popen(command, env=environment, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True) as run:
         try:

@@ -86,7 +86,8 @@ class Watch:
         if not (depth := finality_depth(self.client.deployment.chain_id)):
             return self.now
         eth = self.client.rpc.w3.eth
-        return min(self.now, eth.get_block(max(0, eth.block_number - depth))["timestamp"])
+        final = max(self.client.deployment.block, eth.block_number - depth)
+        return min(self.now, eth.get_block(final)["timestamp"])
 
     async def until_time(self, timestamp: int) -> None:
         """Wait until chain time has reached `timestamp`."""

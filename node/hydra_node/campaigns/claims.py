@@ -12,6 +12,7 @@ from hydra_node.chain.bindings.events import BondSettled, Committed, RoundSettle
 from hydra_node.chain.contracts.lifecycle import job_state
 from hydra_node.chain.events.store import EventStore
 from hydra_node.chain.rewards.tree import NO_ROOT, InvalidRewardsError, RewardTree, claim
+from hydra_node.chain.tx.transactions import UnconfirmedRevertError
 from hydra_node.storage.errors import StorageError
 from hydra_node.storage.ipld.cid import Cid
 
@@ -56,7 +57,7 @@ def settle_bonds(client: ChainClient, **filters: int) -> None:
         if event.submission_id not in settled and job_state(history, event.job_id).ended_at:
             try:
                 client.submissions.settle_bond(event.submission_id)
-            except RevertedError as error:
+            except (RevertedError, UnconfirmedRevertError) as error:
                 if error.error_name != "BondNotDue":  # anyone may have settled it first
                     raise
 

@@ -14,8 +14,7 @@ from hydra_node.chain.tx.fees import market_fees
 from hydra_node.chain.tx.rollups import data_fee, data_gas
 from hydra_node.errors import HydraError
 
-DEPLOYMENT_BLOCKS = 256
-"""A deployment emits its first log within this many blocks."""
+_PROBED_BLOCKS = 64
 _METHOD_NOT_FOUND = -32601
 _NOBODY = "0x" + "00" * 20
 _REMEDY = "use another endpoint, or list several: hydra-node config set rpc URL,URL"
@@ -28,9 +27,8 @@ class UnsuitableEndpointError(HydraError):
 def check_history(client: ChainClient) -> str:
     """Check that the headers, receipts and logs of the deployment's first blocks have not been pruned."""
     first = client.deployment.block
-    last = min(client.rpc.w3.eth.block_number, first + DEPLOYMENT_BLOCKS)
-    if not any(batch.records for batch in client.events.batches(first, last)):
-        raise UnsuitableEndpointError(f"the endpoint has no logs of the deployment in block {first}", remedy=_REMEDY)
+    last = min(client.rpc.w3.eth.block_number, first + _PROBED_BLOCKS)
+    list(client.events.batches(first, last))  # so short a range is read with a witness
     return f"logs and receipts reach back to the deployment in block {first}"
 
 

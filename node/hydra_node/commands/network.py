@@ -77,9 +77,8 @@ def join(
 
     Example: hydra-node join hydra://join/LINK
     """
-    from hydra_node.chain.contracts.client import CONNECT_TIMEOUT, ChainClient
+    from hydra_node.chain.contracts.client import ChainClient, open_endpoint
     from hydra_node.chain.contracts.verification import trusted_parties, verify
-    from hydra_node.chain.rpc.client import Rpc
     from hydra_node.console.join_link import JoinLink
 
     offered, wallet = JoinLink.parse(link), account.wallet
@@ -96,7 +95,7 @@ def join(
         store.check_free(wallet)
     if not rpc and chain_id not in LOCAL_CHAINS:
         output.note("warning: a dishonest endpoint can make you sign away real funds; pass your own with --rpc")
-    chain = Rpc(url, chain_id=chain_id, retry_timeout=CONNECT_TIMEOUT)
+    chain = open_endpoint(url, chain_id, session.accounts_dir())
     verify(chain, deployment)
     trusted = trusted_parties(ChainClient(chain, deployment))
     output.note("\n- ".join(["The contracts are this release's, and nobody else controls them. You trust:", *trusted]))
@@ -105,7 +104,6 @@ def join(
     address = address or store.new(wallet, read_password(account.password_file, confirm=True)).address
     deployment.save(file)
     settings.update(wanted)
-    chain = Rpc(url, chain_id=chain_id)
     refusal = _request_funds(chain, address) if chain_id in LOCAL_CHAINS else ""
     tokens = ChainClient(chain, deployment).token.balance_of(address)
     gas = chain.balance_of(address)

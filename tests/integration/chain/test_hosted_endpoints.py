@@ -21,7 +21,7 @@ from hydra_node.chain.events.ranges import RECENT_BLOCKS
 from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.rpc.errors import RpcUnavailableError
 from hydra_node.chain.tx.rollups import OP_FEE_ORACLE
-from hydra_node.chain.tx.transactions import InsufficientFundsError
+from hydra_node.chain.tx.transactions import InsufficientFundsError, UnconfirmedRevertError
 from hydra_node.chain.wallet.keystore import Kdf, Wallet, WalletStore
 from hydra_node.console.session import INTERRUPTED
 from hydra_node.devnet.chains import ChainNotInstalledError, ChainSpec, launch
@@ -39,7 +39,7 @@ from tests.support.chain.faults import (
     instead,
     replica,
 )
-from tests.support.chain.network import Account, Network, gift
+from tests.support.chain.network import Account, Network, gift, submit
 from tests.support.commands import PASSWORD, started, until
 from tests.support.seeds import SEED
 
@@ -148,6 +148,17 @@ def test_reverts_keep_their_reasons(world: World) -> None:
         client.escrow.job(10**9)
 
 
+def test_lost_race_is_named_before_it_is_final(world: World) -> None:
+    client = world.connect()
+    assert client.sender is not None
+    too_much = client.token.call("transfer", client.escrow.address, 10**30, gas=100_000)
+    submit(client.sender, too_much)
+    world.inject(instead(error("missing trie node")), "eth_call", times=1)
+    with pytest.raises(UnconfirmedRevertError) as caught:
+        client.send(too_much)
+    assert caught.value.error_name == "ERC20InsufficientBalance"
+
+
 def test_fixed_gas_limits_fit_a_rollup(world: World) -> None:
     world.proxy.plan.hosted = True
     client, friend = world.connect(), Wallet.create().address
@@ -214,6 +225,8 @@ def test_only_an_endpoint_that_has_worked_is_waited_for(world: World, monkeypatc
         ("hydra_validator", ("run", "--stake=1000 HYDRA"), "staked"),
         ("hydra_node", ("stake-and-train", "--stake=100 HYDRA"), "waiting"),
         ("hydra_node", ("gateway", "--web=127.0.0.1:0"), "gateway"),
+        ("hydra_node", ("node", "start", "--foreground"), "serving"),
+        ("hydra_node", ("dashboard", "--web=127.0.0.1:0"), "dashboard"),
     ],
 )
 def test_daemon_reports_an_outage_and_obeys_sigterm(
@@ -221,7 +234,9 @@ def test_daemon_reports_an_outage_and_obeys_sigterm(
 ) -> None:
     WalletStore(world.folder / "keystore", kdf=Kdf.LIGHT).import_key("me", world.account.key, PASSWORD)
     chain = (f"--rpc={world.proxy.url}", f"--deployment={world.folder / 'deployment.json'}")
-    with started(world.folder, *arguments, *chain, module=module) as daemon:
+    with started(
+        world.folder, *arguments, *chain, module=module, confirms=ready not in ("serving", "dashboard")
+    ) as daemon:
         assert daemon.stderr is not None
         until(daemon.stdout, ready)
         world.proxy.plan = Plan(SEED, 1.0, {"dns": HOSTED_FAULTS["dns"], "524": OUTAGE})
@@ -231,12 +246,13 @@ def test_daemon_reports_an_outage_and_obeys_sigterm(
 
 
 # Last, because they lengthen the history that every other test reads.
-@pytest.mark.parametrize(("blocks", "times"), [(98, 5), pytest.param(RECENT_BLOCKS + 98, 1, marks=pytest.mark.slow)])
-def test_lagging_node_hides_no_job(world: World, blocks: int, times: int) -> None:
+@pytest.mark.parametrize(("recent", "times"), [(RECENT_BLOCKS, 5), (10, 1)], ids=["recent range", "old range"])
+def test_lagging_node_hides_no_job(world: World, recent: int, times: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("hydra_node.chain.events.logs.RECENT_BLOCKS", recent)
     assert jobs_of(world.connect()) == []
     behind = world.head()
     opened = actions.open_job(world.account.client, JOB, CAMPAIGN)
-    world.network.rpc.request("anvil_mine", hex(blocks))
+    world.network.rpc.request("anvil_mine", hex(98))
     waiting = world.inject(partial(replica, behind), "eth_getLogs", times=times)
     assert jobs_of(world.connect()) == [opened]
     assert not waiting

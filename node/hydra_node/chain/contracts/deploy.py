@@ -127,7 +127,8 @@ def _values(rpc: Rpc, deployer: str, parameters: Parameters) -> dict[str, int | 
 def _check_window(rpc: Rpc, window: int) -> None:
     """Refuse phases in which nobody could vote, because voters first wait until the previous phase is final."""
     latest = rpc.w3.eth.get_block("latest")
-    final = rpc.w3.eth.get_block(max(0, latest["number"] - finality_depth(rpc.chain_id)))
+    earliest = min(1, latest["number"])  # nodes may have pruned the genesis block
+    final = rpc.w3.eth.get_block(max(earliest, latest["number"] - finality_depth(rpc.chain_id)))
     seconds = latest["timestamp"] - final["timestamp"]
     if window < 2 * seconds:
         raise InvalidPlanError(

@@ -59,14 +59,14 @@ class RangeReader:
         return logs
 
     def witnessed(self, first: int, last: int) -> list[Log]:
-        """Return an answer that contains the range's last log. It may include logs of that log's contract."""
+        """Return the logs of an answer that contained the range's last log."""
         witness = self._find_witness(first, last)
         if witness is None:
             return self.once(first, last)
         logs = self.once(first, last, also=[witness["address"].lower()])
         if _identity(witness) not in map(_identity, logs):
             raise RangeFailedError(f"a node left out logs of blocks {first} to {last}")
-        return logs
+        return [log for log in logs if log["address"].lower() in self._addresses]
 
     def _find_witness(self, first: int, last: int) -> Log | None:
         witness, parent = self._summarize(self._rpc.request("eth_getBlockByNumber", hex(last), False))

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING
 from hydra_node.chain.abi.reverts import RevertedError
 from hydra_node.chain.bindings.events import Claimed
 from hydra_node.chain.rewards import merkle
+from hydra_node.chain.tx.transactions import UnconfirmedRevertError
 from hydra_node.errors import HydraError
 
 if TYPE_CHECKING:
@@ -95,7 +96,7 @@ def claim(client: ChainClient, tree: RewardTree, account: str) -> int:
         return 0
     try:
         receipt = client.escrow.claim(tree.job_id, account, reward.cumulative, reward.evidence, tree.proof(account))
-    except RevertedError as error:
+    except (RevertedError, UnconfirmedRevertError) as error:
         if error.error_name == "NothingToClaim":  # anyone may have claimed for the account in the meantime
             return 0
         raise

@@ -13,7 +13,7 @@ from hydra_node.chain.rpc.errors import INSUFFICIENT_FUNDS, RpcError
 from hydra_node.chain.tx.transactions import ContractCall, InsufficientFundsError, TransactionRejectedError
 
 if TYPE_CHECKING:
-    from web3.types import TxParams, TxReceipt, Wei
+    from web3.types import BlockIdentifier, TxParams, TxReceipt, Wei
 
 _GAS_MARGIN = (6, 5)
 MAX_TRANSACTION_GAS = 2**24  # EIP-7825
@@ -57,10 +57,14 @@ class Simulation:
         tx_hash = mined["transactionHash"].to_0x_hex()
         if call.gas is not None and mined["gasUsed"] >= call.gas:
             return decode_revert(call.title, b"", "it ran out of gas", transaction=tx_hash)
-        try:
-            self.rpc.w3.eth.call(self._fields(call), mined["blockNumber"])
-        except RpcError as error:
-            return decode_revert(call.title, revert_data(error) or b"", error.message, transaction=tx_hash)
+        blocks: list[BlockIdentifier] = [mined["blockNumber"], "latest"]  # the first may be pruned
+        for block in blocks:
+            try:
+                self.rpc.w3.eth.call(self._fields(call), block)
+                break
+            except RpcError as error:
+                if error.is_verdict:
+                    return decode_revert(call.title, revert_data(error) or b"", error.message, transaction=tx_hash)
         return decode_revert(call.title, b"", "the state changed before it was mined", transaction=tx_hash)
 
     def _rejection(self, call: ContractCall, error: RpcError) -> TransactionRejectedError:

@@ -105,7 +105,8 @@ class Tracker:
             if is_canceled:
                 return None
             # Finality can take a quarter of an hour, and whoever lost a race has other things to send meanwhile.
-            raise UnconfirmedRevertError(entry.call.title, reason)
+            cause = Simulation(self._rpc, self._address).failure(entry.call, mined)
+            raise UnconfirmedRevertError(entry.call.title, reason, cause.error_name)
         if is_canceled:
             reason = f"{entry.call.title} was canceled"
             self._outbox.set_state(entry.number, TxState.REPLACED, block, reason)

@@ -38,6 +38,10 @@ class TransactionStatusUnknownError(RpcUnavailableError):
 class UnconfirmedRevertError(TransactionStatusUnknownError):
     """The transaction reverted in a block that is not final, usually because another account was first."""
 
+    def __init__(self, title: str, reason: str, error_name: str) -> None:
+        super().__init__(title, reason)
+        self.error_name = error_name
+
 
 class TransactionReplacedError(HydraError):
     """The transaction will never be mined: it was canceled, or another one used its nonce."""

@@ -152,6 +152,8 @@ class EthApi:
     async def _send_raw_transaction(self, raw: Any) -> str:
         transaction = await asyncio.to_thread(self._accept, raw)
         self._producer.transaction_arrived()
+        if not self._producer.block_time:
+            await self._producer.mine_waiting()  # callers of an automining chain expect the block with the reply
         return data(transaction.hash)
 
     def _accept(self, raw: Any) -> Transaction:

@@ -91,6 +91,11 @@ class BlockProducer:
             if timestamp is not None or self.chain.head.timestamp > self.clock.now():
                 self.clock.set(self.chain.head.timestamp)
 
+    async def mine_waiting(self) -> bool:
+        """Mine a block if any transaction is executable, and return whether one was."""
+        async with self._lock:
+            return await self._build(only_with_transactions=True) is not None
+
     def advance(self, seconds: int) -> None:
         """Advance time from the clock or the head's timestamp, whichever is later."""
         self.clock.set(max(self.clock.now(), self.chain.head.timestamp) + seconds)
@@ -128,9 +133,7 @@ class BlockProducer:
     async def _next_arrival(self) -> None:
         await self._arrived.wait()
         self._arrived.clear()
-        async with self._lock:
-            built = await self._build(only_with_transactions=True)
-        if built is not None:
+        if await self.mine_waiting():
             self._arrived.set()
 
     async def _build(self, timestamp: int | None = None, *, only_with_transactions: bool = False) -> BuildResult | None:

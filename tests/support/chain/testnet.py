@@ -1,0 +1,81 @@
+"""A network under the unchanged testnet profile, on an Anvil whose time passes quickly and skips idle waits."""
+
+import asyncio
+import contextlib
+from collections.abc import AsyncIterator, Iterator, Sequence
+from pathlib import Path
+
+from hydra_node.chain.bindings import events
+from hydra_node.chain.contracts.client import ChainClient
+from hydra_node.chain.contracts.deploy import Funds, Parameters, deploy, fund
+from hydra_node.chain.rpc.client import Rpc
+from hydra_node.chain.rpc.clock import chain_time
+from hydra_node.chain.tx.sender import Sender
+from hydra_node.chain.wallet.keystore import Wallet
+from hydra_node.demo.cluster import Cluster, Node, _create_wallet
+from hydra_node.devnet.chains import ChainSpec, attach, launch
+from hydra_node.devnet.time_warp import TimeWarp
+from tests.support.chain.drand import PUBLIC_KEY, drand_relay
+from tests.support.chain.fault_proxy import FaultProxy, Plan
+from tests.support.chain.stablecoin import USDC, deploy_stablecoin
+
+CHAIN_ID = 421614
+BLOCK_SECONDS = 0.2
+"""Real time between blocks. Each is at least one second of chain time."""
+FUNDS = Funds(ether=10**18, tokens=10_000 * USDC)
+
+
+class PublicCluster(Cluster):
+    """A cluster that pays in a six-decimal token and draws with drand. Only its own `client` bypasses the proxy."""
+
+    proxy: FaultProxy
+
+    def _deploy(self, _chain: str, rpc_url: str, names: Sequence[str]) -> None:
+        rpc = Rpc(rpc_url)
+        sender = Sender(rpc, Wallet.from_key(attach(rpc_url).deployer_key()), self.folder / "deployer")
+        parameters = Parameters("testnet", token=deploy_stablecoin(sender), drand_key=PUBLIC_KEY)
+        deployment = deploy(rpc, sender, self.folder / "deployment.json", parameters)
+        self.client = ChainClient(rpc, deployment)
+        self.addresses = {name: _create_wallet(self.folder / name) for name in names}
+        fund(sender, deployment, dict.fromkeys(self.addresses.values(), FUNDS))
+
+
+@contextlib.asynccontextmanager
+async def public_cluster(
+    folder: Path, plan: Plan, trainers: Sequence[Node], validators: Sequence[Node], contributors: Sequence[str]
+) -> AsyncIterator[PublicCluster]:
+    """Start the chain, the proxy with the faults of `plan`, a drand relay and a bootstrap peer."""
+    with (
+        launch(ChainSpec("anvil", block_time=0, chain_id=CHAIN_ID), folder / "chain.log") as chain,
+        FaultProxy(chain.rpc_url, plan) as proxy,
+        drand_relay() as drand,
+    ):
+        starting = PublicCluster.start(folder, trainers, validators, others=contributors, chain=chain.rpc_url)
+        async with starting as cluster, asyncio.TaskGroup() as group:
+            cluster.proxy = proxy
+            cluster.env |= {"HYDRA_RPC": proxy.url, "HYDRA_DRAND": drand}
+            mining = group.create_task(_mine(cluster.client, len(contributors)))
+            yield cluster
+            mining.cancel()
+
+
+async def _mine(client: ChainClient, contributors: int) -> None:
+    def mine_block() -> None:
+        client.history.refresh()
+        now = chain_time(client.rpc)
+        timestamp = min((end for end in _idle_until(client, contributors) if end > now), default=now + 1)
+        client.rpc.request("evm_mine", timestamp)
+
+    await asyncio.to_thread(client.rpc.request, "evm_setAutomine", False)
+    while True:
+        await asyncio.gather(asyncio.to_thread(mine_block), asyncio.sleep(BLOCK_SECONDS))
+
+
+def _idle_until(client: ChainClient, contributors: int) -> Iterator[int]:
+    """Yield the ends of the periods in which honest participants have nothing left to do."""
+    assert client.deployment.origin is not None
+    maturity = int(client.deployment.origin.parameters["maturity_seconds"])
+    if not client.history.find(events.JobOpened):
+        yield from (event.timestamp + maturity for event in client.history.find(events.Staked))
+    yield from TimeWarp(client, contributors).skippable_deadlines()
+    yield from (event.appeal_end for event in client.history.find(events.ResultProposed))
