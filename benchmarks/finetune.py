@@ -29,7 +29,7 @@ from rich.console import Console
 from benchmarks.support import result
 from benchmarks.support.plain_finetune import PlainModel
 from hydra_node import allocator
-from hydra_node.chain.amounts import WEI_PER_HYDRA as HYDRA
+from hydra_node.chain.amounts import HYDRA_TOKEN
 from hydra_node.console import session
 from hydra_node.demo import finetune_job, workspace
 from hydra_node.demo.cluster import SPONSOR, Cluster, Node, Outcome
@@ -115,8 +115,15 @@ def add_payments(outcome: Outcome, killed: str, killed_at: int, report: Report) 
     }
     paid = sum(each.paid for each in honest) / sum(each.owed for each in honest)
     samples = sum(each.samples for each in outcome.accounts.values())
-    report.add("hydra", paid_fraction=paid, slashed=slashed / HYDRA, samples=samples, steps_after_restart=returned)
-    report.add("cheat", caught=int(cheat.slashed > 0), slashed=cheat.slashed / HYDRA, paid=cheat.paid / HYDRA)
+    report.add(
+        "hydra", paid_fraction=paid, slashed=slashed / HYDRA_TOKEN.unit, samples=samples, steps_after_restart=returned
+    )
+    report.add(
+        "cheat",
+        caught=int(cheat.slashed > 0),
+        slashed=cheat.slashed / HYDRA_TOKEN.unit,
+        paid=cheat.paid / HYDRA_TOKEN.unit,
+    )
 
 
 def compare(folder: Path, data: JobData, report: Report) -> None:

@@ -40,7 +40,7 @@ class CreatedJob(NamedTuple):
     Attributes:
         job_id: The job's number on chain, or None after a dry run.
         spec: What is trained and how. `spec.first_gradient` is the same on every machine.
-        cost: What the job costs if it completes, in wei (1e-18 HYDRA).
+        cost: What the job costs if it completes, in the token's smallest unit.
     """
 
     job_id: int | None
@@ -90,7 +90,7 @@ def create_job(
             values. The batch is a mapping or a tuple, like a sample of `data`, of float32, int64 or bool tensors.
         data: A mapping of arrays with one row per sample, or a map-style `torch.utils.data.Dataset` whose items are
             mappings or tuples. Each item is read once, so random augmentation is frozen.
-        reward: The total to escrow, such as "500 HYDRA". What is not spent is refunded.
+        reward: The total to escrow, such as "500" or "500 USDC". What is not spent is refunded.
         steps: Optimizer steps, instead of `epochs`.
         epochs: Passes over the data. Default: 10, or more for a small dataset.
         batch: Samples per optimizer step, over all trainers. Default: 64.

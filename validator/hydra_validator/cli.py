@@ -8,7 +8,6 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from hydra_node.chain.amounts import parse_hydra
 from hydra_node.chain.bindings.events import ResultProposed, RoundSettled
 from hydra_node.chain.enums import Role
 from hydra_node.console import entry, session
@@ -24,7 +23,7 @@ from hydra_node.console.campaign_models import (
 from hydra_node.console.data_options import FORMATS, SchemaOptions
 from hydra_node.console.jobs import appeal_round, confirm_stake
 from hydra_node.console.node_options import SwarmOptions, WorkerNodeOptions
-from hydra_node.console.options import positive_amount
+from hydra_node.console.options import check_positive
 from hydra_node.console.output import InteractiveOutput, Output
 from hydra_node.console.progress import waiting_for
 
@@ -51,8 +50,12 @@ def run(
             help="Most to lose on appeals in 30 days, from the wallet. Default: half the stake and one appeal."
         ),
     ] = "",
-    hourly_fee: Annotated[str, typer.Option(help="Decline jobs that pay less per hour of computation.")] = "0.1 HYDRA",
-    storage_fee: Annotated[str, typer.Option(help="Decline jobs that pay less per GB and 30 days.")] = "0.02 HYDRA",
+    hourly_fee: Annotated[
+        str, typer.Option(help="Decline jobs that pay less per hour of computation. Default: 0.1 tokens.")
+    ] = "",
+    storage_fee: Annotated[
+        str, typer.Option(help="Decline jobs that pay less per GB and 30 days. Default: 0.02 tokens.")
+    ] = "",
     annual_return: Annotated[
         float, typer.Option(min=0, max=1e6, help="Decline jobs that pay less on allocated stake, in percent per year.")
     ] = 5.0,
@@ -72,11 +75,11 @@ def run(
     if node.announce and no_announce:
         raise typer.BadParameter("pass either --announce or --no-announce")
     device = _resolve(device)
-    if stake:
-        positive_amount(stake)  # before asking for a password
-    budget = parse_hydra(appeal_budget) if appeal_budget else None
-    prices = parse_hydra(hourly_fee), annual_return, budget, parse_hydra(storage_fee)
+    check_positive(stake)  # before asking for a password
     client = node.client()
+    hourly = client.currency.parse(hourly_fee) if hourly_fee else None
+    storage = client.currency.parse(storage_fee) if storage_fee else None
+    budget = client.currency.parse(appeal_budget) if appeal_budget else None
     if adversary:
         session.require_devnet(client, "--adversary")
     if ray:
@@ -92,6 +95,7 @@ def run(
 
     agent_class = session.load_adversary("validator", adversary) if adversary else JobAgent
     report = _reporter(output)
+    policy = Policy(client.currency, hourly, annual_return, budget, storage)
 
     async def main() -> None:
         async with node.host(client) as host:
@@ -99,7 +103,7 @@ def run(
             report("validator_started", f"validator {client.address} at {host.address}", facts)
             services = Services.create(host, client, report, device, ray)
             automatic = not (node.announce or no_announce)
-            await Validator(services, node.secrets(), wei, Policy(*prices), agent_class, automatic).run()
+            await Validator(services, node.secrets(), wei, policy, agent_class, automatic).run()
 
     session.run(main())
 

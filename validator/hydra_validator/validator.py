@@ -1,11 +1,10 @@
 """The validator service, and the independent verification of a result."""
 
 import asyncio
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from ipaddress import ip_address
 
 from hydra_node.chain.abi.reverts import RevertedError
-from hydra_node.chain.amounts import format_hydra
 from hydra_node.chain.bindings.events import JobOpened, ResultProposed, RoundSettled, SeatChanged, Staked
 from hydra_node.chain.contracts import actions, lifecycle
 from hydra_node.chain.enums import Kind, Role
@@ -46,7 +45,7 @@ class Validator:
     services: Services
     secrets: SecretStore
     stake: int = 0
-    policy: Policy = field(default_factory=Policy)
+    policy: Policy | None = None
     agent_class: type[JobAgent] = JobAgent
     announce: bool = True
 
@@ -64,6 +63,7 @@ class Validator:
         if self.announce:
             await asyncio.to_thread(self._announce)
         watch, appealing = self.services.watch, asyncio.Lock()
+        policy = self.policy or Policy(watch.client.currency)
         seen: set[int] = set()
         try:
             async with asyncio.TaskGroup() as group:
@@ -75,7 +75,7 @@ class Validator:
                     await watch.next_update()
                     for job_id in {event.job_id for event in watch.find(JobOpened, final=True)} - seen:
                         seen.add(job_id)
-                        agent = self.agent_class(judge_for(self.services, job_id), self.secrets, self.policy, appealing)
+                        agent = self.agent_class(judge_for(self.services, job_id), self.secrets, policy, appealing)
                         group.create_task(agent.run(), name=f"job {job_id}")
         except* HydraError as failed:
             raise failed.exceptions[0] from None
@@ -115,20 +115,21 @@ class Validator:
         if (missing := self.stake - present) > 0:
             if (tokens := client.token.balance_of(client.address)) < missing:
                 raise CannotValidateError(
-                    f"the wallet {client.address} holds {format_hydra(tokens)}",
-                    expected=f"{format_hydra(missing, 'up')} to stake",
+                    f"the wallet {client.address} holds {client.currency.format(tokens)}",
+                    expected=f"{client.currency.format(missing, 'up')} to stake",
                     remedy="lower --stake or fund the wallet",
                 )
             staked = actions.stake(client, Role.VALIDATOR, missing, key).event(Staked)
-            text = f"total stake: {format_hydra(self.stake)}"
+            text = f"total stake: {client.currency.format(self.stake)}"
             if maturity := client.stakes.maturity_seconds():
                 text += f"; the new stake counts from {format_timestamp(staked.timestamp + maturity)}"
             self.services.report("staked", text, {"stake_wei": self.stake})
         elif present:
-            self.services.report("staked", f"total stake: {format_hydra(present)}", {"stake_wei": present})
+            self.services.report("staked", f"total stake: {client.currency.format(present)}", {"stake_wei": present})
         else:
             raise CannotValidateError(
-                f"{client.address} has no validator stake", remedy='pass --stake, such as "400 HYDRA"'
+                f"{client.address} has no validator stake",
+                remedy=f'pass --stake, such as "400 {client.currency.symbol}"',
             )
 
 

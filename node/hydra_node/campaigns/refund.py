@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 
-from hydra_node.chain.amounts import format_hydra
+from hydra_node.chain.amounts import Currency
 from hydra_node.chain.contracts import lifecycle
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.phases import display_name
@@ -29,7 +29,7 @@ async def refund(client: ChainClient, job: int) -> int:
     return (await asyncio.to_thread(client.escrow.ledger, job)).refunded
 
 
-def format_refund(kind: Kind, job: int, amount: int) -> str:
+def format_refund(kind: Kind, job: int, amount: int, currency: Currency) -> str:
     return f"{display_name(kind, job)}: " + (
-        f"{format_hydra(amount)} refunded" if amount else "nothing is left to refund"
+        f"{currency.format(amount)} refunded" if amount else "nothing is left to refund"
     )

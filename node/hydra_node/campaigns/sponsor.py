@@ -16,7 +16,7 @@ from hydra_node.campaigns.refund import format_refund, refund
 from hydra_node.campaigns.scores import ScoredSubmission, Scores, read_scores
 from hydra_node.campaigns.submit import fetch_policy, wait_for_committee
 from hydra_node.campaigns.terms import Offer, check_campaign, check_training
-from hydra_node.chain.amounts import format_hydra, pluralize
+from hydra_node.chain.amounts import pluralize
 from hydra_node.chain.bindings.events import Certified, JobEnded, Revealed, Revoked
 from hydra_node.chain.bindings.structs import CampaignTerms, Job, Result, TrainingTerms
 from hydra_node.chain.contracts import actions, lifecycle
@@ -226,7 +226,9 @@ class Sponsor:
         """
         amount = await refund(self.client, job)
         kind = (await asyncio.to_thread(self.client.escrow.job, job)).kind
-        self._report("refunded", format_refund(kind, job, amount), {"job": job, "amount_wei": amount})
+        self._report(
+            "refunded", format_refund(kind, job, amount, self.client.currency), {"job": job, "amount_wei": amount}
+        )
         return amount
 
     async def _open(
@@ -236,7 +238,7 @@ class Sponsor:
         return await asyncio.to_thread(actions.open_job, self.client, job, terms, key)
 
     def _failure(self, campaign: int, reason: str) -> CampaignFailedError:
-        refunded = format_hydra(self._history.find(JobEnded, job_id=campaign)[0].refund)
+        refunded = self.client.currency.format(self._history.find(JobEnded, job_id=campaign)[0].refund)
         return CampaignFailedError(f"campaign {campaign} has no dataset: {reason}; {refunded} was refunded")
 
     def _manifest(self, campaign: int, policy: CampaignPolicy, scores: Scores) -> dataset.Manifest:

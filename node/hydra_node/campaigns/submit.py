@@ -22,7 +22,7 @@ from hydra_node.campaigns.keyring import KeyRecord, KeyRing
 from hydra_node.campaigns.keys import KeyExchange
 from hydra_node.campaigns.policy import MAX_POLICY_BYTES, MIN_ITEMS, CampaignPolicy
 from hydra_node.campaigns.scores import InvalidScoresError, read_scores, submission_bit
-from hydra_node.chain.amounts import format_hydra
+from hydra_node.chain.amounts import Currency
 from hydra_node.chain.bindings import events
 from hydra_node.chain.bindings.structs import Job, Result
 from hydra_node.chain.contracts import actions, lifecycle
@@ -293,7 +293,7 @@ class Submitter:
             await self._require_revealable(submission)
         fields = {"submission": submission, "cid": cid, "items": prepared.item_count}
         fee = await asyncio.to_thread(self._client.submissions.submission_fee, self._campaign, submission % 2**32)
-        text = f"submission {submission} {kind}: {prepared.item_count} items, fee {format_hydra(fee)}"
+        text = f"submission {submission} {kind}: {prepared.item_count} items, fee {self._client.currency.format(fee)}"
         self._report(kind, text, {**fields, "fee_wei": fee})
         if not self._history.find(events.Revealed, submission_id=submission):
             await self._reveal(submission, prepared, cid, salt)
@@ -315,7 +315,7 @@ class Submitter:
             bond, returned = event.bond, event.returned
             fate = "returned" if returned else "burned: the data was revoked, or the validators could not fetch it"
             fields = {"submission": submission, "bond_wei": bond, "returned": returned}
-            self._report("bond_settled", f"the bond of {format_hydra(bond)} was {fate}", fields)
+            self._report("bond_settled", f"the bond of {self._client.currency.format(bond)} was {fate}", fields)
         outcome, text = await self._read(submission, final_result(self._history, self._campaign))
         counts = {"accepted": outcome.accepted, "items": outcome.items, "amount_wei": outcome.amount}
         self._report("scored", text, {"submission": submission, "reason": outcome.reason, **counts})
@@ -412,7 +412,8 @@ class Submitter:
     async def _reveal(self, submission: int, prepared: PreparedSubmission, cid: str, salt: bytes) -> None:
         registry, rpc = self._client.submissions, self._client.rpc
         start, end = await asyncio.to_thread(registry.deadlines, self._campaign)
-        again = f"rerun this command before {format_timestamp(end)}, or {_describe_penalty(self._bond)}"
+        penalty = _describe_penalty(self._bond, self._client.currency)
+        again = f"rerun this command before {format_timestamp(end)}, or {penalty}"
         due = {"submission": submission, "reveal_from_at": start, "reveal_until_at": end, "bond_wei": self._bond}
         text = f"reveal scheduled for {format_timestamp(start)}: keep this running; if it stops, {again}"
         self._report("reveal_due", text, due)
@@ -436,13 +437,13 @@ class Submitter:
         end = lifecycle.job_state(self._history, self._campaign).work_end
         if await asyncio.to_thread(chain_time, self._client.rpc) >= end:
             ended = f"the reveal window for submission {submission} closed at {format_timestamp(end)}"
-            raise NotRevealedError(f"{ended}: {_describe_penalty(self._bond)}")
+            raise NotRevealedError(f"{ended}: {_describe_penalty(self._bond, self._client.currency)}")
 
     @property
     def _bond(self) -> int:
         return int(self._history.find(events.CampaignOpened, job_id=self._campaign)[0].terms.bond)
 
 
-def _describe_penalty(bond: int) -> str:
+def _describe_penalty(bond: int, currency: Currency) -> str:
     """Describe the penalty for missing the reveal deadline."""
-    return f"the bond of {format_hydra(bond)} is lost" if bond else "the data will not be scored"
+    return f"the bond of {currency.format(bond)} is lost" if bond else "the data will not be scored"

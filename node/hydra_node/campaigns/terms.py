@@ -7,13 +7,13 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from hydra_node.chain.abi.reverts import RevertedError
-from hydra_node.chain.amounts import format_hydra
 from hydra_node.chain.bindings.structs import CampaignTerms, JobTerms, TrainingTerms
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.rpc.clock import chain_time
 from hydra_node.errors import HydraError
 
 DEFAULT_FEE_PERCENT = 5
+USUAL_BOND_TOKENS = 2
 MIN_DEFAULT_WINDOW = 600
 BOND_DIVISOR = 4  # an accusation's bond is the trainer stake divided by this, as in TrainingRegistry
 
@@ -48,6 +48,12 @@ def default_fee(client: ChainClient, reward: int) -> int:
     return max(reward * DEFAULT_FEE_PERCENT // 100, client.escrow.limits().min_validator_fee)
 
 
+def default_bond(client: ChainClient) -> int:
+    """Return the default bond of a submission, in wei."""
+    highest: int = client.submissions.view("maxBond")
+    return min(USUAL_BOND_TOKENS * client.currency.unit, highest)
+
+
 def default_window(client: ChainClient, needed: float) -> int:
     """Return the default window for a job whose phases need this many seconds."""
     return max(math.ceil(needed), MIN_DEFAULT_WINDOW, client.escrow.limits().min_window)
@@ -65,10 +71,12 @@ def check_campaign(client: ChainClient, offer: Offer, terms: CampaignTerms) -> N
 
 def check_training(client: ChainClient, offer: Offer, terms: TrainingTerms, samples: int) -> None:
     """Raise InvalidTermsError or InvalidArgumentError if the terms are invalid for a job of `samples` in total."""
+    currency = client.currency
     if offer.reward < (needed := samples * terms.rate_per_sample + offer.validator_fee):
         raise InvalidTermsError(
-            f"the reward of {format_hydra(offer.reward)} does not cover {samples} samples",
-            expected=f"at least {format_hydra(needed, 'up')}, {format_hydra(offer.validator_fee)} of it for audits",
+            f"the reward of {currency.format(offer.reward)} does not cover {samples} samples",
+            expected=f"at least {currency.format(needed, 'up')}, "
+            f"{currency.format(offer.validator_fee)} of it for audits",
             remedy="increase the reward, or lower --rate",
         )
     _check(client, offer, lambda job: client.training.check_terms(job, terms), bond=terms.stake // BOND_DIVISOR)
@@ -85,9 +93,11 @@ def _check(client: ChainClient, offer: Offer, check_bounds: Callable[[JobTerms],
     needed = collateral + bond
     staked = validator_stake(client)
     if 0 < staked < needed:
+        currency = client.currency
         affordable = offer.reward * max(0, staked - bond) // collateral
         raise InvalidTermsError(
-            f"the validators' stake of {format_hydra(staked)} cannot back a reward of {format_hydra(offer.reward)}",
-            expected=f"at least {format_hydra(needed, 'up')} of stake",
-            remedy=f"lower the reward to {format_hydra(affordable)}, or wait for more stake",
+            f"the validators' stake of {currency.format(staked)} "
+            f"cannot back a reward of {currency.format(offer.reward)}",
+            expected=f"at least {currency.format(needed, 'up')} of stake",
+            remedy=f"lower the reward to {currency.format(affordable)}, or wait for more stake",
         )

@@ -1,23 +1,29 @@
-"""Parsing and formatting of amounts. An amount is always an `int` of wei; 1 HYDRA is 10^18 wei."""
+"""Parsing and formatting of amounts.
+
+An amount is always an `int` of its currency's smallest unit, which the code calls wei whatever the token: 1 HYDRA is
+10^18 wei, and 1 USDC is 10^6. Only a `Currency` converts between wei and what people read and type.
+"""
 
 from __future__ import annotations
 
+import math
 import re
+from dataclasses import dataclass
+from fractions import Fraction
 from typing import Literal
 
 from hydra_node.errors import HydraError
 
-DECIMALS = 18
-WEI_PER_HYDRA: int = 10**DECIMALS
 MAX_AMOUNT = 2**256 - 1
 Rounding = Literal["down", "up", "exact"]
-_NEGLIGIBLE_WEI = 10**12
+_SHOWN_DECIMALS = 2
 _SIGNIFICANT_DIGITS = 4
+_NEGLIGIBLE = "0.000001"
 
-_HYDRA = re.compile(r"([0-9]{1,78})(?:\.([0-9]{1,18}))?(?:\s*HYDRA)?", re.IGNORECASE | re.ASCII)
+SYMBOL = re.compile(r"[A-Za-z]{2}[A-Za-z0-9._+-]{0,14}")
+"""Symbols that are safe in a terminal, a shell and a page, and cannot pass for part of a number, as "e6" or "k" can."""
+_AMOUNT = re.compile(rf"([0-9]{{1,78}})(?:\.([0-9]{{1,78}}))?\s*({SYMBOL.pattern})?", re.ASCII)
 _WEI = re.compile(r"([0-9]{1,78})\s*wei", re.IGNORECASE | re.ASCII)
-
-
 _GAS_PRICE = re.compile(r"([0-9]{1,18})(?:\.([0-9]{1,9}))?\s*gwei", re.IGNORECASE | re.ASCII)
 WEI_PER_GWEI = 10**9
 
@@ -30,37 +36,97 @@ class InvalidGasPriceError(HydraError):
 
 
 class InvalidAmountError(HydraError):
-    """The string is not a valid HYDRA amount."""
-
-    def __init__(self, text: str) -> None:
-        super().__init__(
-            f"{text[:80]!r} is not an amount",
-            expected='a number such as "1.5 HYDRA" with at most 18 decimals, or "250 wei"',
-        )
+    """The string is not an amount of the expected currency."""
 
 
-def parse_hydra(text: str) -> int:
-    """Parse a token amount.
+@dataclass(frozen=True, slots=True)
+class Currency:
+    """How the amounts of one token are written. A deployment's is `ChainClient.currency`.
 
-    Args:
-        text: An amount such as "1.5 HYDRA", "1.5" or "250 wei", without sign, exponent or separators.
-
-    Returns:
-        The amount in wei.
-
-    Raises:
-        InvalidAmountError: The text is malformed, has more than 18 decimals or overflows a uint256.
+    Attributes:
+        symbol: The name that follows a number, such as "USDC".
+        decimals: One token is 10 to this power wei.
     """
-    text = text.strip()
-    if wei := _WEI.fullmatch(text):
-        amount = int(wei[1])
-    elif hydra := _HYDRA.fullmatch(text):
-        amount = int(hydra[1]) * WEI_PER_HYDRA + int((hydra[2] or "").ljust(DECIMALS, "0"))
-    else:
-        raise InvalidAmountError(text)
-    if amount > MAX_AMOUNT:
-        raise InvalidAmountError(text)
-    return amount
+
+    symbol: str
+    decimals: int
+
+    @property
+    def unit(self) -> int:
+        """The wei in one token."""
+        return int(10**self.decimals)
+
+    def parse(self, text: str) -> int:
+        """Read an amount that a person has typed.
+
+        Args:
+            text: A number of tokens such as "1.5 USDC" or "1.5", without sign, exponent or separators. "250 wei" is
+                accepted only for a token with 18 decimals, where it cannot be misunderstood.
+
+        Returns:
+            The amount in wei.
+
+        Raises:
+            InvalidAmountError: The text is malformed, has another symbol or too many decimals, or overflows a uint256.
+        """
+        whole, fraction, symbol = split_amount(text)
+        is_wei = symbol.lower() == "wei" and self.decimals == ETHER.decimals
+        decimals = 0 if is_wei else self.decimals
+        is_this_currency = is_wei or symbol.lower() in ("", self.symbol.lower())
+        wei = int(whole + fraction.ljust(decimals, "0"))
+        if not is_this_currency or len(fraction) > decimals or wei > MAX_AMOUNT:
+            raise InvalidAmountError(
+                f"{text[:80]!r} is not an amount of {self.symbol}, in which this network pays",
+                expected=f'a number such as "5 {self.symbol}" with at most {self.decimals} decimals',
+            )
+        return wei
+
+    def at_least(self, tokens: str) -> int:
+        """Convert a built-in default such as "0.001" to wei, rounding up if the token has too few decimals."""
+        return math.ceil(Fraction(tokens) * self.unit)
+
+    def format(self, wei: int, rounding: Rounding = "down") -> str:
+        """Write a signed amount for people, as in "494.33 USDC". `parse` reads it unless it is negative.
+
+        Args:
+            wei: The amount. At least two decimals and four significant digits are kept, so only zero is shown as zero.
+            rounding: "down" (toward zero) for what someone has or may spend, so that the amount shown is available;
+                "up" for what is required, so that the amount shown suffices; "exact" for what the user confirms.
+        """
+        size = abs(wei)
+        hidden_digits = min(self.decimals - _SHOWN_DECIMALS, len(str(size)) - _SIGNIFICANT_DIGITS)
+        step = 10 ** max(0, hidden_digits)
+        if rounding == "up":
+            size += -size % step
+        elif rounding == "down":
+            size -= size % step
+        whole, fraction = divmod(size, self.unit)
+        decimals = f".{fraction:0{self.decimals}d}".rstrip("0").rstrip(".")
+        return f"{'-' if wei < 0 else ''}{whole}{decimals} {self.symbol}"
+
+    def describe(self, wei: int) -> str:
+        """Write an amount like `format`, but abbreviate the few wei that dividing a reward leaves over."""
+        if 0 < wei < self.at_least(_NEGLIGIBLE):
+            return f"under {_NEGLIGIBLE} {self.symbol}"
+        return self.format(wei)
+
+
+ETHER = Currency("ETH", 18)
+"""The chain's native coin, which pays for gas."""
+HYDRA_TOKEN = Currency("HYDRA", 18)
+"""The token of devnets and demos. Code that can meet other deployments uses `ChainClient.currency`."""
+BASE_UNITS = Currency("base units", 0)
+"""Shows wei as they are, where no deployment is at hand."""
+
+
+def split_amount(text: str) -> tuple[str, str, str]:
+    """Return an amount's whole digits, decimal digits and symbol, in any currency. Raises InvalidAmountError."""
+    match = _AMOUNT.fullmatch(text.strip())
+    if match is None:
+        raise InvalidAmountError(
+            f"{text[:80]!r} is not an amount", expected="a number such as 1.5, with or without the token's symbol"
+        )
+    return match[1], match[2] or "", match[3] or ""
 
 
 def parse_gas_price(text: str) -> int:
@@ -79,33 +145,9 @@ def format_gas_price(wei: int) -> str:
     return f"{whole}{f'.{fraction:09d}'.rstrip('0').rstrip('.')} gwei"
 
 
-def format_hydra(wei: int, rounding: Rounding = "down") -> str:
-    """Format a signed token amount for people, as in "494.33 HYDRA". `parse_hydra` reads it unless it is negative.
-
-    Args:
-        wei: The amount. At least two decimals and four significant digits are kept, so only zero is shown as zero.
-        rounding: "down" (toward zero) for what someone has or may spend, so that the amount shown is available; "up"
-            for what is required, so that the amount shown suffices; "exact" for what the user confirms or sent.
-    """
-    return f"{_decimal(wei, rounding)} HYDRA"
-
-
-def describe_hydra(wei: int) -> str:
-    """Format an amount like `format_hydra`, but abbreviate the few wei that dividing a reward leaves over."""
-    return f"under {format_hydra(_NEGLIGIBLE_WEI)}" if 0 < wei < _NEGLIGIBLE_WEI else format_hydra(wei)
-
-
 def format_coin(wei: int, rounding: Rounding = "down") -> str:
-    """Format an amount of the native coin like `format_hydra`, as in "0.98 ETH"."""
-    return f"{_decimal(wei, rounding)} ETH"
-
-
-def _decimal(wei: int, rounding: Rounding) -> str:
-    size = abs(wei)
-    unit = 1 if rounding == "exact" else 10 ** min(DECIMALS - 2, max(0, len(str(size)) - _SIGNIFICANT_DIGITS))
-    whole, fraction = divmod(size + -size % unit if rounding == "up" else size - size % unit, WEI_PER_HYDRA)
-    decimals = f".{fraction:0{DECIMALS}d}".rstrip("0").rstrip(".")
-    return f"{'-' if wei < 0 else ''}{whole}{decimals}"
+    """Format an amount of the native coin, as in "0.98 ETH"."""
+    return ETHER.format(wei, rounding)
 
 
 def pluralize(count: int, noun: str) -> str:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import dataclasses
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from datetime import timedelta
 from functools import partial
 from pathlib import Path
@@ -13,7 +13,6 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from hydra_node.chain.amounts import format_hydra, parse_hydra
 from hydra_node.chain.bindings.events import Revealed
 from hydra_node.chain.enums import Kind
 from hydra_node.console import session
@@ -40,7 +39,7 @@ from hydra_node.console.jobs import (
     serve_until_accepted,
 )
 from hydra_node.console.node_options import NodeOptions, SwarmOptions
-from hydra_node.console.options import positive_amount, require_tokens
+from hydra_node.console.options import check_positive, positive_amount, require_tokens
 from hydra_node.console.output import InteractiveOutput, Output
 from hydra_node.console.progress import waiting_for
 from hydra_node.console.request import RequestIdOption, request_key
@@ -50,7 +49,9 @@ if TYPE_CHECKING:
     from hydra_node.campaigns.coverage import Group
     from hydra_node.campaigns.policy import CampaignPolicy
     from hydra_node.campaigns.sponsor import Sponsor
+    from hydra_node.campaigns.wants import Want
     from hydra_node.chain.contracts.client import ChainClient
+    from hydra_node.datasets.items import Item
     from hydra_node.host import Host
 
 app = Commands(no_args_is_help=True, help="Create and manage data campaigns.")
@@ -99,7 +100,9 @@ def create(
         str, typer.Option("--price", help="Maximum reward per item, before extra pay. Default: no cap.")
     ] = "",
     want: WantOption = None,
-    bond: Annotated[str, typer.Option("--bond", help="Deposit per submission, lost if it is not served.")] = "2 HYDRA",
+    bond: Annotated[
+        str, typer.Option("--bond", help="Deposit per submission, lost if it is not served. Default: up to 2 tokens.")
+    ] = "",
     commit_seconds: Annotated[int, typer.Option("--commit-seconds", min=1, help="Length of the commit phase.")] = 3600,
     reveal_seconds: Annotated[int, typer.Option("--reveal-seconds", min=1, help="Length of the reveal phase.")] = 3600,
     window: Annotated[
@@ -129,15 +132,14 @@ def create(
     from hydra_node.campaigns.coverage import count_reference
     from hydra_node.campaigns.policy import CampaignPolicy
     from hydra_node.campaigns.reading import infer_schema, to_items
-    from hydra_node.campaigns.terms import Offer, check_campaign, default_fee, default_window
+    from hydra_node.campaigns.terms import Offer, check_campaign, default_bond, default_fee, default_window
     from hydra_node.campaigns.wants import parse_wants
     from hydra_node.chain.bindings.structs import CampaignTerms
-    from hydra_node.console import campaign_notes, pixel_scale
     from hydra_node.datasets import items
     from hydra_node.datasets.readers.table import open_table
     from hydra_node.inference.trust import require_trusted
 
-    wei, bond_wei = positive_amount(reward), parse_hydra(bond)
+    check_positive(reward, price)
     with open_table(reference, columns.read_options(scale=scale, classes=classes), output.note) as table:
         schema = infer_schema(table, text_bytes=text_bytes, image_size=image_size)
         policy = CampaignPolicy.from_fields(
@@ -148,13 +150,16 @@ def create(
             consent=consent,
             max_items=max_items or items.MAX_ITEMS,
             max_items_each=max_items_each,
-            price_wei=positive_amount(price) if price else None,
             sealed=sealed,
         )
         found = to_items(table, policy.item_schema)
     wants = parse_wants(want or (), policy.item_schema)
     packed = items.pack(policy.item_schema, found)
     client = node.client()
+    currency = client.currency
+    wei = positive_amount(reward, currency)
+    bond_wei = currency.parse(bond) if bond else default_bond(client)
+    policy = CampaignPolicy.from_fields(**dict(policy) | {"price_wei": currency.parse(price) if price else None})
     serve = partial(_serve, node, client, output, wait=wait)
     key = request_key(context, "reference", "encoder", "language_model")
     if resumed := resume_opening(client, key, output):
@@ -166,7 +171,7 @@ def create(
     capacity = Capacity(policy.item_schema, len(found), max_submissions, 0, sizes)
     max_items = max_items or default_max_items(capacity, window)
     capacity = dataclasses.replace(capacity, max_items=max_items)
-    fee = parse_hydra(validator_fee) if validator_fee else default_fee(client, wei)
+    fee = currency.parse(validator_fee) if validator_fee else default_fee(client, wei)
     offer = Offer(wei, fee, commit_seconds + reveal_seconds, window or default_window(client, capacity.window))
     terms = CampaignTerms(reveal_seconds, max_items, max_submissions, bond_wei)
     capacity.check(offer.window)
@@ -174,18 +179,15 @@ def create(
     require_tokens(client, wei + (opening_fee := client.escrow.opening_fee(wei)))
     # Sponsor repeats this check; running it here makes the command fail before the prompt.
     check_campaign(client, offer, terms)
-    campaign_notes.note_duplicates(output, found)
-    campaign_notes.check_size(output, found)
-    campaign_notes.note_wants(output, policy.item_schema, wants, found)
-    campaign_notes.note_blind_spots(output, policy.item_schema)
+    _note_reference(output, policy, wants, found)
     output.note(f"capacity: {max_submissions} submissions of up to {max_items:,} items")
     if sealed:
         _note_erasure(client, offer.window, output)
-    pixel_scale.warn(output, items.to_arrays(policy.item_schema, found[: pixel_scale.SAMPLE_ROWS])[0])
     fees = (
-        f"{format_hydra(fee, 'up')} of it for validators, and pay an opening fee of {format_hydra(opening_fee, 'up')}"
+        f"{currency.format(fee, 'up')} of it for validators, "
+        f"and pay an opening fee of {currency.format(opening_fee, 'up')}"
     )
-    output.confirm(f"Escrow {format_hydra(wei, 'exact')} for '{title}', {fees}?")
+    output.confirm(f"Escrow {currency.format(wei, 'exact')} for '{title}', {fees}?")
 
     async def open_campaign(sponsor: Sponsor) -> int:
         update = {
@@ -198,6 +200,18 @@ def create(
         return await sponsor.open_campaign(policy.model_copy(update=update), offer, terms, key=key)
 
     session.run(serve(open_campaign))
+
+
+def _note_reference(output: Output, policy: CampaignPolicy, wants: Sequence[Want], found: Sequence[Item]) -> None:
+    """Tell the sponsor what is weak about its reference set."""
+    from hydra_node.console import campaign_notes, pixel_scale
+    from hydra_node.datasets import items
+
+    campaign_notes.note_duplicates(output, found)
+    campaign_notes.check_size(output, found)
+    campaign_notes.note_wants(output, policy.item_schema, wants, found)
+    campaign_notes.note_blind_spots(output, policy.item_schema)
+    pixel_scale.warn(output, items.to_arrays(policy.item_schema, found[: pixel_scale.SAMPLE_ROWS])[0])
 
 
 async def _serve(
@@ -280,7 +294,7 @@ def list_campaigns(chain: ChainOptions, swarm: SwarmOptions, output: Output) -> 
     titles = session.run(_fetch_titles(client, swarm, found)) if found else {}
     rows = [(number, titles.get(number, UNAVAILABLE), *row) for number, row in found.items()]
     empty = "no campaigns yet; to create one, see: hydra-node campaign create --help"
-    output.table("campaigns", ("campaign", "title", *ESCROW_COLUMNS), rows, empty)
+    output.table("campaigns", ("campaign", "title", *ESCROW_COLUMNS), rows, empty, client.currency)
 
 
 async def _fetch_titles(client: ChainClient, swarm: SwarmOptions, campaigns: Iterable[int]) -> dict[int, str]:
@@ -332,9 +346,9 @@ def show(number: NumberArgument, chain: ChainOptions, swarm: SwarmOptions, outpu
                 async with asyncio.timeout(FETCH_TIMEOUT):
                     policy = await fetch_policy(client, host, client.history, number)
             except (HydraError, TimeoutError):
-                output.details("campaign", fields | {"policy": UNAVAILABLE})
+                output.details("campaign", fields | {"policy": UNAVAILABLE}, client.currency)
                 return
-            output.details("campaign", fields | _describe_policy(policy))
+            output.details("campaign", fields | _describe_policy(policy), client.currency)
             show_coverage(output, campaign_coverage(policy, await _fetch_groups(client, host, number, output)))
 
     session.run(main())

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from hydra_node.chain.amounts import format_hydra, pluralize
+from hydra_node.chain.amounts import pluralize
 from hydra_node.chain.enums import SubmissionState
 from hydra_node.chain.rpc.clock import chain_time
 from hydra_node.console import background, session
@@ -65,8 +65,8 @@ def submit(
                 sealed = ", sealed for the validators and (paid items only) the sponsor," if policy.sealed else ""
                 question = (
                     f"Submit {pluralize(prepared.item_count, 'item')}{sealed} under {licence} to '{policy.title}', "
-                    f"bond {format_hydra(bond, 'up')}, fee {format_hydra(fee, 'up')} "
-                    f"(up to {format_hydra(most, 'up')} if others commit first)? You agree: {policy.consent}"
+                    f"bond {client.currency.format(bond, 'up')}, fee {client.currency.format(fee, 'up')} "
+                    f"(up to {client.currency.format(most, 'up')} if others commit first)? You agree: {policy.consent}"
                 )
                 require_tokens(client, bond + fee)
                 with session.default_signals():
@@ -79,7 +79,7 @@ def submit(
                 outcome = await submitter.outcome(submission)
             if outcome.amount:
                 paid = await submitter.claim()
-                text = f"{format_hydra(paid)} claimed" if paid else "already claimed"
+                text = f"{client.currency.format(paid)} claimed" if paid else "already claimed"
                 output.event("claimed", text, job=campaign, amount_wei=paid)
             output.event("done", "", submission=submission)
 
@@ -141,7 +141,7 @@ def status(account: AccountOptions, output: Output) -> None:
             claimed = projection.claimed.get((each.job_id, address), 0)
             rows.append((number, each.job_id, state, reveal_until, each.item_count, claimed))
     columns = ("submission", "campaign", "state", "reveal_until_at", "items", "claimed_wei")
-    output.table("submissions", columns, rows, "no submissions yet")
+    output.table("submissions", columns, rows, "no submissions yet", client.currency)
 
 
 def submission_status(projection: Projection, submission: int, now: int) -> str:

@@ -9,6 +9,7 @@ from typing import Annotated
 
 import typer
 
+from hydra_node.chain.amounts import HYDRA_TOKEN
 from hydra_node.console import session
 from hydra_node.console.options import InvalidOptionError
 from hydra_node.console.output import Output
@@ -82,7 +83,7 @@ def demo_finetune(
     accounts = report["accounts"]
     output.table("outputs", ("unseen_input", "expected", "before", "after"), report["outputs"], "")
     pay = [(name, each.samples, each.owed, each.paid, each.slashed) for name, each in accounts.items()]
-    output.table("pay", ("trainer", "samples", "owed_wei", "paid_wei", "slashed_wei"), pay, "")
+    output.table("pay", ("trainer", "samples", "owed_wei", "paid_wei", "slashed_wei"), pay, "", HYDRA_TOKEN)
     for stage, each in report["metrics"].items():
         text = "{:>6}: loss {loss:.3f}, accuracy {accuracy:.1%} on {samples:,} held-out samples".format(stage, **each)
         output.event(stage, text, **each)

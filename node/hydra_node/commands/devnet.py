@@ -8,7 +8,7 @@ from typing import Annotated
 
 import typer
 
-from hydra_node.chain.amounts import format_hydra
+from hydra_node.chain.amounts import HYDRA_TOKEN
 from hydra_node.chain.files import private_directory
 from hydra_node.console.account_options import KeystoreOptions
 from hydra_node.console.groups import Commands
@@ -146,10 +146,10 @@ def fund(
     """
     from hydra_node.devnet import lifecycle
 
-    wei = positive_amount(amount)
+    wei = positive_amount(amount, HYDRA_TOKEN)
     address = keystore.address_of(wallet)
     lifecycle.fund(directory or default_devnet(), address, wei)
-    output.event("funded", f"{format_hydra(wei, 'exact')} sent to {address}", address=address, amount_wei=wei)
+    output.event("funded", f"{HYDRA_TOKEN.format(wei, 'exact')} sent to {address}", address=address, amount_wei=wei)
 
 
 @app.command("data")

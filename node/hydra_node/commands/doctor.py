@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING
 
 import typer
 
-from hydra_node.chain.amounts import format_coin, format_hydra
+from hydra_node.chain.amounts import format_coin
 from hydra_node.chain.rpc.clock import chain_time
 from hydra_node.console import session
 from hydra_node.console.account_options import AccountOptions, ChainOptions
@@ -152,11 +152,11 @@ def check_balance(client: ChainClient, wallet: str, address: str) -> str:
     tokens = client.token.balance_of(address)
     coin = client.rpc.balance_of(address)
     enough = MIN_GAS * market_fees(client.rpc).limit
-    found = f"{wallet} has {format_hydra(tokens)}, and {format_coin(coin)} for gas"
+    found = f"{wallet} has {client.currency.format(tokens)}, and {format_coin(coin)} for gas"
     if not tokens or coin < enough:
         raise UnhealthyError(
             found,
-            expected=f"some HYDRA, and at least {format_coin(enough, 'up')} for gas",
+            expected=f"some {client.currency.symbol}, and at least {format_coin(enough, 'up')} for gas",
             remedy=f"on a devnet run: hydra-node devnet fund {address}; otherwise ask the network operator",
         )
     return found

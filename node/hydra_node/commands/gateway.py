@@ -8,13 +8,15 @@ from typing import Annotated, Any
 
 import typer
 
-from hydra_node.chain.amounts import parse_hydra
+from hydra_node.chain.amounts import ETHER
 from hydra_node.chain.enums import Role
 from hydra_node.console import session
 from hydra_node.console.jobs import confirm_stake
 from hydra_node.console.node_options import WorkerNodeOptions
 from hydra_node.console.options import positive_amount
 from hydra_node.console.output import InteractiveOutput
+
+MIN_PAYOUT = "0.001"
 
 
 def _compute(name: str, text: str, **more: Any) -> Any:
@@ -31,7 +33,9 @@ def gateway(
     ] = False,
     certificate: Annotated[Path | None, typer.Option(help="PEM certificate chain, to serve HTTPS.")] = None,
     key: Annotated[Path | None, typer.Option(help="PEM private key of the certificate.")] = None,
-    relay_budget: Annotated[str, typer.Option(help="Limit on a day's fees plus the unreturned bonds.")] = "100 HYDRA",
+    relay_budget: Annotated[
+        str, typer.Option(help="Limit on a day's fees plus the unreturned bonds, in tokens.")
+    ] = "100",
     gas_budget: Annotated[float, typer.Option(min=0, max=1e6, help="Limit on a day's gas, in ether.")] = 0.1,
     disk_budget: Annotated[int, typer.Option(min=0, help="Limit on the stored submissions, in MiB.")] = 2048,
     campaign: Annotated[list[int], typer.Option(help="Pay only for this campaign. Repeatable. Default: all.")] = [],
@@ -46,8 +50,8 @@ def gateway(
         float, _compute("--check-rate", "Lowest fraction of the browsers' results to recompute.", min=0, max=1)
     ] = 0.0,
     min_payout: Annotated[
-        str, _compute("--min-payout", "Smallest pay for which to spend gas on a transfer to a browser.")
-    ] = "0.001 HYDRA",
+        str, _compute("--min-payout", f"Smallest pay worth the gas of a transfer. Default: {MIN_PAYOUT} tokens.")
+    ] = "",
     *,
     node: WorkerNodeOptions,
     output: InteractiveOutput,
@@ -79,13 +83,13 @@ def gateway(
     if ":" not in web:
         raise typer.BadParameter("expected HOST:PORT, such as 0.0.0.0:8480", param_hint="--web")
     (address, port), tls = parse_listen(web), load_certificate(certificate, key)
-    budget = Cost(parse_hydra(relay_budget), round(gas_budget * 10**18), disk_budget * 2**20)
     client = node.client()
+    budget = Cost(client.currency.parse(relay_budget), round(gas_budget * ETHER.unit), disk_budget * 2**20)
+    least = positive_amount(min_payout, client.currency) if min_payout else client.currency.at_least(MIN_PAYOUT)
     wei = confirm_stake(client, Role.TRAINER, stake, output)
-    least = positive_amount(min_payout)
     terms = ComputeOptions(round(100 * commission), check_rate)
     ledgers = ledger_folder(client, node.folder)
-    screen = TrainingScreen(output)
+    screen = TrainingScreen(output, client.currency)
 
     async def work(host: Host, compute: ComputeService, me: Registration) -> None:
         trainer = TrainerOptions(node.folder / "training", job or None, wei, follow=not job, remote=compute)

@@ -95,10 +95,11 @@ def list_training(chain: ChainOptions, output: Output) -> None:
 
     Example: hydra-node job list
     """
-    found = list_jobs(chain.reader(), Kind.TRAINING)
+    client = chain.reader()
+    found = list_jobs(client, Kind.TRAINING)
     rows = [(number, *row) for number, row in found.items()]
     empty = "no jobs yet; to create one, see: hydra-node job create --help"
-    output.table("jobs", ("job", *ESCROW_COLUMNS), rows, empty)
+    output.table("jobs", ("job", *ESCROW_COLUMNS), rows, empty, client.currency)
 
 
 @app.command()
@@ -155,7 +156,7 @@ def show(number: NumberArgument, chain: ChainOptions, swarm: SwarmOptions, outpu
             pay = await asyncio.to_thread(_pay, client, host.ipfs, number, fields["trainers"])
         if output.as_json:
             fields["pay"] = pay
-        output.details("job", fields)
+        output.details("job", fields, client.currency)
         if not output.as_json:
             for each in pay:
                 output.event("pay", f"{each['account']}: {each['explanation']}")

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Annotated, Any, Literal
 
 import typer
 
-from hydra_node.chain.amounts import format_hydra, pluralize
+from hydra_node.chain.amounts import pluralize
 from hydra_node.chain.enums import Kind
 from hydra_node.console import session
 from hydra_node.console.data_options import FORMATS, ImportOptions, LicenseOption
@@ -126,7 +126,9 @@ def create(
             _warn_of_pixel_scale(output, plan)
         if dry_run:
             return
-        output.confirm(f"Escrow {format_hydra(price.offer.reward, 'exact')} for {pluralize(plan.spec.steps, 'step')}?")
+        output.confirm(
+            f"Escrow {client.currency.format(price.offer.reward, 'exact')} for {pluralize(plan.spec.steps, 'step')}?"
+        )
         session.run(creation.open(price, key, wait=wait, timeout=timeout))
 
 

@@ -7,7 +7,6 @@ from typing import Annotated
 
 import typer
 
-from hydra_node.chain.amounts import format_hydra
 from hydra_node.chain.enums import Kind
 from hydra_node.console import session
 from hydra_node.console.jobs import require_job
@@ -44,7 +43,7 @@ def verify(
     if accuse:  # ask now, because the replay may take days
         bond = client.training.bond_of(number)
         require_tokens(client, bond - unallocated_stake(client))
-        output.confirm(f"If a step is false, stake {format_hydra(bond, 'exact')} as a bond and accuse it?")
+        output.confirm(f"If a step is false, stake {client.currency.format(bond, 'exact')} as a bond and accuse it?")
     verification = JobVerification(node, client, number, output, threads=threads, may_accuse=accuse)
     if not session.run(verification.run(first, stop)):
         raise typer.Exit(1)

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from hydra_node.chain.amounts import format_coin, format_hydra
+from hydra_node.chain.amounts import format_coin
 from hydra_node.chain.finality import LOCAL_CHAINS
 from hydra_node.chain.wallet.password import read_password
 from hydra_node.console import session, settings
@@ -107,7 +107,8 @@ def join(
     settings.update(wanted)
     chain = Rpc(url, chain_id=chain_id)
     refusal = _request_funds(chain, address) if chain_id in LOCAL_CHAINS else ""
-    tokens = ChainClient(chain, deployment).token.balance_of(address)
+    client = ChainClient(chain, deployment)
+    tokens = client.token.balance_of(address)
     gas = chain.balance_of(address)
     if chain_id in LOCAL_CHAINS and not (gas and (tokens or not refusal)):
         raise NotFundedError(
@@ -115,8 +116,9 @@ def join(
             remedy=f"ask the operator to run: hydra-node devnet fund {address}",
         )
     text = (
-        f"joined chain {chain_id}; {wallet} ({address}) has {format_hydra(tokens)}, and {format_coin(gas)} for gas\n"
-        f'to train: hydra-node stake-and-train --stake "100 HYDRA" --wallet {wallet}'
+        f"joined chain {chain_id}; {wallet} ({address}) has {client.currency.format(tokens)}, "
+        f"and {format_coin(gas)} for gas\n"
+        f'to train: hydra-node stake-and-train --stake "100 {client.currency.symbol}" --wallet {wallet}'
     )
     output.event("joined", text, chain_id=chain_id, wallet=wallet, address=address, tokens_wei=tokens, gas_wei=gas)
 

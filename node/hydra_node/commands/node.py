@@ -18,7 +18,7 @@ from hydra_node.console import background, session
 from hydra_node.console.account_options import AccountOptions
 from hydra_node.console.groups import Commands
 from hydra_node.console.node_options import DataDirOption, NodeOptions, StoreOptions
-from hydra_node.console.options import positive_amount
+from hydra_node.console.options import check_positive, positive_amount
 from hydra_node.console.output import Output
 from hydra_node.errors import HydraError
 from hydra_node.p2p.tasks import TaskOwner
@@ -66,12 +66,13 @@ def start(
     Example: hydra-node node start --foreground --locked --listen 127.0.0.1:4001
     """
     # A wrong password, endpoint or amount is reported here, not in the background node's log.
-    min_stake = positive_amount(service.min_stake) if service.min_stake else 0
+    check_positive(service.min_stake)
     client = None
     if not service.locked:
         client = node.client()
-    elif node.rpc or min_stake or service.until_idle or session.read_devnet():
+    elif node.rpc or service.min_stake or service.until_idle or session.read_devnet():
         client = node.reader()
+    min_stake = positive_amount(service.min_stake, client.currency) if client and service.min_stake else 0
     if foreground:
         session.run(_serve(node, service, client, min_stake, output))
         return

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Annotated, Any, Literal
 
 import typer
 
-from hydra_node.chain.amounts import format_coin, format_hydra
+from hydra_node.chain.amounts import Currency, format_coin
 from hydra_node.chain.bindings.events import Allocated, Committed, TrainerJoined, Withdrawn, WithdrawRequested
 from hydra_node.chain.enums import Role
 from hydra_node.chain.rpc.clock import chain_time, format_timestamp
@@ -16,7 +16,7 @@ from hydra_node.console import session
 from hydra_node.console.account_options import AccountOptions, SignerOptions
 from hydra_node.console.jobs import job_name
 from hydra_node.console.node_options import SwarmOptions
-from hydra_node.console.options import InvalidOptionError, positive_amount, require_tokens
+from hydra_node.console.options import InvalidOptionError, check_positive, positive_amount, require_tokens
 from hydra_node.console.output import InteractiveOutput, Output
 from hydra_node.console.progress import waiting_for
 from hydra_node.errors import HydraError
@@ -25,7 +25,9 @@ if TYPE_CHECKING:
     from hydra_node.chain.contracts.client import ChainClient
 
 RoleOption = Annotated[Literal["trainer", "validator"], typer.Option(help="Staking role.")]
-AmountArgument = Annotated[str, typer.Argument(help='Token amount, such as "100 HYDRA".')]
+AmountArgument = Annotated[
+    str, typer.Argument(help='Amount of the network token: 100, or "100 HYDRA" with its symbol.')
+]
 
 
 class RewardsUnreadableError(HydraError):
@@ -45,21 +47,24 @@ def stake(
     """
     from hydra_node.chain.contracts import actions
 
-    wei = positive_amount(amount)
+    check_positive(amount)
     chosen = Role[role.upper()]
     client = signer.client()
+    wei = positive_amount(amount, client.currency)
     require_tokens(client, wei)
-    output.confirm(f"Stake {format_hydra(wei, 'exact')} as {role} from {client.address}?")
+    output.confirm(f"Stake {client.currency.format(wei, 'exact')} as {role} from {client.address}?")
     with waiting_for("the chain"):
         actions.stake(client, chosen, wei)
         try:
             staked = client.stakes.stake_of(chosen, client.address)
         except HydraError as error:
             raise TotalUnknownError(
-                f"{format_hydra(wei, 'exact')} was staked, but the total cannot be read ({error.what})",
+                f"{client.currency.format(wei, 'exact')} was staked, but the total cannot be read ({error.what})",
                 remedy=f"do not stake again; see: {client.command('balance')}",
             ) from error
-    output.event("staked", f"{format_hydra(staked)} now staked as {role}", role=role, amount_wei=wei, stake_wei=staked)
+    output.event(
+        "staked", f"{client.currency.format(staked)} now staked as {role}", role=role, amount_wei=wei, stake_wei=staked
+    )
 
 
 def unstake(
@@ -74,19 +79,22 @@ def unstake(
     Example: hydra-node unstake "100 HYDRA" ; later: hydra-node unstake
     """
     chosen = Role[role.upper()]
-    wei = positive_amount(amount) if amount else 0
+    check_positive(amount)
     client = signer.client()
+    wei = positive_amount(amount, client.currency) if amount else 0
     if wei:
         with waiting_for("the chain"):
             _require_unallocated(client, chosen, wei)
             ready = client.stakes.request_withdraw(chosen, wei).event(WithdrawRequested).ready_at
         then = f"hydra-node unstake --role {role} --wallet {signer.wallet}"
-        text = f"{format_hydra(wei, 'exact')} can be withdrawn from {format_timestamp(ready)}; then run: {then}"
+        text = (
+            f"{client.currency.format(wei, 'exact')} can be withdrawn from {format_timestamp(ready)}; then run: {then}"
+        )
         output.event("unstaking", text, role=role, amount_wei=wei, ready_at=ready)
         return
     with waiting_for("the chain"):
         paid = client.stakes.withdraw(chosen).event(Withdrawn).amount
-    output.event("withdrawn", f"{format_hydra(paid)} withdrawn", role=role, amount_wei=paid)
+    output.event("withdrawn", f"{client.currency.format(paid)} withdrawn", role=role, amount_wei=paid)
 
 
 def _require_unallocated(client: ChainClient, role: Role, wei: int) -> None:
@@ -103,8 +111,9 @@ def _require_unallocated(client: ChainClient, role: Role, wei: int) -> None:
     free = account.active - account.allocated
     if wei > free:
         raise InvalidOptionError(
-            f"of {format_hydra(account.active)} staked, {format_hydra(account.allocated)} is allocated to running jobs",
-            expected=f"at most {format_hydra(free)} to unbond",
+            f"of {client.currency.format(account.active)} staked, "
+            f"{client.currency.format(account.allocated)} is allocated to running jobs",
+            expected=f"at most {client.currency.format(free)} to unbond",
             remedy="wait until they end, or before training begins, see: hydra-node job leave --help"
             if account.allocated
             else "",
@@ -121,14 +130,17 @@ def transfer(
 
     Example: hydra-node transfer "5 HYDRA" --to friend
     """
-    wei = positive_amount(amount)
+    from hydra_node.chain.contracts import actions
+
+    check_positive(amount)
     receiver = signer.address_of(to)
     client = signer.client()
+    wei = positive_amount(amount, client.currency)
     require_tokens(client, wei)
-    output.confirm(f"Send {format_hydra(wei, 'exact')} from {client.address} to {receiver}?")
+    output.confirm(f"Send {client.currency.format(wei, 'exact')} from {client.address} to {receiver}?")
     with waiting_for("the chain"):
-        client.token.transfer(receiver, wei)
-    output.event("sent", f"{format_hydra(wei, 'exact')} sent to {receiver}", address=receiver, amount_wei=wei)
+        actions.transfer(client, receiver, wei)
+    output.event("sent", f"{client.currency.format(wei, 'exact')} sent to {receiver}", address=receiver, amount_wei=wei)
 
 
 def balance(account: AccountOptions, swarm: SwarmOptions, output: Output) -> None:
@@ -145,12 +157,16 @@ def balance(account: AccountOptions, swarm: SwarmOptions, output: Output) -> Non
     stakes = {role.name.lower(): client.stakes.account_of(role, address) for role in Role}
     for name, part in (("stake_wei", "active"), ("allocated_wei", "allocated"), ("thawing_wei", "thawing")):
         fields[name] = {role: getattr(each, part) for role, each in stakes.items()}
-    lines = [f"{address}: {format_hydra(fields['tokens_wei'])}, and {format_coin(fields['gas_wei'])} for gas"]
+    lines = [f"{address}: {client.currency.format(fields['tokens_wei'])}, and {format_coin(fields['gas_wei'])} for gas"]
     for role, each in stakes.items():
         if each.active:
-            lines.append(f"{format_hydra(each.active)} staked as {role}, {format_hydra(each.allocated)} of it in jobs")
+            in_jobs = client.currency.format(each.allocated)
+            lines.append(f"{client.currency.format(each.active)} staked as {role}, {in_jobs} of it in jobs")
         if each.thawing:
-            lines.append(format_withdrawal(role, account.wallet, each.thawing, each.ready_at, chain_time(client.rpc)))
+            now = chain_time(client.rpc)
+            lines.append(
+                format_withdrawal(role, account.wallet, each.thawing, each.ready_at, now, currency=client.currency)
+            )
     client.history.refresh()
     documents = latest_evidence(client.history)
     fields["pending"] = _pending_results(client, address)
@@ -165,7 +181,8 @@ def balance(account: AccountOptions, swarm: SwarmOptions, output: Output) -> Non
         fields["unreadable_jobs"] = list(found.unreadable)
         if fields["claimable_wei"]:
             lines.append(
-                f"{format_hydra(fields['claimable_wei'])} to claim: hydra-node claim --wallet {account.wallet}"
+                f"{client.currency.format(fields['claimable_wei'])} to claim: "
+                f"hydra-node claim --wallet {account.wallet}"
             )
         if found.unreadable:
             lines.append(f"{_fetch_failure(client, found.unreadable)}; try again in a minute")
@@ -174,11 +191,11 @@ def balance(account: AccountOptions, swarm: SwarmOptions, output: Output) -> Non
     session.run(main())
 
 
-def format_withdrawal(role: str, wallet: str, amount: int, ready_at: int, now: int) -> str:
+def format_withdrawal(role: str, wallet: str, amount: int, ready_at: int, now: int, *, currency: Currency) -> str:
     """Describe a pending stake withdrawal at chain time `now`."""
     if now < ready_at:
-        return f"{format_hydra(amount)} unbonding as {role} until {format_timestamp(ready_at)}"
-    return f"{format_hydra(amount)} to withdraw: hydra-node unstake --role {role} --wallet {wallet}"
+        return f"{currency.format(amount)} unbonding as {role} until {format_timestamp(ready_at)}"
+    return f"{currency.format(amount)} to withdraw: hydra-node unstake --role {role} --wallet {wallet}"
 
 
 def claim(signer: SignerOptions, swarm: SwarmOptions, output: Output) -> None:
@@ -196,11 +213,11 @@ def claim(signer: SignerOptions, swarm: SwarmOptions, output: Output) -> None:
             with waiting_for("the chain"):
                 paid = await claim_everything(client, host.ipfs)
         for job, amount in paid.amounts.items():
-            text = f"{job_name(client, job)}: {format_hydra(amount)}"
+            text = f"{job_name(client, job)}: {client.currency.format(amount)}"
             output.event("claimed", text, job=job, amount_wei=amount)
         released = await asyncio.to_thread(_release_stake, client)
         if released:
-            output.event("released", f"{format_hydra(released)} of stake is free again", amount_wei=released)
+            output.event("released", f"{client.currency.format(released)} of stake is free again", amount_wei=released)
         for each in await asyncio.to_thread(_pending_results, client, client.address):
             output.event("pending", each["message"], **each)
         if paid.unreadable:

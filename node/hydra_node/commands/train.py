@@ -11,7 +11,7 @@ from hydra_node.chain.enums import Kind, Role
 from hydra_node.console import session
 from hydra_node.console.jobs import confirm_stake, require_job
 from hydra_node.console.node_options import WorkerNodeOptions
-from hydra_node.console.options import InvalidOptionError, positive_amount
+from hydra_node.console.options import InvalidOptionError, check_positive, positive_amount
 from hydra_node.console.output import InteractiveOutput
 from hydra_node.errors import HydraError
 
@@ -29,8 +29,8 @@ def stake_and_train(
         str, typer.Option("--stake", help="Top up your unallocated stake to this amount before joining.")
     ] = "",
     min_pay: Annotated[
-        str, typer.Option("--min-pay", help="With --job auto, skip jobs that pay less per hour of computation.")
-    ] = "0.1 HYDRA",
+        str, typer.Option("--min-pay", help="With --job auto, skip jobs that pay less per hour. Default: 0.1 tokens.")
+    ] = "",
     threads: Annotated[int, typer.Option("--threads", min=1, max=1024, help="CPU threads that compute.")] = 1,
     cpu_limit: Annotated[
         float, typer.Option("--cpu-limit", min=0.01, max=1.0, help="Maximum fraction of time spent computing.")
@@ -68,14 +68,14 @@ def stake_and_train(
         raise InvalidOptionError(f"invalid job {job!r}", expected="a job ID or auto", remedy="see: hydra-node job list")
     if follow and job != "auto":
         raise InvalidOptionError("--job cannot be used with --follow", remedy="remove one of them")
-    if stake:
-        positive_amount(stake)  # before asking for a password
+    check_positive(stake, min_pay)  # before asking for a password
     client = node.client()
     if adversary:
         session.require_devnet(client, "--adversary")
     if job != "auto":
         require_job(client, int(job), Kind.TRAINING)
         require_open(client, int(job))
+    least_pay = positive_amount(min_pay, client.currency) if min_pay else None
     wei = confirm_stake(client, Role.TRAINER, stake, output)
     folder = node.folder / "training"
     if not follow and (running := [each.pid for each in processes(node.folder).values() if each.trains]):
@@ -94,7 +94,7 @@ def stake_and_train(
         folder=folder,
         job_id=None if job == "auto" else int(job),
         stake=wei,
-        min_pay=positive_amount(min_pay),
+        min_pay=least_pay,
         worker=WorkerOptions(
             cpu_limit=cpu_limit,
             device=choose_device(device),
@@ -112,7 +112,7 @@ def stake_and_train(
 
     async def main() -> None:
         async with node.host(client, registrations.append) as host:
-            with TrainingScreen(output) as screen:
+            with TrainingScreen(output, client.currency) as screen:
                 screen.report("trainer_started", f"peer {host.peer_id} at {host.address}", {"peer": str(host.peer_id)})
                 await train(host, client, options, screen.report, attend)
 

@@ -12,7 +12,7 @@ from rich.filesize import decimal
 
 from hydra_node.allocator import release_freed_memory
 from hydra_node.campaigns.sponsor import Sponsor
-from hydra_node.chain.amounts import format_hydra, pluralize
+from hydra_node.chain.amounts import Currency, pluralize
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.lifecycle import RETENTION_DAYS
 from hydra_node.chain.finality import LOCAL_CHAINS
@@ -55,7 +55,7 @@ class JobCreation:
 
     def require_funds(self) -> None:
         """Raise InvalidOptionError unless the wallet holds the reward and the opening fee."""
-        reward = positive_amount(self.payment.reward)
+        reward = positive_amount(self.payment.reward, self.client.currency)
         require_tokens(self.client, reward + self.client.escrow.opening_fee(reward))
 
     def links(self, kind: Literal["home", "lan"] | None, local_steps: int | None) -> Links:
@@ -110,7 +110,7 @@ class JobCreation:
         """
         self.output.event(
             "plan",
-            "\n".join(f"{name + ':':<10}{line}" for name, line in _describe(plan, price).items()),
+            "\n".join(f"{name + ':':<10}{line}" for name, line in _describe(plan, price, self.client.currency).items()),
             spec=plan.spec.model_dump(mode="json"),
             first_gradient=plan.spec.first_gradient,
             train_samples=plan.train,
@@ -167,7 +167,7 @@ class JobCreation:
             await serve_until_accepted(sponsor, self.output, number, self.node)
 
 
-def _describe(plan: Plan, price: Quote) -> dict[str, str]:
+def _describe(plan: Plan, price: Quote, currency: Currency) -> dict[str, str]:
     """Return the lines of a plan by their labels."""
     spec, needs, offer = plan.spec, price.needs, price.offer
     epochs = spec.steps * spec.global_batch / plan.train
@@ -181,7 +181,7 @@ def _describe(plan: Plan, price: Quote) -> dict[str, str]:
         f"({epochs:.3g} epochs) in micro-batches of {plan.micro_batch}, learning rate {spec.optimizer.lr:g}",
         "gradient": f"the first one has the digest {spec.first_gradient[:16]} on every machine",
         "exchange": f"{exchange}, {spec.codec} vectors of {decimal(vector_format(spec).width)}",
-        "audits": describe_guarantee(spec, price.terms.stake),
+        "audits": describe_guarantee(spec, price.terms.stake, currency),
         "segments": f"validators certify {pluralize(spec.segment_steps, 'step')} at a time, and restart a swarm that "
         f"is idle for {timedelta(seconds=price.terms.stall_seconds)}",
         "time": f"{timedelta(seconds=needs.lan_seconds)} on a LAN, {timedelta(seconds=needs.slow_link_seconds)} at "
@@ -190,11 +190,11 @@ def _describe(plan: Plan, price: Quote) -> dict[str, str]:
         "traffic": f"{decimal(needs.download_bytes)} to download, then {decimal(needs.upload_bytes)} sent per trainer",
         "disk": f"about {decimal(needs.disk_bytes)} per trainer, freed after the settlement",
         "memory": f"{decimal(state_bytes(spec) + plan.working_bytes)} per trainer, plus Python and its libraries",
-        "cost": f"{format_hydra(price.trainer_pay, 'up')} for trainers "
-        f"({format_hydra(price.terms.rate_per_sample, 'exact')} per sample) and "
-        f"{format_hydra(offer.validator_fee, 'up')} for audits; the rest is refunded. "
-        f"Opening burns another {format_hydra(price.opening_fee, 'up')}",
-        "stake": f"only trainers that stake {format_hydra(price.terms.stake, 'up')} can join",
+        "cost": f"{currency.format(price.trainer_pay, 'up')} for trainers "
+        f"({currency.format(price.terms.rate_per_sample, 'exact')} per sample) and "
+        f"{currency.format(offer.validator_fee, 'up')} for audits; the rest is refunded. "
+        f"Opening burns another {currency.format(price.opening_fee, 'up')}",
+        "stake": f"only trainers that stake {currency.format(price.terms.stake, 'up')} can join",
         "limits": f"training {timedelta(seconds=offer.duration)}; voting phase {timedelta(seconds=offer.window)}",
         "result": f"validators keep the model for {RETENTION_DAYS} days after the job ends",
     }

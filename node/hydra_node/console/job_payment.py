@@ -9,7 +9,6 @@ from typing import TYPE_CHECKING, Annotated, Any, NamedTuple
 
 import typer
 
-from hydra_node.chain.amounts import WEI_PER_HYDRA, format_hydra
 from hydra_node.chain.bindings.structs import TrainingTerms
 from hydra_node.chain.rpc.clock import chain_time
 from hydra_node.console.options import InvalidOptionError, positive_amount
@@ -21,7 +20,7 @@ if TYPE_CHECKING:
     from hydra_node.training.config.spec import TrainingSpec
 
 JOIN_SECONDS = 24 * 3600  # added to the default duration, for trainers to find the job
-USUAL_STAKE = 100 * WEI_PER_HYDRA
+USUAL_STAKE_TOKENS = 100
 MIN_FEE_MULTIPLE = 4  # of the deployment's minimum fee, as in TrainingRegistry
 
 
@@ -31,13 +30,13 @@ def _option(name: str, text: str, **more: Any) -> Any:
 
 @dataclass(frozen=True, kw_only=True)
 class PaymentOptions:
-    """The payment options of `job create`. Amounts are texts such as "500 HYDRA".
+    """The payment options of `job create`. Amounts are texts such as "500" or "500 USDC".
 
     Attributes:
         reward: The total to escrow. What is not spent is refunded.
         rate: Pay per certified sample. Default: the reward, less the validator fee, divided by the samples.
         validator_fee: The validators' part of the reward. Default: 5%.
-        min_stake: Stake per trainer, lost for cheating. Default: 100 HYDRA, or more if that cannot deter.
+        min_stake: Stake per trainer, lost for cheating. Default: 100 tokens, or more if that cannot deter.
         audit_rate: Fraction of the steps that each validator replays. Default: enough to deter cheating.
         segment_steps: Steps that validators certify at once. Default: by time, size and stake.
         window: Seconds per phase of a vote. Default: by the job's size.
@@ -45,10 +44,10 @@ class PaymentOptions:
         stall_seconds: Time without a step after which validators restart the swarm. Default: by the job's size.
     """
 
-    reward: Annotated[str, _option("--reward", "Total reward to escrow.")] = "2000 HYDRA"
+    reward: Annotated[str, _option("--reward", "Total reward to escrow, in tokens.")] = "2000"
     rate: Annotated[str, _option("--rate", "Pay per certified sample. Default: from --reward.")] = ""
     validator_fee: Annotated[str, _option("--validator-fee", "The validators' part of --reward. Default: 5%.")] = ""
-    min_stake: Annotated[str, _option("--min-stake", "Stake per trainer. Default: 100 HYDRA, if that deters.")] = ""
+    min_stake: Annotated[str, _option("--min-stake", "Stake per trainer. Default: 100 tokens, if that deters.")] = ""
     audit_rate: Annotated[
         float | None, _option("--audit-rate", "Fraction of steps that each validator replays.", min=0, max=1)
     ] = None
@@ -101,19 +100,26 @@ def quote(
     from hydra_node.jobs.planning import estimate
     from hydra_node.training.config.spec import make
 
-    reward = positive_amount(payment.reward)
+    currency = client.currency
+    samples = spec.steps * spec.global_batch
+    reward = positive_amount(payment.reward, currency)
     limits = client.escrow.limits()
     usual_fee = max(default_fee(client, reward), MIN_FEE_MULTIPLE * limits.min_validator_fee)
-    fee = positive_amount(payment.validator_fee) if payment.validator_fee else usual_fee
-    rate = positive_amount(payment.rate) if payment.rate else estimate.sample_rate(spec, reward - fee)
+    fee = positive_amount(payment.validator_fee, currency) if payment.validator_fee else usual_fee
+    rate = positive_amount(payment.rate, currency) if payment.rate else estimate.sample_rate(spec, reward - fee)
     if not rate:
         raise InvalidOptionError(
             "the reward leaves no pay for trainers",
-            expected=f"more than the validator fee of {format_hydra(fee, 'up')}",
+            expected=f"more than the validator fee of {currency.format(fee, 'up')}, "
+            f"by at least {currency.format(1)} for each of the {samples:,} samples",
             remedy="raise --reward",
         )
     chain_id = client.deployment.chain_id
-    stake = positive_amount(payment.min_stake) if payment.min_stake else _default_stake(spec, payment, rate)
+    stake = (
+        positive_amount(payment.min_stake, currency)
+        if payment.min_stake
+        else _default_stake(client, spec, payment, rate)
+    )
     segment_steps = payment.segment_steps or estimate.default_segment_steps(chain_id, spec, samples_per_s, rate, stake)
     audit_rate = _default_audit_rate(spec, rate, stake) if payment.audit_rate is None else payment.audit_rate
     spec = make(**spec.model_dump() | {"audit_rate": audit_rate, "segment_steps": min(segment_steps, spec.steps)})
@@ -127,9 +133,8 @@ def quote(
     duration = JOIN_SECONDS + estimate.with_margin(training_seconds, limits.max_duration - JOIN_SECONDS)
     offer = Offer(reward, fee, payment.duration or duration, payment.window or window)
 
-    samples = spec.steps * spec.global_batch
     check_training(client, offer, terms, samples)
-    deterrence.check(spec, rate, stake)
+    deterrence.check(spec, rate, stake, currency)
     return Quote(spec, offer, terms, needs, samples * rate, client.escrow.opening_fee(reward))
 
 
@@ -139,14 +144,17 @@ def count_auditors(client: ChainClient) -> int:
     return min(sum(weight > 0 for weight in weights), client.committees.tickets())
 
 
-def _default_stake(spec: TrainingSpec, payment: PaymentOptions, rate: int) -> int:
+def _default_stake(client: ChainClient, spec: TrainingSpec, payment: PaymentOptions, rate: int) -> int:
     """Return the usual stake, unless no audit rate and segment length that the sponsor left open make it deter."""
     from hydra_node.jobs.deterrence import lowest_stake
 
     audit_rate = 1.0 if payment.audit_rate is None else payment.audit_rate
     strictest = spec.model_copy(update={"audit_rate": audit_rate, "segment_steps": payment.segment_steps or 1})
-    whole_tokens = math.ceil(Fraction(lowest_stake(strictest, rate), WEI_PER_HYDRA))
-    return max(USUAL_STAKE, whole_tokens * WEI_PER_HYDRA)
+    unit = client.currency.unit
+    deterring = math.ceil(Fraction(lowest_stake(strictest, rate), unit)) * unit
+    lowest: int = client.training.view("minTrainerStake")
+    highest: int = client.training.view("maxTrainerStake")
+    return min(max(USUAL_STAKE_TOKENS * unit, deterring, lowest), highest)
 
 
 def _default_audit_rate(spec: TrainingSpec, rate: int, stake: int) -> float:

@@ -6,7 +6,6 @@ from dataclasses import dataclass
 from datetime import timedelta
 
 from hydra_node import settlements
-from hydra_node.chain.amounts import format_hydra
 from hydra_node.chain.bindings.events import Accused
 from hydra_node.chain.contracts import lifecycle
 from hydra_node.chain.contracts.client import ChainClient
@@ -183,7 +182,7 @@ class JobVerification:
         else:
             bond = await asyncio.to_thread(self.client.training.bond_of, self.number)
             command = f"hydra-node job verify {self.number} --steps {state.step}:{state.step + 1} --accuse"
-            text = f"to accuse it for a bond of {format_hydra(bond, 'up')}, run: {command}"
+            text = f"to accuse it for a bond of {self.client.currency.format(bond, 'up')}, run: {command}"
             self.output.event("may_accuse", text, job=self.number, bond_wei=bond, command=command)
 
     def _stake_of(self, wallets: list[str]) -> int:
@@ -208,7 +207,7 @@ class JobVerification:
         outcome = outcome_of(self.client.history, accused)
         text = f"the accusation {outcome}"
         if outcome is not Outcome.DISMISSED and accused.accuser == self.client.address:
-            unstake = self.client.command(f"unstake '{format_hydra(accused.bond, 'exact')}'")
+            unstake = self.client.command(f"unstake '{self.client.currency.format(accused.bond, 'exact')}'")
             text += f"; to get the bond back, run: {unstake}"
         self.output.event("judged", text, job=self.number, number=accused.number, outcome=outcome.name.lower())
 

@@ -7,7 +7,6 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from hydra_node.chain.amounts import format_hydra
 from hydra_node.chain.bindings.events import Declined
 from hydra_node.chain.enums import Kind, Role
 from hydra_node.chain.rpc.clock import chain_time, format_timestamp
@@ -149,7 +148,7 @@ def cancel_job(client: ChainClient, number: int, kind: Kind, output: Interactive
         job = client.escrow.job(number)
     if job.ended_at:
         amount = client.escrow.ledger(number).refunded
-        output.event("refunded", format_refund(kind, number, amount), job=number, amount_wei=amount)
+        output.event("refunded", format_refund(kind, number, amount, client.currency), job=number, amount_wei=amount)
     else:
         text = f"canceled; work shown by {format_timestamp(job.work_end)} is paid, and then the rest is refunded"
         output.event("canceled", text, job=number, work_end_at=job.work_end)
@@ -161,7 +160,7 @@ def appeal_round(client: ChainClient, number: int, round_number: int, output: In
 
     fee = client.settlements.appeal_fee(number)
     require_tokens(client, fee)
-    output.confirm(f"Appeal for {format_hydra(fee, 'up')}, which you lose if the result stands?")
+    output.confirm(f"Appeal for {client.currency.format(fee, 'up')}, which you lose if the result stands?")
     actions.appeal(client, number, round_number)
     text = f"appealed round {round_number} of {job_name(client, number)}"
     output.event("appealed", text, job=number, round=round_number, fee_wei=fee)
@@ -171,7 +170,7 @@ def confirm_stake(client: ChainClient, role: Role, stake: str, output: Interacti
     """Return `--stake` in wei, or 0, once the wallet has the tokens and the user has agreed."""
     if not stake:
         return 0
-    wei = positive_amount(stake)
+    wei = positive_amount(stake, client.currency)
     require_tokens(client, wei - client.stakes.stake_of(role, client.address))
-    output.confirm(f"Stake up to {format_hydra(wei, 'exact')} from {client.address}?")
+    output.confirm(f"Stake up to {client.currency.format(wei, 'exact')} from {client.address}?")
     return wei

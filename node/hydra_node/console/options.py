@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 
 import typer
 
-from hydra_node.chain.amounts import format_hydra, parse_hydra
+from hydra_node.chain.amounts import Currency, split_amount
 from hydra_node.errors import HydraError
 
 if TYPE_CHECKING:
@@ -48,15 +48,25 @@ def require_tokens(client: ChainClient, wei: int) -> None:
     # An interrupted run of the same command may have spent them. If it has not, the simulation reports the shortage.
     if tokens < wei and not (client.sender and client.sender.recently_interrupted()):
         raise InvalidOptionError(
-            f"insufficient balance: {client.address} has {format_hydra(tokens)}",
-            expected=f"at least {format_hydra(wei, 'up')}",
-            remedy=f"on a devnet, its operator can run: hydra-node devnet fund {client.address}",
+            f"insufficient balance: {client.address} has {client.currency.format(tokens)}",
+            expected=f"at least {client.currency.format(wei, 'up')}",
+            remedy=f"send it {client.currency.symbol}; "
+            f"on a devnet, its operator can run: hydra-node devnet fund {client.address}",
         )
 
 
-def positive_amount(text: str) -> int:
+def check_positive(*amounts: str) -> None:
+    """Reject what is a positive amount in no currency, before a command asks for a password or does slow work.
+
+    Empty texts stand for options that were left out. Raises InvalidAmountError, InvalidOptionError.
+    """
+    for text in filter(None, amounts):
+        whole, fraction, _ = split_amount(text)
+        if not int(whole + fraction):
+            raise InvalidOptionError(f"invalid amount {text!r}", expected="an amount above 0")
+
+
+def positive_amount(text: str, currency: Currency) -> int:
     """Parse a positive token amount into wei. Raises InvalidAmountError, InvalidOptionError."""
-    wei = parse_hydra(text)
-    if wei <= 0:
-        raise InvalidOptionError(f"invalid amount {text!r}", expected="an amount above 0 HYDRA")
-    return wei
+    check_positive(text)
+    return currency.parse(text)

@@ -17,7 +17,7 @@ from typing import Annotated, Any
 
 import typer
 
-from hydra_node.chain.amounts import format_hydra
+from hydra_node.chain.amounts import BASE_UNITS, Currency
 from hydra_node.chain.rpc.clock import format_timestamp
 from hydra_node.errors import HydraError, printable
 
@@ -63,12 +63,23 @@ class Output:
             self.event("interrupted", text, **fields)
             raise
 
-    def details(self, kind: str, fields: Mapping[str, Any]) -> None:
+    def details(self, kind: str, fields: Mapping[str, Any], currency: Currency = BASE_UNITS) -> None:
         """Print an object's fields, one per line."""
-        lines = [f"{label(name)}: {format_value(name, value)}" for name, value in fields.items() if value is not None]
+        lines = [
+            f"{label(name)}: {format_value(name, value, currency)}"
+            for name, value in fields.items()
+            if value is not None
+        ]
         self.event(kind, "\n".join(lines), **fields)
 
-    def table(self, kind: str, columns: Sequence[str], rows: Sequence[Sequence[Any]], empty: str) -> None:
+    def table(
+        self,
+        kind: str,
+        columns: Sequence[str],
+        rows: Sequence[Sequence[Any]],
+        empty: str,
+        currency: Currency = BASE_UNITS,
+    ) -> None:
         """Print a table, or `empty` if it has no rows. In JSON mode, print one event with the rows in `items`."""
         if self.as_json:
             self.event(kind, items=[dict(zip(columns, row, strict=True)) for row in rows])
@@ -86,7 +97,10 @@ class Output:
             table.add_column(label(column), overflow="fold")
         for row in rows:
             table.add_row(
-                *(escape(printable(format_value(name, cell))) for name, cell in zip(columns, row, strict=True))
+                *(
+                    escape(printable(format_value(name, cell, currency)))
+                    for name, cell in zip(columns, row, strict=True)
+                )
             )
         Console(width=None if sys.stdout.isatty() else _PIPE_WIDTH).print(table)
 
@@ -126,7 +140,7 @@ def label(name: str) -> str:
     return re.sub("_(wei|at|seconds|bytes)$", "", name).replace("_", " ")
 
 
-def format_value(name: str, value: Any) -> str:
+def format_value(name: str, value: Any, currency: Currency) -> str:
     """Format a field for text output, using the unit suffix of its name."""
     from rich.filesize import decimal
 
@@ -136,7 +150,7 @@ def format_value(name: str, value: Any) -> str:
     if isinstance(value, list | tuple):
         return ", ".join(str(part) for part in value) or "none"
     units: dict[str, Callable[[Any], str]] = {
-        "_wei": format_hydra,
+        "_wei": currency.format,
         "_at": format_timestamp,
         "_bytes": decimal,
         "_seconds": "{} s".format,

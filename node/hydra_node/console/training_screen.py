@@ -10,7 +10,7 @@ from rich.console import Console
 from rich.live import Live
 from rich.table import Table
 
-from hydra_node.chain.amounts import format_hydra
+from hydra_node.chain.amounts import Currency
 from hydra_node.console.output import Output
 
 LOG_SECONDS = 10.0  # between progress lines when there is no terminal
@@ -19,8 +19,9 @@ LOG_SECONDS = 10.0  # between progress lines when there is no terminal
 class TrainingScreen:
     """A status table updated on every step. In JSON mode or without a terminal, events go straight to `output`."""
 
-    def __init__(self, output: Output, console: Console | None = None) -> None:
+    def __init__(self, output: Output, currency: Currency, console: Console | None = None) -> None:
         self._output = output
+        self._currency = currency
         self._status: dict[str, Any] = {}
         self._next_line_at = 0.0
         console = console or Console()
@@ -50,7 +51,8 @@ class TrainingScreen:
             self._show_status()
 
     def _show_status(self) -> None:
-        cells, last = status_cells(self._status), self._status["step"] + 1 == self._status.get("steps")
+        cells = status_cells(self._status, self._currency)
+        last = self._status["step"] + 1 == self._status.get("steps")
         if self._live is not None:
             table = Table(*cells, box=None, pad_edge=False)
             table.add_row(*cells.values())
@@ -60,7 +62,7 @@ class TrainingScreen:
             self._output.event("status", ", ".join(f"{name} {value}" for name, value in cells.items()))
 
 
-def status_cells(status: dict[str, Any]) -> dict[str, str]:
+def status_cells(status: dict[str, Any], currency: Currency) -> dict[str, str]:
     """Format the status. Earnings are provisional until validators certify the steps."""
     loss = status.get("loss")
     return {
@@ -70,5 +72,5 @@ def status_cells(status: dict[str, Any]) -> dict[str, str]:
         "local batch": f"{status.get('share', 0)} of {status.get('samples', 0)}",
         "peers": str(status.get("peers", 0)),
         "samples/s": f"{status.get('samples_per_s', 0):.1f}",
-        "earned (if certified)": format_hydra(status.get("credited", 0) * status.get("rate_wei", 0)),
+        "earned (if certified)": currency.format(status.get("credited", 0) * status.get("rate_wei", 0)),
     }

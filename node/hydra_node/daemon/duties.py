@@ -13,7 +13,7 @@ from typing import NamedTuple
 from hydra_node.campaigns.claims import claim_job, final_result, settle_bonds
 from hydra_node.campaigns.sponsor import CampaignFailedError, Sponsor
 from hydra_node.campaigns.submit import reveal_due
-from hydra_node.chain.amounts import format_hydra
+from hydra_node.chain.abi.reverts import TokenRefusedError
 from hydra_node.chain.bindings.events import Committed, JobOpened, TrainerJoined, TrainerLeft
 from hydra_node.chain.contracts import lifecycle
 from hydra_node.chain.contracts.client import ChainClient
@@ -142,7 +142,8 @@ class Duties:
                 log.info("job %d: finished the duties of its %s", *duty)
         except (HydraError, OSError) as error:
             log.warning("job %d: %s", duty.job, error)
-            self._failures[duty] += bool(ended)
+            if ended or isinstance(error, TokenRefusedError):
+                self._failures[duty] += 1
             backoff = POLL_SECONDS * 2 ** min(self._failures[duty] + 1, MAX_FAILURES)
             self._retry_at[duty] = time.monotonic() + min(backoff, MAX_BACKOFF_SECONDS)
 
@@ -180,5 +181,5 @@ class Duties:
     async def _claim(self, job: int) -> None:
         if (result := final_result(self._client.history, job)) != self._claimed.get(job):
             if paid := await claim_job(self._client, self._host.ipfs, job):
-                log.info("job %d: claimed %s", job, format_hydra(paid))
+                log.info("job %d: claimed %s", job, self._client.currency.format(paid))
             self._claimed[job] = result

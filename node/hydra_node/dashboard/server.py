@@ -133,7 +133,7 @@ class Dashboard:
             return {"trouble": msgspec.json.encode({"text": str(error)})}
 
     def _encode(self, snapshot: Snapshot, number: int, submission: int) -> dict[str, bytes]:
-        pages: dict[str, Any] = {"chain": {"id": snapshot.chain_id, "now": snapshot.now}}
+        pages: dict[str, Any] = {"chain": {"id": snapshot.chain_id, "now": snapshot.now, "currency": snapshot.currency}}
         pages |= {name: page(snapshot) for name, page in PAGES.items()}
         if number:
             load = snapshot.load  # the viewed job's own cache, which other jobs' documents do not delay

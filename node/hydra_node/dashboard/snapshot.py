@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from hydra_node.campaigns.documents import Loaded
+from hydra_node.chain.amounts import Currency
 from hydra_node.chain.contracts.projection import Projection
 from hydra_node.chain.events.store import EventStore
 from hydra_node.chain.rewards.tree import RewardTree
@@ -15,7 +16,7 @@ from hydra_node.storage.ipld.dag import Node
 
 @dataclass(frozen=True, slots=True)
 class Balances:
-    """An account's HYDRA and native coin balances, in wei."""
+    """An account's token and native coin balances, in wei."""
 
     tokens: int
     gas: int
@@ -30,6 +31,7 @@ class Snapshot:
     """
 
     chain_id: int
+    currency: Currency
     now: int
     history: EventStore
     projection: Projection

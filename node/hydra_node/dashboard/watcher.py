@@ -6,6 +6,8 @@ import asyncio
 from collections.abc import Sequence
 from pathlib import Path
 
+from cachetools import TTLCache
+
 from hydra_node.campaigns.documents import DocumentCache
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.projection import Projection, project_events
@@ -15,6 +17,7 @@ from hydra_node.chain.wallet.keystore import WalletStore
 from hydra_node.dashboard.snapshot import Balances, Snapshot
 from hydra_node.storage.kubo.client import IpfsClient
 
+BALANCE_SECONDS = 5.0
 MAX_ACCOUNTS = 20
 """Maximum number of local wallets whose balances are queried."""
 
@@ -32,7 +35,7 @@ class Watcher:
         self._head: tuple[int, bytes] | None = None
         self._projection = Projection()
         self._trees: dict[tuple[int, bytes], RewardTree] = {}
-        self._balances: dict[str, Balances] = {}
+        self._balances = TTLCache[str, Balances](MAX_ACCOUNTS, BALANCE_SECONDS)
 
     def close(self) -> None:
         """Stop fetching documents."""
@@ -47,6 +50,7 @@ class Watcher:
             accounts = [*wallets][:MAX_ACCOUNTS]
             return Snapshot(
                 chain_id=self.client.rpc.chain_id,
+                currency=self.client.currency,
                 now=await asyncio.to_thread(chain_time, self.client.rpc),
                 history=self.client.history,
                 projection=self._projection,
@@ -88,8 +92,9 @@ class Watcher:
             self._head = newest
 
     def _get_balances(self, account: str) -> Balances:
-        """Return an account's balances, cached until the next contract event (every token transfer emits one)."""
-        if account not in self._balances:
-            gas = self.client.rpc.balance_of(account)
-            self._balances[account] = Balances(self.client.token.balance_of(account), gas)
-        return self._balances[account]
+        """Return an account's balances. They are cached only briefly, because the history has no plain transfers."""
+        balances = self._balances.get(account)
+        if balances is None:
+            balances = Balances(self.client.token.balance_of(account), self.client.rpc.balance_of(account))
+            self._balances[account] = balances
+        return balances

@@ -8,7 +8,7 @@ from functools import partial
 from typing import Any
 
 from hydra_node.batching.turns import MAX_IDLE_STEPS
-from hydra_node.chain.amounts import format_hydra
+from hydra_node.chain.amounts import HYDRA_TOKEN
 
 Report = Mapping[str, Any]
 
@@ -149,14 +149,19 @@ def _scoring_round(report: Report) -> Result:
 def _copied_commitment(name: str, report: Report) -> Result:
     facts = report["validators"][name]
     passed = facts["commits"] > 0 and facts["reveals"] == 0 and facts["paid_wei"] == 0
-    return passed, f"commits {facts['commits']}, reveals {facts['reveals']}, paid {format_hydra(facts['paid_wei'])}"
+    return (
+        passed,
+        f"commits {facts['commits']}, reveals {facts['reveals']}, paid {HYDRA_TOKEN.format(facts['paid_wei'])}",
+    )
 
 
 def _validators_paid(report: Report) -> Result:
     honest = [name for name, participant in _of_kind(report, "validator") if not participant["adversary"]]
     facts = [report["validators"][name] for name in honest]
     passed = bool(facts) and all(f["reveals"] > 0 and f["paid_wei"] > 0 and f["slashed_wei"] == 0 for f in facts)
-    return passed, ", ".join(f"{name} {format_hydra(f['paid_wei'])}" for name, f in zip(honest, facts, strict=True))
+    return passed, ", ".join(
+        f"{name} {HYDRA_TOKEN.format(f['paid_wei'])}" for name, f in zip(honest, facts, strict=True)
+    )
 
 
 def _dataset(report: Report) -> Result:
@@ -199,7 +204,10 @@ def _kept_working(name: str, report: Report) -> Result:
 def _caught(name: str, report: Report) -> Result:
     facts = report["trainers"][name]
     passed = facts["expelled"] and facts["slashed_wei"] > 0 and bool(facts["offence"])
-    return passed, f"expelled {facts['expelled']}, slashed {format_hydra(facts['slashed_wei'])}: {facts['offence']}"
+    return (
+        passed,
+        f"expelled {facts['expelled']}, slashed {HYDRA_TOKEN.format(facts['slashed_wei'])}: {facts['offence']}",
+    )
 
 
 def _no_honest_trainer_accused(report: Report) -> Result:
@@ -212,7 +220,7 @@ def _claims_match(report: Report) -> Result:
     rate, trainers = report["training"]["rate_per_sample_wei"], report["trainers"]
     wrong = [name for name, facts in trainers.items() if facts["paid_wei"] != facts["samples"] * rate]
     samples = sum(facts["samples"] for facts in trainers.values())
-    return samples > 0 and not wrong, f"wrong: {wrong}" if wrong else f"{samples} samples at {format_hydra(rate)}"
+    return samples > 0 and not wrong, f"wrong: {wrong}" if wrong else f"{samples} samples at {HYDRA_TOKEN.format(rate)}"
 
 
 def _all_claimed(report: Report) -> Result:
@@ -220,7 +228,7 @@ def _all_claimed(report: Report) -> Result:
     open_jobs = {job: c["published_wei"] - c["claimed_wei"] for job, c in claims.items()}
     passed = len(claims) >= 2 and not any(open_jobs.values())
     claimed = sum(claim["claimed_wei"] for claim in claims.values())
-    return passed, f"{format_hydra(claimed)} claimed, open {format_hydra(sum(open_jobs.values()))}"
+    return passed, f"{HYDRA_TOKEN.format(claimed)} claimed, open {HYDRA_TOKEN.format(sum(open_jobs.values()))}"
 
 
 def _accuracy(report: Report) -> Result:
@@ -238,7 +246,7 @@ def _refunded(report: Report) -> Result:
     jobs = [account for name, account in report["books"]["accounts"].items() if name.startswith("escrow of job")]
     passed = len(jobs) >= 2 and all(job["remaining"] == 0 for job in jobs)
     refunded, left = (sum(job[key] for job in jobs) for key in ("refunded", "remaining"))
-    return passed, f"{format_hydra(refunded)} refunded, {format_hydra(left)} left"
+    return passed, f"{HYDRA_TOKEN.format(refunded)} refunded, {HYDRA_TOKEN.format(left)} left"
 
 
 def _balanced(report: Report) -> Result:

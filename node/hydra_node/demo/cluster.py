@@ -15,7 +15,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Self
 
-from hydra_node.chain.amounts import WEI_PER_HYDRA
+from hydra_node.chain.amounts import HYDRA_TOKEN
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.deploy import Funds, Parameters, deploy, fund
 from hydra_node.chain.deployment import Deployment
@@ -34,7 +34,7 @@ from hydra_node.storage.kubo.client import IpfsClient
 
 NODE, VALIDATOR = "hydra_node", "hydra_validator"
 SPONSOR = "sponsor"
-FUNDS = Funds(ether=10 * 10**18, tokens=1_000_000 * WEI_PER_HYDRA)
+FUNDS = Funds(ether=10 * 10**18, tokens=1_000_000 * HYDRA_TOKEN.unit)
 STAKE = "1000 HYDRA"
 PARAMETERS = Parameters(appeal_seconds=2, grace_seconds=4)
 

@@ -49,7 +49,7 @@ async def main(folder: Path) -> None:
     if network is None:
         raise MissingDataError(f"no demo is running in {folder}")
     deployment = Deployment.load(folder / "deployment.json")
-    client = ChainClient(Rpc(network.rpc, chain_id=deployment.chain_id), deployment)
+    client = ChainClient(Rpc(network.rpc, chain_id=deployment.chain_id), deployment, with_transfers=True)
     async with Host.start(folder / "report", bootstrap=network.bootstrap) as host:
         report = await asyncio.to_thread(compute, folder, client, host.ipfs)
     sys.stdout.write(json.dumps({"event": "report", "report": report}, default=str) + "\n")

@@ -13,7 +13,7 @@ from rich.markup import escape
 from rich.table import Table
 from rich.text import Text
 
-from hydra_node.chain.amounts import format_hydra, pluralize
+from hydra_node.chain.amounts import HYDRA_TOKEN, pluralize
 from hydra_node.demo.participants import PARTICIPANTS
 from hydra_node.devnet.supervisor import Event
 from hydra_node.processes import python_command
@@ -103,7 +103,7 @@ def print_report(console: Console, report: dict[str, Any], path: Path) -> None:
     for section, result in _RESULTS.items():
         for name, facts in report.get(section, {}).items():
             paid, slashed = (
-                format_hydra(wei) if (wei := facts.get(key)) else "-" for key in ("paid_wei", "slashed_wei")
+                HYDRA_TOKEN.format(wei) if (wei := facts.get(key)) else "-" for key in ("paid_wei", "slashed_wei")
             )
             lines.append(_ROW.format(name, section.removesuffix("s"), result.format(**facts), paid, slashed))
     lines.append("")

@@ -6,12 +6,12 @@ from collections.abc import Sequence
 
 import msgspec
 
-from hydra_node.chain.amounts import WEI_PER_HYDRA
+from hydra_node.chain.amounts import HYDRA_TOKEN
 from hydra_node.errors import HydraError
 
 METHOD = "hydra_requestFunds"
 """The JSON-RPC method. It takes an account."""
-TOKENS = 1000 * WEI_PER_HYDRA
+TOKENS = 1000 * HYDRA_TOKEN.unit
 PERIOD_SECONDS = 24 * 3600
 MAX_PER_HOST = 3
 MAX_TOTAL = 100

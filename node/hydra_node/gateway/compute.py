@@ -13,7 +13,7 @@ from typing import Any, NoReturn
 import msgspec
 from aiohttp import WSCloseCode, WSMsgType, web
 
-from hydra_node.chain.amounts import format_hydra, pluralize
+from hydra_node.chain.amounts import pluralize
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.errors import HydraError
 from hydra_node.gateway import protocol
@@ -161,7 +161,8 @@ class ComputeService:
             owed = sum(account.samples for account in accounts if not account.banned)
             text = (
                 f"job {job_id}: {pluralize(connected, 'browser')} connected; {state.delegated:,} samples delegated,"
-                f" {state.checked:,} checked; {format_hydra(state.wage(owed))} of the earnings goes to browsers"
+                f" {state.checked:,} checked; {self._client.currency.format(state.wage(owed))}"
+                " of the earnings goes to browsers"
             )
             if text != shown:
                 self._report("browsers", text, {"job": job_id, "connected": connected, "samples": owed})
@@ -176,7 +177,8 @@ class ComputeService:
                 "job": job.job_id,
                 "gateway": self._client.address.lower(),
                 "model": describe_model(job.spec),
-                "wei_per_sample": str(state.wage(1)),
+                "wei_per_thousand": str(state.wage(1000)),  # one sample may earn less than a wei
+                "currency": msgspec.to_builtins(self._client.currency),
                 "commission": state.commission,
                 "summary": msgspec.to_builtins(offer.download.summary),
             }
@@ -220,6 +222,7 @@ class ComputeService:
             "signature": f"0x{self._sign(text.encode()).hex()}",
             "gateway": client.address,
             "paid": str(transfers.get(browser.payout, 0)),
+            "currency": msgspec.to_builtins(client.currency),
             "banned": account.banned,
         }
 

@@ -72,8 +72,13 @@ class DataApi:
 
     async def _campaigns(self, _request: web.Request) -> web.StreamResponse:
         client = self._relayer.client
-        chain = {"chain_id": client.deployment.chain_id, "gateway": client.address}
-        chain |= {"registry": client.submissions.address, "token": client.token.address}
+        chain = {
+            "chain_id": client.deployment.chain_id,
+            "gateway": client.address,
+            "registry": client.submissions.address,
+            "currency": msgspec.to_builtins(client.currency),
+            "permit_domain": self._relayer.permit_domain,
+        }
         campaigns = [self._describe(*each) for each in self._relayer.open_campaigns().items()]
         return web.json_response({"chain": chain, "campaigns": campaigns})
 

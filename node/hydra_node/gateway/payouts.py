@@ -2,6 +2,8 @@
 
 import asyncio
 import logging
+import math
+import time
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from pathlib import Path
@@ -10,7 +12,9 @@ from typing import NoReturn
 import msgspec
 
 from hydra_node import settlements
-from hydra_node.chain.amounts import format_hydra, pluralize
+from hydra_node.chain.abi.reverts import RevertedError, TokenRefusedError
+from hydra_node.chain.amounts import pluralize
+from hydra_node.chain.contracts import actions
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.lifecycle import job_state
 from hydra_node.chain.deployment import chain_name
@@ -25,6 +29,7 @@ from hydra_node.trainer.reporting import Reporter
 
 POLL_SECONDS = 3.0
 RETRY_SECONDS = 30.0
+REFUSED_RETRY_SECONDS = 3600.0
 _PARALLEL_TRANSFERS = 16
 _log = logging.getLogger(__name__)
 
@@ -34,10 +39,22 @@ def ledger_folder(client: ChainClient, node_folder: Path) -> Path:
     return node_folder / "ledgers" / f"{chain_name(client.rpc)}-{client.deployment.fingerprint}"
 
 
+class _Transfers(msgspec.Struct):
+    """The wei that each address was sent for a job, and those that it is still owed because the token refused."""
+
+    sent: dict[str, int]
+    owed: dict[str, int]
+
+
 def read_transfers(folder: Path, job_id: int) -> dict[str, int] | None:
-    """Return the wei that each address was sent for a job, or None until all have been sent. Raises OSError."""
+    """Return the wei that each address was sent for a job, or None until all have been tried. Raises OSError."""
+    transfers = _load_transfers(folder, job_id)
+    return transfers.sent if transfers else None
+
+
+def _load_transfers(folder: Path, job_id: int) -> _Transfers | None:
     try:
-        return msgspec.json.decode(_transfers_path(folder, job_id).read_bytes(), type=dict[str, int])
+        return msgspec.json.decode(_transfers_path(folder, job_id).read_bytes(), type=_Transfers)
     except FileNotFoundError:
         return None
 
@@ -76,6 +93,7 @@ class Payouts:
         self._min_payout = min_payout
         self._report = report
         self._certified: dict[int, _Certified] = {}
+        self._due_at: dict[int, float] = {}  # by job, in monotonic time
 
     def certified_samples(self, job_id: int) -> int:
         """Return how many of the gateway's samples are known to be certified. Does not block."""
@@ -86,8 +104,13 @@ class Payouts:
         while True:
             delay = POLL_SECONDS
             for job_id in await asyncio.to_thread(saved_jobs, self._folder):
+                if time.monotonic() < self._due_at.get(job_id, 0):
+                    continue
                 try:
                     await asyncio.to_thread(self.update, job_id)
+                except TokenRefusedError as error:
+                    _log.warning("job %d: could not claim the gateway's pay: %s", job_id, error)
+                    self._due_at[job_id] = time.monotonic() + REFUSED_RETRY_SECONDS
                 except (HydraError, OSError) as error:
                     _log.warning("job %d: could not update the browsers' pay yet: %s", job_id, error)
                     delay = RETRY_SECONDS
@@ -95,7 +118,9 @@ class Payouts:
 
     def update(self, job_id: int) -> None:
         """Count a running job's certified samples, or pay the browsers of one that has ended. Safe to repeat."""
-        if _transfers_path(self._folder, job_id).exists():
+        earlier = _load_transfers(self._folder, job_id)
+        if earlier is not None:
+            self._send(job_id, earlier)
             return
         self._client.history.refresh()
         if not job_state(self._client.history, job_id).ended_at:
@@ -103,10 +128,10 @@ class Payouts:
             return
         state = LedgerState.read(ledger_path(self._folder, job_id))
         earned = self._claim(job_id)
-        transfers = {address: wei for address, wei in state.payments(earned).items() if wei >= self._min_payout}
+        due = {address: wei for address, wei in state.payments(earned).items() if wei >= self._min_payout}
+        transfers = _Transfers(sent={}, owed=due)
         self._send(job_id, transfers)
-        write_private(_transfers_path(self._folder, job_id), msgspec.json.encode(transfers))
-        self._report_result(job_id, state, earned, sum(transfers.values()))
+        self._report_result(job_id, state, earned, transfers)
 
     def _count_certified(self, job_id: int) -> None:
         counted = self._certified.setdefault(job_id, _Certified())
@@ -125,23 +150,35 @@ class Payouts:
             claim(client, tree, client.address)
         return client.escrow.claimed(job_id, client.address)
 
-    def _send(self, job_id: int, transfers: dict[str, int]) -> None:
-        """Send each transfer, unless the outbox has it from before a crash."""
+    def _send(self, job_id: int, transfers: _Transfers) -> None:
+        """Send what is owed, unless the outbox has it from before a crash, then update and save `transfers`."""
 
         def send(address: str) -> None:
             key = f"browser-pay/{self._client.escrow.address}/{job_id}/{address}"
-            self._client.token.transfer(address, transfers[address], key=key)
+            try:
+                actions.transfer(self._client, address, transfers.owed[address], key)
+            except RevertedError as error:  # anyone can name a blocked address, which must not hold up the others
+                _log.warning("job %d: could not pay %s: %s", job_id, address, error)
+            else:
+                transfers.sent[address] = transfers.owed.pop(address)
 
         with ThreadPoolExecutor(_PARALLEL_TRANSFERS, "payout") as threads:
-            list(threads.map(send, transfers))
+            list(threads.map(send, list(transfers.owed)))
+        write_private(_transfers_path(self._folder, job_id), msgspec.json.encode(transfers))
+        self._due_at[job_id] = time.monotonic() + REFUSED_RETRY_SECONDS if transfers.owed else math.inf
 
-    def _report_result(self, job_id: int, state: LedgerState, earned: int, sent: int) -> None:
-        kept = earned - sent
+    def _report_result(self, job_id: int, state: LedgerState, earned: int, transfers: _Transfers) -> None:
+        show = self._client.currency.format
+        sent = sum(transfers.sent.values())
+        owed = sum(transfers.owed.values())
+        kept = earned - sent - owed
         banned = sum(account.banned for account in state.accounts.values())
         text = (
-            f"job {job_id}: the gateway earned {format_hydra(earned)}, sent {format_hydra(sent)} to browsers and kept"
-            f" {format_hydra(kept)}. It computed {state.computed:,} samples itself, of which {state.checked:,} were"
+            f"job {job_id}: the gateway earned {show(earned)}, sent {show(sent)} to browsers and kept"
+            f" {show(kept)}. It computed {state.computed:,} samples itself, of which {state.checked:,} were"
             f" checks among {state.delegated:,} delegated ones. It banned {pluralize(banned, 'browser')}"
         )
+        if owed:
+            text += f". It still owes {show(owed)} that could not be sent, and retries every hour"
         counts = {"computed": state.computed, "delegated": state.delegated, "checked": state.checked, "banned": banned}
         self._report("gateway_result", text, {"job": job_id, "browsers_wei": sent, "own_wei": kept, **counts})

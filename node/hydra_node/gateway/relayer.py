@@ -23,8 +23,7 @@ from hydra_node.campaigns.keyring import KEYS_FOLDER, KeyRecord, KeyRing
 from hydra_node.campaigns.policy import MAX_POLICY_BYTES, CampaignPolicy
 from hydra_node.campaigns.scores import Scores, read_scores
 from hydra_node.campaigns.submit import commit_authorization, commitment_of, prepare_items
-from hydra_node.chain.abi.reverts import RevertedError
-from hydra_node.chain.amounts import MAX_AMOUNT
+from hydra_node.chain.abi.reverts import RevertedError, TokenRefusedError
 from hydra_node.chain.bindings.events import BondSettled, CampaignOpened, Committed, Revealed, Revoked
 from hydra_node.chain.bindings.structs import CampaignTerms
 from hydra_node.chain.contracts import actions, lifecycle
@@ -39,6 +38,7 @@ from hydra_node.chain.wallet.secrets import SecretStore
 from hydra_node.chain.wallet.signatures import recover_typed_data_signer
 from hydra_node.datasets import items, sealing
 from hydra_node.errors import HydraError
+from hydra_node.gateway import permits
 from hydra_node.gateway.budget import DAY_SECONDS, Charge, Cost, RelayRefusedError, admit
 from hydra_node.host import Host
 from hydra_node.p2p.tasks import TaskOwner
@@ -50,6 +50,8 @@ log = logging.getLogger(__name__)
 
 POLL_SECONDS = 1.0
 RETRY_SECONDS = 5.0
+REFUSED_RETRY_SECONDS = 600
+"""Pause of a step that the token has refused, for example because the contributor is on its blocklist."""
 CLOSING_SECONDS = 30
 """Time before the end of a commit window from which a commitment might be mined too late."""
 MAX_CAMPAIGNS = 20
@@ -125,7 +127,9 @@ class Relayer:
         self._failures: dict[str, str] = {}
         self._published: set[str] = set()
         self._paid: set[str] = set()
+        self._pay_again_at: dict[str, int] = {}
         self.now = 0
+        self.permit_domain: permits.Domain | None = None
 
     # State, as of the last poll
 
@@ -159,6 +163,7 @@ class Relayer:
                 "reasons": [names.get(reason, "") for reason in entry.reasons],
                 "groups": [group._asdict() for group in scores.groups],
                 "amount_wei": str(entry.amount),
+                "currency": asdict(self.client.currency),
                 "paid": submission.id in self._paid,
             }
         return status
@@ -213,6 +218,11 @@ class Relayer:
         """Validate and pack an upload, without storing anything. Raises HydraError with the reason for a refusal."""
         if (policy := self.open_campaigns().get(campaign)) is None:
             raise RelayRefusedError(f"campaign {campaign} is not accepting data through this gateway")
+        if payout and self.permit_domain is None:
+            raise RelayRefusedError(
+                f"pay in {self.client.currency.symbol} cannot be forwarded to a payout address",
+                remedy="connect a wallet, or clear the payout address to be paid to this browser's key",
+            )
         prepared, salt = prepare_items(policy, found, licence, "the submission"), SecretStore.new_salt()
         keys = sealing.Keys.new() if policy.sealed else None
         payload = sealing.seal(items.Schema.of(policy.item_schema), found, keys) if keys else prepared.payload
@@ -227,7 +237,7 @@ class Relayer:
         new = replace(draft.submission, signature=signature, permit=permit, created_at=self.now)
         if recover_typed_data_signer(draft.authorization, signature) != new.account:
             raise RelayRefusedError("the signature is not the contributor's", remedy="sign with the connected account")
-        if new.payout and recover_typed_data_signer(permit_message(self.client, new.account), permit) != new.account:
+        if new.payout and recover_typed_data_signer(self._permit_message(new.account), permit) != new.account:
             raise RelayRefusedError("the permit to forward the pay is not the contributor's")
         with self._admission:
             new = self._admit(new)
@@ -242,6 +252,10 @@ class Relayer:
                 self._ring.add(KeyRecord(cid, new.campaign, draft.keys, new.items_root))
             self._store.put(new.id, asdict(new))
             self.submissions = self.submissions | {new.id: new}  # other threads iterate without the lock
+
+    def _permit_message(self, owner: str) -> dict[str, Any]:
+        assert self.permit_domain is not None, "`draft` refuses payout addresses otherwise"
+        return permits.permit_message(self.permit_domain, owner, self.client.address)
 
     def _admit(self, new: Submission) -> Submission:
         """Return the submission with its costs, or raise RelayRefusedError."""
@@ -290,6 +304,9 @@ class Relayer:
         """Follow the chain and advance every submission for the duration of the context."""
         tasks = TaskOwner()
         try:
+            self.permit_domain = await asyncio.to_thread(permits.find_domain, self.client)
+            if self.permit_domain is None:
+                log.warning("the token accepts no permits, so pay for data cannot be forwarded to payout addresses")
             await asyncio.to_thread(self._poll)
             tasks.start(self._run(tasks))
             yield self
@@ -307,7 +324,7 @@ class Relayer:
                     await asyncio.to_thread(step)
             except (HydraError, OSError) as error:
                 log.warning("a relayed submission is delayed: %s", error)
-                await asyncio.sleep(RETRY_SECONDS)
+                await asyncio.sleep(REFUSED_RETRY_SECONDS if isinstance(error, TokenRefusedError) else RETRY_SECONDS)
 
         while True:
             await asyncio.sleep(POLL_SECONDS)
@@ -337,9 +354,12 @@ class Relayer:
                 due[each.id] = partial(self._publish, each)
             elif until is not None and self.now > until + DAY_SECONDS:  # its charges last a day
                 due[each.id] = partial(self._delete, each)
-            elif stage == "scored" and each.id not in self._paid and (result := self._result(each.campaign)):
+            elif stage == "scored" and self._is_payable(each) and (result := self._result(each.campaign)):
                 due[each.account] = partial(self._pay, each, result[1])
         return due | ({"commit": partial(self._commit_all, queued)} if queued else {})
+
+    def _is_payable(self, each: Submission) -> bool:
+        return each.id not in self._paid and self.now >= self._pay_again_at.get(each.id, 0)
 
     def _commit_all(self, queued: Sequence[Submission]) -> None:
         """Commit under one approval, so that the transactions can share a block."""
@@ -350,9 +370,8 @@ class Relayer:
     def _commit(self, each: Submission) -> None:
         terms = (each.commitment, each.max_fee, self.commit_end(each.campaign), each.signature)
         call = self.client.submissions.call("commitFor", each.campaign, each.account, *terms, gas=COMMIT_GAS)
-        assert self.client.sender is not None
         try:
-            self.client.sender.send(call, key=f"commit-{each.id}")
+            self.client.send(call, key=f"commit-{each.id}")
         except RevertedError as error:
             log.warning("campaign %d: failed to commit for %s: %s", each.campaign, each.account, error)
             self._history.refresh()
@@ -370,22 +389,24 @@ class Relayer:
 
     def _pay(self, each: Submission, tree: RewardTree | None) -> None:
         if tree is not None and tree.reward_of(each.account):
-            claim(self.client, tree, each.account)
             try:
+                claim(self.client, tree, each.account)
                 self._forward(each)
-            except RevertedError as error:  # the contributor has invalidated its permit, so retries are futile
-                log.warning("failed to forward the pay of %s: %s", each.account, error)
+            except RevertedError as error:  # an account is blocked, or the contributor has invalidated its permit
+                log.warning("failed to pay %s: %s", each.account, error)
                 self._failures[each.id] = str(error)
+                self._pay_again_at[each.id] = self.now + REFUSED_RETRY_SECONDS
+                return
+        self._failures.pop(each.id, None)
         self._paid.add(each.id)
 
     def _forward(self, each: Submission) -> None:
         token, spender = self.client.token, self.client.address
         if each.payout and (balance := token.balance_of(each.account)):
             if not token.nonces(each.account):
-                r, s, v = each.permit[:32], each.permit[32:64], each.permit[64]
                 with contextlib.suppress(RevertedError):  # anyone may send it first; the transfer shows if it holds
-                    token.permit(each.account, spender, MAX_AMOUNT, MAX_AMOUNT, v, r, s, key=f"permit-{each.id}")
-            token.transfer_from(each.account, each.payout, balance, key=f"forward-{each.id}")
+                    token.permit(*permits.permit_arguments(each.account, spender, each.permit), key=f"permit-{each.id}")
+            actions.require_moved(token.transfer_from(each.account, each.payout, balance, key=f"forward-{each.id}"))
 
     def _delete(self, each: Submission) -> None:
         with self._admission:
@@ -398,18 +419,7 @@ class Relayer:
             self._failures.pop(each.id, None)
             self._published.discard(each.id)
             self._paid.discard(each.id)
-
-
-def permit_message(client: ChainClient, owner: str) -> dict[str, Any]:
-    """Return the EIP-2612 message with which a new forwarding account lets the client move its tokens."""
-    fields = {"owner": "address", "spender": "address", "value": "uint256", "nonce": "uint256", "deadline": "uint256"}
-    domain = {"name": "Hydra", "version": "1", "chainId": client.deployment.chain_id}
-    return {
-        "types": {"Permit": [{"name": name, "type": kind} for name, kind in fields.items()]},
-        "primaryType": "Permit",
-        "domain": domain | {"verifyingContract": client.token.address},
-        "message": dict(zip(fields, (owner, client.address, MAX_AMOUNT, 0, MAX_AMOUNT), strict=True)),
-    }
+            self._pay_again_at.pop(each.id, None)
 
 
 def _read_policy(ipfs: IpfsClient, cid: str, digest: bytes) -> CampaignPolicy | None:

@@ -11,7 +11,7 @@ quarters. That must outweigh two things:
 import math
 from fractions import Fraction
 
-from hydra_node.chain.amounts import format_hydra
+from hydra_node.chain.amounts import Currency
 from hydra_node.errors import HydraError
 from hydra_node.training.config.spec import TrainingSpec
 
@@ -23,7 +23,7 @@ class InsufficientDeterrenceError(HydraError):
     """The job's terms make cheating profitable in expectation."""
 
 
-def check(spec: TrainingSpec, rate_per_sample: int, stake: int) -> None:
+def check(spec: TrainingSpec, rate_per_sample: int, stake: int, currency: Currency) -> None:
     """Raise InsufficientDeterrenceError unless the stake deters cheating. Validators call this before they accept.
 
     An audit rate of 0 is for trainers who trust each other, and only has to meet the first condition.
@@ -32,19 +32,20 @@ def check(spec: TrainingSpec, rate_per_sample: int, stake: int) -> None:
         spec: The job.
         rate_per_sample: Its pay, in wei.
         stake: The stake of each trainer, in wei.
+        currency: For the amounts in the error.
     """
     needed = _stake_for_segments(spec, rate_per_sample)
     if stake < needed:
         raise InsufficientDeterrenceError(
-            f"a stake of {format_hydra(stake)} does not cover the work that a false step can spoil",
-            expected=f"at least {format_hydra(needed, 'up')}",
+            f"a stake of {currency.format(stake)} does not cover the work that a false step can spoil",
+            expected=f"at least {currency.format(needed, 'up')}",
             remedy="raise --min-stake, or lower --segment-steps or the pay",
         )
     needed = _stake_for_audit_rate(spec, rate_per_sample)
     if stake < needed:
         raise InsufficientDeterrenceError(
             f"cheating is profitable at an audit rate of {spec.audit_rate:g}",
-            expected=f"a stake of at least {format_hydra(needed, 'up')}",
+            expected=f"a stake of at least {currency.format(needed, 'up')}",
             remedy="raise --audit-rate or --min-stake, or lower the pay",
         )
 
@@ -70,7 +71,7 @@ def longest_segment(step_pay: int, stake: int) -> int:
     return max(1, penalty(stake) // (UNCERTIFIED_SEGMENTS * step_pay))
 
 
-def describe_guarantee(spec: TrainingSpec, stake: int) -> str:
+def describe_guarantee(spec: TrainingSpec, stake: int, currency: Currency) -> str:
     """Return one sentence that tells a sponsor what the audit rate of a job that passes `check` guarantees."""
     if spec.audit_rate == 0:
         return "validators sample no steps, so nothing is guaranteed unless you replay the job yourself"
@@ -79,8 +80,8 @@ def describe_guarantee(spec: TrainingSpec, stake: int) -> str:
     accepted = (1 - spec.audit_rate) / spec.audit_rate
     return (
         f"each validator replays {100 * spec.audit_rate:g}% of the steps, so a cheater gets about {accepted:,.1f} "
-        f"false steps into the model before it loses {format_hydra(int(penalty(stake)))}, which is more than they pay; "
-        "for certainty, pass --audit-rate 1 or run job verify"
+        f"false steps into the model before it loses {currency.format(int(penalty(stake)))}, "
+        "which is more than they pay; for certainty, pass --audit-rate 1 or run job verify"
     )
 
 

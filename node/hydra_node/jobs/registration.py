@@ -1,6 +1,5 @@
 """On-chain trainer registration: stake, bind the peer key to the wallet and join a job. All calls block."""
 
-from hydra_node.chain.amounts import format_hydra
 from hydra_node.chain.bindings import events
 from hydra_node.chain.bindings.structs import Job
 from hydra_node.chain.contracts import actions
@@ -38,8 +37,8 @@ def stake_up_to(client: ChainClient, amount: int) -> int:
     balance = client.token.balance_of(client.address)
     if balance < missing:
         raise RegistrationError(
-            f"the wallet {client.address} holds {format_hydra(balance)}",
-            expected=f"{format_hydra(missing, 'up')} to stake",
+            f"the wallet {client.address} holds {client.currency.format(balance)}",
+            expected=f"{client.currency.format(missing, 'up')} to stake",
             remedy="lower --stake or fund the wallet",
         )
     actions.stake(client, Role.TRAINER, missing, key)
@@ -83,8 +82,8 @@ def require_feasible(client: ChainClient, job_id: int, samples: int) -> None:
     job, terms = client.escrow.job(job_id), client.training.terms(job_id)
     if (funds := job.reward - job.validator_fee) < (pay := samples * terms.rate_per_sample):
         raise RegistrationError(
-            f"job {job_id} has {format_hydra(funds)} for trainers",
-            expected=f"{format_hydra(pay, 'up')} for its {samples:,} samples",
+            f"job {job_id} has {client.currency.format(funds)} for trainers",
+            expected=f"{client.currency.format(pay, 'up')} for its {samples:,} samples",
             remedy="join another job",
         )
     if terms.min_trainers > MAX_FIRST_VIEW:
@@ -103,8 +102,8 @@ def require_worthwhile(client: ChainClient, job_id: int, batch: int, samples_per
     terms, remedy = client.training.terms(job_id), f"to join it anyway, pass --job {job_id}"
     if (pay := int(3600 * samples_per_s * terms.rate_per_sample)) < min_pay:
         raise RegistrationError(
-            f"it pays this machine {format_hydra(pay)} per hour",
-            expected=f"at least {format_hydra(min_pay, 'up')} (--min-pay)",
+            f"it pays this machine {client.currency.format(pay)} per hour",
+            expected=f"at least {client.currency.format(min_pay, 'up')} (--min-pay)",
             remedy=remedy,
         )
     needed = min(terms.steps, terms.segment_steps) * batch / terms.min_trainers / samples_per_s
@@ -170,9 +169,9 @@ def require_stake(client: ChainClient, job_id: int, planned: int = 0) -> None:
     staked, minimum = unallocated_stake(client), client.training.terms(job_id).stake
     if (stake := max(planned, staked)) < minimum:
         raise RegistrationError(
-            f"an unallocated trainer stake of {format_hydra(stake)} is too small",
-            expected=f"at least {format_hydra(minimum, 'up')} for job {job_id}",
-            remedy="run: " + client.command(f"stake '{format_hydra(minimum - staked, 'up')}' --role trainer"),
+            f"an unallocated trainer stake of {client.currency.format(stake)} is too small",
+            expected=f"at least {client.currency.format(minimum, 'up')} for job {job_id}",
+            remedy="run: " + client.command(f"stake '{client.currency.format(minimum - staked, 'up')}' --role trainer"),
         )
 
 

@@ -15,7 +15,8 @@ from rich.filesize import decimal
 
 from hydra_node import settlements
 from hydra_node.allocator import release_freed_memory
-from hydra_node.chain.amounts import format_hydra, pluralize
+from hydra_node.chain.abi.reverts import TokenRefusedError
+from hydra_node.chain.amounts import pluralize
 from hydra_node.chain.bindings.events import ResultProposed, RoundOpened, RoundSettled, TrainerBanned
 from hydra_node.chain.contracts import lifecycle
 from hydra_node.chain.contracts.client import ChainClient
@@ -81,7 +82,7 @@ class TrainerOptions:
         folder: Directory for journals, checkpoints and metrics, with one subdirectory per job.
         job_id: Job to train. None resumes an unfinished job, else takes the newest open one, else waits for one.
         stake: Unallocated stake to reach before joining, in wei; 0 leaves the stake unchanged.
-        min_pay: Without a `job_id`, skip jobs that pay less per hour of computation, in wei.
+        min_pay: Without a `job_id`, skip jobs that pay less per hour of computation, in wei. Default: 0.1 tokens.
         worker: Device, threads, CPU limit and memory limit.
         availability: When this machine may train.
         job_timeout: Maximum wait for a job to open, in seconds.
@@ -92,7 +93,7 @@ class TrainerOptions:
     folder: Path
     job_id: int | None = None
     stake: int = 0
-    min_pay: int = 10**17
+    min_pay: int | None = None
     worker: WorkerOptions = field(default_factory=WorkerOptions)
     availability: Availability = field(default_factory=Availability)
     job_timeout: float = 86_400.0
@@ -220,10 +221,15 @@ class Trainer:
             )
         if not await asyncio.to_thread(registration.has_joined, client, job_id):
             if added := await asyncio.to_thread(registration.stake_up_to, client, await self._planned_stake()):
-                self._report("staked", f"staked {format_hydra(added)}", {"amount_wei": added})
+                self._report("staked", f"staked {self._client.currency.format(added)}", {"amount_wei": added})
             if await asyncio.to_thread(registration.bind_peer, client, identity):
                 self._report("bound", f"bound peer {self._host.peer_id}", {"peer": str(self._host.peer_id)})
         return await asyncio.to_thread(registration.join, client, identity, job_id)
+
+    @property
+    def _min_pay(self) -> int:
+        chosen = self._options.min_pay
+        return self._client.currency.at_least("0.1") if chosen is None else chosen
 
     async def _planned_stake(self) -> int:
         """Return the unallocated stake to reach before joining, in wei."""
@@ -236,14 +242,14 @@ class Trainer:
         """When following, return once the job has paid next to nothing for a while, and set `_stalled`."""
         if not self._options.follow:
             await asyncio.Event().wait()
-        spec, options = job.spec, self._options
+        spec = job.spec
         step_seconds = estimate(spec, self._samples_per_s, 0, 0).slow_link_seconds / spec.steps
         while not self._stalled:
             credited, begun = self._credited, lifecycle.job_state(self._history, job.job_id).has_work
             await asyncio.sleep(seconds := STALL_SECONDS + 10 * step_seconds if begun else FORMATION_SECONDS)
             pay = (self._credited - credited) * job.terms.rate_per_sample * 3600 / seconds
             same_phase = begun == lifecycle.job_state(self._history, job.job_id).has_work
-            self._stalled = same_phase and pay < MIN_UTILIZATION * options.min_pay
+            self._stalled = same_phase and pay < MIN_UTILIZATION * self._min_pay
 
     async def _leave(self, job_id: int) -> None:
         """Leave a stalled job. Raises RegistrationError if it has not begun; otherwise its settlement is still due."""
@@ -321,7 +327,7 @@ class Trainer:
         speed = await asyncio.to_thread(self._check_and_measure, job)
         release_freed_memory()
         if is_new and self._options.job_id is None:
-            needs = (job.spec.global_batch, speed, self._options.min_pay)
+            needs = (job.spec.global_batch, speed, self._min_pay)
             await asyncio.to_thread(registration.require_worthwhile, self._client, job.job_id, *needs)
         self._samples_per_s = speed
         text = f"job {job.job_id}: reproduced the sponsor's first gradient; {speed:,.1f} samples/s"
@@ -446,7 +452,8 @@ class Trainer:
         samples = certified_samples(self._host.ipfs, head.certifications)[self._host.peer_id]
         paid = document.rewards().get(me.lower(), 0)
         earned = samples * self._client.training.terms(proposed.job_id).rate_per_sample
-        return f"pays this trainer {format_hydra(paid)} instead of {format_hydra(earned)}" if paid < earned else ""
+        show = self._client.currency.format
+        return f"pays this trainer {show(paid)} instead of {show(earned)}" if paid < earned else ""
 
     async def _apply(self, settled: RoundSettled) -> None:
         """Report a final result, and claim."""
@@ -457,7 +464,11 @@ class Trainer:
         # The thread of a canceled task may still be claiming.
         with self._claiming:
             if self._client.escrow.ledger(tree.job_id).root == tree.root:
-                claim(self._client, tree, self._client.address)
+                try:
+                    claim(self._client, tree, self._client.address)
+                except TokenRefusedError as error:
+                    text = f"job {tree.job_id}: {error}. The pay stays in escrow for: {self._client.command('claim')}"
+                    self._report("claim_refused", text, {"job": tree.job_id})
 
     async def _explain(self, settled: RoundSettled) -> settlements.SettlementDocument:
         job_id, number, last = settled.job_id, settled.round, settled.result.last
@@ -490,7 +501,9 @@ class Trainer:
             mine = document.statement(client.address)
             await asyncio.to_thread(self._claim, document.tree(rounds[-1]))
             paid = await asyncio.to_thread(client.escrow.claimed, job_id, client.address)
-            self._report("claimed", f"{format_hydra(paid)} claimed", {"job": job_id, "amount_wei": paid})
+            self._report(
+                "claimed", f"{self._client.currency.format(paid)} claimed", {"job": job_id, "amount_wei": paid}
+            )
         await asyncio.to_thread(disk.discard_journal, self._options.folder, job_id)
         if not self._options.follow:  # a follower deletes them
             await asyncio.to_thread(disk.unpin_inputs, self._host.store, lambda each: each == job_id)

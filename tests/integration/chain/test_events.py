@@ -65,10 +65,10 @@ def test_pagination_has_no_gaps_or_duplicates(network: Network) -> None:
     receiver = Wallet.create().address
     for _ in range(7):
         client.token.transfer(receiver, 1)
-    whole = read_events(EventLog(network.rpc, network.deployment), start)
+    whole = read_events(EventLog(network.rpc, network.deployment, with_transfers=True), start)
     assert len(whole) == 7
-    assert read_events(EventLog(network.rpc, network.deployment, chunk=2), start) == whole
-    assert read_events(EventLog(network.rpc, network.deployment), start, start + 2) == whole[:3]
+    assert read_events(EventLog(network.rpc, network.deployment, with_transfers=True, chunk=2), start) == whole
+    assert read_events(EventLog(network.rpc, network.deployment, with_transfers=True), start, start + 2) == whole[:3]
     assert read_events(client.events, client.rpc.w3.eth.block_number + 5) == []
 
 

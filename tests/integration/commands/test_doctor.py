@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from hydra_node.chain.amounts import parse_hydra
+from hydra_node.chain.amounts import HYDRA_TOKEN
 from hydra_node.chain.contracts.client import connect
 from hydra_node.chain.wallet.keystore import WalletStore
 from hydra_node.console.node_options import WorkerNodeOptions
@@ -94,7 +94,7 @@ async def test_peer_discovery_through_the_chain(home: Path, tmp_path: Path, monk
     client = connect(known.rpc, deployment, WalletStore(home / "keystore").load("me", PASSWORD), tmp_path)
     monkeypatch.setenv("HYDRA_HOME", str(tmp_path))
     monkeypatch.setattr(rendezvous, "ISOLATED_POLL_SECONDS", 0.5)
-    await asyncio.to_thread(stake_up_to, client, parse_hydra("10 HYDRA"))
+    await asyncio.to_thread(stake_up_to, client, HYDRA_TOKEN.parse("10 HYDRA"))
     with socket.socket() as free:
         free.bind(("127.0.0.1", 0))
         place = f"127.0.0.1:{free.getsockname()[1]}"
@@ -119,10 +119,10 @@ async def test_peer_below_min_stake_is_rejected_at_handshake(home: Path, tmp_pat
     wallet = WalletStore(home / "keystore").load("me", PASSWORD)
     client = connect(known.rpc, home / "devnet" / "deployment.json", wallet, tmp_path)
     trainer, stranger = Identity.generate(), Identity.generate()
-    await asyncio.to_thread(stake_up_to, client, parse_hydra("10 HYDRA"))
+    await asyncio.to_thread(stake_up_to, client, HYDRA_TOKEN.parse("10 HYDRA"))
     await asyncio.to_thread(bind_peer, client, trainer)
     for minimum, admitted in (("10 HYDRA", True), ("1000000 HYDRA", False)):
-        gate = StakeGate(client, parse_hydra(minimum))
+        gate = StakeGate(client, HYDRA_TOKEN.parse(minimum))
         await asyncio.to_thread(gate.refresh)
         options = NodeOptions(TransportOptions(admit=gate.admits))
         async with PeerNode.start(Identity.generate(), options=options) as demanding:

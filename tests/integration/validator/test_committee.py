@@ -12,6 +12,7 @@ from typing import Any, cast
 
 import pytest
 
+from hydra_node.chain.amounts import HYDRA_TOKEN
 from hydra_node.chain.bindings.events import (
     Accepted,
     Allocated,
@@ -112,7 +113,7 @@ class Scenario:
         async with asyncio.TaskGroup() as group:
             polling = group.create_task(watch.run())
             await watch.next_update()
-            agent = kind(judge(services, self.job), secrets, Policy(**policy), asyncio.Lock())
+            agent = kind(judge(services, self.job), secrets, Policy(HYDRA_TOKEN, **policy), asyncio.Lock())
             running = group.create_task(agent.run())
             yield
             running.cancel()

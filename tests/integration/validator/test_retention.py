@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from hydra_node.chain.amounts import HYDRA_TOKEN
 from hydra_node.chain.bindings.events import JobOpened
 from hydra_node.chain.bindings.structs import Attempt, Result
 from hydra_node.chain.contracts import actions, lifecycle
@@ -119,6 +120,6 @@ async def test_jobs_that_fit_only_one_at_a_time_are_not_both_accepted(world: Wor
 
 
 def test_the_fee_must_pay_for_storage_until_the_data_expires() -> None:
-    Policy().check_fee(21 * HYDRA, 0, 3600, stored=10**12)
+    Policy(HYDRA_TOKEN).check_fee(21 * HYDRA, 0, 3600, stored=10**12)
     with pytest.raises(UnsuitableJobError, match="raise --validator-fee"):
-        Policy().check_fee(19 * HYDRA, 0, 3600, stored=10**12)
+        Policy(HYDRA_TOKEN).check_fee(19 * HYDRA, 0, 3600, stored=10**12)

@@ -36,14 +36,15 @@ class Network:
         self._state_dir = state_dir
         self._funder = Sender(self.rpc, Wallet.from_key(chain.deployer_key()), state_dir)
         self.deployment = deploy(self.rpc, self._funder, state_dir / "deployment.json")
-        self.treasury = ChainClient(self.rpc, self.deployment, self._funder)
+        self.treasury = ChainClient(self.rpc, self.deployment, self._funder, with_transfers=True)
 
     def account(self, *, gas: int = 10**18, tokens: int = 0) -> Account:
         """Create an account funded with ether and tokens, in wei."""
         key = secrets.token_bytes(32)
         wallet = Wallet.from_key(key)
         fund(self._funder, self.deployment, {wallet.address: Funds(gas, tokens)})
-        return Account(key, wallet, ChainClient(self.rpc, self.deployment, Sender(self.rpc, wallet, self._state_dir)))
+        sender = Sender(self.rpc, wallet, self._state_dir)
+        return Account(key, wallet, ChainClient(self.rpc, self.deployment, sender, with_transfers=True))
 
     def client(self, *, gas: int = 10**18, tokens: int = 0) -> ChainClient:
         """Return a client for a new funded account."""

@@ -8,6 +8,7 @@ from unittest.mock import AsyncMock, MagicMock
 import pytest
 
 from hydra_node.campaigns.claims import Rewards
+from hydra_node.chain.amounts import HYDRA_TOKEN
 from hydra_node.chain.bindings.events import Accused, TrainerJoined
 from hydra_node.commands import node, tokens
 from hydra_node.console import session
@@ -22,7 +23,7 @@ from tests.support.events import FakeHistory, make_event
 def test_claim_recovers_a_bond_and_the_stake_of_an_ended_job(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    client = MagicMock(address="0xMe")
+    client = MagicMock(currency=HYDRA_TOKEN, address="0xMe")
     client.history = FakeHistory(
         make_event(TrainerJoined, job_id=3, trainer="0xMe"), make_event(Accused, job_id=3, number=7, accuser="0xMe")
     )

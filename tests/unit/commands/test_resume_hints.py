@@ -13,6 +13,7 @@ from unittest.mock import MagicMock
 import pytest
 from typer.testing import CliRunner
 
+from hydra_node.chain.amounts import HYDRA_TOKEN
 from hydra_node.chain.bindings.structs import CampaignTerms, Result
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.projection import Campaign, Projection, Submission
@@ -57,7 +58,7 @@ def test_interrupted_sponsor_gets_resume_hint(capsys: pytest.CaptureFixture[str]
 
 
 def test_unstake_reports_the_end_of_unbonding_and_spares_allocated_stake(monkeypatch: pytest.MonkeyPatch) -> None:
-    client = MagicMock()
+    client = MagicMock(currency=HYDRA_TOKEN)
     client.stakes.request_withdraw().event().ready_at = 1_900_000_000
     client.stakes.account_of.return_value = SimpleNamespace(active=150 * 10**18, allocated=50 * 10**18)
     monkeypatch.setattr(session, "open_chain", lambda *_, **__: client)
@@ -70,10 +71,10 @@ def test_unstake_reports_the_end_of_unbonding_and_spares_allocated_stake(monkeyp
 
 def test_unbonded_stake_is_shown_as_withdrawable() -> None:
     assert (
-        tokens.format_withdrawal("trainer", "me", 10**18, 200, 199)
+        tokens.format_withdrawal("trainer", "me", 10**18, 200, 199, currency=HYDRA_TOKEN)
         == f"1 HYDRA unbonding as trainer until {format_timestamp(200)}"
     )
-    ready = tokens.format_withdrawal("trainer", "me", 10**18, 200, 200)
+    ready = tokens.format_withdrawal("trainer", "me", 10**18, 200, 200, currency=HYDRA_TOKEN)
     assert ready == "1 HYDRA to withdraw: hydra-node unstake --role trainer --wallet me"
 
 
@@ -101,6 +102,7 @@ def test_submission_status(state: SubmissionState, now: int, penalties: list[int
 def test_stake_hint_includes_the_wallet_name(name: str, command: str) -> None:
     client: Any = ChainClient.__new__(ChainClient)
     client.__dict__ |= {
+        "currency": HYDRA_TOKEN,
         "sender": SimpleNamespace(address="0x", wallet_name=name),
         "stakes": SimpleNamespace(account_of=lambda *_: SimpleNamespace(active=0, allocated=0)),
         "training": SimpleNamespace(terms=lambda _number: SimpleNamespace(stake=100 * 10**18)),

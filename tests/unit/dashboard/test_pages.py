@@ -11,6 +11,7 @@ from typing import Any
 import pytest
 
 from hydra_node.campaigns.documents import Loaded
+from hydra_node.chain.amounts import HYDRA_TOKEN
 from hydra_node.chain.bindings.events import (
     AppealDecided,
     Committed,
@@ -57,6 +58,7 @@ def snapshot(*events: Event, now: int = 0, **fields: Any) -> Snapshot:
     opened = make_event(JobOpened, job_id=1, kind=Kind.CAMPAIGN, sponsor=BOB, terms=terms)
     values: dict[str, Any] = {
         "chain_id": 1337,
+        "currency": HYDRA_TOKEN,
         "now": now,
         "history": FakeHistory(opened, *events),
         "projection": held,

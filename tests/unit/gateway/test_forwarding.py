@@ -3,6 +3,7 @@
 from unittest.mock import MagicMock
 
 from hydra_node.chain.abi.reverts import RevertedError
+from hydra_node.chain.bindings.events import Transfer
 from hydra_node.gateway.relayer import Relayer
 
 
@@ -11,5 +12,6 @@ def test_pay_is_forwarded_although_someone_else_sent_the_permit_first() -> None:
     token = relayer.client.token
     token.balance_of.return_value, token.nonces.return_value = 7, 0
     token.permit.side_effect = RevertedError.__new__(RevertedError)
+    token.transfer_from.return_value.events = [MagicMock(spec=Transfer)]
     Relayer._forward(relayer, submission)
     assert token.transfer_from.call_args.args == ("contributor", "payee", 7)

@@ -4,6 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from hydra_node.chain.amounts import HYDRA_TOKEN
 from hydra_node.jobs import deterrence
 from hydra_node.jobs.deterrence import InsufficientDeterrenceError
 from tests.support.training.digits import digits_spec
@@ -24,9 +25,9 @@ RATE = HYDRA // 100  # one HYDRA for a step of 100 samples
 def test_the_smallest_sufficient_stake_is_accepted_and_named(fields: dict, stake: int, complaint: str) -> None:
     spec = digits_spec(**{"global_batch": 100, **fields})
     assert deterrence.lowest_stake(spec, RATE) == stake * HYDRA
-    deterrence.check(spec, RATE, stake * HYDRA)
+    deterrence.check(spec, RATE, stake * HYDRA, HYDRA_TOKEN)
     with pytest.raises(InsufficientDeterrenceError, match=f"(?s){complaint}.*at least {stake} HYDRA"):
-        deterrence.check(spec, RATE, stake * HYDRA - 1)
+        deterrence.check(spec, RATE, stake * HYDRA - 1, HYDRA_TOKEN)
 
 
 @given(rate=st.integers(1, 10**20), steps_covered=st.integers(3, 1000), rest=st.integers(0, 100))
@@ -39,12 +40,14 @@ def test_the_defaults_pass_the_check(rate: int, steps_covered: int, rest: int) -
         audit_rate=deterrence.lowest_audit_rate(step_pay, stake),
         segment_steps=deterrence.longest_segment(step_pay, stake),
     )
-    deterrence.check(spec, rate, stake)
+    deterrence.check(spec, rate, stake, HYDRA_TOKEN)
 
 
 def test_the_guarantee_has_the_figures_of_the_job() -> None:
     def sentence(audit_rate: float) -> str:
-        return deterrence.describe_guarantee(digits_spec(global_batch=100, audit_rate=audit_rate), 100 * HYDRA)
+        return deterrence.describe_guarantee(
+            digits_spec(global_batch=100, audit_rate=audit_rate), 100 * HYDRA, HYDRA_TOKEN
+        )
 
     assert "replays 20%" in sentence(0.2)
     assert "about 4.0 false steps" in sentence(0.2)

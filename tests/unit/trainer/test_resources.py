@@ -8,6 +8,7 @@ from typing import Any, cast
 import pytest
 from rich.console import Console
 
+from hydra_node.chain.amounts import HYDRA_TOKEN
 from hydra_node.console.output import Output
 from hydra_node.console.training_screen import TrainingScreen
 from hydra_node.trainer.availability import Availability, InvalidTimeRangeError, TimeRange
@@ -97,7 +98,7 @@ def test_full_disk_only_disables_metrics(tmp_path: Path, caplog: pytest.LogCaptu
 
 def test_screen_shows_progress() -> None:
     console = Console(force_terminal=True, width=120, record=True, file=open("/dev/null", "w"))  # noqa: PTH123, SIM115
-    with TrainingScreen(Output(False), console) as screen:
+    with TrainingScreen(Output(False), HYDRA_TOKEN, console) as screen:
         screen.report("joined", "joined job 2", {"job": 2, "steps": 300, "rate_wei": 10**16})
         fields = {"step": 9, "loss": 0.25, "share": 40, "samples": 120, "peers": 3, "samples_per_s": 900.0}
         screen.report("step", "", fields | {"credited": 400})
@@ -107,7 +108,7 @@ def test_screen_shows_progress() -> None:
 
 
 def test_progress_is_logged_without_a_terminal(capsys: pytest.CaptureFixture[str]) -> None:
-    with TrainingScreen(Output(False), Console(force_terminal=False)) as screen:
+    with TrainingScreen(Output(False), HYDRA_TOKEN, Console(force_terminal=False)) as screen:
         screen.report("joined", "", {"steps": 100, "rate_wei": 1})
         for step in range(5):
             screen.report("step", "", {"step": step, "loss": 0.5})

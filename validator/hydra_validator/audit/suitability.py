@@ -81,7 +81,7 @@ async def assess(services: Services, job_id: int, thread: Executor) -> tuple[Job
         job = await loop.run_in_executor(thread, fetch_job, services, job_id)
         if job.spec.steps * job.spec.global_batch * job.terms.rate_per_sample > state.reward - state.validator_fee:
             raise UnsuitableJobError("the reward does not cover the pay for all samples")
-        deterrence.check(job.spec, job.terms.rate_per_sample, job.terms.stake)
+        deterrence.check(job.spec, job.terms.rate_per_sample, job.terms.stake, services.watch.client.currency)
         await services.workers.run(partial(_check_memory_ceiling, services, job), trial=True)
         operations = await _mean_operations(services, job)
         _check_window(job.spec, MAX_OPERATIONS_PER_SECOND / max(1.0, operations), state.window)

@@ -11,7 +11,7 @@ from functools import partial
 from typing import Any, TypeVar
 
 from hydra_node.chain.abi.reverts import RevertedError
-from hydra_node.chain.amounts import format_hydra
+from hydra_node.chain.amounts import Currency
 from hydra_node.chain.bindings import events
 from hydra_node.chain.bindings.structs import Ballot, Job
 from hydra_node.chain.contracts import actions, lifecycle
@@ -76,6 +76,10 @@ class JobAgent:
                     task.cancel()
                 self._announce_outcomes()
             await self._retry(lambda: self._watch.call(self._delete_ballots))
+
+    @property
+    def _currency(self) -> Currency:
+        return self._client.currency
 
     @property
     def _job(self) -> Job:
@@ -160,7 +164,10 @@ class JobAgent:
             self._report("declined", f"declined: {error}")
             return
         if await send("accept", self._job_id, committee.draw):
-            self._report("accepted", f"accepted for a fee of {format_hydra(fee)}; allocated {format_hydra(allocation)}")
+            self._report(
+                "accepted",
+                f"accepted for a fee of {self._currency.format(fee)}; allocated {self._currency.format(allocation)}",
+            )
         else:
             self._judge.release()
 
@@ -169,15 +176,16 @@ class JobAgent:
         required = await self._read(self._client.committees.required_stake, self._me)
         account = await self._watch.call(self._client.stakes.account_of, Role.VALIDATOR, self._me)
         needs = (
-            f"the job needs {format_hydra(required, 'up')} of this validator's stake of {format_hydra(account.active)}"
+            f"the job needs {self._currency.format(required, 'up')} "
+            f"of this validator's stake of {self._currency.format(account.active)}"
         )
         if required > account.active:
             raise UnsuitableJobError(needs, remedy="lower the reward, or stake more")
         self._policy.check_fee(fee, required, self._job.duration)
         if required > account.active - account.allocated:
-            raise StakeAllocatedError(f"{needs}, of which other jobs hold {format_hydra(account.allocated)}")
+            raise StakeAllocatedError(f"{needs}, of which other jobs hold {self._currency.format(account.allocated)}")
         seconds = await self._assess()
-        needs += f", and {format_hydra(self._judge.spare_stake, 'up')} more for the bond of an accusation"
+        needs += f", and {self._currency.format(self._judge.spare_stake, 'up')} more for the bond of an accusation"
         if required + self._judge.spare_stake > account.active:  # waiting for other jobs to end would not help
             raise UnsuitableJobError(needs, remedy="lower the reward, or stake more")
         if required + self._judge.spare_stake > account.active - account.allocated:
@@ -307,11 +315,11 @@ class JobAgent:
         reserve = fee if self._checks[proposed.vote_id] is Check.FALSE else 0
         if fee > self._policy.remaining_budget(self._history, self._me, stake, self._watch.now, reserve):
             remedy = f"raise --appeal-budget, or run: hydra-validator verify {self._job_id} --appeal"
-            self._announce("appeal_skipped", f"an appeal costs {format_hydra(fee, 'up')}; {remedy}", proposed)
+            self._announce("appeal_skipped", f"an appeal costs {self._currency.format(fee, 'up')}; {remedy}", proposed)
         elif self._stage() == proposed:
             await self._watch.call(actions.appeal, self._client, self._job_id, proposed.round)
             await self._watch.call(self._history.refresh)
-            self._report("appealed", f"appealed for {format_hydra(fee)}", proposed)
+            self._report("appealed", f"appealed for {self._currency.format(fee)}", proposed)
 
     async def _in_time(self, work: Callable[[], Awaitable[T]], start: int, end: Callable[[], int]) -> T:
         """Retry `work` until shortly before the chain time `end()`, which may move. Raises UnsuitableJobError."""
@@ -383,7 +391,9 @@ class JobAgent:
         for failed in self._find(events.RoundFailed):
             self._announce("round_failed", "ended without a result", failed)
         for slashed in self._find(events.Slashed, role=Role.VALIDATOR, operator=self._me):
-            self._announce("slashed", f"lost {format_hydra(slashed.amount)} of stake for backing a false result")
+            self._announce(
+                "slashed", f"lost {self._currency.format(slashed.amount)} of stake for backing a false result"
+            )
 
     def _announce(self, kind: str, text: str, about: _InRound | None = None, **fields: object) -> None:
         """Report something once."""

@@ -18,7 +18,7 @@ from pydantic import BaseModel, ConfigDict, Field, ValidationError
 
 from hydra_node.campaigns.coverage import Group
 from hydra_node.campaigns.wants import MAX_EXTRA_PERCENT, MAX_GROUPS
-from hydra_node.chain.amounts import format_hydra
+from hydra_node.chain.amounts import BASE_UNITS
 from hydra_node.chain.rewards.tree import Reward, RewardTree
 from hydra_node.datasets import merkle
 from hydra_node.errors import HydraError
@@ -173,8 +173,8 @@ def verify(document: object, root: bytes, total: int) -> Report:
     for entry, amount in zip(report.submissions, earned, strict=True):
         if int(entry.amount) != amount:
             raise InvalidReportError(
-                f"submission {entry.id} is given {format_hydra(int(entry.amount), 'exact')}",
-                expected=f"{format_hydra(amount, 'exact')} by its score",
+                f"submission {entry.id} is given {BASE_UNITS.format(int(entry.amount), 'exact')}",
+                expected=f"{BASE_UNITS.format(amount, 'exact')} by its score",
             )
     paid = {leaf.account: int(leaf.cumulative) for leaf in report.leaves}
     tree = RewardTree(
@@ -187,7 +187,8 @@ def verify(document: object, root: bytes, total: int) -> Report:
         raise InvalidReportError(f"the report leads to the root {tree.root.hex()}", expected=root.hex())
     if tree.total != total or int(report.total) != total:
         raise InvalidReportError(
-            f"the report's amounts sum to {format_hydra(tree.total, 'exact')}", expected=format_hydra(total, "exact")
+            f"the report's amounts sum to {BASE_UNITS.format(tree.total, 'exact')}",
+            expected=BASE_UNITS.format(total, "exact"),
         )
     return report
 

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager
 from enum import IntEnum
 from functools import cache
 from typing import Any
@@ -13,7 +14,7 @@ from eth_utils.abi import function_abi_to_4byte_selector, get_abi_input_types
 
 from hydra_node.chain.abi.artifacts import load, names
 from hydra_node.chain.abi.codec import from_abi, offline_web3
-from hydra_node.chain.amounts import format_hydra
+from hydra_node.chain.amounts import BASE_UNITS, Currency
 from hydra_node.chain.rpc.clock import format_timestamp
 from hydra_node.chain.rpc.errors import RpcError
 from hydra_node.errors import HydraError
@@ -31,23 +32,23 @@ _PANICS = {
 }
 
 _TEMPLATES = {
-    "ERC20InsufficientBalance": "{sender} has {balance:hydra} and {needed:needed} are needed",
-    "ERC20InsufficientAllowance": "{spender} may spend {allowance:hydra} and {needed:needed} are needed: approve first",
+    "ERC20InsufficientBalance": "{sender} has {balance:held} and {needed:needed} are needed",
+    "ERC20InsufficientAllowance": "{spender} may spend {allowance:held} and {needed:needed} are needed: approve first",
     "ERC20InvalidReceiver": "{receiver} cannot receive tokens",
-    "ERC20ExceededCap": "the supply cannot grow to {increasedSupply:hydra}, over its cap of {cap:hydra}",
+    "ERC20ExceededCap": "the supply cannot grow to {increasedSupply:held}, over its cap of {cap:held}",
     "ERC2612ExpiredSignature": "the permit expired at {deadline}",
     "ERC2612InvalidSigner": "the permit is signed by {signer}, not by {owner}",
     "AccessControlUnauthorizedAccount": "{account} may not do this",
     "AccusationsClosed": "job {jobId} accepts accusations from its first attempt until its closing round is final",
     "AlreadyVoted": "{validator} has already acted in this phase",
     "BallotMismatch": "the ballot does not match the commitment of {validator}",
-    "BelowMinimumStake": "a stake of {active:hydra} is under the minimum of {minimum:needed}",
+    "BelowMinimumStake": "a stake of {active:held} is under the minimum of {minimum:needed}",
     "BondNotReleasable": "the bond of accusation {number} awaits a final round, or is already released or forfeited",
     "CampaignFull": "the campaign has reached its limit of {limit} submissions",
     "CommitClosed": "campaign {jobId} is not accepting submissions",
     "CommitmentMismatch": "the revealed values do not match the commitment",
     "EnforcedPause": "the guardian has paused new stakes and jobs",
-    "InsufficientStake": "the unallocated {role} stake is {unallocated:hydra} and {requested:needed} are needed",
+    "InsufficientStake": "the unallocated {role} stake is {unallocated:held} and {requested:needed} are needed",
     "InvalidProof": "the proof does not match the published rewards",
     "NoAttempt": "training has not begun in job {jobId}",
     "NoPeerBound": "{wallet} has not bound a peer identity",
@@ -57,12 +58,12 @@ _TEMPLATES = {
     "NotMember": "{validator} is not on the committee of job {jobId}, or another move came first",
     "NotSponsor": "{caller} is not the job's sponsor",
     "NotTrainer": "{account} has not joined the job, has left it or is banned",
-    "NothingToClaim": "{account} has nothing to claim: {claimed:hydra} of {cumulative:hydra} are paid",
+    "NothingToClaim": "{account} has nothing to claim: {claimed:held} of {cumulative:held} are paid",
     "OutOfRange": "{name} is {value}; this deployment allows {min} to {max}",
     "OutsideRevealWindow": "reveals are accepted from {commitEnd:time} to {revealEnd:time}",
     "QuotaExhausted": "job {jobId} accepts no more accusations from {accuser} until its next round is final",
     "SignatureExpired": "the signature expired at {deadline:time}",
-    "ValidatorSetFull": "the set is full, and {matured:hydra} of matured stake do not exceed {smallest:needed}",
+    "ValidatorSetFull": "the set is full, and {matured:held} of matured stake do not exceed {smallest:needed}",
     "StillThawing": "the {role} stake can be withdrawn from {readyAt:time}",
 }
 
@@ -83,6 +84,45 @@ class RevertedError(HydraError):
         self.reason = reason
         super().__init__(f"{call} reverted: {reason}" + (f" (transaction {transaction})" if transaction else ""))
 
+    def restate(self, currency: Currency) -> None:
+        """Show the amounts of the message in `currency`. Until then they are in base units."""
+        if self.error_args:
+            reason = _format_reason(self.error_name, self.error_args, currency)
+            self.what = self.what.replace(self.reason, reason)
+            self.reason = reason
+
+
+class TokenRefusedError(RevertedError):
+    """A transaction reverted with an error that Hydra's contracts do not raise, so it came from the token.
+
+    An issuer may block an account or pause its token for any length of time. Retry rarely, and serve the others.
+    """
+
+
+@contextmanager
+def explaining_reverts(currency: Callable[[], Currency]) -> Iterator[None]:
+    """Restate the reverts of a deployment's transactions in its currency, and tell those of its token apart."""
+    try:
+        yield
+    except RevertedError as error:
+        error.restate(currency())
+        if not _is_foreign(error):
+            raise
+        refusal = TokenRefusedError(
+            error.call, error.error_name, error.error_args, error.reason, transaction=error.transaction
+        )
+        refusal.remedy = (
+            f"check the payer's balance of {currency().symbol}, and that the token's issuer has neither blocked one of "
+            "the accounts nor paused transfers"
+        )
+        raise refusal from None
+
+
+def _is_foreign(error: RevertedError) -> bool:
+    if not error.error_name:
+        return not error.transaction  # a mined one may have run out of gas or lost a race
+    return error.error_name in ("Error", "SafeERC20FailedOperation") or error.error_name.startswith("0x")
+
 
 @cache
 def all_errors() -> Mapping[bytes, Any]:
@@ -101,28 +141,28 @@ def decode_revert(call: str, data: bytes, message: str = "", *, transaction: str
     name = error["name"]
     try:
         values = offline_web3().codec.decode(get_abi_input_types(error), data[4:])
-    except DecodingError:
+    except (DecodingError, OverflowError, UnicodeDecodeError):
         return RevertedError(
             call, name, {}, f"{split_words(name)}, with undecodable arguments", transaction=transaction
         )
     args = {param["name"] or f"value{i}": from_abi(param, values[i]) for i, param in enumerate(error["inputs"])}
-    return RevertedError(call, name, args, _format_reason(name, args), transaction=transaction)
+    return RevertedError(call, name, args, _format_reason(name, args, BASE_UNITS), transaction=transaction)
 
 
-def _format_reason(name: str, args: Mapping[str, Any]) -> str:
+def _format_reason(name: str, args: Mapping[str, Any], currency: Currency) -> str:
     if name == "Error":
-        return str(args["message"])[:300]
+        return " ".join(args["message"].split())[:300]
     if name == "Panic":
         return _PANICS.get(args["code"], f"the contract panicked (code {args['code']:#x})")
     if name == "OutOfRange" and args["name"].lower().endswith(("bond", "fee", "reward", "stake")):
         value, low, high = (
-            format_hydra(args["value"], "exact"),
-            format_hydra(args["min"], "up"),
-            format_hydra(args["max"]),
+            currency.format(args["value"], "exact"),
+            currency.format(args["min"], "up"),
+            currency.format(args["max"]),
         )
         args = {**args, "value": value, "min": low, "max": high}
     try:
-        return _TEMPLATES[name].format_map({key: _TemplateArg(value) for key, value in args.items()})
+        return _TEMPLATES[name].format_map({key: _TemplateArg(value, currency) for key, value in args.items()})
     except KeyError:
         # There is no template, or it belongs to an error with the same name and different arguments.
         pass
@@ -155,14 +195,15 @@ def _find_hex(data: Any) -> bytes | None:
 
 
 class _TemplateArg:
-    """A template argument. The format specs `hydra` and `needed` round wei down and up; `time` renders timestamps."""
+    """A template argument. The format specs `held` and `needed` round wei down and up; `time` renders timestamps."""
 
-    def __init__(self, value: Any) -> None:
+    def __init__(self, value: Any, currency: Currency) -> None:
+        self._currency = currency
         self._value = value
 
     def __format__(self, spec: str) -> str:
-        if spec in ("hydra", "needed"):
-            return format_hydra(self._value, "up" if spec == "needed" else "down")
+        if spec in ("held", "needed"):
+            return self._currency.format(self._value, "up" if spec == "needed" else "down")
         return _date(self._value) if spec == "time" else _plain(self._value)
 
 

@@ -1,11 +1,12 @@
-"""Contract calls that need an ERC-20 approval first."""
+"""Contract calls that spend the account's tokens."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from hydra_node.chain.bindings.events import Committed, JobOpened
+from hydra_node.chain.abi.reverts import TokenRefusedError
+from hydra_node.chain.bindings.events import Committed, JobOpened, Transfer
 from hydra_node.chain.bindings.structs import CampaignTerms, JobTerms, TrainingTerms
 from hydra_node.chain.contracts.base import NoWalletError
 from hydra_node.chain.contracts.client import ChainClient
@@ -24,8 +25,32 @@ def ensure_allowance(client: ChainClient, spender: str, amount: int) -> Iterator
         for _ in range(2):  # the first call may only resume a crashed process's approval, which has been spent
             if client.token.allowance(client.address, spender) >= amount:
                 break
-            client.token.approve(spender, amount)
+            _approve(client, spender, amount)
         yield
+
+
+def _approve(client: ChainClient, spender: str, amount: int) -> None:
+    try:
+        client.token.approve(spender, amount)
+    except TokenRefusedError:
+        # Some tokens, such as USDT, only change an allowance from or to zero.
+        if not client.token.allowance(client.address, spender):
+            raise
+        client.token.approve(spender, 0)
+        client.token.approve(spender, amount)
+
+
+def transfer(client: ChainClient, receiver: str, amount: int, key: str | None = None) -> None:
+    """Send `amount` wei, at most once for an idempotency `key`. Raises `RevertedError`."""
+    require_moved(client.token.transfer(receiver, amount, key=key))
+
+
+def require_moved(receipt: Receipt) -> None:
+    """Raise `TokenRefusedError` if a transfer moved nothing. ERC-20 lets a token return false instead of reverting."""
+    if not any(isinstance(event, Transfer) for event in receipt.events):
+        raise TokenRefusedError(
+            "the transfer", "", {}, "the token moved nothing", transaction=f"0x{receipt.tx_hash.hex()}"
+        )
 
 
 def stake(client: ChainClient, role: Role, amount: int, key: str | None = None) -> Receipt:

@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, ClassVar
 
 from eth_utils.address import to_checksum_address
 
 from hydra_node.chain.abi.artifacts import load
 from hydra_node.chain.abi.codec import encode_call, from_abi, to_abi
-from hydra_node.chain.abi.reverts import decode_revert, revert_data
+from hydra_node.chain.abi.reverts import decode_revert, explaining_reverts, revert_data
+from hydra_node.chain.amounts import BASE_UNITS, Currency
 from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.rpc.errors import RpcError
 from hydra_node.chain.tx.transactions import ContractCall, Receipt
@@ -35,10 +37,17 @@ class Contract:
 
     NAME: ClassVar[str]
 
-    def __init__(self, rpc: Rpc, address: str, sender: Sender | None = None) -> None:
+    def __init__(
+        self,
+        rpc: Rpc,
+        address: str,
+        sender: Sender | None = None,
+        currency: Callable[[], Currency] = lambda: BASE_UNITS,
+    ) -> None:
         self.address = address
         self._rpc = rpc
         self._sender = sender
+        self._currency = currency  # for the amounts in reverts
         self._views: dict[str, Any] = {}
 
     def __repr__(self) -> str:
@@ -80,7 +89,9 @@ class Contract:
             data = revert_data(error)
             if data is None:
                 raise
-            raise decode_revert(title, data, error.message) from None
+            reverted = decode_revert(title, data, error.message)
+            reverted.restate(self._currency())
+            raise reverted from None
         except BadFunctionCallOutput:
             remedy = "check that the deployment file belongs to this chain"
             if eth.get_code(function.address, at):
@@ -93,4 +104,5 @@ class Contract:
         if self._sender is None:
             raise NoWalletError(f"{self.NAME}.{name} needs a wallet", remedy="select one with --wallet")
         scoped_key = None if key is None else self._scoped(key)
-        return self._sender.send(self.call(name, *args), key=scoped_key)
+        with explaining_reverts(self._currency):
+            return self._sender.send(self.call(name, *args), key=scoped_key)

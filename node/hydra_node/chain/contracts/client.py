@@ -7,6 +7,8 @@ from functools import cached_property
 from pathlib import Path
 from typing import Any, TypeVar
 
+from hydra_node.chain.abi.reverts import explaining_reverts
+from hydra_node.chain.amounts import Currency
 from hydra_node.chain.bindings.committees import Committees
 from hydra_node.chain.bindings.hydra_token import HydraToken
 from hydra_node.chain.bindings.job_escrow import JobEscrow
@@ -16,6 +18,7 @@ from hydra_node.chain.bindings.submission_registry import SubmissionRegistry
 from hydra_node.chain.bindings.training_registry import TrainingRegistry
 from hydra_node.chain.bindings.voting import Voting
 from hydra_node.chain.contracts.base import Contract, NoWalletError
+from hydra_node.chain.contracts.erc20 import read_currency
 from hydra_node.chain.deployment import Deployment, chain_name
 from hydra_node.chain.events.logs import EventLog, LogDecoder
 from hydra_node.chain.events.store import EventStore
@@ -40,15 +43,23 @@ class ChainClient:
         deployment: Contract addresses.
         sender: Account that sends transactions. The client is read-only without one.
         state_dir: Directory for the event store. Events stay in memory without one.
+        with_transfers: Whether the events include all of the token's transfers, which only a devnet's books need. A
+            widely used token has millions.
     """
 
     def __init__(
-        self, rpc: Rpc, deployment: Deployment, sender: Sender | None = None, state_dir: Path | None = None
+        self,
+        rpc: Rpc,
+        deployment: Deployment,
+        sender: Sender | None = None,
+        state_dir: Path | None = None,
+        *,
+        with_transfers: bool = False,
     ) -> None:
         self.rpc = rpc
         self._state_dir = state_dir
         self.deployment = deployment
-        self.events = EventLog(rpc, deployment)
+        self.events = EventLog(rpc, deployment, with_transfers=with_transfers)
         self.sender = sender
         if sender is not None:
             sender.set_decoder(LogDecoder(rpc, deployment))
@@ -63,9 +74,10 @@ class ChainClient:
         name = self.sender.wallet_name if self.sender else ""
         return f"hydra-node {arguments}" + (f" --wallet {name}" if name else "")
 
-    def send(self, call: ContractCall) -> Receipt:
+    def send(self, call: ContractCall, *, key: str | None = None) -> Receipt:
         """Send a call and wait until it is mined. Raises `NoWalletError` and the errors of `Sender.send`."""
-        return self._require_sender().send(call)
+        with explaining_reverts(lambda: self.currency):
+            return self._require_sender().send(call, key=key)
 
     def sign_message(self, message: bytes) -> bytes:
         """Return the 65-byte signature of an EIP-191 personal message.
@@ -91,6 +103,11 @@ class ChainClient:
             name = f"{chain_name(self.rpc)}-{self.deployment.fingerprint}.sqlite"
             path = self._state_dir / "events" / name
         return EventStore(self.events, path, finality=finality_depth(self.rpc.chain_id))
+
+    @cached_property
+    def currency(self) -> Currency:
+        """The symbol and decimals of the deployment's token, read once. Raises `UnsupportedTokenError`."""
+        return read_currency(self.rpc, self.token.address)
 
     @cached_property
     def token(self) -> HydraToken:
@@ -130,7 +147,7 @@ class ChainClient:
         return self.sender
 
     def _at(self, kind: type[C]) -> C:
-        return kind(self.rpc, self.deployment.address(kind.NAME), self.sender)
+        return kind(self.rpc, self.deployment.address(kind.NAME), self.sender, lambda: self.currency)
 
 
 def connect(
@@ -166,4 +183,6 @@ def connect(
     rpc = Rpc(rpc_url, chain_id=deployment.chain_id)
     folder = state_dir or deployment_path.parent
     sender = Sender(rpc, wallet, folder, max_fee=max_fee) if wallet else None
-    return ChainClient(rpc, deployment, sender, folder)
+    client = ChainClient(rpc, deployment, sender, folder)
+    _ = client.currency  # read now, so that showing an amount never waits for the chain
+    return client

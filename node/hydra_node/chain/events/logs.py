@@ -23,6 +23,7 @@ from hydra_node.errors import HydraError
 CHUNK_BLOCKS = 2_000
 _TIMESTAMP_CACHE_SIZE = 4_096
 _REORG_RETRIES = 5
+_ERC20 = "HydraToken"
 
 
 class UndecodableLogError(HydraError):
@@ -75,10 +76,6 @@ class LogDecoder:
         self.times = BlockTimes(rpc)
         self._contracts = {address.lower(): load(name) for name, address in deployment.addresses.items()}
 
-    @property
-    def addresses(self) -> list[str]:
-        return list(self._contracts)
-
     def records(self, logs: Iterable[Mapping[str, Any]]) -> list[LogRecord]:
         """Keep only the deployment's logs and add their timestamps. Raises `BlockReplacedError`."""
         ours = (log for log in logs if str(log["address"]).lower() in self._contracts and not log.get("removed"))
@@ -99,6 +96,8 @@ class LogDecoder:
             event = _events_by_topic(contract.name)[topics[0]]
             args = event.process_log({**log, "topics": topics})["args"]
         except (LookupError, LogTopicError, DecodingError):
+            if contract.name == _ERC20:  # any ERC-20, which may have events of its own
+                return None
             raise UndecodableLogError(
                 f"{contract.name} emitted a log that is not in its ABI (block {_to_int(log['blockNumber'])})",
                 remedy="use the release that deployed the contracts",
@@ -121,10 +120,15 @@ class LogDecoder:
 class EventLog:
     """A paginated `eth_getLogs` reader. The range shrinks when the node rejects it and grows back to `chunk`."""
 
-    def __init__(self, rpc: Rpc, deployment: Deployment, *, chunk: int = CHUNK_BLOCKS) -> None:
+    def __init__(
+        self, rpc: Rpc, deployment: Deployment, *, chunk: int = CHUNK_BLOCKS, with_transfers: bool = False
+    ) -> None:
         self._rpc = rpc
         self.first = deployment.block
         self._decoder = LogDecoder(rpc, deployment)
+        self._addresses = [
+            address.lower() for name, address in deployment.addresses.items() if with_transfers or name != _ERC20
+        ]
         self._max_chunk = self._chunk = chunk
 
     def tip(self) -> tuple[int, str]:
@@ -158,7 +162,7 @@ class EventLog:
 
     def _records(self, start: int, end: int) -> list[LogRecord]:
         # Not `eth.get_logs`: the store keeps raw JSON and rereads recent blocks, so formatting would be wasted.
-        query = {"address": self._decoder.addresses, "fromBlock": hex(start), "toBlock": hex(end)}
+        query = {"address": self._addresses, "fromBlock": hex(start), "toBlock": hex(end)}
         for _ in range(_REORG_RETRIES):
             try:
                 return self._decoder.records(self._rpc.request("eth_getLogs", query))

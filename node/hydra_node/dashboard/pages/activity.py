@@ -7,7 +7,6 @@ from enum import Enum
 from itertools import islice
 from typing import Any
 
-from hydra_node.chain.amounts import describe_hydra
 from hydra_node.chain.bindings import events
 from hydra_node.chain.contracts.lifecycle import opening
 from hydra_node.chain.contracts.phases import display_name
@@ -81,9 +80,12 @@ def _describe(snapshot: Snapshot, event: Event) -> str:
     args = {field.name: getattr(event, field.name) for field in dataclasses.fields(event)}
     fields = {name: value.name.lower() if isinstance(value, Enum) else value for name, value in args.items()}
     fields |= {name: snapshot.name(args[name]) for name in args.keys() & _ACCOUNTS}
-    fields |= {name: describe_hydra(args[name]) for name in args.keys() & {"amount", "refund"}}
+    fields |= {name: snapshot.currency.describe(args[name]) for name in args.keys() & {"amount", "refund"}}
     # The history is shared, so it can be newer than the projection.
     if isinstance(event, JobEvent):
         opened = opening(snapshot.history, event.job_id)
-        fields |= {"job": display_name(opened.kind, event.job_id), "reward": describe_hydra(opened.terms.reward)}
+        fields |= {
+            "job": display_name(opened.kind, event.job_id),
+            "reward": snapshot.currency.describe(opened.terms.reward),
+        }
     return (_TEMPLATES | _ROUTINE)[type(event)].format_map(fields)

@@ -2,22 +2,29 @@
 
 import { h } from "./dom.js";
 
-const DECIMALS = 18;
+export const ETHER = { symbol: "ETH", decimals: 18 };
+let currency;
+
+/** Set the symbol and decimals of the network's token, which the server sends before any amount. */
+export function setCurrency(received) {
+  currency = received;
+}
 
 /** Write wei as a decimal number of tokens, without rounding. */
-function tokens(wei) {
-  const digits = BigInt(wei).toString().padStart(DECIMALS + 1, "0");
-  const fraction = digits.slice(-DECIMALS).replace(/0+$/, "");
-  return digits.slice(0, -DECIMALS) + (fraction && `.${fraction}`);
+function tokens(wei, decimals) {
+  const digits = BigInt(wei).toString().padStart(decimals + 1, "0");
+  const point = digits.length - decimals;
+  const fraction = digits.slice(point).replace(/0+$/, "");
+  return digits.slice(0, point) + (fraction && `.${fraction}`);
 }
 
 /** Format wei as the command line does: rounded down, to two decimals or four digits. The tooltip is exact. */
-export function amount(wei, unit = "HYDRA") {
-  const exact = tokens(wei);
+export function amount(wei, { symbol, decimals } = currency) {
+  const exact = tokens(wei, decimals);
   const value = Number(exact);
   const digits = value < 10 ? { maximumSignificantDigits: 4 } : { maximumFractionDigits: 2, notation: value < 1e12 ? "standard" : "scientific" };
   const text = value > 0 && value < 1e-6 ? "under 0.000001" : new Intl.NumberFormat(undefined, { ...digits, roundingMode: "trunc" }).format(exact);
-  return h("span", { title: `${exact} ${unit}` }, `${text} ${unit}`);
+  return h("span", { title: `${exact} ${symbol}` }, `${text} ${symbol}`);
 }
 
 export const count = (number) => number.toLocaleString();

@@ -1,7 +1,7 @@
 // Single-page app: the URL fragment selects a view, and server-sent events update them.
 
 import { at } from "./dom.js";
-import { tick } from "./format.js";
+import { setCurrency, tick } from "./format.js";
 import { clear, examples, job } from "./job.js";
 import * as pages from "./pages.js";
 
@@ -11,7 +11,8 @@ let events;
 let viewed = { job: "", submission: "" };
 
 const draw = {
-  chain: ({ id, now }) => {
+  chain: ({ id, now, currency }) => {
+    setCurrency(currency);
     tick(now);
     status.className = "";
     status.textContent = `Live from chain ${id}.`;

@@ -1,7 +1,7 @@
 // Page renderers. Each receives the data of the server-sent event with the same name.
 
 import { facts, h, show, table } from "./dom.js";
-import { account, amount, count, until, when } from "./format.js";
+import { account, amount, count, ETHER, until, when } from "./format.js";
 
 export const nothing = (text) => h("p", { class: "quiet" }, text);
 export const phase = (each) => h("span", { class: "tag" }, each.phase, each.until ? [", ", until(each.until)] : "");
@@ -70,7 +70,7 @@ export function money(page) {
   const columns = [
     ["Account", (each) => [h("strong", {}, each.name), h("br"), h("code", { class: "quiet" }, each.account)]],
     ["Tokens", (each) => amount(each.tokens_wei), "number"],
-    ["Gas balance", (each) => amount(each.gas_wei, "ETH"), "number"],
+    ["Gas balance", (each) => amount(each.gas_wei, ETHER), "number"],
     ["Staked", (each) => stakes(each), "number"],
     ["Earned", (each) => amount(each.earned_wei), "number"],
     ["Claimable", (each) => each.claims.map((due) => owed(each, due))],

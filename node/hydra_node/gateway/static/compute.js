@@ -1,7 +1,8 @@
 // The compute section: the job on offer, one button, and this device's receipts.
 
+import { tokens } from "./amounts.js";
 import { h } from "./dom.js";
-import { formatEther, privateKeyToAccount, verifyMessage } from "./vendor/viem.js";
+import { privateKeyToAccount, verifyMessage } from "./vendor/viem.js";
 import { pageKey, payoutAddress } from "./wallet.js";
 
 const POLL_MS = 4000;
@@ -11,7 +12,6 @@ const ASSUMED_MEMORY = 2 ** 31; // for a tab, where the browser does not tell
 
 const size = (bytes) => (bytes < 1e6 ? `${Math.ceil(bytes / 1e3)} kB` : `${(bytes / 1e6).toLocaleString(undefined, { maximumFractionDigits: 1 })} MB`);
 const plural = (count) => `${count.toLocaleString()} sample${count === 1 ? "" : "s"}`;
-const hydra = (wei) => `${Number(formatEther(BigInt(wei))).toLocaleString(undefined, { maximumSignificantDigits: 4 })} HYDRA`;
 
 const status = h("p", { id: "compute-status", role: "status" });
 const details = h("dl", { id: "compute-offer" });
@@ -147,7 +147,7 @@ function showOffer() {
   const facts = offer ? [
     ["Model", offer.model],
     ["Download", `${size(offer.summary.download_bytes)} once, then up to ${size(8 * offer.summary.parameters)} plus the data for every ${plural(offer.summary.micro_batch)}`],
-    ["Pay", `${hydra(offer.wei_per_sample)} per sample, after a commission of ${offer.commission / 100}%`],
+    ["Pay", `${tokens(offer.wei_per_thousand, offer.currency)} for ${plural(1000)}, after a commission of ${offer.commission / 100}%`],
   ] : [];
   details.replaceChildren(...facts.flatMap(([name, text]) => [h("dt", {}, name), h("dd", {}, text)]));
 }
@@ -179,8 +179,8 @@ async function storeReceipts(received) {
 function showReceipts() {
   const rows = Object.values(stored()).map((each) => {
     const { job, payout, count, wei } = fieldsOf(each);
-    const earned = each.banned ? "pay forfeited for a wrong result" : `${plural(count)} accepted, ${hydra(wei)} earned`;
-    return h("li", {}, `Job ${job}: ${earned}; ${hydra(each.paid)} paid to ${payout.slice(0, 8)}… so far.`);
+    const earned = each.banned ? "pay forfeited for a wrong result" : `${plural(count)} accepted, ${tokens(wei, each.currency)} earned`;
+    return h("li", {}, `Job ${job}: ${earned}; ${tokens(each.paid, each.currency)} paid to ${payout.slice(0, 8)}… so far.`);
   });
   receipts.replaceChildren(...rows);
   save.hidden = rows.length === 0;

@@ -1,9 +1,9 @@
 // The data form and the visitor's submissions. Both are kept in IndexedDB, because phones discard background tabs.
 
+import { tokens } from "./amounts.js";
 import { at, h, reporting } from "./dom.js";
 import { encode, photoItem, textItem } from "./items.js";
 import { get, set, update } from "./vendor/idb-keyval.js";
-import { formatEther } from "./vendor/viem.js";
 import { contributor } from "./wallet.js";
 
 const POLL_MS = 3000;
@@ -34,7 +34,6 @@ let campaign;
 let items = [];
 let shown = "";
 
-const tokens = (wei) => `${Number(formatEther(BigInt(wei))).toLocaleString("en", { maximumSignificantDigits: 4 })} HYDRA`;
 const moment = (seconds) => new Date(Date.now() + 1000 * seconds).toLocaleString([], { dateStyle: "medium", timeStyle: "short" });
 const options = (names, chosen = 0) => names.map((name, value) => h("option", { value, selected: value === chosen }, name));
 const preview = (item, index) => (item.thumbnail ? h("img", { src: item.thumbnail, alt: `Photo ${index + 1}` }) : h("div", {}, item.text));
@@ -78,7 +77,7 @@ async function choose() {
   const facts = {
     Wanted: kind === "photo" ? `Photos, scaled to ${shape[1]} × ${shape[0]} pixels` : `Texts of up to ${shape[0]} bytes`,
     Labels: labels.slice(0, 12).join(", ") + (labels.length > 12 ? ` and ${labels.length - 12} more` : ""),
-    Reward: `${tokens(campaign.reward_wei)}, shared by quality${price ? `; up to ${tokens(price)} an item, plus any extra pay` : ""}`,
+    Reward: `${tokens(campaign.reward_wei, chain.currency)}, shared by quality${price ? `; up to ${tokens(price, chain.currency)} an item, plus any extra pay` : ""}`,
     Deadline: moment(campaign.seconds),
     "Seen by": campaign.sealed ? "This gateway, the validators and the sponsor" : "Anyone, after the deadline",
   };
@@ -170,10 +169,10 @@ async function submit() {
 // Submissions
 
 function summary({ to, items: sent, status }) {
-  const { stage, scores, fault, amount_wei: amount, paid, seconds, error } = status;
+  const { stage, scores, fault, amount_wei: amount, currency, paid, seconds, error } = status;
   if (stage === "failed" && error) return `The gateway could not submit this: ${error}`;
   if (!scores) return STAGES[stage] + (stage === "committed" ? ` Scoring starts at ${moment(seconds)}.` : "");
-  const pay = error ? `The pay could not be forwarded: ${error}` : BigInt(amount) ? `${tokens(amount)} ${paid ? "paid" : "is being sent"} to ${to}.` : "Nothing is paid.";
+  const pay = error ? `The pay could not be forwarded: ${error}` : BigInt(amount) ? `${tokens(amount, currency)} ${paid ? "paid" : "is being sent"} to ${to}.` : "Nothing is paid.";
   return `${scores.filter(Boolean).length} of ${sent.length} accepted${fault && ` (${fault})`}. ${pay}`;
 }
 

@@ -89,19 +89,20 @@ export function reconnect() {
  * The contracts pay only the account that signs. For a payout address, that is a forwarding account derived from the
  * page's key, which permits the gateway to move its tokens. Neither the page's key nor a wallet ever signs a permit.
  */
-export function contributor({ chain_id: chainId, registry, token, gateway }) {
+export function contributor({ chain_id: chainId, registry, permit_domain: permitDomain, gateway }) {
   const [connected, payout] = [wallet, wallet ? "" : enteredAddress()];
   const local = viem.privateKeyToAccount(payout ? viem.keccak256(viem.concat([storedKey(), viem.getAddress(gateway), payout])) : storedKey());
   const address = connected?.address ?? local.address;
-  const typed = (name, verifyingContract, primaryType, types, message) => (
-    { domain: { name, version: "1", chainId, verifyingContract }, primaryType, types: { [primaryType]: fields(types) }, message }
+  const typed = ({ name, version, verifyingContract }, primaryType, types, message) => (
+    { domain: { name, version, chainId, verifyingContract }, primaryType, types: { [primaryType]: fields(types) }, message }
   );
   return {
     address,
     payout,
     async signCommit(jobId, { commitment, nonce, deadline }) {
       const types = "uint256 jobId,address contributor,bytes32 commitment,uint256 nonce,uint256 deadline";
-      const commit = typed("Hydra submissions", registry, "Commit", types, { jobId, contributor: address, commitment, nonce, deadline });
+      const domain = { name: "Hydra submissions", version: "1", verifyingContract: registry };
+      const commit = typed(domain, "Commit", types, { jobId, contributor: address, commitment, nonce, deadline });
       if (!connected) return local.signTypedData(commit);
       if ((await viem.getChainId(connected.client)) !== chainId) await viem.switchChain(connected.client, { id: chainId });
       return viem.signTypedData(connected.client, { account: address, ...commit });
@@ -110,7 +111,7 @@ export function contributor({ chain_id: chainId, registry, token, gateway }) {
       if (!payout) return "0x";
       const types = "address owner,address spender,uint256 value,uint256 nonce,uint256 deadline";
       const message = { owner: address, spender: gateway, value: viem.maxUint256, nonce: 0, deadline: viem.maxUint256 };
-      return local.signTypedData(typed("Hydra", token, "Permit", types, message));
+      return local.signTypedData(typed(permitDomain, "Permit", types, message));
     },
   };
 }

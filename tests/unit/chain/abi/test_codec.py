@@ -121,8 +121,8 @@ def test_the_enums_are_complete() -> None:
 
 @pytest.mark.parametrize("topic_count", [0, 1, 3], ids=["no topics", "missing topics", "missing data"])
 def test_malformed_log_raises_a_named_error(topic_count: int) -> None:
-    transfer = next(each for each in load("HydraToken").entries("event") if each["name"] == "Transfer")
-    topics = [event_abi_to_log_topic(transfer), bytes(32), bytes(32)][:topic_count]
-    decoder = LogDecoder(InterceptedRpc(), Deployment(chain_id=1, block=0, addresses={"HydraToken": ACCOUNT}))
+    staked = next(each for each in load("StakeManager").entries("event") if each["name"] == "Staked")
+    topics = [event_abi_to_log_topic(staked), bytes(32), bytes(32)][:topic_count]
+    decoder = LogDecoder(InterceptedRpc(), Deployment(chain_id=1, block=0, addresses={"StakeManager": ACCOUNT}))
     with pytest.raises(UndecodableLogError, match="block 7"):
         decoder.event(LogRecord({"address": ACCOUNT, "topics": topics, "data": "0x", "blockNumber": "0x7"}, 0))

@@ -5,6 +5,7 @@ from eth_abi.abi import encode
 from eth_utils.abi import function_abi_to_4byte_selector, get_abi_input_types
 
 from hydra_node.chain.abi.reverts import _TEMPLATES, all_errors, decode_revert, revert_data, split_words
+from hydra_node.chain.amounts import HYDRA_TOKEN
 from hydra_node.chain.enums import Role
 from hydra_node.chain.rpc.clock import format_timestamp
 from hydra_node.chain.rpc.errors import RpcError
@@ -21,6 +22,7 @@ def test_a_custom_error_keeps_its_name_and_arguments() -> None:
     error = decode_revert("StakeManager.stake", data_of("ERC20InsufficientBalance", ACCOUNT, 5 * 10**17, 10**18))
     assert error.error_name == "ERC20InsufficientBalance"
     assert error.error_args == {"sender": ACCOUNT, "balance": 5 * 10**17, "needed": 10**18}
+    error.restate(HYDRA_TOKEN)
     assert str(error) == f"StakeManager.stake reverted: {ACCOUNT} has 0.5 HYDRA and 1 HYDRA are needed"
 
 
@@ -40,13 +42,15 @@ def test_roles_amounts_and_times_are_formatted() -> None:
     assert error.error_args["role"] is Role.TRAINER
     assert str(error).endswith(f"the trainer stake can be withdrawn from {format_timestamp(1_800_000_000)}")
     short = decode_revert("StakeManager.requestWithdraw", data_of("InsufficientStake", 0, ACCOUNT, 10**18, 2 * 10**18))
+    short.restate(HYDRA_TOKEN)
     assert str(short).endswith("the unallocated validator stake is 1 HYDRA and 2 HYDRA are needed")
 
 
 def test_bounds_on_amounts_are_in_hydra() -> None:
     fee = decode_revert("X.y", data_of("OutOfRange", "validatorFee", 10**15, 10**18 + 1, 10**20))
+    fee.restate(HYDRA_TOKEN)
     assert fee.reason == "validatorFee is 0.001 HYDRA; this deployment allows 1.001 HYDRA to 100 HYDRA"
-    assert "HYDRA" not in decode_revert("X.y", data_of("OutOfRange", "window", 0, 1, 2)).reason
+    assert "units" not in decode_revert("X.y", data_of("OutOfRange", "window", 0, 1, 2)).reason
 
 
 def test_error_strings_and_panics_are_decoded() -> None:

@@ -1,0 +1,7 @@
+// Amounts of the network's token.
+
+/** Format wei, the token's smallest unit, to four significant digits. */
+export function tokens(wei, { symbol, decimals }) {
+  const value = Number(wei) / 10 ** decimals;
+  return `${value.toLocaleString(undefined, { maximumSignificantDigits: 4 })} ${symbol}`;
+}
