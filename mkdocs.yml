@@ -60,7 +60,8 @@ nav:
       - how-to/reproducible-training.md
       - how-to/dashboard.md
       - how-to/lan.md
-      - how-to/other-chains.md
+      - how-to/testnet.md
+      - how-to/ipfs.md
       - how-to/faq.md
   - Reference:
       - reference/cli.md

@@ -34,12 +34,12 @@ FUNCTIONS = {
     "Settlements": "advance appeal appeal_fee cancel continue_payout is_due next_round_at round unpaid",
     "StakeManager": "account_of mature maturity_seconds request_withdraw stake stake_of total_weight_at withdraw",
     "SubmissionRegistry": (
-        "check_terms commit deadlines nonces open_campaign reveal revoke settle_bond submission "
+        "check_terms commit deadlines max_bond nonces open_campaign reveal revoke settle_bond submission "
         "submission_count submission_fee terms"
     ),
     "TrainingRegistry": (
         "accuse announce_peer bind_peer bond_of certify check_terms is_bond_releasable is_releasable join leave "
-        "open_training peer_of release release_bond restart terms trainer"
+        "max_trainer_stake min_trainer_stake open_training peer_of release release_bond restart terms trainer"
     ),
     "Voting": "vote weight_of",
 }

@@ -24,7 +24,7 @@ def commands_in(text: str) -> Iterator[list[str]]:
     """Yield the argv of each Hydra command in a page's bash blocks, without the surrounding shell syntax."""
     for block in re.findall(r"```bash\n(.*?)```", text, re.DOTALL):
         for line in block.replace("\\\n", " ").splitlines():
-            for part in re.findall(r'(?:^|;|do )\s*(hydra-(?:node|validator) (?:"[^"]*"|[^;|&>])*)', line):
+            for part in re.findall(r'(?:^|;|do |--rm \w+)\s*(hydra-(?:node|validator) (?:"[^"]*"|[^;|&>])*)', line):
                 yield shlex.split(part, comments=True)
 
 
@@ -44,6 +44,14 @@ COMMANDS = sorted({shlex.join(words) for page in PAGES for words in commands_in(
 def test_documented_command_parses(command: str) -> None:
     words = shlex.split(command)
     parse(PROGRAMS[words[0]], words)
+
+
+def test_container_commands_parse() -> None:
+    text = re.sub(r"\$\{.*?\}", "VALUE", (ROOT / "compose.yaml").read_text(encoding="utf-8"))
+    commands = [shlex.split(line) for line in re.findall(r"command: (.*)", text)]
+    assert len(commands) == 3
+    for words in commands:
+        parse(PROGRAMS[words[0]], words)
 
 
 @pytest.mark.parametrize("page", PAGES, ids=NAMES)

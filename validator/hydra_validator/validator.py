@@ -52,7 +52,7 @@ class Validator:
 
         Raises:
             CannotValidateError: The wallet has no stake, or cannot afford the requested one.
-            MachineTooSmallError: The machine is below the protocol's minimum, so nothing was staked.
+            MachineTooSmallError: The machine is below the deployment's minimum, so nothing was staked.
             HydraError: An unrecoverable chain error, such as a deployment mismatch.
         """
         await asyncio.to_thread(self._top_up)
@@ -91,7 +91,7 @@ class Validator:
         key = actions.prepare_top_up(client, Role.VALIDATOR)
         present = client.stakes.stake_of(Role.VALIDATOR, client.address)
         try:
-            resources.check_machine(client.deployment.chain_id, self.services.host.store)
+            resources.check_machine(client.escrow.limits(), self.services.host.store)
         except resources.MachineTooSmallError as error:
             if not present or self.stake > present:
                 raise

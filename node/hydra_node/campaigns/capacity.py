@@ -9,7 +9,7 @@ from dataclasses import dataclass, field, replace
 
 from hydra_node.campaigns.policy import FLUENCY_TOKENS, MAX_TOKENS, MIN_ITEMS, ItemSchema, max_passages
 from hydra_node.campaigns.terms import InvalidTermsError
-from hydra_node.chain.ceilings import check_job
+from hydra_node.chain.contracts.ceilings import Ceilings
 from hydra_node.datasets import items, records
 from hydra_node.datasets.columns import with_role
 from hydra_node.storage.ipld.cid import MAX_BLOCK_BYTES
@@ -119,20 +119,21 @@ class Capacity:
                 remedy=f"raise --window, or {_SMALLER}",
             )
 
-    def check_ceilings(self, chain_id: int) -> None:
-        """Raise JobTooLargeError if a full campaign would exceed the protocol's ceilings."""
-        check_job(chain_id, _SMALLER, memory=self.memory_bytes, disk=self.disk_bytes)
+    def check_ceilings(self, ceilings: Ceilings) -> None:
+        """Raise JobTooLargeError if a full campaign would exceed the deployment's ceilings."""
+        ceilings.check(_SMALLER, memory=self.memory_bytes, disk=self.disk_bytes)
 
 
-def default_max_items(smallest: Capacity, window: int | None) -> int:
+def default_max_items(smallest: Capacity, window: int | None, ceilings: Ceilings) -> int:
     """Return the most items per submission that fit `window`, or else MAX_DEFAULT_WINDOW, and DEFAULT_MEMORY_BYTES.
 
-    A safety model's memory comes on top, since it alone exceeds the default.
+    A safety model's memory comes on top, since it alone exceeds the default. The ceilings bound both.
     """
     memory = DEFAULT_MEMORY_BYTES + _MODEL_COPIES * smallest.model_bytes.get("safety", 0)
 
     def exceeds(count: int) -> bool:
         capacity = replace(smallest, max_items=count)
-        return capacity.memory_bytes > memory or capacity.window > (window or MAX_DEFAULT_WINDOW)
+        is_too_large = capacity.memory_bytes > min(memory, ceilings.memory) or capacity.disk_bytes > ceilings.disk
+        return is_too_large or capacity.window > (window or MAX_DEFAULT_WINDOW)
 
     return MIN_ITEMS + bisect_left(range(MIN_ITEMS + 1, DEFAULT_MAX_ITEMS + 1), True, key=exceeds)

@@ -9,12 +9,14 @@ from dataclasses import dataclass
 from hydra_node.chain.abi.reverts import RevertedError
 from hydra_node.chain.bindings.structs import CampaignTerms, JobTerms, TrainingTerms
 from hydra_node.chain.contracts.client import ChainClient
+from hydra_node.chain.finality import finality_depth
 from hydra_node.chain.rpc.clock import chain_time
 from hydra_node.errors import HydraError
 
 DEFAULT_FEE_PERCENT = 5
-USUAL_BOND_TOKENS = 2
-MIN_DEFAULT_WINDOW = 600
+USUAL_STAKE_MULTIPLE = 100
+BONDS_PER_STAKE = 50
+MIN_DEFAULT_WINDOW = 300
 BOND_DIVISOR = 4  # an accusation's bond is the trainer stake divided by this, as in TrainingRegistry
 
 
@@ -48,15 +50,31 @@ def default_fee(client: ChainClient, reward: int) -> int:
     return max(reward * DEFAULT_FEE_PERCENT // 100, client.escrow.limits().min_validator_fee)
 
 
+def usual_stake(client: ChainClient) -> int:
+    """Return a trainer's usual stake in wei: 100 tokens, or less where the minimum is under one, as on a testnet."""
+    lowest = client.training.min_trainer_stake()
+    return max(lowest, USUAL_STAKE_MULTIPLE * min(lowest, client.currency.unit))
+
+
 def default_bond(client: ChainClient) -> int:
     """Return the default bond of a submission, in wei."""
-    highest: int = client.submissions.view("maxBond")
-    return min(USUAL_BOND_TOKENS * client.currency.unit, highest)
+    return min(usual_stake(client) // BONDS_PER_STAKE, client.submissions.max_bond())
 
 
 def default_window(client: ChainClient, needed: float) -> int:
     """Return the default window for a job whose phases need this many seconds."""
-    return max(math.ceil(needed), MIN_DEFAULT_WINDOW, client.escrow.limits().min_window)
+    limits = client.escrow.limits()
+    # Validators act on a job only once its block is final, which on some chains takes longer than a small job's phase.
+    ample = min(max(needed, MIN_DEFAULT_WINDOW) + _finality_seconds(client), limits.max_window)
+    return math.ceil(max(needed, ample, limits.min_window))
+
+
+def _finality_seconds(client: ChainClient) -> int:
+    """Return how long the latest final block took to become final."""
+    eth = client.rpc.w3.eth
+    latest = eth.get_block("latest")
+    final = eth.get_block(max(1, latest["number"] - finality_depth(client.deployment.chain_id)))
+    return latest["timestamp"] - final["timestamp"]
 
 
 def validator_stake(client: ChainClient) -> int:

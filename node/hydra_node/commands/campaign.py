@@ -101,7 +101,10 @@ def create(
     ] = "",
     want: WantOption = None,
     bond: Annotated[
-        str, typer.Option("--bond", help="Deposit per submission, lost if it is not served. Default: up to 2 tokens.")
+        str,
+        typer.Option(
+            "--bond", help="Deposit per submission, lost if it is not served. Default: 2 tokens (testnet: 0.2)."
+        ),
     ] = "",
     commit_seconds: Annotated[int, typer.Option("--commit-seconds", min=1, help="Length of the commit phase.")] = 3600,
     reveal_seconds: Annotated[int, typer.Option("--reveal-seconds", min=1, help="Length of the reveal phase.")] = 3600,
@@ -169,13 +172,13 @@ def create(
     sizes = {role: sum(path.stat().st_size for path in paths.values()) for role, (_, paths) in models.items()}
     require_trusted(read_located(models))  # or validators would decline, and the opening fee would be lost
     capacity = Capacity(policy.item_schema, len(found), max_submissions, 0, sizes)
-    max_items = max_items or default_max_items(capacity, window)
+    max_items = max_items or default_max_items(capacity, window, client.ceilings)
     capacity = dataclasses.replace(capacity, max_items=max_items)
     fee = currency.parse(validator_fee) if validator_fee else default_fee(client, wei)
     offer = Offer(wei, fee, commit_seconds + reveal_seconds, window or default_window(client, capacity.window))
     terms = CampaignTerms(reveal_seconds, max_items, max_submissions, bond_wei)
     capacity.check(offer.window)
-    capacity.check_ceilings(client.deployment.chain_id)
+    capacity.check_ceilings(client.ceilings)
     require_tokens(client, wei + (opening_fee := client.escrow.opening_fee(wei)))
     # Sponsor repeats this check; running it here makes the command fail before the prompt.
     check_campaign(client, offer, terms)

@@ -129,7 +129,7 @@ class JobCreation:
         if not count_auditors(self.client):
             hint = "training starts once they accept the job; see: hydra-validator run --help"
             self.output.event("no_validators", f"this chain has no validators yet: {hint}")
-        check_ceilings(self.client.deployment.chain_id, plan.spec, plan.input_bytes, plan.working_bytes)
+        check_ceilings(self.client.ceilings, plan.spec, plan.input_bytes, plan.working_bytes)
         needed = audit_window(plan.spec, plan.samples_per_s)
         if price.offer.window < needed:
             text = (

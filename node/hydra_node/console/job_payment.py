@@ -19,7 +19,6 @@ if TYPE_CHECKING:
     from hydra_node.training.config.spec import TrainingSpec
 
 JOIN_SECONDS = 24 * 3600  # added to the default duration, for trainers to find the job
-USUAL_STAKE_TOKENS = 100
 MIN_FEE_MULTIPLE = 4  # of the deployment's minimum fee, as in TrainingRegistry
 
 
@@ -35,7 +34,7 @@ class PaymentOptions:
         reward: The total to escrow. What is not spent is refunded.
         rate: Pay per certified sample. Default: the reward, less the validator fee, divided by the samples.
         validator_fee: The validators' part of the reward. Default: 5%.
-        min_stake: Stake per trainer, lost for cheating. Default: 100 tokens, or more if that cannot deter.
+        min_stake: Stake per trainer, lost for cheating. Default: 100 tokens (testnet: 10), if that deters.
         audit_rate: Fraction of the steps that each validator replays. Default: enough to deter cheating.
         segment_steps: Steps that validators certify at once. Default: by time, size and stake.
         window: Seconds per phase of a vote. Default: by the job's size.
@@ -46,7 +45,9 @@ class PaymentOptions:
     reward: Annotated[str, _option("--reward", "Total reward to escrow, in tokens.")] = "2000"
     rate: Annotated[str, _option("--rate", "Pay per certified sample. Default: from --reward.")] = ""
     validator_fee: Annotated[str, _option("--validator-fee", "The validators' part of --reward. Default: 5%.")] = ""
-    min_stake: Annotated[str, _option("--min-stake", "Stake per trainer. Default: 100 tokens, if that deters.")] = ""
+    min_stake: Annotated[
+        str, _option("--min-stake", "Stake per trainer. Default: 100 tokens (testnet: 10), if that deters.")
+    ] = ""
     audit_rate: Annotated[
         float | None, _option("--audit-rate", "Fraction of steps that each validator replays.", min=0, max=1)
     ] = None
@@ -129,7 +130,8 @@ def quote(
     audit_seconds = estimate.audit_window(spec, samples_per_s, input_bytes)
     window = default_window(client, estimate.with_margin(audit_seconds, limits.max_window))
     training_seconds = needs.slow_link_seconds + round(spec.steps * spec.browser_wait)
-    duration = JOIN_SECONDS + estimate.with_margin(training_seconds, limits.max_duration - JOIN_SECONDS)
+    join_seconds = min(JOIN_SECONDS, limits.max_duration // 2)
+    duration = join_seconds + estimate.with_margin(training_seconds, limits.max_duration - join_seconds)
     offer = Offer(reward, fee, payment.duration or duration, payment.window or window)
 
     check_training(client, offer, terms, samples)
@@ -147,15 +149,14 @@ def count_auditors(client: ChainClient) -> int:
 
 def _default_stake(client: ChainClient, spec: TrainingSpec, payment: PaymentOptions, rate: int) -> int:
     """Return the usual stake, unless no audit rate and segment length that the sponsor left open make it deter."""
+    from hydra_node.campaigns.terms import usual_stake
     from hydra_node.jobs.deterrence import lowest_stake
 
     audit_rate = 1.0 if payment.audit_rate is None else payment.audit_rate
     strictest = spec.model_copy(update={"audit_rate": audit_rate, "segment_steps": payment.segment_steps or 1})
     unit = client.currency.unit
     deterring = math.ceil(Fraction(lowest_stake(strictest, rate), unit)) * unit
-    lowest: int = client.training.view("minTrainerStake")
-    highest: int = client.training.view("maxTrainerStake")
-    return min(max(USUAL_STAKE_TOKENS * unit, deterring, lowest), highest)
+    return min(max(usual_stake(client), deterring), client.training.max_trainer_stake())
 
 
 def _default_audit_rate(spec: TrainingSpec, rate: int, stake: int) -> float:

@@ -1,4 +1,4 @@
-"""On a public chain, the ceilings decide which jobs are accepted and which machines may stake."""
+"""A deployment's ceilings decide which jobs are accepted and which machines may stake."""
 
 from collections.abc import Iterator
 from pathlib import Path
@@ -6,8 +6,8 @@ from unittest.mock import MagicMock
 
 import pytest
 
-from hydra_node.chain import ceilings
 from hydra_node.chain.contracts import actions
+from hydra_node.chain.contracts.ceilings import Ceilings
 from hydra_node.chain.enums import Role
 from hydra_node.host import Host
 from hydra_node.training.engine.profiler import state_bytes
@@ -24,10 +24,8 @@ pytestmark = pytest.mark.slow
 
 
 @pytest.fixture
-def world(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[World]:
-    for module in (ceilings, resources):
-        monkeypatch.setattr(module, "LOCAL_CHAINS", frozenset())
-    yield from running_world(tmp_path, block_time=0)
+def world(tmp_path: Path) -> Iterator[World]:
+    yield from running_world(tmp_path, block_time=0, max_disk_bytes=2 * 10**9)
 
 
 async def test_jobs_above_a_ceiling_are_declined_by_a_machine_that_fits_them(
@@ -39,10 +37,10 @@ async def test_jobs_above_a_ceiling_are_declined_by_a_machine_that_fits_them(
         job.sponsor.history.refresh()
         for judge in (CampaignJudge(services, campaign.id), TrainingJudge(services, job.job.job_id)):
             # The last ceiling leaves no room for activations.
-            for name, limit in (("DISK", 1), ("MEMORY", 1), ("MEMORY", state_bytes(job.job.spec))):
+            for name, limit in (("disk", 1), ("memory", 1), ("memory", state_bytes(job.job.spec))):
                 with monkeypatch.context() as patch:
-                    patch.setattr(ceilings, f"MAX_JOB_{name}_BYTES", limit)
-                    with pytest.raises(UnsuitableJobError, match=f"{name.lower()}.*ceiling"):
+                    patch.setattr(job.sponsor, "ceilings", Ceilings(**{name: limit}))
+                    with pytest.raises(UnsuitableJobError, match=f"{name}.*ceiling"):
                         await judge.assess()
         assert await TrainingJudge(services, job.job.job_id).assess() > 0
 

@@ -18,10 +18,10 @@ from tests.support.paths import ROOT
 USDC = 10**6
 
 
-def deploy_stablecoin(sender: Sender) -> str:
+def deploy_stablecoin(sender: Sender, contract: str = "Stablecoin") -> str:
     """Create the token, whose whole supply goes to the sender, and return its address."""
     with sender.batch() as batch:
-        entry = sender.submit(batch, ContractCall("creation of Stablecoin", None, _bytecode(), gas=2_000_000))
+        entry = sender.submit(batch, ContractCall(f"creation of {contract}", None, _bytecode(contract), gas=2_000_000))
         sender.wait(batch)
     return creation_address(sender.address, entry.nonce)
 
@@ -32,10 +32,10 @@ def set_blocked(sender: Sender, token: str, account: str, blocked: bool = True) 
 
 
 @cache
-def _bytecode() -> bytes:
+def _bytecode(contract: str) -> bytes:
     environment = os.environ | {"PATH": f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"}
     with tempfile.TemporaryDirectory() as folder:
         command = ["node", "node_modules/solc/solc.js", "--bin", "--base-path", ".", "--include-path", "node_modules"]
-        subprocess.run([*command, "-o", folder, "tests/forge/Stablecoin.sol"], cwd=ROOT, env=environment, check=True)
-        [output] = Path(folder).glob("*_Stablecoin.bin")
+        subprocess.run([*command, "-o", folder, f"tests/forge/{contract}.sol"], cwd=ROOT, env=environment, check=True)
+        [output] = Path(folder).glob(f"*_{contract}.bin")
         return bytes.fromhex(output.read_text())

@@ -7,17 +7,21 @@ import pytest
 
 from hydra_node.campaigns.capacity import DEFAULT_MEMORY_BYTES, Capacity, default_max_items
 from hydra_node.campaigns.policy import ItemSchema
+from hydra_node.chain.contracts.ceilings import Ceilings
 from hydra_node.datasets.items import Item
 from hydra_node.inference.roles import Models
 from hydra_validator.scoring.encoders import fit_encoder
 from hydra_validator.scoring.scorer import Scorer
+from tests.support.chain.profiles import limits_of
 
 
 @pytest.mark.parametrize("window", [None, 600])
 @pytest.mark.parametrize(("modality", "shape"), [("tabular", (4,)), ("text", (2000,)), ("image", (128, 128, 3))])
 def test_default_capacity_is_accepted(modality: str, shape: tuple[int, ...], window: int | None) -> None:
     schema = ItemSchema(modality=modality, dtype="u1", shape=shape, scale=1, classes=10)
-    capacity = Capacity(schema, 500, 64, default_max_items(Capacity(schema, 500, 64, 0), window))
+    ceilings = Ceilings.of(limits_of("testnet"))
+    capacity = Capacity(schema, 500, 64, default_max_items(Capacity(schema, 500, 64, 0), window, ceilings))
+    capacity.check_ceilings(ceilings)
     capacity.check(window or 86_400)
     assert capacity.memory_bytes <= DEFAULT_MEMORY_BYTES and capacity.max_items >= 40
 
@@ -25,9 +29,11 @@ def test_default_capacity_is_accepted(modality: str, shape: tuple[int, ...], win
 def test_default_capacity_with_a_safety_model_is_within_the_protocols_limits() -> None:
     schema = ItemSchema(modality="text", dtype="u1", shape=(300,), scale=1, classes=10)
     sizes = {"encoder": 91_000_000, "language": 354_000_000, "safety": 3_135_000_000}
-    capacity = Capacity(schema, 500, 64, default_max_items(Capacity(schema, 500, 64, 0, sizes), None), sizes)
+    capacity = Capacity(
+        schema, 500, 64, default_max_items(Capacity(schema, 500, 64, 0, sizes), None, Ceilings()), sizes
+    )
     capacity.check(2 * 86_400)
-    capacity.check_ceilings(chain_id=1)
+    capacity.check_ceilings(Ceilings.of(limits_of("public")))
     assert capacity.max_items >= 40
 
 

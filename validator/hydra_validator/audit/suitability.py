@@ -95,11 +95,11 @@ async def assess(services: Services, job_id: int, thread: Executor) -> tuple[Job
 
 def _check_size(services: Services, job_id: int) -> None:
     spec = checked_spec(services, job_id)
-    estimate.check_ceilings(services.watch.client.deployment.chain_id, spec, input_bytes(services.host.ipfs, spec))
+    estimate.check_ceilings(services.watch.client.ceilings, spec, input_bytes(services.host.ipfs, spec))
 
 
 def _check_memory_ceiling(services: Services, job: Job) -> None:
-    estimate.check_ceilings(services.watch.client.deployment.chain_id, job.spec, 0, working_bytes(job.program))
+    estimate.check_ceilings(services.watch.client.ceilings, job.spec, 0, working_bytes(job.program))
 
 
 def _check_window(spec: TrainingSpec, samples_per_s: float, window: int) -> None:

@@ -15,11 +15,10 @@ from hydra_node.campaigns.capacity import FETCHES_PER_SECOND, Capacity, payload_
 from hydra_node.campaigns.policy import MAX_POLICY_BYTES, CampaignPolicy, InvalidPolicyError
 from hydra_node.campaigns.scores import submission_bit
 from hydra_node.campaigns.terms import InvalidTermsError
-from hydra_node.chain import ceilings
 from hydra_node.chain.amounts import pluralize
 from hydra_node.chain.bindings.events import CampaignOpened, JobEnded, ResultProposed, Revealed, Revoked, RoundOpened
 from hydra_node.chain.bindings.structs import Ballot, CampaignTerms, Job, Result
-from hydra_node.chain.contracts import lifecycle
+from hydra_node.chain.contracts import ceilings, lifecycle
 from hydra_node.datasets import items
 from hydra_node.datasets.errors import MalformedSubmissionError
 from hydra_node.errors import UnsupportedModelError
@@ -111,7 +110,7 @@ class CampaignJudge(Judge):
             capacity = campaign.capacity(terms.max_submissions, min(campaign.policy.max_items, terms.max_items))
             capacity.check(self._job.window)
             if not self._job.started_at:  # a juror tries even a job that it would have declined
-                capacity.check_ceilings(self._client.deployment.chain_id)
+                await self._watch.call(lambda: capacity.check_ceilings(self._client.ceilings))
             await asyncio.to_thread(self._check_machine, capacity)
             if not self._job.started_at:
                 await self._require_keys()

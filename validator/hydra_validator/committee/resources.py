@@ -1,32 +1,30 @@
-"""The machine that a validator needs in order to judge a job at the protocol's ceilings."""
+"""The machine that a validator needs in order to judge a job at the deployment's ceilings."""
 
 import shutil
 
 import psutil
 
-from hydra_node.chain.ceilings import MAX_JOB_DISK_BYTES, MAX_JOB_MEMORY_BYTES
-from hydra_node.chain.finality import LOCAL_CHAINS
+from hydra_node.chain.bindings.structs import Limits
+from hydra_node.chain.contracts.ceilings import USABLE_SHARE
 from hydra_node.errors import HydraError
 from hydra_node.storage.blockstore.store import BlockStore
-from hydra_validator.committee.workers import MEMORY_SHARE
 
 
 class MachineTooSmallError(HydraError):
-    """This machine could not judge the largest job that the protocol admits."""
+    """This machine could not judge the largest job that the deployment admits."""
 
 
-def check_machine(chain_id: int, store: BlockStore) -> None:
+def check_machine(limits: Limits, store: BlockStore) -> None:
     """Raise MachineTooSmallError unless a job at the ceilings fits. Space that `store` occupies counts as usable."""
-    if chain_id in LOCAL_CHAINS:
-        return
-    for name, present, needed in (
-        ("memory", psutil.virtual_memory().total, MAX_JOB_MEMORY_BYTES / MEMORY_SHARE),
-        ("disk space", free_disk(store) + store.usage().size, MAX_JOB_DISK_BYTES),
+    for name, present, nominal in (
+        ("memory", psutil.virtual_memory().total, limits.max_memory_bytes),
+        ("disk space", free_disk(store) + store.usage().size, limits.max_disk_bytes),
     ):
+        needed = USABLE_SHARE * nominal
         if present < needed:
             raise MachineTooSmallError(
                 f"this validator has {present / 1e9:,.1f} GB of {name}",
-                expected=f"at least {needed / 1e9:,.0f} GB",
+                expected=f"at least {needed / 1e9:,.1f} GB, for a deployment sized for {nominal / 1e9:,g} GB",
                 remedy="use a larger machine or --data-dir, or raise the quota with: hydra-node data limit",
             )
 

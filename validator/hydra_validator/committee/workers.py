@@ -8,7 +8,8 @@ from typing import Any, TypeVar
 
 import psutil
 
-MEMORY_SHARE = 0.6  # of a machine's memory that computations may use
+from hydra_node.chain.contracts.ceilings import MEMORY_SHARE
+
 TURN_SECONDS = 60.0
 
 T = TypeVar("T")

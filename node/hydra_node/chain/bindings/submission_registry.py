@@ -25,6 +25,9 @@ class SubmissionRegistry(Contract):
     def deadlines(self, job_id: int) -> SubmissionRegistryDeadlines:
         return SubmissionRegistryDeadlines(*self.view("deadlines", job_id))
 
+    def max_bond(self) -> int:
+        return cast(int, self.view("maxBond"))
+
     def nonces(self, owner: str) -> int:
         return cast(int, self.view("nonces", owner))
 

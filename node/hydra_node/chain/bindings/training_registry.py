@@ -41,6 +41,12 @@ class TrainingRegistry(Contract):
     def leave(self, job_id: int) -> Receipt:
         return self.send("leave", job_id)
 
+    def max_trainer_stake(self) -> int:
+        return cast(int, self.view("maxTrainerStake"))
+
+    def min_trainer_stake(self) -> int:
+        return cast(int, self.view("minTrainerStake"))
+
     def open_training(self, job: structs.JobTerms, terms: structs.TrainingTerms, *, key: str | None = None) -> Receipt:
         return self.send("openTraining", job, terms, key=key)
 

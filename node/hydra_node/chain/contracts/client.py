@@ -18,6 +18,7 @@ from hydra_node.chain.bindings.submission_registry import SubmissionRegistry
 from hydra_node.chain.bindings.training_registry import TrainingRegistry
 from hydra_node.chain.bindings.voting import Voting
 from hydra_node.chain.contracts.base import Contract, NoWalletError
+from hydra_node.chain.contracts.ceilings import Ceilings
 from hydra_node.chain.contracts.erc20 import read_currency
 from hydra_node.chain.deployment import Deployment, chain_name
 from hydra_node.chain.events.logs import EventLog, LogDecoder
@@ -108,6 +109,11 @@ class ChainClient:
     def currency(self) -> Currency:
         """The symbol and decimals of the deployment's token, read once. Raises `UnsupportedTokenError`."""
         return read_currency(self.rpc, self.token.address)
+
+    @cached_property
+    def ceilings(self) -> Ceilings:
+        """The size of the largest job that the deployment's validators accept, read once."""
+        return Ceilings.of(self.escrow.limits())
 
     @cached_property
     def token(self) -> HydraToken:

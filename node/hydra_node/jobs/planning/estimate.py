@@ -5,7 +5,7 @@ import shutil
 from pathlib import Path
 from typing import NamedTuple
 
-from hydra_node.chain.ceilings import check_job
+from hydra_node.chain.contracts.ceilings import Ceilings
 from hydra_node.chain.finality import LOCAL_CHAINS
 from hydra_node.errors import HydraError
 from hydra_node.jobs import deterrence
@@ -145,11 +145,11 @@ def check_disk(spec: TrainingSpec, input_bytes: int, folder: Path) -> None:
     require_space(folder, trainer_disk_bytes(spec, input_bytes))
 
 
-def check_ceilings(chain_id: int, spec: TrainingSpec, input_bytes: int = 0, working_bytes: int = 0) -> None:
+def check_ceilings(ceilings: Ceilings, spec: TrainingSpec, input_bytes: int = 0, working_bytes: int = 0) -> None:
     """Raise JobTooLargeError if auditing a job exceeds the ceilings.
 
     Args:
-        chain_id: The chain on which the job runs.
+        ceilings: Those of the deployment.
         spec: The job.
         input_bytes: Size of its weights and dataset.
         working_bytes: The result of `profiler.working_bytes` for its program.
@@ -158,7 +158,7 @@ def check_ceilings(chain_id: int, spec: TrainingSpec, input_bytes: int = 0, work
 
     memory = state_bytes(spec) + working_bytes
     disk = validator_disk_bytes(spec, 2 * input_bytes)  # a campaign's dataset also links to rejected items
-    check_job(chain_id, "choose a smaller model, --lora, shorter samples or fewer steps", memory=memory, disk=disk)
+    ceilings.check("choose a smaller model, --lora, shorter samples or fewer steps", memory=memory, disk=disk)
 
 
 def require_space(folder: Path, needed: int) -> None:

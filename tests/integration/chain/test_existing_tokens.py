@@ -1,0 +1,107 @@
+"""Nodes on a testnet that pays in someone else's token."""
+
+from pathlib import Path
+from types import SimpleNamespace
+from unittest.mock import MagicMock, patch
+
+import pytest
+
+from hydra_node.campaigns.terms import default_bond
+from hydra_node.chain.abi.reverts import RevertedError, TokenRefusedError
+from hydra_node.chain.amounts import Currency
+from hydra_node.chain.bindings.events import Staked, Transfer
+from hydra_node.chain.contracts import actions
+from hydra_node.chain.contracts.client import ChainClient
+from hydra_node.chain.contracts.deploy import deploy
+from hydra_node.chain.contracts.plan import Parameters
+from hydra_node.chain.enums import Role
+from hydra_node.chain.rpc.client import Rpc
+from hydra_node.chain.tx.sender import Sender
+from hydra_node.chain.wallet.keystore import Wallet
+from hydra_node.console.job_payment import PaymentOptions, quote
+from hydra_node.console.options import InvalidOptionError
+from hydra_node.devnet.chains import LocalChain
+from hydra_node.gateway import payouts, permits
+from hydra_node.gateway.ledger import BrowserId, Ledger, LedgerState, ledger_path
+from hydra_validator.committee.policy import Policy
+from tests.support.chain.stablecoin import USDC, deploy_stablecoin, set_blocked
+from tests.support.validator.scripted_swarm import spec
+from tests.support.validator.validators import quiet
+
+pytestmark = pytest.mark.slow
+
+
+def network_with(contract: str, chain: LocalChain, folder: Path) -> ChainClient:
+    rpc, wallet = Rpc(chain.rpc_url), Wallet.create()
+    rpc.request("anvil_setBalance", wallet.address, hex(10**19))
+    sender = Sender(rpc, wallet, folder)
+    parameters = Parameters("testnet", token=deploy_stablecoin(sender, contract))
+    return ChainClient(rpc, deploy(rpc, sender, folder / "deployment.json", parameters), sender)
+
+
+@pytest.fixture(scope="module")
+def client(anvil: LocalChain, tmp_path_factory: pytest.TempPathFactory) -> ChainClient:
+    return network_with("Stablecoin", anvil, tmp_path_factory.mktemp("usdc"))
+
+
+def block(client: ChainClient, account: str, blocked: bool = True) -> None:
+    assert client.sender is not None
+    set_blocked(client.sender, client.token.address, account, blocked)
+
+
+def test_reverts_are_explained_in_the_tokens_terms(client: ChainClient) -> None:
+    with pytest.raises(RevertedError, match=r"a stake of 0\.5 USDC is under the minimum of 1 USDC"):
+        actions.stake(client, Role.VALIDATOR, USDC // 2)
+    block(client, client.address)
+    with pytest.raises(TokenRefusedError, match=r"account is blocklisted.*USDC.*issuer"):
+        actions.stake(client, Role.TRAINER, USDC)
+    block(client, client.address, False)
+
+
+def test_the_tokens_logs_are_not_read_and_permits_are_optional(client: ChainClient) -> None:
+    actions.stake(client, Role.TRAINER, USDC)
+    client.history.refresh()
+    assert client.history.find(Staked) and not client.history.find(Transfer)
+    assert permits.find_domain(client) is None
+
+
+def test_default_terms_suit_a_faucets_tokens_and_a_default_validator(client: ChainClient) -> None:
+    price = quote(client, PaymentOptions(reward="5"), spec(steps=40), 100.0, 10**6)
+    assert (price.terms.stake, default_bond(client), price.offer.window) == (10 * USDC, USDC // 5, 300)
+    Policy(client.currency).check_fee(price.offer.validator_fee, 8 * USDC, price.offer.duration, 3600, 10**9)
+    with pytest.raises(InvalidOptionError, match=r"at least 0\.000001 USDC for each"):
+        quote(client, PaymentOptions(reward="0.04001"), spec(steps=40), 100.0, 10**6)
+
+
+def test_a_blocked_browser_holds_up_nobody_and_is_paid_once_unblocked(client: ChainClient, tmp_path: Path) -> None:
+    browsers = [Wallet.create().address.lower() for _ in range(3)]
+    ledger = Ledger.open(ledger_path(tmp_path, 1), LedgerState(str(USDC), str(100 * USDC), 0), lambda: 0)
+    for address in browsers:
+        ledger.credit(BrowserId(address, address), "", 1)
+    ledger.save()
+
+    def restart_and_pay() -> list[int]:
+        with (
+            patch.object(payouts, "job_state", return_value=SimpleNamespace(ended_at=1)),
+            patch.object(client.escrow, "claimed", return_value=3 * USDC),
+        ):
+            payouts.Payouts(client, MagicMock(), "peer", tmp_path, min_payout=1, report=quiet).update(1)
+        return [client.token.balance_of(address) for address in browsers]
+
+    block(client, browsers[0])
+    assert restart_and_pay() == [0, USDC, USDC]
+    assert payouts.read_transfers(tmp_path, 1) == dict.fromkeys(browsers[1:], USDC)
+    block(client, browsers[0], False)
+    assert restart_and_pay() == restart_and_pay() == [USDC, USDC, USDC]
+
+
+def test_a_token_that_predates_the_standard_works(anvil: LocalChain, tmp_path: Path) -> None:
+    client = network_with("LegacyToken", anvil, tmp_path)
+    assert client.currency == Currency("USDT", 6)
+    client.token.approve(client.stakes.address, 1)
+    actions.stake(client, Role.TRAINER, 5 * USDC)
+    assert client.stakes.stake_of(Role.TRAINER, client.address) == 5 * USDC
+    actions.transfer(client, Wallet.create().address, USDC)
+    with pytest.raises(TokenRefusedError, match="moved nothing"):
+        actions.transfer(client, Wallet.create().address, 10**28)
+    assert permits.find_domain(client) is None
