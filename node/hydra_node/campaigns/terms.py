@@ -7,14 +7,16 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from hydra_node.chain.abi.reverts import RevertedError
-from hydra_node.chain.amounts import format_hydra
 from hydra_node.chain.bindings.structs import CampaignTerms, JobTerms, TrainingTerms
 from hydra_node.chain.contracts.client import ChainClient
+from hydra_node.chain.finality import finality_depth
 from hydra_node.chain.rpc.clock import chain_time
 from hydra_node.errors import HydraError
 
 DEFAULT_FEE_PERCENT = 5
-MIN_DEFAULT_WINDOW = 600
+USUAL_STAKE_MULTIPLE = 100
+BONDS_PER_STAKE = 50
+MIN_DEFAULT_WINDOW = 300
 BOND_DIVISOR = 4  # an accusation's bond is the trainer stake divided by this, as in TrainingRegistry
 
 
@@ -48,9 +50,31 @@ def default_fee(client: ChainClient, reward: int) -> int:
     return max(reward * DEFAULT_FEE_PERCENT // 100, client.escrow.limits().min_validator_fee)
 
 
+def usual_stake(client: ChainClient) -> int:
+    """Return a trainer's usual stake in wei: 100 tokens, or less where the minimum is under one, as on a testnet."""
+    lowest = client.training.min_trainer_stake()
+    return max(lowest, USUAL_STAKE_MULTIPLE * min(lowest, client.currency.unit))
+
+
+def default_bond(client: ChainClient) -> int:
+    """Return the default bond of a submission, in wei."""
+    return min(usual_stake(client) // BONDS_PER_STAKE, client.submissions.max_bond())
+
+
 def default_window(client: ChainClient, needed: float) -> int:
     """Return the default window for a job whose phases need this many seconds."""
-    return max(math.ceil(needed), MIN_DEFAULT_WINDOW, client.escrow.limits().min_window)
+    limits = client.escrow.limits()
+    # Validators act on a job only once its block is final, which on some chains takes longer than a small job's phase.
+    ample = min(max(needed, MIN_DEFAULT_WINDOW) + _finality_seconds(client), limits.max_window)
+    return math.ceil(max(needed, ample, limits.min_window))
+
+
+def _finality_seconds(client: ChainClient) -> int:
+    """Return how long the latest final block took to become final."""
+    eth = client.rpc.w3.eth
+    latest = eth.get_block("latest")
+    final = eth.get_block(max(1, latest["number"] - finality_depth(client.deployment.chain_id)))
+    return latest["timestamp"] - final["timestamp"]
 
 
 def validator_stake(client: ChainClient) -> int:
@@ -65,10 +89,12 @@ def check_campaign(client: ChainClient, offer: Offer, terms: CampaignTerms) -> N
 
 def check_training(client: ChainClient, offer: Offer, terms: TrainingTerms, samples: int) -> None:
     """Raise InvalidTermsError or InvalidArgumentError if the terms are invalid for a job of `samples` in total."""
+    currency = client.currency
     if offer.reward < (needed := samples * terms.rate_per_sample + offer.validator_fee):
         raise InvalidTermsError(
-            f"the reward of {format_hydra(offer.reward)} does not cover {samples} samples",
-            expected=f"at least {format_hydra(needed, 'up')}, {format_hydra(offer.validator_fee)} of it for audits",
+            f"the reward of {currency.format(offer.reward)} does not cover {samples} samples",
+            expected=f"at least {currency.format(needed, 'up')}, "
+            f"{currency.format(offer.validator_fee)} of it for audits",
             remedy="increase the reward, or lower --rate",
         )
     _check(client, offer, lambda job: client.training.check_terms(job, terms), bond=terms.stake // BOND_DIVISOR)
@@ -85,9 +111,11 @@ def _check(client: ChainClient, offer: Offer, check_bounds: Callable[[JobTerms],
     needed = collateral + bond
     staked = validator_stake(client)
     if 0 < staked < needed:
+        currency = client.currency
         affordable = offer.reward * max(0, staked - bond) // collateral
         raise InvalidTermsError(
-            f"the validators' stake of {format_hydra(staked)} cannot back a reward of {format_hydra(offer.reward)}",
-            expected=f"at least {format_hydra(needed, 'up')} of stake",
-            remedy=f"lower the reward to {format_hydra(affordable)}, or wait for more stake",
+            f"the validators' stake of {currency.format(staked)} "
+            f"cannot back a reward of {currency.format(offer.reward)}",
+            expected=f"at least {currency.format(needed, 'up')} of stake",
+            remedy=f"lower the reward to {currency.format(affordable)}, or wait for more stake",
         )

@@ -148,6 +148,11 @@ def test_reverts_keep_their_reasons(world: World) -> None:
         client.escrow.job(10**9)
 
 
+def test_view_can_try_out_a_function_that_writes(world: World) -> None:
+    client = world.connect()
+    assert client.token.view("approve", client.address, 1)
+
+
 def test_lost_race_is_named_before_it_is_final(world: World) -> None:
     client = world.connect()
     assert client.sender is not None

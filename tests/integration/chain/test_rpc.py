@@ -212,7 +212,7 @@ def test_offchain_lookup_is_an_ordinary_revert() -> None:
     )
     error = {"code": 3, "message": "execution reverted", "data": f"0x556f1830{lookup.hex()}"}
     with server([answer({"error": error})]) as (url, asked), pytest.raises(RevertedError, match="0x556f1830"):
-        HydraToken(Rpc(url), ACCOUNT).view("cap")
+        HydraToken(Rpc(url), ACCOUNT).view("totalSupply")
     assert asked == ["eth_call"]
 
 

@@ -1,4 +1,4 @@
-"""A network under the unchanged testnet profile, on an Anvil whose time passes quickly and skips idle waits."""
+"""A network under the testnet profile, on an Anvil whose time passes quickly and skips idle waits."""
 
 import asyncio
 import contextlib
@@ -22,6 +22,8 @@ from tests.support.chain.stablecoin import USDC, deploy_stablecoin
 CHAIN_ID = 421614
 BLOCK_SECONDS = 0.2
 """Real time between blocks. Each is at least one second of chain time."""
+CEILINGS = {"max_memory_bytes": 4 * 10**9, "max_disk_bytes": 2 * 10**9}
+"""Below the profile's, so that validators start on any machine that runs the tests."""
 FUNDS = Funds(ether=10**18, tokens=10_000 * USDC)
 
 
@@ -33,7 +35,7 @@ class PublicCluster(Cluster):
     def _deploy(self, _chain: str, rpc_url: str, names: Sequence[str]) -> None:
         rpc = Rpc(rpc_url)
         sender = Sender(rpc, Wallet.from_key(attach(rpc_url).deployer_key()), self.folder / "deployer")
-        parameters = Parameters("testnet", token=deploy_stablecoin(sender), drand_key=PUBLIC_KEY)
+        parameters = Parameters("testnet", token=deploy_stablecoin(sender), drand_key=PUBLIC_KEY, **CEILINGS)
         deployment = deploy(rpc, sender, self.folder / "deployment.json", parameters)
         self.client = ChainClient(rpc, deployment)
         self.addresses = {name: _create_wallet(self.folder / name) for name in names}

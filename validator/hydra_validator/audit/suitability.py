@@ -81,7 +81,7 @@ async def assess(services: Services, job_id: int, thread: Executor) -> tuple[Job
         job = await loop.run_in_executor(thread, fetch_job, services, job_id)
         if job.spec.steps * job.spec.global_batch * job.terms.rate_per_sample > state.reward - state.validator_fee:
             raise UnsuitableJobError("the reward does not cover the pay for all samples")
-        deterrence.check(job.spec, job.terms.rate_per_sample, job.terms.stake)
+        deterrence.check(job.spec, job.terms.rate_per_sample, job.terms.stake, services.watch.client.currency)
         await services.workers.run(partial(_check_memory_ceiling, services, job), trial=True)
         operations = await _mean_operations(services, job)
         _check_window(job.spec, MAX_OPERATIONS_PER_SECOND / max(1.0, operations), state.window)
@@ -95,11 +95,11 @@ async def assess(services: Services, job_id: int, thread: Executor) -> tuple[Job
 
 def _check_size(services: Services, job_id: int) -> None:
     spec = checked_spec(services, job_id)
-    estimate.check_ceilings(services.watch.client.deployment.chain_id, spec, input_bytes(services.host.ipfs, spec))
+    estimate.check_ceilings(services.watch.client.ceilings, spec, input_bytes(services.host.ipfs, spec))
 
 
 def _check_memory_ceiling(services: Services, job: Job) -> None:
-    estimate.check_ceilings(services.watch.client.deployment.chain_id, job.spec, 0, working_bytes(job.program))
+    estimate.check_ceilings(services.watch.client.ceilings, job.spec, 0, working_bytes(job.program))
 
 
 def _check_window(spec: TrainingSpec, samples_per_s: float, window: int) -> None:

@@ -2,7 +2,6 @@
 
 from collections.abc import Callable
 
-from hydra_node.chain.amounts import format_hydra
 from hydra_node.chain.bindings.events import BallotRevealed, JobEnded, PayoutSuspended, Staked
 from hydra_node.chain.contracts import actions
 from hydra_node.chain.enums import Role
@@ -39,7 +38,7 @@ async def collect_fees(services: Services) -> None:
                 client.settlements.continue_payout(vote_id)
         amount = actions.collect(client)
         if amount:
-            services.report("collected", f"collected {format_hydra(amount)}", {"amount_wei": amount})
+            services.report("collected", f"collected {client.currency.format(amount)}", {"amount_wei": amount})
 
     await _repeat(services, collect, lambda: len(watch.find(JobEnded)))
 

@@ -24,6 +24,7 @@ from hydra_node.errors import HydraError
 
 CHUNK_BLOCKS = 2_000
 _TIMESTAMP_CACHE_SIZE = 4_096
+_ERC20 = "HydraToken"
 
 
 class UndecodableLogError(HydraError):
@@ -72,10 +73,6 @@ class LogDecoder:
         self.times = BlockTimes(rpc)
         self._contracts = {address.lower(): load(name) for name, address in deployment.addresses.items()}
 
-    @property
-    def addresses(self) -> list[str]:
-        return list(self._contracts)
-
     def records(self, logs: Iterable[Mapping[str, Any]]) -> list[LogRecord]:
         """Keep only the deployment's logs and add their timestamps. Raises `BlockReplacedError`."""
         ours = (log for log in logs if str(log["address"]).lower() in self._contracts and not log.get("removed"))
@@ -96,6 +93,8 @@ class LogDecoder:
             event = _events_by_topic(contract.name)[topics[0]]
             args = event.process_log({**log, "topics": topics})["args"]
         except (LookupError, LogTopicError, DecodingError):
+            if contract.name == _ERC20:  # any ERC-20, which may have events of its own
+                return None
             raise UndecodableLogError(
                 f"{contract.name} emitted a log that is not in its ABI (block {to_int(log['blockNumber'])})",
                 remedy="use the release that deployed the contracts",
@@ -118,11 +117,16 @@ class LogDecoder:
 class EventLog:
     """A paginated `eth_getLogs` reader. The range shrinks after any failure, and grows back to `chunk`."""
 
-    def __init__(self, rpc: Rpc, deployment: Deployment, *, chunk: int = CHUNK_BLOCKS) -> None:
+    def __init__(
+        self, rpc: Rpc, deployment: Deployment, *, chunk: int = CHUNK_BLOCKS, with_transfers: bool = False
+    ) -> None:
         self._rpc = rpc
         self.first = deployment.block
         self._decoder = LogDecoder(rpc, deployment)
-        self._ranges = RangeReader(rpc, self._decoder.addresses)
+        addresses = [
+            address.lower() for name, address in deployment.addresses.items() if with_transfers or name != _ERC20
+        ]
+        self._ranges = RangeReader(rpc, addresses)
         self._max_chunk = self._chunk = chunk
 
     def tip(self) -> tuple[int, str]:

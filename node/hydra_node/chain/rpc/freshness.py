@@ -24,7 +24,7 @@ _WORD = 32
 _DATED_VIEW = (
     "0x63{size:08x}8038036000"  # the call's data are the last `size` bytes of the code:
     "39"  # copy them to memory
-    "6000600063{size:08x}600073{address}5afa"  # STATICCALL the contract with them
+    "6000600063{size:08x}6000600073{address}5af1"  # CALL the contract with them
     "602052"  # word 1 = success
     "42600052"  # word 0 = TIMESTAMP; on Arbitrum, NUMBER is that of another chain
     "3d600060403e"  # from word 2: the output
