@@ -295,7 +295,7 @@ def main() -> None:
     parser.add_argument("paths", nargs="+", type=Path)
     parser.add_argument("--seeds", type=int, default=3)
     parser.add_argument("--parts", nargs="+", choices=PARTS, default=list(PARTS))
-    parser.add_argument("--baseline", type=Path, help="another checkout, whose scorer `fairness` also measures")
+    parser.add_argument("--baseline", type=Path, help="a checkout for `fairness` to compare; 0.2 needs imagehash")
     parser.add_argument("--json", type=Path, help="write the results to this file")
     options = parser.parse_args()
     allocator.retain_freed_memory()

@@ -347,6 +347,6 @@ contract SettlementsTest is World {
     function _ended(State state, uint256 spent) private view {
         require(jobOf(id).state == state && !settlements.isDue(id));
         eq(balance(SPONSOR), FUNDS - OPENING_FEE - spent);
-        eq(roundOf(ID).juryFee + allocated(Role.Validator, validator(5)), 0);
+        eq(roundOf(id).juryFee + allocated(Role.Validator, validator(5)), 0);
     }
 }
