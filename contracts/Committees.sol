@@ -35,9 +35,8 @@ struct Seat {
 contract Committees is Controlled {
     uint8 public constant TICKETS = 18;
     uint8 public constant QUORUM = 12;
-    uint8 public constant DRAWS = 3;
-    /// @notice The last draw needs only a majority, so that a third of the stake can seldom keep a job from starting.
-    uint8 public constant LAST_QUORUM = 10;
+    /// @notice Each further draw would make it cheaper for a sponsor to wait for a committee that it controls.
+    uint8 public constant DRAWS = 2;
     uint256 private constant SIGNATURE_BYTES = 65;
     uint256 private constant MAX_REASON_BYTES = 256;
 
@@ -188,7 +187,7 @@ contract Committees is Controlled {
         Committee storage committee_ = _committees[jobId];
         Job memory job = escrow.job(jobId);
         committee_.deadline = uint40(Math.min(block.timestamp + job.window, job.formBy));
-        (committee_.total, committee_.quorum) = (TICKETS, committee_.draw == DRAWS ? LAST_QUORUM : QUORUM);
+        (committee_.total, committee_.quorum) = (TICKETS, QUORUM);
         address[] memory holders = stakes.draw(committee_.snapshot, TICKETS, seed);
         for (uint256 i = 0; i < TICKETS; ++i) {
             _seatOf(jobId, holders[i]).weight += 1;

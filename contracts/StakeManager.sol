@@ -100,6 +100,13 @@ contract StakeManager is PausableEntry {
         Bounds.check("total weight", _tree.totalAt(uint40(block.timestamp)), 0, type(uint96).max);
     }
 
+    /// @notice Lower a validator's weight to its stake. Anyone may call this.
+    /// @dev Slashing does not, so that the gas of ending a job never depends on the number of validators.
+    function limitWeight(address operator) public {
+        uint96 active = _accounts[Role.Validator][operator].active;
+        if (active < _weights[operator].latest()) _setWeight(operator, active);
+    }
+
     /// @notice Start thawing unallocated stake. This restarts the delay of stake that is already thawing.
     function requestWithdraw(Role role, uint96 amount) external {
         if (amount == 0) revert ZeroAmount();
@@ -108,7 +115,7 @@ contract StakeManager is PausableEntry {
         account.thawing += amount;
         account.readyAt = uint40(block.timestamp) + thawSeconds;
         emit WithdrawRequested(role, msg.sender, amount, account.readyAt);
-        if (role == Role.Validator) _limitWeight(msg.sender);
+        if (role == Role.Validator) limitWeight(msg.sender);
     }
 
     /// @notice Withdraw all thawed stake.
@@ -142,7 +149,6 @@ contract StakeManager is PausableEntry {
         account.allocated -= amount;
         account.active -= amount;
         emit Slashed(role, operator, jobId, amount);
-        if (role == Role.Validator) _limitWeight(operator);
         token.safeTransfer(recipient, amount);
     }
 
@@ -172,11 +178,6 @@ contract StakeManager is PausableEntry {
         for (uint256 i = 0; i < count; ++i) {
             holders[i] = _validators[numbers[i]];
         }
-    }
-
-    function _limitWeight(address operator) private {
-        uint96 active = _accounts[Role.Validator][operator].active;
-        if (active < _weights[operator].latest()) _setWeight(operator, active);
     }
 
     function _setWeight(address operator, uint96 matured) private {

@@ -32,7 +32,9 @@ FUNCTIONS = {
     "HydraToken": "allowance approve balance_of nonces permit total_supply transfer transfer_from",
     "JobEscrow": "burned claim claimed collect job job_count ledger limits opening_fee owed",
     "Settlements": "advance appeal appeal_fee cancel continue_payout is_due next_round_at round unpaid",
-    "StakeManager": "account_of mature maturity_seconds request_withdraw stake stake_of total_weight_at withdraw",
+    "StakeManager": (
+        "account_of limit_weight mature maturity_seconds request_withdraw stake stake_of total_weight_at withdraw"
+    ),
     "SubmissionRegistry": (
         "check_terms commit deadlines nonces open_campaign reveal revoke settle_bond submission "
         "submission_count submission_fee terms"

@@ -44,8 +44,7 @@ RULES = {
         "matured < minValidatorStake ? 0 : matured": "matured",
         "account.active - account.allocated": "account.active",
         "account.thawing = 0;": "",
-        "if (role == Role.Validator) _limitWeight(msg.sender);": "",
-        "if (role == Role.Validator) _limitWeight(operator);": "",
+        "if (role == Role.Validator) limitWeight(msg.sender);": "",
     },
     "JobEscrow": {
         "terms.reward + openingFee(terms.reward)": "terms.reward",
@@ -65,7 +64,6 @@ RULES = {
     },
     "Committees": {
         "QUORUM = 12": "QUORUM = 6",
-        "LAST_QUORUM = 10": "LAST_QUORUM = 9",
         "draw(committee_.snapshot": "draw(uint40(block.timestamp)",
         "uint40(block.timestamp - 1), 0": "uint40(block.timestamp), 0",
         "requiredStake(jobId, msg.sender)": "0",

@@ -86,15 +86,6 @@ contract CommitteesTest is World {
         _accept(1, 2);
     }
 
-    function test_the_last_draw_needs_more_than_half_of_the_tickets() public {
-        drawLast(ID);
-        accept(ID, 0, 3);
-        eq(jobOf(ID).startedAt, 0);
-        _accept(3, 3);
-        eq(jobOf(ID).startedAt, block.timestamp);
-        eq(allocated(Role.Validator, validator(3)), REWARD * 3 / 10);
-    }
-
     function test_a_failed_last_draw_refunds_the_sponsor() public {
         drawLast(ID);
         accept(ID, 0, 3);

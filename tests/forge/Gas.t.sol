@@ -73,6 +73,9 @@ contract GasTest is World {
         emit log_named_uint("advance", gas);
         vm.assertLe(gas, LIMIT, "gas");
         eq(staked(person(63)), 0);
+        for (uint256 i = 0; i < 256; ++i) {
+            stakes.limitWeight(validator(i));
+        }
         eq(stakes.totalWeightAt(uint40(block.timestamp)), 256 * 2000 ether - REWARD * 3 / 2);
     }
 }

@@ -311,7 +311,7 @@ contract Handler is Coalition {
             attempt(validator(i), address(committees), abi.encodeCall(committees.decline, (id, committee.draw, "")));
         }
         if (jobOf(id).state != State.Active || _pick(plan, "unused", 6) == 0) return;
-        if (committee.draw == 3) ++seen["last draws"];
+        if (committee.draw == 2) ++seen["last draws"];
         _records[id].worked = true;
         _workerStake += training.terms(id).stake;
         _bonds += submissions.terms(id).bond;

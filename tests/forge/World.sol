@@ -218,12 +218,10 @@ abstract contract World {
         advance(id);
     }
 
-    /// @notice Let two draws time out, and make the last.
+    /// @notice Let the first draw time out, and make the last.
     function drawLast(uint256 id) internal {
-        for (uint256 i = 0; i < 2; ++i) {
-            draw(id, SALT);
-            skip(offer.window);
-        }
+        draw(id, SALT);
+        skip(offer.window);
         draw(id, SALT);
     }
 

@@ -67,7 +67,13 @@ class Validator:
             async with asyncio.TaskGroup() as group:
                 for service in (watch.run, self.services.keys.follow_revocations):
                     group.create_task(service(), name=service.__qualname__)
-                for duty in (retention.fetch_results, retention.delete_expired, funds.mature_stake, funds.collect_fees):
+                for duty in (
+                    retention.fetch_results,
+                    retention.delete_expired,
+                    funds.mature_stake,
+                    funds.limit_weights,
+                    funds.collect_fees,
+                ):
                     group.create_task(duty(self.services), name=duty.__qualname__)
                 while True:
                     await watch.next_update()

@@ -1,10 +1,11 @@
-"""A validator's duties toward its own money: make its stake count, and collect its fees."""
+"""A validator's duties outside jobs: keep weights in line with stakes, and collect its fees."""
 
 from collections.abc import Callable
 
 from hydra_node.chain.amounts import format_hydra
-from hydra_node.chain.bindings.events import BallotRevealed, JobEnded, PayoutSuspended, Staked
+from hydra_node.chain.bindings.events import BallotRevealed, JobEnded, PayoutSuspended, Slashed, Staked
 from hydra_node.chain.contracts import actions
+from hydra_node.chain.contracts.weights import validator_weights
 from hydra_node.chain.enums import Role
 from hydra_node.errors import HydraError
 from hydra_validator.committee.judge import Services
@@ -26,6 +27,19 @@ async def mature_stake(services: Services) -> None:
         return None
 
     await _repeat(services, mature, lambda: len(watch.find(Staked, role=Role.VALIDATOR, operator=client.address)))
+
+
+async def limit_weights(services: Services) -> None:
+    """Take away the weight of stake that was slashed, until canceled."""
+    watch, client = services.watch, services.watch.client
+
+    def limit() -> None:
+        for operator in {event.operator for event in watch.find(Slashed, role=Role.VALIDATOR)}:
+            weight = validator_weights(client.history).get(operator, 0)
+            if weight > client.stakes.stake_of(Role.VALIDATOR, operator):
+                client.stakes.limit_weight(operator)
+
+    await _repeat(services, limit, lambda: len(watch.find(Slashed, role=Role.VALIDATOR)))
 
 
 async def collect_fees(services: Services) -> None:

@@ -14,6 +14,9 @@ class StakeManager(Contract):
     def account_of(self, role: Role, operator: str) -> structs.Account:
         return cast("structs.Account", self.view("accountOf", role, operator))
 
+    def limit_weight(self, operator: str) -> Receipt:
+        return self.send("limitWeight", operator)
+
     def mature(self, operator: str) -> Receipt:
         return self.send("mature", operator)
 
