@@ -11,7 +11,7 @@ from hydra_node.chain.bindings.events import Accepted, DrawRequested
 from hydra_node.chain.contracts import beacon
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.events.base import E, Event
-from hydra_node.chain.finality import finality_depth
+from hydra_node.chain.finality import finality_depth, poll_seconds
 from hydra_node.chain.rpc.clock import chain_time
 from hydra_node.chain.rpc.errors import RpcError, RpcUnavailableError
 from hydra_node.errors import HydraError
@@ -55,7 +55,7 @@ class Watch:
                 self._report("chain_unavailable", str(error), {})
             async with self._updated:
                 self._updated.notify_all()
-            await asyncio.sleep(POLL_SECONDS)
+            await asyncio.sleep(poll_seconds(self.client.deployment.chain_id, POLL_SECONDS))
 
     def find(self, kind: type[E], /, *, final: bool = False, **values: Any) -> list[E]:
         """Return the matching events in chain order; with `final`, only finalized ones."""

@@ -36,7 +36,8 @@ TERMS = ("--reward=100 USDC", "--validator-fee=20 USDC", "--window=1800", "--yes
 @pytest.mark.timeout(1200)
 @pytest.mark.parametrize("seed", SEEDS)
 async def test_campaign_and_job_are_paid_exactly_once(seed: int, tmp_path: Path) -> None:
-    plan = Plan(seed, FAULT_RATE, HOSTED_FAULTS, OUTAGE_EVERY, hosted=True)
+    l1_gas = 150_000 if seed % 2 else 0  # Anvil does not use it up, so it would hide estimates that are too low
+    plan = Plan(seed, FAULT_RATE, HOSTED_FAULTS, OUTAGE_EVERY, hosted=True, l1_gas=l1_gas)
     # Every wait of the cluster fails as soon as any process exits with an error.
     async with public_cluster(tmp_path, plan, TRAINERS, VALIDATORS, CONTRIBUTORS) as cluster:
         cluster.stall_seconds = 180
@@ -54,7 +55,7 @@ async def test_campaign_and_job_are_paid_exactly_once(seed: int, tmp_path: Path)
         await asyncio.to_thread(check_books, cluster)
         seen = cluster.proxy.seen
         print(f"seed {seed}: {seen.total()} faults in {cluster.proxy.requests.total()} requests: {dict(seen)}")
-        assert seen.keys() == {*HOSTED_FAULTS, "limit"}
+        assert seen.keys() == {*HOSTED_FAULTS, "limit", "reorg"}
 
 
 async def collect_data(cluster: Cluster, seed: int) -> str:

@@ -165,7 +165,7 @@ def test_lost_race_is_named_before_it_is_final(world: World) -> None:
 
 
 def test_fixed_gas_limits_fit_a_rollup(world: World) -> None:
-    world.proxy.plan.hosted = True
+    world.proxy.plan = Plan(hosted=True, l1_gas=150_000)
     client, friend = world.connect(), Wallet.create().address
     client.send(gift(friend))
     client.send(replace(gift(friend), gas=20_000_000))
@@ -192,6 +192,14 @@ def test_log_range_shrinks_under_any_status(world: World, refusal: Reply) -> Non
     world.inject(limit, "eth_getLogs", times=10_000)
     assert jobs_of(world.connect()) == [opened]
     assert "limited to about" in requirements.check_log_ranges(world.connect())
+
+
+def test_gap_in_an_answer_is_not_stored(world: World) -> None:
+    client = world.connect()
+    assert jobs_of(client) == []
+    opened = actions.open_job(world.account.client, JOB, CAMPAIGN)
+    world.inject(lambda each: Reply({"result": each.answer()["result"][-1:]}), "eth_getLogs", times=1)
+    assert jobs_of(client) == [opened]
 
 
 def test_doctor_names_what_an_endpoint_lacks(world: World) -> None:

@@ -20,7 +20,8 @@ from tests.support.chain import faults
 from tests.support.chain.faults import NETWORK_FAULTS, SEND, SLOW_FAULTS, Exchange, Fault, Json, Reply
 
 OUTAGE_SECONDS = 3.0
-_SLOW_WEIGHT = 0.1
+_SLOW_WEIGHT = 0.25
+_KEEP_ALIVE_SECONDS = 4.0
 
 
 @dataclass
@@ -31,6 +32,7 @@ class Plan:
         rate: The fraction of requests that meet one of `faults`.
         outage_every: Mean seconds between outages, in which one fault hits every request; 0 for none.
         hosted: Whether the permanent limits of a hosted rollup endpoint apply.
+        l1_gas: The gas that such a rollup charges for a transaction's data.
         rule: Answers the requests that meet no fault.
         on_send: Called before and after each transaction is handled.
     """
@@ -40,6 +42,7 @@ class Plan:
     faults: Mapping[str, Fault] = field(default_factory=NETWORK_FAULTS.copy)
     outage_every: float = 0.0
     hosted: bool = False
+    l1_gas: int = 0
     rule: Fault = field(default_factory=lambda: faults.forward)
     on_send: Callable[[str], None] = lambda _moment: None
 
@@ -75,6 +78,7 @@ class FaultProxy:
         self.requests: Counter[str] = Counter()
         self._target = urlsplit(url)
         self._cache: dict[str, Json] = {}
+        self._local = threading.local()
         self._lock = threading.Lock()
         self._server = _Server((host, 0), _Handler)
         self._server.reply = self._reply
@@ -97,7 +101,7 @@ class FaultProxy:
     def _reply(self, request: Json) -> Reply:
         plan = self.plan
         exchange = Exchange(request["method"], request["params"], self._ask, plan.random, self._cache)
-        limited = faults.hosted_limits(exchange) if plan.hosted else None
+        limited = faults.hosted_limits(exchange, plan.l1_gas) if plan.hosted else None
         with self._lock:
             self.requests[exchange.method] += 1
             name = "limit" if limited else plan.next()
@@ -114,11 +118,16 @@ class FaultProxy:
 
     def _ask(self, method: str, *params: Any) -> Json:
         body = json.dumps({"jsonrpc": "2.0", "id": 1, "method": method, "params": params})
-        with contextlib.closing(http.client.HTTPConnection(self._target.netloc, timeout=20)) as connection:
-            connection.request("POST", "/", body, {"Content-Type": "application/json"})
-            answer: Json = json.load(connection.getresponse())
+        if not hasattr(self._local, "connection"):
+            self._local.connection = http.client.HTTPConnection(self._target.netloc, timeout=20)
+        connection = self._local.connection
+        if time.monotonic() - getattr(self._local, "used_at", 0) > _KEEP_ALIVE_SECONDS:
+            connection.close()  # before the chain does; the next request reopens it
+        connection.request("POST", "/", body.encode(), {"Content-Type": "application/json"})
+        answer: Json = json.load(connection.getresponse())
+        self._local.used_at = time.monotonic()
         del answer["id"]
-        return faults.with_l1_gas(method, answer) if self.plan.hosted else answer
+        return faults.with_l1_gas(method, answer, self.plan.l1_gas)
 
 
 class _Server(ThreadingHTTPServer):

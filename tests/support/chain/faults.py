@@ -20,7 +20,6 @@ SEND = "eth_sendRawTransaction"
 STATE_READS = ("eth_call", "eth_estimateGas", "eth_getBalance", "eth_getCode", "eth_getTransactionCount")
 MAX_LOG_BLOCKS = 10
 STATE_BLOCKS = 128
-L1_GAS = 150_000
 MAX_GAS = 2**24
 
 Json = dict[str, Any]
@@ -123,6 +122,13 @@ def lagging(exchange: Exchange) -> Reply:
     return replica(max(0, exchange.head() - exchange.random.choice([1, 2, 5, 100])), exchange)
 
 
+def wrong_block(exchange: Exchange) -> Reply:
+    """Read an earlier state than the one that was asked for, like a careless cache."""
+    if exchange.method not in STATE_READS:
+        return forward(exchange)
+    return Reply(exchange.ask(exchange.method, exchange.params[0], hex(exchange.head() - 5)))
+
+
 def swallowed(exchange: Exchange) -> Reply:
     """Accept a transaction and drop it, or leave the last log out of an answer."""
     if exchange.method == SEND:
@@ -131,7 +137,7 @@ def swallowed(exchange: Exchange) -> Reply:
     return Reply({"result": answer["result"][:-1]} if isinstance(answer.get("result"), list) else answer)
 
 
-def hosted_limits(exchange: Exchange) -> Reply | None:
+def hosted_limits(exchange: Exchange, l1_gas: int) -> Reply | None:
     """Behave like a pruned rollup node on a free plan. Return None for a request that this does not affect."""
     match exchange.method, exchange.params:
         case "eth_getLogs", [{"fromBlock": first, "toBlock": last}] if int(last, 16) - int(first, 16) >= MAX_LOG_BLOCKS:
@@ -142,18 +148,18 @@ def hosted_limits(exchange: Exchange) -> Reply | None:
             return Reply({"result": "0x0"})
         case "eth_sendRawTransaction", [signed]:
             gas = int.from_bytes(rlp.decode(bytes.fromhex(signed[4:]))[4])
-            if not L1_GAS < gas <= MAX_GAS:
-                return error("intrinsic gas too low" if gas <= L1_GAS else "transaction gas limit too high")
+            if not l1_gas < gas <= MAX_GAS:
+                return error("intrinsic gas too low" if gas <= l1_gas else "transaction gas limit too high")
         case method, [_, block] if method in STATE_READS and block.startswith("0x"):
             if int(block, 16) < exchange.head() - STATE_BLOCKS:
                 return error("missing trie node")
     return None
 
 
-def with_l1_gas(method: str, answer: Json) -> Json:
+def with_l1_gas(method: str, answer: Json, l1_gas: int) -> Json:
     """Add the cost of a transaction's data to a gas estimate, as Arbitrum does."""
     if method == "eth_estimateGas" and "result" in answer:
-        return {"result": hex(int(answer["result"], 16) + L1_GAS)}
+        return {"result": hex(int(answer["result"], 16) + l1_gas)}
     return answer
 
 
@@ -177,6 +183,8 @@ HOSTED_FAULTS: dict[str, Fault] = {
     **NETWORK_FAULTS,
     **SLOW_FAULTS,
     "lag": lagging,
+    "wrong block": wrong_block,
+    "empty": afterwards(Reply({"result": []}), Reply({"result": "0x"})),
     "swallowed": swallowed,
     "html": afterwards(*(Reply(b"<html>Sorry</html>", status) for status in (200, 401, 403, 404, 408, 502, 520, 524))),
     "rate limit": instead(error("limit exceeded", -32005), error("no credits", 15, 402), error("slow", -32007, 403)),

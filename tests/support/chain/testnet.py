@@ -9,7 +9,7 @@ from hydra_node.chain.bindings import events
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.deploy import Funds, Parameters, deploy, fund
 from hydra_node.chain.rpc.client import Rpc
-from hydra_node.chain.rpc.clock import chain_time
+from hydra_node.chain.rpc.errors import RpcError
 from hydra_node.chain.tx.sender import Sender
 from hydra_node.chain.wallet.keystore import Wallet
 from hydra_node.demo.cluster import Cluster, Node, _create_wallet
@@ -22,6 +22,7 @@ from tests.support.chain.stablecoin import USDC, deploy_stablecoin
 CHAIN_ID = 421614
 BLOCK_SECONDS = 0.2
 """Real time between blocks. Each is at least one second of chain time."""
+REORG_RATE = 0.02
 CEILINGS = {"max_memory_bytes": 4 * 10**9, "max_disk_bytes": 2 * 10**9}
 """Below the profile's, so that validators start on any machine that runs the tests."""
 FUNDS = Funds(ether=10**18, tokens=10_000 * USDC)
@@ -31,6 +32,9 @@ class PublicCluster(Cluster):
     """A cluster that pays in a six-decimal token and draws with drand. Only its own `client` bypasses the proxy."""
 
     proxy: FaultProxy
+
+    async def _watch_memory(self) -> None:
+        """Measure nothing, which saves processor time."""
 
     def _deploy(self, _chain: str, rpc_url: str, names: Sequence[str]) -> None:
         rpc = Rpc(rpc_url)
@@ -56,21 +60,41 @@ async def public_cluster(
         async with starting as cluster, asyncio.TaskGroup() as group:
             cluster.proxy = proxy
             cluster.env |= {"HYDRA_RPC": proxy.url, "HYDRA_DRAND": drand}
-            mining = group.create_task(_mine(cluster.client, len(contributors)))
+            mining = group.create_task(_mine(cluster, len(contributors)))
             yield cluster
             mining.cancel()
 
 
-async def _mine(client: ChainClient, contributors: int) -> None:
+async def _mine(cluster: PublicCluster, contributors: int) -> None:
+    client, chance = cluster.client, cluster.proxy.plan.random
+
     def mine_block() -> None:
-        client.history.refresh()
-        now = chain_time(client.rpc)
+        if client.history.find(events.Staked) and chance.random() < REORG_RATE:
+            _reorganize(client.rpc, chance.randint(1, 3))
+            cluster.proxy.seen["reorg"] += 1
+        head = client.rpc.request("eth_getBlockByNumber", "latest", False)
+        if head["transactions"] or int(head["number"], 16) % 10 == 0:
+            client.history.refresh()
+        now = int(head["timestamp"], 16)
         timestamp = min((end for end in _idle_until(client, contributors) if end > now), default=now + 1)
         client.rpc.request("evm_mine", timestamp)
 
     await asyncio.to_thread(client.rpc.request, "evm_setAutomine", False)
     while True:
         await asyncio.gather(asyncio.to_thread(mine_block), asyncio.sleep(BLOCK_SECONDS))
+
+
+def _reorganize(rpc: Rpc, depth: int) -> None:
+    """Replace the latest blocks. As on a real chain, their transactions return to the pool and are mined again."""
+    head = rpc.w3.eth.block_number
+    blocks = [rpc.request("eth_getBlockByNumber", hex(head - back), False) for back in reversed(range(depth))]
+    signed = [[rpc.request("eth_getRawTransactionByHash", each) for each in block["transactions"]] for block in blocks]
+    rpc.request("anvil_rollback", depth)
+    for block, transactions in zip(blocks, signed, strict=True):
+        for transaction in transactions:
+            with contextlib.suppress(RpcError):  # its sender was first
+                rpc.request("eth_sendRawTransaction", transaction)
+        rpc.request("evm_mine", int(block["timestamp"], 16) + 1)
 
 
 def _idle_until(client: ChainClient, contributors: int) -> Iterator[int]:

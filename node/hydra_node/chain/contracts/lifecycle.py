@@ -10,6 +10,7 @@ from hydra_node.chain.bindings.structs import Job
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.events.base import E
 from hydra_node.chain.events.store import EventStore
+from hydra_node.chain.finality import poll_seconds
 from hydra_node.chain.tx.transactions import UnconfirmedRevertError
 from hydra_node.errors import HydraError
 
@@ -80,7 +81,7 @@ async def wait_for(client: ChainClient, job_id: int, probe: Callable[[Job], T | 
             if was_due:
                 await asyncio.to_thread(advance, client, job_id)
             checked, was_due = clock(), await asyncio.to_thread(client.settlements.is_due, job_id)
-        await asyncio.sleep(POLL_SECONDS)
+        await asyncio.sleep(poll_seconds(client.deployment.chain_id, POLL_SECONDS))
 
 
 def end_reason(history: EventStore, job_id: int) -> str:

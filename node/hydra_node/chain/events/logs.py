@@ -172,7 +172,8 @@ class EventLog:
                     raise
                 self._chunk = (end - start + 1) // 2
             else:
-                self._chunk = min(self._max_chunk, self._chunk + self._chunk // 4 + 1)
+                longer = (end - start + 1) * 5 // 4 + 1
+                self._chunk = min(self._max_chunk, max(self._chunk, longer))
                 return Batch(start, end, self._decoder.records(logs))
 
 

@@ -4,8 +4,8 @@ A node that lacks the end of a range may answer for the blocks that it has, with
 asks for a *witness*: the last log of the range, from whichever contract, found through headers and receipts. An answer
 that contains the witness comes from a node that has the whole range on the same fork, and was not cut short.
 
-A witness brings all other logs of its contract with it, which is too much for a long history. An old range is accepted
-when two answers agree.
+Two answers must also agree, since a node's index can have gaps. For an old range that is all the evidence: a witness
+brings all other logs of its contract with it, which is too much for a long history.
 """
 
 from __future__ import annotations
@@ -51,10 +51,10 @@ class RangeReader:
             raise RangeFailedError(f"the logs of blocks {first} to {last} come from two forks")
         return [logs[identity] for identity in sorted(logs)]
 
-    def twice(self, first: int, last: int) -> list[Log]:
+    def twice(self, first: int, last: int, also: Sequence[str] = ()) -> list[Log]:
         """Return the logs on which two answers agree."""
-        logs = self.once(first, last)
-        if list(map(_identity, logs)) != list(map(_identity, self.once(first, last))):
+        logs = self.once(first, last, also)
+        if list(map(_identity, logs)) != list(map(_identity, self.once(first, last, also))):
             raise RangeFailedError(f"nodes disagree about the logs of blocks {first} to {last}")
         return logs
 
@@ -63,7 +63,7 @@ class RangeReader:
         witness = self._find_witness(first, last)
         if witness is None:
             return self.once(first, last)
-        logs = self.once(first, last, also=[witness["address"].lower()])
+        logs = self.twice(first, last, also=[witness["address"].lower()])
         if _identity(witness) not in map(_identity, logs):
             raise RangeFailedError(f"a node left out logs of blocks {first} to {last}")
         return [log for log in logs if log["address"].lower() in self._addresses]

@@ -13,6 +13,7 @@ from __future__ import annotations
 import json
 import sqlite3
 import threading
+from collections import deque
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, fields
@@ -26,6 +27,7 @@ from hydra_node.chain.files import private_directory
 from hydra_node.errors import HydraError
 
 DEPTH = 64
+_REMEMBERED_TIPS = 4
 BUSY_SECONDS = 30.0
 _STORED_FIELDS = (
     "address",
@@ -86,7 +88,7 @@ class EventStore:
         # wait for a refresh.
         self._index: tuple[dict[tuple[type[Event], int | None], list[Event]], int] = ({}, -1)
         self._loaded: tuple[int, int] | None = None  # the generation, and the last block that no process rewrites
-        self._tip: tuple[int, str] | None = None
+        self._tips: deque[tuple[int, str]] = deque(maxlen=_REMEMBERED_TIPS)  # of past refreshes, newest first
         self._head = -1
 
     def close(self) -> None:
@@ -123,7 +125,7 @@ class EventStore:
         """Sync to the latest block. Errors of `EventLog.batches` propagate without losing or duplicating events."""
         with self._lock, self._translate_errors():
             tip = self._latest_block()
-            if tip == self._tip:
+            if self._tips and tip == self._tips[0]:
                 return
             self._head = tip[0]
             if not self._is_same_chain():
@@ -131,7 +133,7 @@ class EventStore:
             for batch in self._log.batches(self._first_to_read(), self._head):
                 self._replace(batch)
                 self._move_anchor(batch.last)
-            self._tip = tip
+            self._tips.appendleft(tip)
 
     def _first_to_read(self) -> int:
         progress = self._progress()
@@ -139,10 +141,19 @@ class EventStore:
             return min(progress.next, self._head - self._depth + 1)
         start = progress.anchor + 1
         anchor_stays = self._head < progress.anchor + 2 * self._depth
-        # Hosted endpoints serve as few as five blocks at a time, so a chain that has only grown is not read again.
-        if self._finality and anchor_stays and self._tip and self._log.block_hash(self._tip[0]) == self._tip[1]:
-            start = max(start, self._tip[0] + 1)
+        # Hosted endpoints serve as few as five blocks at a time, so blocks that have not changed are not read again.
+        if self._finality and anchor_stays:
+            start = max(start, self._last_unchanged() + 1)
         return min(progress.next, start, self._head)
+
+    def _last_unchanged(self) -> int:
+        """Forget the tips that a reorg has replaced, and return the number of the newest other one, or -1."""
+        while self._tips:
+            number, block_hash = self._tips[0]
+            if self._log.block_hash(number) == block_hash:
+                return number
+            self._tips.popleft()
+        return -1
 
     def _latest_block(self) -> tuple[int, str]:
         """Return the head's number and hash. A stale reply must not pass for a rollback, which removes events."""

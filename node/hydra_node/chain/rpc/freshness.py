@@ -19,6 +19,7 @@ Ask = Callable[[str, Sequence[Any]], Any]
 CONFIRMATIONS = 2
 """How often a negative answer is asked for again if it does not show how far its node had come."""
 _EMPTY_VIEW = {"to": "0x" + "00" * 20, "data": "0x"}
+_UNKNOWN_ACCOUNT = ("0x", "0x0")
 _WORD = 32
 # Creation code that calls a view and returns (block.timestamp, success, output). It only ever runs in `eth_call`.
 _DATED_VIEW = (
@@ -85,11 +86,13 @@ def _read_state(ask: Ask, method: str, subject: Any, head: Any) -> Any:
     pinned = [subject, head["number"]]
     for _ in range(CONFIRMATIONS):
         try:
-            return ask(method, pinned)
+            answer = ask(method, pinned)
+            if method == "eth_call" or answer not in _UNKNOWN_ACCOUNT:
+                return answer
         except RpcError as error:
             if not error.is_verdict:
                 raise
-        _view(ask, _EMPTY_VIEW, head)  # a simulation needs its own sender, so it cannot show the time of its state
+        _view(ask, _EMPTY_VIEW, head)  # only a view shows the time of its state
     return ask(method, pinned)
 
 

@@ -22,6 +22,7 @@ from hydra_node.chain.abi.reverts import RevertedError
 from hydra_node.chain.amounts import format_gas_price
 from hydra_node.chain.deployment import chain_name
 from hydra_node.chain.events.logs import LogDecoder
+from hydra_node.chain.finality import poll_seconds
 from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.rpc.clock import format_timestamp
 from hydra_node.chain.rpc.errors import RpcError, RpcUnavailableError, WrongChainError
@@ -49,7 +50,6 @@ RESEND_SECONDS = 1.0
 BUMP_SECONDS = 8.0
 BUMP_BLOCKS = 4
 ALLOWANCE_SECONDS = 4 * TIMEOUT
-_HOSTED_SLOWDOWN = 4  # hosted endpoints count requests
 _RECENT_SECONDS = 24 * 3600
 _MAX_OVERBID = 10  # times the market rate; beyond it, fees are not what holds a transaction back
 # Responses of a node that already has a transaction with this nonce, which is usually the same one.
@@ -314,7 +314,7 @@ class Sender:
                 if not self._rpc.outages.waits_forever:
                     raise TransactionStatusUnknownError(entry.call.title, f"after {timeout:g} s, {detail}")
                 self._rpc.outages.report(f"still waiting for {entry.call.title}: {detail}")
-            time.sleep(POLL_SECONDS if self._rpc.is_local else _HOSTED_SLOWDOWN * POLL_SECONDS)
+            time.sleep(poll_seconds(self._rpc.chain_id, POLL_SECONDS))
 
     def _push(self, waiting: Entry) -> None:
         """Help a transaction without an outcome along, and with it the lower nonces that must be mined first."""
