@@ -5,8 +5,8 @@ import {IERC20} from "@openzeppelin/contracts/token/ERC20/IERC20.sol";
 import {SafeERC20} from "@openzeppelin/contracts/token/ERC20/utils/SafeERC20.sol";
 import {Checkpoints} from "@openzeppelin/contracts/utils/structs/Checkpoints.sol";
 import {Bounds} from "./base/Bounds.sol";
+import {Controlled} from "./base/Controlled.sol";
 import {Deposits} from "./base/Deposits.sol";
-import {PausableEntry} from "./base/PausableEntry.sol";
 import {Sortition} from "./base/Sortition.sol";
 
 enum Role {
@@ -16,7 +16,7 @@ enum Role {
 
 /// @title Stake, its allocation to jobs, and the weights of validators
 /// @notice Amounts are in wei and times in seconds. The balance covers all active and thawing stake.
-contract StakeManager is PausableEntry {
+contract StakeManager is Controlled {
     using Checkpoints for Checkpoints.Trace160;
     using Deposits for IERC20;
     using SafeERC20 for IERC20;
@@ -66,17 +66,18 @@ contract StakeManager is PausableEntry {
         uint96 minValidatorStake_,
         uint40 maturitySeconds_,
         uint40 thawSeconds_,
-        address deployer,
-        address guardian_
-    ) PausableEntry(deployer, guardian_) {
+        address deployer
+    ) Controlled(deployer) {
         Bounds.check("minValidatorStake", minValidatorStake_, 1, type(uint96).max);
         (token, minValidatorStake) = (token_, minValidatorStake_);
         (maturitySeconds, thawSeconds) = (maturitySeconds_, thawSeconds_);
     }
 
     /// @notice Add stake; needs an allowance. This restarts the delay of a validator's stake that has not matured.
-    function stake(Role role, uint96 amount) external whenNotPaused {
+    function stake(Role role, uint96 amount) external {
         if (amount == 0) revert ZeroAmount();
+        // New tokens must not inherit the weight of slashed ones.
+        if (role == Role.Validator) limitWeight(msg.sender);
         token.deposit(msg.sender, address(this), amount);
         Account storage account = _accounts[role][msg.sender];
         account.active += amount;

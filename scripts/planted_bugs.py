@@ -31,7 +31,7 @@ GUARDS = {
 HOSTS = {
     "Bounds": "JobEscrow",
     "Controlled": "Voting",
-    "PausableEntry": "StakeManager",
+    "PausableEntry": "JobEscrow",
     "Sortition": "StakeManager",
     "Deposits": "StakeManager",
 }
@@ -44,7 +44,7 @@ RULES = {
         "matured < minValidatorStake ? 0 : matured": "matured",
         "account.active - account.allocated": "account.active",
         "account.thawing = 0;": "",
-        "if (role == Role.Validator) limitWeight(msg.sender);": "",
+        "active < _weights[operator].latest()": "false",
     },
     "JobEscrow": {
         "terms.reward + openingFee(terms.reward)": "terms.reward",

@@ -3,8 +3,8 @@ pragma solidity 0.8.28;
 
 import {Controlled} from "./Controlled.sol";
 
-/// @title A contract whose guardian can pause new deposits, for at most one week in four
-/// @notice Votes, appeals, claims and withdrawals are never paused, so the guardian cannot hold funds back.
+/// @title A contract whose guardian can pause new jobs, for at most one week in four
+/// @notice Stakes, votes, appeals, claims and withdrawals are never paused, so the guardian cannot hold funds back.
 abstract contract PausableEntry is Controlled {
     uint40 public constant PAUSE_SECONDS = 7 days;
     uint40 public constant PAUSE_INTERVAL = 28 days;

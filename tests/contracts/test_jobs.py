@@ -149,16 +149,13 @@ def test_a_false_accusation_during_the_closing_round_costs_its_bond_and_delays_n
     assert (world.escrow.job(job)["state"], world.left_in_escrow()) == (SETTLED, 0)
 
 
-def test_the_guardian_pauses_deposits_but_no_refund_or_withdrawal(world):
+def test_the_guardian_pauses_new_jobs_but_no_refund_or_withdrawal(world):
     trainer = world.trainers[0]
     before = world.balances(world.sponsor, trainer)
     world.training.openTraining(JOB, TRAINING, {"from": world.sponsor})
-    for contract in (world.stakes, world.escrow):
-        with reverts(revert_pattern="Unauthorized: .*"):
-            contract.pause.call({"from": world.stranger})
-        contract.pause({"from": world.treasury})
-    with reverts(revert_pattern="Paused.*"):
-        world.stakes.stake.call(TRAINER, HYDRA, {"from": trainer})
+    with reverts(revert_pattern="Unauthorized: .*"):
+        world.escrow.pause.call({"from": world.stranger})
+    world.escrow.pause({"from": world.treasury})
     with reverts(revert_pattern="Paused.*"):
         world.submissions.openCampaign.call(JOB, CAMPAIGN, {"from": world.sponsor})
 
@@ -168,7 +165,7 @@ def test_the_guardian_pauses_deposits_but_no_refund_or_withdrawal(world):
     world.send("withdrawal", trainer, world.stakes.withdraw, TRAINER)
     assert world.escrow.job(1)["state"] == REFUNDED
     assert world.balances(world.sponsor, trainer) == [before[0] - OPENING_FEE, before[1] + TRAINER_STAKE]
-    world.stakes.stake(TRAINER, HYDRA, {"from": trainer})  # the pause has expired
+    world.submissions.openCampaign(JOB, CAMPAIGN, {"from": world.sponsor})  # the pause has expired
 
 
 def test_gas_of_the_preceding_tests_is_as_documented_and_below_the_ceilings(world):

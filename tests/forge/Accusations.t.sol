@@ -67,6 +67,7 @@ contract AccusationsTest is World {
         _accuseAsMember(0);
         uint256 before = escrow.burned();
         settle(ID, judging(judging(_ballot(), 0, DISMISSED), 0, DISMISSED));
+        stake(Role.Validator, validator(0), BOND); // too young to replace the bond
         eq(stakes.weightAt(validator(0), uint40(block.timestamp)), STAKE - BOND);
         eq(escrow.burned() - before, BOND);
         _cannotRelease(0);

@@ -12,8 +12,8 @@ contract DeploymentTest is World {
         _restricted(address(stakes), stakes.allocate.selector);
         _restricted(address(stakes), stakes.release.selector);
         _restricted(address(stakes), stakes.slash.selector);
-        _restricted(address(stakes), stakes.pause.selector);
-        _restricted(address(stakes), stakes.unpause.selector);
+        _restricted(address(escrow), escrow.pause.selector);
+        _restricted(address(escrow), escrow.unpause.selector);
         _restricted(address(voting), voting.setControllers.selector);
         _restricted(address(escrow), escrow.credit.selector);
         _restricted(address(escrow), escrow.open.selector);
@@ -33,35 +33,32 @@ contract DeploymentTest is World {
         _restricted(address(training), training.applyResult.selector);
     }
 
-    function test_a_pause_stops_deposits_only() public {
+    function test_a_pause_stops_new_jobs_only() public {
         uint256 id = work(openTraining());
         by(GUARDIAN);
-        stakes.pause();
-        by(GUARDIAN);
         escrow.pause();
-        fails(PausableEntry.Paused.selector);
-        stake(Role.Trainer, WORKER, 1);
+        accuse(id, SPONSOR);
         fails(PausableEntry.Paused.selector);
         open(Kind.Campaign, SPONSOR);
         settle(id, paying(id, WORKER, PAY));
         eq(claim(id, WORKER, PAY), PAY);
         unstake(Role.Validator, validator(0), 1);
         by(GUARDIAN);
-        stakes.unpause();
-        stake(Role.Trainer, WORKER, 1);
+        escrow.unpause();
+        open(Kind.Campaign, SPONSOR);
     }
 
     function test_a_pause_expires_and_cannot_be_renewed_at_once() public {
         by(GUARDIAN);
-        stakes.pause();
+        escrow.pause();
         skip(7 days);
-        stake(Role.Trainer, WORKER, 1);
+        open(Kind.Campaign, SPONSOR);
         skip(21 days - 1);
         fails(PausableEntry.PausedRecently.selector, GUARDIAN);
-        stakes.pause();
+        escrow.pause();
         skip(1);
         by(GUARDIAN);
-        stakes.pause();
+        escrow.pause();
     }
 
     function test_running_ahead_of_a_deployment_gains_nothing() public {
@@ -78,7 +75,7 @@ contract DeploymentTest is World {
         _invalid("DrandBeacon", abi.encode(1, 2, 3, 4, 0, 3, 0), DrandBeacon.InvalidKey.selector);
         _invalid("HydraToken", abi.encode(TREASURY, 2 ** 96), HydraToken.SupplyTooLarge.selector);
         bytes4 range = Bounds.OutOfRange.selector;
-        _invalid("StakeManager", abi.encode(token, 0, 1, 1, TREASURY, GUARDIAN), range);
+        _invalid("StakeManager", abi.encode(token, 0, 1, 1, TREASURY), range);
         _invalid("DrandBeacon", bytes.concat(system.parameter("drand_key"), abi.encode(2 * START, 3, 0)), range);
         _invalid("DrandBeacon", bytes.concat(system.parameter("drand_key"), abi.encode(START, 0, 0)), range);
         _invalid("JobEscrow", abi.encode(token, Limits(1, 1, 1, 1, 1, 1, 1, 1, 0, 0, 0), TREASURY, GUARDIAN), range);

@@ -390,7 +390,7 @@ contract Handler is Coalition {
         advance(id);
         Job memory job = jobOf(id);
         if (job.state == State.Forming && committees.committee(id).total == 0) {
-            uint256 tickets = _pick(_records[id].plan, "tickets", 4);
+            uint256 tickets = (_pick(_records[id].plan, "tickets", 4) + committees.committee(id).draw - 1) % 4;
             mine(tickets == 0 ? bytes32(_records[id].plan | 1) : grind(id, tickets == 1 ? 7 : 12));
         }
         if (round.closing && roundOf(id).number > round.number) ++seen["second closing rounds"];

@@ -186,6 +186,7 @@ contract SettlementsTest is World {
         _appealed();
         decide(id, 6, faulting(_correct()));
         _ended(State.Settled, REWARD);
+        stakes.limitWeight(validator(3));
         eq(stakes.weightAt(validator(3), uint40(block.timestamp)), STAKE - REWARD / 4);
         require(staked(validator(4)) == STAKE && staked(WORKER) == TRAINER_STAKE);
         eq(balance(STRANGER), FUNDS + 3 * FEE);

@@ -84,6 +84,11 @@ def _check(client: ChainClient, offer: Offer, check_bounds: Callable[[JobTerms],
     collateral = offer.reward * committees.collateral_percent() * committees.tickets() // (100 * committees.quorum())
     needed = collateral + bond
     staked = validator_stake(client)
+    if not staked and client.stakes.maturity_seconds():
+        raise InvalidTermsError(
+            "no validator's stake has matured, so the first to arrive could take the reward",
+            remedy="wait until the stake of validators that you trust counts",
+        )
     if 0 < staked < needed:
         affordable = offer.reward * max(0, staked - bond) // collateral
         raise InvalidTermsError(

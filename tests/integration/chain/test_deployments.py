@@ -5,6 +5,7 @@ from pathlib import Path
 
 import pytest
 
+from hydra_node.campaigns.terms import InvalidTermsError, Offer, check_campaign
 from hydra_node.chain.abi.codec import encode_call
 from hydra_node.chain.abi.reverts import RevertedError
 from hydra_node.chain.bindings.events import CommitteeDrawn, DrawRequested
@@ -40,7 +41,8 @@ def test_a_genuine_deployment_is_verified_and_names_whom_its_users_trust(testnet
     said = "\n".join(trusted_parties(testnet))
     assert f"the issuer of the token {testnet.token.address}" in said
     assert "replaced drand's key" in said
-    assert said.endswith("testnet profile\nthe deployer's choice of 7 for thaw_seconds, which is usually 900")
+    assert "testnet profile: stake counts after 120 s" in said
+    assert said.endswith("after 420 s\nthe deployer's choice of 7 for thaw_seconds, which is usually 900")
 
 
 def test_genuine_code_with_an_extra_controller_is_refused(
@@ -75,6 +77,21 @@ def test_a_first_block_that_hides_events_is_refused(testnet: ChainClient) -> Non
     skip_time(testnet, 5)
     with pytest.raises(InvalidDeploymentError, match="would hide events"):
         verify(testnet.rpc, testnet.deployment.model_copy(update={"block": testnet.rpc.w3.eth.block_number}))
+
+
+def test_windows_that_end_before_blocks_are_final_are_refused(
+    testnet: ChainClient, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("hydra_node.chain.contracts.verification.finality_depth", lambda _: 64)
+    for _ in range(6):
+        skip_time(testnet, 12)
+    with pytest.raises(InvalidDeploymentError, match="--set min_window="):
+        verify(testnet.rpc, testnet.deployment)
+
+
+def test_no_reward_is_left_for_whichever_validator_comes_first(testnet: ChainClient) -> None:
+    with pytest.raises(InvalidTermsError, match="no validator's stake has matured"):
+        check_campaign(testnet, Offer(OFFER.reward, OFFER.validator_fee, OFFER.duration, OFFER.window), TERMS)
 
 
 def test_a_blocked_sponsor_collects_its_refund_later(testnet: ChainClient) -> None:

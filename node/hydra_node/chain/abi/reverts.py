@@ -45,7 +45,7 @@ _TEMPLATES = {
     "CampaignFull": "the campaign has reached its limit of {limit} submissions",
     "CommitClosed": "campaign {jobId} is not accepting submissions",
     "CommitmentMismatch": "the revealed values do not match the commitment",
-    "Paused": "the guardian has paused new stakes and jobs until {until:time}",
+    "Paused": "the guardian has paused new jobs until {until:time}",
     "InexactTransfer": "the token takes a fee on transfers, which Hydra does not support",
     "InsufficientStake": "the unallocated {role} stake is {unallocated:hydra} and {requested:needed} are needed",
     "InvalidProof": "the proof does not match the published rewards",

@@ -21,8 +21,8 @@ from hydra_node.chain.bindings.hydra_token import HydraToken
 from hydra_node.chain.contracts import plan
 from hydra_node.chain.contracts.base import InvalidReturnDataError, NotAContractError
 from hydra_node.chain.contracts.plan import InvalidPlanError, Parameters
+from hydra_node.chain.contracts.verification import check_window
 from hydra_node.chain.deployment import Deployment, Origin
-from hydra_node.chain.finality import finality_depth
 from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.tx.sender import Sender
 from hydra_node.chain.tx.simulation import Simulation
@@ -50,7 +50,7 @@ class Funds:
 def check_parameters(rpc: Rpc, deployer: str, parameters: Parameters) -> None:
     """Query the token and simulate the constructors, so that invalid values cost no gas. Raises `HydraError`."""
     values = _values(rpc, deployer, parameters)
-    _check_window(rpc, int(values["min_window"]))
+    check_window(rpc, int(values["min_window"]))
     for contract in plan.contracts_of(deployer, values):
         try:
             Simulation(rpc, deployer).run(ContractCall(f"creation of {contract.name}", None, contract.code))
@@ -122,18 +122,6 @@ def _values(rpc: Rpc, deployer: str, parameters: Parameters) -> dict[str, int | 
         expected = f"{_TOKEN_DECIMALS[0]} to {_TOKEN_DECIMALS[-1]}"
         raise InvalidPlanError(f"the token has {decimals} decimals", expected=expected)
     return parameters.values(deployer, decimals)
-
-
-def _check_window(rpc: Rpc, window: int) -> None:
-    """Refuse phases in which nobody could vote, because voters first wait until the previous phase is final."""
-    latest = rpc.w3.eth.get_block("latest")
-    final = rpc.w3.eth.get_block(max(0, latest["number"] - finality_depth(rpc.chain_id)))
-    seconds = latest["timestamp"] - final["timestamp"]
-    if window < 2 * seconds:
-        raise InvalidPlanError(
-            f"blocks of this chain take {seconds} s to become final, which leaves too little of a window of {window} s",
-            remedy=f"pass --set min_window={3 * seconds} --set grace_seconds={seconds}, or choose a faster chain",
-        )
 
 
 def _calls(factory: str, contracts: Sequence[plan.PlannedContract]) -> Iterator[ContractCall]:

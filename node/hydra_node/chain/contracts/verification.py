@@ -2,13 +2,19 @@
 
 from __future__ import annotations
 
+from itertools import pairwise
+from statistics import median_low
+
 from hydra_node.chain.abi.codec import encode_call
 from hydra_node.chain.contracts import plan
 from hydra_node.chain.contracts.client import ChainClient
+from hydra_node.chain.contracts.weights import validator_weights
 from hydra_node.chain.deployment import Deployment, InvalidDeploymentError, Origin
+from hydra_node.chain.finality import finality_depth
 from hydra_node.chain.rpc.client import Rpc
 
 _REMEDY = "use the release of Hydra that deployed the contracts, or ask for a new link"
+_SAMPLED_BLOCKS = 6
 _ACCOUNTS = {"deployer", "treasury", "guardian", "token"}
 _DRAND_NETWORK = {"drand_key", "drand_genesis", "drand_period"}
 
@@ -20,7 +26,8 @@ def verify(rpc: Rpc, deployment: Deployment) -> None:
 
     Raises:
         WrongChainError: The endpoint serves another chain.
-        InvalidDeploymentError: A contract is missing, of another origin, or has other controllers.
+        InvalidDeploymentError: A contract is missing, of another origin, or has other controllers; or
+            the windows are too short for the chain.
     """
     origin = _origin_of(deployment)
     values = plan.parse_values(origin.parameters)
@@ -32,6 +39,7 @@ def verify(rpc: Rpc, deployment: Deployment) -> None:
         raise InvalidDeploymentError(error.what, remedy=_REMEDY) from error
     if deployment.block > rpc.w3.eth.block_number:
         raise InvalidDeploymentError(f"the chain has no block {deployment.block}", remedy=_REMEDY)
+    check_window(rpc, int(values["min_window"]))
     scanned_from = rpc.w3.eth.get_block(deployment.block)["timestamp"]
     for contract in plan.contracts_of(origin.factory, values):
         if not contract.controllers:
@@ -47,6 +55,20 @@ def verify(rpc: Rpc, deployment: Deployment) -> None:
             raise InvalidDeploymentError(f"starting at block {deployment.block} would hide events", remedy=_REMEDY)
 
 
+def check_window(rpc: Rpc, window: int) -> None:
+    """Raise InvalidDeploymentError if nobody could vote in time, since voters wait until the last phase is final."""
+    depth, latest = finality_depth(rpc.chain_id), rpc.w3.eth.block_number
+    if not depth or latest < _SAMPLED_BLOCKS:
+        return
+    times = [rpc.w3.eth.get_block(latest - age)["timestamp"] for age in range(_SAMPLED_BLOCKS)]
+    seconds = depth * median_low(later - earlier for later, earlier in pairwise(times))
+    if window < 2 * seconds:
+        raise InvalidDeploymentError(
+            f"blocks of this chain take {seconds} s to become final, which leaves too little of a window of {window} s",
+            remedy=f"deploy with --set min_window={3 * seconds} --set grace_seconds={seconds}, or on a faster chain",
+        )
+
+
 def trusted_parties(client: ChainClient) -> list[str]:
     """Return a sentence for each party or choice on which a user of a verified deployment still depends."""
     values = plan.parse_values(_origin_of(client.deployment).parameters)
@@ -56,22 +78,34 @@ def trusted_parties(client: ChainClient) -> list[str]:
     usual = plan.Parameters(nearest.profile).values(deployer, decimals)
     public = plan.Parameters(plan.Profile.PUBLIC).values(deployer)
 
-    parties = ["the validators: whoever holds a third of their stake may be able to take rewards and stake in jobs"]
+    client.history.refresh()
+    weights = validator_weights(client.history).values()
+    present = (
+        f"the largest of {len(weights)} has {max(weights) / sum(weights):.0%}" if weights else "there are none yet"
+    )
+    parties = [f"the validators: whoever has or adds over a third of their stake can take what is in jobs ({present})"]
     if values["token"]:
         parties.append(f"the issuer of the token {values['token']}, whose code is not verified: check that address")
     else:
         parties.append(f"the treasury {values['treasury']}, which received all of this network's own token")
-    parties.append(f"the guardian {values['guardian']}, who can pause new stakes and jobs for one week in four")
+    parties.append(f"the guardian {values['guardian']}, who can pause new jobs for one week in four")
     if not values["drand_key"]:
         parties.append("the chain's block producers, who can choose committees")
     elif any(values[name] != public[name] for name in _DRAND_NETWORK):
         parties.append("the deployer, who has replaced drand's key or schedule and so can choose committees")
     else:
         parties.append("drand's League of Entropy, whose signatures draw committees")
-    parties.append(f"the limits and delays of the {nearest.profile} profile")
+    parties.append(
+        f"the {nearest.profile} profile: stake counts after {values['maturity_seconds']:,} s, "
+        f"and a false result can be final after {_shortest_appeal(values):,} s"
+    )
     for name in sorted(nearest.overrides.keys() - _ACCOUNTS - _DRAND_NETWORK):
         parties.append(f"the deployer's choice of {values[name]} for {name}, which is usually {usual[name]}")
     return parties
+
+
+def _shortest_appeal(values: plan.Values) -> int:
+    return int(values["appeal_seconds"]) + int(values["appeal_windows"]) * int(values["min_window"])
 
 
 def _origin_of(deployment: Deployment) -> Origin:
