@@ -134,7 +134,7 @@ def check_keys(folder: Path) -> str:
 
 def check_chain(account: AccountOptions) -> list[Finding]:
     """Check the RPC connection and deployment, what the endpoint offers, the clock skew and the wallet's balances."""
-    from hydra_node.chain import requirements
+    from hydra_node.chain.contracts import requirements
 
     try:
         client = account.reader()

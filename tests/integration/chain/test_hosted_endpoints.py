@@ -10,10 +10,9 @@ from pathlib import Path
 
 import pytest
 
-from hydra_node.chain import requirements
 from hydra_node.chain.abi.reverts import RevertedError
 from hydra_node.chain.bindings.events import JobOpened
-from hydra_node.chain.contracts import actions
+from hydra_node.chain.contracts import actions, requirements
 from hydra_node.chain.contracts import client as connecting
 from hydra_node.chain.contracts.client import ChainClient, connect
 from hydra_node.chain.enums import Role
@@ -105,8 +104,9 @@ def test_one_key_opens_one_job_under_each_fault(world: World, name: str) -> None
     client = world.connect()
     assert actions.resume_opening(client, "same") == opened
     assert jobs_of(client) == [opened]
-    assert jobs_of(world.account.client) == [opened]
-    assert client.history.all() == world.account.client.history.all()
+    direct = ChainClient(world.network.rpc, world.network.deployment)
+    direct.history.refresh()
+    assert client.history.all() == direct.history.all()
     assert world.proxy.seen[name]
 
 
