@@ -70,7 +70,7 @@ def run(
 ) -> None:
     """Score campaigns, audit training jobs and appeal false results until stopped. Safe to restart at any time.
 
-    Example: hydra-validator run --wallet me --stake "400 HYDRA"
+    Example: hydra-validator run --wallet me --stake 400
     """
     if node.announce and no_announce:
         raise typer.BadParameter("pass either --announce or --no-announce")

@@ -63,7 +63,7 @@ NumberArgument = Annotated[int, typer.Argument(min=1, help="Campaign ID.")]
 def create(
     context: typer.Context,
     reference: Annotated[Path, typer.Option("--reference", help=f"Clean reference set: {FORMATS}.")],
-    reward: Annotated[str, typer.Option("--reward", help='Total reward to escrow, such as "1000 HYDRA".')],
+    reward: Annotated[str, typer.Option("--reward", help="Total reward to escrow, such as 1000.")],
     title: Annotated[str, typer.Option("--title", help="Short description of the requested data.")] = "training data",
     *,
     columns: SchemaOptions,
@@ -129,7 +129,7 @@ def create(
     Waits for the scores and builds a dataset from the accepted items. Once validators hold the reference set, you may
     go offline. Repeating the command resumes the same campaign.
 
-    Example: hydra-node campaign create --reference clean.npz --reward "1000 HYDRA" --title "handwritten digits"
+    Example: hydra-node campaign create --reference clean.npz --reward 1000 --title "handwritten digits"
     """
     from hydra_node.campaigns.capacity import Capacity, default_max_items
     from hydra_node.campaigns.coverage import count_reference

@@ -94,7 +94,7 @@ def create(
     escrow. The model and data become public. Once validators hold them, you may go offline. Repeating the command
     resumes the same job.
 
-    Example: hydra-node job create --model distilbert/distilgpt2 --lora 8 --data chat.jsonl --reward "500 HYDRA"
+    Example: hydra-node job create --model distilbert/distilgpt2 --lora 8 --data chat.jsonl --reward 500
     """
     _check_options(context)
     overrides = _read_overrides(spec)

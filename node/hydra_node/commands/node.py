@@ -46,7 +46,7 @@ class ServiceOptions:
     relay_limit: Annotated[
         float, typer.Option(min=0, help="Maximum rate for relaying other peers' traffic, in MB/s.")
     ] = 2.0
-    min_stake: Annotated[str, typer.Option(help='Reject peers with less than this stake, such as "100 HYDRA".')] = ""
+    min_stake: Annotated[str, typer.Option(help="Reject peers with less than this stake, such as 100.")] = ""
 
 
 @app.command()

@@ -25,9 +25,7 @@ if TYPE_CHECKING:
     from hydra_node.chain.contracts.client import ChainClient
 
 RoleOption = Annotated[Literal["trainer", "validator"], typer.Option(help="Staking role.")]
-AmountArgument = Annotated[
-    str, typer.Argument(help='Amount of the network token: 100, or "100 HYDRA" with its symbol.')
-]
+AmountArgument = Annotated[str, typer.Argument(help="Amount, such as 100, with or without the token symbol.")]
 
 
 class RewardsUnreadableError(HydraError):
@@ -43,7 +41,7 @@ def stake(
 ) -> None:
     """Stake tokens as a trainer or validator. Stake can be slashed for dishonest work.
 
-    Example: hydra-node stake "100 HYDRA" --role trainer
+    Example: hydra-node stake 100 --role trainer
     """
     from hydra_node.chain.contracts import actions
 
@@ -76,7 +74,7 @@ def unstake(
 ) -> None:
     """Start unbonding stake, or withdraw unbonded stake.
 
-    Example: hydra-node unstake "100 HYDRA" ; later: hydra-node unstake
+    Example: hydra-node unstake 100 ; later: hydra-node unstake
     """
     chosen = Role[role.upper()]
     check_positive(amount)
@@ -128,7 +126,7 @@ def transfer(
 ) -> None:
     """Send tokens to another account.
 
-    Example: hydra-node transfer "5 HYDRA" --to friend
+    Example: hydra-node transfer 5 --to friend
     """
     from hydra_node.chain.contracts import actions
 

@@ -56,7 +56,7 @@ def stake_and_train(
     current step and leaves gracefully. Rerun the same command to resume. If this wallet already
     trains, the job is queued for that process.
 
-    Example: hydra-node stake-and-train --job auto --stake "100 HYDRA"
+    Example: hydra-node stake-and-train --job auto --stake 100
     """
     _require_one_process()
     from hydra_node.console.training_screen import TrainingScreen

@@ -17,7 +17,7 @@ from hydra_node import settlements
 from hydra_node.allocator import release_freed_memory
 from hydra_node.chain.abi.reverts import TokenRefusedError
 from hydra_node.chain.amounts import pluralize
-from hydra_node.chain.bindings.events import ResultProposed, RoundOpened, RoundSettled, TrainerBanned
+from hydra_node.chain.bindings.events import ResultProposed, RoundSettled, TrainerBanned
 from hydra_node.chain.contracts import lifecycle
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.enums import Role
@@ -31,13 +31,13 @@ from hydra_node.jobs import disk, registration
 from hydra_node.jobs.head import head_of
 from hydra_node.jobs.job import Job, input_bytes, load, load_spec
 from hydra_node.jobs.planning.estimate import check_disk, estimate
-from hydra_node.jobs.segments import InvalidEvidenceError, certified_samples
 from hydra_node.logs import bind_context
 from hydra_node.p2p.tasks import race
 from hydra_node.storage.errors import StorageError
 from hydra_node.trainer.availability import Availability
 from hydra_node.trainer.monitor import JobMonitor
 from hydra_node.trainer.reporting import Reporter
+from hydra_node.trainer.review import find_problem
 from hydra_node.trainer.rpc_retry import CHAIN_OUTAGES, POLL_SECONDS, retry_rpc
 from hydra_node.trainer.session import TrainingSession
 from hydra_node.training.config.spec import TrainingSpec, describe_model
@@ -427,33 +427,13 @@ class Trainer:
 
     async def _review(self, proposed: ResultProposed) -> None:
         """Warn of a result that slashes or underpays this trainer, while it can be appealed."""
-        culprits = {penalty % 2**160 for penalty in proposed.result.penalties}
-        if int(self._client.address, 16) in culprits:
-            problem = "slashes this trainer"
-        else:
-            try:
-                problem = await asyncio.to_thread(self._underpayment, proposed)
-            except (StorageError, settlements.InvalidSettlementError, InvalidEvidenceError) as error:
-                problem = f"could not be checked ({error.what})"
+        problem = await asyncio.to_thread(find_problem, self._host, self._client, proposed)
         if problem:
             text = (
                 f"job {proposed.job_id}: the proposed result {problem}. If it is wrong, run before"
                 f" {format_timestamp(proposed.appeal_end)}: hydra-validator verify {proposed.job_id} --appeal"
             )
             self._report("result_adverse", text, {"job": proposed.job_id, "appeal_end": proposed.appeal_end})
-
-    def _underpayment(self, proposed: ResultProposed) -> str:
-        """Describe how a result falls short of the certified steps, or of the pay for this trainer's samples."""
-        document, me = settlements.read(self._host.ipfs, proposed), self._client.address
-        (opened,) = self._history.find(RoundOpened, job_id=proposed.job_id, round=proposed.round)
-        head = head_of(self._history, proposed.job_id, before=opened)
-        if document.steps < head.step:
-            return f"pays for {document.steps:,} of {head.step:,} certified steps"
-        samples = certified_samples(self._host.ipfs, head.certifications)[self._host.peer_id]
-        paid = document.rewards().get(me.lower(), 0)
-        earned = samples * self._client.training.terms(proposed.job_id).rate_per_sample
-        show = self._client.currency.format
-        return f"pays this trainer {show(paid)} instead of {show(earned)}" if paid < earned else ""
 
     async def _apply(self, settled: RoundSettled) -> None:
         """Report a final result, and claim."""

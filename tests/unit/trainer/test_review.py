@@ -10,7 +10,7 @@ from hydra_node import settlements
 from hydra_node.chain.amounts import HYDRA_TOKEN
 from hydra_node.chain.bindings.events import Certified, ResultProposed, RoundOpened
 from hydra_node.chain.bindings.structs import Certificate, Result
-from hydra_node.trainer import agent
+from hydra_node.trainer import review
 from hydra_node.trainer.agent import Trainer, TrainerOptions
 from tests.support.events import FakeHistory, make_event
 
@@ -39,7 +39,7 @@ async def test_an_adverse_result_is_reported_with_the_command_to_appeal(
     client.training.terms().rate_per_sample = RATE
     document = settlements.SettlementDocument([{"account": ME, "cumulative": paid}], steps=steps)
     monkeypatch.setattr(settlements, "read", lambda *_: document)
-    monkeypatch.setattr(agent, "certified_samples", lambda *_: Counter(me=SAMPLES))
+    monkeypatch.setattr(review, "certified_samples", lambda *_: Counter(me=SAMPLES))
     warnings: list[str] = []
     trainer = Trainer(
         MagicMock(peer_id="me"), client, TrainerOptions(tmp_path), lambda *event: warnings.append(event[1])
