@@ -5,6 +5,7 @@ from typing import Any
 
 import pytest
 
+from hydra_node.chain.amounts import HYDRA_TOKEN
 from hydra_node.chain.bindings.events import Certified, JobUpdated, TrainingOpened
 from hydra_node.chain.bindings.structs import Certificate
 from hydra_node.chain.enums import State
@@ -37,6 +38,7 @@ def chain(*, states: dict[int, State], joined: dict[int, bytes], reached: dict[i
 
     return SimpleNamespace(
         address="0xMe",
+        currency=HYDRA_TOKEN,
         history=SimpleNamespace(find=find),
         escrow=SimpleNamespace(job=lambda job: SimpleNamespace(state=states[job])),
         training=SimpleNamespace(
