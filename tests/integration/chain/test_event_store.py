@@ -10,8 +10,10 @@ from pathlib import Path
 import pytest
 
 from hydra_node.chain.bindings.events import Transfer
-from hydra_node.chain.contracts.client import ChainClient, connect
+from hydra_node.chain.contracts.client import ChainClient
+from hydra_node.chain.deployment import Deployment
 from hydra_node.chain.events.store import EventStore
+from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.wallet.keystore import Wallet
 from tests.support.chain.history import read_events
 from tests.support.chain.network import Network
@@ -84,8 +86,12 @@ def test_final_events_require_confirmations(anvil_network: Network) -> None:
     assert [event.tx_hash for event in store.find(Transfer, to=receiver, final=True)] == [sent.tx_hash]
 
 
+def open_reader(url: str, deployment: Path, folder: Path) -> ChainClient:
+    return ChainClient(Rpc(url), Deployment.load(deployment), state_dir=folder, with_transfers=True)
+
+
 def refresh_forever(url: str, deployment: Path, folder: Path) -> None:
-    client = connect(url, deployment, state_dir=folder)
+    client = open_reader(url, deployment, folder)
     while True:
         client.history.refresh()
 
@@ -95,7 +101,7 @@ def test_store_resumes_after_a_crash_during_sync(network: Network, tmp_path: Pat
     receiver = Wallet.create().address
     deployment = tmp_path / "deployment.json"
     network.deployment.save(deployment)
-    heir = connect(network.url, deployment, state_dir=tmp_path / "state")
+    heir = open_reader(network.url, deployment, tmp_path / "state")
     sent = []
     for _ in range(3):
         reader = READER.Process(target=refresh_forever, args=(network.url, deployment, tmp_path / "state"))
@@ -107,7 +113,7 @@ def test_store_resumes_after_a_crash_during_sync(network: Network, tmp_path: Pat
             os.kill(reader.pid or 0, signal.SIGKILL)
             reader.join()
     assert heir.history.all() == read_events(client.events, 0)
-    again = connect(network.url, deployment, state_dir=tmp_path / "state")
+    again = open_reader(network.url, deployment, tmp_path / "state")
     assert transfers_to(again, receiver) == sent
 
 

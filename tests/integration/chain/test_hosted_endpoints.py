@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import math
 from collections.abc import Iterator
 from dataclasses import dataclass, replace
@@ -39,7 +40,7 @@ from tests.support.chain.faults import (
     replica,
 )
 from tests.support.chain.network import Account, Network, gift, submit
-from tests.support.commands import PASSWORD, started, until
+from tests.support.commands import PASSWORD, run_in, started, until
 from tests.support.seeds import SEED
 
 CHAIN_ID = 421614
@@ -256,6 +257,17 @@ def test_daemon_reports_an_outage_and_obeys_sigterm(
         assert any("is unavailable" in line for line in daemon.stderr)
         daemon.terminate()
         assert daemon.wait(20) == INTERRUPTED
+
+
+@pytest.mark.slow
+def test_deploy_and_doctor_work_under_faults(world: World) -> None:
+    WalletStore(world.folder / "keystore", kdf=Kdf.LIGHT).import_key("me", world.account.key, PASSWORD)
+    world.proxy.plan = Plan(SEED, 0.05, HOSTED_FAULTS, hosted=True, l1_gas=150_000)
+    rpc, file = f"--rpc={world.proxy.url}", world.folder / "second.json"
+    deployed = run_in(world.folder, "deploy", str(file), "--profile=testnet", rpc, "--yes")
+    assert deployed.returncode == 0, deployed.stderr
+    findings = json.loads(run_in(world.folder, "doctor", f"--deployment={file}", rpc, "--json").stdout)["items"]
+    assert {"chain", "history", "logs", "transactions"} <= {each["check"] for each in findings if each["ok"]}, findings
 
 
 # Last, because they lengthen the history that every other test reads.

@@ -126,7 +126,7 @@ def wrong_block(exchange: Exchange) -> Reply:
     """Read an earlier state than the one that was asked for, like a careless cache."""
     if exchange.method not in STATE_READS:
         return forward(exchange)
-    return Reply(exchange.ask(exchange.method, exchange.params[0], hex(exchange.head() - 5)))
+    return Reply(exchange.ask(exchange.method, exchange.params[0], hex(max(0, exchange.head() - 5))))
 
 
 def swallowed(exchange: Exchange) -> Reply:
@@ -146,7 +146,7 @@ def hosted_limits(exchange: Exchange, l1_gas: int) -> Reply | None:
             return error("pruned history unavailable", 4444)
         case "eth_maxPriorityFeePerGas", _:
             return Reply({"result": "0x0"})
-        case "eth_sendRawTransaction", [signed]:
+        case "eth_sendRawTransaction", [signed] if signed.startswith("0x02"):
             gas = int.from_bytes(rlp.decode(bytes.fromhex(signed[4:]))[4])
             if not l1_gas < gas <= MAX_GAS:
                 return error("intrinsic gas too low" if gas <= l1_gas else "transaction gas limit too high")

@@ -9,7 +9,8 @@ from hydra_node.chain.amounts import format_gas_price
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.events.logs import EventLog
 from hydra_node.chain.events.ranges import RECENT_BLOCKS
-from hydra_node.chain.rpc.errors import RpcError
+from hydra_node.chain.rpc.client import Rpc
+from hydra_node.chain.rpc.errors import NoResponseError, RpcError, RpcUnavailableError
 from hydra_node.chain.tx.fees import market_fees
 from hydra_node.chain.tx.rollups import data_fee, data_gas
 from hydra_node.errors import HydraError
@@ -50,12 +51,18 @@ def check_transactions(client: ChainClient) -> str:
     client.escrow.job_count()
     rpc.request("eth_getTransactionCount", _NOBODY, "pending")
     rpc.request("eth_getTransactionByHash", "0x" + "00" * 32)
-    try:
-        rpc.request("eth_sendRawTransaction", "0x00")
-    except RpcError as error:  # expected, since this is not a transaction
-        if error.code == _METHOD_NOT_FOUND:
-            raise UnsuitableEndpointError("the endpoint accepts no transactions", remedy=_REMEDY) from None
+    rpc.outages.retry(lambda: _probe_broadcast(rpc))
     found = f"gas costs up to {format_gas_price(market_fees(rpc).limit)}"
     if data_gas(rpc, _NOBODY, b"") or data_fee(rpc, b""):
         found += ", plus a rollup's charge for data"
     return found
+
+
+def _probe_broadcast(rpc: Rpc) -> None:
+    try:
+        rpc.request("eth_sendRawTransaction", "0x00")
+    except RpcUnavailableError as error:  # the connection does not repeat a broadcast
+        raise NoResponseError(error.what) from None
+    except RpcError as error:  # expected, since this is not a transaction
+        if error.code == _METHOD_NOT_FOUND:
+            raise UnsuitableEndpointError("the endpoint accepts no transactions", remedy=_REMEDY) from None
