@@ -5,8 +5,8 @@ import {IERC20} from "@openzeppelin/contracts/token/ERC20/IERC20.sol";
 import {SafeERC20} from "@openzeppelin/contracts/token/ERC20/utils/SafeERC20.sol";
 import {Checkpoints} from "@openzeppelin/contracts/utils/structs/Checkpoints.sol";
 import {Bounds} from "./base/Bounds.sol";
+import {Controlled} from "./base/Controlled.sol";
 import {Deposits} from "./base/Deposits.sol";
-import {PausableEntry} from "./base/PausableEntry.sol";
 import {Sortition} from "./base/Sortition.sol";
 
 enum Role {
@@ -16,7 +16,7 @@ enum Role {
 
 /// @title Stake, its allocation to jobs, and the weights of validators
 /// @notice Amounts are in wei and times in seconds. The balance covers all active and thawing stake.
-contract StakeManager is PausableEntry {
+contract StakeManager is Controlled {
     using Checkpoints for Checkpoints.Trace160;
     using Deposits for IERC20;
     using SafeERC20 for IERC20;
@@ -66,17 +66,18 @@ contract StakeManager is PausableEntry {
         uint96 minValidatorStake_,
         uint40 maturitySeconds_,
         uint40 thawSeconds_,
-        address deployer,
-        address guardian_
-    ) PausableEntry(deployer, guardian_) {
+        address deployer
+    ) Controlled(deployer) {
         Bounds.check("minValidatorStake", minValidatorStake_, 1, type(uint96).max);
         (token, minValidatorStake) = (token_, minValidatorStake_);
         (maturitySeconds, thawSeconds) = (maturitySeconds_, thawSeconds_);
     }
 
     /// @notice Add stake; needs an allowance. This restarts the delay of a validator's stake that has not matured.
-    function stake(Role role, uint96 amount) external whenNotPaused {
+    function stake(Role role, uint96 amount) external {
         if (amount == 0) revert ZeroAmount();
+        // New tokens must not inherit the weight of slashed ones.
+        if (role == Role.Validator) limitWeight(msg.sender);
         token.deposit(msg.sender, address(this), amount);
         Account storage account = _accounts[role][msg.sender];
         account.active += amount;
@@ -100,6 +101,13 @@ contract StakeManager is PausableEntry {
         Bounds.check("total weight", _tree.totalAt(uint40(block.timestamp)), 0, type(uint96).max);
     }
 
+    /// @notice Lower a validator's weight to its stake. Anyone may call this.
+    /// @dev Slashing does not, so that the gas of ending a job never depends on the number of validators.
+    function limitWeight(address operator) public {
+        uint96 active = _accounts[Role.Validator][operator].active;
+        if (active < _weights[operator].latest()) _setWeight(operator, active);
+    }
+
     /// @notice Start thawing unallocated stake. This restarts the delay of stake that is already thawing.
     function requestWithdraw(Role role, uint96 amount) external {
         if (amount == 0) revert ZeroAmount();
@@ -108,7 +116,7 @@ contract StakeManager is PausableEntry {
         account.thawing += amount;
         account.readyAt = uint40(block.timestamp) + thawSeconds;
         emit WithdrawRequested(role, msg.sender, amount, account.readyAt);
-        if (role == Role.Validator) _limitWeight(msg.sender);
+        if (role == Role.Validator) limitWeight(msg.sender);
     }
 
     /// @notice Withdraw all thawed stake.
@@ -142,7 +150,6 @@ contract StakeManager is PausableEntry {
         account.allocated -= amount;
         account.active -= amount;
         emit Slashed(role, operator, jobId, amount);
-        if (role == Role.Validator) _limitWeight(operator);
         token.safeTransfer(recipient, amount);
     }
 
@@ -172,11 +179,6 @@ contract StakeManager is PausableEntry {
         for (uint256 i = 0; i < count; ++i) {
             holders[i] = _validators[numbers[i]];
         }
-    }
-
-    function _limitWeight(address operator) private {
-        uint96 active = _accounts[Role.Validator][operator].active;
-        if (active < _weights[operator].latest()) _setWeight(operator, active);
     }
 
     function _setWeight(address operator, uint96 matured) private {

@@ -186,6 +186,7 @@ contract SettlementsTest is World {
         _appealed();
         decide(id, 6, faulting(_correct()));
         _ended(State.Settled, REWARD);
+        stakes.limitWeight(validator(3));
         eq(stakes.weightAt(validator(3), uint40(block.timestamp)), STAKE - REWARD / 4);
         require(staked(validator(4)) == STAKE && staked(WORKER) == TRAINER_STAKE);
         eq(balance(STRANGER), FUNDS + 3 * FEE);
@@ -347,6 +348,6 @@ contract SettlementsTest is World {
     function _ended(State state, uint256 spent) private view {
         require(jobOf(id).state == state && !settlements.isDue(id));
         eq(balance(SPONSOR), FUNDS - OPENING_FEE - spent);
-        eq(roundOf(ID).juryFee + allocated(Role.Validator, validator(5)), 0);
+        eq(roundOf(id).juryFee + allocated(Role.Validator, validator(5)), 0);
     }
 }
