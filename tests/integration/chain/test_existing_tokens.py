@@ -24,6 +24,7 @@ from hydra_node.devnet.chains import LocalChain
 from hydra_node.gateway import payouts, permits
 from hydra_node.gateway.ledger import BrowserId, Ledger, LedgerState, ledger_path
 from hydra_validator.committee.policy import Policy
+from tests.support.chain.committee import skip_time
 from tests.support.chain.stablecoin import USDC, deploy_stablecoin, set_blocked
 from tests.support.validator.scripted_swarm import spec
 from tests.support.validator.validators import quiet
@@ -39,9 +40,9 @@ def network_with(contract: str, chain: LocalChain, folder: Path) -> ChainClient:
     return ChainClient(rpc, deploy(rpc, sender, folder / "deployment.json", parameters), sender)
 
 
-@pytest.fixture(scope="module")
-def client(anvil: LocalChain, tmp_path_factory: pytest.TempPathFactory) -> ChainClient:
-    return network_with("Stablecoin", anvil, tmp_path_factory.mktemp("usdc"))
+@pytest.fixture
+def client(anvil: LocalChain, tmp_path: Path) -> ChainClient:
+    return network_with("Stablecoin", anvil, tmp_path)
 
 
 def block(client: ChainClient, account: str, blocked: bool = True) -> None:
@@ -55,7 +56,6 @@ def test_reverts_are_explained_in_the_tokens_terms(client: ChainClient) -> None:
     block(client, client.address)
     with pytest.raises(TokenRefusedError, match=r"account is blocklisted.*USDC.*issuer"):
         actions.stake(client, Role.TRAINER, USDC)
-    block(client, client.address, False)
 
 
 def test_the_tokens_logs_are_not_read_and_permits_are_optional(client: ChainClient) -> None:
@@ -66,6 +66,10 @@ def test_the_tokens_logs_are_not_read_and_permits_are_optional(client: ChainClie
 
 
 def test_default_terms_suit_a_faucets_tokens_and_a_default_validator(client: ChainClient) -> None:
+    actions.stake(client, Role.VALIDATOR, 15 * USDC)
+    skip_time(client, client.stakes.maturity_seconds() + 1)
+    client.stakes.mature(client.address)
+    skip_time(client, 2)
     price = quote(client, PaymentOptions(reward="5"), spec(steps=40), 100.0, 10**6)
     assert (price.terms.stake, default_bond(client), price.offer.window) == (10 * USDC, USDC // 5, 300)
     Policy(client.currency).check_fee(price.offer.validator_fee, 8 * USDC, price.offer.duration, 3600, 10**9)
