@@ -14,6 +14,7 @@ from typing import Any, NamedTuple, cast
 import aiohttp
 import numpy as np
 
+from hydra_node.chain.amounts import HYDRA_TOKEN
 from hydra_node.chain.bindings.structs import TrainingTerms
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.wallet.keystore import Wallet
@@ -97,6 +98,7 @@ async def served(
     """Offer a job on loopback, with the default commission. `rate` and `stake` are in wei."""
     client = SimpleNamespace(
         address=GATEWAY.address,
+        currency=HYDRA_TOKEN,
         sign_message=GATEWAY.sign_message,
         deployment=SimpleNamespace(chain_id=1),
         escrow=SimpleNamespace(address="0xe5c0"),
