@@ -77,6 +77,7 @@ def join(
 
     Example: hydra-node join hydra://join/LINK
     """
+    from hydra_node.campaigns.terms import usual_stake
     from hydra_node.chain.contracts.client import ChainClient, open_endpoint
     from hydra_node.chain.contracts.verification import trusted_parties, verify
     from hydra_node.console.join_link import JoinLink
@@ -113,10 +114,11 @@ def join(
             f"joined chain {chain_id}, but {wallet} has no funds ({refusal or 'the faucet tries once a day'})",
             remedy=f"ask the operator to run: hydra-node devnet fund {address}",
         )
+    stake = client.currency.format(usual_stake(client), "up")
     text = (
         f"joined chain {chain_id}; {wallet} ({address}) has {client.currency.format(tokens)}, "
         f"and {format_coin(gas)} for gas\n"
-        f'to train: hydra-node stake-and-train --stake "100 {client.currency.symbol}" --wallet {wallet}'
+        f'to train: hydra-node stake-and-train --stake "{stake}" --wallet {wallet}'
     )
     output.event("joined", text, chain_id=chain_id, wallet=wallet, address=address, tokens_wei=tokens, gas_wei=gas)
 
