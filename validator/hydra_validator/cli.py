@@ -84,7 +84,7 @@ def run(
 
         pieces.connect(ray)
     wei = confirm_stake(client, Role.VALIDATOR, stake, output)
-    # scikit-learn takes seconds to import, so wallet and chain errors are reported first.
+    # These take a second to import, so wallet and chain errors are reported first.
     from hydra_validator.committee.agent import JobAgent
     from hydra_validator.committee.judge import Services
     from hydra_validator.committee.policy import Policy

@@ -11,7 +11,7 @@ import asyncio
 import logging
 import threading
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from typing import TYPE_CHECKING, Annotated
 
 import msgspec
@@ -78,7 +78,7 @@ class KeyExchange:
         if serve:
             host.node.handle(PROTOCOL, self._handle_request)
 
-    async def obtain(self, job: int, payload: Cid, timeout: float, verify: Callable[[Keys], bytes]) -> Keys:
+    async def obtain(self, job: int, payload: Cid, timeout: float, verify: Callable[[Keys], Awaitable[bytes]]) -> Keys:
         """Request a payload's keys from its providers, then store and return them.
 
         `verify` returns the items root, or raises StorageError for wrong keys. Raises KeyMissingError after `timeout`
@@ -115,8 +115,8 @@ class KeyExchange:
             raise KeyMissingError(f"submission {entry.submission} is not on this chain", remedy="check --deployment")
         sealed = sealing.unpack(await asyncio.to_thread(self._host.ipfs.cat, entry.payload), schema=schema)
 
-        def verify(keys: Keys) -> bytes:
-            sealed.open(keys, entry.accepted)
+        async def verify(keys: Keys) -> bytes:
+            await asyncio.to_thread(sealed.open, keys, entry.accepted)
             return revealed[0].items_root
 
         await self.obtain(revealed[0].job_id, entry.payload, timeout, verify)
@@ -151,7 +151,7 @@ class KeyExchange:
     # Client
 
     async def _race(
-        self, peers: Sequence[PeerId], job: int, payload: Cid, verify: Callable[[Keys], bytes]
+        self, peers: Sequence[PeerId], job: int, payload: Cid, verify: Callable[[Keys], Awaitable[bytes]]
     ) -> KeyRecord | None:
         """Ask all peers at once, so that silent ones cannot use up the timeout."""
         private, recipient = sealing.new_recipient()
@@ -159,22 +159,25 @@ class KeyExchange:
         signature = await asyncio.to_thread(self._client.sign_message, context)
         body = msgspec.msgpack.encode(KeyRequest(job, str(payload), recipient, signature))
 
-        def unseal(envelope: bytes) -> KeyRecord:
-            keys = sealing.open_envelope(envelope, private, context)
-            return KeyRecord(payload, job, keys, verify(keys))
+        def unseal(envelope: bytes) -> Keys:
+            return sealing.open_envelope(envelope, private, context)
 
         requests = [asyncio.create_task(self._request_keys(peer, body, unseal)) for peer in peers]
         try:
             for response in asyncio.as_completed(requests):
-                if record := await response:
-                    return record
+                keys = await response
+                try:
+                    if keys is not None:
+                        return KeyRecord(payload, job, keys, await verify(keys))
+                except StorageError as error:
+                    log.debug("a peer sent wrong keys for %s: %s", payload, error)
             return None
         finally:
             for request in requests:
                 request.cancel()
             await asyncio.gather(*requests, return_exceptions=True)
 
-    async def _request_keys(self, peer: PeerId, body: bytes, unseal: Callable[[bytes], KeyRecord]) -> KeyRecord | None:
+    async def _request_keys(self, peer: PeerId, body: bytes, unseal: Callable[[bytes], Keys]) -> Keys | None:
         try:
             response = await self._host.node.request(peer, PROTOCOL, body, timeout=REQUEST_TIMEOUT)
             return await asyncio.to_thread(unseal, bytes(response.payload))

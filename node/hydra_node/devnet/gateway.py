@@ -2,7 +2,10 @@
 
     python -m hydra_node.devnet.gateway DIRECTORY --listen HOST:PORT
 
-The chain itself stays on loopback. Requests are decoded and encoded again, so it never parses a client's bytes.
+The chain itself stays on loopback. Requests are decoded and encoded again, so it never parses a client's JSON.
+
+Gas does not bound a development chain's time: a block's worth of one precompile takes py-evm many minutes. So clients
+cannot choose what code runs. They can call Hydra's contracts and transfer ether, and nothing else.
 """
 
 from __future__ import annotations
@@ -22,8 +25,10 @@ from typing import Any
 
 import aiohttp
 import msgspec
+import rlp
 from aiohttp import web
 
+from hydra_node.chain.deployment import Deployment
 from hydra_node.chain.events.logs import CHUNK_BLOCKS
 from hydra_node.chain.files import write_private
 from hydra_node.devnet import faucet, lifecycle
@@ -37,23 +42,28 @@ from hydra_node.storage.http_listener import listen
 
 MAX_BODY_BYTES = 512 << 10
 MAX_RESPONSE_BYTES = 8 << 20
+MAX_CALL_BYTES = 40 << 10  # fits the largest report of a validator, and bounds the contracts' loops over arguments
 MAX_BATCH = 8
 MAX_REQUESTS_PER_HOST = 16
 TIMEOUT = 30.0
 FORWARDED = (
     *("net_version", "eth_chainId", "eth_blockNumber", "eth_gasPrice", "eth_maxPriorityFeePerGas"),
     *("eth_getBalance", "eth_getCode", "eth_getTransactionCount", "eth_getBlockByHash", "eth_getBlockByNumber"),
-    *("eth_getTransactionByHash", "eth_getTransactionReceipt", "eth_sendRawTransaction"),
+    *("eth_getTransactionByHash", "eth_getTransactionReceipt"),
 )
 """Methods whose parameters pass unchanged."""
 _CALL_FIELDS = ("from", "to", "value", "data", "input")
+_RECIPIENT_FIELD = {b"": 3, b"\x01": 4, b"\x02": 5}
+"""Where a transaction has its recipient, value and data, by its type's prefix. Type 4 would give an account code."""
+_RLP_LIST = b"\xc0"  # the lowest first byte of a transaction without a type
 _host = ContextVar[str]("host")
 
 
 class Gateway:
-    """A proxy for the chain at `url`, whose devnet is in `directory`."""
+    """A proxy for the chain at `url`, whose devnet is in `directory` and has the contracts of `deployment`."""
 
-    def __init__(self, session: aiohttp.ClientSession, url: str, directory: Path) -> None:
+    def __init__(self, session: aiohttp.ClientSession, url: str, directory: Path, deployment: Deployment) -> None:
+        self._contracts = {encoding.parse_address(address) for address in deployment.addresses.values()}
         self._session = session
         self._url = url
         self._directory = directory
@@ -63,7 +73,7 @@ class Gateway:
     def application(self) -> web.Application:
         methods: dict[str, Callable[..., Any]] = {name: partial(self._forward, name) for name in FORWARDED}
         methods |= {name: partial(self._simulate, name) for name in ("eth_call", "eth_estimateGas")}
-        methods |= {"eth_getLogs": self._logs, faucet.METHOD: self._fund}
+        methods |= {"eth_sendRawTransaction": self._send, "eth_getLogs": self._logs, faucet.METHOD: self._fund}
         app = RpcServer(methods, max_batch=MAX_BATCH, max_body=MAX_BODY_BYTES).application()
         app.middlewares.append(self._limit)
         return app
@@ -100,7 +110,24 @@ class Gateway:
     async def _simulate(self, method: str, call: Any, block: Any = "latest") -> Any:
         """Forward a call without its gas, which Anvil and Ganache would grant beyond the block's limit."""
         fields = encoding.parse_object(call, "call")
+        recipient = encoding.parse_address(fields["to"]) if fields.get("to") else b""
+        for name in ("data", "input"):  # backends differ in which they prefer
+            self._check_call(recipient, encoding.parse_data(fields.get(name, "0x"), name))
         return await self._forward(method, {name: fields[name] for name in _CALL_FIELDS if name in fields}, block)
+
+    async def _send(self, transaction: Any) -> Any:
+        raw = encoding.parse_data(transaction, "transaction")
+        if len(raw) > 2 * MAX_CALL_BYTES:  # decoding a long access list takes seconds
+            raise invalid(f"a transaction may have at most {2 * MAX_CALL_BYTES} bytes")
+        self._check_call(*_recipient_and_data(raw))
+        return await self._forward("eth_sendRawTransaction", f"0x{raw.hex()}")
+
+    def _check_call(self, recipient: bytes, data: bytes) -> None:
+        """Raise RpcError unless this is a call of one of Hydra's contracts, or a plain transfer."""
+        if not recipient or (data and recipient not in self._contracts):
+            raise RpcError(FAILED, "a shared devnet runs only Hydra's contracts; ask its operator to run other code")
+        if len(data) > MAX_CALL_BYTES:
+            raise invalid(f"a call may have at most {MAX_CALL_BYTES} bytes of data")
 
     async def _logs(self, query: Any) -> Any:
         fields = encoding.parse_object(query, "filter")
@@ -128,14 +155,30 @@ class Gateway:
             lifecycle.fund(self._directory, grant.account, faucet.TOKENS)
 
 
+def _recipient_and_data(raw: bytes) -> tuple[bytes, bytes]:
+    """Read a signed transaction. The recipient of a creation is empty. Raises RpcError."""
+    prefix = raw[:1] if raw[:1] < _RLP_LIST else b""
+    if prefix not in _RECIPIENT_FIELD:
+        raise invalid("a shared devnet accepts only transactions of types 0, 1 and 2")
+    try:
+        fields = rlp.decode_lazy(raw.removeprefix(prefix))
+        recipient, data = fields[_RECIPIENT_FIELD[prefix]], fields[_RECIPIENT_FIELD[prefix] + 2]
+    except (rlp.DecodingError, IndexError) as error:
+        raise invalid("malformed transaction") from error
+    if not isinstance(recipient, bytes) or not isinstance(data, bytes):
+        raise invalid("malformed transaction")
+    return recipient, data
+
+
 async def _serve(directory: Path, address: str) -> None:
     chain = lifecycle.running(directory)
     assert chain is not None
-    url = chain.rpc
+    deployment = Deployment.load(directory / lifecycle.DEPLOYMENT)
     # A connection that the chain has closed in the meantime would fail a transaction, which clients cannot retry.
     connector = aiohttp.TCPConnector(force_close=True)
     async with aiohttp.ClientSession(connector=connector, timeout=aiohttp.ClientTimeout(TIMEOUT)) as session:
-        runner = web.AppRunner(Gateway(session, url, directory).application(), access_log=None, auto_decompress=False)
+        gateway = Gateway(session, chain.rpc, directory, deployment)
+        runner = web.AppRunner(gateway.application(), access_log=None, auto_decompress=False)
         await runner.setup()
         async with await listen(runner, *parse_listen(address)) as server:
             public = re.sub(r"\d+$", str(server.sockets[0].getsockname()[1]), address)

@@ -2,6 +2,7 @@
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
+from typing import Self
 
 import msgspec
 
@@ -46,6 +47,30 @@ class Judgment:
     record: bytes = b""
 
 
+@dataclass(frozen=True, slots=True)
+class Case:
+    """An accusation, with what the chain said about the job when it was made.
+
+    Attributes:
+        cid: The accuser's file.
+        swarms: The IDs of the job's attempts.
+        wallets: The wallet of each trainer's peer.
+        slashed: The wallets that had already lost their stake.
+    """
+
+    cid: str
+    swarms: frozenset[bytes]
+    wallets: dict[str, str]
+    slashed: frozenset[str]
+
+    @classmethod
+    def of(cls, client: ChainClient, accused: Accused) -> Self:
+        enrollment = enrollment_of(client, accused.job_id, before=accused)
+        attempts = head_of(client.history, accused.job_id, before=accused).attempt
+        swarms = frozenset(swarm_id(client, accused.job_id, attempt) for attempt in range(1, attempts + 1))
+        return cls(accused.cid, swarms, dict(enrollment.wallets), enrollment.slashed)
+
+
 def evidence_limit(spec: TrainingSpec) -> int:
     """Return the most bytes that an accusation's file may have."""
     return _LENGTH_BYTES + MAX_STEP_BYTES + max_state_bytes(spec)
@@ -81,24 +106,21 @@ def accuse(client: ChainClient, job_id: int, role: Role, cid: str) -> Accused | 
     return client.training.accuse(job_id, role, cid).event(Accused)
 
 
-def judge(client: ChainClient, ipfs: IpfsClient, job: Job, model: FlatModel, accused: Accused) -> Judgment:
+def judge(ipfs: IpfsClient, job: Job, model: FlatModel, case: Case) -> Judgment:
     """Replay an accused step. Every machine that has the file reaches the same judgment. Blocking.
 
     Raises:
         StorageError: No peer provides the file, or the local store failed.
     """
-    enrollment = enrollment_of(client, job.job_id, before=accused)
-    attempts = head_of(client.history, job.job_id, before=accused).attempt
-    swarms = {swarm_id(client, job.job_id, attempt) for attempt in range(1, attempts + 1)}
     try:
-        step, state = _parse(read_evidence(ipfs, accused.cid, evidence_limit(job.spec)), model)
-        check_signed(step, swarms, enrollment.wallets, model.size)
+        step, state = _parse(read_evidence(ipfs, case.cid, evidence_limit(job.spec)), model)
+        check_signed(step, case.swarms, case.wallets, model.size)
         verdict = replay(model, job.samples, state, step)
     except (InvalidEvidenceError, InvalidStepError):
         return Judgment()
-    offences = {enrollment.wallets[peer]: offence for peer, offence in verdict.culprits.items()}
+    offences = {case.wallets[peer]: offence for peer, offence in verdict.culprits.items()}
     # Otherwise an account without stake could be accused for ever, at no cost.
-    culprits = {wallet: offence for wallet, offence in offences.items() if wallet not in enrollment.slashed}
+    culprits = {wallet: offence for wallet, offence in offences.items() if wallet not in case.slashed}
     return Judgment(culprits, step.record.step, records.digest(step.record))
 
 

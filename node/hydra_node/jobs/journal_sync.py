@@ -292,11 +292,32 @@ class Sources:
             The state, which has the given `digest`, or None if no peer has delivered it while it `is_wanted`.
         """
 
+        async def rebuild(_peer: str, copy: Journal) -> TrainState | None:
+            return await asyncio.to_thread(copy.rebuild, program, step, digest, threads)
+
+        state = await self.download_journal(step, journal, rebuild, is_wanted)
+        if state is not None:
+            await asyncio.to_thread(journal.add_state, state)
+        return state
+
+    async def download_journal(
+        self,
+        step: int,
+        journal: Journal,
+        use: Callable[[str, Journal], Coroutine[Any, Any, T]],
+        is_wanted: Callable[[], bool],
+    ) -> T | None:
+        """Copy the files that lead to the state after `step` steps from one peer after another, next to `journal`.
+
+        Returns:
+            The first true result of `use` for a peer and its temporary copy; None if there is none while `is_wanted`.
+        """
+
         def has_it(status: Status) -> bool:
             is_near = step - _checkpoint_before(status, step) <= MAX_CHECKPOINT_LAG * checkpoint_interval(self._spec)
             return step in status.states or (status.steps >= step and is_near)
 
-        async def fetch(peer: str) -> TrainState | None:
+        async def fetch(peer: str) -> T:
             status = self.statuses.get(peer, Status())
             if not has_it(status):
                 raise UnavailableError(f"{peer} no longer has step {step}")
@@ -307,15 +328,14 @@ class Sources:
                     await self._copy(peer, state_file(base), max_state_bytes(self._spec), copy)
                 for each in range(base, step):
                     await self._copy(peer, step_file(each), step_limit(self._spec), copy)
-                return await asyncio.to_thread(copy.rebuild, program, step, digest, threads)
+                return await use(peer, copy)
 
         journal.folder.mkdir(parents=True, exist_ok=True)
         patience = TIMEOUT_SECONDS + 4 * STATE_VECTORS * self._spec.parameters / self._spec.min_link_speed
         async with contextlib.aclosing(self.offers(has_it, fetch, patience, is_wanted)) as offers:
-            async for state in offers:
-                if state is not None:
-                    await asyncio.to_thread(journal.add_state, state)
-                    return state
+            async for result in offers:
+                if result:
+                    return result
         return None
 
     async def _copy(self, peer: str, name: str, limit: int, journal: Journal) -> None:

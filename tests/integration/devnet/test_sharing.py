@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 import requests
+from eth_account import Account
 
 from hydra_node.chain.abi import artifacts
 from hydra_node.chain.contracts.client import ChainClient
@@ -17,7 +18,7 @@ from hydra_node.chain.rpc.errors import RpcError
 from hydra_node.chain.wallet.keystore import Wallet
 from hydra_node.console.join_link import JoinLink
 from hydra_node.devnet import faucet, gateway
-from hydra_node.devnet.chains import DEV_MNEMONIC, GAS_LIMIT, PROGRAMS
+from hydra_node.devnet.chains import DEV_MNEMONIC, PROGRAMS
 from hydra_node.devnet.embedded.accounts import dev_accounts
 from tests.support.commands import run_in
 
@@ -63,10 +64,36 @@ def test_requests_are_bounded(link: JoinLink) -> None:
     for last in ("latest", hex(10**6)):
         with pytest.raises(RpcError, match="invalid params"):
             rpc.request("eth_getLogs", {"fromBlock": "0x0", "toBlock": last})
-    returns_gas = {"data": "0x5a60005260206000f3", "gas": hex(2**50)}
-    assert 0 < int(rpc.request("eth_call", returns_gas, "latest"), 16) <= GAS_LIMIT
+    supply = {"to": link.deployment.address("HydraToken"), "data": "0x18160ddd", "gas": "0x1"}
+    assert int(rpc.request("eth_call", supply, "latest"), 16) > 0, "the client does not choose the gas"
     with pytest.raises(RpcError, match="invalid params"):
-        rpc.request("eth_call", returns_gas, "latest", {"state": "override"})
+        rpc.request("eth_call", supply, "latest", {"state": "override"})
+    with pytest.raises(RpcError, match="bytes of data"):
+        rpc.request("eth_call", supply | {"data": "0x" + "00" * (gateway.MAX_CALL_BYTES + 1)}, "latest")
+
+
+def refusal(link: JoinLink, method: str, parameter: object) -> str:
+    return requests.post(link.rpc, json=call(method, parameter), timeout=20).json()["error"]["message"]
+
+
+@pytest.mark.smoke
+def test_a_client_cannot_run_code_that_would_stop_the_chain(link: JoinLink) -> None:
+    eve = Account.create()
+    blake2_rounds = {"to": f"0x{9:040x}", "data": f"0x{20_000_000:08x}" + "00" * 209}
+    endless_constructor = {"data": "0x5b600056"}
+    common = {"gas": 25_000_000, "nonce": 0, "chainId": 1337}
+    dynamic_fee = {"maxFeePerGas": 10**10, "maxPriorityFeePerGas": 1}
+    for code in (blake2_rounds, endless_constructor):
+        for fee in ({"gasPrice": 10**10}, {"gasPrice": 10**10, "accessList": []}, dynamic_fee):
+            raw = eve.sign_transaction({**code, **common, **fee}).raw_transaction.to_0x_hex()
+            assert "only Hydra's contracts" in refusal(link, "eth_sendRawTransaction", raw)
+        for method in ("eth_call", "eth_estimateGas"):
+            for fields in (code, code | {"data": "0x", "input": code["data"]}):
+                assert "only Hydra's contracts" in refusal(link, method, fields)
+    assert "types 0, 1 and 2" in refusal(link, "eth_sendRawTransaction", "0x04c0")
+    for raw in ("0x", "0x02", "0xc0", "0x0280", "0xc6c0c0c0c0c0c0", "0xf9ffff"):
+        assert "malformed" in refusal(link, "eth_sendRawTransaction", raw)
+    assert int(Rpc(link.rpc).request("eth_estimateGas", {"from": eve.address, "to": eve.address}), 16) >= 21_000
 
 
 def test_well_known_keys_own_nothing(link: JoinLink) -> None:

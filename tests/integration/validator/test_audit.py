@@ -15,14 +15,12 @@ from hydra_node import settlements
 from hydra_node.chain.bindings.events import BallotRevealed, ResultProposed, RoundOpened, Slashed
 from hydra_node.chain.bindings.structs import Attempt, Certificate
 from hydra_node.collective.protocol import record
-from hydra_node.exact import self_test
 from hydra_node.host import Host
 from hydra_node.jobs.final_checkpoint import final_checkpoint
 from hydra_node.jobs.journal import Journal, step_file
 from hydra_node.jobs.journal_sync import CHECKPOINT_STEPS
 from hydra_node.jobs.segments import encode_segment
 from hydra_node.storage import errors
-from hydra_node.training.engine.compute import FlatModel
 from hydra_node.training.engine.evaluate import read_checkpoint
 from hydra_validator.audit.judge import TrainingJudge
 from hydra_validator.audit.rounds import Holdings
@@ -31,6 +29,7 @@ from hydra_validator.committee.votes import ABSTENTION, proposal_of
 from hydra_validator.watch import Watch
 from tests.support.chain.committee import decide, form_committee, make_move
 from tests.support.chain.projection_check import assert_projection_matches_contracts
+from tests.support.sandbox import sabotage
 from tests.support.validator.audited_job import FEE, RATE, AuditedJob, Seat, audited_job
 from tests.support.validator.coalition import Coalition, coalition
 from tests.support.validator.scripted_swarm import negated
@@ -201,8 +200,8 @@ async def test_a_job_whose_first_gradient_is_false_is_declined(world: World) -> 
 
 async def test_a_machine_that_fails_the_self_test_declines(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
     async with audited_job(world, {}) as job:
-        monkeypatch.setattr(self_test, "check", MagicMock(side_effect=self_test.SelfTestError("a wrong bit")))
-        with pytest.raises(UnsuitableJobError, match="a wrong bit"):
+        sabotage(monkeypatch, world.folder, ("hydra_node.exact.self_test.digest", "", "process_id"))
+        with pytest.raises(UnsuitableJobError, match="fails the arithmetic self-test"):
             await judge_of(job).assess()
 
 
@@ -211,6 +210,6 @@ async def test_a_job_with_too_many_operations_is_declined_before_it_runs(
 ) -> None:
     changes: Any = {"hidden": (1000, 1000), "global_batch": 1 << 20, "steps": 1, "segment_steps": 1}
     async with audited_job(world, {}, rate=1, window=60, **changes) as job:
-        monkeypatch.delattr(FlatModel, "of")
+        sabotage(monkeypatch, world.folder, ("hydra_node.exact.execution.executor", "", "crash"))
         with pytest.raises(UnsuitableJobError, match="an audit may take"):
             await judge_of(job).assess()

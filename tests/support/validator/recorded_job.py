@@ -11,6 +11,8 @@ from hydra_node.chain.bindings.structs import Attempt, Certificate, Result, Trai
 from hydra_node.chain.enums import Review
 from hydra_node.chain.events.base import E, Event
 from hydra_node.collective.protocol import record
+from hydra_node.datasets import sharded
+from hydra_node.datasets.columns import Column
 from hydra_node.jobs import accusations
 from hydra_node.jobs.admission import sign_binding
 from hydra_node.jobs.job import Job, swarm_id
@@ -25,7 +27,9 @@ from hydra_validator.audit import settlement
 from hydra_validator.audit.rounds import Holdings, Round
 from hydra_validator.audit.workbench import Workbench
 from hydra_validator.committee.judge import Inputs
+from hydra_validator.committee.workers import Workers
 from tests.support.storage.server import serving
+from tests.support.training.programs import publish
 from tests.support.validator.scripted_swarm import DATA, MEMBERS, PEERS, Step, Swarm, program, wallet_of
 
 JOB_ID, RATE, QUORUM = 7, 10, 12
@@ -55,7 +59,7 @@ class History:
 class RecordedJob:
     """The job `program()`, as seen by a validator whose `bench` has all files in `ipfs`, and no peers."""
 
-    def __init__(self, folder: Path, ipfs: IpfsClient) -> None:
+    def __init__(self, folder: Path, ipfs: IpfsClient, store: BlockStore, api: str) -> None:
         self.ipfs = ipfs
         self.history = History()
         self.client = MagicMock(history=self.history)
@@ -63,13 +67,13 @@ class RecordedJob:
         self.client.training.address = REGISTRY
         self.client.rpc.chain_id = CHAIN_ID
         self.client.rpc.w3.eth.get_block.return_value = {"hash": bytes(32)}
-        services = MagicMock()
+        services = MagicMock(workers=Workers(), device="cpu")
         services.watch.configure_mock(client=self.client, find=self.history.find)
-        services.host.configure_mock(ipfs=ipfs, directory=folder)
-        self.job = Job(JOB_ID, program(), TrainingTerms(RATE, 1000, 8, 4, 60, 2), DATA, DATA.head(0))
+        services.host.configure_mock(ipfs=ipfs, directory=folder, store=store, api=api)
+        published = publish(ipfs, program(dataset=_write_samples(ipfs)))
+        self.job = Job(JOB_ID, published, TrainingTerms(RATE, 1000, 8, 4, 60, 2), DATA, DATA.head(0))
         self.model = FlatModel.of(self.job.program)
-        self.bench = Workbench(services, JOB_ID, self.job.spec)
-        self.bench.adopt(self.job, self.model)
+        self.bench = Workbench(services, JOB_ID, self.job.spec, self.job.terms, window=60)
         self.attempt = self.step = 0
 
     def join(self, key: Identity) -> None:
@@ -107,7 +111,7 @@ class RecordedJob:
         return self._emit(events.Accused, number=number, accuser=wallet_of("accuser"), bond=250, cid=cid)
 
     def judge(self, accused: events.Accused) -> accusations.Judgment:
-        return accusations.judge(self.client, self.ipfs, self.job, self.model, accused)
+        return accusations.judge(self.ipfs, self.job, self.model, accusations.Case.of(self.client, accused))
 
     async def open_round(self, *, closing: bool = True) -> Round:
         number = len(self.history.find(events.RoundOpened)) + 1
@@ -131,6 +135,12 @@ class RecordedJob:
         return self.history.emit(kind, job_id=JOB_ID, **values)
 
 
+def _write_samples(ipfs: IpfsClient) -> str:
+    columns = [Column("X", "array", shape=(6,), dtype="float32"), Column("y", "category", "label", names=tuple("abc"))]
+    rows = ({"X": values, "y": int(label)} for values, label in zip(DATA.tensors["X"], DATA.tensors["y"], strict=True))
+    return str(sharded.write(ipfs, columns, rows, license_name="CC0-1.0"))
+
+
 def vote_of(round_: Round, *reports: tuple[int, Holdings], last_resort: bool = False) -> Inputs:
     """Return a vote in which voters of some weights have reported their holdings."""
     return Inputs(round_.opened, 1, QUORUM, tuple((weight, held.encode()) for weight, held in reports), last_resort)
@@ -139,8 +149,10 @@ def vote_of(round_: Round, *reports: tuple[int, Holdings], last_resort: bool = F
 @contextlib.contextmanager
 def recorded_job(folder: Path) -> Iterator[RecordedJob]:
     """Yield a job that ANN, BEN and EVE have joined."""
-    with serving(BlockStore(folder / "store")) as server, IpfsClient(server.api) as ipfs:
-        job = RecordedJob(folder, ipfs)
+    store = BlockStore(folder / "store")
+    with serving(store) as server, IpfsClient(server.api) as ipfs:
+        job = RecordedJob(folder, ipfs, store, server.api)
         for key in MEMBERS:
             job.join(key)
-        yield job
+        with contextlib.closing(job.bench):
+            yield job

@@ -58,11 +58,6 @@ class Follower:
         self._last: Entry | None = None
         self._log: Log | None = None
 
-    @property
-    def needs_previous(self) -> bool:
-        """Whether the follower began within the attempt, and must first be given the step before its state."""
-        return self._last is None and self.state.step > self._roster.first_step
-
     def locate(self, views: Sequence[Entry], previous: Entry, digest: bytes) -> None:
         """Take up the log after the certified step `previous`, whose record has `digest`. Raises InvalidStepError."""
         if records.digest(previous.record) != digest:

@@ -56,26 +56,25 @@ class TrainingJudge(Judge):
                 await self._clean_up_round(settled[-1])
                 rounds = len(settled)
             await self._watch.next_update()
+        if self._loaded is not None:
+            bench, _ = self._loaded
+            bench.close()
         self._loaded = self._round = None
         await self._release_bonds()
         await asyncio.to_thread(self._delete_all)
 
     async def assess(self) -> float:
-        bench, _ = await self._load()
+        bench, terms = await self._load()
         if job_state(self._client.history, self.job_id).started_at:
             return 0.0  # a juror needs the model only for accusations
-        job, model, seconds = await suitability.assess(self.services, self.job_id, self._loading)
-        bench.adopt(job, model)
+        seconds = await suitability.assess(self.services, bench.setting, terms, self._loading)
         # The stored blocks count, since a manifest can understate its size.
-        inputs = [Cid.parse(cid) for cid in (job.spec.dataset, job.spec.program)]
+        inputs = [Cid.parse(cid) for cid in (bench.spec.dataset, bench.spec.program)]
         sizes = await asyncio.to_thread(self.services.host.store.present_sizes, inputs)
-        self.pending_bytes = validator_disk_bytes(job.spec, 0)
-        self.retained_bytes = sum(sizes) + 4 * job.spec.parameters
+        self.pending_bytes = validator_disk_bytes(bench.spec, 0)
+        self.retained_bytes = sum(sizes) + 4 * bench.spec.parameters
         self.spare_stake = await self._watch.call(self._client.training.bond_of, self.job_id)
         return seconds
-
-    def release(self) -> None:
-        self._loaded = None
 
     async def follow(self) -> None:
         bench, terms = await self._load()
@@ -178,11 +177,11 @@ class TrainingJudge(Judge):
         if vote.last_resort or not round_.included(vote).has_state:
             return 0
         try:
-            drawn = (await round_.at_head()).drawn
+            trace = (await round_.at_head()).trace
         except HydraError as error:
             self._report("no_witness", f"voting without a witness, which forfeits the fee: {error}")
             return 0
-        return int.from_bytes(execution_hash(drawn, "validator", vote.vote_id)[:8], signed=True)
+        return int.from_bytes(execution_hash(trace, "validator", vote.vote_id)[:8], signed=True)
 
     async def _publish(self, inputs: RoundInputs, pay: dict[str, int]) -> Result:
         bench, _ = await self._load()
@@ -210,7 +209,9 @@ class TrainingJudge(Judge):
     async def _load(self) -> tuple[Workbench, TrainingTerms]:
         def load() -> tuple[Workbench, TrainingTerms]:
             spec = suitability.checked_spec(self.services, self.job_id)
-            return Workbench(self.services, self.job_id, spec), self._client.training.terms(self.job_id)
+            terms = self._client.training.terms(self.job_id)
+            window = job_state(self._client.history, self.job_id).window
+            return Workbench(self.services, self.job_id, spec, terms, window), terms
 
         if self._loaded is None:
             loaded = await asyncio.get_running_loop().run_in_executor(self._loading, load)

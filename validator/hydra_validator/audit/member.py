@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 import time
 from collections import Counter
+from dataclasses import dataclass
 from functools import partial
 
 from hydra_node.chain.bindings.events import Accused, RoundOpened, RoundSettled
@@ -13,20 +14,21 @@ from hydra_node.chain.contracts.moves import Move
 from hydra_node.chain.enums import Role
 from hydra_node.chain.finality import LOCAL_CHAINS
 from hydra_node.collective.protocol import record as records
-from hydra_node.collective.protocol.log import Entry
 from hydra_node.collective.protocol.roster import Roster
 from hydra_node.errors import HydraError
 from hydra_node.jobs import accusations
 from hydra_node.jobs.admission import Enrollment, committee_peers, enrollment_of
 from hydra_node.jobs.head import Head, head_of
-from hydra_node.jobs.job import Job, swarm_id
-from hydra_node.jobs.journal_sync import Activity, Status, checkpoint_interval, serve_journal
+from hydra_node.jobs.job import swarm_id
+from hydra_node.jobs.journal_sync import Activity, Status, serve_journal
 from hydra_node.jobs.segments import InvalidStepError, SignedStep, encode_segment
+from hydra_node.sandbox.process import CouldNotCheckError
 from hydra_node.storage.blockstore import tags
-from hydra_node.training.engine.compute import FlatModel
+from hydra_validator.audit import sandboxed
 from hydra_validator.audit.certifier import Certifier, Checked, Trainers
-from hydra_validator.audit.follower import FalseStep, Follower, LossAlarm
+from hydra_validator.audit.follower import LossAlarm
 from hydra_validator.audit.moves import Moves
+from hydra_validator.audit.sandboxed import FollowerLostError, Offer, Passed, Refuted
 from hydra_validator.audit.workbench import Workbench
 
 MAX_DRAFTS = 4  # different certificates that one member may have this one store for one head
@@ -34,10 +36,17 @@ PATIENCE_SHARE = 1 / 6  # of `stall_seconds`, after which a further source is as
 RETRY_SECONDS = 15
 
 
+@dataclass
+class _Position:
+    """Where the `Follower` in the sandbox stands: its next step, and how many views it knows."""
+
+    step: int
+    needs_previous: bool
+    views: int = 0
+
+
 class CommitteeMember:
     """Moves a job's head together with the other members. Everything that it needs after a crash is in its journal."""
-
-    follower_class: type[Follower] = Follower
 
     def __init__(self, bench: Workbench, terms: TrainingTerms) -> None:
         self._bench = bench
@@ -50,7 +59,7 @@ class CommitteeMember:
         self._stall_seconds = terms.stall_seconds
         self._moves = Moves(bench.services, self._job_id, f"{bench.protocol}/moves")
         self._enrollment = Enrollment()
-        self._follower: Follower | None = None
+        self._follower: _Position | None = None
         self._followed = Head()  # the head at which the follower resumed
         self._rereads_journal = False
         self._steps: dict[int, SignedStep] = {}
@@ -58,6 +67,7 @@ class CommitteeMember:
         self._drafts_for = Counter[str]()
         self._alarm = LossAlarm()
         self._replay_all_until = 0
+        self._interrupted: set[int] = set()  # steps whose check did not finish
         self._unsent: asyncio.Queue[tuple[str, set[str]]] = asyncio.Queue()  # each file, with its culprits
 
     async def run(self) -> None:
@@ -111,115 +121,143 @@ class CommitteeMember:
     def _status(self) -> Status:
         if self._follower is None:
             return Status()
-        return Status(Activity.SERVING, self._followed.attempt, self._follower.state.step)
+        return Status(Activity.SERVING, self._followed.attempt, self._follower.step)
 
     # following
 
     async def _follow(self) -> None:
         """Check step after step, and return to the head whenever this member's copy of the log is not on it."""
         while True:
-            head, follower = self._certifier.head, self._follower
-            if not head.attempt:
-                advanced = False
-            elif follower is None or self._has_left_head(follower):
-                advanced = await self._resume(head)
-            elif self._certifier.may_check(follower.state.step):
-                advanced = await self._check_next(follower)
-                is_behind = follower.state.step < self._certifier.head.step
-                if is_behind and not advanced:  # the others have deleted that step, or it is on a rival branch
-                    advanced = await self._resume(self._certifier.head)
-            else:
-                advanced = False
-            if not advanced:
-                await self._watch.next_update()
+            try:
+                if not await self._advance():
+                    await self._watch.next_update()
+            except FollowerLostError:
+                self._follower = None
+            except CouldNotCheckError as error:
+                self._report("input_missing", str(error))
+                await self._watch.until_time(self._watch.now + RETRY_SECONDS)
 
-    def _has_left_head(self, follower: Follower) -> bool:
+    async def _advance(self) -> bool:
+        """Resume or check one step, and return whether that made progress."""
+        head, follower = self._certifier.head, self._follower
+        if not head.attempt:
+            await self._bench.compute("the model", partial(sandboxed.prepare, self._bench.setting))
+            return False
+        if follower is None or self._has_left_head(follower):
+            return await self._resume(head)
+        if not self._certifier.may_check(follower.step):
+            return False
+        if await self._check_next(follower):
+            return True
+        # If it is behind, the others have deleted that step, or it is on a rival branch.
+        is_behind = follower.step < self._certifier.head.step
+        return is_behind and await self._resume(self._certifier.head)
+
+    def _has_left_head(self, follower: _Position) -> bool:
         head = self._certifier.head
-        has_reached_it = follower.state.step >= head.step
+        has_reached_it = follower.step >= head.step
         return head.restarts != self._followed.restarts or (has_reached_it and not self._certifier.is_on_head)
 
     async def _resume(self, head: Head) -> bool:
         """Continue from the state at `head`; return False if it is not available now."""
         bench = self._bench
-        state = await bench.state_at(head, lambda: self._certifier.head.restarts == head.restarts)
-        if state is None:
-            return False
         swarm = swarm_id(self._client, self._job_id, head.attempt)
         roster = Roster(self._enrollment.peers(head.roster), head.first_step)
-        self._follower = await bench.compute(lambda job, model: self.follower_class(job, model, state, swarm, roster))
+        call = partial(sandboxed.resume, bench.setting, head.step, head.state, swarm, roster)
+        if not await bench.compute("the state", call):
+            has_state = await bench.download_state(head, lambda: self._certifier.head.restarts == head.restarts)
+            if not has_state or not await bench.compute("the state", call):
+                return False
+        self._follower = _Position(head.step, needs_previous=head.step > head.first_step)
         self._followed, self._rereads_journal = head, True
         self._steps.clear()
         self._certifier.on_resumed(Checked(head.step, head.record, head.state))
         return True
 
-    async def _check_next(self, follower: Follower) -> bool:
+    async def _check_next(self, follower: _Position) -> bool:
         """Check the next step, and return whether it passed. After resuming, this member's own journal comes first."""
-        attempt, known_views = self._followed.attempt, len(follower.views)
-        wanted = follower.state.step - 1 if follower.needs_previous else follower.state.step
+        attempt, known_views = self._followed.attempt, follower.views
+        wanted = follower.step - 1 if follower.needs_previous else follower.step
         if self._rereads_journal:
             try:
                 views, entry = await asyncio.to_thread(self._bench.journal.read_step, attempt, wanted, known_views)
-                await self._check(follower, views, entry, is_stored=True)
+                await self._check(follower, "the journal", Offer(attempt, views, entry, is_stored=True))
                 return True
             except (FileNotFoundError, InvalidStepError):  # it ends here, or continues on an abandoned branch
                 self._rereads_journal = False
 
         certified = self._followed.record if follower.needs_previous else b""
+
+        async def fetch(peer: str) -> tuple[str, Offer]:
+            views, entry = await self._sources.read_step(peer, attempt, wanted, known_views, certified)
+            return peer, Offer(attempt, views, entry, is_stored=False)
+
         offers = self._sources.offers(
             lambda status: status.attempt == attempt and status.steps > wanted,
-            lambda peer: self._sources.read_step(peer, attempt, wanted, known_views, certified),
+            fetch,
             PATIENCE_SHARE * self._stall_seconds,
             lambda: self._certifier.head.attempt == attempt and self._follower is follower,
         )
         async with contextlib.aclosing(offers):
-            async for views, entry in offers:
+            async for peer, offer in offers:
                 if self._follower is not follower:
                     break
                 try:
-                    await self._check(follower, views, entry, is_stored=False)
+                    await self._check(follower, peer, offer)
                     return True
+                except FollowerLostError:
+                    raise
                 except Exception as error:  # noqa: BLE001  a stranger's step must not stop this member's other duties
                     self._report("step_refused", f"step {wanted} is not accepted: {error}", step=wanted)
-                    if not isinstance(error, InvalidStepError):
+                    if not isinstance(error, InvalidStepError | CouldNotCheckError):
                         self._follower = None  # it may have stopped halfway through the step
         return False
 
-    async def _check(self, follower: Follower, views: list[Entry], entry: Entry, *, is_stored: bool) -> None:
-        bench, attempt, number = self._bench, self._followed.attempt, follower.state.step
+    async def _check(self, follower: _Position, source: str, offer: Offer) -> None:
+        bench, number = self._bench, follower.step
+        subject = f"{source}'s step {number}"
         if follower.needs_previous:
-            await bench.compute(lambda *_: follower.locate(views, entry, self._followed.record))
-            await bench.compute(lambda *_: bench.journal.add_proof(attempt, views, entry))
+            await bench.compute(subject, partial(sandboxed.locate, bench.setting, offer, self._followed.record))
+            follower.views, follower.needs_previous = len(offer.views), False
             return
         trainers, rate = self._enrollment.liable(), bench.spec.audit_rate
         if number < self._certifier.head.step:  # this member is only catching up
             trainers, rate = frozenset(self._enrollment.wallets), 0.0
         elif number < self._replay_all_until:
             rate = 1.0
-        if is_stored:  # its signers had stake when this member first checked it, and perhaps signed for it
+        if offer.is_stored:  # its signers had stake when this member first checked it, and perhaps signed for it
             trainers = frozenset(self._enrollment.wallets)
-        floor, keep = self._needed_states()
 
-        def work(_job: Job, _model: FlatModel) -> tuple[SignedStep | FalseStep, bytes]:
-            outcome = follower.check(views, entry, trainers, rate)
-            if isinstance(outcome, SignedStep):
-                if not is_stored:
-                    bench.journal.add_step(attempt, follower.views, entry)
-                bench.journal.checkpoint(follower.state, floor, checkpoint_interval(bench.spec), keep)
-            return outcome, follower.state.digest()
-
-        self._certifier.is_checking = True
-        try:
-            outcome, digest = await bench.compute(work)
-        finally:
-            self._certifier.is_checking = False
-        if isinstance(outcome, FalseStep):
-            await self._convict(outcome, follower)
-        elif outcome.evaluation is not None and self._alarm.rings(outcome.evaluation) and rate < 1:
+        outcome = await self._check_in_sandbox(subject, number, offer, trainers, rate)
+        if isinstance(outcome, Refuted):
+            self._convict(number, outcome)
+            return
+        follower.step += 1
+        follower.views += len(offer.views)
+        evaluation = outcome.step.evaluation
+        if evaluation is not None and self._alarm.rings(evaluation) and rate < 1:
             self._report("alarm", f"the held-out loss jumped at step {number}; replaying all uncertified steps")
             self._replay_all_until, self._follower = number + 1, None
         elif self._certifier.head.restarts == self._followed.restarts:
-            self._steps[number] = outcome
-            self._certifier.on_checked(Checked(number + 1, records.digest(entry.record), digest), time.monotonic())
+            self._steps[number] = outcome.step
+            checked = Checked(number + 1, records.digest(offer.entry.record), outcome.state)
+            self._certifier.on_checked(checked, time.monotonic())
+
+    async def _check_in_sandbox(
+        self, subject: str, number: int, offer: Offer, trainers: frozenset[str], rate: float
+    ) -> Passed | Refuted:
+        if rate and number in self._interrupted:
+            rate = 1.0  # with a new draw, a false step could escape by crashing its replay
+        floor, keep = self._needed_states()
+        call = partial(sandboxed.check, self._bench.setting, offer, trainers, rate, floor=floor, keep=keep)
+        self._certifier.is_checking = True
+        try:
+            return await self._bench.compute(subject, call)
+        except CouldNotCheckError:
+            self._interrupted.add(number)
+            raise
+        finally:
+            self._certifier.is_checking = False
 
     def _needed_states(self) -> tuple[int, list[int]]:
         """Return the earliest step that the journal must reach, and the checkpoint of the latest round, if any."""
@@ -233,14 +271,11 @@ class CommitteeMember:
 
     # accusing
 
-    async def _convict(self, false: FalseStep, follower: Follower) -> None:
-        bench = self._bench
-        publish = partial(accusations.publish_evidence, bench.services.host.ipfs, false.step, follower.state, bench.tag)
+    def _convict(self, number: int, false: Refuted) -> None:
         offences = {self._enrollment.wallets[peer]: offence.value for peer, offence in false.culprits.items()}
-        self._unsent.put_nowait((await bench.transfer(publish), set(offences)))
+        self._unsent.put_nowait((false.evidence, set(offences)))
         self._certifier.on_convicted(offences)
         for wallet, offence in offences.items():
-            number = false.step.record.step
             self._report("convicted", f"step {number} is false: {wallet} {offence}", step=number, trainer=wallet)
 
     async def _accuse(self) -> None:

@@ -4,7 +4,7 @@ import asyncio
 from collections import Counter
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from typing import NamedTuple
+from functools import partial
 
 import msgspec
 
@@ -14,14 +14,11 @@ from hydra_node.collective.protocol import record as records
 from hydra_node.jobs.accusations import Judgment
 from hydra_node.jobs.admission import committee_peers, enrollment_of
 from hydra_node.jobs.head import Certification, head_of
-from hydra_node.jobs.job import Job, swarm_id
+from hydra_node.jobs.job import swarm_id
 from hydra_node.jobs.segments import InvalidEvidenceError, InvalidStepError, SignedStep, check_signed, decode_canonical
-from hydra_node.storage.blockstore import tags
 from hydra_node.storage.errors import ContentNotFoundError
-from hydra_node.training.data.sampler import Sampler
-from hydra_node.training.engine.compute import FlatModel, Gradient
-from hydra_node.training.engine.evaluate import checkpoint_buffers
-from hydra_node.training.engine.state import TrainState
+from hydra_validator.audit import sandboxed
+from hydra_validator.audit.sandboxed import AtHead
 from hydra_validator.audit.settlement import PaidSegment, RoundInputs
 from hydra_validator.audit.workbench import Workbench
 from hydra_validator.committee.judge import Inputs
@@ -54,13 +51,6 @@ class Holdings(msgspec.Struct, frozen=True, array_like=True):
         """Return whether these holdings include all of `other`."""
         has_files = self.segments >= other.segments and self.accusations >= other.accusations
         return has_files and (self.has_state or not other.has_state)
-
-
-class AtHead(NamedTuple):
-    """What follows from the state at a round's head: the model's CID in a closing round, and the common draw."""
-
-    model: str
-    drawn: Gradient
 
 
 @dataclass(frozen=True, slots=True)
@@ -183,39 +173,24 @@ class Round:
 
     async def at_head(self) -> AtHead:
         """Obtain the state at the head, keep it for the other voters, and compute what depends on it."""
-        if self._at_head is not None:
-            return self._at_head
-        bench = self._bench
-        state = await self._state()
-
-        def work(job: Job, model: FlatModel) -> AtHead:
-            if state.step and state.step not in bench.journal.states():
-                bench.journal.add_state(state)
-            # The round's block did not exist when the head was certified.
-            positions = job.spec.steps * job.spec.global_batch
-            position = int.from_bytes(self.opened.block_hash) % positions
-            stop = min(position + job.program.manifest.micro_batch, positions)
-            model.load(state.parameters)
-            drawn = model.gradient(job.samples.draw(Sampler(job.spec.seed, len(job.samples)), [(position, stop)]))
-            drawn = drawn._replace(vector=drawn.vector[:0].copy())  # only its trace is needed
-            if not self.opened.closing:
-                return AtHead("", drawn)
-            ipfs = bench.services.host.ipfs
-            cid = ipfs.add(checkpoint_buffers(job.program, state.parameters, state.step), pin=False)
-            ipfs.put_node(tags.node(f"{bench.tag}/{cid}", cid))
-            return AtHead(str(cid), drawn)
-
-        self._at_head = await bench.compute(work)
+        if self._at_head is None:
+            self._at_head = await self._compute_at_head()
+        if self._at_head is None and await self._download_state():
+            self._at_head = await self._compute_at_head()
+        if self._at_head is None:
+            raise ContentNotFoundError(f"no member provided the state after {self.head.step} steps")
         return self._at_head
 
-    async def _state(self) -> TrainState:
+    async def _compute_at_head(self) -> AtHead | None:
+        bench, head = self._bench, self.head
+        seed = bytes(self.opened.block_hash)  # the round's block did not exist when the head was certified
+        call = partial(sandboxed.at_head, bench.setting, head.step, head.state, seed, closing=self.opened.closing)
+        return await bench.compute(f"the state in round {self.opened.round}", call)
+
+    async def _download_state(self) -> bool:
         bench = self._bench
-        state = await bench.state_at(self.head)
-        if state is not None:
-            return state
+        if await bench.download_state(self.head):
+            return True
         members = committee_peers(bench.services.watch.client, bench.job_id).values()
         await asyncio.gather(*map(bench.sources.poll, members))
-        state = await bench.state_at(self.head)
-        if state is None:
-            raise ContentNotFoundError(f"no member provided the state after {self.head.step} steps")
-        return state
+        return await bench.download_state(self.head)

@@ -1,30 +1,32 @@
-"""What a validator needs to compute for one job: its inputs, its model, its journal, and threads to work in."""
+"""What a validator needs to compute for one job: its inputs, its journal, and a sandbox with its model."""
 
 import asyncio
-import contextvars
-import threading
 from collections.abc import Callable
-from concurrent.futures import CancelledError, ThreadPoolExecutor
+from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from typing import TypeVar
 
+import msgspec
+
 from hydra_node.chain.bindings.events import Accused, RoundOpened, RoundSettled
+from hydra_node.chain.bindings.structs import TrainingTerms
 from hydra_node.chain.deployment import chain_name
 from hydra_node.jobs import accusations
 from hydra_node.jobs.accusations import Judgment
 from hydra_node.jobs.head import Certification, Head
-from hydra_node.jobs.job import Job, pin, swarm_id
+from hydra_node.jobs.job import pin, swarm_id
 from hydra_node.jobs.journal import Journal
-from hydra_node.jobs.journal_sync import Sources, protocol_of
+from hydra_node.jobs.journal_sync import Sources, UnavailableError, protocol_of
 from hydra_node.jobs.segments import InvalidEvidenceError, SignedStep, fetch_segment, segment_limit
+from hydra_node.sandbox.process import CouldNotCheckError, Sandbox
 from hydra_node.storage.errors import InvalidCidError, MalformedNodeError, TooLargeError
 from hydra_node.storage.ipld.cid import Cid
 from hydra_node.training.config.spec import TrainingSpec
-from hydra_node.training.engine.compute import FlatModel, cancellation_check
-from hydra_node.training.engine.state import TrainState
-from hydra_validator.audit import suitability
+from hydra_validator.audit import sandboxed, suitability
+from hydra_validator.audit.follower import EVALUATED_SHARE
 from hydra_validator.committee.judge import Services
 from hydra_validator.committee.retention import input_tag
+from hydra_validator.committee.workers import Store
 
 TRANSFER_THREADS = 256  # each only waits, so unavailable files must not make the others queue
 BLOCK_OVERHEAD = 1 << 20
@@ -38,9 +40,10 @@ class Workbench:
     Attributes:
         tag: The prefix of the pins that are deleted when the job ends.
         protocol: The name under which the job's journals are served.
+        setting: The first argument of the functions in `sandboxed`.
     """
 
-    def __init__(self, services: Services, job_id: int, spec: TrainingSpec) -> None:
+    def __init__(self, services: Services, job_id: int, spec: TrainingSpec, terms: TrainingTerms, window: int) -> None:
         client = services.watch.client
         self.services = services
         self.job_id = job_id
@@ -49,47 +52,50 @@ class Workbench:
         self.protocol = protocol_of(swarm_id(client, job_id, 0))
         self.journal = journal_of(services, job_id)
         self.sources = Sources(services.host, self.protocol, spec)
-        self._loaded: tuple[Job, FlatModel] | None = None
+        self.setting = sandboxed.Setting(
+            job_id=job_id,
+            spec=spec,
+            terms=msgspec.json.encode(terms),
+            store=Store.of(services.host),
+            device=services.device,
+            journal=str(self.journal.folder.absolute()),
+            tag=self.tag,
+        )
+        # A window suffices for a step. The last step of a segment is also evaluated.
+        self._limits = services.workers.limits(window * (1 + spec.segment_steps / EVALUATED_SHARE))
+        self._sandbox = Sandbox()
+        self._has_inputs = False
         self._judgments: dict[tuple[int, str], Judgment] = {}
         self._judging = asyncio.Lock()
-        self._computing = ThreadPoolExecutor(1, "audit")
         # Not the default executor: these threads wait for the embedded storage node, which runs on that one.
         self._transfers = ThreadPoolExecutor(TRANSFER_THREADS, "evidence")
 
-    def adopt(self, job: Job, model: FlatModel) -> None:
-        """Use a model that is already built."""
-        self._loaded = job, model
+    async def compute(self, subject: str, call: partial[T]) -> T:
+        """Call a function of `sandboxed` in the job's sandbox. See `Workers.run`."""
+        if not self._has_inputs:
+            await self.transfer(lambda: suitability.fetch_inputs(self.services, self.job_id, self.spec))
+            self._has_inputs = True
+        return await self.services.workers.run(f"{subject} of job {self.job_id}", call, self._limits, self._sandbox)
 
-    async def compute(self, work: Callable[[Job, FlatModel], T]) -> T:
-        """Run `work` in the only thread that uses the model. Canceling the call stops it at its next micro-batch."""
-        canceled = threading.Event()
-
-        def stop_if_canceled() -> None:
-            if canceled.is_set():
-                raise CancelledError
-
-        def run() -> T:
-            if self._loaded is None:
-                self._loaded = suitability.load_model(self.services, self.job_id)
-            cancellation_check.set(stop_if_canceled)
-            return work(*self._loaded)
-
-        try:
-            return await asyncio.get_running_loop().run_in_executor(self._computing, contextvars.Context().run, run)
-        finally:
-            canceled.set()
+    def close(self) -> None:
+        """Give up the sandbox and its model."""
+        self._sandbox.close()
 
     async def transfer(self, work: Callable[[], T]) -> T:
         """Run a call that waits for the block store or for peers."""
         return await asyncio.get_running_loop().run_in_executor(self._transfers, work)
 
-    async def state_at(self, head: Head, is_wanted: Callable[[], bool] = lambda: True) -> TrainState | None:
-        """Return the state at `head` from the journal, or else from peers for as long as it `is_wanted`."""
-        state = await self.compute(lambda job, _: self.journal.rebuild(job.program, head.step, head.state))
-        if state is not None:
-            return state
-        program = await self.compute(lambda job, _: job.program)
-        return await self.sources.download_state(program, head.step, head.state, self.journal, is_wanted=is_wanted)
+    async def download_state(self, head: Head, is_wanted: Callable[[], bool] = lambda: True) -> bool:
+        """Ask peers for the state at `head` for as long as it `is_wanted`. Return whether the journal now has it."""
+
+        async def save(peer: str, copy: Journal) -> bool:
+            call = partial(sandboxed.import_state, self.setting, str(copy.folder.absolute()), head.step, head.state)
+            try:
+                return await self.compute(f"{peer}'s state", call)
+            except CouldNotCheckError as error:
+                raise UnavailableError(error.what) from error
+
+        return bool(await self.sources.download_journal(head.step, self.journal, save, is_wanted))
 
     async def segment(self, certification: Certification) -> list[SignedStep] | None:
         """Fetch and keep a certified segment; None if its file is invalid. Raises StorageError if it is unavailable."""
@@ -114,20 +120,19 @@ class Workbench:
         return [event for event in accused if before is None or event.position() < before.position()]
 
     async def judgment(self, accused: Accused) -> Judgment:
-        """Fetch, keep and replay an accusation. Raises StorageError if its file is unavailable."""
+        """Fetch, keep and replay an accusation. Raises StorageError or CouldNotCheckError."""
         key = accused.number, accused.cid
-        client, ipfs = self.services.watch.client, self.services.host.ipfs
         if key not in self._judgments:
             try:
                 await self.transfer(lambda: self._keep(accused.cid, accusations.evidence_limit(self.spec), self.tag))
             except InvalidEvidenceError:
                 self._judgments[key] = Judgment()
-        # One at a time, so that a flood takes at most every other turn in the computing thread.
+        # One at a time, so that a flood takes at most every other turn in the sandbox.
         async with self._judging:
             if key not in self._judgments:
-                self._judgments[key] = await self.compute(
-                    lambda job, model: accusations.judge(client, ipfs, job, model, accused)
-                )
+                case = await self.transfer(lambda: accusations.Case.of(self.services.watch.client, accused))
+                call = partial(sandboxed.judge, self.setting, case)
+                self._judgments[key] = await self.compute(f"accusation {accused.number}", call)
         return self._judgments[key]
 
     def _keep(self, cid: str, limit: int, tag: str) -> None:

@@ -20,16 +20,17 @@ from hydra_node.chain.amounts import pluralize
 from hydra_node.chain.bindings.events import CampaignOpened, JobEnded, ResultProposed, Revealed, Revoked, RoundOpened
 from hydra_node.chain.bindings.structs import Ballot, CampaignTerms, Job, Result
 from hydra_node.chain.contracts import lifecycle
-from hydra_node.datasets import items
 from hydra_node.datasets.errors import MalformedSubmissionError
-from hydra_node.errors import UnsupportedModelError
-from hydra_node.inference.roles import Models
+from hydra_node.errors import HydraError, UnsupportedModelError
+from hydra_node.p2p.tasks import race
+from hydra_node.sandbox.process import CouldNotCheckError
 from hydra_node.storage.blockstore import tags
 from hydra_node.storage.errors import ContentNotFoundError, InvalidCidError, MalformedNodeError, TooLargeError
 from hydra_node.storage.ipld import dag
 from hydra_node.storage.ipld.cid import Cid
+from hydra_validator.campaign import sandboxed
 from hydra_validator.campaign.payloads import UNAVAILABLE, Payloads, Reveal, fault_tag, read_chunks, read_file
-from hydra_validator.campaign.published import load_models
+from hydra_validator.campaign.scoring import Scoring
 from hydra_validator.committee import resources
 from hydra_validator.committee.judge import (
     LOST_INPUT_DIVISOR,
@@ -43,22 +44,18 @@ from hydra_validator.committee.judge import (
 )
 from hydra_validator.committee.retention import keep
 from hydra_validator.committee.votes import proposal_of
+from hydra_validator.committee.workers import Store
 from hydra_validator.scoring import report
-from hydra_validator.scoring.pieces import using
 from hydra_validator.scoring.score import (
     MAX_REFERENCE,
     CampaignScore,
     InvalidReferenceError,
-    Submission,
-    check_reference,
-    score_campaign,
     seed_of,
 )
 
 MIN_STALL_SECONDS, MAX_STALL_SECONDS = 15.0, 300.0
 DOUBT_PERCENT = 1
 """Share of the rewards that may move without fault, since library releases may differ on borderline items."""
-_TRIAL_ITEMS = 32
 _SMALLER = "lower --max-items or --max-submissions"
 _UNUSABLE = (
     InvalidCidError,
@@ -74,16 +71,8 @@ _UNUSABLE = (
 @dataclass(frozen=True, slots=True)
 class _Campaign:
     policy: CampaignPolicy
-    reference_items: int
     payloads: Payloads
-
-    def capacity(self, submissions: int, items_each: int) -> Capacity:
-        sizes: dict[str, int] = {role: model.size for role, model in self.policy.models.items()}
-        return Capacity(self.policy.item_schema, self.reference_items, submissions, items_each, sizes)
-
-    def memory(self, submitted: int) -> int:
-        """Return the bytes needed to score this many items."""
-        return self.capacity(1, submitted).memory_bytes
+    scoring: Scoring
 
 
 class CampaignJudge(Judge):
@@ -108,7 +97,7 @@ class CampaignJudge(Judge):
     async def assess(self) -> float:
         try:
             campaign, terms = await self._load(), self._terms
-            capacity = campaign.capacity(terms.max_submissions, min(campaign.policy.max_items, terms.max_items))
+            capacity = campaign.scoring.capacity(terms.max_submissions, min(campaign.policy.max_items, terms.max_items))
             capacity.check(self._job.window)
             if not self._job.started_at:  # a juror tries even a job that it would have declined
                 capacity.check_ceilings(self._client.deployment.chain_id)
@@ -116,25 +105,24 @@ class CampaignJudge(Judge):
             if not self._job.started_at:
                 await self._require_keys()
                 await self._fetch_models(campaign.policy)
-                trial = partial(self._try, campaign, capacity)
-                await self.services.workers.run(trial, memory=campaign.memory(0), trial=True)
+                await self._rehearse(campaign.scoring, capacity)
         except ContentNotFoundError as error:
             remedy = "keep the sponsor's node online until the committee has formed"
             raise UnsuitableJobError(
                 "the policy, a model or the reference set is unavailable", remedy=remedy
             ) from error
-        except (*_UNUSABLE, InvalidTermsError, ceilings.JobTooLargeError) as error:
+        except (*_UNUSABLE, CouldNotCheckError, InvalidTermsError, ceilings.JobTooLargeError) as error:
             raise UnsuitableJobError(str(error)) from error
         self.pending_bytes = capacity.disk_bytes
-        self.retained_bytes = capacity.disk_bytes + payload_limit(capacity.schema, campaign.reference_items)
+        self.retained_bytes = capacity.disk_bytes + payload_limit(capacity.schema, capacity.reference_items)
         return capacity.compute_seconds
 
     async def follow(self) -> None:
         payloads = (await self._load()).payloads
         while True:
-            await self._watch.until(lambda: set(self._reveals()) - payloads.held or None, "a reveal")
+            reveals = await self._watch.until(lambda: payloads.worth_fetching(self._reveals()) or None, "a reveal")
             # Transfers resume, so restarting them keeps a slow one from delaying later reveals.
-            seconds = len(reveals := self._reveals()) / FETCHES_PER_SECOND + 2 * self._stall_seconds
+            seconds = len(reveals) / FETCHES_PER_SECOND + 2 * self._stall_seconds
             await self._fetch_until(reveals, self._watch.now + math.ceil(seconds))
 
     async def holdings(self, opened: RoundOpened, deadline: int) -> bytes:
@@ -144,7 +132,12 @@ class CampaignJudge(Judge):
         await self._fetch_until(reveals, deadline)
         if not payloads.attempted.issuperset(reveals):
             raise UnsuitableJobError("there was no time to request every submission")
-        bitmap = sum(submission_bit(reveal.id) for reveal in payloads.held.intersection(reveals))
+        await race(self._score_early(opened), self._watch.until_time(deadline))
+        scorable = await self._scorable()
+        for reveal in payloads.held.union(payloads.unchecked).intersection(reveals) - scorable:
+            text = f"could not check submission {reveal.id}: its sandbox crashed or was stopped"
+            self.services.report("input_missing", text, {"job": self.job_id, "submission": reveal.id})
+        bitmap = sum(submission_bit(reveal.id) for reveal in scorable)
         return bitmap.to_bytes(self._report_bytes, "little")
 
     async def ballot(self, inputs: Inputs, contested: Proposal | None) -> Ballot:
@@ -162,6 +155,8 @@ class CampaignJudge(Judge):
             return await self._check_document(proposal.result)
         payloads, included, started = (await self._load()).payloads, self._included(proposal.inputs), self._watch.now
         finished = await self._fetch_until(list(included), deadline)
+        if (included - payloads.held).intersection(payloads.unchecked):
+            raise CouldNotCheckError("could not check an included submission: its sandbox crashed or was stopped")
         if not included <= payloads.held:
             return Check.WITHHELD if finished or deadline - started >= self._job.window else Check.UNKNOWN
         appealed = [event for event in self._find(ResultProposed) if event.vote_id != proposal.inputs.vote_id]
@@ -169,7 +164,7 @@ class CampaignJudge(Judge):
         if await self._result(proposal.inputs, contested) != proposal.result:
             return Check.FALSE
         await self._fetch_until(self._reveals(), (self._watch.now + deadline) // 2)
-        complete = await self._evaluate(proposal.inputs.opened, frozenset(self._reveals()) & payloads.held)
+        complete = await self._evaluate(proposal.inputs.opened, await self._scorable())
         amounts = zip(self._reveals(), report.amounts(await self._round(proposal.inputs.opened), complete), strict=True)
         omitted = sum(amount for reveal, amount in amounts if reveal not in included)
         return Check.CENSORED if omitted > 2 * self._job.validator_fee else Check.HOLDS
@@ -208,6 +203,12 @@ class CampaignJudge(Judge):
 
         return frozenset(filter(is_included, self._reveals()))
 
+    async def _scorable(self) -> frozenset[Reveal]:
+        """Return the submissions that are held, except those that are known to break the scorer."""
+        campaign = await self._load()
+        held = campaign.payloads.held.intersection(self._reveals())
+        return frozenset(reveal for reveal in held if reveal.id not in campaign.scoring.unscorable)
+
     async def _load(self) -> _Campaign:
         async with self._loading:
             if self._loaded is None:
@@ -218,16 +219,20 @@ class CampaignJudge(Judge):
                 limit = payload_limit(policy.item_schema, MAX_REFERENCE)
                 async for _ in read_chunks(host, Cid.parse(policy.reference), limit, stall, []):
                     pass  # stored on disk only, since anyone can open campaigns
-                trial = not self._job.started_at
-                count = await self.services.workers.run(lambda: len(self._reference(policy)), trial=trial)
+                scoring = await self._open_reference(policy)
                 for cid in (terms.spec_cid, policy.reference):
                     await self._keep(Cid.parse(cid))
-                self._loaded = _Campaign(policy, count, Payloads(host, self.services.keys, self.job_id, policy, stall))
+                payloads = Payloads(host, self.services.keys, self.job_id, policy, stall, workers=scoring.workers)
+                self._loaded = _Campaign(policy, payloads, scoring)
             return self._loaded
 
-    def _reference(self, policy: CampaignPolicy) -> tuple[items.Item, ...]:
-        packed = self._host.ipfs.cat(Cid.parse(policy.reference), items.MAX_PAYLOAD_BYTES)
-        return items.unpack(packed, schema=policy.item_schema).items
+    async def _open_reference(self, policy: CampaignPolicy) -> Scoring:
+        workers = self.services.workers
+        setting = sandboxed.Setting(policy, Store.of(self._host), self.services.cluster)
+        call = partial(sandboxed.count_reference, setting)
+        async with workers.paid() if self._job.started_at else workers.trial():
+            count = await workers.run(f"the reference of job {self.job_id}", call, workers.limits(seconds=0, memory=0))
+        return Scoring(workers, self.job_id, setting, count)
 
     async def _fetch_models(self, policy: CampaignPolicy) -> None:
         """Store and pin the models' files, which together may not exceed the sizes that the policy declares."""
@@ -241,15 +246,12 @@ class CampaignJudge(Judge):
     async def _keep(self, cid: Cid) -> None:
         await asyncio.to_thread(keep, self._host, self.job_id, cid)
 
-    def _try(self, campaign: _Campaign, capacity: Capacity) -> None:
-        """Validate the whole reference, but score against only a part, because scoring takes quadratic time."""
-        policy, models = campaign.policy, load_models(self._host.ipfs, campaign.policy)
-        check_reference(reference := self._reference(policy), policy.item_schema)
-        if (seconds := capacity.rows * models.time_item(policy.item_schema.shape[0])) > self._job.window:
+    async def _rehearse(self, scoring: Scoring, capacity: Capacity) -> None:
+        seconds = capacity.rows * await scoring.rehearse()
+        if seconds > self._job.window:
             raise UnsuitableJobError(
                 f"the models would need {seconds:,.0f} s here", remedy=f"raise --window, or {_SMALLER}"
             )
-        self._score(policy, models, reference[:_TRIAL_ITEMS], [Submission(0, "", reference[-_TRIAL_ITEMS:])], 0)
 
     def _check_machine(self, capacity: Capacity) -> None:
         memory, disk = self.services.workers.memory, resources.free_disk(self._host.store)
@@ -298,34 +300,19 @@ class CampaignJudge(Judge):
                 await campaign.payloads.load(reveal) if reveal in included else reveal.rejected(UNAVAILABLE)
                 for reveal in self._reveals()
             ]
-            policy, seed = campaign.policy, seed_of(opened.block_hash, self.job_id)
-            await self._fetch_models(policy)
-            self._scores[key] = await self.services.workers.run(
-                lambda: self._score(
-                    policy, load_models(self._host.ipfs, policy), self._reference(policy), submissions, seed
-                ),
-                memory=campaign.memory(sum(len(each.items) for each in submissions)),
-            )
+            await self._fetch_models(campaign.policy)
+            self._scores[key] = await campaign.scoring.score(submissions, seed_of(opened.block_hash, self.job_id))
         return self._scores[key]
 
-    def _score(
-        self,
-        policy: CampaignPolicy,
-        models: Models,
-        reference: Sequence[items.Item],
-        submissions: Sequence[Submission],
-        seed: int,
-    ) -> CampaignScore:
-        with using(self.services.cluster):
-            return score_campaign(
-                reference,
-                submissions,
-                policy.item_schema,
-                seed=seed,
-                models=models,
-                wants=policy.wants,
-                max_items_each=policy.max_items_each,
-            )
+    async def _score_early(self, opened: RoundOpened) -> None:
+        """Score before reporting, while a quorum can still leave out a submission that breaks the scorer.
+
+        The ballot usually includes the same submissions, and then uses this score.
+        """
+        try:
+            await self._evaluate(opened, await self._scorable())
+        except HydraError as error:  # the report is due in any case
+            self.services.report("scoring_failed", f"campaign {self.job_id}: {error}", {"job": self.job_id})
 
     async def _round(self, opened: RoundOpened) -> report.Round:
         policy, job = (await self._load()).policy, self._job

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections import Counter
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
@@ -51,7 +52,7 @@ class DryRun:
         """Fetch a campaign's inputs from peers. Raises NoSuchCampaignError, StorageError or UnsupportedModelError."""
         async with swarm.ephemeral_host(client) as host:
             policy = await fetch_policy(client, host, client.history, campaign)
-            reference = await published.fetch_reference(host, policy)
+            reference = await asyncio.to_thread(published.load_reference, host.ipfs, policy)
             models = await published.fetch_models(host, policy, report)
         return cls(policy.item_schema, reference, models, policy.wants, policy.max_items_each)
 

@@ -2,6 +2,7 @@
 
 A validator *holds* a submission when it can judge it and can relay whatever another validator needs to reach the same
 judgment: the blocks, and the keys if it is sealed. So a malformed payload is held, and one without valid keys is not.
+Nor is one that its sandbox does not survive: that need not happen on other machines, so it is not a fault.
 """
 
 from __future__ import annotations
@@ -9,24 +10,29 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import hashlib
+from collections import Counter
 from collections.abc import AsyncIterator, Sequence
 from dataclasses import dataclass
 from functools import partial
+from typing import TypeVar
 
 from hydra_node.campaigns.capacity import FETCHES_PER_SECOND, payload_limit
 from hydra_node.campaigns.keys import KeyExchange
 from hydra_node.campaigns.policy import CampaignPolicy
 from hydra_node.chain.bindings.events import Revealed
-from hydra_node.datasets import items, sealing
+from hydra_node.datasets import sealing
 from hydra_node.datasets.errors import KeyMissingError, MalformedSubmissionError, WrongKeyError
 from hydra_node.host import Host
+from hydra_node.sandbox.process import CouldNotCheckError, Limits
 from hydra_node.storage.blockstore import tags
 from hydra_node.storage.blockstore.fetching import FetchingReader, first_error
 from hydra_node.storage.errors import ContentNotFoundError, InvalidCidError, MalformedNodeError, TooLargeError
 from hydra_node.storage.ipld import unixfs
 from hydra_node.storage.ipld.cid import Cid, Codec
+from hydra_validator.campaign import sandboxed
+from hydra_validator.campaign.sandboxed import StoredSubmission
 from hydra_validator.committee.retention import keep
-from hydra_validator.scoring.score import Submission
+from hydra_validator.committee.workers import BASE_BYTES, Turns, Workers
 
 UNAVAILABLE = "payload-unavailable"
 MALFORMED = "payload-malformed"
@@ -39,6 +45,11 @@ CONSENT = "consent-differs"
 
 _READ_AHEAD = 4
 _BLOCK_OVERHEAD = 256
+DECODING_SECONDS = 120.0  # the largest payload takes a few
+_TURN_SECONDS = 10.0
+_MAX_UNCHECKED = 3
+
+T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,8 +69,8 @@ class Reveal:
         values = (event.items_root, event.item_count, event.cid, event.licence_hash, event.consent_hash)
         return cls(event.submission_id, event.contributor.lower(), *values)
 
-    def rejected(self, fault: str) -> Submission:
-        return Submission(self.id, self.contributor, (), fault)
+    def rejected(self, fault: str) -> StoredSubmission:
+        return StoredSubmission(self.id, self.contributor, fault=fault)
 
 
 async def read_file(host: Host, cid: Cid, limit: int, stall_seconds: float, blocks: list[Cid]) -> bytes:
@@ -112,18 +123,29 @@ class Payloads:
     """The submissions of one campaign.
 
     Attempts start at a fixed rate and then run independently, each until it stalls. They share no slots or threads, so
-    a dead or slow CID delays the others by one start interval.
+    a dead or slow CID delays the others by one start interval. Each payload is decoded by itself in a sandbox.
 
     Attributes:
         held: The submissions that this node holds.
         attempted: Those for which an attempt has started.
+        unchecked: Those whose latest decoding crashed or was cut short, and how often in a row that happened.
     """
 
     def __init__(
-        self, host: Host, keys: KeyExchange, job_id: int, policy: CampaignPolicy, stall_seconds: float
+        self,
+        host: Host,
+        keys: KeyExchange,
+        job_id: int,
+        policy: CampaignPolicy,
+        stall_seconds: float,
+        *,
+        workers: Workers,
     ) -> None:
         self.held: set[Reveal] = set()
         self.attempted: set[Reveal] = set()
+        self.unchecked = Counter[Reveal]()
+        self._workers = workers
+        self._decoding = Turns(_TURN_SECONDS)
         self._host = host
         self._keys = keys
         self._job_id = job_id
@@ -132,6 +154,10 @@ class Payloads:
         self._stall_seconds = stall_seconds
         self._announced: list[Cid] = []
         self._blocks: dict[Reveal, list[Cid]] = {}
+
+    def worth_fetching(self, reveals: Sequence[Reveal]) -> list[Reveal]:
+        """Return the submissions to fetch between votes. One that keeps breaking its sandbox waits for the vote."""
+        return [each for each in reveals if each not in self.held and self.unchecked[each] < _MAX_UNCHECKED]
 
     async def fetch(self, reveals: Sequence[Reveal]) -> None:
         """Make one attempt at each submission that is not held yet. Local errors propagate."""
@@ -151,23 +177,24 @@ class Payloads:
         self.held -= lost
         self.attempted -= lost
 
-    async def load(self, reveal: Reveal, blocks: list[Cid] | None = None) -> Submission:
-        """Return a submission's items or its fault. Raises ContentNotFoundError or KeyMissingError."""
+    async def load(self, reveal: Reveal, blocks: list[Cid] | None = None) -> StoredSubmission:
+        """Fetch and validate a submission. Raises ContentNotFoundError, KeyMissingError or CouldNotCheckError."""
         if fault := self._fault_on_chain(reveal):
             return reveal.rejected(fault)
         cid, limit = Cid.parse(reveal.cid), payload_limit(self._policy.item_schema, reveal.item_count)
         try:
             packed = await read_file(self._host, cid, limit, self._stall_seconds, [] if blocks is None else blocks)
-            found = await self._unpack(cid, packed, reveal.item_count)
+            keys = await self._obtain_keys(reveal, packed) if self._policy.sealed else None
+            found = await self._inspect(reveal, packed, keys)
         except TooLargeError:
             return reveal.rejected(TOO_LARGE)
         except (InvalidCidError, MalformedNodeError, MalformedSubmissionError):
             return reveal.rejected(MALFORMED)
-        if len(found) != reveal.item_count:
+        if found.item_count != reveal.item_count:
             return reveal.rejected(COUNT_DIFFERS)
-        if await asyncio.to_thread(_items_root, found) != reveal.items_root:
+        if found.items_root != reveal.items_root:
             return reveal.rejected(ROOT_DIFFERS)
-        return Submission(reveal.id, reveal.contributor, found)
+        return StoredSubmission(reveal.id, reveal.contributor, reveal.cid, reveal.item_count, keys)
 
     def close(self) -> None:
         """Stop announcing invalid payloads."""
@@ -178,7 +205,7 @@ class Payloads:
         blocks: list[Cid] = []
         try:
             submission = await self.load(reveal, blocks)
-        except (ContentNotFoundError, KeyMissingError):
+        except (ContentNotFoundError, KeyMissingError, CouldNotCheckError):
             return
         if not submission.fault:
             # This pin outlasts the campaign, since the contributor may be offline when the dataset is built.
@@ -210,25 +237,29 @@ class Payloads:
         except InvalidCidError:
             return MALFORMED
 
-    async def _unpack(self, cid: Cid, packed: bytes, count: int) -> tuple[items.Item, ...]:
-        schema = self._policy.item_schema
-        if not self._policy.sealed:
-            # Scoring validates items individually, so one invalid item does not void the submission.
-            return (
-                await asyncio.to_thread(items.unpack, packed, schema=schema, max_items=count, check_items=False)
-            ).items
-        sealed = await asyncio.to_thread(sealing.unpack, packed, schema=schema, max_items=count)
+    async def _obtain_keys(self, reveal: Reveal, packed: bytes) -> sealing.Keys:
+        cid = Cid.parse(reveal.cid)
 
-        def verify(keys: sealing.Keys) -> bytes:
+        async def verify(keys: sealing.Keys) -> bytes:
             # Each box commits to its key, so all keys that pass this check yield the same items.
             if keys.items or len(keys.master) != sealing.KEY_BYTES:
                 raise WrongKeyError(f"the keys for {cid} are not a master key")
-            return _items_root(sealed.open(keys))
+            return (await self._inspect(reveal, packed, keys)).items_root
 
         record = await asyncio.to_thread(self._keys.ring.get, cid, self._job_id)
-        keys = record.keys if record else await self._keys.obtain(self._job_id, cid, self._stall_seconds, verify)
-        return await asyncio.to_thread(sealed.open, keys)
+        if record:
+            return record.keys
+        await self._decode(reveal, partial(sandboxed.check_boxes, self._policy, packed, reveal.item_count))
+        return await self._keys.obtain(self._job_id, cid, self._stall_seconds, verify)
 
+    async def _inspect(self, reveal: Reveal, packed: bytes, keys: sealing.Keys | None) -> sandboxed.Contents:
+        return await self._decode(reveal, partial(sandboxed.inspect, self._policy, packed, reveal.item_count, keys))
 
-def _items_root(found: Sequence[items.Item]) -> bytes:
-    return items.root([items.item_hash(item) for item in found])
+    async def _decode(self, reveal: Reveal, call: partial[T]) -> T:
+        async with self._decoding.take():  # or each submission would start a process of its own
+            failures = self.unchecked.pop(reveal, 0)
+            try:
+                return await self._workers.run(f"submission {reveal.id}", call, Limits(DECODING_SECONDS, BASE_BYTES))
+            except (CouldNotCheckError, asyncio.CancelledError):
+                self.unchecked[reveal] = failures + 1
+                raise

@@ -18,9 +18,9 @@ from hydra_node.storage.ipld.unixfs import cid_of
 from hydra_node.storage.kubo.client import IpfsClient
 
 
-async def fetch_reference(host: Host, policy: CampaignPolicy) -> tuple[items.Item, ...]:
-    """Fetch the reference set from the sponsor or a validator. Raises StorageError."""
-    packed = await asyncio.to_thread(host.ipfs.cat, Cid.parse(policy.reference), items.MAX_PAYLOAD_BYTES)
+def load_reference(ipfs: IpfsClient, policy: CampaignPolicy) -> tuple[items.Item, ...]:
+    """Return the reference set. Blocks while it fetches it from the sponsor or a validator. Raises StorageError."""
+    packed = ipfs.cat(Cid.parse(policy.reference), items.MAX_PAYLOAD_BYTES)
     return items.unpack(packed, schema=policy.item_schema).items
 
 

@@ -152,7 +152,6 @@ class JobAgent:
         try:
             allocation = await self._in_time(partial(self._appraise, fee), drawn.timestamp, deadline)
         except UnsuitableJobError as error:
-            self._judge.release()
             reason = str(error).encode()[:MAX_REASON_BYTES].decode(errors="ignore")
             if await send("decline", self._job_id, committee.draw, reason):
                 self._compute_seconds = None
@@ -161,8 +160,6 @@ class JobAgent:
             return
         if await send("accept", self._job_id, committee.draw):
             self._report("accepted", f"accepted for a fee of {format_hydra(fee)}; allocated {format_hydra(allocation)}")
-        else:
-            self._judge.release()
 
     async def _appraise(self, fee: int) -> int:
         """Return the stake that accepting allocates, if the job is worth it. The cheap checks come first."""

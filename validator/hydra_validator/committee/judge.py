@@ -115,9 +115,6 @@ class Judge(ABC):
             UnsuitableJobError: The job is invalid, or the most work that it admits exceeds its window or this machine.
         """
 
-    def release(self) -> None:  # noqa: B027  not abstract: a campaign's judge holds little
-        """Free the memory that `assess` has filled, because this validator has not joined the committee."""
-
     @abstractmethod
     async def follow(self) -> None:
         """Do a committee member's work between votes, such as fetching inputs as they appear, until canceled."""

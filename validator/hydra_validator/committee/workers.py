@@ -1,62 +1,155 @@
-"""Threads and memory for the judges' computations. Anyone can open jobs, so no job may exhaust what others need."""
+"""Sandboxes and memory for the judges' computations. Anyone can open jobs, so no job may exhaust what others need."""
 
 import asyncio
+import contextlib
 import time
-from collections.abc import Callable
-from concurrent.futures import ThreadPoolExecutor
-from typing import Any, TypeVar
+from collections.abc import AsyncIterator, Callable
+from functools import partial
+from typing import NamedTuple, Self, TypeVar
 
 import psutil
+from cachetools import LRUCache
+
+from hydra_node.host import Host
+from hydra_node.sandbox.process import CouldNotCheckError, Limits, Sandbox
+from hydra_node.storage.kubo.client import IpfsClient
 
 MEMORY_SHARE = 0.6  # of a machine's memory that computations may use
+LIBRARY_BYTES = 10**9  # that a sandbox occupies before it reads anything
+BASE_BYTES = 3 * 10**9  # that even the smallest work may use
+BASE_SECONDS = 300.0  # likewise: the first job after an installation compiles the kernels
 TURN_SECONDS = 60.0
+MIN_PAUSE_SECONDS = 15.0
+_REMEMBERED_FAILURES = 10_000
 
 T = TypeVar("T")
 
 
-class Workers:
-    """Runs each computation in its own thread, once its memory is free.
+class Store(NamedTuple):
+    """How a sandbox reaches the validator's block store."""
 
-    A *trial* is work for a job that pays this validator nothing yet. Trials start in order of arrival, each when the
-    previous one has ended or has had its turn of TURN_SECONDS. They take no memory while paid work is waiting for it.
+    api: str
+    timeout: float
+
+    @classmethod
+    def of(cls, host: Host) -> Self:
+        return cls(host.api, host.ipfs.timeout)
+
+    def connect(self) -> IpfsClient:
+        return IpfsClient(self.api, timeout=self.timeout)
+
+
+class Turns:
+    """A queue in which work starts when the previous work has ended, or has had its turn of `seconds`."""
+
+    def __init__(self, seconds: float) -> None:
+        self._seconds = seconds
+        self._lock = asyncio.Lock()
+
+    @contextlib.asynccontextmanager
+    async def take(self) -> AsyncIterator[None]:
+        """Wait for a turn. The work may go on after it is over."""
+        await self._lock.acquire()
+        with contextlib.ExitStack() as turn:
+            turn.callback(self._lock.release)
+            timer = asyncio.get_running_loop().call_later(self._seconds, turn.close)
+            turn.callback(timer.cancel)
+            yield
+
+
+class _Failure(NamedTuple):
+    reason: str
+    pause: float
+    retry_at: float
+
+
+class Workers:
+    """Decides when a computation may start, and runs it in a sandbox.
+
+    A *trial* is work for a job that pays this validator nothing yet. Trials take turns, and take no memory while paid
+    work is waiting for it.
     """
 
     def __init__(self) -> None:
         self.memory = int(MEMORY_SHARE * psutil.virtual_memory().total)
         self._reserved = self._paid_waiting = 0
         self._released = asyncio.Event()
-        self._turn = asyncio.Lock()
-        self._turn_ends = 0.0
-        self._trial: asyncio.Future[Any] | None = None
+        self._trials = Turns(TURN_SECONDS)
+        self._failures: LRUCache[str, _Failure] = LRUCache(_REMEMBERED_FAILURES)
 
-    async def run(self, work: Callable[[], T], *, memory: int = 0, trial: bool = False) -> T:
-        """Return the result of `work`, which needs `memory` bytes.
+    def limits(self, seconds: float, memory: int | None = None) -> Limits:
+        """Return the limits for work that may take `seconds` and is estimated to need `memory` bytes.
 
-        Canceling the call drops work that has not started. Other work keeps its memory until its thread ends.
+        Paid work names no estimate and may use the whole share, since killing it would cost honest participants.
         """
-        if not trial:
-            self._paid_waiting += 1
-            try:
-                await self._until(lambda: self._fits(memory))
-            finally:
-                self._paid_waiting -= 1
-                self._released.set()
-            return await asyncio.shield(self._start(work, memory))
+        allowed = self.memory + LIBRARY_BYTES
+        if memory is not None:
+            allowed = min(allowed, BASE_BYTES + 2 * memory)
+        return Limits(BASE_SECONDS + seconds, allowed)
+
+    async def run(self, subject: str, call: partial[T], limits: Limits, sandbox: Sandbox | None = None) -> T:
+        """Return the result of a call in a sandbox. Canceling it kills the child.
+
+        Args:
+            subject: Names the input, such as "the program of job 3". After a failure, calls for the same subject fail
+                at once for a pause, which is at least as long as the failed call and doubles each time.
+            call: See `Sandbox.call`.
+            limits: When to kill the child.
+            sandbox: Where to run, if the call depends on earlier ones.
+
+        Raises:
+            CouldNotCheckError: The child crashed or was killed, now or recently.
+            HydraError: The function raised it.
+        """
+        started = time.monotonic()
+        earlier = self._failures.get(subject, _Failure("", 0.0, started))
+        if started < earlier.retry_at:
+            raise CouldNotCheckError(earlier.reason)
+        try:
+            with Sandbox() as temporary:
+                return await (sandbox or temporary).call(call, limits)
+        except CouldNotCheckError as error:
+            now = time.monotonic()
+            reason = f"could not check {subject}: {error.what}"
+            pause = max(MIN_PAUSE_SECONDS, now - started, 2 * earlier.pause)
+            self._failures[subject] = _Failure(reason, pause, now + pause)
+            raise CouldNotCheckError(reason) from error
+
+    @contextlib.asynccontextmanager
+    async def paid(self, memory: int = 0) -> AsyncIterator[None]:
+        """Wait until `memory` bytes are free, and reserve them."""
+        self._paid_waiting += 1
+        try:
+            await self._until(lambda: self._fits(memory))
+        finally:
+            self._paid_waiting -= 1
+            self._released.set()
+        async with self._reserving(memory):
+            yield
+
+    @contextlib.asynccontextmanager
+    async def trial(self, memory: int = 0) -> AsyncIterator[None]:
+        """Like `paid`, but also wait for a turn among the trials."""
 
         def may_start() -> bool:
             return self._fits(memory) and not (memory and self._paid_waiting)
 
         while True:
             await self._until(may_start)  # outside the queue, or it would hold up smaller trials
-            async with self._turn:
-                if self._trial is not None:
-                    await asyncio.wait([self._trial], timeout=max(0, self._turn_ends - time.monotonic()))
+            async with self._trials.take():
                 if may_start():
-                    self._trial = running = self._start(work, memory)
-                    self._turn_ends = time.monotonic() + TURN_SECONDS
-                    break
-        running.add_done_callback(self._forget)
-        return await asyncio.shield(running)
+                    async with self._reserving(memory):
+                        yield
+                    return
+
+    @contextlib.asynccontextmanager
+    async def _reserving(self, memory: int) -> AsyncIterator[None]:
+        self._reserved += memory
+        try:
+            yield
+        finally:
+            self._reserved -= memory
+            self._released.set()
 
     def _fits(self, memory: int) -> bool:
         return not self._reserved or self._reserved + memory <= self.memory
@@ -65,20 +158,3 @@ class Workers:
         while not condition():
             self._released.clear()
             await self._released.wait()
-
-    def _start(self, work: Callable[[], T], memory: int) -> asyncio.Future[T]:
-        def release(_: object) -> None:
-            self._reserved -= memory
-            self._released.set()
-
-        self._reserved += memory
-        thread = ThreadPoolExecutor(1, "judge")
-        running = asyncio.get_running_loop().run_in_executor(thread, work)
-        thread.shutdown(wait=False)
-        running.add_done_callback(release)
-        return running
-
-    def _forget(self, trial: asyncio.Future[Any]) -> None:
-        """Drop the reference to a finished trial, whose result may hold a whole model."""
-        if self._trial is trial:
-            self._trial = None

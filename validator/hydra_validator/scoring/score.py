@@ -6,6 +6,7 @@ import hashlib
 import itertools
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
+from typing import TYPE_CHECKING
 
 import numpy as np
 
@@ -15,12 +16,13 @@ from hydra_node.campaigns.wants import Want
 from hydra_node.datasets.items import Item
 from hydra_node.errors import HydraError
 from hydra_node.inference.roles import Models
-from hydra_validator.scoring.encoders import Encoder, fit_encoder
 from hydra_validator.scoring.pieces import in_pieces
 from hydra_validator.scoring.rows import Rows, find_faults
-from hydra_validator.scoring.safety import mark_hateful
-from hydra_validator.scoring.scorer import Scorer
 from hydra_validator.scoring.tally import Tally
+
+if TYPE_CHECKING:
+    from hydra_validator.scoring.encoders import Encoder
+    from hydra_validator.scoring.scorer import Scorer
 
 EMPTY = "empty"
 MAX_REFERENCE = 100_000
@@ -110,6 +112,11 @@ def score_campaign(
     Raises:
         InvalidReferenceError: The reference is too small, too large or malformed.
     """
+    # These take seconds to import, and a validator needs them only in its sandboxes.
+    from hydra_validator.scoring.encoders import fit_encoder
+    from hydra_validator.scoring.safety import mark_hateful
+    from hydra_validator.scoring.scorer import Scorer
+
     check_reference(reference, schema)
     if not any(entry.items and not entry.fault for entry in submissions):
         return CampaignScore(tuple(_unscored(entry) for entry in submissions))

@@ -13,9 +13,9 @@ from hydra_node.training.engine.compute import Gradient
 from hydra_node.training.optim.optimizers import canonicalize
 
 
-def execution_hash(computed: Gradient, *context: bytes | int | str) -> bytes:
-    """Return a hash that proves a computation within a `context`, such as the signer's role and key."""
-    return blake3(msgspec.msgpack.encode(("hydra-execution/1", *context, raw(computed.trace)))).digest()
+def execution_hash(trace: bytes | memoryview, *context: bytes | int | str) -> bytes:
+    """Return a hash that proves the computation of a `trace` within a `context`, such as the signer's role and key."""
+    return blake3(msgspec.msgpack.encode(("hydra-execution/1", *context, trace))).digest()
 
 
 def attachment(computed: Gradient, swarm: bytes, step: int, peer: str) -> bytes:
@@ -23,7 +23,7 @@ def attachment(computed: Gradient, swarm: bytes, step: int, peer: str) -> bytes:
     with np.errstate(over="ignore"):
         loss = np.array([computed.loss], DTYPE)
     canonicalize(loss)
-    return loss.tobytes() + execution_hash(computed, "trainer", peer, swarm, step)
+    return loss.tobytes() + execution_hash(raw(computed.trace), "trainer", peer, swarm, step)
 
 
 def attached_loss(attached: bytes) -> float:

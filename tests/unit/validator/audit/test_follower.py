@@ -147,7 +147,6 @@ def test_a_follower_begins_within_an_attempt_only_after_the_certified_step() -> 
     follower = follower_of(swarm.program, swarm.roster, copy.deepcopy(swarm.state))
     with pytest.raises(InvalidStepError, match="another step"):
         follower.locate(swarm.views, rival.entry, record.digest(certified.record))
-    assert follower.needs_previous
     follower.locate(swarm.views, certified.entry, record.digest(certified.record))
     follow(follower, swarm.train(2))
     assert follower.state.digest() == swarm.state.digest()

@@ -1,10 +1,8 @@
 """A round pays for valid certified segments, judges the accusations that precede it, and never guesses."""
 
-import asyncio
-import threading
 from collections.abc import Callable
 from dataclasses import replace
-from unittest.mock import Mock
+from functools import partial
 
 import numpy as np
 import pytest
@@ -13,11 +11,13 @@ from msgspec import structs
 from hydra_node import settlements
 from hydra_node.chain.bindings.structs import Result
 from hydra_node.jobs.segments import MAX_STEP_BYTES, encode_segment
+from hydra_node.sandbox.process import CouldNotCheckError
 from hydra_node.storage.errors import ContentNotFoundError
 from hydra_node.storage.ipld.cid import Cid
 from hydra_node.storage.ipld.unixfs import cid_of
 from hydra_node.training.engine.evaluate import read_checkpoint
 from hydra_validator.audit.rounds import Holdings
+from tests.support.sandbox import crash_in
 from tests.support.validator.recorded_job import JOB_ID, QUORUM, RATE, RecordedJob, vote_of
 from tests.support.validator.scripted_swarm import ANN, BEN, EVE, PEERS, Step, negated, wallet_of
 
@@ -163,16 +163,14 @@ async def test_work_is_paid_although_nobody_has_the_state(job: RecordedJob) -> N
     assert paid_samples(job, result) == [8, 8, 8] and not document_of(job, result).model
 
 
-async def test_the_last_resort_pays_without_running_the_model(
-    job: RecordedJob, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_the_last_resort_pays_without_running_the_model(job: RecordedJob) -> None:
     swarm = job.restart()
     false = swarm.step({EVE: negated})
     job.certify(swarm, [false])
     job.accuse(false.signed, false.before)
-    monkeypatch.setattr(job.model, "gradient", Mock(side_effect=MemoryError))
+    await job.bench.compute("sabotage", partial(crash_in, "hydra_node.jobs.accusations.replay"))
     round_ = await job.open_round()
-    with pytest.raises(MemoryError):
+    with pytest.raises(CouldNotCheckError, match="accusation 0"):
         await job.result(round_)
     result = await job.result(round_, vote_of(round_, last_resort=True))
     assert paid_samples(job, result) == [4, 4, 4] and not result.penalties
@@ -183,28 +181,8 @@ async def test_each_round_draws_other_samples_for_its_witness(job: RecordedJob) 
     job.certify(swarm, swarm.train(1))
     first, second = await job.open_round(), await job.open_round()
     again = await first.load(job.bench, first.opened)
-    traces = [(await each.at_head()).drawn.trace.tobytes() for each in (first, again, second)]
+    traces = [(await each.at_head()).trace for each in (first, again, second)]
     assert traces[0] == traces[1] != traces[2]
-
-
-async def test_a_canceled_replay_stops_within_a_contribution(job: RecordedJob, monkeypatch: pytest.MonkeyPatch) -> None:
-    step = job.restart().step(batches={ANN: 12})  # three micro-batches
-    accused, computing, resume = job.accuse(step.signed, step.before), threading.Event(), threading.Event()
-
-    def stall(*_: object) -> None:
-        computing.set()
-        resume.wait()
-
-    with monkeypatch.context() as patch:
-        micro_batch = Mock(side_effect=stall)
-        patch.setattr(job.model._executor, "accumulate", micro_batch)
-        judging = asyncio.create_task(job.bench.judgment(accused))
-        await asyncio.to_thread(computing.wait)
-        judging.cancel()
-        await asyncio.wait([judging])
-        resume.set()
-        await job.bench.compute(lambda *_: None)
-    assert micro_batch.call_count == 1 and not (await job.bench.judgment(accused)).culprits
 
 
 @pytest.mark.parametrize("report", [b"", b"\xc1", b"\x91" * 10_000, b"\x93\xa1x\x90\xc2", b"\x94\x00\x90\xc2\xa1"])

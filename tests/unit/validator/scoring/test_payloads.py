@@ -25,7 +25,9 @@ from hydra_node.host import Host
 from hydra_node.storage.errors import MalformedNodeError, QuotaExceededError
 from hydra_node.storage.ipld import dag, dagpb, unixfs
 from hydra_node.storage.ipld.cid import Cid, Codec
+from hydra_validator.campaign import sandboxed
 from hydra_validator.campaign.payloads import Payloads, Reveal, read_file
+from hydra_validator.committee.workers import Workers
 from hydra_validator.scoring import report
 from hydra_validator.scoring.score import Submission, score_campaign
 from tests.support.validator.digits_campaign import SCHEMA, cast
@@ -43,7 +45,7 @@ def revealed(found: tuple[items.Item, ...], count: int | None = None, licence: s
 
 
 def payloads(host: Any, stall_seconds: float = 30) -> Payloads:
-    return Payloads(host, None, 1, POLICY, stall_seconds)  # type: ignore[arg-type]
+    return Payloads(host, None, 1, POLICY, stall_seconds, workers=Workers())  # type: ignore[arg-type]
 
 
 async def fetched(payload: bytes | None, reveal: Reveal) -> tuple[tuple[items.Item, ...], str]:
@@ -52,7 +54,7 @@ async def fetched(payload: bytes | None, reveal: Reveal) -> tuple[tuple[items.It
         reveal = replace(reveal, cid=str(unixfs.import_file(io.BytesIO(payload), blocks.__setitem__)))
     store = SimpleNamespace(has=blocks.__contains__, get=blocks.get)
     found = await payloads(SimpleNamespace(store=store, fetch=pytest.fail)).load(reveal)
-    return found.items, found.fault
+    return sandboxed._load(SimpleNamespace(cat=lambda *_: payload), POLICY, found).items, found.fault
 
 
 def archive(kind: str) -> bytes:
