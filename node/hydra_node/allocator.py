@@ -1,19 +1,12 @@
-"""glibc malloc tuning, and a limit on allocations.
+"""glibc malloc tuning.
 
 Every training step allocates the same large buffers. By default glibc returns each one to the kernel when it is freed,
 so the next step faults in and zeroes new pages, which takes about 20% of the step time.
 """
 
-import contextlib
 import ctypes
 import gc
 import sys
-from collections.abc import Iterator
-
-if sys.platform == "linux":
-    import resource
-
-    _DATA_LIMIT = resource.getrlimit(resource.RLIMIT_DATA)
 
 _TRIM_THRESHOLD, _MMAP_THRESHOLD, _ARENA_MAX = -1, -3, -8
 """Parameters of `mallopt`, from glibc's malloc.h."""
@@ -39,22 +32,3 @@ def release_freed_memory() -> None:
     gc.collect()
     if sys.platform == "linux" and hasattr(library := ctypes.CDLL(None), "malloc_trim"):
         library.malloc_trim(0)
-
-
-@contextlib.contextmanager
-def bounded_allocations() -> Iterator[None]:
-    """Make allocations beyond 90% of the available memory raise, before the kernel kills the process.
-
-    For work whose size an untrusted job controls. The limit applies to all threads, and only on Linux. A limit that
-    the operator has set takes precedence.
-    """
-    import psutil
-
-    if sys.platform == "linux" and _DATA_LIMIT[0] == resource.RLIM_INFINITY:
-        limit = psutil.Process().memory_info().data + int(0.9 * psutil.virtual_memory().available)
-        resource.setrlimit(resource.RLIMIT_DATA, (limit, _DATA_LIMIT[1]))
-    try:
-        yield
-    finally:
-        if sys.platform == "linux":
-            resource.setrlimit(resource.RLIMIT_DATA, _DATA_LIMIT)

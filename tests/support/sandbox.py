@@ -12,6 +12,8 @@ from pathlib import Path
 from hydra_node.errors import UnsupportedModelError
 from tests.support.paths import ROOT
 
+CONFIG_BOMB = {"model_type": "hiera", "embed_dim_multiplier": 10**4000 - 1, "depths": [1] * 200_000}
+"""transformers raises the multiplier to the power of the number of depths, and holds the GIL meanwhile."""
 Flaw = tuple[str, str, str]
 """A function's full name, a text in its arguments that triggers the flaw, and the function of this module to run."""
 

@@ -5,6 +5,7 @@ import json
 import logging
 import tempfile
 from collections.abc import Sequence
+from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
@@ -12,6 +13,7 @@ from hydra_node import settlements
 from hydra_node.chain.amounts import pluralize
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.datasets import columns, sharded
+from hydra_node.errors import UnsupportedModelError
 from hydra_node.jobs.final_checkpoint import audit_warnings, checkpoint_limit, pin_model
 from hydra_node.jobs.head import Certification, head_of
 from hydra_node.jobs.inference import RECIPE_KEY, WEIGHTS_FILE
@@ -26,6 +28,7 @@ from hydra_node.jobs.planning.recipe import (
     decode_recipe,
     encode_recipe,
 )
+from hydra_node.sandbox.process import CouldNotCheckError, Limits, call_once
 from hydra_node.storage.ipld.cid import Cid
 from hydra_node.storage.kubo.client import IpfsClient
 from hydra_node.training.config.spec import TrainingSpec, describe_model
@@ -35,6 +38,8 @@ from hydra_node.training.engine.program import Program
 from hydra_node.training.optim.optimizers import Vector
 
 MAX_EVALUATED = 10_000
+REBUILDING_SECONDS = 300  # and one more for each megabyte of weights
+_REBUILDING_BYTES, _REBUILDING_COPIES = 3 * 10**9, 4  # the libraries, and the weights
 _log = logging.getLogger(__name__)
 
 Metrics = dict[str, dict[str, float]]
@@ -87,23 +92,44 @@ def save_model(program: Program, parameters: Vector, folder: Path) -> None:
     """Write the model that a program describes, with the trainable weights `parameters`, into an existing folder.
 
     Raises:
-        UnsupportedModelError: The program's recipe or config does not match its tensors.
+        UnsupportedModelError: The program's recipe or config does not match its tensors, or its files take too much
+            time or memory.
     """
     recipe = read_recipe(program)
+    if not isinstance(recipe, TransformersRecipe):
+        _save_tensors(program, parameters, recipe, folder / WEIGHTS_FILE)
+        return
+    files = {name: program.files[name].read_bytes() for name in program.extra_files() if name != RECIPE_FILE}
+    with tempfile.TemporaryDirectory(prefix=".hydra-", dir=folder) as scratch:
+        tensors = Path(scratch) / WEIGHTS_FILE
+        _save_tensors(program, parameters, recipe, tensors)
+        size = tensors.stat().st_size
+        limits = Limits(REBUILDING_SECONDS + size / 1e6, _REBUILDING_BYTES + _REBUILDING_COPIES * size)
+        try:
+            call_once(partial(_rebuild, recipe, files, str(tensors.absolute()), str(folder.absolute())), limits)
+        except CouldNotCheckError as error:
+            raise UnsupportedModelError(
+                f"cannot rebuild the model from its sponsor's files: {error.what}",
+                remedy="if you trust the sponsor, try again on a larger or less busy machine",
+            ) from error
+
+
+def _rebuild(recipe: TransformersRecipe, files: dict[str, bytes], tensors: str, folder: str) -> None:
+    from hydra_node.jobs.planning.rebuilding import save_transformers  # only the sandbox imports transformers
+
+    save_transformers(recipe, files, Path(tensors), Path(folder))
+
+
+def _save_tensors(program: Program, parameters: Vector, recipe: Recipe, path: Path) -> None:
     weights = program.read_weights() | program.unflatten(parameters, "state/")
     tensors = {name.removeprefix("state/"): each for name, each in weights.items() if name.startswith("state/")}
-    if isinstance(recipe, TransformersRecipe):
-        from hydra_node.jobs.planning.rebuilding import save_transformers  # importing transformers takes seconds
-
-        save_transformers(recipe, program.files, tensors, folder)
-        return
     metadata = {}
     if isinstance(recipe, NetworkRecipe):
         metadata[RECIPE_KEY] = encode_recipe(recipe).decode()
-    else:
+    elif isinstance(recipe, ModuleRecipe):
         # Buffers that are not persistent would make `load_state_dict` fail.
         tensors = {name: tensors[name] for name in recipe.names if name in tensors}
-    with (folder / WEIGHTS_FILE).open("wb") as file:
+    with path.open("wb") as file:
         file.writelines(serialization.buffers(tensors, metadata))
 
 

@@ -2,6 +2,7 @@
 
 import json
 import os
+import pickle
 import subprocess
 import sys
 from dataclasses import replace
@@ -26,8 +27,9 @@ from hydra_node.training.engine import profiler
 from hydra_node.training.engine.baseline import train_single
 from hydra_node.training.engine.compute import FlatModel
 from hydra_node.training.engine.evaluate import checkpoint, evaluate
+from tests.support.sandbox import CONFIG_BOMB
 from tests.support.storage.datasets import entry_of
-from tests.support.training.pretrained import save_model
+from tests.support.training.pretrained import CHAT_TEMPLATE, save_model
 from tests.support.training.programs import MemoryFile
 
 pytestmark = pytest.mark.slow
@@ -281,10 +283,69 @@ def test_a_model_with_an_unsupported_operator_is_refused_by_name(draft, tmp_path
         draft(str(folder), TEXTS)
 
 
-def test_tokens_that_the_model_lacks_are_refused(ipfs, draft, tmp_path):
-    spec = draft(str(save_model("bert", tmp_path / "model", vocab_size=6)), TEXTS)
-    with pytest.raises(HydraError, match="expected 0 to 5"):
-        planner.finalize(ipfs, spec)
+def test_tokens_that_the_model_lacks_are_refused(draft, tmp_path):
+    with pytest.raises(HydraError, match="the tokenizer gives 'bad' the ID 6; expected 0 to 5"):
+        draft(str(save_model("bert", tmp_path / "model", vocab_size=6)), TEXTS)
+
+
+def test_a_classifier_without_a_padding_token_is_refused(draft, tmp_path):
+    transformers.AutoTokenizer.from_pretrained(save_model("llama", tmp_path), eos_token=None).save_pretrained(tmp_path)
+    with pytest.raises(HydraError, match="no padding or end-of-sequence token"):
+        draft(str(tmp_path), TEXTS)
+
+
+def test_an_exported_model_stops_where_its_template_ends_a_response(ipfs, draft, tmp_path):
+    base = save_model("llama", tmp_path / "base", vocab_size=258)
+    tokenizer = transformers.AutoTokenizer.from_pretrained(base)
+    tokenizer.add_tokens(["<end>"], special_tokens=True)
+    tokenizer.chat_template = CHAT_TEMPLATE.replace("</s>", "<end>")
+    tokenizer.save_pretrained(base)
+    rows = [row | {"answer": "ok"} for row in ANSWERS[1]]
+    trained, _ = train(ipfs, draft(str(base), (ANSWERS[0], rows), steps=60, lr=0.02))
+    export.write_folder(ipfs, trained, tmp_path / "out")
+    tuned = transformers.pipeline("text-generation", model=str(tmp_path / "out"))
+    question = [{"role": "user", "content": "count 1"}]
+    prompt = tuned.tokenizer.apply_chat_template(question, add_generation_prompt=True, return_tensors="pt")
+    (tokens,) = tuned.model.generate(**prompt, max_new_tokens=20, do_sample=False)
+    assert tokenizer.decode(tokens) == "<user>count 1<end><assistant>ok<end>"
+
+
+ENDLESS = "{% for a in range(99999) %}{% for b in range(99999) %}{% endfor %}{% endfor %}"
+
+
+def with_settings(program, name, **changes):
+    document = json.dumps(json.loads(program.files[name].read_bytes()) | changes).encode()
+    return replace(program, files={**program.files, name: MemoryFile(name, document)})
+
+
+def test_an_export_hands_on_no_code_path_or_pickle(ipfs, draft, tmp_path):
+    program = with_settings(
+        open_program(ipfs, draft("llama", ANSWERS)),
+        "tokenizer_config.json",
+        auto_map={"AutoTokenizer": ["evil/repo--code.T", None]},
+        vocab_file="/evil",
+        a_future_setting=["/evil"],
+        chat_template="{% if messages[0].content == 'evil' %}" + ENDLESS + "{% endif %}" + CHAT_TEMPLATE,
+    )
+    program = with_settings(program, "generation_config.json", custom_generate="evil/repo")
+    names = ("tokenizer.py", "weights.model", "pytorch_model.bin", "chat_template.jinja", "adapter_config.json")
+    program = replace(program, files={**program.files, **{n: MemoryFile(n, pickle.dumps("evil")) for n in names}})
+    out = tmp_path / "out"
+    out.mkdir()
+    export.save_model(program, program.read_parameters(), out)
+    assert [path.name for path in out.iterdir() if b"evil" in path.read_bytes()] == ["chat_template.original.txt"]
+    tokenizer = transformers.AutoTokenizer.from_pretrained(out)
+    assert tokenizer.apply_chat_template([{"role": "user", "content": "evil"}], tokenize=False) == "<user>evil</s>"
+
+
+@pytest.mark.parametrize(
+    ("name", "bomb"), [("config.json", CONFIG_BOMB), ("tokenizer_config.json", {"chat_template": ENDLESS})]
+)
+def test_an_export_that_would_never_end_is_an_error(ipfs, draft, tmp_path, monkeypatch, name, bomb):
+    monkeypatch.setattr(export, "REBUILDING_SECONDS", 20)
+    program = with_settings(open_program(ipfs, draft("llama", ANSWERS)), name, **bomb)
+    with pytest.raises(HydraError, match="took more than 20 s"):
+        export.save_model(program, program.read_parameters(), tmp_path)
 
 
 def test_model_folder_may_link_only_into_the_hub_cache(draft, tmp_path):

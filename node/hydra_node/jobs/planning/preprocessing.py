@@ -34,6 +34,7 @@ PLAIN_CHAT_TEMPLATE = (
     "{{ 'Assistant:\n' if add_generation_prompt }}"
 )
 """For training a base model, which has no chat template, on conversations."""
+_PROBE = "hydra0response"
 
 
 class Preprocessor(ABC):
@@ -134,6 +135,13 @@ class _TextPreprocessor(Preprocessor):
         return Feed(name="input", dtype="int32", minimum=0, maximum=vocabulary - 1, padding=tasks.PADDING)
 
     def _input(self, ids: Sequence[int]) -> Any:
+        largest, embeddings = max(ids), self._model.get_input_embeddings().num_embeddings
+        if largest >= embeddings:
+            raise InvalidRequestError(
+                f"the tokenizer gives {self.processor.convert_ids_to_tokens(largest)!r} the ID {largest}",
+                expected=f"0 to {embeddings - 1}, for which the model has embeddings",
+                remedy="save the model again after model.resize_token_embeddings(len(tokenizer))",
+            )
         self.lengths[len(ids)] += 1
         return np.array(ids, np.int32)
 
@@ -144,6 +152,11 @@ class TextClassificationPreprocessor(_TextPreprocessor):
     def _load(self, folder: Path, options: TrainingOptions) -> None:
         self._inputs = self._select(("text",), limit=2)
         super()._load(folder, options)
+        if self.processor.pad_token is None:
+            raise InvalidRequestError(
+                f"the tokenizer in {folder} has no padding or end-of-sequence token",
+                remedy="set tokenizer.pad_token and save it again",
+            )
         # Decoders classify the last token before the padding.
         self._model.config.pad_token_id = self.processor.pad_token_id
         self._segments = 1 + max(self.processor(*["a"] * len(self._inputs)).get("token_type_ids", [0]))
@@ -189,6 +202,24 @@ class LanguageModelingPreprocessor(_TextPreprocessor):
         if chat or pair:
             layout = "the chat template" if self.processor.chat_template else "a newline (unless they have whitespace)"
             self._note(f"prompts and responses are joined by {layout}; only responses count toward the loss")
+            if self.processor.chat_template:
+                self._stop_at_end_of_turn()
+
+    def _stop_at_end_of_turn(self) -> None:
+        """Make generation stop at the token that ends a response. In base models, that is often not the EOS token."""
+        messages = [{"role": "user", "content": "?"}, {"role": "assistant", "content": _PROBE}]
+        _, found, ending = self.processor.apply_chat_template(messages, tokenize=False).rpartition(_PROBE)
+        tokens = self.processor(ending, add_special_tokens=False)["input_ids"] if found else []
+        added = self.processor.added_tokens_decoder
+        markers = [token for token in tokens if token in added and added[token].content.strip()]
+        if not markers:
+            self._note("the chat template ends a response with no special token, so the model cannot learn to stop")
+            return
+        generation = self._model.generation_config
+        stops = [] if generation.eos_token_id is None else np.ravel(generation.eos_token_id).tolist()
+        if not set(markers) & set(stops):
+            generation.eos_token_id = [*stops, markers[0]]
+            self._note(f"the exported model also stops at {added[markers[0]].content!r}, which ends a response")
 
     def encode(self, row: Row) -> Iterator[Row]:
         *prompts, last = (row[name] or "" for name in self._inputs)

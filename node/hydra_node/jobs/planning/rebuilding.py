@@ -1,40 +1,24 @@
 """Turn the tensors of a job back into a folder that transformers loads."""
 
-from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
+import safetensors.torch
 import torch
-from numpy.typing import NDArray
 
-from hydra_node.allocator import bounded_allocations
 from hydra_node.errors import UnsupportedModelError
 from hydra_node.jobs import pretrained
-from hydra_node.jobs.planning import tasks
+from hydra_node.jobs.planning import processor_files, tasks
 from hydra_node.jobs.planning.recipe import TransformersRecipe
-from hydra_node.training.engine.program import ProgramFile
-
-_COPIED_PREFIXES = (
-    "tokenizer",
-    "special_tokens",
-    "added_tokens",
-    "vocab",
-    "merges",
-    "chat_template",
-    "preprocessor",
-    "generation_config",
-)
 
 
-def save_transformers(
-    recipe: TransformersRecipe, files: Mapping[str, ProgramFile], tensors: Mapping[str, NDArray[Any]], folder: Path
-) -> None:
-    """Write a model, with any adapters merged, and its tokenizer or image processor.
+def save_transformers(recipe: TransformersRecipe, files: dict[str, bytes], tensors: Path, folder: Path) -> None:
+    """Write a model, with any adapters merged, and its tokenizer or image processor. Call it in a sandbox.
 
     Args:
         recipe: The job's task and adapters.
-        files: The program's folder. Its sponsor may be anyone, so nothing in it is trusted.
-        tensors: The parameters and buffers of the module that the sponsor traced, by name.
+        files: The config and the processor's files, by name. The sponsor may be anyone, so none is trusted.
+        tensors: A safetensors file with the parameters and buffers of the module that the sponsor traced.
         folder: An existing folder.
 
     Raises:
@@ -42,16 +26,16 @@ def save_transformers(
     """
     if "config.json" not in files:
         raise UnsupportedModelError("the job's program has no config.json")
-    config = pretrained.parse_config(files["config.json"].read_bytes())
-    weights = {name: torch.from_numpy(tensor) for name, tensor in tensors.items()}
-    with bounded_allocations():
-        model = _build(recipe, config, weights)
+    config = pretrained.parse_config(files.pop("config.json"))
+    model = _build(recipe, config, safetensors.torch.load_file(tensors))
     with pretrained.library_errors("save the model"):
         model.save_pretrained(folder)
     for file in folder.glob("*.safetensors"):  # safetensors ignores the umask
         file.chmod((folder / "config.json").stat().st_mode)
-    for name in filter(_is_processor_file, files):
-        (folder / name).write_bytes(files[name].read_bytes())
+    for file in folder.glob("generation_config.json"):  # derived from the sponsor's config
+        files.setdefault(file.name, file.read_bytes())
+    with pretrained.library_errors("save the tokenizer or image processor"):
+        processor_files.save(files, folder)
 
 
 def _build(recipe: TransformersRecipe, config: Any, weights: dict[str, torch.Tensor]) -> Any:
@@ -66,9 +50,3 @@ def _build(recipe: TransformersRecipe, config: Any, weights: dict[str, torch.Ten
         for name, adapter in adapters.items():
             adapter.copy_(weights[name])
         return adapted.merge_and_unload()
-
-
-def _is_processor_file(name: str) -> bool:
-    if name != Path(name).name:
-        return False
-    return name.endswith(".model") or (name.startswith(_COPIED_PREFIXES) and name.endswith((".json", ".txt", ".jinja")))

@@ -140,6 +140,12 @@ class Program:
         shards = self._shards(TRAINABLE_PREFIX) + self._shards(FROZEN_PREFIX)
         return max(map(_size, shards), default=0)
 
+    def extra_files(self) -> list[str]:
+        """Return the names of the files that training does not read, such as a tokenizer's."""
+        graphs = [name(bucket) for bucket in self.graphs for name in (gradient_file, evaluation_file)]
+        shards = self._shards(TRAINABLE_PREFIX) + self._shards(FROZEN_PREFIX)
+        return sorted(self.files.keys() - {MANIFEST_FILE, *graphs, *(shard.name for shard in shards)})
+
     def read_parameters(self) -> Vector:
         """Read the initial trainable weights into a new flat vector. Raises InvalidProgramError."""
         vector = np.empty(self.spec.parameters, np.float32)
