@@ -196,7 +196,7 @@ async def test_small_stake_gets_no_keys_even_as_a_juror(world: World, outcome: O
         await asyncio.to_thread(spy.voting.send, "report", vote, b"")
         payload = Cid.parse(spy.history.find(Revealed)[0].cid)
         with pytest.raises(KeyMissingError):
-            await KeyExchange(hostile, spy).obtain(campaign.id, payload, 5, lambda _keys: b"")
+            await KeyExchange(hostile, spy).obtain(campaign.id, payload, 5, AsyncMock(return_value=b""))
         await eventually(lambda: len(validator.events("committed")) == 2, "the juror's ballot", monitor=validator)
         skip_time(spy, WINDOW)
         await honest.outcome(submission)

@@ -25,7 +25,7 @@ from typing import Any
 
 import aiohttp
 import msgspec
-import rlp
+import rlp  # type: ignore[import-untyped]  # it ships no types
 from aiohttp import web
 
 from hydra_node.chain.deployment import Deployment

@@ -35,7 +35,7 @@ async def test_a_public_subnet_counts_as_one_machine(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, pattern: str, funded: int
 ) -> None:
     monkeypatch.setattr(lifecycle, "fund", fund := MagicMock())
-    gateway = Gateway(MagicMock(), "", tmp_path)
+    gateway = Gateway(MagicMock(), "", tmp_path, MagicMock())
 
     async def handler(request: web.Request) -> web.Response:
         with contextlib.suppress(RpcError):

@@ -79,7 +79,8 @@ async def test_trials_take_no_memory_that_paid_work_is_waiting_for(monkeypatch: 
 
 async def test_an_input_that_crashed_is_not_run_again_at_once_but_others_are() -> None:
     pool = Workers()
-    for function in (crash, process_id):
+    calls: list[partial] = [partial(crash), partial(process_id)]
+    for call in calls:
         with pytest.raises(CouldNotCheckError, match="could not check a graph: its process ended"):
-            await pool.run("a graph", partial(function), pool.limits(0))
+            await pool.run("a graph", call, pool.limits(0))
     assert await pool.run("another graph", partial(process_id), pool.limits(0))

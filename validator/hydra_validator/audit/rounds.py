@@ -183,7 +183,7 @@ class Round:
 
     async def _compute_at_head(self) -> AtHead | None:
         bench, head = self._bench, self.head
-        seed = bytes(self.opened.block_hash)  # the round's block did not exist when the head was certified
+        seed = await bench.services.watch.seed_after(self.opened)  # it did not exist when the head was certified
         call = partial(sandboxed.at_head, bench.setting, head.step, head.state, seed, closing=self.opened.closing)
         return await bench.compute(f"the state in round {self.opened.round}", call)
 
