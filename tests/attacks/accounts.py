@@ -65,7 +65,7 @@ async def close_accounts(job: AuditedJob, *attackers: str, is_cut_short: bool = 
     document = await job.settled(settlements.settled_rounds(history, job_id)[-1].round)
     profit = {name: await job.profit(name) for name in job.names}
     held = await asyncio.to_thread(job.sponsor.token.balance_of, job.sponsor.escrow.address)
-    assert held == 0, "everything was paid, refunded or burned"
+    assert held == await asyncio.to_thread(job.sponsor.escrow.burned), "everything was paid, refunded or burned"
 
     honest = {job.client(name).address for name in job.names if name not in attackers}
     slashed = {event.operator for event in history.find(Slashed)}
