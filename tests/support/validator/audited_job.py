@@ -168,6 +168,7 @@ class AuditedJob:
         if name in self.agents and self.agents[name].reported("joined"):
             await self.until(lambda: not self.agents[name].is_running, f"the claim of {name}")
         await claim_everything(client, self.host.ipfs)
+        await asyncio.to_thread(actions.collect, client)
 
         def holdings() -> int:
             stake = sum(client.stakes.stake_of(role, client.address) for role in Role)
