@@ -93,6 +93,15 @@ async def test_cross_origin_request_is_rejected(fetch: Fetch, origin: str) -> No
     assert "Access-Control-Allow-Origin" not in headers
 
 
+async def test_neither_a_missing_origin_nor_a_public_prefix_opens_a_private_path() -> None:
+    async with server.Dashboard(NoChain(), None, SECRET).running("127.0.0.1", 0) as port:
+        bearer = {"Authorization": f"Bearer {SECRET}"}
+        assert (await asyncio.to_thread(raw, port, "POST", "/jobs/1/cancel?send", bearer))[0] == 403
+        for path in ("/static/../metrics", "/login/../metrics", "/static/%2e%2e/events"):
+            assert (await asyncio.to_thread(raw, port, "GET", path, {}))[0] in {401, 404}
+        assert (await asyncio.to_thread(raw, port, "GET", "/login", {"Host": "evil.example:1@127.0.0.1"}))[0] == 403
+
+
 async def test_dns_rebinding_is_rejected(fetch: Fetch) -> None:
     cookie = await session(fetch)
     for path in ("/", "/events", "/static/main.js"):

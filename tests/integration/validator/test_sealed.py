@@ -10,6 +10,7 @@ import sys
 from collections.abc import Iterator
 from functools import partial
 from pathlib import Path
+from unittest.mock import AsyncMock
 
 import numpy as np
 import pytest
@@ -86,7 +87,7 @@ async def test_validators_decrypt_all_items_and_the_sponsor_only_accepted_ones(w
         async with Host.start(world.folder / "stranger" / "node", bootstrap=bootstrap) as other:
             exchange = KeyExchange(other, world.client("stranger"))
             with pytest.raises(KeyMissingError):
-                await exchange.obtain(campaign, entry.payload, 3, lambda _keys: b"")
+                await exchange.obtain(campaign, entry.payload, 3, AsyncMock(return_value=b""))
             ring.grant(entry.payload, world.client("stranger").address)
             assert await exchange.unlock(manifest, 30) == 1
             assert exchange.ring.get_keys(entry.payload) == keys

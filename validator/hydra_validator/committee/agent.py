@@ -165,7 +165,6 @@ class JobAgent:
         try:
             allocation = await self._in_time(partial(self._appraise, fee), drawn.timestamp, deadline)
         except UnsuitableJobError as error:
-            self._judge.release()
             reason = str(error).encode()[:MAX_REASON_BYTES].decode(errors="ignore")
             if await send("decline", self._job_id, committee.draw, reason):
                 self._compute_seconds = None
@@ -177,8 +176,6 @@ class JobAgent:
                 "accepted",
                 f"accepted for a fee of {self._currency.format(fee)}; allocated {self._currency.format(allocation)}",
             )
-        else:
-            self._judge.release()
 
     async def _appraise(self, fee: int) -> int:
         """Return the stake that accepting allocates, if the job is worth it. The cheap checks come first."""
