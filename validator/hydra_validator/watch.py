@@ -2,6 +2,7 @@
 
 import asyncio
 import contextvars
+import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
@@ -17,6 +18,7 @@ from hydra_node.chain.rpc.errors import RpcError, RpcUnavailableError
 from hydra_node.errors import HydraError
 
 POLL_SECONDS = 0.4
+SEED_SECONDS = 20.0  # relays publish a round a little after its time, and a chain's clock may be ahead
 CHAIN_THREADS = 256  # a transaction occupies one until it is mined
 Report = Callable[[str, str, dict[str, Any]], None]
 T = TypeVar("T")
@@ -97,5 +99,15 @@ class Watch:
         """Wait for the beacon's seed that was unknown when `event` occurred. Raises SeedUnavailableError."""
         if event.block_hash not in self._seeds:
             await self.until_time(await self.call(beacon.seed_time, self.client, event))
-            self._seeds[event.block_hash] = await self.call(beacon.seed_after, self.client, event)
+            self._seeds[event.block_hash] = await self._fetch_seed(event)
         return self._seeds[event.block_hash]
+
+    async def _fetch_seed(self, event: Event) -> bytes:
+        deadline = time.monotonic() + SEED_SECONDS
+        while True:
+            try:
+                return await self.call(beacon.seed_after, self.client, event)
+            except beacon.SeedUnavailableError:
+                if time.monotonic() > deadline:
+                    raise
+            await asyncio.sleep(poll_seconds(self.client.deployment.chain_id, POLL_SECONDS))

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Annotated
 from pydantic import AfterValidator, BaseModel, ConfigDict, Field, ValidationError
 
 from hydra_node.chain.files import private_directory, write_private
+from hydra_node.chain.finality import LOCAL_CHAINS
 from hydra_node.errors import HydraError
 
 if TYPE_CHECKING:
@@ -23,7 +24,7 @@ class InvalidDeploymentError(HydraError):
 
 def chain_name(rpc: Rpc) -> str:
     """Return a name of the chain for use in file names. It changes when a devnet is reset."""
-    if not rpc.is_local:
+    if rpc.chain_id not in LOCAL_CHAINS:
         return str(rpc.chain_id)  # its nodes may have pruned the genesis block
     return f"{rpc.chain_id}-{rpc.w3.eth.get_block(0)['hash'][:4].hex()}"
 

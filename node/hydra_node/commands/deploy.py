@@ -63,6 +63,8 @@ def deploy(
     chain = Rpc(session.endpoint(rpc))
     local = chain.chain_id in LOCAL_CHAINS
     profile = profile or ("devnet" if local else "public")
+    if profile != "devnet":
+        chain.treat_as_hosted()
     changed = dict(each.partition("=")[::2] for each in overrides) | ({"token": token} if token else {})
     parameters = Parameters(profile, **changed)
     sender = Sender(chain, signer, session.accounts_dir(), max_fee=session.max_fee())

@@ -96,7 +96,7 @@ def join(
         store.check_free(wallet)
     if not rpc and chain_id not in LOCAL_CHAINS:
         output.note("warning: a dishonest endpoint can make you sign away real funds; pass your own with --rpc")
-    chain = open_endpoint(url, chain_id, session.accounts_dir())
+    chain = open_endpoint(url, deployment, session.accounts_dir())
     verify(chain, deployment)
     trusted = trusted_parties(ChainClient(chain, deployment))
     output.note("\n- ".join(["The contracts are this release's, and nobody else controls them. You trust:", *trusted]))

@@ -1,5 +1,6 @@
 """A stranger's deployment: its verification, an existing token, and seeds from drand."""
 
+import time
 from dataclasses import replace
 from pathlib import Path
 
@@ -8,16 +9,19 @@ import pytest
 from hydra_node.campaigns.terms import InvalidTermsError, Offer, check_campaign
 from hydra_node.chain.abi.codec import encode_call
 from hydra_node.chain.abi.reverts import RevertedError
-from hydra_node.chain.bindings.events import CommitteeDrawn, DrawRequested
+from hydra_node.chain.bindings.events import CommitteeDrawn, DrawRequested, JobOpened
 from hydra_node.chain.contracts import actions, beacon, lifecycle, plan
-from hydra_node.chain.contracts.client import ChainClient
+from hydra_node.chain.contracts.client import ChainClient, connect
 from hydra_node.chain.contracts.deploy import creation_address, deploy
 from hydra_node.chain.contracts.verification import trusted_parties, verify
 from hydra_node.chain.deployment import InvalidDeploymentError
 from hydra_node.chain.enums import Role
 from hydra_node.chain.tx.transactions import ContractCall
+from hydra_validator.watch import Watch
 from tests.support.chain import drand
 from tests.support.chain.committee import CAMPAIGN, JOB, skip_time
+from tests.support.chain.fault_proxy import FaultProxy, Plan
+from tests.support.chain.faults import forward, replica
 from tests.support.chain.network import Network
 from tests.support.chain.stablecoin import USDC, deploy_stablecoin, set_blocked
 
@@ -127,3 +131,38 @@ def test_lying_relays_can_only_delay_a_draw(testnet: ChainClient, monkeypatch: p
         # A block's builder chooses its hash, which therefore must not matter.
         assert beacon.seed_after(testnet, request) == beacon.seed_after(testnet, replace(request, block_hash=bytes(32)))
     assert list(testnet.settlements.advance(job).event(CommitteeDrawn).holders) == [testnet.address] * 18
+
+
+def test_a_relay_that_never_finishes_is_passed_over(testnet: ChainClient, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(beacon, "_TIMEOUT", 0.3)
+    with drand.stalling_relay(seconds=10) as stalling:
+        monkeypatch.setenv(beacon.RELAYS_VARIABLE, stalling)
+        started = time.monotonic()
+        with pytest.raises(beacon.SeedUnavailableError, match="no answer"):
+            beacon.check_relays(testnet)
+        assert time.monotonic() - started < 10
+
+
+async def test_a_validator_waits_for_a_late_round(testnet: ChainClient, monkeypatch: pytest.MonkeyPatch) -> None:
+    (event,) = testnet.token.transfer(testnet.address, 1).events
+    watch = Watch(testnet, lambda *_: None)
+    watch.now = beacon.seed_time(testnet, event)
+    refusals = [b"too early"]
+    with drand.drand_relay(lambda number: refusals.pop() if refusals else drand.true_answer(number)) as late:
+        monkeypatch.setenv(beacon.RELAYS_VARIABLE, late)
+        assert await watch.seed_after(event) == beacon.seed_after(testnet, event)
+
+
+def test_a_testnet_with_a_devnets_chain_id_survives_lag(
+    testnet: ChainClient, anvil_network: Network, tmp_path: Path
+) -> None:
+    testnet.deployment.save(tmp_path / "deployment.json")
+    behind = testnet.rpc.w3.eth.block_number
+    job = actions.open_job(testnet, OFFER, TERMS)
+    with FaultProxy(anvil_network.url, Plan()) as proxy:
+        client = connect(proxy.url, tmp_path / "deployment.json")
+        lags = {"eth_getLogs": True, "eth_call": True}
+        proxy.plan.rule = lambda each: replica(behind, each) if lags.pop(each.method, False) else forward(each)
+        client.history.refresh()
+        assert client.history.find(JobOpened, job_id=job)
+        assert client.escrow.job_count() == testnet.escrow.job_count()

@@ -17,11 +17,12 @@ from hydra_node.chain.contracts import actions, requirements
 from hydra_node.chain.contracts import client as connecting
 from hydra_node.chain.contracts.client import ChainClient, connect
 from hydra_node.chain.enums import Role
-from hydra_node.chain.events.ranges import RECENT_BLOCKS
+from hydra_node.chain.events.ranges import RECENT_BLOCKS, RangeReader
 from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.rpc.errors import RpcUnavailableError
 from hydra_node.chain.tx.rollups import OP_FEE_ORACLE
-from hydra_node.chain.tx.transactions import InsufficientFundsError, UnconfirmedRevertError
+from hydra_node.chain.tx.sender import Sender
+from hydra_node.chain.tx.transactions import ContractCall, InsufficientFundsError, UnconfirmedRevertError
 from hydra_node.chain.wallet.keystore import Kdf, Wallet, WalletStore
 from hydra_node.console.session import INTERRUPTED
 from hydra_node.devnet.chains import ChainNotInstalledError, ChainSpec, launch
@@ -39,7 +40,7 @@ from tests.support.chain.faults import (
     instead,
     replica,
 )
-from tests.support.chain.network import Account, Network, gift, submit
+from tests.support.chain.network import Account, Network, gift, mining_stopped, submit
 from tests.support.commands import PASSWORD, run_in, started, until
 from tests.support.seeds import SEED
 
@@ -200,6 +201,57 @@ def test_gap_in_an_answer_is_not_stored(world: World) -> None:
     assert jobs_of(client) == []
     opened = actions.open_job(world.account.client, JOB, CAMPAIGN)
     world.inject(lambda each: Reply({"result": each.answer()["result"][-1:]}), "eth_getLogs", times=1)
+    assert jobs_of(client) == [opened]
+
+
+def emitting(count: int) -> ContractCall:
+    """Return the creation of a stranger's contract that emits empty logs, for 381 gas each."""
+    return ContractCall(f"{count} logs", None, bytes.fromhex("60006000a0") * count, gas=500_000)
+
+
+@pytest.mark.parametrize("is_silent", [False, True])
+def test_a_stranger_cannot_make_a_block_exceed_the_limit_on_logs(world: World, is_silent: bool) -> None:
+    def limit(exchange: Exchange) -> Reply:
+        logs = exchange.answer()["result"]
+        return Reply({"result": logs[:100]}) if is_silent or len(logs) <= 100 else error("too many results", -32005)
+
+    direct = world.account.client
+    assert direct.sender is not None
+    direct.token.approve(direct.escrow.address, 10_000 * HYDRA)
+    with mining_stopped(world.network):
+        submit(direct.sender, direct.submissions.call("openCampaign", JOB, CAMPAIGN, gas=2_000_000))
+        submit(direct.sender, emitting(101))
+        submit(direct.sender, emitting(102))
+        world.network.rpc.request("evm_mine")
+    world.inject(limit, "eth_getLogs", times=10_000)
+    client = world.connect(patience=2)
+    assert len(jobs_of(client)) == len(jobs_of(direct)) == 1
+    assert client.history.find(JobOpened) == direct.history.find(JobOpened)
+
+
+@pytest.mark.slow
+def test_ganache_numbers_the_logs_of_each_receipt_from_zero(tmp_path: Path) -> None:
+    try:
+        chain = launch(ChainSpec("ganache", block_time=0, chain_id=CHAIN_ID), tmp_path / "chain.log")
+    except ChainNotInstalledError as missing:
+        pytest.skip(str(missing))
+    with chain:
+        rpc = Rpc(chain.rpc_url)
+        sender = Sender(rpc, Wallet.from_key(chain.deployer_key()), tmp_path)
+        rpc.request("miner_stop")
+        submit(sender, emitting(3))
+        submit(sender, emitting(2))
+        rpc.request("evm_mine")
+        first, second = sender.send(emitting(3)), sender.send(emitting(2))
+        assert first.block == second.block and second.contract
+        assert len(RangeReader(rpc, [second.contract.lower()]).witnessed(0, second.block)) == 2
+
+
+def test_one_head_of_another_chain_does_not_make_all_nodes_seem_to_lag(world: World) -> None:
+    client = world.connect(patience=2)
+    opened = actions.open_job(world.account.client, JOB, CAMPAIGN)
+    world.inject(HOSTED_FAULTS["foreign head"], "eth_getBlockByNumber", times=1)
+    assert client.rpc.w3.eth.block_number == world.head()
     assert jobs_of(client) == [opened]
 
 

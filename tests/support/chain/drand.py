@@ -6,8 +6,9 @@ run `python -m tests.support.chain.drand`.
 
 import json
 import threading
+import time
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import Any
 
@@ -45,7 +46,26 @@ def drand_relay(answer: Callable[[int], bytes] = true_answer) -> Iterator[str]:
             self.end_headers()
             self.wfile.write(answer(int(self.path.removeprefix("/public/"))))
 
-    with ThreadingHTTPServer(("127.0.0.1", 0), Handler) as server:
+    yield from _serve(Handler)
+
+
+@contextmanager
+def stalling_relay(seconds: float) -> Iterator[str]:
+    """Yield the URL of a relay that takes `seconds` to send its headers, without ever falling silent."""
+
+    class Handler(BaseHTTPRequestHandler):
+        def do_GET(self) -> None:
+            with suppress(ConnectionError):  # the client has given up
+                self.wfile.write(b"HTTP/1.1 200 OK\r\nServer: ")
+                for _ in range(int(10 * seconds)):
+                    self.wfile.write(b"x")
+                    time.sleep(0.1)
+
+    yield from _serve(Handler)
+
+
+def _serve(handler: type[BaseHTTPRequestHandler]) -> Iterator[str]:
+    with ThreadingHTTPServer(("127.0.0.1", 0), handler) as server:
         thread = threading.Thread(target=server.serve_forever, args=(0.05,))
         thread.start()
         try:

@@ -129,6 +129,14 @@ def wrong_block(exchange: Exchange) -> Reply:
     return Reply(exchange.ask(exchange.method, exchange.params[0], hex(max(0, exchange.head() - 5))))
 
 
+def foreign_head(exchange: Exchange) -> Reply:
+    """Report the head of a longer chain, like a load balancer with a node in the wrong pool."""
+    answer = exchange.answer()
+    if exchange.method == "eth_getBlockByNumber" and exchange.params[0] == "latest":
+        answer["result"] |= {"number": hex(20_000_000), "hash": "0x" + "ab" * 32}
+    return Reply(answer)
+
+
 def swallowed(exchange: Exchange) -> Reply:
     """Accept a transaction and drop it, or leave the last log out of an answer."""
     if exchange.method == SEND:
@@ -184,6 +192,7 @@ HOSTED_FAULTS: dict[str, Fault] = {
     **SLOW_FAULTS,
     "lag": lagging,
     "wrong block": wrong_block,
+    "foreign head": foreign_head,
     "empty": afterwards(Reply({"result": []}), Reply({"result": "0x"})),
     "swallowed": swallowed,
     "html": afterwards(*(Reply(b"<html>Sorry</html>", status) for status in (200, 401, 403, 404, 408, 502, 520, 524))),

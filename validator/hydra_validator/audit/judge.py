@@ -111,7 +111,8 @@ class TrainingJudge(Judge):
             judged.add(accused.number)
 
         async def fetch_state() -> None:
-            states.append(await round_.at_head())
+            states.append(await round_.keep_state())
+            await round_.trace()  # so that the ballot need not wait for it
 
         fetches = [fetch_segments(), fetch_state(), *map(fetch_accusation, round_.accusations)]
         await race(self._gather(fetches), self._watch.until_time(deadline))
@@ -177,7 +178,7 @@ class TrainingJudge(Judge):
         if vote.last_resort or not round_.included(vote).has_state:
             return 0
         try:
-            trace = (await round_.at_head()).trace
+            trace = await round_.trace()
         except HydraError as error:
             self._report("no_witness", f"voting without a witness, which forfeits the fee: {error}")
             return 0

@@ -5,6 +5,7 @@ from collections import Counter
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from functools import partial
+from typing import TypeVar
 
 import msgspec
 
@@ -18,10 +19,11 @@ from hydra_node.jobs.job import swarm_id
 from hydra_node.jobs.segments import InvalidEvidenceError, InvalidStepError, SignedStep, check_signed, decode_canonical
 from hydra_node.storage.errors import ContentNotFoundError
 from hydra_validator.audit import sandboxed
-from hydra_validator.audit.sandboxed import AtHead
 from hydra_validator.audit.settlement import PaidSegment, RoundInputs
 from hydra_validator.audit.workbench import Workbench
 from hydra_validator.committee.judge import Inputs
+
+T = TypeVar("T")
 
 
 class Holdings(msgspec.Struct, frozen=True, array_like=True):
@@ -75,7 +77,8 @@ class Round:
         enrollment = enrollment_of(client, bench.job_id, before=opened)
         self._wallets, self._slashed = enrollment.wallets, enrollment.slashed
         self._segments: dict[int, Segment | None] = {}
-        self._at_head: AtHead | None = None
+        self._model: str | None = None
+        self._trace: bytes | None = None
 
     @classmethod
     async def load(cls, bench: Workbench, opened: RoundOpened) -> "Round":
@@ -131,7 +134,7 @@ class Round:
             is_cut_short=len(segments) < len(self.certifications),
             judgments=judgments,
             false_steps=await self._certified(list(judgments.values()), self.previous.segments + len(segments)),
-            model=(await self.at_head()).model if names_model else "",
+            model=await self.keep_state() if names_model else "",
         )
 
     async def segment(self, index: int) -> Segment | None:
@@ -171,21 +174,32 @@ class Round:
                         steps.append(judgment.step)
         return steps
 
-    async def at_head(self) -> AtHead:
-        """Obtain the state at the head, keep it for the other voters, and compute what depends on it."""
-        if self._at_head is None:
-            self._at_head = await self._compute_at_head()
-        if self._at_head is None and await self._download_state():
-            self._at_head = await self._compute_at_head()
-        if self._at_head is None:
-            raise ContentNotFoundError(f"no member provided the state after {self.head.step} steps")
-        return self._at_head
+    async def keep_state(self) -> str:
+        """Keep the state at the head for the other voters, and return the model's CID if the round is closing."""
+        if self._model is None:
+            setting, head = self._bench.setting, self.head
+            call = partial(sandboxed.keep_state, setting, head.step, head.state, closing=self.opened.closing)
+            self._model = await self._at_head("the state", call)
+        return self._model
 
-    async def _compute_at_head(self) -> AtHead | None:
-        bench, head = self._bench, self.head
-        seed = await bench.services.watch.seed_after(self.opened)  # it did not exist when the head was certified
-        call = partial(sandboxed.at_head, bench.setting, head.step, head.state, seed, closing=self.opened.closing)
-        return await bench.compute(f"the state in round {self.opened.round}", call)
+    async def trace(self) -> bytes:
+        """Return the trace of the round's draw. Only this needs the beacon, whose outage must not cost the model."""
+        if self._trace is None:
+            bench, head = self._bench, self.head
+            seed = await bench.services.watch.seed_after(self.opened)  # it did not exist when the head was certified
+            call = partial(sandboxed.trace, bench.setting, head.step, head.state, seed)
+            self._trace = await self._at_head("the draw", call)
+        return self._trace
+
+    async def _at_head(self, subject: str, call: partial[T | None]) -> T:
+        """Run a call that returns None unless the journal has the state at the head, which is then downloaded."""
+        subject = f"{subject} in round {self.opened.round}"
+        result = await self._bench.compute(subject, call)
+        if result is None and await self._download_state():
+            result = await self._bench.compute(subject, call)
+        if result is None:
+            raise ContentNotFoundError(f"no member provided the state after {self.head.step} steps")
+        return result
 
     async def _download_state(self) -> bool:
         bench = self._bench

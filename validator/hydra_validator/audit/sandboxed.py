@@ -85,13 +85,6 @@ class Refuted(msgspec.Struct, tag=True):
     evidence: str
 
 
-class AtHead(NamedTuple):
-    """What follows from the state at a round's head: the model's CID in a closing round, and the draw's trace."""
-
-    model: str
-    trace: bytes
-
-
 # Before accepting
 
 
@@ -248,28 +241,36 @@ def judge(setting: Setting, case: accusations.Case) -> accusations.Judgment:
     return accusations.judge(loaded.ipfs, loaded.job, loaded.model, case)
 
 
-def at_head(setting: Setting, step: int, digest: bytes, seed: bytes, *, closing: bool) -> AtHead | None:
-    """Keep the state with `digest` after `step` steps for the other voters, and compute the draw that `seed` selects.
+def keep_state(setting: Setting, step: int, digest: bytes, *, closing: bool) -> str | None:
+    """Keep the state with `digest` after `step` steps for the other voters.
 
     Returns:
-        The draw's trace and, if the round is `closing`, the stored model. None if the journal lacks the state.
+        The CID of the stored model if the round is `closing`, and otherwise "". None if the journal lacks the state.
     """
     loaded = _load(setting)
-    job, model, journal = loaded.job, loaded.model, loaded.journal
-    state = journal.rebuild(job.program, step, digest)
+    program, journal = loaded.job.program, loaded.journal
+    state = journal.rebuild(program, step, digest)
     if state is None:
         return None
     if step and step not in journal.states():
         journal.add_state(state)
+    if not closing:
+        return ""
+    cid = loaded.ipfs.add(checkpoint_buffers(program, state.parameters, step), pin=False)
+    loaded.ipfs.put_node(tags.node(f"{setting.tag}/{cid}", cid))
+    return str(cid)
 
+
+def trace(setting: Setting, step: int, digest: bytes, seed: bytes) -> bytes | None:
+    """Return the trace of the samples that `seed` draws at a state, or None if the journal lacks the state."""
+    loaded = _load(setting)
+    job, model = loaded.job, loaded.model
+    state = loaded.journal.rebuild(job.program, step, digest)
+    if state is None:
+        return None
     positions = job.spec.steps * job.spec.global_batch
     position = int.from_bytes(seed) % positions
     stop = min(position + job.program.manifest.micro_batch, positions)
     samples = job.samples.draw(Sampler(job.spec.seed, len(job.samples)), [(position, stop)])
     model.load(state.parameters)
-    trace = model.gradient(samples).trace.tobytes()
-    if not closing:
-        return AtHead("", trace)
-    cid = loaded.ipfs.add(checkpoint_buffers(job.program, state.parameters, step), pin=False)
-    loaded.ipfs.put_node(tags.node(f"{setting.tag}/{cid}", cid))
-    return AtHead(str(cid), trace)
+    return model.gradient(samples).trace.tobytes()

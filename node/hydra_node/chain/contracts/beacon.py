@@ -5,11 +5,14 @@ A deployment without that contract is a devnet, and uses block hashes.
 
 from __future__ import annotations
 
+import asyncio
 import os
-import time
+import ssl
+from concurrent.futures import ThreadPoolExecutor
 
+import aiohttp
 import msgspec
-import requests
+from requests.utils import DEFAULT_CA_BUNDLE_PATH
 
 from hydra_node.chain.abi.reverts import RevertedError
 from hydra_node.chain.bindings.drand_beacon import DrandBeacon
@@ -64,11 +67,13 @@ def relay(client: ChainClient, request: DrawRequested) -> None:
         beacon.relay(request.seed_request, signature)
 
 
-def check_relays(client: ChainClient) -> None:
-    """Raise SeedUnavailableError if the deployment uses drand, and no relay serves its network."""
+def check_relays(client: ChainClient) -> str:
+    """Say where seeds come from. Raises SeedUnavailableError if that is drand, and no relay serves its network."""
     beacon = _drand(client)
-    if beacon is not None:
-        _fetch(beacon, 1)
+    if beacon is None:
+        return "seeds come from block hashes"
+    _fetch(beacon, 1)
+    return "a relay serves the deployment's drand network"
 
 
 def _drand(client: ChainClient) -> DrandBeacon | None:
@@ -84,7 +89,7 @@ def _fetch(beacon: DrandBeacon, number: int) -> tuple[bytes, bytes]:
             answer = msgspec.json.decode(_download(f"{url.rstrip('/')}/public/{number}"), type=_Answer)
             signature = bytes.fromhex(answer.signature)
             return signature, beacon.verify(number, signature)
-        except OSError:
+        except (OSError, aiohttp.ClientError):
             failures.add("no answer")
         except (ValueError, msgspec.DecodeError, RecursionError, RevertedError):
             failures.add("an invalid answer")
@@ -95,12 +100,22 @@ def _fetch(beacon: DrandBeacon, number: int) -> tuple[bytes, bytes]:
 
 
 def _download(url: str) -> bytes:
-    deadline = time.monotonic() + _TIMEOUT
+    with ThreadPoolExecutor(1) as thread:  # the caller's thread may already run an event loop
+        return thread.submit(asyncio.run, _get(url)).result()
+
+
+async def _get(url: str) -> bytes:
+    """Unlike requests, aiohttp limits the time of a whole exchange, including headers that trickle in."""
+    tls = ssl.create_default_context()
+    if url.startswith("https:"):
+        tls.load_verify_locations(DEFAULT_CA_BUNDLE_PATH)  # Python has no certificates of its own on macOS
     body = bytearray()
-    with requests.get(url, timeout=_TIMEOUT, stream=True, allow_redirects=False) as response:
-        response.raise_for_status()
-        for byte in response.iter_content():
-            body += byte
-            if len(body) > _MAX_ANSWER_BYTES or time.monotonic() > deadline:
-                raise TimeoutError
+    async with (
+        aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(_TIMEOUT), trust_env=True) as session,
+        session.get(url, allow_redirects=False, raise_for_status=True, ssl=tls) as response,
+    ):
+        async for chunk in response.content.iter_any():
+            body += chunk
+            if len(body) > _MAX_ANSWER_BYTES:
+                raise ValueError("the answer is too long")
     return bytes(body)

@@ -21,6 +21,7 @@ from hydra_node.chain.bindings.voting import Voting
 from hydra_node.chain.contracts.base import Contract, NoWalletError
 from hydra_node.chain.contracts.ceilings import Ceilings
 from hydra_node.chain.contracts.erc20 import read_currency
+from hydra_node.chain.contracts.plan import Parameters, Profile, parse_values
 from hydra_node.chain.deployment import Deployment, chain_name
 from hydra_node.chain.events.logs import EventLog, LogDecoder
 from hydra_node.chain.events.store import EventStore
@@ -110,7 +111,7 @@ class ChainClient:
         if self._state_dir is not None:
             name = f"{chain_name(self.rpc)}-{self.deployment.fingerprint}.sqlite"
             path = self._state_dir / "events" / name
-        return EventStore(self.events, path, finality=finality_depth(self.rpc.chain_id))
+        return EventStore(self.events, path, finality=finality_depth(self.rpc.chain_id), may_lag=not self.rpc.is_local)
 
     @cached_property
     def currency(self) -> Currency:
@@ -163,9 +164,19 @@ class ChainClient:
         return kind(self.rpc, self.deployment.address(kind.NAME), self.sender, lambda: self.currency)
 
 
-def open_endpoint(url: str, chain_id: int, state_dir: Path, patience: float | None = None) -> Rpc:
+def _is_devnet(deployment: Deployment) -> bool:
+    """The chain ID does not tell: a testnet may run on an Anvil with its default ID, behind any proxy."""
+    if deployment.chain_id not in LOCAL_CHAINS:
+        return False
+    if deployment.origin is None:
+        return True
+    return Parameters.nearest(parse_values(deployment.origin.parameters)).profile == Profile.DEVNET
+
+
+def open_endpoint(url: str, deployment: Deployment, state_dir: Path, patience: float | None = None) -> Rpc:
     """Connect to a chain, and give up early only on a URL that has never worked. See `connect` for details."""
-    if chain_id in LOCAL_CHAINS:  # a devnet that does not answer has usually been stopped
+    chain_id = deployment.chain_id
+    if _is_devnet(deployment):  # a devnet that does not answer has usually been stopped
         Rpc(url, chain_id=chain_id, retry_timeout=CONNECT_TIMEOUT).check_chain(chain_id)
         return Rpc(url, chain_id=chain_id, retry_timeout=patience or RETRY_SECONDS)
     has_worked = state_dir / "endpoints" / hashlib.sha256(url.encode()).hexdigest()
@@ -174,6 +185,7 @@ def open_endpoint(url: str, chain_id: int, state_dir: Path, patience: float | No
         private_directory(has_worked.parent)
         has_worked.touch()
     rpc = Rpc(url, chain_id=chain_id, retry_timeout=patience or OUTAGE_SECONDS)
+    rpc.treat_as_hosted()
     for _ in range(_HEAD_SAMPLES):  # a new process has seen no block by which to recognize a node that lags
         rpc.request("eth_blockNumber")
     return rpc
@@ -210,7 +222,7 @@ def connect(
     """
     deployment = Deployment.load(deployment_path)
     folder = state_dir or deployment_path.parent
-    rpc = open_endpoint(rpc_url, deployment.chain_id, folder, patience)
+    rpc = open_endpoint(rpc_url, deployment, folder, patience)
     deployment.check(rpc)
     sender = Sender(rpc, wallet, folder, max_fee=max_fee) if wallet else None
     client = ChainClient(rpc, deployment, sender, folder)

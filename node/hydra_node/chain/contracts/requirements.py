@@ -8,9 +8,10 @@ from __future__ import annotations
 from hydra_node.chain.amounts import format_gas_price
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.events.logs import EventLog
-from hydra_node.chain.events.ranges import RECENT_BLOCKS
+from hydra_node.chain.events.ranges import RECENT_BLOCKS, Log, RangeReader
 from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.rpc.errors import NoResponseError, RpcError, RpcUnavailableError
+from hydra_node.chain.rpc.schema import to_int
 from hydra_node.chain.tx.fees import market_fees
 from hydra_node.chain.tx.rollups import data_fee, data_gas
 from hydra_node.errors import HydraError
@@ -29,7 +30,9 @@ def check_history(client: ChainClient) -> str:
     """Check that the headers, receipts and logs of the deployment's first blocks have not been pruned."""
     first = client.deployment.block
     last = min(client.rpc.w3.eth.block_number, first + _PROBED_BLOCKS)
-    list(client.events.batches(first, last))  # so short a range is read with a witness
+    records = [record for batch in client.events.batches(first, last) for record in batch.records]
+    if records:  # so short a range may have been read from receipts, which a long history is not
+        client.rpc.outages.retry(lambda: _probe_index(client.rpc, records[0].raw))
     return f"logs and receipts reach back to the deployment in block {first}"
 
 
@@ -56,6 +59,12 @@ def check_transactions(client: ChainClient) -> str:
     if data_gas(rpc, _NOBODY, b"") or data_fee(rpc, b""):
         found += ", plus a rollup's charge for data"
     return found
+
+
+def _probe_index(rpc: Rpc, known: Log) -> None:
+    block = to_int(known["blockNumber"])
+    if not RangeReader(rpc, [known["address"]]).once(block, block):
+        raise NoResponseError(f"a node left out logs of block {block}")
 
 
 def _probe_broadcast(rpc: Rpc) -> None:

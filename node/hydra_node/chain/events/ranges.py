@@ -6,10 +6,14 @@ that contains the witness comes from a node that has the whole range on the same
 
 Two answers must also agree, since a node's index can have gaps. For an old range that is all the evidence: a witness
 brings all other logs of its contract with it, which is too much for a long history.
+
+Anyone can fill a block with more logs than an endpoint returns at once. So if no answer for a single block contains
+its witness, the block is read from its receipts.
 """
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Mapping, Sequence
 from functools import lru_cache
 from typing import Any
@@ -21,6 +25,7 @@ from hydra_node.chain.rpc.schema import to_int
 RECENT_BLOCKS = 1_024
 """How far below the head a range needs a witness."""
 _CACHED_BLOCKS = 256
+_QUERIES_BEFORE_RECEIPTS = 3  # which cost a request for each transaction
 
 Log = Mapping[str, Any]
 
@@ -63,10 +68,25 @@ class RangeReader:
         witness = self._find_witness(first, last)
         if witness is None:
             return self.once(first, last)
-        logs = self.twice(first, last, also=[witness["address"].lower()])
-        if _identity(witness) not in map(_identity, logs):
-            raise RangeFailedError(f"a node left out logs of blocks {first} to {last}")
+        logs = self._containing(witness, first, last) if first < last else self._block_of(witness)
         return [log for log in logs if log["address"].lower() in self._addresses]
+
+    def _containing(self, witness: Log, first: int, last: int) -> list[Log]:
+        logs = self.twice(first, last, also=[witness["address"].lower()])
+        if _content(witness) not in map(_content, logs):
+            raise RangeFailedError(f"a node left out logs of blocks {first} to {last}")
+        return logs
+
+    def _block_of(self, witness: Log) -> list[Log]:
+        number = to_int(witness["blockNumber"])
+        for _ in range(_QUERIES_BEFORE_RECEIPTS):
+            with contextlib.suppress(RangeFailedError):
+                # Two blocks, because the connection takes the refusal of a single one for an outage.
+                logs = self._containing(witness, number - 1, number)
+                return [log for log in logs if to_int(log["blockNumber"]) == number]
+        block = _complete(self._rpc.request("eth_getBlockByHash", witness["blockHash"], False))
+        logs = [log for transaction in block["transactions"] for log in self._logs_of(transaction, block)]
+        return [{**log, "logIndex": hex(index)} for index, log in enumerate(logs)]
 
     def _find_witness(self, first: int, last: int) -> Log | None:
         witness, parent = self._summarize(self._rpc.request("eth_getBlockByNumber", hex(last), False))
@@ -81,15 +101,29 @@ class RangeReader:
 
     def _summarize(self, block: Any) -> tuple[Log | None, str]:
         """Return a block's last log, if it has any, and its parent's hash."""
-        if not block or not block.get("parentHash") or block.get("transactions") is None:
-            raise NoResponseError("a node lacks a recent block")
+        block = _complete(block)
         for transaction in reversed(block["transactions"] if _may_have_logs(block) else []):
-            receipt = self._rpc.request("eth_getTransactionReceipt", transaction)
-            if not receipt or receipt.get("blockHash") != block["hash"]:
-                raise NoResponseError(f"a node lacks the receipts of block {to_int(block['number'])}")
-            if receipt["logs"]:
-                return receipt["logs"][-1], block["parentHash"]
+            logs = self._logs_of(transaction, block)
+            if logs:
+                return logs[-1], block["parentHash"]
         return None, block["parentHash"]
+
+    def _logs_of(self, transaction: str, block: Any) -> list[Log]:
+        receipt = self._rpc.request("eth_getTransactionReceipt", transaction)
+        if not receipt or receipt.get("blockHash") != block["hash"]:
+            raise NoResponseError(f"a node lacks the receipts of block {to_int(block['number'])}")
+        return list(receipt["logs"])
+
+
+def _complete(block: Any) -> Any:
+    if not block or not block.get("parentHash") or block.get("transactions") is None:
+        raise NoResponseError("a node lacks a recent block")
+    return block
+
+
+def _content(log: Log) -> tuple[object, ...]:
+    """Describe a log without its index, which Ganache counts from zero in each receipt."""
+    return log["blockHash"], log["transactionHash"], log["address"].lower(), log["topics"], log["data"]
 
 
 def _may_have_logs(block: Mapping[str, Any]) -> bool:

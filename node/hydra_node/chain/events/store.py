@@ -74,12 +74,16 @@ class EventStore:
         finality: Confirmations after which a block is final. If zero (development chains), a lower head is a rollback
             and removes events; otherwise it is treated as a lagging node.
         depth: Minimum number of recent blocks that stay above the anchor.
+        may_lag: Whether a lower head is a lagging node even if `finality` is zero.
     """
 
-    def __init__(self, log: EventLog, path: Path | None = None, *, finality: int = 0, depth: int = DEPTH) -> None:
+    def __init__(
+        self, log: EventLog, path: Path | None = None, *, finality: int = 0, depth: int = DEPTH, may_lag: bool = False
+    ) -> None:
         self._log = log
         self._path = path
         self._finality = finality
+        self._may_lag = may_lag or finality > 0
         self._depth = max(depth, finality)
         self._lock = threading.Lock()
         self._db = self._open()
@@ -142,7 +146,7 @@ class EventStore:
         start = progress.anchor + 1
         anchor_stays = self._head < progress.anchor + 2 * self._depth
         # Hosted endpoints serve as few as five blocks at a time, so blocks that have not changed are not read again.
-        if self._finality and anchor_stays:
+        if self._may_lag and anchor_stays:
             start = max(start, self._last_unchanged() + 1)
         return min(progress.next, start, self._head)
 
@@ -160,7 +164,7 @@ class EventStore:
         synced = self._progress().next - 1
         self._log.observe(synced)
         tip = self._log.tip()
-        if tip[0] < synced and not self._finality and (block_hash := self._log.block_hash(synced)):
+        if tip[0] < synced and not self._may_lag and (block_hash := self._log.block_hash(synced)):
             return synced, block_hash
         return tip
 
@@ -170,7 +174,7 @@ class EventStore:
         if not progress.anchor_hash:
             return True
         if self._head < progress.anchor:
-            return self._finality > 0
+            return self._may_lag
         return self._log.block_hash(progress.anchor) == progress.anchor_hash
 
     def _move_anchor(self, reached: int) -> None:
@@ -190,7 +194,7 @@ class EventStore:
     def _replace(self, batch: Batch) -> None:
         """Overwrite the batch's block range, and load it before another process can change it."""
         # On a development chain, blocks beyond the head were rolled back.
-        to_the_end = self._finality == 0 and batch.last == self._head
+        to_the_end = not self._may_lag and batch.last == self._head
         where = "block >= ?" if to_the_end else "block BETWEEN ? AND ?"
         bounds = (batch.first,) if to_the_end else (batch.first, batch.last)
         rows = [_row(record) for record in batch.records]

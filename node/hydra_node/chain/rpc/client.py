@@ -70,7 +70,11 @@ class Rpc:
     @property
     def is_local(self) -> bool:
         """Whether this is a development chain, which has a single node and can be reset or rolled back."""
-        return self.chain_id in LOCAL_CHAINS
+        return self.chain_id in LOCAL_CHAINS and not self._provider.is_hosted
+
+    def treat_as_hosted(self) -> None:
+        """Expect nodes that lag, and no rollbacks, even if the chain has the ID of a development chain."""
+        self._provider.is_hosted = True
 
     def observe(self, block: int) -> None:
         """Make all later reads at least as new as a block whose receipts or events the caller has seen."""

@@ -21,6 +21,7 @@ CONFIRMATIONS = 2
 _EMPTY_VIEW = {"to": "0x" + "00" * 20, "data": "0x"}
 _UNKNOWN_ACCOUNT = ("0x", "0x0")
 _WORD = 32
+_MAX_UNCONFIRMED_BLOCKS = 16
 # Creation code that calls a view and returns (block.timestamp, success, output). It only ever runs in `eth_call`.
 _DATED_VIEW = (
     "0x63{size:08x}8038036000"  # the call's data are the last `size` bytes of the code:
@@ -63,6 +64,11 @@ class Freshness:
         number = to_int(head["number"])
         if number < known:
             raise NoResponseError(f"a node is at block {number}, behind block {known}")
+        # After a false head, such as that of another chain, every true one would seem to lag.
+        if number > known + _MAX_UNCONFIRMED_BLOCKS:
+            confirmed = ask("eth_getBlockByHash", [head["hash"], False])
+            if not confirmed or confirmed.get("number") != head["number"]:
+                raise NoResponseError(f"only one node knows block {number}")
         self.observe(number)
         return head
 

@@ -3,6 +3,7 @@
 from collections.abc import Callable
 from dataclasses import replace
 from functools import partial
+from unittest.mock import AsyncMock
 
 import numpy as np
 import pytest
@@ -10,6 +11,7 @@ from msgspec import structs
 
 from hydra_node import settlements
 from hydra_node.chain.bindings.structs import Result
+from hydra_node.chain.contracts.beacon import SeedUnavailableError
 from hydra_node.jobs.segments import MAX_STEP_BYTES, encode_segment
 from hydra_node.sandbox.process import CouldNotCheckError
 from hydra_node.storage.errors import ContentNotFoundError
@@ -176,12 +178,19 @@ async def test_the_last_resort_pays_without_running_the_model(job: RecordedJob) 
     assert paid_samples(job, result) == [4, 4, 4] and not result.penalties
 
 
+async def test_the_model_is_named_while_drand_is_down(job: RecordedJob, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(job.bench.services.watch, "seed_after", AsyncMock(side_effect=SeedUnavailableError("down")))
+    swarm = job.restart()
+    job.certify(swarm, swarm.train(1))
+    assert document_of(job, await job.settle()).model
+
+
 async def test_each_round_draws_other_samples_for_its_witness(job: RecordedJob) -> None:
     swarm = job.restart()
     job.certify(swarm, swarm.train(1))
     first, second = await job.open_round(), await job.open_round()
     again = await first.load(job.bench, first.opened)
-    traces = [(await each.at_head()).trace for each in (first, again, second)]
+    traces = [await each.trace() for each in (first, again, second)]
     assert traces[0] == traces[1] != traces[2]
 
 
