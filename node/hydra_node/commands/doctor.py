@@ -134,7 +134,7 @@ def check_keys(folder: Path) -> str:
 
 def check_chain(account: AccountOptions) -> list[Finding]:
     """Check the RPC connection and deployment, what the endpoint offers, the clock skew and the wallet's balances."""
-    from hydra_node.chain.contracts import requirements
+    from hydra_node.chain.contracts import beacon, requirements
 
     try:
         client = account.reader()
@@ -147,6 +147,7 @@ def check_chain(account: AccountOptions) -> list[Finding]:
         run_check("history", partial(requirements.check_history, client)),
         run_check("logs", partial(requirements.check_log_ranges, client)),
         run_check("transactions", partial(requirements.check_transactions, client)),
+        run_check("seeds", partial(beacon.check_relays, client)),
         run_check("clock", lambda: check_clock(time.time() - chain_time(client.rpc))),
         run_check("balance", lambda: check_balance(client, account.wallet, account.address())),
     ]

@@ -120,7 +120,7 @@ class _Child:
                 return result
         except (EOFError, OSError):
             raise CouldNotCheckError(f"its process ended with status {self.process.wait()}") from None
-        except msgspec.DecodeError as error:
+        except (msgspec.DecodeError, RecursionError) as error:
             raise CouldNotCheckError(f"its process sent a malformed reply ({error})") from error
         if isinstance(reply, wire.Crashed):
             _log.warning("%s failed in its sandbox: %s", name, reply.traceback)

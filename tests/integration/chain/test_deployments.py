@@ -121,8 +121,11 @@ def test_lying_relays_can_only_delay_a_draw(testnet: ChainClient, monkeypatch: p
         monkeypatch.setenv(beacon.RELAYS_VARIABLE, f"{stale} {broken} http://127.0.0.1:1")
         with pytest.raises(beacon.SeedUnavailableError, match="an invalid answer or no answer"):
             beacon.relay(testnet, request)
+        with pytest.raises(beacon.SeedUnavailableError):
+            beacon.check_relays(testnet)
         assert not lifecycle.advance(testnet, job)
         monkeypatch.setenv(beacon.RELAYS_VARIABLE, f"{stale} {broken} {honest}")
+        assert "drand" in beacon.check_relays(testnet)
         beacon.relay(testnet, request)
         # A block's builder chooses its hash, which therefore must not matter.
         assert beacon.seed_after(testnet, request) == beacon.seed_after(testnet, replace(request, block_hash=bytes(32)))

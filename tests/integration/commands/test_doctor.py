@@ -60,6 +60,7 @@ def test_a_devnet_is_healthy(hydra: Command) -> None:
         "history",
         "logs",
         "transactions",
+        "seeds",
         "clock",
         "balance",
         "port",

@@ -64,11 +64,13 @@ def relay(client: ChainClient, request: DrawRequested) -> None:
         beacon.relay(request.seed_request, signature)
 
 
-def check_relays(client: ChainClient) -> None:
-    """Raise SeedUnavailableError if the deployment uses drand, and no relay serves its network."""
+def check_relays(client: ChainClient) -> str:
+    """Say where the seeds come from. Raises SeedUnavailableError if that is drand, and no relay serves its network."""
     beacon = _drand(client)
-    if beacon is not None:
-        _fetch(beacon, 1)
+    if beacon is None:
+        return "block hashes, which are safe only on a devnet"
+    _fetch(beacon, 1)
+    return "a relay serves valid rounds of drand"
 
 
 def _drand(client: ChainClient) -> DrandBeacon | None:
