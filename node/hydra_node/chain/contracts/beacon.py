@@ -68,12 +68,12 @@ def relay(client: ChainClient, request: DrawRequested) -> None:
 
 
 def check_relays(client: ChainClient) -> str:
-    """Say where seeds come from. Raises SeedUnavailableError if that is drand, and no relay serves its network."""
+    """Say where the seeds come from. Raises SeedUnavailableError if that is drand, and no relay serves its network."""
     beacon = _drand(client)
     if beacon is None:
-        return "seeds come from block hashes"
+        return "block hashes, which are safe only on a devnet"
     _fetch(beacon, 1)
-    return "a relay serves the deployment's drand network"
+    return "a relay serves valid rounds of drand"
 
 
 def _drand(client: ChainClient) -> DrandBeacon | None:
