@@ -49,11 +49,12 @@ def world(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[World]:
 
 
 def profit(world: World, *names: str) -> int:
-    """Return the change of these accounts' tokens and stake since they were funded."""
-    clients = map(world.client, names)
-    return sum(
-        c.token.balance_of(c.address) + c.stakes.stake_of(Role.VALIDATOR, c.address) - 10_000 * HYDRA for c in clients
-    )
+    """Return the change of these accounts' tokens and stake since they were funded, once they have collected."""
+    total = 0
+    for client in map(world.client, names):
+        actions.collect(client)
+        total += client.token.balance_of(client.address) + client.stakes.stake_of(Role.VALIDATOR, client.address)
+    return total - len(names) * 10_000 * HYDRA
 
 
 def unpaid(world: World, submission: int) -> int:

@@ -138,4 +138,5 @@ def test_see_a_canceled_job(scene: Scene, width: int) -> None:
     expect(page.locator("#job-summary")).to_contain_text(f"hydra-node job cancel {job}", timeout=TIMEOUT_MS)
     client.settlements.cancel(job)
     expect(page.locator("#job-transactions")).to_contain_text("The sponsor canceled", timeout=TIMEOUT_MS)
+    actions.collect(client)
     assert client.token.balance_of(client.address) == before + 200 * HYDRA

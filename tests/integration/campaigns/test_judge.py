@@ -15,7 +15,7 @@ from hydra_node.campaigns.claims import reward_tree, settle_bonds
 from hydra_node.campaigns.sponsor import Sponsor
 from hydra_node.campaigns.submit import commit_authorization, commitment_of
 from hydra_node.chain.bindings.events import RoundOpened
-from hydra_node.chain.contracts import lifecycle
+from hydra_node.chain.contracts import actions, lifecycle
 from hydra_node.chain.events.base import Event
 from hydra_node.chain.rewards.tree import claim
 from hydra_node.chain.wallet.keystore import Wallet
@@ -173,6 +173,7 @@ async def test_wallet_without_funds_is_paid_and_cannot_be_censored(world: World)
         assert tree is not None
         assert claim(sponsor, tree, phone.address) == BUDGET
     assert client.token.balance_of(phone.address) == BUDGET
+    actions.collect(sponsor)
     costs = OFFER.reward + client.escrow.opening_fee(OFFER.reward) + client.submissions.submission_fee(campaign.id, 2)
     assert sponsor.token.balance_of(sponsor.address) == 10_000 * HYDRA - costs, "the bond came back"
 

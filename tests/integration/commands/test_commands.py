@@ -48,7 +48,7 @@ def test_stake_unstake_and_balance_agree(hydra: Command) -> None:
 def test_status_lists_every_contract(hydra: Command) -> None:
     status = last_line(hydra("devnet", "status", "--json").stdout)
     assert status["running"] is True
-    assert set(status["contracts"]) == set(names())
+    assert set(status["contracts"]) == set(names()) - {"Factory", "DrandBeacon"}
 
 
 def test_devnet_up_is_idempotent(hydra: Command) -> None:

@@ -130,6 +130,7 @@ class Scenario:
         return (await eventually(found, kind.__name__, 120))[0]
 
     def profit(self, client: ChainClient) -> int:
+        actions.collect(client)
         held = client.token.balance_of(client.address) + client.stakes.stake_of(Role.VALIDATOR, client.address)
         return held - 10_000 * HYDRA
 

@@ -16,6 +16,8 @@ MAX_BACKOFF = 2.0
 QUIET_SECONDS = 2.0
 """Shorter outages are routine on a hosted endpoint, and are not reported."""
 REPORT_SECONDS = 30.0
+BRIEF_PATIENCE = 5.0
+"""An operation that gives up this soon reports only its error."""
 
 T = TypeVar("T")
 log = logging.getLogger(__name__)
@@ -57,7 +59,7 @@ class Outages:
                     f"the chain at {self._name} did not respond within {self.patience:g} s ({failure})",
                     remedy="check that the node is running and the URL is correct",
                 )
-            if waited >= QUIET_SECONDS:
+            if waited >= QUIET_SECONDS and self.patience > BRIEF_PATIENCE:
                 self.report(f"the chain at {self._name} is unavailable ({failure}); retrying")
             pause = max(failure.retry_after, self._jitter.uniform(backoff / 2, backoff))
             time.sleep(max(0.0, min(pause, self.patience - waited)))
