@@ -127,7 +127,8 @@ class Gateway:
         if not recipient or (data and recipient not in self._contracts):
             raise RpcError(FAILED, "a shared devnet runs only Hydra's contracts; ask its operator to run other code")
         if len(data) > MAX_CALL_BYTES:
-            raise invalid(f"a call may have at most {MAX_CALL_BYTES} bytes of data")
+            # In geth's words, by which clients tell this refusal from an outage.
+            raise invalid(f"oversized data: a call may have at most {MAX_CALL_BYTES} bytes of data")
 
     async def _logs(self, query: Any) -> Any:
         fields = encoding.parse_object(query, "filter")
