@@ -18,6 +18,18 @@ USUAL_STAKE_MULTIPLE = 100
 BONDS_PER_STAKE = 50
 MIN_DEFAULT_WINDOW = 300
 BOND_DIVISOR = 4  # an accusation's bond is the trainer stake divided by this, as in TrainingRegistry
+# The options that set the terms, by the names under which the contracts refuse them.
+_OPTIONS = {
+    "bond": "--bond",
+    "duration": "--duration",
+    "maxItems": "--max-items",
+    "maxSubmissions": "--max-submissions",
+    "reward": "--reward",
+    "stake": "--min-stake",
+    "stallSeconds": "--stall-seconds",
+    "validatorFee": "--validator-fee",
+    "window": "--window",
+}
 
 
 class InvalidTermsError(HydraError):
@@ -84,7 +96,27 @@ def validator_stake(client: ChainClient) -> int:
 
 def check_campaign(client: ChainClient, offer: Offer, terms: CampaignTerms) -> None:
     """Raise InvalidTermsError or InvalidArgumentError if the terms are invalid."""
+    _check_phases(client, offer.duration - terms.reveal_seconds, terms.reveal_seconds)
     _check(client, offer, lambda job: client.submissions.check_terms(job, terms))
+
+
+def _check_phases(client: ChainClient, commit_seconds: int, reveal_seconds: int) -> None:
+    """Check a campaign's phases. The contracts know only their sum and the second, so they blame the wrong one."""
+    limits = client.escrow.limits()
+    for phase, seconds in (("commit", commit_seconds), ("reveal", reveal_seconds)):
+        if seconds < limits.min_window:
+            raise InvalidTermsError(
+                f"a {phase} phase of {seconds} s is too short for this deployment",
+                expected=f"at least {limits.min_window} s",
+                remedy=f"raise --{phase}-seconds",
+            )
+    duration = commit_seconds + reveal_seconds
+    if duration > limits.max_duration:
+        raise InvalidTermsError(
+            f"a duration of {duration} s is too long for this deployment",
+            expected=f"at most {limits.max_duration} s",
+            remedy="lower --commit-seconds or --reveal-seconds",
+        )
 
 
 def check_training(client: ChainClient, offer: Offer, terms: TrainingTerms, samples: int) -> None:
@@ -105,7 +137,8 @@ def _check(client: ChainClient, offer: Offer, check_bounds: Callable[[JobTerms],
     try:
         check_bounds(offer.job_terms(bytes(32), "pending"))
     except RevertedError as error:
-        raise InvalidTermsError(f"this deployment does not admit the terms: {error.reason}") from error
+        option = _OPTIONS.get(error.error_args.get("name", ""))
+        raise InvalidTermsError(error.reason, remedy=f"change {option}" if option else "") from error
     committees = client.committees
     collateral = offer.reward * committees.collateral_percent() * committees.tickets() // (100 * committees.quorum())
     needed = collateral + bond
@@ -115,9 +148,16 @@ def _check(client: ChainClient, offer: Offer, check_bounds: Callable[[JobTerms],
             "no validator's stake has matured, so the first to arrive could take the reward",
             remedy="wait until the stake of validators that you trust counts",
         )
+    currency = client.currency
+    if 0 < staked <= bond:
+        raise InvalidTermsError(
+            f"the validators' stake of {currency.format(staked)} cannot back any reward, "
+            f"because they keep {currency.format(bond, 'up')} for accusing a trainer",
+            expected=f"at least {currency.format(needed, 'up')} of stake",
+            remedy="lower --min-stake, or wait for more stake",
+        )
     if 0 < staked < needed:
-        currency = client.currency
-        affordable = offer.reward * max(0, staked - bond) // collateral
+        affordable = offer.reward * (staked - bond) // collateral
         raise InvalidTermsError(
             f"the validators' stake of {currency.format(staked)} "
             f"cannot back a reward of {currency.format(offer.reward)}",

@@ -52,6 +52,7 @@ def deploy(
     """
     from hydra_node.chain.contracts.deploy import Parameters, check_parameters
     from hydra_node.chain.contracts.deploy import deploy as send
+    from hydra_node.chain.contracts.erc20 import read_currency
     from hydra_node.chain.rpc.client import Rpc
     from hydra_node.chain.tx.sender import Sender
 
@@ -69,9 +70,12 @@ def deploy(
     check_parameters(chain, signer.address, parameters)
     if not local and not parameters.values(signer.address)["drand_key"]:
         output.note("warning: without drand, this chain's block producers can choose committees")
-    output.confirm(f"Deploy the {profile} profile on chain {chain.chain_id} from {signer.address}?")
+    money = "a new token, HYDRA"
+    if parameters.token:
+        money = f"{read_currency(chain, parameters.token).symbol} at {parameters.token}"
+    output.confirm(f"Deploy the {profile} profile on chain {chain.chain_id} from {signer.address}, paying in {money}?")
     with waiting_for("the chain"):
         deployment = send(chain, sender, out, parameters, timeout=DEPLOY_TIMEOUT)
-    text = f"deployed {len(deployment.addresses)} contracts to chain {chain.chain_id}; to use them, run: "
-    text += f"hydra-node config set deployment {out}"
+    text = f"deployed {len(deployment.addresses)} contracts to chain {chain.chain_id}, paying in {money}; "
+    text += f"to use them, run: hydra-node config set deployment {out}"
     output.event("deployed", text, chain_id=chain.chain_id, contracts=deployment.addresses, path=str(out))

@@ -155,16 +155,18 @@ def check_chain(account: AccountOptions) -> list[Finding]:
 def check_balance(client: ChainClient, wallet: str, address: str) -> str:
     """Check that the wallet can pay for gas and has tokens to stake or deposit."""
     from hydra_node.chain.tx.fees import market_fees
+    from hydra_node.chain.tx.transactions import funding_remedy
 
     tokens = client.token.balance_of(address)
     coin = client.rpc.balance_of(address)
     enough = MIN_GAS * market_fees(client.rpc).limit
     found = f"{wallet} has {client.currency.format(tokens)}, and {format_coin(coin)} for gas"
     if not tokens or coin < enough:
+        lacking = "ether" if coin < enough else client.currency.symbol
         raise UnhealthyError(
             found,
             expected=f"some {client.currency.symbol}, and at least {format_coin(enough, 'up')} for gas",
-            remedy=f"on a devnet run: hydra-node devnet fund {address}; otherwise ask the network operator",
+            remedy=funding_remedy(client.deployment.chain_id, address, lacking),
         )
     return found
 

@@ -126,9 +126,8 @@ def create(
             _warn_of_pixel_scale(output, plan)
         if dry_run:
             return
-        output.confirm(
-            f"Escrow {client.currency.format(price.offer.reward, 'exact')} for {pluralize(plan.spec.steps, 'step')}?"
-        )
+        length = pluralize(plan.spec.steps * plan.spec.inner_steps, "step")
+        output.confirm(f"Escrow {client.currency.format(price.offer.reward, 'exact')} for {length}?")
         session.run(creation.open(price, key, wait=wait, timeout=timeout))
 
 

@@ -19,7 +19,7 @@ from hydra_node.chain.finality import LOCAL_CHAINS
 from hydra_node.console.job_payment import PaymentOptions, Quote, count_auditors, quote
 from hydra_node.console.jobs import serve_until_accepted, serve_until_settled
 from hydra_node.console.node_options import NodeOptions
-from hydra_node.console.options import positive_amount, require_tokens
+from hydra_node.console.options import require_tokens
 from hydra_node.console.output import Output
 from hydra_node.console.progress import waiting_for
 from hydra_node.jobs.deterrence import describe_guarantee
@@ -55,7 +55,7 @@ class JobCreation:
 
     def require_funds(self) -> None:
         """Raise InvalidOptionError unless the wallet holds the reward and the opening fee."""
-        reward = positive_amount(self.payment.reward, self.client.currency)
+        reward = self.payment.reward_wei(self.client)
         require_tokens(self.client, reward + self.client.escrow.opening_fee(reward))
 
     def links(self, kind: Literal["home", "lan"] | None, local_steps: int | None) -> Links:

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Annotated, Any, NamedTuple
 import typer
 
 from hydra_node.chain.bindings.structs import TrainingTerms
+from hydra_node.chain.finality import LOCAL_CHAINS
 from hydra_node.console.options import InvalidOptionError, positive_amount
 
 if TYPE_CHECKING:
@@ -18,8 +19,10 @@ if TYPE_CHECKING:
     from hydra_node.jobs.planning.estimate import Estimate
     from hydra_node.training.config.spec import TrainingSpec
 
+DEVNET_REWARD = "2000"
 JOIN_SECONDS = 24 * 3600  # added to the default duration, for trainers to find the job
 MIN_FEE_MULTIPLE = 4  # of the deployment's minimum fee, as in TrainingRegistry
+MAX_FEE_PERCENT = 20  # of the reward, as in JobEscrow
 
 
 def _option(name: str, text: str, **more: Any) -> Any:
@@ -31,7 +34,7 @@ class PaymentOptions:
     """The payment options of `job create`. Amounts are texts such as "500" or "500 USDC".
 
     Attributes:
-        reward: The total to escrow. What is not spent is refunded.
+        reward: The total to escrow. What is not spent is refunded. Required, except on a devnet.
         rate: Pay per certified sample. Default: the reward, less the validator fee, divided by the samples.
         validator_fee: The validators' part of the reward. Default: 5%.
         min_stake: Stake per trainer, lost for cheating. Default: 100 tokens (testnet: 10), if that deters.
@@ -42,7 +45,9 @@ class PaymentOptions:
         stall_seconds: Time without a step after which validators restart the swarm. Default: by the job's size.
     """
 
-    reward: Annotated[str, _option("--reward", "Total reward to escrow, in tokens.")] = "2000"
+    reward: Annotated[
+        str, _option("--reward", f"Total reward to escrow. Default, on devnets only: {DEVNET_REWARD}.")
+    ] = ""
     rate: Annotated[str, _option("--rate", "Pay per certified sample. Default: from --reward.")] = ""
     validator_fee: Annotated[str, _option("--validator-fee", "The validators' part of --reward. Default: 5%.")] = ""
     min_stake: Annotated[
@@ -59,6 +64,14 @@ class PaymentOptions:
     stall_seconds: Annotated[
         int | None, _option("--stall-seconds", "Idle time until a restart. Default: by size.", min=1)
     ] = None
+
+    def reward_wei(self, client: ChainClient) -> int:
+        """Return the reward in wei. Raises InvalidOptionError if it is missing where tokens may be worth something."""
+        if not self.reward and client.deployment.chain_id not in LOCAL_CHAINS:
+            raise InvalidOptionError(
+                "the job has no reward", remedy=f"pass --reward with the amount of {client.currency.symbol} to escrow"
+            )
+        return positive_amount(self.reward or DEVNET_REWARD, client.currency)
 
 
 class Quote(NamedTuple):
@@ -102,9 +115,10 @@ def quote(
 
     currency = client.currency
     samples = spec.steps * spec.global_batch
-    reward = positive_amount(payment.reward, currency)
+    reward = payment.reward_wei(client)
     limits = client.escrow.limits()
-    usual_fee = max(default_fee(client, reward), MIN_FEE_MULTIPLE * limits.min_validator_fee)
+    least_fee = MIN_FEE_MULTIPLE * limits.min_validator_fee
+    usual_fee = max(default_fee(client, reward), least_fee)
     fee = positive_amount(payment.validator_fee, currency) if payment.validator_fee else usual_fee
     rate = positive_amount(payment.rate, currency) if payment.rate else estimate.sample_rate(spec, reward - fee)
     if not rate:
@@ -112,6 +126,13 @@ def quote(
             "the reward leaves no pay for trainers",
             expected=f"more than the validator fee of {currency.format(fee, 'up')}, "
             f"by at least {currency.format(1)} for each of the {samples:,} samples",
+            remedy="raise --reward",
+        )
+    least_reward = least_fee * 100 // MAX_FEE_PERCENT
+    if reward < least_reward:  # the contracts would blame the fee, although no fee fits
+        raise InvalidOptionError(
+            f"a reward of {currency.format(reward)} is too small for this deployment",
+            expected=f"at least {currency.format(least_reward, 'up')}",
             remedy="raise --reward",
         )
     chain_id = client.deployment.chain_id

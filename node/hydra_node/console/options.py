@@ -44,14 +44,15 @@ def reject_conflicts(context: typer.Context, option: str, *parameters: str) -> N
 
 def require_tokens(client: ChainClient, wei: int) -> None:
     """Raise InvalidOptionError if the token balance is below `wei`. Call this before prompting for confirmation."""
+    from hydra_node.chain.tx.transactions import funding_remedy
+
     tokens = client.token.balance_of(client.address)
     # An interrupted run of the same command may have spent them. If it has not, the simulation reports the shortage.
     if tokens < wei and not (client.sender and client.sender.recently_interrupted()):
         raise InvalidOptionError(
             f"insufficient balance: {client.address} has {client.currency.format(tokens)}",
             expected=f"at least {client.currency.format(wei, 'up')}",
-            remedy=f"send it {client.currency.symbol}; "
-            f"on a devnet, its operator can run: hydra-node devnet fund {client.address}",
+            remedy=funding_remedy(client.deployment.chain_id, client.address, client.currency.symbol),
         )
 
 

@@ -6,10 +6,11 @@ from unittest.mock import MagicMock, patch
 
 import pytest
 
-from hydra_node.campaigns.terms import default_bond
+from hydra_node.campaigns.terms import InvalidTermsError, Offer, check_campaign, default_bond
 from hydra_node.chain.abi.reverts import RevertedError, TokenRefusedError
 from hydra_node.chain.amounts import Currency
 from hydra_node.chain.bindings.events import Staked, Transfer
+from hydra_node.chain.bindings.structs import CampaignTerms
 from hydra_node.chain.contracts import actions
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.deploy import deploy
@@ -19,7 +20,7 @@ from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.tx.sender import Sender
 from hydra_node.chain.wallet.keystore import Wallet
 from hydra_node.console.job_payment import PaymentOptions, quote
-from hydra_node.console.options import InvalidOptionError
+from hydra_node.console.options import InvalidOptionError, require_tokens
 from hydra_node.devnet.chains import LocalChain
 from hydra_node.gateway import payouts, permits
 from hydra_node.gateway.ledger import BrowserId, Ledger, LedgerState, ledger_path
@@ -75,6 +76,38 @@ def test_default_terms_suit_a_faucets_tokens_and_a_default_validator(client: Cha
     Policy(client.currency).check_fee(price.offer.validator_fee, 8 * USDC, price.offer.duration, 3600, 10**9)
     with pytest.raises(InvalidOptionError, match=r"at least 0\.000001 USDC for each"):
         quote(client, PaymentOptions(reward="0.04001"), spec(steps=40), 100.0, 10**6)
+
+
+def test_refused_terms_name_the_option_to_change(client: ChainClient) -> None:
+    for commit, reveal, advice in (
+        (100, 300, "at least 300 s; raise --commit-seconds"),
+        (300, 100, "at least 300 s; raise --reveal-seconds"),
+        (10**7, 300, "lower --commit-seconds"),
+    ):
+        with pytest.raises(InvalidTermsError, match=advice):
+            check_campaign(client, Offer(USDC, USDC // 20, commit + reveal, 300), CampaignTerms(reveal, 20, 64, 0))
+    actions.stake(client, Role.VALIDATOR, 2 * USDC)
+    skip_time(client, client.stakes.maturity_seconds() + 1)
+    client.stakes.mature(client.address)
+    skip_time(client, 2)
+    for payment, advice in (
+        (PaymentOptions(reward="1", window=60), "change --window"),
+        (PaymentOptions(reward="1", min_stake="0.05"), r"allows 0\.1 USDC.*change --min-stake"),
+        (PaymentOptions(reward="1"), "lower --min-stake"),
+    ):
+        with pytest.raises(InvalidTermsError, match=advice):
+            quote(client, payment, spec(steps=40), 100.0, 10**6)
+    with pytest.raises(InvalidOptionError, match=r"at least 0\.2 USDC; raise --reward"):
+        quote(client, PaymentOptions(reward="0.1"), spec(steps=40), 100.0, 10**6)
+    quote(client, PaymentOptions(reward="1", min_stake="1"), spec(steps=40), 100.0, 10**6)
+
+
+def test_a_public_chain_gets_neither_the_devnets_reward_nor_its_advice(client: ChainClient) -> None:
+    client.deployment = client.deployment.model_copy(update={"chain_id": 84532})
+    with pytest.raises(InvalidOptionError, match="pass --reward"):
+        quote(client, PaymentOptions(), spec(steps=40), 100.0, 10**6)
+    with pytest.raises(InvalidOptionError, match=f"send USDC to {client.address} on chain 84532"):
+        require_tokens(client, 10**40)
 
 
 def test_a_blocked_browser_holds_up_nobody_and_is_paid_once_unblocked(client: ChainClient, tmp_path: Path) -> None:

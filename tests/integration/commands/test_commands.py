@@ -333,6 +333,13 @@ BAD_JOBS: dict[str, tuple[list[str], str]] = {
 }
 
 
+@pytest.mark.slow
+def test_the_confirmation_counts_steps_as_the_sponsor_did(home: Path, hydra: Command) -> None:
+    data = stored_digits(home / "nodes" / "me", scale=16)
+    asked = hydra("job", "create", "--model=mlp", "--data", data, "--steps=100", "--local-steps=5", "--reward=50")
+    assert "for 100 steps?" in asked.stdout + asked.stderr
+
+
 @pytest.mark.parametrize("case", BAD_JOBS)
 def test_invalid_job_is_rejected_before_escrow(home: Path, hydra: Command, balances: Balances, case: str) -> None:
     before = balances()

@@ -54,6 +54,8 @@ def test_transfer_to_wallet_name_or_address(hydra: Command) -> None:
 
 def test_deploy(hydra: Command, tmp_path: Path) -> None:
     file = str(tmp_path / "chain.json")
+    unconfirmed = hydra("deploy", file)
+    assert "paying in a new token" in unconfirmed.stdout + unconfirmed.stderr
     done = hydra("deploy", file, "--yes", "--json")
     assert done.returncode == 0, done.stderr
     assert json.loads(done.stdout)["chain_id"] == 1337

@@ -295,7 +295,7 @@ class Sender:
         assert call.gas is not None
         cost = call.value + call.gas * fees.limit + data_fee(self._rpc, call.data)
         if self._rpc.balance_of(self.address) < cost:
-            raise InsufficientFundsError(self.address, call.title)
+            raise InsufficientFundsError(self._rpc.chain_id, self.address, call.title)
 
     def _wait_for(self, number: int, timeout: float) -> Receipt:
         deadline = time.monotonic() + timeout

@@ -70,7 +70,7 @@ class Simulation:
     def _rejection(self, call: ContractCall, error: RpcError) -> TransactionRejectedError:
         """Convert a node's rejection of the call to a specific error."""
         if error.matches(INSUFFICIENT_FUNDS):
-            return InsufficientFundsError(self.address, call.title)
+            return InsufficientFundsError(self.rpc.chain_id, self.address, call.title)
         return TransactionRejectedError(f"the node rejected {call.title} ({' '.join(error.message.split())[:300]})")
 
     def _fields(self, call: ContractCall) -> TxParams:

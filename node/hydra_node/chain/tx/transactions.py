@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 
 from hydra_node.chain.events.base import E, Event
+from hydra_node.chain.finality import LOCAL_CHAINS
 from hydra_node.chain.rpc.errors import RpcUnavailableError
 from hydra_node.errors import HydraError
 
@@ -15,14 +16,18 @@ class TransactionRejectedError(HydraError):
     """The call cannot be sent. Nothing was signed."""
 
 
+def funding_remedy(chain_id: int, address: str, lacking: str) -> str:
+    """Return how an account gets what it is `lacking`, such as "USDC", on this chain."""
+    if chain_id in LOCAL_CHAINS:
+        return f"send it {lacking}; the devnet's operator can run: hydra-node devnet fund {address}"
+    return f"send {lacking} to {address} on chain {chain_id}, from another wallet or a faucet"
+
+
 class InsufficientFundsError(TransactionRejectedError):
     """The account cannot pay for the gas (or the value) of the transaction."""
 
-    def __init__(self, address: str, title: str) -> None:
-        super().__init__(
-            f"{address} cannot pay for {title}",
-            remedy=f"fund it with the native coin for gas; on a devnet, run: hydra-node devnet fund {address}",
-        )
+    def __init__(self, chain_id: int, address: str, title: str) -> None:
+        super().__init__(f"{address} cannot pay for {title}", remedy=funding_remedy(chain_id, address, "ether for gas"))
 
 
 class TransactionStatusUnknownError(RpcUnavailableError):
