@@ -1,6 +1,6 @@
 """A paid, audited fine-tuning job against plain transformers at equal samples.
 
-    python -m benchmarks.finetune --model MODEL --data PATH [--json OUT] [--minutes 15] [options of job create]
+    python -m benchmarks.finetune --model MODEL --data PATH [--speed] [--json OUT] [--minutes N] [options of job create]
 
 The job runs through the command line on a private devnet: three honest trainers, of which one is killed and restarted,
 a cheating trainer and two validators, with mixed instruction sets and thread counts. The cheat flips one bit of each
@@ -11,6 +11,10 @@ attacks could do.
 exported folder) are evaluated by the same code on the same held-out rows. `paid_fraction` is the payment on chain over
 the price of the samples in certified steps; for `hydra`, it and `slashed` cover the honest participants. `distance`
 is the L2 distance between the weights of `hydra` and `plain`, relative to how far `plain` moved.
+
+With `--speed` there are no faults: two one-core trainers and a validator run a job that takes one core ten minutes.
+`seconds` and `cpu_seconds` of `hydra` run from `job create` to the export, and cover every process, the chain included.
+Those of `plain` cover loading, evaluating and training the model on one core, but not the imports.
 
 Results are written as they arrive; logs and the model stay in a `.files` folder beside them. Exits with status 1 if a
 check fails. The size of the job follows from a speed measurement, so the machine should be otherwise idle.
@@ -24,10 +28,12 @@ from dataclasses import asdict, replace
 from pathlib import Path
 from typing import Any
 
+import torch
 from rich.console import Console
 
 from benchmarks.support import result
 from benchmarks.support.plain_finetune import PlainModel
+from benchmarks.support.stopwatch import Stopwatch
 from hydra_node import allocator
 from hydra_node.chain.amounts import HYDRA_TOKEN
 from hydra_node.console import session
@@ -35,6 +41,7 @@ from hydra_node.demo import finetune_job, workspace
 from hydra_node.demo.cluster import SPONSOR, Cluster, Node, Outcome
 from hydra_node.demo.finetune_job import JobData
 from hydra_node.demo.screen import Screen
+from hydra_node.devnet.supervisor import Event
 from hydra_node.errors import HydraError
 
 KILLED = Node("killed")
@@ -46,7 +53,9 @@ PASSES = 5  # over each sample: the job, the baseline, audits, evaluation, and t
 AUDIT_RATE = 0.5  # the job has few steps, and the cheat must be caught in the first of them
 STALL_SECONDS = 600  # the default assumes that every participant has a machine of its own
 RESTART_SECONDS = 120
-UNITS = {"loss": "nats", "slashed": "HYDRA", "paid": "HYDRA", "time": "s"}
+UNITS = {"loss": "nats", "slashed": "HYDRA", "paid": "HYDRA"}
+MAX_CPU_RATIO = 1.75
+MAX_SECONDS_BEFORE, MAX_SECONDS_AFTER = 45, 20
 
 
 class Report:
@@ -58,9 +67,16 @@ class Report:
         self.checks: dict[str, bool] = {}
         self.screen = Screen(Console(stderr=True, force_terminal=False))
         self.note = self.screen.stage
+        self.stopwatch = Stopwatch()
+
+    def observe(self, name: str, event: Event) -> None:
+        self.stopwatch.observe(name, event)
+        self.screen.event(name, event)
 
     def add(self, contender: str, **figures: float) -> None:
-        self.rows += [result.row("finetune", contender, k, UNITS.get(k, ""), [v]) for k, v in figures.items()]
+        for metric, value in figures.items():
+            unit = "s" if "seconds" in metric else UNITS.get(metric, "")
+            self.rows.append(result.row("finetune", contender, metric, unit, [value]))
         self.save()
 
     def save(self) -> None:
@@ -69,7 +85,7 @@ class Report:
 
 
 async def run_job(folder: Path, options: Sequence[str], minutes: float, report: Report) -> JobData:
-    async with Cluster.start(folder, [*HONEST, CHEAT], VALIDATORS, report.screen.event, cleanup=True) as cluster:
+    async with Cluster.start(folder, [*HONEST, CHEAT], VALIDATORS, report.observe, cleanup=True) as cluster:
         cluster.stall_seconds = max(cluster.stall_seconds, 60 * minutes)
         schedule, options = await finetune_job.fit_job(cluster, options, 60 * minutes * WORK_SHARE, PASSES)
         report.note(str(schedule))
@@ -78,7 +94,6 @@ async def run_job(folder: Path, options: Sequence[str], minutes: float, report: 
             speed = (await cluster.event(SPONSOR, "plan"))["samples_per_s"] * (len(HONEST) - 1)
             limit = f"--cpu-limit={min(1, max(0.05, schedule.steps * schedule.batch / speed / RESTART_SECONDS)):.2f}"
             cluster.trainers = [replace(node, arguments=(*node.arguments, limit)) for node in cluster.trainers]
-        started = time.monotonic()
         await cluster.open_job(f"--audit-rate={AUDIT_RATE}", f"--stall-seconds={STALL_SECONDS}", *options)
 
         def has_worked_without_cheat() -> bool:
@@ -91,9 +106,36 @@ async def run_job(folder: Path, options: Sequence[str], minutes: float, report: 
         await cluster.kill_and_restart(KILLED.name)
         outcome = await cluster.finish()
         report.details["peak_memory_bytes"] = cluster.peak_memory
-        report.add("hydra", time=time.monotonic() - started)
         add_payments(outcome, cluster.peer(KILLED.name), killed_at, report)
         return await finetune_job.export(cluster, outcome)
+
+
+async def run_without_faults(folder: Path, options: Sequence[str], minutes: float, report: Report) -> JobData:
+    trainers = [Node(name, ("--threads", "1")) for name in ("trainer-a", "trainer-b")]
+    async with Cluster.start(folder, trainers, VALIDATORS[:1], report.observe, cleanup=True) as cluster:
+        if not any(option.startswith(("--steps", "--epochs")) for option in options):
+            await cluster.command("job", "create", *options, "--dry-run")
+            plan = await cluster.event(SPONSOR, "plan")
+            epochs = 60 * minutes * plan["samples_per_s"] / plan["train_samples"]
+            options = [*options, f"--epochs={epochs}"]
+        await cluster.open_job(*options)
+        outcome = await cluster.finish()
+        accounts = [outcome.accounts[node.name] for node in trainers]
+        report.checks["honest work is paid in full"] = all(each.paid == each.owed > 0 for each in accounts)
+        return await finetune_job.export(cluster, outcome)
+
+
+def check_speed(report: Report) -> None:
+    hydra = report.stopwatch.figures()
+    plain = {row["metric"]: row["median"] for row in report.rows if row["contender"] == "plain"}
+    cpu_ratio = hydra["cpu_seconds"] / plain["cpu_seconds"]
+    report.add("hydra", time_ratio=hydra["seconds"] / plain["seconds"], cpu_ratio=cpu_ratio)
+    report.checks |= {
+        "sooner than plain": hydra["seconds"] < plain["seconds"],
+        f"at most {MAX_CPU_RATIO} times the CPU time": cpu_ratio <= MAX_CPU_RATIO,
+        f"first step within {MAX_SECONDS_BEFORE} s": hydra["seconds_to_first_step"] <= MAX_SECONDS_BEFORE,
+        f"pay and export within {MAX_SECONDS_AFTER} s": hydra["seconds_after_last_step"] <= MAX_SECONDS_AFTER,
+    }
 
 
 def add_payments(outcome: Outcome, killed: str, killed_at: int, report: Report) -> None:
@@ -131,12 +173,14 @@ def compare(folder: Path, data: JobData, report: Report) -> None:
     report.note("evaluating the exported and the initial model")
     exported = PlainModel(folder / "model", data)
     report.add("hydra", **(hydra := exported.evaluate()))
+    started, cpu_at_start = time.monotonic(), time.process_time()
     model = PlainModel(folder / "initial", data)
     report.add("start", **(start := model.evaluate()))
-    initial, started = model.weights(), time.monotonic()
+    initial = model.weights()
     model.train(report.note)
-    report.add("plain", time=time.monotonic() - started, samples=sum(map(len, data.batches)))
-    report.add("plain", **(plain := model.evaluate()))
+    plain = model.evaluate()
+    report.add("plain", seconds=time.monotonic() - started, cpu_seconds=time.process_time() - cpu_at_start)
+    report.add("plain", samples=sum(map(len, data.batches)), **plain)
     final = model.weights()
     report.add("hydra", distance=float(final.dist(exported.weights()) / final.dist(initial)))
     if model.generative:
@@ -154,20 +198,29 @@ def main() -> int:
     parser.add_argument("--model", required=True, help="hub name or folder")
     parser.add_argument("--data", required=True, help="as for job create")
     parser.add_argument("--json", type=Path, default=Path("build/bench-finetune.json"), help="result file")
-    parser.add_argument("--minutes", type=float, default=15, help="approximate duration, including the baseline")
+    parser.add_argument("--minutes", type=float, help="approximate duration (15); with --speed, that of plain (10)")
+    parser.add_argument("--speed", action="store_true", help="inject no faults, and compare the time with one core's")
     arguments, given = parser.parse_known_args()
     allocator.retain_freed_memory()
     report = Report(arguments.json, model=arguments.model, data=Path(arguments.data).name)
     with workspace.locked(arguments.json) as folder:
         report.checks["completed"] = False
         report.save()
-        _, options = finetune_job.model_options(arguments.model, given, report.note, full=True)
-        data = session.run(run_job(folder, ["--data", arguments.data, *options], arguments.minutes, report))
+        _, options = finetune_job.model_options(arguments.model, given, report.note, full=not arguments.speed)
+        options = ["--data", arguments.data, *options]
+        if arguments.speed:
+            torch.set_num_threads(1)
+            data = session.run(run_without_faults(folder, options, arguments.minutes or 10, report))
+        else:
+            data = session.run(run_job(folder, options, arguments.minutes or 15, report))
+        report.add("hydra", **report.stopwatch.figures())
         compare(folder, data, report)
+        if arguments.speed:
+            check_speed(report)
         report.checks["completed"] = True
         report.save()
     for row in sorted(report.rows, key=lambda row: row["metric"]):
-        print(f"{row['metric']:<20} {row['contender']:<6} {row['median']:>10.5g} {row['unit']}")
+        print(f"{row['metric']:<24} {row['contender']:<6} {row['median']:>10.5g} {row['unit']}")
     for name, passed in report.checks.items():
         print(f"{'passed' if passed else 'FAILED'}: {name}")
     return 0 if all(report.checks.values()) else 1

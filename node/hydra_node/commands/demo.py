@@ -58,7 +58,7 @@ def demo(
 def demo_finetune(
     context: typer.Context,
     model: Annotated[str, typer.Option("--model", help="Hub name or folder.")] = DEFAULT_MODEL,
-    data: Annotated[str, typer.Option("--data", help="As for job create. Default: generated support requests.")] = "",
+    data: Annotated[str, typer.Option("--data", help="As for job create. Default: bundled support requests.")] = "",
     out: Annotated[Path, typer.Option("--out", help="The model and logs go to OUT.files.")] = Path("build/finetune"),
     *,
     output: Output,

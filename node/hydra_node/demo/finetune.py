@@ -1,7 +1,7 @@
 """The fine-tuning demo: one paid job on a private devnet, and the model's outputs before and after it."""
 
 import asyncio
-import csv
+import importlib
 import itertools
 import json
 import textwrap
@@ -20,16 +20,9 @@ from hydra_node.demo.finetune_job import JobData
 from hydra_node.demo.screen import Screen
 
 TRAINING_SECONDS = 30
-OPENINGS = ("", "hello, ", "please help, ", "quick question: ", "good morning, ")
-PRODUCTS = ("lamp", "jacket", "phone", "order", "kettle", "desk")
-INTENTS = {
-    "delivery": "where is my {}|my {} has not arrived|when will you ship the {}|track the package with my {}",
-    "refund": "I want my money back for the {}|refund the {}|can I return the {}|pay me back for this {}",
-    "damage": "the {} is broken|my {} came scratched|a part of the {} fell off|the {} stopped working",
-    "login": "I can't sign in to see my {}|reset my password|my account is locked|the {} page rejects my username",
-    "payment": "my card was declined|can I pay for the {} by transfer|checkout fails for the {}|is cash OK for the {}",
-    "praise": "I love the {}|thanks for the great {}|the {} is perfect|very happy with my {}",
-}
+REQUESTS = Path(__file__).with_name("requests.csv")
+"""Support requests that share no template, so that the held-out ones are new to the model."""
+REQUESTS_SCHEDULE = ("--steps=32", "--batch=32", "--lr=2e-3", "--validation-split=0.25")
 UNSEEN = {
     "Two weeks and still no sign of the courier.": "delivery",
     "I changed my mind and expect to be reimbursed.": "refund",
@@ -38,7 +31,7 @@ UNSEEN = {
     "Do you take Visa or PayPal?": "payment",
     "Wonderful service, five stars!": "praise",
 }
-"""Test sentences that follow none of the templates."""
+"""Test sentences that are not among the requests."""
 
 
 async def run(folder: Path, model: str, data: str, given: Sequence[str], screen: Screen) -> dict[str, Any]:
@@ -47,7 +40,7 @@ async def run(folder: Path, model: str, data: str, given: Sequence[str], screen:
     Args:
         folder: An empty directory for the logs and the exported `model`.
         model: A hub name or a folder.
-        data: The value of `job create --data`, or "" for generated support requests.
+        data: The value of `job create --data`, or "" for the bundled support requests.
         given: Further `job create` options.
         screen: Shows the progress.
 
@@ -59,11 +52,14 @@ async def run(folder: Path, model: str, data: str, given: Sequence[str], screen:
         raise MissingDataError(f"{model} needs images", remedy="pass a folder with one subfolder per class as the data")
     source = data or _write_requests(folder / "requests.csv", as_prompts=kind == "decoder")
     trainers = [Node("trainer-a"), Node("trainer-b")]
-    screen.stage("starting a private chain and measuring this machine's speed")
+    if kind == "encoder" and not data and not given:
+        options += REQUESTS_SCHEDULE  # which saves measuring this machine's speed
+    screen.stage("starting a private chain")
     async with Cluster.start(folder, trainers, [Node("validator")], screen.event, cleanup=True) as cluster:
         schedule, options = await finetune_job.fit_job(cluster, ["--data", source, *options], TRAINING_SECONDS)
         screen.stage(f"opening a job with {schedule.steps} steps of {schedule.batch} samples")
-        await cluster.open_job(*options)
+        # Planning occupies one core, so another is free for this slow import.
+        await asyncio.gather(cluster.open_job(*options), asyncio.to_thread(importlib.import_module, "peft"))
         outcome = await cluster.finish()
         screen.stage("exporting and evaluating the model")
         used = await finetune_job.export(cluster, outcome)
@@ -79,13 +75,10 @@ async def run(folder: Path, model: str, data: str, given: Sequence[str], screen:
 
 
 def _write_requests(path: Path, *, as_prompts: bool) -> str:
-    rows = {
-        opening + template.format(product): intent
-        for intent, templates in INTENTS.items()
-        for opening, template, product in itertools.product(OPENINGS, templates.split("|"), PRODUCTS)
-    }
-    with path.open("w", encoding="utf-8", newline="") as file:
-        csv.writer(file).writerows([("prompt", "completion") if as_prompts else ("text", "label"), *rows.items()])
+    header, rows = REQUESTS.read_text(encoding="utf-8").split("\n", 1)
+    if as_prompts:
+        header = "prompt,completion"
+    path.write_text(f"{header}\n{rows}", encoding="utf-8")
     return str(path)
 
 

@@ -134,7 +134,7 @@ def read_job(ipfs: IpfsClient, spec: TrainingSpec, outcome: Outcome, initial: Pa
     program = open_program(ipfs, spec)
     parameters = program.read_parameters()
     initial.mkdir()
-    save_model(program, parameters, initial)
+    save_model(program, parameters, initial, is_own=True)
     recipe = read_recipe(program)
     assert isinstance(recipe, TransformersRecipe)
     adapters = {name: each for name, each in program.unflatten(parameters).items() if ".lora_A." in name}

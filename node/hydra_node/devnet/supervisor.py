@@ -33,6 +33,7 @@ MAX_LINE_BYTES = 1 << 20
 STOP_SECONDS = 8.0
 _POLL_SECONDS = 0.1
 _REAP_SECONDS = 1.0
+_MEMORY_SECONDS = 15.0  # a measurement walks every page table
 _TAIL_LINES = 5
 
 
@@ -104,7 +105,7 @@ class Supervisor:
 
     Attributes:
         may_fail: Names of the participants whose exit is no failure, such as cheats.
-        peak_memory: The most memory in bytes that this process and the participants have used together.
+        peak_memory: The most memory in bytes that this process and the participants were seen to use together.
     """
 
     def __init__(self, log_dir: Path, listener: Listener = lambda _name, _event: None) -> None:
@@ -218,10 +219,9 @@ class Supervisor:
 
     async def _watch_memory(self) -> None:
         while True:
-            pids = [participant.process.pid for participant in self.participants.values() if participant.running]
-            total = await asyncio.to_thread(_proportional_memory, [os.getpid(), *pids])
+            total = await asyncio.to_thread(_proportional_memory)
             self.peak_memory = max(self.peak_memory, total)
-            await asyncio.sleep(2)
+            await asyncio.sleep(_MEMORY_SECONDS)
 
 
 # Many processes share few cores, so per-process thread pools would only contend. The malloc settings return freed
@@ -246,12 +246,12 @@ def _parent_death_hook() -> Callable[[], None] | None:
 _PARENT_DEATH_HOOK = _parent_death_hook()
 
 
-def _proportional_memory(pids: Sequence[int]) -> int:
-    """Return the sum of the processes' proportional set sizes (PSS) in bytes, which only Linux reports."""
+def _proportional_memory() -> int:
+    """Return the proportional set size (PSS) of this process and its descendants in bytes. Only Linux reports it."""
     total = 0
-    for pid in pids:
+    for process in (psutil.Process(), *psutil.Process().children(recursive=True)):
         with contextlib.suppress(psutil.Error):  # it has just exited
-            total += getattr(psutil.Process(pid).memory_full_info(), "pss", 0)
+            total += getattr(process.memory_full_info(), "pss", 0)
     return total
 
 

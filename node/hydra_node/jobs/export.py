@@ -3,8 +3,10 @@
 import asyncio
 import json
 import logging
+import os
 import tempfile
 from collections.abc import Sequence
+from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
 from typing import NamedTuple
@@ -16,10 +18,11 @@ from hydra_node.datasets import columns, sharded
 from hydra_node.errors import UnsupportedModelError
 from hydra_node.jobs.final_checkpoint import audit_warnings, checkpoint_limit, pin_model
 from hydra_node.jobs.head import Certification, head_of
-from hydra_node.jobs.inference import RECIPE_KEY, WEIGHTS_FILE
 from hydra_node.jobs.job import load_spec, open_program, open_samples
 from hydra_node.jobs.planning.recipe import (
     RECIPE_FILE,
+    RECIPE_KEY,
+    WEIGHTS_FILE,
     ModuleRecipe,
     NetworkRecipe,
     Recipe,
@@ -32,8 +35,9 @@ from hydra_node.sandbox.process import CouldNotCheckError, Limits, call_once
 from hydra_node.storage.ipld.cid import Cid
 from hydra_node.storage.kubo.client import IpfsClient
 from hydra_node.training.config.spec import TrainingSpec, describe_model
+from hydra_node.training.data.samples import SampleSource
 from hydra_node.training.engine import profiler, serialization
-from hydra_node.training.engine.evaluate import evaluate, read_checkpoint
+from hydra_node.training.engine.evaluate import evaluate_model, read_checkpoint
 from hydra_node.training.engine.program import Program
 from hydra_node.training.optim.optimizers import Vector
 
@@ -88,8 +92,10 @@ def write_weights(ipfs: IpfsClient, trained: TrainedModel, folder: Path) -> None
     save_model(program, read_trained(ipfs, trained, program), folder)
 
 
-def save_model(program: Program, parameters: Vector, folder: Path) -> None:
+def save_model(program: Program, parameters: Vector, folder: Path, *, is_own: bool = False) -> None:
     """Write the model that a program describes, with the trainable weights `parameters`, into an existing folder.
+
+    A transformers model is rebuilt in a sandbox, unless `is_own` says that the caller itself created the job.
 
     Raises:
         UnsupportedModelError: The program's recipe or config does not match its tensors, or its files take too much
@@ -103,10 +109,14 @@ def save_model(program: Program, parameters: Vector, folder: Path) -> None:
     with tempfile.TemporaryDirectory(prefix=".hydra-", dir=folder) as scratch:
         tensors = Path(scratch) / WEIGHTS_FILE
         _save_tensors(program, parameters, recipe, tensors)
+        rebuild = partial(_rebuild, recipe, files, str(tensors.absolute()), str(folder.absolute()))
+        if is_own:
+            rebuild()
+            return
         size = tensors.stat().st_size
         limits = Limits(REBUILDING_SECONDS + size / 1e6, _REBUILDING_BYTES + _REBUILDING_COPIES * size)
         try:
-            call_once(partial(_rebuild, recipe, files, str(tensors.absolute()), str(folder.absolute())), limits)
+            call_once(rebuild, limits)
         except CouldNotCheckError as error:
             raise UnsupportedModelError(
                 f"cannot rebuild the model from its sponsor's files: {error.what}",
@@ -154,22 +164,30 @@ def write_folder(ipfs: IpfsClient, trained: TrainedModel, folder: Path) -> Metri
     program = open_program(ipfs, trained.spec)
     parameters = read_trained(ipfs, trained, program)
     _, validation = open_samples(ipfs, program).split(trained.spec)
-    validation = validation.head(MAX_EVALUATED)
-    has_accuracy = all("correct" in graphs.evaluation.outputs for graphs in program.graphs.values())
-    metrics: Metrics = {}
-    if len(validation):
-        for stage, vector in (("before", program.read_parameters()), ("after", parameters)):
-            result = evaluate(program, vector, validation)
-            metrics[stage] = {"loss": result.loss, "samples": len(validation)}
-            if has_accuracy:
-                metrics[stage]["accuracy"] = result.accuracy
-
     folder.mkdir()
-    save_model(program, parameters, folder)
+    with ThreadPoolExecutor(1) as thread:
+        saving = thread.submit(save_model, program, parameters, folder)
+        metrics = _measure(program, parameters, validation.head(MAX_EVALUATED))
+        saving.result()
     data_license = sharded.open_dataset(ipfs, Cid.parse(trained.spec.dataset)).license_name
     card = _model_card(trained, read_recipe(program), data_license, metrics)
     (folder / "metrics.json").write_text(json.dumps(metrics, indent=2), encoding="utf-8")
     (folder / "README.md").write_text(card, encoding="utf-8")
+    return metrics
+
+
+def _measure(program: Program, parameters: Vector, validation: SampleSource) -> Metrics:
+    if not len(validation):
+        return {}
+    has_accuracy = all("correct" in graphs.evaluation.outputs for graphs in program.graphs.values())
+    model = profiler.build_model_within_memory(program, vectors=1, threads=max(1, (os.cpu_count() or 1) - 1))
+    metrics: Metrics = {}
+    for stage, vector in (("before", model.vector()), ("after", parameters)):
+        model.load(vector)
+        result = evaluate_model(model, validation)
+        metrics[stage] = {"loss": result.loss, "samples": len(validation)}
+        if has_accuracy:
+            metrics[stage]["accuracy"] = result.accuracy
     return metrics
 
 

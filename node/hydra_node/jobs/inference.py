@@ -14,12 +14,8 @@ from hydra_node.datasets.readers.values import converter
 from hydra_node.errors import UnsupportedModelError
 from hydra_node.jobs.planning import networks
 from hydra_node.jobs.planning.options import class_names
-from hydra_node.jobs.planning.recipe import NetworkRecipe, decode_recipe
+from hydra_node.jobs.planning.recipe import RECIPE_KEY, WEIGHTS_FILE, NetworkRecipe, decode_recipe
 from hydra_node.training.engine import serialization
-
-WEIGHTS_FILE = "model.safetensors"
-RECIPE_KEY = "hydra"
-"""The entry of the weights' metadata that holds their recipe."""
 
 
 def load_exported(path: str | Path) -> nn.Module:

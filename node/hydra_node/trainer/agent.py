@@ -36,6 +36,7 @@ from hydra_node.p2p.tasks import race
 from hydra_node.storage.errors import StorageError
 from hydra_node.trainer.availability import Availability
 from hydra_node.trainer.monitor import JobMonitor
+from hydra_node.trainer.prefetch import prefetch
 from hydra_node.trainer.reporting import Reporter
 from hydra_node.trainer.review import find_problem
 from hydra_node.trainer.rpc_retry import CHAIN_OUTAGES, POLL_SECONDS, retry_rpc
@@ -260,6 +261,10 @@ class Trainer:
         if self._options.job_id is not None:
             self._shared.take(self._options.job_id)
             return await self._load(self._options.job_id)
+        prefetching = prefetch(self._host, self._client, self._options.availability, self._report)
+        return await race(self._await_job(), prefetching)
+
+    async def _await_job(self) -> Job:
         options, reported = self._options, ""
         try:
             async with asyncio.timeout(None if options.follow else options.job_timeout):

@@ -27,8 +27,7 @@ def python(*arguments: str) -> str:
 @pytest.mark.smoke
 def test_the_job_is_audited_paid_and_exported(tmp_path: Path) -> None:
     require_model(DEFAULT_MODEL)
-    size = ("--steps=24", "--batch=16", "--validation-split=0.1", "--lr=3e-3")
-    lines = python("-m", "hydra_node", "demo-finetune", "--out", str(tmp_path / "demo"), "--json", *size).splitlines()
+    lines = python("-m", "hydra_node", "demo-finetune", "--out", str(tmp_path / "demo"), "--json").splitlines()
     events = {event["event"]: event for event in map(json.loads, lines)}
 
     trainers = events["pay"]["items"]
@@ -38,7 +37,7 @@ def test_the_job_is_audited_paid_and_exported(tmp_path: Path) -> None:
 
     model = Path(events["model"]["folder"])
     log = map(json.loads, (model.parent / "logs" / "validator.jsonl").read_text().splitlines())
-    assert [event for event in log if event["event"] == "audited"][-1]["steps"] == 24
+    assert [event for event in log if event["event"] == "audited"][-1]["steps"] == 32
     card = (model / "README.md").read_text()
     assert DEFAULT_MODEL in card and "apache-2.0" in card and "Dataset CID: baf" in card
     assert "hydra-node job verify 1" in card and "of the work was replayed" in card

@@ -31,6 +31,7 @@ from hydra_validator.committee.votes import ABSTENTION, SealedBallot, inputs_of,
 RETRY_SECONDS, MAX_RETRY_SECONDS = 0.25, 15.0
 MARGIN = 0.1  # of a phase, left for the transaction
 MAX_REASON_BYTES = 256
+_ROUND_POLL_SECONDS = 60  # a reorg can bring a round forward
 # Estimates are too low for the transaction that happens to complete a quorum. Unused gas is refunded.
 _GAS, _GAS_PER_REPORT_BYTE, _GAS_PER_PENALTY = 700_000, 50, 25_000
 _SUPERSEDED = {"OutsidePhase", "AlreadyVoted", "AcceptanceClosed", "AlreadyResponded", "CannotOpenRound"}
@@ -60,6 +61,7 @@ class JobAgent:
         self._compute_seconds: float | None = None
         self._checks: dict[int, Check] = {}  # by vote
         self._weights: dict[int, int] = {}  # by jury vote
+        self._ask_for_round_at = 0
         self._announced: set[str] = set()
         self._key_prefix = f"ballot-{self._client.deployment.fingerprint}-{self._job_id}-"
 
@@ -216,10 +218,19 @@ class JobAgent:
         is_running = job.has_work and self._watch.now < job.work_end and self._watch.is_member(self._job_id)
         if not is_running or not await self._judge.wants_round():
             return
-        if self._watch.now >= await self._read(self._client.settlements.next_round_at):
+        if await self._is_round_due():
             await self._stagger()
             number = len(self._find(events.RoundOpened)) + 1
             await self._send(self._client.settlements, "openRound", self._job_id, number, gas=4 * _GAS)
+
+    async def _is_round_due(self) -> bool:
+        """Ask the chain at most once a minute until the time that it has named. Hosted endpoints count requests."""
+        now = self._watch.now
+        if now < self._ask_for_round_at:
+            return False
+        due = await self._read(self._client.settlements.next_round_at)
+        self._ask_for_round_at = min(due, now + _ROUND_POLL_SECONDS)
+        return now >= due
 
     async def _may_vote(self, opened: events.VoteOpened) -> bool:
         if not opened.vote.snapshot:

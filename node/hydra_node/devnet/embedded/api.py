@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+import threading
 from collections.abc import Callable
 from typing import Any
 
+from cachetools import LRUCache
 from eth.abc import BlockHeaderAPI, SignedTransactionAPI, StateAPI
 from eth.constants import GAS_TX
 from eth.exceptions import UnrecognizedTransactionType
@@ -36,6 +38,7 @@ from hydra_node.devnet.embedded.producer import BlockProducer
 REVERTED = 3
 PRIORITY_FEE = 10**9
 _ZERO_ADDRESS = bytes(20)
+_CACHED_CALLS = 32
 
 
 class EthApi:
@@ -45,6 +48,9 @@ class EthApi:
         self._chain = chain
         self._pool = pool
         self._producer = producer
+        # Every participant polls the same views, and py-evm takes tens of milliseconds for each.
+        self._outputs = LRUCache[tuple[bytes, calls.Call], str](_CACHED_CALLS)
+        self._outputs_lock = threading.Lock()
         self.methods: dict[str, Callable[..., Any]] = {
             "net_version": lambda: str(chain.chain_id),
             "eth_chainId": lambda: quantity(chain.chain_id),
@@ -128,8 +134,7 @@ class EthApi:
             gas=min(gas, gas_limit),
         )
 
-    def _run(self, work: Callable[[StateAPI, calls.Call], Any], call: Any, tag: Any) -> Any:
-        state = self._state(tag)
+    def _run(self, work: Callable[[StateAPI, calls.Call], Any], call: Any, state: StateAPI) -> Any:
         try:
             return work(state, self._parse_call(call, self._chain.head.gas_limit))
         except calls.CallFailedError as error:
@@ -142,10 +147,20 @@ class EthApi:
     def _call(self, call: Any, tag: Any = "latest", overrides: Any = None) -> str:
         if overrides:
             raise invalid("state overrides are not supported by the embedded chain")
-        return data(self._run(calls.execute, call, tag))
+        if tag == "pending":
+            return data(self._run(calls.execute, call, self._state(tag)))
+        header = self._known_header(tag)
+        key = header.hash, self._parse_call(call, header.gas_limit)
+        with self._outputs_lock:
+            output = self._outputs.get(key)
+        if output is None:
+            output = data(self._run(calls.execute, call, self._chain.state(header)))
+            with self._outputs_lock:
+                self._outputs[key] = output
+        return output
 
     def _estimate_gas(self, call: Any, tag: Any = "latest") -> str:
-        return quantity(self._run(calls.estimate, call, tag))
+        return quantity(self._run(calls.estimate, call, self._state(tag)))
 
     # Transactions
 

@@ -14,7 +14,6 @@ from eth_abi.abi import decode
 from eth_abi.exceptions import DecodingError
 from eth_typing import Address
 
-_CALL_STIPEND = 2300
 _ESTIMATE_TOLERANCE = 0.015
 _ERROR_STRING = bytes.fromhex("08c379a0")
 
@@ -48,8 +47,8 @@ def execute(state: StateAPI, call: Call) -> bytes:
 def estimate(state: StateAPI, call: Call) -> int:
     """Return a sufficient gas limit for the call, at most 1.5% above the minimum.
 
-    As in go-ethereum, try the gas used by a full-gas run, then a margin for the 63/64 rule of nested calls, then
-    bisect. Raises CallFailedError if the call fails even with `call.gas`.
+    Because of the 63/64 rule, nested calls need slightly more than they use. So the search gallops upward from the gas
+    used, and then bisects. Raises CallFailedError if the call fails even with `call.gas`.
     """
     first = _run(state, call, call.gas)
     _raise_on_error(first)
@@ -57,17 +56,14 @@ def estimate(state: StateAPI, call: Call) -> int:
     if _succeeds(state, call, needed):
         return needed
     low, high = needed, call.gas
-    optimistic = min((needed + _CALL_STIPEND) * 64 // 63, high)
-    if _succeeds(state, call, optimistic):
-        high = optimistic
-    else:
-        low = optimistic
+    stride = int(needed * _ESTIMATE_TOLERANCE)
     while low + 1 < high and (high - low) / high > _ESTIMATE_TOLERANCE:
-        middle = min((low + high) // 2, low * 2)
+        middle = min((low + high) // 2, low + stride)
         if _succeeds(state, call, middle):
             high = middle
         else:
             low = middle
+            stride *= 2
     return high
 
 

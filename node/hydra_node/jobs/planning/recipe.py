@@ -12,6 +12,9 @@ from hydra_node.datasets.columns import Column, check_columns
 from hydra_node.errors import UnsupportedModelError
 
 RECIPE_FILE = "recipe.json"
+WEIGHTS_FILE = "model.safetensors"
+RECIPE_KEY = "hydra"
+"""The entry of the weights' metadata that holds their recipe."""
 MAX_LORA_RANK = 1024
 
 

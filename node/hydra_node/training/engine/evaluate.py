@@ -8,7 +8,7 @@ import numpy as np
 
 from hydra_node.training.data.samples import SampleSource
 from hydra_node.training.engine import serialization
-from hydra_node.training.engine.compute import Score
+from hydra_node.training.engine.compute import FlatModel, Score
 from hydra_node.training.engine.profiler import build_model_within_memory
 from hydra_node.training.engine.program import Program
 from hydra_node.training.engine.state import InvalidStateError
@@ -51,7 +51,12 @@ def evaluate(program: Program, parameters: Vector, samples: SampleSource) -> Eva
     """
     model = build_model_within_memory(program, vectors=0)
     model.load(parameters)
-    batches = samples.batches(_SORTED_MICRO_BATCHES * program.manifest.micro_batch)
+    return evaluate_model(model, samples)
+
+
+def evaluate_model(model: FlatModel, samples: SampleSource) -> EvalResult:
+    """Like `evaluate`, at the current weights of a model that is already loaded."""
+    batches = samples.batches(_SORTED_MICRO_BATCHES * model.program.manifest.micro_batch)
     return EvalResult.of(model.score(batch) for batch in batches)
 
 
