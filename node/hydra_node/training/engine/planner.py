@@ -4,6 +4,7 @@ from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field, replace
 
 from hydra_node.batching.planner import BatchPlanner
+from hydra_node.batching.rounding import round_to_micro_batches
 from hydra_node.batching.telemetry import Telemetry
 from hydra_node.collective.protocol.workload import StepConstraints
 from hydra_node.training.data.sampler_state import Ranges, SamplerState
@@ -23,14 +24,16 @@ class SamplerPlanValidator(StepConstraints):
 class Planner:
     """Assigns local batches using the named policy. `expected` is each member's predicted time in seconds."""
 
-    def __init__(self, shares: str, global_batch: int) -> None:
+    def __init__(self, shares: str, global_batch: int, micro_batch: int = 1) -> None:
         self.expected: dict[str, float] = {}
         self._shares = BatchPlanner(shares)
         self._global_batch = global_batch
+        self._micro_batch = 1 if shares == "equal" else micro_batch  # rounding would make them unequal
 
     def plan(
         self, sampler_state: SamplerState, members: tuple[str, ...], telemetry: Mapping[str, Telemetry]
     ) -> dict[str, Ranges]:
         plan = self._shares.plan(self._global_batch, members, telemetry)
+        plan = round_to_micro_batches(plan, self._micro_batch)
         self.expected = plan.seconds
         return sampler_state.plan(plan.sizes)

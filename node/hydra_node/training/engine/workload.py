@@ -156,7 +156,7 @@ class TrainingWorkload:
         self._closed = False
         self._observer = observer
         self._sampler = Sampler(spec.seed, len(samples))
-        self._planner = Planner(spec.shares, spec.global_batch)
+        self._planner = Planner(spec.shares, spec.global_batch, program.manifest.micro_batch * spec.inner_steps)
         self._model = build_model_within_memory(
             program, self._options.device, self._options.memory_limit, threads=self._options.threads
         )
