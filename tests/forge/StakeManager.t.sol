@@ -20,6 +20,14 @@ contract StakeManagerTest is World {
         _withdraw();
     }
 
+    function test_stake_counts_at_once_without_a_maturity_delay() public {
+        stakes = new StakeManager(token, 1, 0, 1, TREASURY);
+        by(WORKER);
+        token.approve(address(stakes), 5);
+        stake(Role.Validator, WORKER, 5);
+        eq(stakes.weightAt(WORKER, uint40(block.timestamp)), 5);
+    }
+
     function test_invalid_amounts() public {
         fails(StakeManager.ZeroAmount.selector);
         stake(Role.Trainer, WORKER, 0);
