@@ -139,7 +139,7 @@ def compare(folder: Path, data: JobData, report: Report) -> None:
     report.add("plain", **(plain := model.evaluate()))
     final = model.weights()
     report.add("hydra", distance=float(final.dist(exported.weights()) / final.dist(initial)))
-    if model.generative:
+    if "accuracy" not in plain:
         report.checks["within 1% of plain"] = abs(hydra["loss"] / plain["loss"] - 1) <= 0.01
         report.checks["5% better than the start"] = hydra["loss"] <= 0.95 * start["loss"]
     else:

@@ -8,10 +8,14 @@ import numpy as np
 from torch import nn
 
 from hydra_node.exact.seeding import seeded
-from hydra_node.jobs.planning import base_model, networks, tasks
+from hydra_node.jobs.planning import base_model, networks, trainable
 from hydra_node.jobs.planning.losses import IGNORE_INDEX
 from hydra_node.jobs.planning.packaging import Loss, package
 from hydra_node.jobs.planning.recipe import Network, Task, TransformersRecipe
+from hydra_node.jobs.planning.tasks.causal_lm import language_modeling_loss
+from hydra_node.jobs.planning.tasks.image_classification import ImageClassificationLoss
+from hydra_node.jobs.planning.tasks.text import PADDING
+from hydra_node.jobs.planning.tasks.text_classification import text_classification_loss
 from hydra_node.training.config.spec import UNKNOWN_DIGEST, make
 from hydra_node.training.data.feeds import Feed
 from hydra_node.training.data.samples import Samples
@@ -52,19 +56,19 @@ def pretrained_program(folder: Path, pretrained: Pretrained) -> Program:
     labels = [] if recipe.task is Task.CAUSAL_LM else [f"class {number}" for number in range(CLASSES)]
     model = base_model.load(weights, recipe.task, labels, 1, lambda _note: None)
     with seeded(1):
-        module = tasks.select_trainable(model, recipe).eval()
+        module = trainable.select_trainable(model, recipe).eval()
 
     if recipe.task is Task.IMAGE_CLASSIFICATION:
         pixels = Feed(name="input", dtype="float32", shape=(3, length, length))
-        loss = tasks.ImageClassificationLoss(mean=(0.0, 0.0, 0.0), std=(1.0, 1.0, 1.0))
+        loss = ImageClassificationLoss(mean=(0.0, 0.0, 0.0), std=(1.0, 1.0, 1.0))
         return _program(folder, module, loss, [pixels, _LABEL], micro_batch=micro_batch, buckets=(0,))
-    tokens = Feed(name="input", dtype="int32", minimum=0, maximum=model.config.vocab_size - 1, padding=tasks.PADDING)
+    tokens = Feed(name="input", dtype="int32", minimum=0, maximum=model.config.vocab_size - 1, padding=PADDING)
     buckets = (length // 2, length)
     if recipe.task is Task.CAUSAL_LM:
         feeds = [tokens, tokens.model_copy(update={"name": "label", "padding": IGNORE_INDEX})]
-        return _program(folder, module, tasks.language_modeling_loss, feeds, micro_batch=micro_batch, buckets=buckets)
+        return _program(folder, module, language_modeling_loss, feeds, micro_batch=micro_batch, buckets=buckets)
     feeds = [tokens, _LABEL]
-    return _program(folder, module, tasks.text_classification_loss, feeds, micro_batch=micro_batch, buckets=buckets)
+    return _program(folder, module, text_classification_loss, feeds, micro_batch=micro_batch, buckets=buckets)
 
 
 def random_samples(program: Program, count: int, random: np.random.Generator, *, shortest: int = 2) -> Samples:

@@ -3,6 +3,7 @@
 It takes the source rows, hyperparameters and initial weights of a job, and does its own preprocessing.
 """
 
+import itertools
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from typing import Any
@@ -15,15 +16,20 @@ from transformers.pytorch_utils import Conv1D
 from hydra_node.datasets import images
 from hydra_node.datasets.columns import Row, with_role
 from hydra_node.demo.finetune_job import JobData
+from hydra_node.jobs.planning.recipe import Task
 from hydra_node.training.config.spec import AdamWSpec
 
 IGNORE = -100
 MICRO_BATCH = 32
 MICRO_BATCH_TOKENS = 768
-CLASSES: dict[str, Any] = {
-    "causal-lm": transformers.AutoModelForCausalLM,
-    "text-classification": transformers.AutoModelForSequenceClassification,
-    "image-classification": transformers.AutoModelForImageClassification,
+CLASSES: dict[Task, Any] = {
+    Task.CAUSAL_LM: transformers.AutoModelForCausalLM,
+    Task.SEQ2SEQ: transformers.AutoModelForSeq2SeqLM,
+    Task.TEXT_CLASSIFICATION: transformers.AutoModelForSequenceClassification,
+    Task.MULTI_LABEL: transformers.AutoModelForSequenceClassification,
+    Task.REGRESSION: transformers.AutoModelForSequenceClassification,
+    Task.TOKEN_CLASSIFICATION: transformers.AutoModelForTokenClassification,
+    Task.IMAGE_CLASSIFICATION: transformers.AutoModelForImageClassification,
 }
 Example = dict[str, Any]
 
@@ -33,10 +39,14 @@ class PlainModel:
 
     def __init__(self, folder: Path, data: JobData) -> None:
         self.data, self.settings = data, data.recipe
-        self.generative, self.vision = (self.settings.task == task for task in ("causal-lm", "image-classification"))
+        self.task = data.recipe.task
+        self.generative, self.vision = self.task.generates, self.task is Task.IMAGE_CLASSIFICATION
         self.model = CLASSES[self.settings.task].from_pretrained(folder, dtype=torch.float32)
         loader: Any = transformers.AutoImageProcessor if self.vision else transformers.AutoTokenizer
         self.processor = loader.from_pretrained(folder, **({} if self.vision else {"padding_side": "right"}))
+        self.scale, self.offset = data.recipe.output_scaling or (1.0, 0.0)
+        if self.task is Task.REGRESSION:
+            self._standardize_output()
 
     def train(self, note: Callable[[str], None]) -> None:
         """Train on the job's batches with dropout off, as jobs do."""
@@ -68,19 +78,31 @@ class PlainModel:
     @torch.no_grad()
     def evaluate(self) -> dict[str, float]:
         """Return the held-out loss per label or token and, for a classifier, the accuracy."""
+        classifies = not self.generative and self.task is not Task.REGRESSION
         loss = correct = total = 0
         for batch, targets in self._micro_batches(self.data.held_out):
             output = self.model(**batch)
             loss += output.loss.item() * targets
-            correct += 0 if self.generative else int((output.logits.argmax(-1) == batch["labels"]).sum())
+            if self.task is Task.MULTI_LABEL:
+                correct += int(((output.logits > 0) == batch["labels"]).all(-1).sum())
+            elif classifies:
+                correct += int((output.logits.argmax(-1) == batch["labels"]).sum())
             total += targets
-        return {"loss": loss / total} | ({} if self.generative else {"accuracy": correct / total})
+        return {"loss": loss / total} | ({"accuracy": correct / total} if classifies else {})
 
     def weights(self) -> torch.Tensor:
         """Merge any adapters into the model and return a copy of all parameters as one vector."""
         if isinstance(self.model, peft.PeftModel):
             self.model = self.model.merge_and_unload()
         return torch.cat([each.detach().flatten() for _, each in sorted(self.model.named_parameters())])
+
+    @torch.no_grad()
+    def _standardize_output(self) -> None:
+        """An export predicts in the labels' unit, whereas training and its loss use standardized labels."""
+        *_, head = (layer for layer in self.model.modules() if isinstance(layer, torch.nn.Linear))
+        head.weight.div_(self.scale)
+        if head.bias is not None:
+            head.bias.sub_(self.offset).div_(self.scale)
 
     def _select_trainable(self) -> None:
         model, rank = self.model, self.settings.lora
@@ -104,27 +126,52 @@ class PlainModel:
 
     def _micro_batches(self, rows: Sequence[tuple[Row, int]]) -> Iterator[tuple[Example, int]]:
         """Yield model inputs of similar length, each with its number of predicted labels or tokens."""
-        examples = [self._language_example(*each) if self.generative else self._example(each[0]) for each in rows]
+        examples = [self._example(*each) for each in rows]
         examples.sort(key=lambda example: -len(example.get("input_ids", ())))
-        pad = transformers.DataCollatorForSeq2Seq if self.generative else transformers.DataCollatorWithPadding
+        per_token = self.generative or self.task is Task.TOKEN_CLASSIFICATION
+        pad = transformers.DataCollatorForSeq2Seq if per_token else transformers.DataCollatorWithPadding
         collate: Any = torch.utils.data.default_collate if self.vision else pad(self.processor)
         while examples:
             size = MICRO_BATCH if self.vision else max(1, MICRO_BATCH_TOKENS // len(examples[0]["input_ids"]))
             batch, examples = collate(examples[:size]), examples[size:]
-            if targets := int(((batch["labels"][:, 1:] if self.generative else batch["labels"]) != IGNORE).sum()):
+            labels = batch["labels"][:, 1:] if self.task is Task.CAUSAL_LM else batch["labels"]
+            targets = int((labels != IGNORE).sum()) if per_token else len(labels)
+            if targets:
                 yield batch, targets
 
     def _values(self, row: Row, role: str, *kinds: str) -> list[Any]:
         return [row[column.name] or "" for column in self.data.columns if column.role == role and column.kind in kinds]
 
-    def _example(self, row: Row) -> Example:
+    def _label(self, row: Row) -> Any:
         [column] = with_role(self.data.columns, "label")
-        label = self.model.config.label2id[column.names[row[column.name]]]
+        value, ids = row[column.name], self.model.config.label2id
+        if column.kind == "number":
+            return (value - self.offset) / self.scale
+        if column.kind == "category":
+            return ids[column.names[value]]
+        classes = [ids[column.names[index]] for index in value]
+        return classes if column.kind == "tags" else [float(index in classes) for index in range(len(ids))]
+
+    def _example(self, row: Row, window: int) -> Example:
+        limit = {"truncation": True, "max_length": self.data.max_length}
+        if self.task is Task.CAUSAL_LM:
+            return self._language_example(row, window)
+        if self.task is Task.SEQ2SEQ:
+            source = "\n\n".join(filter(None, self._values(row, "prompt", "text")))
+            [target] = self._values(row, "completion", "text")
+            return dict(self.processor(source, text_target=target, return_token_type_ids=False, **limit))
+        label = self._label(row)
+        if self.task is Task.TOKEN_CLASSIFICATION:
+            [[first, *others]] = self._values(row, "input", "words")
+            # Byte-level tokenizers need the space before a word, and the others ignore it.
+            encoded = self.processor([first, *(f" {word}" for word in others)], is_split_into_words=True, **limit)
+            pairs = itertools.pairwise([None, *encoded.word_ids()])
+            return {**encoded, "labels": [IGNORE if word in (None, last) else label[word] for last, word in pairs]}
         if self.vision:
             image = images.decode(*self._values(row, "input", "image"))
             return {"pixel_values": self.processor(image, return_tensors="pt")["pixel_values"][0], "labels": label}
         texts = self._values(row, "input", "text")
-        return {**self.processor(*texts, truncation=True, max_length=self.data.max_length), "labels": label}
+        return {**self.processor(*texts, **limit), "labels": label}
 
     def _language_example(self, row: Row, window: int) -> Example:
         tokenizer, length = self.processor, self.data.max_length

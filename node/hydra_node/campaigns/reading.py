@@ -39,6 +39,12 @@ def infer_schema(table: Table, *, text_bytes: int | None = None, image_size: int
     """
     columns = tuple(table.infer_columns(keep_unused=False).values())
     inputs, labels = features.encoded_columns(columns), with_role(columns, "label")
+    if labels and labels[0].kind != "category":
+        raise InvalidDataError(
+            f"{table.name}: the label {labels[0].name!r} is of the kind {labels[0].describe()}",
+            expected="one class per item in a campaign",
+            remedy=f"pass --label-kind category, another --label, or for texts --drop {labels[0].name}",
+        )
     first, dtype = inputs[0], features.raw_dtype(inputs)
     if is_text := first.kind in ("text", "messages"):
         inputs = [replace(c, shape=(text_bytes or 2 * max(1, table.profiles[c.name].longest),)) for c in inputs]
@@ -179,6 +185,6 @@ def _source_name(table: Table, column: Column, *, alone: bool) -> str:
     if not alone or column.kind in ("number", "category"):
         return ""
     kinds = ("image", "array") if column.kind in ("image", "array") else (column.kind,)
-    assigned = roles.assign(table.profiles, options).items()
+    assigned = roles.assign(table.profiles, options, declared=table.profiles).items()  # by the campaign
     found = [name for name, (kind, role) in assigned if kind in kinds and role == column.role]
     return found[0] if len(found) == 1 else ""

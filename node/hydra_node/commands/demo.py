@@ -74,6 +74,7 @@ def demo_finetune(
 
     from hydra_node.demo import finetune, workspace
     from hydra_node.demo.screen import Screen
+    from hydra_node.jobs.export import describe_metrics
 
     folder = workspace.path_for(out)
     if any(Path(path).resolve().is_relative_to(folder.resolve()) for path in (model, data) if path):
@@ -85,7 +86,7 @@ def demo_finetune(
     pay = [(name, each.samples, each.owed, each.paid, each.slashed) for name, each in accounts.items()]
     output.table("pay", ("trainer", "samples", "owed_wei", "paid_wei", "slashed_wei"), pay, "", HYDRA_TOKEN)
     for stage, each in report["metrics"].items():
-        text = "{:>6}: loss {loss:.3f}, accuracy {accuracy:.1%} on {samples:,} held-out samples".format(stage, **each)
+        text = f"{stage:>6}: {describe_metrics(each)} on {each['samples']:,} held-out samples"
         output.event(stage, text, **each)
     output.event("model", f'load the model with from_pretrained("{folder / "model"}")', folder=folder / "model")
     if any(each.slashed or each.paid != each.owed for each in accounts.values()):

@@ -45,10 +45,10 @@ def create(
     ] = "",
     data: Annotated[str, typer.Option("--data", help=f"CID of a dataset, file or folder, or {FORMATS}.")] = "",
     dry_run: Annotated[bool, typer.Option("--dry-run", help="Show the plan and its cost, then exit.")] = False,
-    task: Annotated[
-        Task | None, _training("--task", "causal-lm, text-classification or image-classification.", metavar="TASK")
+    task: Annotated[Task | None, _training("--task", f"One of {', '.join(Task)}.", metavar="TASK")] = None,
+    lora: Annotated[
+        int | None, _training("--lora", "LoRA rank; 0 trains all weights.", min=0, max=MAX_LORA_RANK)
     ] = None,
-    lora: Annotated[int, _training("--lora", "Train LoRA adapters of this rank.", min=0, max=MAX_LORA_RANK)] = 0,
     head_only: Annotated[bool, _training("--head-only", "Freeze everything but the model's head.")] = False,
     epochs: Annotated[float | None, _training("--epochs", "Passes over the data.", min=1e-9, max=1e5)] = None,
     steps: Annotated[int | None, _training("--steps", "Optimizer steps, instead of --epochs.", min=1)] = None,
@@ -178,7 +178,7 @@ async def _draft(
         reject_conflicts(context, "a dataset CID", *_READ_OPTIONS, "license_name")
         cid = Cid.parse(data)
     else:
-        read = columns.read_options(keep_unused=False)
+        read = options.for_reading(columns.read_options(keep_unused=False))
         cid = await asyncio.to_thread(local.create, ipfs, data, read, license_name=given["license_name"], report=note)
         creation.provisional.add(str(cid))
     return await asyncio.to_thread(planner.draft, ipfs, model, cid, options, note)

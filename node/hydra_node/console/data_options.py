@@ -5,6 +5,7 @@ from typing import Annotated, Any
 
 import typer
 
+from hydra_node.datasets.columns import LabelKind
 from hydra_node.datasets.readers import ReadOptions
 
 FORMATS = "CSV, JSONL, Parquet, text, .npz, a folder or archive of these or of images, or a hub dataset"
@@ -42,6 +43,12 @@ class ColumnOptions:
 class SchemaOptions(ColumnOptions):
     """The options that choose the columns from which a schema is inferred."""
 
+    label_kind: Annotated[
+        LabelKind | None,
+        typer.Option(
+            metavar="KIND", help="category, categories (several), tags (per word) or number. Default: inferred."
+        ),
+    ] = None
     prompt: Annotated[str, _column("prompts, or A,B to join several")] = ""
     completion: Annotated[str, _column("completions")] = ""
     messages: Annotated[str, _column("conversations")] = ""

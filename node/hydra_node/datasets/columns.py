@@ -11,14 +11,16 @@ from hydra_node.datasets.errors import MalformedManifestError
 MAX_COLUMNS = 10_000
 MAX_ROW_BYTES = 64 * 1024 * 1024
 
-Kind = Literal["text", "messages", "image", "number", "category", "array", "tokens"]
+LabelKind = Literal["category", "categories", "tags", "number"]
+Kind = Literal["text", "words", "messages", "image", "array", "tokens", LabelKind]
 Role = Literal["input", "label", "prompt", "completion", "unused"]
 
 Row = dict[str, Any]
 """Values by column name. A missing value is None. Otherwise the type follows the column's kind:
 
 text: `str`; messages: `[{"role": str, "content": str}, ...]`; image: the encoded file as `bytes`; number: `float`;
-category: an index into `names`; array: a read-only ndarray; tokens: a read-only 1-D int32 ndarray of any length.
+category: an index into `names`; array: a read-only ndarray; tokens: a read-only 1-D int32 ndarray of any length;
+words: `list[str]`; categories: a sorted list of indices into `names`; tags: a list with such an index for each word.
 """
 
 
@@ -51,8 +53,8 @@ class Column(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defau
 
     def describe(self) -> str:
         """Return a summary of the type, such as "category (2: cat, dog)"."""
-        if self.kind == "category":
-            return f"category ({len(self.names):,}: {abbreviate(self.names)})"
+        if self.kind in ("category", "categories", "tags"):
+            return f"{self.kind} ({len(self.names):,}: {abbreviate(self.names)})"
         return f"array {list(self.shape)} of {self.dtype}" if self.kind == "array" else self.kind
 
 

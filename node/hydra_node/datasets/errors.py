@@ -2,6 +2,12 @@
 
 from hydra_node.storage.errors import StorageError
 
+SUPPORTED_TASKS = (
+    "text, multi-label, token or image classification, regression on texts, language modeling and chat, "
+    "sequence to sequence, or classification of tables"
+)
+"""What jobs can train, for the errors that refuse anything else."""
+
 
 class MalformedSubmissionError(StorageError):
     """A submission payload is invalid."""

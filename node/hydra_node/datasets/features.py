@@ -119,7 +119,7 @@ def _shape(column: Column, channels_first: bool = False) -> tuple[int, ...]:
         return (1 + column.missing,)
     if column.kind == "category":
         return (len(column.names),)
-    return () if column.kind == "tokens" else column.shape
+    return () if column.kind in ("tokens", "words", "categories", "tags") else column.shape
 
 
 def _encode(column: Column, values: list[Any], normalize: bool) -> NDArray[Any]:

@@ -31,6 +31,9 @@ _EXPORT_TYPES = {
     "number": pa.float64(),
     "category": pa.int64(),
     "tokens": pa.list_(pa.int32()),
+    "words": pa.list_(pa.string()),
+    "categories": pa.list_(pa.int64()),
+    "tags": pa.list_(pa.int64()),
 }
 
 
@@ -95,7 +98,7 @@ def export_parquet(data: sharded.Dataset, path: Path) -> None:
     crowded = data.crowded_columns()
     spelled_out = {column.name: pa.array(column.names) for column in data.columns if column.name in crowded}
     columns = [Column(column.name, "text") if column.name in crowded else column for column in data.columns]
-    declared: dict[str, Any] = {c.name: {"_type": "ClassLabel", "names": c.names} for c in columns if c.names}
+    declared = {column.name: _class_feature(column) for column in columns if column.names}
     declared |= {column.name: {"_type": "Image"} for column in data.columns if column.kind == "image"}
     metadata = {"huggingface": json.dumps({"info": {"features": declared}})}
     schema = pa.schema({column.name: _export_type(column) for column in columns}, metadata)
@@ -111,6 +114,13 @@ def _batches(data: sharded.Dataset) -> Iterator[list[Row]]:
     size = min(10_000, 1 + _BATCH_BYTES * len(data) // (1 + data.nbytes))
     for start in range(0, max(1, len(data)), size):
         yield data.take(range(len(data))[start : start + size])
+
+
+def _class_feature(column: Column) -> dict[str, Any]:
+    feature = {"_type": "ClassLabel", "names": column.names}
+    if column.kind == "category":
+        return feature
+    return {"_type": "Sequence", "feature": feature}
 
 
 def _export_type(column: Column) -> Any:

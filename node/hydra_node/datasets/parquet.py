@@ -1,7 +1,7 @@
 """The shard format: a small Parquet file with one row group and one plain-encoded, compressed page per column.
 
-Numbers are float64 (NaN if missing), categories int32 (-1 if missing), messages JSON, and arrays and tokens
-little-endian bytes. Without nesting or dictionaries, the page headers bound the decoded size of an untrusted shard.
+Numbers are float64 (NaN if missing), categories int32 (-1 if missing), arrays and tokens little-endian bytes, and
+other lists JSON. Without nesting or dictionaries, the page headers bound the decoded size of an untrusted shard.
 """
 
 import io
@@ -41,7 +41,7 @@ def to_cell(column: Column, value: Any) -> Any:
     match column.kind:
         case "text":
             return value.encode()
-        case "messages":
+        case "messages" | "words" | "categories" | "tags":
             return msgspec.json.encode(value)
         case "tokens":
             return np.asarray(value, "<i4").tobytes()
@@ -145,4 +145,15 @@ def _from_cell(column: Column, cell: Any) -> Any:
         return np.frombuffer(cell, column.dtype).reshape(column.shape)
     if column.kind == "tokens":
         return np.frombuffer(cell, "<i4")
-    return cell.decode() if column.kind == "text" else msgspec.json.decode(cell, type=list[_Message])
+    return cell.decode() if column.kind == "text" else _from_json(column, cell)
+
+
+def _from_json(column: Column, cell: bytes) -> list[Any]:
+    if column.kind == "words":
+        return msgspec.json.decode(cell, type=list[str])
+    if column.kind in ("categories", "tags"):
+        indices = msgspec.json.decode(cell, type=list[int])
+        if not all(0 <= index < len(column.names) for index in indices):
+            raise ValueError(f"column {column.name!r} refers to a category that it does not have")
+        return indices
+    return msgspec.json.decode(cell, type=list[_Message])

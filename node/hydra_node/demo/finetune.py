@@ -12,12 +12,13 @@ from typing import Any
 import transformers
 
 from hydra_node.datasets import images
-from hydra_node.datasets.columns import with_role
+from hydra_node.datasets.columns import Column, Row, with_role
 from hydra_node.demo import finetune_job
 from hydra_node.demo.cluster import Cluster, Node
 from hydra_node.demo.facts import MissingDataError
 from hydra_node.demo.finetune_job import JobData
 from hydra_node.demo.screen import Screen
+from hydra_node.jobs.planning.recipe import Task
 
 TRAINING_SECONDS = 30
 OPENINGS = ("", "hello, ", "please help, ", "quick question: ", "good morning, ")
@@ -67,7 +68,7 @@ async def run(folder: Path, model: str, data: str, given: Sequence[str], screen:
         outcome = await cluster.finish()
         screen.stage("exporting and evaluating the model")
         used = await finetune_job.export(cluster, outcome)
-    task = used.recipe.task.pipeline
+    task = used.recipe.task
     examples = list(itertools.islice(_examples(used) if data else UNSEEN.items(), 3 if kind == "decoder" else 6))
     inputs, expected = zip(*examples, strict=True)
     answers = [await asyncio.to_thread(_predict, task, folder / name, inputs) for name in ("initial", "model")]
@@ -92,17 +93,34 @@ def _write_requests(path: Path, *, as_prompts: bool) -> str:
 def _examples(data: JobData) -> Iterator[tuple[Any, Any]]:
     """Yield the pipeline input and the expected output of each held-out row."""
     columns = with_role(data.columns, "prompt") or with_role(data.columns, "input")
-    columns = [c for c in columns if c.kind == "image"] or [c for c in columns if c.kind in {"text", "messages"}]
+    columns = [c for c in columns if c.kind == "image"] or [
+        c for c in columns if c.kind in {"text", "words", "messages"}
+    ]
     for row, _ in data.held_out:
         first, *more = (row[column.name] or "" for column in columns)
-        if labels := with_role(data.columns, "label"):
+        labels = with_role(data.columns, "label")
+        if data.recipe.task is Task.TOKEN_CLASSIFICATION:
+            tags = [labels[0].names[index] for index in row[labels[0].name]]
+            yield (
+                " ".join(first),
+                ", ".join(f"{word}: {tag}" for word, tag in zip(first, tags, strict=True) if tag != "O"),
+            )
+        elif not data.recipe.task.generates:
             text = {"text": first, "text_pair": more[0]} if more else first
-            yield images.decode(first) if isinstance(first, bytes) else text, labels[0].names[row[labels[0].name]]
+            yield images.decode(first) if isinstance(first, bytes) else text, _label_text(labels[0], row)
         elif completions := with_role(data.columns, "completion"):
             yield "\n\n".join([first, *more]).strip() if more else first, row[completions[0].name]
         else:
             cut = -1 if isinstance(first, list) else min(100, len(first) // 2)
             yield _Prefix(first[:cut]) if isinstance(first, str) else first[:cut], first[cut:]
+
+
+def _label_text(column: Column, row: Row) -> str:
+    value = row[column.name]
+    if column.kind == "number":
+        return f"{value:g}"
+    indices = value if column.kind == "categories" else [value]
+    return ", ".join(column.names[index] for index in indices)
 
 
 class _Prefix(str):
@@ -111,16 +129,38 @@ class _Prefix(str):
     __slots__ = ()
 
 
-def _predict(task: Any, folder: Path, inputs: Sequence[Any]) -> list[str]:
-    pipeline = transformers.pipeline(task, model=str(folder), dtype="float32")
-    if task != "text-generation":
-        options = {"truncation": True} if task == "text-classification" else {}
-        return [f"{best['label']} ({best['score']:.0%})" for [best] in pipeline(list(inputs), top_k=1, **options)]
+def _predict(task: Task, folder: Path, inputs: Sequence[Any]) -> list[str]:
+    if task is Task.SEQ2SEQ:
+        return _translate(folder, inputs)
+    name: Any = task.traits.pipeline
+    pipeline = transformers.pipeline(name, model=str(folder), dtype="float32")
+    if task is Task.TOKEN_CLASSIFICATION:
+        found = (pipeline(text, aggregation_strategy="first") for text in inputs)
+        return [", ".join(f"{each['word']}: {each['entity_group']}" for each in entities) for entities in found]
+    if not task.generates:
+        options = {} if task is Task.IMAGE_CLASSIFICATION else {"truncation": True, "top_k": None}
+        return [_describe_scores(task, scores) for scores in pipeline(list(inputs), **options)]
     if type(inputs[0]) is str:
         chat = pipeline.tokenizer.chat_template
         inputs = [[{"role": "user", "content": text}] if chat else text + "\n" for text in inputs]
     outputs = (pipeline(each, max_new_tokens=48, do_sample=False, return_full_text=False) for each in inputs)
     return [output["generated_text"] for [output] in outputs]
+
+
+def _describe_scores(task: Task, scores: list[dict[str, Any]]) -> str:
+    if task is Task.REGRESSION:
+        return f"{scores[0]['score']:.4g}"
+    chosen = [each for each in scores if each["score"] > 0.5] if task is Task.MULTI_LABEL else scores[:1]
+    return ", ".join(f"{each['label']} ({each['score']:.0%})" for each in chosen)
+
+
+def _translate(folder: Path, texts: Sequence[str]) -> list[str]:
+    """transformers 5 has no pipeline for encoder-decoder text models."""
+    tokenizer = transformers.AutoTokenizer.from_pretrained(folder)
+    model = transformers.AutoModelForSeq2SeqLM.from_pretrained(folder, dtype="float32")
+    batch = tokenizer(list(texts), padding=True, truncation=True, return_token_type_ids=False, return_tensors="pt")
+    tokens = model.generate(**batch, max_new_tokens=48, do_sample=False)
+    return list(tokenizer.batch_decode(tokens, skip_special_tokens=True))
 
 
 def _shorten(value: Any) -> str:

@@ -76,17 +76,21 @@ def model_options(model: str, given: Sequence[str], note: Note, *, full: bool) -
         note: Receives progress messages.
         full: Whether to train all weights of encoders and vision models. Decoders use LoRA either way.
     """
-    name = json.loads((locate(model, note, allow_untrained=True)[0] / "config.json").read_bytes()).get("model_type", "")
+    config = json.loads((locate(model, note, allow_untrained=True)[0] / "config.json").read_bytes())
+    name = config.get("model_type", "")
     kind: ModelKind = "encoder"
     options = ["--model", model, "--reward", "100 HYDRA"]
     if name in modeling_auto.MODEL_FOR_IMAGE_CLASSIFICATION_MAPPING_NAMES:
         kind = "vision"
         options += ["--image-size", "112"] if name.startswith(_ANY_IMAGE_SIZE) else []
-    elif name not in modeling_auto.MODEL_FOR_MASKED_LM_MAPPING_NAMES:
+    elif config.get("is_encoder_decoder") or name not in modeling_auto.MODEL_FOR_MASKED_LM_MAPPING_NAMES:
         kind = "decoder"
         options += ["--max-length", "384"]
-    if (kind == "decoder" or not full) and not any(each.startswith(("--lora", "--head-only")) for each in given):
-        options += ["--head-only"] if kind == "vision" else ["--lora", "8"]
+    if not any(each.startswith(("--lora", "--head-only")) for each in given):
+        if full and kind != "decoder":
+            options += ["--lora", "0"]
+        else:
+            options += ["--head-only"] if kind == "vision" else ["--lora", "8"]
     return kind, [*options, *given]
 
 

@@ -40,6 +40,14 @@ from hydra_node.training.optim.optimizers import Vector
 MAX_EVALUATED = 10_000
 REBUILDING_SECONDS = 300  # and one more for each megabyte of weights
 _REBUILDING_BYTES, _REBUILDING_COPIES = 3 * 10**9, 4  # the libraries, and the weights
+_SEQ2SEQ_USAGE = """\
+# transformers 5 has no pipeline for encoder-decoder text models.
+from transformers import AutoModelForSeq2SeqLM, AutoTokenizer
+
+tokenizer = AutoTokenizer.from_pretrained(".")
+model = AutoModelForSeq2SeqLM.from_pretrained(".")
+tokens = model.generate(**tokenizer("YOUR TEXT", return_tensors="pt"), max_new_tokens=200)
+print(tokenizer.decode(tokens[0], skip_special_tokens=True))"""
 _log = logging.getLogger(__name__)
 
 Metrics = dict[str, dict[str, float]]
@@ -183,7 +191,11 @@ def describe_metrics(measured: dict[str, float]) -> str:
 
 def _usage(recipe: Recipe) -> str:
     if isinstance(recipe, TransformersRecipe):
-        return f'from transformers import pipeline\n\nmodel = pipeline("{recipe.task.pipeline}", model=".")'
+        traits = recipe.task.traits
+        if recipe.task is Task.SEQ2SEQ:
+            return _SEQ2SEQ_USAGE
+        arguments = filter(None, (f'"{traits.pipeline}"', 'model="."', traits.pipeline_options))
+        return f"from transformers import pipeline\n\nmodel = pipeline({', '.join(arguments)})"
     if isinstance(recipe, NetworkRecipe):
         return 'from hydra_node.jobs.inference import classify\n\nprint(classify(".", [{"COLUMN": VALUE, ...}]))'
     return f'from safetensors.torch import load_model\n\nload_model(model, "{WEIGHTS_FILE}")  # the sponsor\'s module'
@@ -196,8 +208,8 @@ def _metrics_section(recipe: Recipe, metrics: Metrics) -> list[str]:
         f"- {stage} training, on {each['samples']:,} samples: {describe_metrics(each)}"
         for stage, each in metrics.items()
     ]
-    if isinstance(recipe, TransformersRecipe) and recipe.task is Task.CAUSAL_LM:
-        lines += ["", "Loss and accuracy are per predicted token."]
+    if isinstance(recipe, TransformersRecipe) and recipe.task.traits.metrics:
+        lines += ["", recipe.task.traits.metrics]
     return lines
 
 
@@ -229,7 +241,7 @@ def _model_card(trained: TrainedModel, recipe: Recipe, data_license: str, metric
     spec, origin = trained.spec, trained.spec.provenance
     header = {"license": origin.model_license, "base_model": origin.model if origin.revision else ""}
     if isinstance(recipe, TransformersRecipe):
-        header |= {"library_name": "transformers", "pipeline_tag": recipe.task.pipeline}
+        header |= {"library_name": "transformers", "pipeline_tag": recipe.task.traits.pipeline}
     facts = {
         "Model": describe_model(spec),
         "Base model revision": origin.revision,

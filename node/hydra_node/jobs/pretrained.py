@@ -17,6 +17,7 @@ import torch
 import transformers
 from torch import nn
 
+from hydra_node.datasets.errors import SUPPORTED_TASKS
 from hydra_node.errors import HydraError, UnsupportedModelError
 
 # Settings that select code, kernels or further files instead of describing the architecture.
@@ -69,9 +70,13 @@ def _sanitize(fields: Any) -> Any:
         return list(map(_sanitize, fields)) if isinstance(fields, list) else fields
     if fields.get("backbone"):
         raise UnsupportedModelError("the config refers to a backbone by name", expected="a backbone_config")
-    if fields.get("quantization_config") or str(fields.get("model_type")).startswith("timm"):
+    if fields.get("quantization_config"):
+        raise UnsupportedModelError("quantized models are not supported", remedy="choose an unquantized model")
+    if "pretrained_cfg" in fields or str(fields.get("model_type")).startswith("timm"):
         raise UnsupportedModelError(
-            "quantized and timm models are not supported", remedy="choose an unquantized transformers model"
+            "timm models are not supported",
+            expected=f"a transformers model for {SUPPORTED_TASKS}",
+            remedy="for images, choose one such as microsoft/resnet-50 or facebook/dinov2-small",
         )
     # Configs allocate an entry per label and per layer.
     for name, limit in (("num_labels", _MAX_LABELS), ("num_hidden_layers", _MAX_LAYERS)):

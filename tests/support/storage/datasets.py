@@ -86,11 +86,13 @@ def load(content, cid: Cid, **options) -> Arrays:
 
 def named_values(data: sharded.Dataset) -> dict[str, list]:
     """Return the values of the used columns, with categories by name."""
-    return {
-        c.name: [c.names[row[c.name]] if c.names and row[c.name] is not None else row[c.name] for row in data]
-        for c in data.columns
-        if c.role != "unused"
-    }
+
+    def named(column, value):
+        if not column.names or value is None:
+            return value
+        return [column.names[index] for index in value] if isinstance(value, list) else column.names[value]
+
+    return {c.name: [named(c, row[c.name]) for row in data] for c in data.columns if c.role != "unused"}
 
 
 def item_of(n: int) -> Item:

@@ -3,6 +3,8 @@
 from collections.abc import Callable
 from dataclasses import dataclass
 
+from hydra_node.datasets.columns import LabelKind
+
 Report = Callable[[str], None]
 """A callback that receives one line about what was read, converted or left out."""
 
@@ -12,7 +14,8 @@ class ReadOptions:
     """How to read a source. Empty values are inferred.
 
     Attributes:
-        label: Column of class labels.
+        label: Column of labels, or several comma-separated columns of 0 and 1.
+        label_kind: What a label is: one class, several classes, a tag for each word, or a number.
         text: Column of input texts, or two comma-separated columns for a pair.
         image: Column of images or image paths.
         prompt: Column of prompts, or several comma-separated columns.
@@ -28,6 +31,7 @@ class ReadOptions:
     """
 
     label: str = ""
+    label_kind: LabelKind | None = None
     text: str = ""
     image: str = ""
     prompt: str = ""

@@ -190,9 +190,10 @@ def read_parquet(file: File) -> Records:
     with pq.ParquetFile(file.path, buffer_size=_BUFFER_BYTES, pre_buffer=False) as source:
         _require_unique(source.schema_arrow.names)
         info = json.loads((source.schema_arrow.metadata or {}).get(b"huggingface", "{}")).get("info", {})
+        features = {name: _item_feature(feature) for name, feature in (info.get("features") or {}).items()}
         classes = {
             name: _class_names(feature["names"])
-            for name, feature in (info.get("features") or {}).items()
+            for name, feature in features.items()
             if isinstance(feature, dict) and feature.get("_type") == "ClassLabel" and name in source.schema_arrow.names
         }
         file.context.names |= {name: tuple(names.values()) for name, names in classes.items()}
@@ -201,7 +202,23 @@ def read_parquet(file: File) -> Records:
         size = min(size, 1 + _MAX_BATCH_BYTES // (1 + max(_row_group_bytes(source.metadata), default=0)))
         limit = archives.FREE_BYTES + _MAX_PARQUET_RATIO * file.path.stat().st_size
         for number, row in enumerate(_bounded_rows(source.iter_batches(size, use_threads=False), limit), 1):
-            yield f"{file.name}, row {number}", row | {name: names.get(row[name]) for name, names in classes.items()}
+            named = {name: _name_classes(row[name], names) for name, names in classes.items()}
+            yield f"{file.name}, row {number}", row | named
+
+
+def _item_feature(feature: Any) -> Any:
+    """Return the Hugging Face feature of a list's items, and any other feature as it is."""
+    if isinstance(feature, list) and feature:
+        return feature[0]
+    if isinstance(feature, dict):
+        return feature.get("feature", feature)
+    return feature
+
+
+def _name_classes(value: Any, names: dict[int, str]) -> Any:
+    if isinstance(value, list):
+        return [names.get(index) for index in value]
+    return names.get(value)
 
 
 def _class_names(names: list[Any]) -> dict[int, str]:

@@ -12,6 +12,7 @@ from PIL import ExifTags
 from hydra_node.datasets import images
 from hydra_node.datasets.columns import Kind
 from hydra_node.datasets.errors import InvalidDataError
+from hydra_node.datasets.readers.lists import is_list
 from hydra_node.datasets.readers.values import MAX_NAME, MISSING, parse, to_image, to_text
 
 MAX_CATEGORIES = 1000
@@ -55,6 +56,8 @@ class Profile:
 
     def add(self, value: Any, where: str) -> None:
         """Account for a value. Raises ValueError or TypeError if it is malformed."""
+        if is_list(value):
+            self._count("list", where)
         if type(value) is str:
             self._add_scalar(value, where)
         elif isinstance(value, bytes) or (isinstance(value, dict) and isinstance(value.get("bytes"), bytes)):
@@ -83,6 +86,11 @@ class Profile:
         words = self.counts["word"]
         varied = len(self.names) > min(words / 2, MAX_CATEGORIES) or self.longest > MAX_NAME
         return varied and 2 * self.counts["phrase"] > words and self.total_bytes >= _PROSE_BYTES * words
+
+    @property
+    def has_lists(self) -> bool:
+        """Whether most values are lists, which may be written as text."""
+        return 2 * self.counts["list"] > sum(self.counts[form] for form in ("word", "number", "nested", "array"))
 
     def _count(self, form: str, where: str) -> None:
         self.counts[form] += 1

@@ -1,11 +1,11 @@
 """Assignment of roles to columns, from the user's options, conventional names and the values."""
 
 import re
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
 
 from hydra_node.datasets.columns import Kind, Role, abbreviate
 from hydra_node.datasets.errors import InvalidDataError
-from hydra_node.datasets.readers import ReadOptions
+from hydra_node.datasets.readers import ReadOptions, labels, unsupported
 from hydra_node.datasets.readers.profile import Profile
 
 LABELS = (
@@ -13,8 +13,16 @@ LABELS = (
     ("class", "target", "gold_label", "fine_label", "class_name", "class_label"),
     ("category", "intent", "sentiment", "emotion", "topic", "species", "outcome", "diagnosis"),
     ("y",),
+    ("ner_tags", "ner", "ner_labels"),
 )
 """Conventional names, in tiers of decreasing priority."""
+POSSIBLE_LABELS = (labels.SCORE_NAMES, ("tags", "pos_tags", "upos", "categories", "genres", "topics", "emotions"))
+"""Names of labels in a narrow table. Among many columns, they are more likely the metadata of a text corpus."""
+_NARROW_TABLE = 3
+_WORDS = ("tokens", "words")
+_SOURCES = ("source", "src", "source_text", "input_text", "input", "inputs")
+_DOCUMENTS = ("text", "article", "document", "dialogue")
+_TARGETS = ("target", "tgt", "target_text", "output_text", "targets", "summary", "highlights", "translation")
 _TEXTS = ("text", "sentence", "tweet", "review", "content", "comment", "message", "utterance", "body", "document")
 _PAIRS = (
     ("sentence1", "sentence2"),
@@ -35,26 +43,76 @@ Profiles = dict[str, Profile]
 Roles = dict[str, tuple[Kind, Role]]
 
 
-def assign(profiles: Profiles, options: ReadOptions) -> Roles:
-    """Return the kind and role of each column that training uses. Raises InvalidDataError if they are ambiguous."""
-    if not (options.label or options.text or options.image) and (roles := _generation(profiles, options)):
+def assign(profiles: Profiles, options: ReadOptions, declared: Collection[str]) -> Roles:
+    """Return the kind and role of each column that training uses.
+
+    Args:
+        profiles: The statistics of each column.
+        options: The user's choices.
+        declared: The columns whose class names the source declares.
+
+    Raises:
+        InvalidDataError: The roles are ambiguous, or the data is for an unsupported task.
+    """
+    if not (options.label or options.text or options.image or options.completion or options.messages):
+        unsupported.check_columns(profiles)
+    may_generate = not (options.label or options.label_kind or options.text or options.image)
+    if may_generate and (roles := _generation(profiles, options)):
         return roles
     if options.prompt or options.completion or options.messages:
         raise InvalidDataError("--prompt, --completion and --messages cannot be combined with other column options")
     label = find_label(profiles, options)
+    if label:
+        require_columns([label], profiles)
     rest = {name: each for name, each in profiles.items() if name != label and not _is_identifier(name, each)}
     roles = _given(profiles, options.image, "image", "input") or _given(profiles, options.text, "text", "input")
-    roles = roles or _inputs(rest, labeled=bool(label))
+    roles = roles or _inputs(rest, profiles.get(label))
     if not label and [kind for kind, _ in roles.values()] != ["text"]:
-        raise _unclear("the label", profiles, "--label, or sort images into one folder per class")
+        raise _unclear("the label", profiles, "--label or --prompt and --completion, or sort images into class folders")
     if not roles or label in roles:
         raise _unclear("the input", profiles, "--text or --image")
-    return roles | _given(profiles, label, "category", "label")
+    if not label:
+        return roles
+    kind = options.label_kind or _label_kind(profiles, label, roles, bool(options.classes) or label in declared)
+    if kind == "tags":
+        roles = {_single(list(roles), "--text"): ("words", "input")}
+    return roles | {label: (kind, "label")}
+
+
+def _label_kind(profiles: Profiles, label: str, inputs: Roles, has_known_classes: bool) -> Kind:
+    if has_known_classes and not profiles[label].has_lists:
+        return "category"
+    has_words = any(
+        kind == "text" and (profiles[name].has_lists or name.lower() in _WORDS) for name, (kind, _) in inputs.items()
+    )
+    return labels.infer_kind(label, profiles[label], has_words=has_words)
 
 
 def find_label(profiles: Profiles, options: ReadOptions) -> str:
     """Return the name of the label column, or ""."""
-    return options.label or _one([name for name in profiles if name != options.text], LABELS, "--label")
+    names = [name for name in profiles if name != options.text]
+    label = options.label or _one(names, LABELS, "--label")
+    width = sum(not _is_identifier(name, profile) for name, profile in profiles.items())
+    if not label and (options.label_kind or width <= _NARROW_TABLE):
+        return _one(names, POSSIBLE_LABELS, "--label")
+    return label
+
+
+def _source_and_target(profiles: Profiles) -> Roles:
+    """Return the roles of a text and its translation or summary, if the data has them."""
+    strings = [name for name in _of_kind(profiles, "text", "category") if profiles[name].counts["word"]]
+    documents = _named(strings, _DOCUMENTS)
+    sources = documents or _named(strings, _SOURCES)  # next to a document, "source" says where it is from
+    targets = _named(strings, _TARGETS)
+    if not sources or not targets:
+        return {}
+    target = profiles[targets[0]]
+    is_varied = 2 * len(target.names) > min(target.max_names, target.counts["word"])
+    is_text = target.is_prose or (is_varied and not documents)
+    has_label = any(_named(profiles.keys() - {targets[0]}, tier) for tier in LABELS)
+    if has_label or target.has_lists or (targets[0].lower() == "target" and not is_text):
+        return {}
+    return {_single(sources, "--prompt"): ("text", "prompt"), _single(targets, "--completion"): ("text", "completion")}
 
 
 def _generation(profiles: Profiles, options: ReadOptions) -> Roles:
@@ -66,8 +124,10 @@ def _generation(profiles: Profiles, options: ReadOptions) -> Roles:
     chats = named or ([] if paired else _of_kind(profiles, "messages"))
     if options.messages or (chats and not explicit):
         return _given(profiles, options.messages or _single(chats, "--messages"), "messages", "input")
-    if not explicit and (labeled or not _named(profiles, _PROMPTS) or _of_kind(profiles, "image")):
+    if not explicit and (labeled or _of_kind(profiles, "image")):
         return {}
+    if not explicit and not _named(profiles, _PROMPTS):
+        return _source_and_target(profiles)
     completion = options.completion or _one(profiles, _COMPLETIONS, "--completion")
     prompt = options.prompt or ",".join(name for name in _named(profiles, _PROMPTS) if name != completion)
     if prompt and completion:
@@ -77,18 +137,21 @@ def _generation(profiles: Profiles, options: ReadOptions) -> Roles:
         return roles
     if explicit:
         raise _unclear("the prompt or completion", profiles, "both --prompt and --completion")
-    return {}
+    return _source_and_target(profiles)
 
 
-def _inputs(profiles: Profiles, *, labeled: bool) -> Roles:
+def _inputs(profiles: Profiles, label: Profile | None) -> Roles:
     if pictures := _of_kind(profiles, "image"):
         return {_single(pictures, "--image"): ("image", "input")}
     strings = [name for name in _of_kind(profiles, "text", "category") if profiles[name].counts["word"]]
     pair = next((found for names in _PAIRS if len(found := _named(strings, names)) == 2), [])
+    word_lists = [name for name in _named(profiles, (*_WORDS, *_TEXTS)) if profiles[name].has_lists]
+    if word_lists and label and label.has_lists:
+        return {word_lists[0]: ("text", "input")}
     texts = pair or _named(profiles, ("text",)) or _named(strings, _TEXTS)
     if not texts:
         texts = [name for name in strings if profiles[name].is_prose or len(profiles) == 1]
-        if texts and not labeled and len(profiles) > 1:
+        if texts and not label and len(profiles) > 1:
             raise _unclear("the target", profiles, "--label, --prompt and --completion, or --text for plain text")
         if texts and _of_kind(profiles, "number", "array"):
             raise _unclear("the input", profiles, f"--text {texts[0]!r}, or --drop {texts[0]!r} to use the others")

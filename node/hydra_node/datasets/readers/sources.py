@@ -14,7 +14,7 @@ import pyarrow.parquet as pq
 from hydra_node.datasets import images
 from hydra_node.datasets.columns import MAX_COLUMNS, MAX_ROW_BYTES, abbreviate
 from hydra_node.datasets.errors import InvalidDataError
-from hydra_node.datasets.readers import ReadOptions, Report, formats
+from hydra_node.datasets.readers import ReadOptions, Report, formats, unsupported
 from hydra_node.datasets.readers.archives import ARCHIVES, Extractor, format_of, reading
 from hydra_node.datasets.readers.formats import TABLES, Context, File, Records
 
@@ -108,6 +108,8 @@ class Source:
         metadata = [path for path in groups["table"] if _METADATA.match(path.name)]
         if metadata and groups["image"]:
             self._kind, groups["table"] = "table", metadata
+        if not groups["table"] and not groups["image"]:
+            unsupported.check_files(path.name for path in paths)
         if not (chosen := groups[self._kind]):
             raise InvalidDataError(
                 f"{self.name} has no data in a supported format", expected=f"{', '.join(TABLES)}, .txt or images"

@@ -13,7 +13,7 @@ from typing import Any
 
 from hydra_node.datasets.columns import MAX_COLUMNS, Column, Kind, Role, Row
 from hydra_node.datasets.errors import InvalidDataError
-from hydra_node.datasets.readers import ReadOptions, Report, roles, values
+from hydra_node.datasets.readers import ReadOptions, Report, labels, roles, values
 from hydra_node.datasets.readers.formats import MAX_CLASSES, Records
 from hydra_node.datasets.readers.profile import Profile
 from hydra_node.datasets.readers.sources import Source
@@ -52,6 +52,7 @@ class Table:
         self.name, self.options, self.report = source.name, options, source.context.report
         self._source = source
         self.profiles: dict[str, Profile] = {}
+        self._label_lists: dict[str, labels.LabelLists] = {}
         self.count = 0
         self._scan()
         if not self.count:
@@ -66,7 +67,7 @@ class Table:
     def infer_columns(self, *, keep_unused: bool) -> dict[str, Column]:
         """Return the typed columns by name, and report them."""
         try:
-            assigned = roles.assign(self.profiles, self.options)
+            assigned = roles.assign(self.profiles, self.options, self._source.context.names)
         except InvalidDataError as error:
             raise InvalidDataError(f"{self.name}: {error.what}", expected=error.expected, remedy=error.remedy) from None
         tabular = any(kind in ("number", "category") and role == "input" for kind, role in assigned.values())
@@ -93,12 +94,16 @@ class Table:
         converters = [(name, column.name, values.converter(column)) for name, column in columns.items()]
         # Exporters write an empty text as null.
         nulls = {name: "" for name, column in columns.items() if column.kind == "text" and column.role != "unused"}
+        aligned = [column.name for column in columns.values() if column.kind in ("words", "tags")]
         skipped = 0
         for where, record in self._records("converted"):
             row = {}
             for name, target, convert in converters:
                 try:
-                    row[target] = convert(nulls.get(name) if record.get(name, "") is None else record.get(name))
+                    cell = nulls.get(name) if record.get(name, "") is None else record.get(name)
+                    if name in self._label_lists and cell is not None:
+                        cell = self._label_lists[name].read(cell)
+                    row[target] = convert(cell)
                 except values.MissingLabelError as error:
                     if not self.options.skip_unlabeled:
                         raise _invalid(where, name, error, "label it, or import with --skip-unlabeled") from error
@@ -107,14 +112,15 @@ class Table:
                 except (ValueError, TypeError) as error:
                     raise _invalid(where, name, error) from error
             else:
+                _require_equal_lengths(where, row, aligned)
                 yield where, row
         if skipped:
             self.report(f"left out {skipped:,} row(s) without a label")
 
     def _records(self, action: str) -> Records:
         reported, count = time.monotonic(), 0
-        for count, record in enumerate(self._source, 1):
-            yield record
+        for count, (where, record) in enumerate(self._source, 1):
+            yield where, self._reshape(where, record)
             if time.monotonic() - reported > _PROGRESS_SECONDS:
                 self.report(f"{action} {count:,} rows")
                 reported = time.monotonic()
@@ -122,8 +128,38 @@ class Table:
             raise InvalidDataError(f"{self.name} changed while it was being read", remedy="try again")
         self.count = count
 
+    def _reshape(self, where: str, record: dict[str, Any]) -> dict[str, Any]:
+        """Give each language of a Hugging Face `Translation` its own column, and merge several label columns."""
+        if isinstance(record.get("translation"), dict):
+            languages = record.pop("translation")
+            record |= {f"translation.{language}": text for language, text in languages.items()}
+        try:
+            return labels.merge_indicators(record, self.options.label)
+        except ValueError as error:
+            raise _invalid(where, self.options.label, error) from error
+
+    def _scan_label_lists(self, name: str, kind: Kind) -> tuple[str, ...]:
+        """Return the classes of a column with several per row. How to split it is known only after the first pass."""
+        separator = labels.find_separator(self.profiles[name].names) if kind == "categories" else None
+        found = self._label_lists[name] = labels.LabelLists(separator, is_set=kind == "categories")
+        empty = 0
+        for where, record in self._records("scanned the labels of"):
+            try:
+                if record.get(name) is not None:
+                    found.add(record[name])
+            except ValueError as error:
+                raise _invalid(where, name, error) from error
+            empty += record.get(name) == ""
+        if empty:
+            self.report(f"  {name!r}: {empty:,} empty cell(s) are read as rows to which no class applies")
+        if found.is_multi_hot:
+            self.report(f"  {name!r}: read as a 0 or 1 for each class; the classes are named by their position")
+        elif name in self._source.context.names:
+            return self._categories(name, "label")
+        return tuple(sorted(found.names(), key=_natural_order))
+
     def _scan(self) -> None:
-        labels = {self.options.label.lower(), *chain(*roles.LABELS)}
+        label_names = {self.options.label.lower(), *chain(*roles.LABELS, *roles.POSSIBLE_LABELS)}
         for where, record in self._records("scanned"):
             for name, value in record.items():
                 if name not in self.profiles:
@@ -131,7 +167,7 @@ class Table:
                         raise InvalidDataError(f"{where}: more than {MAX_COLUMNS:,} columns", remedy="use .npz")
                     if name.encode(errors="replace").decode() != name:
                         raise _invalid(where, name, "the name is not valid Unicode")
-                    self.profiles[name] = Profile(MAX_CLASSES) if name.lower() in labels else Profile()
+                    self.profiles[name] = Profile(MAX_CLASSES) if name.lower() in label_names else Profile()
                 try:
                     if name not in self.options.drop:
                         self.profiles[name].add(value, where)
@@ -161,11 +197,15 @@ class Table:
 
     def _column(self, name: str, kind: Kind, role: Role) -> Column:
         profile, scale, column = self.profiles[name], self.options.scale, partial(Column, name, kind, role)
+        if kind in ("categories", "tags"):
+            return column(names=self._scan_label_lists(name, kind))
         if kind == "category":
             absent = bool(profile.placeholders & self.gap_spellings)
             return column(names=self._categories(name, role), missing=absent and role != "label")
         if kind == "number":
             count = profile.counts["number"]
+            if not count:
+                raise _invalid(self.name, name, "it has no numbers", "name another column with --label")
             mean, scale = (profile.mean, math.sqrt(profile.squares / count) or 1.0) if scale is None else (0.0, scale)
             return column(mean=mean, scale=scale, missing=count < self.count)
         if kind == "array":
@@ -183,8 +223,6 @@ class Table:
             return tuple(map(str, range(self.options.classes)))
         if declared := self._source.context.names.get(name):
             return tuple(dict.fromkeys(values.parse(each)[0] for each in declared))
-        if profile.kind == "number" and "fraction" in profile.first:
-            raise _invalid(profile.first["fraction"], name, "labels must be names or whole numbers; see --label")
         if len(profile.names) > profile.max_names or profile.longest > values.MAX_NAME:
             raise _invalid(self.name, name, "the values are too many or too long to be classes; see --label")
         # "NA" or "None" is a real category unless the source also uses it for missing numbers.
@@ -204,6 +242,8 @@ class Table:
             facts.append(f"{self.count - counts['number'] - counts['word']:,} missing ({spellings})")
         if column.kind == "category" and counts["number"] >= counts["word"] > 0:
             facts.append(f"mixes numbers and words ({profile.first['word']})")
+        if (column.kind, column.role) == ("category", "label") and labels.find_separator(set(column.names)):
+            facts.append("each value is one class, not a list (see --label-kind)")
         if len({name.casefold() for name in column.names}) < len(column.names):
             facts.append("WARNING: names that differ only in case are separate categories")
         if column.kind == "text":
@@ -213,6 +253,12 @@ class Table:
             facts.append(f"{len(profile.sizes):,} size(s), resized to {list(column.shape)} for built-in models")
         facts += [f"{counts[form]:,} row(s) {note}" for form, note in _NOTES.items() if counts[form]]
         return f"  {column.name!r}: {', '.join(facts)}"
+
+
+def _require_equal_lengths(where: str, row: Row, names: list[str]) -> None:
+    if len({len(row[name]) for name in names}) > 1:
+        lengths = " and ".join(f"{len(row[name])} in {name!r}" for name in names)
+        raise InvalidDataError(f"{where}: the numbers of items differ: {lengths}", expected="one tag for each word")
 
 
 def _natural_order(name: str) -> tuple[list[Any], str]:

@@ -12,6 +12,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from hydra_node.datasets.columns import Column, abbreviate
+from hydra_node.datasets.readers import lists
 
 MISSING = frozenset({"", "NA", "N/A", "n/a", "#N/A", "<NA>", "NaN", "nan", "NULL", "null", "None", "\\N", "?"})
 """Spellings of a missing number. Elsewhere they can be real values."""
@@ -46,16 +47,20 @@ def parse(text: str) -> tuple[str, float | None]:
 
 def converter(column: Column) -> Callable[[Any], Any]:
     """Return a function that converts a value for `column`, or raises ValueError or TypeError with the reason."""
+    indices = {name: index for index, name in enumerate(column.names)}
     converters: dict[str, Callable[[Any], Any]] = {
         "text": to_text,
         "number": _to_number,
-        "category": partial(_to_category, {name: i for i, name in enumerate(column.names)}),
+        "category": partial(_to_category, indices),
+        "categories": lambda names: sorted(set(_to_indices(indices, names))),
+        "tags": partial(_to_indices, indices),
+        "words": _to_words,
         "image": to_image,
         "messages": _to_messages,
         "array": partial(_to_array, column),
     }
     is_open = column.kind == "category" and column.shape and column.role == "input"
-    convert = _to_name if is_open else converters[column.kind]
+    convert = to_name if is_open else converters[column.kind]
     optional = column.role in ("unused", "prompt") or (column.role == "input" and column.kind in ("number", "category"))
 
     def checked(value: Any) -> Any:
@@ -84,7 +89,8 @@ def _to_number(value: Any) -> float | None:
     return number
 
 
-def _to_name(value: Any) -> str:
+def to_name(value: Any) -> str:
+    """Return any value's canonical spelling as a category."""
     return parse(to_text(value))[0]
 
 
@@ -93,6 +99,21 @@ def _to_category(indices: dict[str, int], value: Any) -> int | None:
     if name not in indices and name not in MISSING:
         raise ValueError(f"{name[:60]!r} is not one of {abbreviate(list(indices))}")
     return indices.get(name)
+
+
+def _to_indices(indices: dict[str, int], names: list[str]) -> list[int]:
+    for name in names:
+        if name not in indices:
+            raise ValueError(f"{name[:60]!r} is not one of {abbreviate(list(indices))}")
+    return [indices[name] for name in names]
+
+
+def _to_words(value: Any) -> list[str]:
+    words = lists.split(value)
+    if not all(isinstance(word, str) for word in words):
+        raise TypeError("the words must be strings, not token IDs")
+    "".join(words).encode()  # rejects unpaired surrogates
+    return words
 
 
 def _to_array(column: Column, value: Any) -> NDArray[Any]:

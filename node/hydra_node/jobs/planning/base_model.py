@@ -9,11 +9,12 @@ import torch
 import transformers
 from torch import nn
 
+from hydra_node.chain.amounts import pluralize
+from hydra_node.datasets.errors import SUPPORTED_TASKS
 from hydra_node.errors import UnsupportedModelError
 from hydra_node.exact.seeding import seeded
 from hydra_node.jobs.planning.options import Note
 from hydra_node.jobs.planning.recipe import Task
-from hydra_node.jobs.planning.tasks import architecture
 from hydra_node.jobs.pretrained import library_errors, parse_config
 
 _HUB_FILES = ("*.json", "*.txt", "*.jinja", "*.model", "model*.safetensors", "README.md")
@@ -77,6 +78,44 @@ def _refuse_outside_links(folder: Path) -> None:
             )
 
 
+def read_config(folder: Path) -> Any:
+    """Return a model's config. Raises UnsupportedModelError if it is invalid or describes a speech model."""
+    config = parse_config((folder / "config.json").read_bytes())
+    speech_models = (
+        transformers.MODEL_FOR_SPEECH_SEQ_2_SEQ_MAPPING,
+        transformers.MODEL_FOR_CTC_MAPPING,
+        transformers.MODEL_FOR_AUDIO_CLASSIFICATION_MAPPING,
+        transformers.MODEL_FOR_TEXT_TO_WAVEFORM_MAPPING,
+    )
+    if any(type(config) in models for models in speech_models):
+        raise UnsupportedModelError(
+            f"{config.model_type} is a model for speech or other audio, which Hydra does not support",
+            expected=f"a model for {SUPPORTED_TASKS}",
+        )
+    return config
+
+
+def architecture(task: Task, config: Any) -> Any:
+    """Return the transformers class for a task and config. Raises UnsupportedModelError."""
+    classes = getattr(transformers, f"MODEL_FOR_{task.traits.head}_MAPPING")
+    if type(config) not in classes:
+        raise UnsupportedModelError(
+            f"{config.model_type} models do not support the task {task}", remedy="choose another --model or --task"
+        )
+    found = classes[type(config)]
+    if isinstance(found, tuple):
+        return found[0]
+    return found
+
+
+def has_head(folder: Path, task: Task, labels: Sequence[str]) -> bool:
+    """Return whether a saved model already has an output for each of `labels`, with the meaning that `task` needs."""
+    config = read_config(folder)
+    if task is Task.REGRESSION and config.num_labels != 1:
+        return False
+    return config.problem_type in (None, task.traits.problem_type) and set(labels) <= set(config.id2label.values())
+
+
 def load(folder: Path, task: Task, labels: Sequence[str], seed: int, note: Note) -> Any:
     """Load a model in float32, with a head for the task. Whatever is random is the same on every machine.
 
@@ -85,16 +124,16 @@ def load(folder: Path, task: Task, labels: Sequence[str], seed: int, note: Note)
     Raises:
         UnsupportedModelError: The architecture does not support the task, or backbone weights are missing.
     """
-    config = parse_config((folder / "config.json").read_bytes())
-    model_class = architecture(task, config)
+    config = read_config(folder)
     _check_direction(config, task)
-    new_head = not set(labels) <= set(config.id2label.values())
+    model_class = architecture(task, config)
+    new_head = bool(labels) and not has_head(folder, task, labels)
     if new_head:
         config.id2label = dict(enumerate(labels))
     if labels:
         config.label2id = {name: index for index, name in config.id2label.items()}
-        config.problem_type = "single_label_classification"
-        note(f"{'new' if new_head else 'existing'} classification head with {config.num_labels:,} classes")
+        config.problem_type = task.traits.problem_type
+        note(f"{'new' if new_head else 'existing'} head with {pluralize(config.num_labels, 'output')}")
     if is_untrained(folder):
         note(f"{folder} has no weights: training from scratch")
         config.dtype = torch.float32
@@ -112,7 +151,7 @@ def load(folder: Path, task: Task, labels: Sequence[str], seed: int, note: Note)
         )
         if new_head:
             # A head for other classes may happen to have the right shape.
-            output = [layer for layer in model.modules() if isinstance(layer, nn.Linear)][-1]
+            output = output_layer(model)
             nn.init.normal_(output.weight, std=0.02)
             if output.bias is not None:
                 nn.init.zeros_(output.bias)
@@ -126,17 +165,31 @@ def load(folder: Path, task: Task, labels: Sequence[str], seed: int, note: Note)
 
 def _check_direction(config: Any, task: Task) -> None:
     remedy = "choose another --model; to classify, name the column with --label"
-    if config.is_encoder_decoder:
+    if config.is_encoder_decoder and task is not Task.SEQ2SEQ:
         raise UnsupportedModelError(
             f"{config.model_type} is an encoder-decoder model",
             expected=f"a decoder-only or encoder-only model for the task {task}",
-            remedy="choose another --model, or write the loss yourself and call hydra_node.create_job",
+            remedy="choose another --model, or have it write the answer as text: name --prompt and --completion",
         )
     is_encoder = type(config) in transformers.MODEL_FOR_MASKED_LM_MAPPING and not getattr(config, "is_decoder", False)
     if is_encoder and task is Task.CAUSAL_LM:
         raise UnsupportedModelError(
-            f"{config.model_type} is an encoder model", expected=f"a decoder-only model for {task}", remedy=remedy
+            f"{config.model_type} is an encoder model", expected="a model that generates text", remedy=remedy
         )
+
+
+def output_layer(model: Any) -> Any:
+    """Return the linear layer that computes a classifier's logits."""
+    return [layer for layer in model.modules() if isinstance(layer, nn.Linear)][-1]
+
+
+def scale_output(model: Any, factor: float, offset: float) -> None:
+    """Change a model's last layer so that each output y becomes `factor * y + offset`. An offset needs a bias."""
+    layer = output_layer(model)
+    with torch.no_grad():
+        layer.weight.mul_(factor)
+        if layer.bias is not None:
+            layer.bias.mul_(factor).add_(offset)
 
 
 def untie_head(model: Any) -> None:

@@ -1,5 +1,6 @@
 """The draft of a job that trains a transformers model."""
 
+import math
 import tempfile
 import time
 from collections.abc import Iterator
@@ -15,22 +16,20 @@ from hydra_node.datasets.columns import Column, Row
 from hydra_node.errors import HydraError
 from hydra_node.exact.seeding import seeded
 from hydra_node.jobs import pretrained
-from hydra_node.jobs.planning import base_model, tasks
+from hydra_node.jobs.planning import base_model, tasks, trainable
 from hydra_node.jobs.planning.draft import Draft, count_trainable
 from hydra_node.jobs.planning.options import (
     InvalidRequestError,
     Note,
     TrainingOptions,
-    class_names,
     finetuning_defaults,
-    infer_task,
     pretraining_defaults,
     rows_needed,
     schedule,
     validation_size,
 )
-from hydra_node.jobs.planning.preprocessing import PREPROCESSORS, Preprocessor
 from hydra_node.jobs.planning.recipe import Task, TransformersRecipe
+from hydra_node.jobs.planning.tasks.base import Preprocessor
 from hydra_node.storage.kubo.client import IpfsClient
 from hydra_node.training.data.sampler import Sampler
 
@@ -54,16 +53,22 @@ def draft(ipfs: IpfsClient, source: str, data: sharded.Dataset, options: Trainin
         InvalidRequestError: The data does not suit the task, or a row is invalid.
         UnsupportedModelError: The model cannot be loaded or does not support the task.
     """
-    task = options.task or infer_task(data.columns)
-    note(f"task: {task}" + ("" if options.task else " (inferred from the columns; see --task)"))
     folder, origin = base_model.locate(source, note, allow_untrained=True)
+    config = base_model.read_config(folder)
+    task = options.task or tasks.infer_task(data.columns, is_encoder_decoder=config.is_encoder_decoder)
+    note(f"task: {task}" + ("" if options.task else " (inferred from the columns; see --task)"))
     from_scratch = base_model.is_untrained(folder)
     _check_options(options, task, from_scratch)
-    labels = () if task is Task.CAUSAL_LM else class_names(data.columns)
-    model = base_model.load(folder, task, labels, options.seed, note)
+    model = base_model.load(folder, task, tasks.output_names(task, data.columns), options.seed, note)
     if options.head_only and task is Task.CAUSAL_LM:
         base_model.untie_head(model)
-    preprocessor = PREPROCESSORS[task](folder, model, data.columns, options, note)
+    if options.lora is None and not options.head_only and not from_scratch:
+        options = replace(options, lora=trainable.choose_lora_rank(model))
+        if options.lora:
+            note(f"training LoRA adapters of rank {options.lora}, to save traffic (--lora 0 trains all weights)")
+    preprocessor = tasks.PREPROCESSORS[task](model, data.columns, note)
+    with pretrained.library_errors(f"load the tokenizer or image processor in {folder}"):
+        preprocessor.load(folder, options)
 
     width = getattr(model.config, "hidden_size", 768)
     defaults = pretraining_defaults(width) if from_scratch else finetuning_defaults(task, options, width)
@@ -71,18 +76,17 @@ def draft(ipfs: IpfsClient, source: str, data: sharded.Dataset, options: Trainin
     rows = held_out + rows_needed(options, defaults, len(data) - held_out)
     prepared = _preprocess(ipfs, data, rows, preprocessor, seed=options.seed, note=note)
     if rows < len(data):
-        # A few long documents may give many samples, although the split is less than one of them.
-        share = held_out or (options.validation_split or 0) * len(data)
-        held_out = int(share * len(prepared) // rows)
+        # A row may give many samples, or none.
+        held_out = min(math.ceil(held_out * len(prepared) / rows), len(prepared) - 1)
         if options.epochs:
             options = replace(options, epochs=1)  # of the rows that were kept
     else:
         held_out = validation_size(options, defaults, len(prepared))
 
     files = _export_files(model, preprocessor)
-    recipe = TransformersRecipe(task, options.lora, options.head_only)
+    recipe = TransformersRecipe(task, options.lora or 0, options.head_only, preprocessor.output_scaling)
     with seeded(options.seed):
-        module = tasks.select_trainable(model, recipe).eval()
+        module = trainable.select_trainable(model, recipe).eval()
     method = "from scratch" if from_scratch else recipe.describe()
     return Draft(
         module=module,

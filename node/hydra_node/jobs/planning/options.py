@@ -2,10 +2,12 @@
 
 import math
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any
 
-from hydra_node.datasets.columns import Column, with_role
+from hydra_node.datasets.columns import Column, LabelKind, with_role
+from hydra_node.datasets.errors import SUPPORTED_TASKS
+from hydra_node.datasets.readers import ReadOptions
 from hydra_node.errors import HydraError
 from hydra_node.jobs.planning.recipe import Task
 from hydra_node.training.config.spec import TrainingSpec, make
@@ -34,7 +36,7 @@ class TrainingOptions:
     """The training options of `job create`, which documents them. None selects a default."""
 
     task: Task | None = None
-    lora: int = 0
+    lora: int | None = None  # 0 trains all weights
     head_only: bool = False
     epochs: float | None = None
     steps: int | None = None
@@ -58,6 +60,12 @@ class TrainingOptions:
         if self.steps and self.epochs:
             raise InvalidRequestError("both steps and epochs are given", remedy="remove one of them")
 
+    def for_reading(self, given: ReadOptions) -> ReadOptions:
+        """Return how to read the job's data: a task that the sponsor names settles what kind of label it has."""
+        if self.task is None or given.label_kind:
+            return given
+        return replace(given, label_kind=self.task.traits.label_kind)
+
 
 @dataclass(frozen=True, slots=True)
 class Defaults:
@@ -72,18 +80,25 @@ class Defaults:
 FROM_SCRATCH = Defaults(epochs=10, batch=64, lr=2e-3, max_validation=2000)
 
 
-def infer_task(columns: Sequence[Column]) -> Task:
-    """Return the task that the roles and kinds of a dataset's columns suggest."""
-    if any(column.kind == "image" for column in with_role(columns, "input")):
-        return Task.IMAGE_CLASSIFICATION
-    if with_role(columns, "label"):
-        return Task.TEXT_CLASSIFICATION
-    return Task.CAUSAL_LM
+def label_column(columns: Sequence[Column], kind: LabelKind) -> Column:
+    """Return the label column. Raises InvalidRequestError unless there is one of this kind."""
+    labels = with_role(columns, "label")
+    if not labels:
+        raise InvalidRequestError(
+            "the data has no labels", remedy="name the column with --label, or put images into one folder per class"
+        )
+    if labels[0].kind != kind:
+        raise InvalidRequestError(
+            f"the label {labels[0].name!r} is of the kind {labels[0].kind}, but this model and task need {kind}",
+            expected=SUPPORTED_TASKS,
+            remedy=f"import the data with --label-kind {kind}, or write the loss and call hydra_node.create_job",
+        )
+    return labels[0]
 
 
-def class_names(columns: Sequence[Column]) -> tuple[str, ...]:
+def class_names(columns: Sequence[Column], kind: LabelKind = "category") -> tuple[str, ...]:
     """Return the names of the label column's classes. Raises InvalidRequestError unless there are at least two."""
-    names = next((column.names for column in with_role(columns, "label")), ())
+    names = label_column(columns, kind).names
     if len(names) < 2:
         raise InvalidRequestError(
             f"the data has only the class {names[0]!r}" if names else "the data has no class labels",
@@ -97,6 +112,8 @@ def finetuning_defaults(task: Task, options: TrainingOptions, width: int) -> Def
     """Return the defaults for a pretrained model with hidden size `width`."""
     if task is Task.CAUSAL_LM:
         return Defaults(1, 16, min(1e-3, 0.8 / width) if options.lora else min(1e-4, 0.03 / width), 100)
+    if task is Task.SEQ2SEQ:
+        return Defaults(3, 16, min(1e-3, 0.8 / width) if options.lora else 1e-4, 200)
     if options.head_only or options.lora:
         return Defaults(3, 32, 2e-3 if options.head_only else 5e-4, 1000)
     if task is Task.IMAGE_CLASSIFICATION:
@@ -111,10 +128,12 @@ def pretraining_defaults(width: int) -> Defaults:
 
 
 def validation_size(options: TrainingOptions, defaults: Defaults, rows: int) -> int:
-    """Return how many of `rows` to hold out."""
+    """Return how many of `rows` to hold out: at least one, unless that is all or the sponsor asks for none."""
+    if rows < 2 or options.validation_split == 0:
+        return 0
     if options.validation_split is None:
-        return min(rows // 10, defaults.max_validation)
-    return int(rows * options.validation_split)
+        return max(1, min(rows // 10, defaults.max_validation))
+    return max(1, int(rows * options.validation_split))
 
 
 def rows_needed(options: TrainingOptions, defaults: Defaults, rows: int) -> int:

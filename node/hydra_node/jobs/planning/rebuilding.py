@@ -8,7 +8,7 @@ import torch
 
 from hydra_node.errors import UnsupportedModelError
 from hydra_node.jobs import pretrained
-from hydra_node.jobs.planning import processor_files, tasks
+from hydra_node.jobs.planning import base_model, processor_files, trainable
 from hydra_node.jobs.planning.recipe import TransformersRecipe
 
 
@@ -29,6 +29,8 @@ def save_transformers(recipe: TransformersRecipe, files: dict[str, bytes], tenso
     config = pretrained.parse_config(files.pop("config.json"))
     model = _build(recipe, config, safetensors.torch.load_file(tensors))
     with pretrained.library_errors("save the model"):
+        if recipe.output_scaling:
+            base_model.scale_output(model, *recipe.output_scaling)
         model.save_pretrained(folder)
     for file in folder.glob("*.safetensors"):  # safetensors ignores the umask
         file.chmod((folder / "config.json").stat().st_mode)
@@ -39,12 +41,12 @@ def save_transformers(recipe: TransformersRecipe, files: dict[str, bytes], tenso
 
 
 def _build(recipe: TransformersRecipe, config: Any, weights: dict[str, torch.Tensor]) -> Any:
-    model_class = tasks.architecture(recipe.task, config)
+    model_class = base_model.architecture(recipe.task, config)
     size = sum(weight.numel() for weight in weights.values())
     if not recipe.lora:
         return pretrained.build(model_class, config, weights, size)
-    base = {tasks.name_without_adapters(name): weight for name, weight in weights.items() if ".lora_" not in name}
-    adapted = tasks.select_trainable(pretrained.build(model_class, config, base, size), recipe)
+    base = {trainable.name_without_adapters(name): weight for name, weight in weights.items() if ".lora_" not in name}
+    adapted = trainable.select_trainable(pretrained.build(model_class, config, base, size), recipe)
     adapters = {name: each for name, each in adapted.named_parameters() if ".lora_" in name}
     with pretrained.library_errors("merge the adapters"), torch.no_grad():
         for name, adapter in adapters.items():

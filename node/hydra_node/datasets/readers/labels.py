@@ -1,0 +1,168 @@
+"""Whether a label column holds one class, several classes, a tag for each word, or a number.
+
+The wrong reading would train a useless model without any error, so labels that allow two readings are refused.
+"""
+
+import re
+from collections import Counter
+from dataclasses import dataclass, field
+from typing import Any
+
+from hydra_node.datasets.columns import LabelKind
+from hydra_node.datasets.errors import InvalidDataError
+from hydra_node.datasets.readers import lists, values
+from hydra_node.datasets.readers.formats import MAX_CLASSES
+from hydra_node.datasets.readers.profile import Profile
+
+SCORE_NAMES = ("score", "rating", "stars", "similarity", "similarity_score", "relatedness_score")
+_SEPARATORS = "|;,"
+_RARE_SEPARATORS = "/+ "  # more often part of a name
+_FEW_CLASSES = 20
+_ENTITY_TAGS = re.compile(r"((O|[BIES]-\S+) ){2}")
+_AS_NUMBER = "--label-kind number for regression"
+_AS_SEVERAL = "--label-kind categories for several classes per row"
+_YES = ("1", "true", "True", "TRUE")
+_NO = ("0", "false", "False", "FALSE")
+
+
+def infer_kind(name: str, profile: Profile, *, has_words: bool) -> LabelKind:
+    """Return what the label column `name` holds, given whether the input is a list of words.
+
+    Raises:
+        InvalidDataError: The values allow more than one reading.
+    """
+    has_several = profile.counts["list"] or 2 * profile.counts["phrase"] > profile.counts["word"]
+    if (has_words and has_several) or any(_ENTITY_TAGS.match(each) for each in profile.names):
+        return "tags"
+    if profile.counts["list"]:
+        return "categories"
+    if profile.kind == "number":
+        return _kind_of_numbers(name, profile)
+    if _joins_classes(name, profile.names):
+        return "categories"
+    if len(profile.names) > max(_FEW_CLASSES, 0.9 * (profile.counts["word"] + profile.counts["number"])):
+        raise _ambiguous(name, "almost every row has its own label", "--prompt and --completion to generate texts")
+    return "category"
+
+
+def _kind_of_numbers(name: str, profile: Profile) -> LabelKind:
+    with_comma = [each for each in profile.names if "," in each]
+    if with_comma and all(each.count(",") == 1 for each in with_comma):
+        raise _ambiguous(name, f"{min(with_comma)!r} may be a number or a list", f"{_AS_NUMBER}, {_AS_SEVERAL}")
+    if _joins_classes(name, profile.names):
+        return "categories"
+    if profile.counts["fraction"]:
+        return "number"
+    distinct = len(profile.names)
+    if distinct <= _FEW_CLASSES:
+        return "category"
+    if name.lower() in SCORE_NAMES:
+        return "number"
+    are_indices = profile.low in (0, 1) and profile.high < 2 * distinct
+    if not are_indices:
+        raise _ambiguous(name, f"it has {distinct:,} different whole numbers", _AS_NUMBER)
+    return "category"
+
+
+def _joins_classes(column: str, names: set[str]) -> bool:
+    """Tell "billing,refund", whose parts are labels of other rows, from a name such as "Food, drink"."""
+    separator = find_separator(names)
+    if not separator:
+        return False
+    parts = _parts(names, separator)
+    also_alone = parts.keys() & names
+    if separator in _SEPARATORS and 2 * len(also_alone) > len(parts):
+        return True
+    if also_alone or parts.total() > len(parts):
+        example = min(name for name in names if separator in name)
+        raise _ambiguous(column, f"{example!r} may be one class or several", _AS_SEVERAL)
+    return False
+
+
+def find_separator(names: set[str]) -> str:
+    """Return the character that may join several classes in these labels, or ""."""
+    for separator in _SEPARATORS:
+        if _parts(names, separator):
+            return separator
+    for separator in _RARE_SEPARATORS:
+        parts = _parts(names, separator)
+        all_occur_alone = parts.keys() <= names
+        mostly_combinations = len(names) > 2 * len(parts.keys() | {name for name in names if separator not in name})
+        if parts and (all_occur_alone or mostly_combinations):
+            return separator
+    return ""
+
+
+def _parts(names: set[str], separator: str) -> Counter[str]:
+    return Counter(part.strip() for name in names if separator in name for part in name.split(separator))
+
+
+def _ambiguous(column: str, reason: str, alternative: str) -> InvalidDataError:
+    return InvalidDataError(
+        f"cannot tell what kind of label column {column!r} holds: {reason}",
+        remedy=f"pass {alternative}, or --label-kind category for one class per row",
+    )
+
+
+@dataclass
+class LabelLists:
+    """The classes in a column that has several per row. `add` every cell before you `read` any.
+
+    Attributes:
+        separator: As for `lists.split`.
+        is_set: Whether a cell is a set of classes, as opposed to a tag for each word.
+    """
+
+    separator: str | None
+    is_set: bool
+    _items: set[str] = field(default_factory=set)
+    _lengths: set[int] = field(default_factory=set)
+
+    def add(self, cell: Any) -> None:
+        """Account for a cell. Raises ValueError if it holds anything but classes."""
+        items = self._split(cell)
+        for item in items:
+            _, number = values.parse(item)
+            is_fraction = number is not None and not number.is_integer()
+            if is_fraction or not 0 < len(item) <= values.MAX_NAME or item.count("[") != item.count("]"):
+                raise ValueError(f"{item[:60]!r} is not a class name or a whole number")
+        self._items.update(items)
+        if items:
+            self._lengths.add(len(items))
+        if max(len(self._items), len(items)) > MAX_CLASSES:
+            raise ValueError(f"more than {MAX_CLASSES:,} classes")
+
+    @property
+    def is_multi_hot(self) -> bool:
+        """Whether every cell has a 0 or a 1 for each class, such as [0, 1, 1]."""
+        return self.is_set and len(self._lengths) == 1 and self._lengths != {1} and self._items <= {*_YES, *_NO}
+
+    def names(self) -> set[str]:
+        """Return the names of all classes."""
+        if self.is_multi_hot:
+            return set(map(str, range(max(self._lengths))))
+        return self._items
+
+    def read(self, cell: Any) -> list[str]:
+        """Return the names of a cell's classes."""
+        items = self._split(cell)
+        if self.is_multi_hot:
+            return [str(position) for position, item in enumerate(items) if item in _YES]
+        return items
+
+    def _split(self, cell: Any) -> list[str]:
+        return [values.to_name(item) for item in lists.split(cell, self.separator)]
+
+
+def merge_indicators(record: dict[str, Any], option: str) -> dict[str, Any]:
+    """For `--label A,B`, replace the columns A and B by a list of those that are 1. Raises ValueError."""
+    if "," not in option or option in record:
+        return record
+    marks = {name: values.to_name(record.get(name)) for name in option.split(",")}
+    for name, mark in marks.items():
+        if mark not in (*_YES, *_NO):
+            raise ValueError(
+                f"{name!r} is {mark[:60] or 'missing'!r}, but each of several label columns must be 0 or 1"
+            )
+    others = {name: value for name, value in record.items() if name not in marks}
+    return others | {option: [name for name, mark in marks.items() if mark in _YES]}

@@ -1,0 +1,75 @@
+"""Each task runs as a paid job with a pretrained model, and ends where plain transformers does on the same batches.
+
+The sentences are real requests from CLINC150. Their labels are derived by rules.
+"""
+
+import asyncio
+import csv
+import gzip
+import itertools
+import random
+from pathlib import Path
+
+import pytest
+
+from hydra_node.demo.cluster import Cluster, Node
+from hydra_node.jobs.planning.recipe import Task
+from tests.support.data import require_data
+from tests.support.hub import require_model
+
+MINILM = "sentence-transformers/all-MiniLM-L6-v2"
+MODELS = {
+    Task.MULTI_LABEL: MINILM,
+    Task.REGRESSION: MINILM,
+    Task.TOKEN_CLASSIFICATION: MINILM,
+    Task.SEQ2SEQ: "google-t5/t5-small",
+}
+INTENTS = ("calories", "gas", "oil_change_when", "recipe", "tire_pressure", "traffic")
+
+
+def table(task: Task) -> list[tuple]:
+    with gzip.open(require_data("real/clinc30.csv.gz"), "rt", encoding="utf-8") as file:
+        requests = [(row["text"], row["label"]) for row in csv.DictReader(file)]
+    requests = [(text, intent) for text, intent in requests if intent in INTENTS and len(text) < 45]
+    random.Random(0).shuffle(requests)
+    if task is Task.REGRESSION:
+        return [("text", "score"), *((text, 100.5 + 20 * INTENTS.index(intent)) for text, intent in requests)]
+    if task is Task.SEQ2SEQ:
+        return [("source", "target"), *((text, intent.replace("_", " ")) for text, intent in requests)]
+    if task is Task.TOKEN_CLASSIFICATION:
+        return [("tokens", "tags"), *((text.split(), tag_after_articles(text.split())) for text, _ in requests)]
+    pairs = itertools.pairwise(requests)
+    return [("text", "label"), *((f"{a[0]} and {b[0]}", ",".join(sorted({a[1], b[1]}))) for a, b in pairs)]
+
+
+def tag_after_articles(words: list[str]) -> list[str]:
+    return ["B-THING" if previous in ("a", "the", "my") else "O" for previous in ["", *words[:-1]]]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("task", MODELS)
+async def test_a_paid_job_matches_plain_transformers(tmp_path: Path, task: Task) -> None:
+    from benchmarks.finetune import Report, compare
+    from hydra_node.demo import finetune, finetune_job
+
+    require_model(MODELS[task])
+    with (tmp_path / "rows.csv").open("w", encoding="utf-8", newline="") as file:
+        csv.writer(file).writerows(table(task))
+    job = [f"--model={MODELS[task]}", f"--data={file.name}", "--min-trainers=1", "--reward=100 HYDRA"]
+    if task is Task.SEQ2SEQ:
+        job += ["--prompt=source", "--completion=target"]  # so few targets would be read as classes
+    async with Cluster.start(tmp_path, [Node("trainer")], [Node("validator")], cleanup=True) as cluster:
+        await cluster.open_job(*job, "--steps=30", "--batch=16", "--validation-split=0.25")
+        outcome = await cluster.finish()
+        data = await finetune_job.export(cluster, outcome)
+
+    account = outcome.accounts["trainer"]
+    assert account.paid == account.owed > 0 == account.slashed
+    assert (data.recipe.task, data.recipe.lora) == (task, 8)
+    report = Report(tmp_path / "report.json")
+    await asyncio.to_thread(compare, tmp_path, data, report)
+    inputs, expected = zip(*itertools.islice(finetune._examples(data), 4), strict=True)
+    answers = finetune._predict(task, tmp_path / "model", inputs)
+    print([(row["contender"], row["metric"], row["median"]) for row in report.rows], expected, answers)
+    assert all(report.checks.values()), report.checks
+    assert any(answers)

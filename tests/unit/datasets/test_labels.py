@@ -1,0 +1,118 @@
+"""Labels of every kind are read as what they mean, and refused where that is unclear."""
+
+import json
+
+import pytest
+
+from hydra_node.campaigns.reading import infer_schema
+from hydra_node.datasets import local
+from hydra_node.datasets.errors import InvalidDataError
+from hydra_node.datasets.readers import ReadOptions
+from hydra_node.datasets.readers.table import open_table
+from tests.support.storage.datasets import create, named_values, write_files
+
+
+def labeled(*labels, name="label") -> list[dict]:
+    return [{"text": "hi", name: label} for label in labels]
+
+
+@pytest.fixture
+def read(tmp_path):
+    def read(rows, **options):
+        files = {"a.csv": rows} if isinstance(rows, str) else {"a.json": json.dumps(rows)}
+        return create(write_files(tmp_path, files), keep_unused=False, **options)[0]
+
+    return read
+
+
+SETS = [["a", "b"], ["a"], ["b"], []]
+WORDS, TAGS = ["Ann", "isn't", ","], ["B-PER", "O", "O"]
+
+
+@pytest.mark.parametrize(
+    ("rows", "options", "kind", "expected"),
+    [
+        ('text,label\nw,"b, a"\nx,a\ny,b\nz,\n', {}, "categories", SETS),
+        (labeled("a|b", "a", "b", "", name="genres"), {}, "categories", SETS),
+        (labeled(*SETS), {}, "categories", SETS),
+        (labeled(*map(str, SETS)), {}, "categories", SETS),
+        (labeled("['a' 'b']", '["a"]', "b", "[]"), {}, "categories", SETS),
+        (labeled("a b", "a", "b", ""), {"label_kind": "categories"}, "categories", SETS),
+        ("text,a,b\nw,1,1\nx,1,0\ny,0,1\nz,0,0\n", {"label": "a,b"}, "categories", SETS),
+        (labeled([0, 1, 1], [1.0, 0, 0]), {}, "categories", [["1", "2"], ["0"]]),
+        (labeled([0, 1], [1]), {}, "categories", [["0", "1"], ["1"]]),
+        (labeled("1,2,3", "1", "2"), {}, "categories", [["1", "2", "3"], ["1"], ["2"]]),
+        (labeled("Food, drink", "Travel"), {}, "category", ["Food, drink", "Travel"]),
+        (labeled("very good", "good", "bad"), {}, "category", ["very good", "good", "bad"]),
+        (labeled("a,b", "a", "b"), {"label_kind": "category"}, "category", ["a,b", "a", "b"]),
+        (labeled(1, 5, name="rating"), {}, "category", ["1", "5"]),
+        (labeled("spam", "ham", name="target"), {}, "category", ["spam", "ham"]),
+        (labeled(1, 5), {"label_kind": "number"}, "number", [1, 5]),
+        ("sentence1,sentence2,score\na,b,0.5\nc,d,4\n", {}, "number", [0.5, 4]),
+        ("text;label\na;1,5\n", {"label_kind": "number"}, "number", [1.5]),
+        ([{"id": 1, "tokens": WORDS, "pos_tags": [1, 2, 3], "ner_tags": TAGS}], {}, "tags", [TAGS]),
+        ([{"tokens": str(WORDS), "tags": str(TAGS)}], {}, "tags", [TAGS]),
+        ([{"sentence": " ".join(WORDS), "labels": " ".join(TAGS)}], {}, "tags", [TAGS]),
+        ([{"words": WORDS, "labels": [1, 0, 0]}], {}, "tags", [["1", "0", "0"]]),
+    ],
+)
+def test_labels_are_read_and_survive_an_export(read, tmp_path, rows, options, kind, expected):
+    data = read(rows, **options)
+    label = data.columns[-1]
+    assert (label.role, label.kind, named_values(data)[label.name]) == ("label", kind, expected)
+    if kind == "tags":
+        assert named_values(data)[data.columns[0].name] == [WORDS]
+    local.export_parquet(data, tmp_path / "out.parquet")
+    assert named_values(create(tmp_path / "out.parquet", **options)[0]) == named_values(data)
+
+
+@pytest.mark.parametrize(
+    ("row", "options"),
+    [
+        ({"source": "cat", "target": "Katze"}, {}),
+        ({"input_text": "cat", "target_text": "Katze"}, {}),
+        ({"source": "web", "article": "cat", "highlights": "Katze"}, {}),
+        ({"translation": {"de": "Katze", "en": "cat"}}, {"prompt": "translation.en", "completion": "translation.de"}),
+    ],
+)
+def test_sources_and_targets(read, row, options):
+    data = read([row], **options)
+    assert {c.role: named_values(data)[c.name] for c in data.columns} == {"prompt": ["cat"], "completion": ["Katze"]}
+
+
+def test_the_score_of_a_corpus_with_metadata_is_no_label(read):
+    assert named_values(read("text,url,date,score\nhi,u,d,0.5\n")) == {"text": ["hi"]}
+
+
+@pytest.mark.parametrize(
+    ("rows", "reason"),
+    [
+        (labeled("Paris, France", "Lyon, France"), "one class or several.*--label-kind"),
+        (labeled("a b", "a", "b"), "one class or several"),
+        (labeled("1,2", "1", "2"), "a number or a list"),
+        (labeled(*range(1000, 9000, 100)), "80 different whole numbers.*regression"),
+        (labeled(*(f"answer{n}" for n in range(30))), "its own label"),
+        (labeled(["a"], None), "row 2.*no label"),
+        (labeled([[0, 2, "PER"]]), "row 1.*neither a string nor a number"),
+        ([{"tokens": WORDS, "tags": TAGS[:2]}], "row 1.*3 in 'tokens' and 2 in 'tags'"),
+        ([{"tokens": [7, 8, 9], "tags": TAGS}], "not token IDs"),
+        ("prompt,chosen,rejected\na,b,c\n", "preference pairs, which Hydra does not support.*sequence to sequence"),
+        ("anchor,positive\na,b\n", "embeddings, which Hydra does not support"),
+        ("path,sentence\na.mp3,hello\n", "speech"),
+        ([{"audio": {"array": [0.1]}, "text": "hello"}], "speech"),
+    ],
+)
+def test_unclear_and_unsupported_data_is_refused(read, rows, reason):
+    with pytest.raises(InvalidDataError, match=reason):
+        read(rows)
+
+
+def test_recordings_with_transcripts_are_not_read_as_text(tmp_path):
+    with pytest.raises(InvalidDataError, match="speech"):
+        create(write_files(tmp_path, {"1.wav": "RIFF", "1.txt": "hello"}))
+
+
+def test_a_campaign_needs_one_class_per_item(tmp_path):
+    path = write_files(tmp_path, {"a.csv": "a,label\n1,0.5\n"})
+    with open_table(path, ReadOptions(), print) as table, pytest.raises(InvalidDataError, match="one class per item"):
+        infer_schema(table)
