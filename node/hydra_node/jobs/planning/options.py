@@ -69,12 +69,17 @@ class TrainingOptions:
 
 @dataclass(frozen=True, slots=True)
 class Defaults:
-    """Hyperparameters for a kind of job. `lr` applies at `batch` and grows with the square root of the batch size."""
+    """Hyperparameters for a kind of job.
+
+    `lr` applies at `batch` and grows with the square root of the batch size. `short_job_lr` is a lower limit, which
+    applies up to MIN_STEPS and then falls with the square root of the number of steps.
+    """
 
     epochs: float
     batch: int
     lr: float
     max_validation: int
+    short_job_lr: float = 0.0
 
 
 FROM_SCRATCH = Defaults(epochs=10, batch=64, lr=2e-3, max_validation=2000)
@@ -114,6 +119,9 @@ def finetuning_defaults(task: Task, options: TrainingOptions, width: int) -> Def
         return Defaults(1, 16, min(1e-3, 0.8 / width) if options.lora else min(1e-4, 0.03 / width), 100)
     if task is Task.SEQ2SEQ:
         return Defaults(3, 16, min(1e-3, 0.8 / width) if options.lora else 1e-4, 200)
+    if options.lora and task is not Task.IMAGE_CLASSIFICATION:
+        # Adapters start at zero, and at their usual rate they lag far behind full fine-tuning after a few dozen steps.
+        return Defaults(3, 32, 5e-4, 1000, short_job_lr=min(3e-3, 1.15 / width))
     if options.head_only or options.lora:
         return Defaults(3, 32, 2e-3 if options.head_only else 5e-4, 1000)
     if task is Task.IMAGE_CLASSIFICATION:
@@ -163,7 +171,9 @@ def schedule(
         while batch < MAX_DEFAULT_BATCH and total / (2 * batch) >= max(MIN_STEPS, TRAFFIC_TARGET / (4 * parameters)):
             batch *= 2
     steps = options.steps or math.ceil(total / batch)
-    lr = options.lr or float(f"{defaults.lr * math.sqrt(min(batch, MAX_DEFAULT_BATCH) / defaults.batch):.1e}")
+    lr_for_batch = defaults.lr * math.sqrt(min(batch, MAX_DEFAULT_BATCH) / defaults.batch)
+    lr_for_steps = defaults.short_job_lr * math.sqrt(min(1, MIN_STEPS / steps))
+    lr = options.lr or float(f"{max(lr_for_batch, lr_for_steps):.1e}")
     warmup = min(steps // 10, 500)
     return {
         "optimizer": {"name": "adamw", "lr": lr, "weight_decay": 0.01, "schedule": "linear", "warmup": warmup},
