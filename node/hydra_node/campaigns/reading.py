@@ -43,7 +43,7 @@ def infer_schema(table: Table, *, text_bytes: int | None = None, image_size: int
         raise InvalidDataError(
             f"{table.name}: the label {labels[0].name!r} is of the kind {labels[0].describe()}",
             expected="one class per item in a campaign",
-            remedy=f"pass --label-kind category, another --label, or for texts --drop {labels[0].name}",
+            remedy=f"name another --label, pass --label-kind category if these are classes, or --drop {labels[0].name}",
         )
     first, dtype = inputs[0], features.raw_dtype(inputs)
     if is_text := first.kind in ("text", "messages"):

@@ -46,7 +46,7 @@ from transformers import AutoModelForSeq2SeqLM, AutoTokenizer
 
 tokenizer = AutoTokenizer.from_pretrained(".")
 model = AutoModelForSeq2SeqLM.from_pretrained(".")
-tokens = model.generate(**tokenizer("YOUR TEXT", return_tensors="pt"), max_new_tokens=200)
+tokens = model.generate(tokenizer("YOUR TEXT", return_tensors="pt").input_ids, max_new_tokens=200)
 print(tokenizer.decode(tokens[0], skip_special_tokens=True))"""
 _log = logging.getLogger(__name__)
 

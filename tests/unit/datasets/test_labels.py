@@ -107,6 +107,11 @@ def test_unclear_and_unsupported_data_is_refused(read, rows, reason):
         read(rows)
 
 
+def test_fractions_are_no_classes(read):
+    with pytest.raises(InvalidDataError, match=r"line 2, column 'label'.*whole numbers"):
+        read("a,label\n1,0.5\n", label_kind="category")
+
+
 def test_recordings_with_transcripts_are_not_read_as_text(tmp_path):
     with pytest.raises(InvalidDataError, match="speech"):
         create(write_files(tmp_path, {"1.wav": "RIFF", "1.txt": "hello"}))
