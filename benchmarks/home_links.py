@@ -304,7 +304,7 @@ def parse_arguments() -> argparse.Namespace:
     add("--model", default="sentence-transformers/all-MiniLM-L6-v2", help="hub name or folder, for lora")
     add("--data", type=Path, default=find(SUPPORT_REQUESTS), help="labeled texts, for lora")
     add("--text", type=Path, default=find(PLAYS), help="about 1 MB, for scratch")
-    add("--spec", type=json.loads, default={}, help="as for job create, but inline JSON; for scratch")
+    add("--spec", type=json.loads, default={}, help="a job file's [spec] table as JSON; for scratch")
     add("--outer-steps", type=int, default=20)
     add("--local-steps", type=int, help="inner steps per outer step")
     add("--batch", type=int, help="samples per inner step, over all trainers")

@@ -4,9 +4,11 @@ Every training step allocates the same large buffers. By default glibc returns e
 so the next step faults in and zeroes new pages, which takes about 20% of the step time.
 """
 
+import contextlib
 import ctypes
 import gc
 import sys
+from collections.abc import Iterator
 
 _TRIM_THRESHOLD, _MMAP_THRESHOLD, _ARENA_MAX = -1, -3, -8
 """Parameters of `mallopt`, from glibc's malloc.h."""
@@ -32,3 +34,17 @@ def release_freed_memory() -> None:
     gc.collect()
     if sys.platform == "linux" and hasattr(library := ctypes.CDLL(None), "malloc_trim"):
         library.malloc_trim(0)
+
+
+@contextlib.contextmanager
+def without_garbage_collection() -> Iterator[None]:
+    """Never scan the objects that exist by the end of the context, not even at exit. Only for brief commands.
+
+    Such a command mostly imports modules, whose objects live until the process ends anyway.
+    """
+    gc.disable()
+    try:
+        yield
+    finally:
+        gc.freeze()
+        gc.enable()

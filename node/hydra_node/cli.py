@@ -2,6 +2,10 @@
 
 from __future__ import annotations
 
+from typing import Any
+
+from typer.core import TyperGroup
+
 from hydra_node.commands import (
     campaign,
     config,
@@ -24,7 +28,30 @@ from hydra_node.commands import (
 )
 from hydra_node.console import entry
 
-app = entry.program()
+_SECTIONS = {
+    "Get started": ("demo", "devnet", "join", "doctor"),
+    "Sponsor a model or a dataset": ("job", "campaign", "dataset"),
+    "Earn with data or compute": ("data", "stake-and-train", "gateway"),
+    "Follow your work and pay": ("dashboard", "wallet", "balance", "claim", "unstake"),
+}
+
+
+class _ByRole(TyperGroup):
+    """A root command whose help describes the main commands by role, and only names the others."""
+
+    def format_commands(self, ctx: Any, formatter: Any) -> None:
+        others = set(self.commands)
+        name_width = max(len(name) for name in self.commands)
+        for heading, names in _SECTIONS.items():
+            rows = [(name.ljust(name_width), self.commands[name].get_short_help_str(formatter.width)) for name in names]
+            with formatter.section(heading):
+                formatter.write_dl(rows)
+            others -= set(names)
+        with formatter.section("More commands"):
+            formatter.write_text(", ".join(sorted(others)))
+
+
+app = entry.program(_ByRole)
 app.command("demo")(demo.demo)
 app.command(context_settings={"allow_extra_args": True, "ignore_unknown_options": True})(demo.demo_finetune)
 app.command("dashboard")(dashboard.dashboard)

@@ -54,6 +54,7 @@ def create_job(
     data: custom.Data,
     *,
     reward: str,
+    title: str = "",
     steps: int | None = None,
     epochs: float | None = None,
     batch: int | None = None,
@@ -91,6 +92,7 @@ def create_job(
         data: A mapping of arrays with one row per sample, or a map-style `torch.utils.data.Dataset` whose items are
             mappings or tuples. Each item is read once, so random augmentation is frozen.
         reward: The total to escrow, such as "500" or "500 USDC". What is not spent is refunded.
+        title: Public name of the job, of at most 100 characters.
         steps: Optimizer steps, instead of `epochs`.
         epochs: Passes over the data. Default: 10, or more for a small dataset.
         batch: Samples per optimizer step, over all trainers. Default: 64.
@@ -131,7 +133,7 @@ def create_job(
         min_trainers=min_trainers,
     )
     node = _configured_node(wallet)
-    creation = JobCreation(node, node.client(), replace(payment or PaymentOptions(), reward=reward), Output())
+    creation = JobCreation(node, node.client(), replace(payment or PaymentOptions(), reward=reward), Output(), title)
     network = creation.links(links, local_steps)
 
     async def make_draft(ipfs: IpfsClient) -> Draft:
@@ -141,12 +143,12 @@ def create_job(
 
     async def create() -> CreatedJob:
         plan, price = await creation.plan(make_draft, options, network, spec or {})
-        creation.show(plan, price)
+        creation.show(plan, price, network)
         if dry_run:
             return CreatedJob(None, plan.spec, price.cost)
         # The key leaves out whatever follows from this machine's measured speed.
         request = [plan.spec.program, plan.spec.dataset, asdict(options), network, spec, asdict(creation.payment)]
-        key = hashlib.sha256(json.dumps([*request, request_id], sort_keys=True).encode()).hexdigest()
+        key = hashlib.sha256(json.dumps([*request, title, request_id], sort_keys=True).encode()).hexdigest()
         number = resume_opening(creation.client, key, creation.output)
         if number is None:
             creation.require_funds()

@@ -12,12 +12,13 @@ import msgspec
 from hydra_node.campaigns.claims import final_result
 from hydra_node.campaigns.keys import KeyExchange
 from hydra_node.campaigns.policy import CampaignPolicy, PinnedModel
+from hydra_node.campaigns.progress import JobProgress
 from hydra_node.campaigns.refund import format_refund, refund
 from hydra_node.campaigns.scores import ScoredSubmission, Scores, read_scores
 from hydra_node.campaigns.submit import fetch_policy, wait_for_committee
 from hydra_node.campaigns.terms import Offer, check_campaign, check_training
 from hydra_node.chain.amounts import pluralize
-from hydra_node.chain.bindings.events import Certified, JobEnded, Revealed, Revoked
+from hydra_node.chain.bindings.events import Certified, JobEnded, ResultProposed, Revealed, Revoked
 from hydra_node.chain.bindings.structs import CampaignTerms, Job, Result, TrainingTerms
 from hydra_node.chain.contracts import actions, lifecycle
 from hydra_node.chain.contracts.client import ChainClient
@@ -111,7 +112,7 @@ class Sponsor:
         """
         await asyncio.to_thread(check_training, self.client, offer, terms, terms.steps * samples_per_step)
         job = await self._open(spec, spec_hash, offer, terms, key)
-        self._report("job_created", f"training job {job} is open", {"job": job, "reward_wei": offer.reward})
+        self._report("job_created", f"job {job} is open", {"job": job, "reward_wei": offer.reward})
         return job
 
     async def wait_for_committee(self, job: int) -> None:
@@ -182,26 +183,37 @@ class Sponsor:
             self._report("submissions_erased", text, {"campaign": campaign, "submissions": lost})
         return msgspec.structs.replace(manifest, entries=kept)
 
-    async def wait_for_settlement(self, job: int, timeout: float | None = None) -> None:
+    async def wait_for_settlement(
+        self, job: int, timeout: float | None = None, *, title: str = "", inner_steps: int = 1
+    ) -> None:
         """Wait until a training job is settled beyond appeal, refunded or expired.
+
+        Args:
+            job: The job's ID.
+            timeout: Seconds to wait, or None for no limit.
+            title: The job's title, for progress messages.
+            inner_steps: Optimizer steps per step on chain, for progress messages.
 
         Raises:
             NotSeenOnChainError: The optional `timeout`, in seconds, passed first.
             JobEndedError: No committee formed.
         """
+        name = display_name(Kind.TRAINING, job, title)
         try:
             async with asyncio.timeout(timeout):
                 await self.wait_for_committee(job)
-                await self._follow(job)
+                await self._follow(job, name, inner_steps)
         except TimeoutError:
             remedy = f"keep waiting with: {self.client.command(f'job wait {job}')}"
             raise NotSeenOnChainError(f"job {job} was not settled in {timeout:.0f} s", remedy=remedy) from None
         phase = await asyncio.to_thread(current_phase, self.client, job)
         fields = {"job": job, "state": lifecycle.job_state(self._history, job).state.name}
-        self._report("job_settled", f"{display_name(Kind.TRAINING, job)}: {phase}", fields)
+        self._report("job_settled", f"{name}: {phase}", fields)
 
-    async def _follow(self, job: int) -> None:
+    async def _follow(self, job: int, name: str, inner_steps: int) -> None:
         """Report each change of a training job's phase and of its certified steps, until it has ended."""
+        terms = await asyncio.to_thread(self.client.training.terms, job)
+        progress = JobProgress(terms.steps, inner_steps)
         seen, shown = 0, ""
 
         def news(state: Job) -> bool:
@@ -209,12 +221,15 @@ class Sponsor:
 
         while not lifecycle.job_state(self._history, job).ended_at:
             seen = len(self._history.all())
-            steps = max((each.certificate.step for each in self._history.find(Certified, job_id=job)), default=0)
-            text = str(await asyncio.to_thread(current_phase, self.client, job))
-            if steps:
-                text += f"; {pluralize(steps, 'step')} certified"
+            phase = await asyncio.to_thread(current_phase, self.client, job)
+            steps = 0
+            for certified in self._history.find(Certified, job_id=job):
+                steps = certified.certificate.step
+                progress.observe(steps, certified.timestamp)
+            closing = [each for each in self._history.find(ResultProposed, job_id=job) if each.result.last]
+            text = progress.describe(phase, closing[-1].appeal_end if closing else None)
             if text != shown:
-                self._report("progress", f"{display_name(Kind.TRAINING, job)}: {text}", {"job": job, "steps": steps})
+                self._report("progress", f"{name}: {text}", {"job": job, "steps": steps})
                 shown = text
             await lifecycle.wait_for(self.client, job, news, "its end")
 

@@ -3,9 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import dataclasses
-from collections.abc import Awaitable, Callable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from datetime import timedelta
 from functools import partial
 from pathlib import Path
@@ -41,7 +40,6 @@ from hydra_node.console.jobs import (
 from hydra_node.console.node_options import NodeOptions, SwarmOptions
 from hydra_node.console.options import check_positive, positive_amount, require_tokens
 from hydra_node.console.output import InteractiveOutput, Output
-from hydra_node.console.progress import waiting_for
 from hydra_node.console.request import RequestIdOption, request_key
 from hydra_node.errors import HydraError
 
@@ -292,31 +290,14 @@ def list_campaigns(chain: ChainOptions, swarm: SwarmOptions, output: Output) -> 
 
     Example: hydra-node campaign list
     """
+    from hydra_node.console.titles import find_titles
+
     client = chain.reader()
     found = list_jobs(client, Kind.CAMPAIGN)
-    titles = session.run(_fetch_titles(client, swarm, found)) if found else {}
-    rows = [(number, titles.get(number, UNAVAILABLE), *row) for number, row in found.items()]
+    titles = find_titles(client, swarm, found)
+    rows = [(number, titles[number], *row) for number, row in found.items()]
     empty = "no campaigns yet; to create one, see: hydra-node campaign create --help"
     output.table("campaigns", ("campaign", "title", *ESCROW_COLUMNS), rows, empty, client.currency)
-
-
-async def _fetch_titles(client: ChainClient, swarm: SwarmOptions, campaigns: Iterable[int]) -> dict[int, str]:
-    """Fetch campaign titles, skipping campaigns whose policy is unavailable."""
-    from hydra_node.campaigns.submit import fetch_policy
-
-    titles = {}
-
-    async def read(host: Host, number: int) -> None:
-        with contextlib.suppress(HydraError):
-            titles[number] = (await fetch_policy(client, host, client.history, number)).title
-
-    async with swarm.ephemeral_host(client) as host:
-        reading = [asyncio.create_task(read(host, number)) for number in campaigns]
-        with waiting_for("the titles"):
-            _done, late = await asyncio.wait(reading, timeout=FETCH_TIMEOUT)
-        for task in late:
-            task.cancel()
-    return titles
 
 
 @app.command()

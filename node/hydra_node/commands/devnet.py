@@ -8,12 +8,14 @@ from typing import Annotated
 
 import typer
 
-from hydra_node.chain.amounts import HYDRA_TOKEN
+from hydra_node.chain.amounts import HYDRA_TOKEN, pluralize
 from hydra_node.chain.files import private_directory
-from hydra_node.console.account_options import KeystoreOptions
+from hydra_node.chain.wallet.password import read_password
+from hydra_node.console.account_options import KeystoreOptions, UnlockOptions
 from hydra_node.console.groups import Commands
 from hydra_node.console.options import InvalidOptionError, default_devnet, positive_amount
 from hydra_node.console.output import Output
+from hydra_node.console.progress import waiting_for
 
 app = Commands(no_args_is_help=True, help="Manage a local development network.")
 
@@ -22,6 +24,10 @@ DirectoryOption = Annotated[Path | None, typer.Option("--dir", help="Devnet dire
 
 @app.command()
 def up(
+    trainers: Annotated[
+        int | None,
+        typer.Option(min=0, max=16, help="Also run a validator and this many trainers, and create and fund --wallet."),
+    ] = None,
     chain: Annotated[str, typer.Option("--chain", help="Chain backend: embedded, ganache or anvil.")] = "embedded",
     port: Annotated[
         int | None,
@@ -33,13 +39,16 @@ def up(
     ] = "",
     directory: DirectoryOption = None,
     *,
+    account: UnlockOptions,
     output: Output,
 ) -> None:
     """Start the devnet in the background. It consists of a chain, the contracts and a bootstrap peer.
 
-    Example: hydra-node devnet up
+    With --trainers, it is ready for your first job.
+
+    Example: hydra-node devnet up --trainers 2
     """
-    from hydra_node.devnet import chains, lifecycle, network_file, services
+    from hydra_node.devnet import chains, lifecycle, network_file, services, workers
 
     kind = chains.parse_kind(chain)
     if kind is None:
@@ -48,11 +57,17 @@ def up(
     public = _public_address(share) if share else ""
     peer, gateway = services.peer(folder), services.gateway(folder)
     running = lifecycle.running(folder)
-    if public and (running.block_time if running else block_time) == 0:
+    mines_on_demand = (running.block_time if running else block_time) == 0
+    if trainers is not None and mines_on_demand:
+        raise InvalidOptionError("with --block-time 0, no deadline of a job passes", remedy="restart with another")
+    if public and mines_on_demand:
         # Each block is at least a second later than its parent, so anybody could advance time with transactions.
         raise InvalidOptionError("a devnet with --block-time 0 cannot be shared", remedy="restart it with another")
+    user = "" if trainers is None else _find_or_create_wallet(account)  # prompts before the slow part
     if running is None:
-        gateway.down()  # left over from a chain that crashed, whose port another may take
+        # These are left over from a chain that crashed, whose port another may take.
+        gateway.down()
+        workers.down(folder)
     status = lifecycle.up(folder, kind, block_time=block_time, port=port)
     listen = os.environ.get("HYDRA_LISTEN") or "127.0.0.1:0"
     if public:
@@ -66,6 +81,26 @@ def up(
     output.event(
         "up", text, rpc=status.rpc, chain_id=status.chain_id, peer=address, shared=shared, directory=str(folder)
     )
+    if trainers is not None:
+        with waiting_for("the validator and the trainers"):
+            workers.up(folder, trainers, rpc=status.rpc, peer=address, user=user)
+        text = (
+            f"a validator and {pluralize(trainers, 'trainer')} are running, and the wallet {account.wallet} is funded; "
+            "next, see: hydra-node job create --help"
+        )
+        output.event("ready", text, workers=workers.running(folder), wallet=account.wallet, address=user)
+
+
+def _find_or_create_wallet(account: UnlockOptions) -> str:
+    """Return the address of the user's wallet. Asks for a password only to create one."""
+    from hydra_node.chain.wallet.keystore import WalletNotFoundError
+
+    try:
+        return account.address()
+    except WalletNotFoundError:
+        prompt = f"Password for the new wallet {account.wallet}: "
+        password = read_password(account.password_file, prompt=prompt, confirm=True)
+        return account.wallets().new(account.wallet, password).address
 
 
 def _public_address(share: str) -> str:
@@ -81,14 +116,19 @@ def _public_address(share: str) -> str:
 
 @app.command()
 def down(directory: DirectoryOption = None, *, output: Output) -> None:
-    """Stop the devnet and keep its state.
+    """Stop the devnet with its validator and trainers, and keep its state.
 
     Example: hydra-node devnet down
     """
-    from hydra_node.devnet import lifecycle, network_file, services
+    from hydra_node.devnet import lifecycle, network_file, services, workers
 
     folder = directory or default_devnet()
-    stopped = [services.gateway(folder).down(), services.peer(folder).down(), lifecycle.down(folder)]
+    stopped = [
+        workers.down(folder),
+        services.gateway(folder).down(),
+        services.peer(folder).down(),
+        lifecycle.down(folder),
+    ]
     network_file.remove(folder)
     text = "stopped" if any(stopped) else "nothing was running"
     output.event("down", text, stopped=any(stopped))
@@ -101,7 +141,7 @@ def status(directory: DirectoryOption = None, *, output: Output) -> None:
     Example: hydra-node devnet status
     """
     from hydra_node.chain.rpc.client import Rpc
-    from hydra_node.devnet import lifecycle, services
+    from hydra_node.devnet import lifecycle, services, workers
 
     folder = directory or default_devnet()
     now = lifecycle.running(folder)
@@ -115,6 +155,8 @@ def status(directory: DirectoryOption = None, *, output: Output) -> None:
     lines = [f"{now.kind} chain {now.chain_id} at {now.rpc}, block {block}, process {now.pid}"]
     lines += [f"peer at {peer}" if peer else "the bootstrap peer is not running; start it: hydra-node devnet up"]
     lines += [f"shared at {shared}"] if shared else []
+    processes = workers.running(folder)
+    lines += [f"{name}: process {pid}, files in {folder / 'workers' / name}" for name, pid in processes.items()]
     lines += [f"  {name} {address}" for name, address in (contracts or {}).items()]
     output.event(
         "status",
@@ -127,6 +169,7 @@ def status(directory: DirectoryOption = None, *, output: Output) -> None:
         pid=now.pid,
         peers=peers,
         shared=shared,
+        workers=processes,
         contracts=contracts,
     )
 

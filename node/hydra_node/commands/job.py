@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import asyncio
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated
+from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
+from hydra_node.allocator import without_garbage_collection
 from hydra_node.chain.bindings.events import Accused, RoundSettled, TrainerJoined
 from hydra_node.chain.enums import Kind
-from hydra_node.commands.job_create import create
+from hydra_node.commands.job_create import CreateCommand, create
 from hydra_node.commands.job_verify import verify
 from hydra_node.console import session
 from hydra_node.console.account_options import ChainOptions, SignerOptions
@@ -21,6 +22,7 @@ from hydra_node.console.jobs import (
     UNAVAILABLE,
     SettledTimeout,
     cancel_job,
+    fetch_spec,
     list_jobs,
     require_job,
     serve_until_settled,
@@ -40,7 +42,7 @@ app = Commands(no_args_is_help=True, help="Create and manage training jobs.")
 
 NumberArgument = Annotated[int, typer.Argument(min=1, help="Job ID.")]
 
-app.command()(create)
+app.command(cls=CreateCommand)(create)
 app.command()(verify)
 
 
@@ -90,16 +92,20 @@ def leave(number: NumberArgument, signer: SignerOptions, output: InteractiveOutp
 
 
 @app.command("list")
-def list_training(chain: ChainOptions, output: Output) -> None:
+@without_garbage_collection()
+def list_training(chain: ChainOptions, swarm: SwarmOptions, output: Output) -> None:
     """List the training jobs on this chain.
 
     Example: hydra-node job list
     """
+    from hydra_node.console.titles import find_titles
+
     client = chain.reader()
     found = list_jobs(client, Kind.TRAINING)
-    rows = [(number, *row) for number, row in found.items()]
+    titles = find_titles(client, swarm, found)
+    rows = [(number, titles[number], *row) for number, row in found.items()]
     empty = "no jobs yet; to create one, see: hydra-node job create --help"
-    output.table("jobs", ("job", *ESCROW_COLUMNS), rows, empty, client.currency)
+    output.table("jobs", ("job", "title", *ESCROW_COLUMNS), rows, empty, client.currency)
 
 
 @app.command()
@@ -110,11 +116,10 @@ def show(number: NumberArgument, chain: ChainOptions, swarm: SwarmOptions, outpu
     """
     from hydra_node.jobs.accusation_outcome import outcome_of
     from hydra_node.jobs.head import head_of
-    from hydra_node.jobs.job import load_spec
-    from hydra_node.training.config.spec import describe_model
+    from hydra_node.training.config.spec import describe_model, job_title
 
     client = chain.reader()
-    fields = require_job(client, number, Kind.TRAINING)
+    fields: dict[str, Any] = {"title": None, **require_job(client, number, Kind.TRAINING)}
     terms = client.training.terms(number)
     joined = dict.fromkeys(event.trainer for event in client.history.find(TrainerJoined, job_id=number))
     head = head_of(client.history, number)
@@ -137,13 +142,12 @@ def show(number: NumberArgument, chain: ChainOptions, swarm: SwarmOptions, outpu
 
     async def main() -> None:
         async with swarm.ephemeral_host(client) as host:
-            try:
-                async with asyncio.timeout(FETCH_TIMEOUT):
-                    spec, _terms = await asyncio.to_thread(load_spec, client, host.ipfs, number)
-            except (HydraError, TimeoutError):
+            spec = await fetch_spec(client, host.ipfs, number)
+            if spec is None:
                 fields["spec"] = UNAVAILABLE
             else:
                 fields.update(
+                    title=job_title(spec),
                     dataset=spec.provenance.dataset or spec.dataset,
                     model=describe_model(spec),
                     optimizer=spec.optimizer.name,
@@ -153,6 +157,8 @@ def show(number: NumberArgument, chain: ChainOptions, swarm: SwarmOptions, outpu
                     min_trainers=spec.min_trainers,
                     audit_rate=spec.audit_rate,
                 )
+                if not output.as_json:
+                    _count_optimizer_steps(fields, spec.inner_steps)
             pay = await asyncio.to_thread(_pay, client, host.ipfs, number, fields["trainers"])
         if output.as_json:
             fields["pay"] = pay
@@ -162,6 +168,13 @@ def show(number: NumberArgument, chain: ChainOptions, swarm: SwarmOptions, outpu
                 output.event("pay", f"{each['account']}: {each['explanation']}")
 
     session.run(main())
+
+
+def _count_optimizer_steps(fields: dict[str, Any], inner_steps: int) -> None:
+    """Restate a job's fields in the steps that its sponsor asked for. The chain counts one step per all-reduce."""
+    for name in ("steps", "segment_steps", "certified_steps"):
+        fields[name] *= inner_steps
+    fields["global_batch"] //= inner_steps
 
 
 def _pay(client: ChainClient, ipfs: IpfsClient, number: int, trainers: list[str]) -> list[dict[str, object]]:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import json
 import math
 import re
 from dataclasses import fields
@@ -11,11 +10,13 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, Literal
 
 import typer
+from typer.core import TyperCommand, TyperOption
 
 from hydra_node.chain.amounts import pluralize
 from hydra_node.chain.enums import Kind
 from hydra_node.console import session
-from hydra_node.console.data_options import FORMATS, ImportOptions, LicenseOption
+from hydra_node.console.data_options import ImportOptions, LicenseOption
+from hydra_node.console.job_file import JobFile
 from hydra_node.console.job_payment import PaymentOptions
 from hydra_node.console.jobs import SettledTimeout, require_job, resume_opening
 from hydra_node.console.node_options import NodeOptions
@@ -29,26 +30,83 @@ if TYPE_CHECKING:
     from hydra_node.jobs.planning.draft import Draft
     from hydra_node.jobs.planning.options import TrainingOptions
     from hydra_node.jobs.planning.planner import Plan
+    from hydra_node.storage.ipld.cid import Cid
     from hydra_node.storage.kubo.client import IpfsClient
 
 _READ_OPTIONS = tuple(field.name for field in fields(ImportOptions))
 
 
+_COMMON_OPTIONS = (
+    "model",
+    "data",
+    "title",
+    "reward",
+    "label",
+    "epochs",
+    "batch",
+    "lr",
+    "lora",
+    "file",
+    "dry_run",
+    "yes",
+    "help_all",
+)
+_SPEC_OVERRIDES = "hydra.spec_overrides"  # a key of the context's `meta`
+
+
+class CreateCommand(TyperCommand):
+    """Adds the options in `--file` to the command line, and keeps `--help` to the common ones."""
+
+    def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
+        given, _, _ = self.make_parser(ctx).parse_args(list(args))
+        if given.get("file") is not None and not ctx.resilient_parsing:
+            job_file = JobFile.read(Path(given["file"]))
+            ctx.meta[_SPEC_OVERRIDES] = job_file.spec
+            options = [each for each in self.params if isinstance(each, TyperOption)]
+            args = job_file.arguments(options, given) + args
+        return super().parse_args(ctx, args)
+
+    def format_options(self, ctx: Any, formatter: Any) -> None:
+        options = {each.name: each for each in self.params if isinstance(each, TyperOption)}
+        rows = []
+        for name in _COMMON_OPTIONS:
+            option = options[name]
+            value = "" if option.is_flag else option.metavar or name.upper()
+            rows.append((f"{option.opts[0]} {value}", option.help))
+        with formatter.section("Options"):
+            formatter.write_dl(rows)
+
+
+def _print_all_options(context: typer.Context, wanted: bool) -> None:
+    if wanted:
+        plain = TyperCommand("create", params=context.command.params, help=context.command.help, rich_markup_mode=None)
+        typer.echo(plain.get_help(context))
+        raise typer.Exit
+
+
 def _training(name: str, text: str, **more: Any) -> Any:
-    return typer.Option(name, help=text, rich_help_panel="Training", **more)
+    return typer.Option(name, help=text, **more)
 
 
 def create(
     context: typer.Context,
-    model: Annotated[
-        str, typer.Option("--model", help="Hub name, folder, job:N, or mlp or cnn to train from scratch.")
-    ] = "",
-    data: Annotated[str, typer.Option("--data", help=f"CID of a dataset, file or folder, or {FORMATS}.")] = "",
+    model: Annotated[str, typer.Option("--model", help="Hub name, folder, job:N, or mlp or cnn from scratch.")] = "",
+    data: Annotated[str, typer.Option("--data", help="File, folder, hub dataset, CID or campaign:N.")] = "",
+    title: Annotated[str, typer.Option(help="Public name of the job. Default: what it trains.")] = "",
     dry_run: Annotated[bool, typer.Option("--dry-run", help="Show the plan and its cost, then exit.")] = False,
     task: Annotated[
-        Task | None, _training("--task", "causal-lm, text-classification or image-classification.", metavar="TASK")
+        Task | None, _training("--task", f"One of {', '.join(Task)}. Default: inferred.", metavar="TASK")
     ] = None,
-    lora: Annotated[int, _training("--lora", "Train LoRA adapters of this rank.", min=0, max=MAX_LORA_RANK)] = 0,
+    lora: Annotated[
+        int | None,
+        _training(
+            "--lora",
+            "LoRA rank; 0 trains all weights. Default: by the model.",
+            metavar="RANK",
+            min=0,
+            max=MAX_LORA_RANK,
+        ),
+    ] = None,
     head_only: Annotated[bool, _training("--head-only", "Freeze everything but the model's head.")] = False,
     epochs: Annotated[float | None, _training("--epochs", "Passes over the data.", min=1e-9, max=1e5)] = None,
     steps: Annotated[int | None, _training("--steps", "Optimizer steps, instead of --epochs.", min=1)] = None,
@@ -73,9 +131,10 @@ def create(
         _training("--local-steps", "Optimizer steps per all-reduce; 1 is synchronous. Default: from --links.", min=1),
     ] = None,
     browsers: Annotated[bool, _training("--browsers", "Admit browsers, through gateways. Steps take longer.")] = False,
-    spec: Annotated[
-        Path | None, _training("--spec", "JSON file with spec fields to override, such as the optimizer.")
-    ] = None,
+    file: Annotated[Path | None, typer.Option(help="TOML job file that sets any option by its name.")] = None,
+    help_all: Annotated[
+        bool, typer.Option("--help-all", callback=_print_all_options, is_eager=True, help="List all options.")
+    ] = False,
     *,
     columns: ImportOptions,
     license_name: LicenseOption = "none",
@@ -90,23 +149,22 @@ def create(
 ) -> None:
     """Create a training job and escrow its reward.
 
-    Infers the task and hyperparameters that you leave out, and shows time, traffic, disk and cost before it asks to
-    escrow. The model and data become public. Once validators hold them, you may go offline. Repeating the command
-    resumes the same job.
+    Infers what you leave out, and shows time and cost before it asks. The model and data become public. Repeating the
+    command resumes the job.
 
-    Example: hydra-node job create --model distilbert/distilgpt2 --lora 8 --data chat.jsonl --reward 500
+    Example: hydra-node job create --model distilbert/distilgpt2 --data a.jsonl
     """
     _check_options(context)
-    overrides = _read_overrides(spec)
+    overrides = context.meta.get(_SPEC_OVERRIDES, {})
     client = node.client()
     # These import torch, which takes seconds.
     from hydra_node.console.job_creation import JobCreation
     from hydra_node.jobs.planning.options import TrainingOptions
 
-    creation = JobCreation(node, client, payment, output)
+    creation = JobCreation(node, client, payment, output, title)
     key = None
     if not dry_run:
-        key = request_key(context, "spec", "model", "data")
+        key = job_key(context)
         resumed = resume_opening(client, key, output)
         if resumed:
             session.run(creation.serve(resumed, wait=wait, timeout=timeout))
@@ -121,7 +179,7 @@ def create(
 
     with creation.discarding_unused():
         plan, price = session.run(creation.plan(make_draft, options, network, overrides))
-        creation.show(plan, price)
+        creation.show(plan, price, network)
         if model in tuple(Network):
             _warn_of_pixel_scale(output, plan)
         if dry_run:
@@ -142,18 +200,20 @@ def _check_options(context: typer.Context) -> None:
         raise InvalidOptionError("an option is nan", expected="a number")
 
 
-def _read_overrides(path: Path | None) -> dict[str, Any]:
-    if path is None:
-        return {}
-    try:
-        overrides = json.loads(path.read_bytes())
-    except OSError as error:
-        raise InvalidOptionError(f"cannot read {path} ({error.strerror})", remedy="check the path") from None
-    except (ValueError, RecursionError) as error:
-        raise InvalidOptionError(f"{path} is not valid JSON ({error})") from None
-    if not isinstance(overrides, dict):
-        raise InvalidOptionError(f"{path} holds no JSON object", expected='spec fields, such as {"codec": "int8"}')
-    return overrides
+def job_key(context: typer.Context) -> str:
+    """Return the key by which a repeated command finds its job. A job file counts by the values that it sets."""
+    return request_key(context, "model", "data", spec=context.meta.get(_SPEC_OVERRIDES))
+
+
+async def _campaign_dataset(creation: JobCreation, number: int) -> Cid:
+    """Fetch the data that a campaign accepted, once it has ended, and return the dataset's CID."""
+    from hydra_node.campaigns.sponsor import Sponsor
+
+    campaign = await asyncio.to_thread(require_job, creation.client, number, Kind.CAMPAIGN)
+    if not campaign["ended_at"]:
+        creation.output.note(f"waiting for the end of campaign {number}: {campaign['state'].label}")
+    async with creation.node.guest(creation.client) as host:
+        return await Sponsor(host, creation.client, creation.output.reporter()).build_dataset(number)
 
 
 async def _draft(
@@ -174,7 +234,11 @@ async def _draft(
     if earlier:
         await asyncio.to_thread(require_job, creation.client, int(earlier[1]), Kind.TRAINING)
         model = await find_model(creation.client, ipfs, int(earlier[1]))
-    if re.fullmatch(r"baf[a-z2-7]{40,}", data) and not local.file_cid(data):
+    campaign = re.fullmatch(r"campaign:(\d+)", data)
+    if campaign:
+        reject_conflicts(context, "a campaign's data", *_READ_OPTIONS, "license_name")
+        cid = await _campaign_dataset(creation, int(campaign[1]))
+    elif re.fullmatch(r"baf[a-z2-7]{40,}", data) and not local.file_cid(data):
         reject_conflicts(context, "a dataset CID", *_READ_OPTIONS, "license_name")
         cid = Cid.parse(data)
     else:

@@ -8,8 +8,16 @@ from typing import TYPE_CHECKING, Annotated, Any, Literal
 
 import typer
 
+from hydra_node.allocator import without_garbage_collection
 from hydra_node.chain.amounts import Currency, format_coin
-from hydra_node.chain.bindings.events import Allocated, Committed, TrainerJoined, Withdrawn, WithdrawRequested
+from hydra_node.chain.bindings.events import (
+    Allocated,
+    Committed,
+    RoundSettled,
+    TrainerJoined,
+    Withdrawn,
+    WithdrawRequested,
+)
 from hydra_node.chain.enums import Role
 from hydra_node.chain.rpc.clock import chain_time, format_timestamp
 from hydra_node.console import session
@@ -141,13 +149,12 @@ def transfer(
     output.event("sent", f"{client.currency.format(wei, 'exact')} sent to {receiver}", address=receiver, amount_wei=wei)
 
 
+@without_garbage_collection()
 def balance(account: AccountOptions, swarm: SwarmOptions, output: Output) -> None:
     """Show balances, stakes and claimable rewards. No password is required.
 
     Example: hydra-node balance --wallet me
     """
-    from hydra_node.campaigns.claims import Rewards, claimable, latest_evidence
-
     address = account.address()
     client = account.reader()
     fields: dict[str, Any] = {"address": address, "tokens_wei": client.token.balance_of(address)}
@@ -166,28 +173,35 @@ def balance(account: AccountOptions, swarm: SwarmOptions, output: Output) -> Non
                 format_withdrawal(role, account.wallet, each.thawing, each.ready_at, now, currency=client.currency)
             )
     client.history.refresh()
-    owed = client.escrow.owed(address)
-    documents = latest_evidence(client.history)
     fields["pending"] = _pending_results(client, address)
     lines += [each["message"] for each in fields["pending"]]
+    rewards, unreadable = _unclaimed_rewards(client, swarm, address)
+    claimable = rewards + client.escrow.owed(address)
+    if claimable:
+        lines.append(f"{client.currency.format(claimable)} to claim: hydra-node claim --wallet {account.wallet}")
+    if unreadable:
+        lines.append(f"{_fetch_failure(client, unreadable)}; try again in a minute")
+    output.event("balance", "\n".join(lines), **fields, claimable_wei=claimable, unreadable_jobs=unreadable)
 
-    async def main() -> None:
-        found = Rewards({}, ())
-        if documents:
-            async with swarm.ephemeral_host(client) as host:
-                found = await claimable(client, host.ipfs, address, documents)
-        fields["claimable_wei"] = sum(found.amounts.values()) + owed
-        fields["unreadable_jobs"] = list(found.unreadable)
-        if fields["claimable_wei"]:
-            lines.append(
-                f"{client.currency.format(fields['claimable_wei'])} to claim: "
-                f"hydra-node claim --wallet {account.wallet}"
-            )
-        if found.unreadable:
-            lines.append(f"{_fetch_failure(client, found.unreadable)}; try again in a minute")
-        output.event("balance", "\n".join(lines), **fields)
 
-    session.run(main())
+def _unclaimed_rewards(client: ChainClient, swarm: SwarmOptions, address: str) -> tuple[int, Sequence[int]]:
+    """Return an account's unclaimed wei, and the jobs whose rewards no peer provided.
+
+    Asking peers is slow, so jobs whose rewards have all been claimed are left out.
+    """
+    settled = {event.job_id for event in client.history.find(RoundSettled)}
+    ledgers = {job: client.escrow.ledger(job) for job in settled}
+    jobs = [job for job, ledger in ledgers.items() if ledger.claimed < ledger.total]
+    if not jobs:
+        return 0, ()
+    from hydra_node.campaigns.claims import Rewards, claimable
+
+    async def fetch() -> Rewards:
+        async with swarm.ephemeral_host(client) as host:
+            return await claimable(client, host.ipfs, address, jobs)
+
+    found = session.run(fetch())
+    return sum(found.amounts.values()), found.unreadable
 
 
 def format_withdrawal(role: str, wallet: str, amount: int, ready_at: int, now: int, *, currency: Currency) -> str:
@@ -198,7 +212,9 @@ def format_withdrawal(role: str, wallet: str, amount: int, ready_at: int, now: i
 
 
 def claim(signer: SignerOptions, swarm: SwarmOptions, output: Output) -> None:
-    """Claim your rewards, fees and refunds, and release the stake and bonds that jobs no longer need.
+    """Claim your rewards, fees and refunds.
+
+    Also releases the stake and bonds that jobs no longer need.
 
     Example: hydra-node claim --wallet me
     """
@@ -228,7 +244,7 @@ def claim(signer: SignerOptions, swarm: SwarmOptions, output: Output) -> None:
         if paid.unreadable:
             raise RewardsUnreadableError(_fetch_failure(client, paid.unreadable), remedy="claim again in a minute")
         if not (paid.amounts or collected or released):
-            output.event("nothing_to_claim", "nothing to claim")
+            output.event("nothing_to_claim", await asyncio.to_thread(_explain_no_pay, client))
 
     session.run(main())
 
@@ -245,11 +261,23 @@ def _release_stake(client: ChainClient) -> int:
     return max(0, before - allocated())  # a running trainer may have joined another job meanwhile
 
 
+def _worked_on(client: ChainClient, address: str) -> list[int]:
+    work = client.history.find(TrainerJoined, trainer=address) + client.history.find(Committed, contributor=address)
+    return sorted({event.job_id for event in work})
+
+
+def _explain_no_pay(client: ChainClient) -> str:
+    unsettled = [job for job in _worked_on(client, client.address) if not client.escrow.job(job).ended_at]
+    if not unsettled:
+        return "nothing to claim"
+    names = ", ".join(job_name(client, job) for job in unsettled)
+    return f"pay for {names} becomes claimable once validators have confirmed the work"
+
+
 def _pending_results(client: ChainClient, address: str) -> list[dict[str, Any]]:
     """Describe the results that are not final yet, in the jobs that an account worked on."""
-    work = client.history.find(TrainerJoined, trainer=address) + client.history.find(Committed, contributor=address)
     pending = []
-    for job in sorted({event.job_id for event in work}):
+    for job in _worked_on(client, address):
         if end := client.settlements.round(job).appeal_end:
             name = job_name(client, job)
             message = f"{name}: a result becomes claimable at {format_timestamp(end)}, or when its appeals end"

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from typing import Annotated
+from typing import TYPE_CHECKING, Annotated
 
 import typer
 
@@ -14,6 +14,9 @@ from hydra_node.console.node_options import WorkerNodeOptions
 from hydra_node.console.options import InvalidOptionError, check_positive, positive_amount
 from hydra_node.console.output import InteractiveOutput
 from hydra_node.errors import HydraError
+
+if TYPE_CHECKING:
+    from hydra_node.chain.contracts.client import ChainClient
 
 
 class SeveralRanksError(HydraError):
@@ -77,6 +80,7 @@ def stake_and_train(
         require_open(client, int(job))
     least_pay = positive_amount(min_pay, client.currency) if min_pay else None
     wei = confirm_stake(client, Role.TRAINER, stake, output)
+    _warn_if_unfunded(client, wei, output)
     folder = node.folder / "training"
     if not follow and (running := [each.pid for each in processes(node.folder).values() if each.trains]):
         add_request(folder, 0 if job == "auto" else int(job), wei)
@@ -117,6 +121,20 @@ def stake_and_train(
                 await train(host, client, options, screen.report, attend)
 
     session.run(main(), daemon=client)
+
+
+def _warn_if_unfunded(client: ChainClient, planned_stake: int, output: InteractiveOutput) -> None:
+    """Say at once what would keep this trainer out of every job. It keeps running, since funds may be on their way."""
+    from hydra_node.campaigns.terms import usual_stake
+    from hydra_node.chain.tx.transactions import funding_remedy
+
+    if not client.rpc.balance_of(client.address):
+        remedy = funding_remedy(client.deployment.chain_id, client.address, "ether")
+        output.note(f"warning: this wallet has no ether for gas, so it cannot join a job; {remedy}")
+    stake = max(planned_stake, client.stakes.stake_of(Role.TRAINER, client.address))
+    if stake < client.training.min_trainer_stake():
+        usual = client.currency.format(usual_stake(client), "exact")
+        output.note(f"warning: this wallet has too little stake to join a job; restart with --stake '{usual}'")
 
 
 def _require_one_process() -> None:

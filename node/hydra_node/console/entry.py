@@ -8,6 +8,7 @@ from importlib.metadata import version
 from typing import Annotated
 
 import typer
+from typer.core import TyperGroup
 
 from hydra_node import allocator, logs, processes
 from hydra_node.chain.wallet import password
@@ -30,10 +31,12 @@ VersionOption = Annotated[
 ]
 
 
-def program() -> Commands:
+def program(group: type[TyperGroup] = TyperGroup) -> Commands:
     """Return an empty root command, with shell completion and the exit statuses in its help."""
     # Rich help truncates option names on narrow terminals.
-    return Commands(no_args_is_help=True, pretty_exceptions_enable=False, rich_markup_mode=None, epilog=EXIT_STATUS)
+    return Commands(
+        cls=group, no_args_is_help=True, pretty_exceptions_enable=False, rich_markup_mode=None, epilog=EXIT_STATUS
+    )
 
 
 def run(app: typer.Typer, name: str) -> None:

@@ -16,10 +16,11 @@ from hydra_node.chain.amounts import Currency, pluralize
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.lifecycle import RETENTION_DAYS
 from hydra_node.chain.finality import LOCAL_CHAINS
+from hydra_node.console import titles
 from hydra_node.console.job_payment import PaymentOptions, Quote, count_auditors, quote
 from hydra_node.console.jobs import serve_until_accepted, serve_until_settled
 from hydra_node.console.node_options import NodeOptions
-from hydra_node.console.options import require_tokens
+from hydra_node.console.options import InvalidOptionError, require_tokens
 from hydra_node.console.output import Output
 from hydra_node.console.progress import waiting_for
 from hydra_node.jobs.deterrence import describe_guarantee
@@ -31,7 +32,7 @@ from hydra_node.jobs.planning.links import Links
 from hydra_node.jobs.planning.options import TrainingOptions, check_overrides
 from hydra_node.jobs.planning.planner import Plan
 from hydra_node.storage.kubo.client import IpfsClient
-from hydra_node.training.config.spec import describe_model, vector_format
+from hydra_node.training.config.spec import MAX_TITLE_LENGTH, describe_model, job_title, vector_format
 from hydra_node.training.engine.profiler import state_bytes
 
 
@@ -44,6 +45,7 @@ class JobCreation:
         client: Signs with the sponsor's wallet.
         payment: What the sponsor offers.
         output: Receives the plan and the progress.
+        title: The sponsor's name for the job, or "" to name it after what it trains.
         provisional: CIDs that were stored for the job, and that nobody needs unless it is opened.
     """
 
@@ -51,6 +53,7 @@ class JobCreation:
     client: ChainClient
     payment: PaymentOptions
     output: Output
+    title: str = ""
     provisional: set[str] = field(default_factory=set)
 
     def require_funds(self) -> None:
@@ -84,8 +87,10 @@ class JobCreation:
     ) -> tuple[Plan, Quote]:
         """Trace a model, store the job's inputs on the sponsor's node and price the job. Moves no funds."""
         check_overrides(overrides)
+        _check_title(self.title)
         async with self.node.guest(self.client) as host:
             draft = await make_draft(host.ipfs)
+            draft = replace(draft, provenance={**draft.provenance, "title": self.title})
             self.provisional.add(str(draft.dataset))
             with waiting_for("the trace of the model"):
                 spec = await asyncio.to_thread(planner.store, host.ipfs, draft, options)
@@ -102,15 +107,16 @@ class JobCreation:
         )
         return plan._replace(spec=price.spec), price
 
-    def show(self, plan: Plan, price: Quote) -> None:
+    def show(self, plan: Plan, price: Quote, links: Links) -> None:
         """Print a plan. Refuse a job that validators would decline, and warn of one that they may: opening burns a fee.
 
         Raises:
             JobTooLargeError: The job exceeds the chain's ceilings.
         """
+        lines = _describe(plan, price, links, self.client.currency)
         self.output.event(
             "plan",
-            "\n".join(f"{name + ':':<10}{line}" for name, line in _describe(plan, price, self.client.currency).items()),
+            "\n".join(f"{name + ':':<10}{line}" for name, line in lines.items()),
             spec=plan.spec.model_dump(mode="json"),
             first_gradient=plan.spec.first_gradient,
             train_samples=plan.train,
@@ -142,6 +148,7 @@ class JobCreation:
         """Escrow the reward under the idempotency key `key`, `serve` the job and return its ID."""
         self.provisional.clear()
         spec = price.spec
+        titles.remember(spec.digest(), job_title(spec))
         async with self._sponsor() as sponsor:
             number = await sponsor.open_job(
                 spec.canonical_bytes(), spec.digest(), price.offer, price.terms, spec.global_batch, key=key
@@ -167,14 +174,23 @@ class JobCreation:
             await serve_until_accepted(sponsor, self.output, number, self.node)
 
 
-def _describe(plan: Plan, price: Quote, currency: Currency) -> dict[str, str]:
+def _check_title(title: str) -> None:
+    if len(title) > MAX_TITLE_LENGTH or not title.isprintable():
+        raise InvalidOptionError("invalid title", expected=f"one line of at most {MAX_TITLE_LENGTH} characters")
+
+
+def _describe(plan: Plan, price: Quote, links: Links, currency: Currency) -> dict[str, str]:
     """Return the lines of a plan by their labels."""
     spec, needs, offer = plan.spec, price.needs, price.offer
     epochs = spec.steps * spec.global_batch / plan.train
     exchange = "synchronous"
     if spec.local:
-        exchange = f"DiLoCo: {pluralize(spec.steps, 'outer step')} of {spec.inner_steps} local steps"
+        exchange = f"every {spec.inner_steps} steps (DiLoCo)"
+    duration = f"{timedelta(seconds=needs.lan_seconds)} on a LAN"
+    if links.kind == "home":
+        duration = f"{timedelta(seconds=needs.slow_link_seconds)} at {spec.min_link_speed * 8 / 1e6:g} Mbit/s"
     lines = {
+        "title": job_title(spec),
         "model": describe_model(spec),
         "data": f"{plan.train:,} training and {plan.validation:,} validation samples; all rows become public",
         "training": f"{spec.steps * spec.inner_steps:,} steps of {spec.global_batch // spec.inner_steps:,} samples "
@@ -182,10 +198,9 @@ def _describe(plan: Plan, price: Quote, currency: Currency) -> dict[str, str]:
         "gradient": f"the first one has the digest {spec.first_gradient[:16]} on every machine",
         "exchange": f"{exchange}, {spec.codec} vectors of {decimal(vector_format(spec).width)}",
         "audits": describe_guarantee(spec, price.terms.stake, currency),
-        "segments": f"validators certify {pluralize(spec.segment_steps, 'step')} at a time, and restart a swarm that "
-        f"is idle for {timedelta(seconds=price.terms.stall_seconds)}",
-        "time": f"{timedelta(seconds=needs.lan_seconds)} on a LAN, {timedelta(seconds=needs.slow_link_seconds)} at "
-        f"{spec.min_link_speed * 8 / 1e6:g} Mbit/s, with {pluralize(spec.min_trainers, 'trainer')} as fast as one "
+        "segments": f"validators certify {pluralize(spec.segment_steps * spec.inner_steps, 'step')} at a time, "
+        f"and restart a swarm that is idle for {timedelta(seconds=price.terms.stall_seconds)}",
+        "time": f"about {duration}, with {pluralize(spec.min_trainers, 'trainer')} as fast as one "
         f"core here ({plan.samples_per_s:,.1f} samples/s)",
         "traffic": f"{decimal(needs.download_bytes)} to download, then {decimal(needs.upload_bytes)} sent per trainer",
         "disk": f"about {decimal(needs.disk_bytes)} per trainer, freed after the settlement",

@@ -45,9 +45,7 @@ class PaymentOptions:
         stall_seconds: Time without a step after which validators restart the swarm. Default: by the job's size.
     """
 
-    reward: Annotated[
-        str, _option("--reward", f"Total reward to escrow. Default, on devnets only: {DEVNET_REWARD}.")
-    ] = ""
+    reward: Annotated[str, _option("--reward", f"Total to escrow. Default, on devnets only: {DEVNET_REWARD}.")] = ""
     rate: Annotated[str, _option("--rate", "Pay per certified sample. Default: from --reward.")] = ""
     validator_fee: Annotated[str, _option("--validator-fee", "The validators' part of --reward. Default: 5%.")] = ""
     min_stake: Annotated[

@@ -19,6 +19,8 @@ from hydra_node.errors import HydraError
 if TYPE_CHECKING:
     from hydra_node.campaigns.sponsor import Sponsor
     from hydra_node.chain.contracts.client import ChainClient
+    from hydra_node.storage.kubo.client import IpfsClient
+    from hydra_node.training.config.spec import TrainingSpec
 
 FETCH_TIMEOUT = 8.0
 """Timeout for fetching a document that a command can do without."""
@@ -87,14 +89,31 @@ def require_job(client: ChainClient, number: int, kind: Kind) -> dict[str, Any]:
     }
 
 
+async def fetch_spec(client: ChainClient, ipfs: IpfsClient, number: int) -> TrainingSpec | None:
+    """Return a job's spec for display, or None unless a peer provides a valid one within FETCH_TIMEOUT."""
+    from hydra_node.jobs.job import load_spec
+
+    try:
+        async with asyncio.timeout(FETCH_TIMEOUT):
+            spec, _terms = await asyncio.to_thread(load_spec, client, ipfs, number)
+    except (HydraError, TimeoutError):
+        return None
+    return spec
+
+
 async def serve_until_settled(sponsor: Sponsor, output: Output, number: int, timeout: float | None) -> None:
     """Wait for a training job's committee and settlement, report the refund, and pin the model."""
     from hydra_node.jobs.final_checkpoint import pin_model
+    from hydra_node.training.config.spec import job_title
 
     text = f"keep this running until validators have accepted the job; for its state, run: hydra-node job show {number}"
     output.event("keep_running", text, job=number)
     with output.if_interrupted(f"resume with: {sponsor.client.command(f'job wait {number}')}", job=number):
-        await sponsor.wait_for_settlement(number, timeout)
+        spec = await fetch_spec(sponsor.client, sponsor.host.ipfs, number)
+        if spec is None:
+            await sponsor.wait_for_settlement(number, timeout)
+        else:
+            await sponsor.wait_for_settlement(number, timeout, title=job_title(spec), inner_steps=spec.inner_steps)
         await sponsor.refund(number)
         try:
             cid = await pin_model(sponsor.client, sponsor.host.ipfs, number)

@@ -16,23 +16,24 @@ RequestIdOption = Annotated[
         "--request-id", metavar="NAME", help="Repeating a command resumes it. To escrow again, pass a new NAME."
     ),
 ]
-_IGNORED = {"wait", "timeout", "yes", "as_json", *(field.name for field in dataclasses.fields(NodeOptions))}
+_IGNORED = {"wait", "timeout", "yes", "as_json", "file", *(field.name for field in dataclasses.fields(NodeOptions))}
 
 
-def request_key(context: typer.Context, *inputs: str) -> str:
+def request_key(context: typer.Context, *inputs: str, **more: object) -> str:
     """Return a digest of what the user asked for, which excludes all measurements and how the node runs.
 
     Args:
         context: The command's parameters. Those at their default are omitted, so that new options change no key.
         *inputs: The parameters that may name a file or folder, which then counts by its contents.
+        **more: Parts of the request that are not parameters. Empty ones are omitted.
     """
-    request = {}
+    request = {name: part for name, part in more.items() if part}
     for parameter in (each for each in context.command.params if each.expose_value):
         name = str(parameter.name)
         value, default = (json.dumps(each, default=str) for each in (context.params[name], parameter.default))
         if name not in _IGNORED and value != default:
             request[name] = (name in inputs and _contents(Path(context.params[name]).expanduser())) or value
-    return hashlib.sha256(json.dumps(request, sort_keys=True).encode()).hexdigest()
+    return hashlib.sha256(json.dumps(request, sort_keys=True, default=str).encode()).hexdigest()
 
 
 def _contents(path: Path) -> dict[str, str]:

@@ -28,6 +28,21 @@ def _path(value: str) -> str:
     return str(Path(value).expanduser().absolute())
 
 
+def _existing_file(value: str) -> str:
+    path = Path(_path(value))
+    if not path.exists() or path.is_dir():
+        raise InvalidConfigError(f"there is no file {path}", remedy="check the path")
+    return str(path)
+
+
+def _deployment(value: str) -> str:
+    from hydra_node.chain.deployment import Deployment
+
+    path = _existing_file(value)
+    Deployment.load(Path(path))
+    return path
+
+
 def _gas_price(value: str) -> str:
     parse_gas_price(value)
     return value
@@ -79,11 +94,11 @@ class Setting:
 
 SETTINGS: Mapping[str, Setting] = {
     "wallet": Setting("HYDRA_WALLET", "wallet name"),
-    "password_file": Setting("HYDRA_PASSWORD_FILE", "file with the wallet password", _path),
+    "password_file": Setting("HYDRA_PASSWORD_FILE", "file with the wallet password", _existing_file),
     "keystore": Setting("HYDRA_KEYSTORE", "wallet keystore directory", _path),
     "rpc": Setting("HYDRA_RPC", "JSON-RPC endpoint URL, or a comma-separated list"),
     "drand": Setting("HYDRA_DRAND", "URLs of drand relays, each up to the chain hash"),
-    "deployment": Setting("HYDRA_DEPLOYMENT", "file with the contract addresses", _path),
+    "deployment": Setting("HYDRA_DEPLOYMENT", "file with the contract addresses", _deployment),
     "bootstrap": Setting("HYDRA_BOOTSTRAP", "space-separated multiaddrs of bootstrap peers", _addresses),
     "listen": Setting("HYDRA_LISTEN", "HOST:PORT to listen on for peers; port 0 picks a free port", _host_port),
     "data_dir": Setting("HYDRA_DATA_DIR", "directory for the node's blocks and state", _path),

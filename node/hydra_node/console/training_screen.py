@@ -45,7 +45,7 @@ class TrainingScreen:
         elif text:
             self._live.console.print(text, markup=False, soft_wrap=True)
         if kind == "joined":
-            self._status = {"steps": fields["steps"], "rate_wei": fields["rate_wei"]}
+            self._status = dict(fields)
         if kind == "step":
             self._status |= fields
             self._show_status()
@@ -65,12 +65,15 @@ class TrainingScreen:
 def status_cells(status: dict[str, Any], currency: Currency) -> dict[str, str]:
     """Format the status. Earnings are provisional until validators certify the steps."""
     loss = status.get("loss")
+    local_steps = status.get("local_steps", 1)
+    done = (status.get("step", 0) + 1) * local_steps
+    total = status.get("steps", 0) * local_steps
     return {
-        "step": f"{status.get('step', 0) + 1} of {status.get('steps', '?')}",
+        "step": f"{done} of {total or '?'}",
         "loss": "-" if loss is None else f"{loss:.4f}",
         "attempt": str(status.get("attempt", 1)),
-        "local batch": f"{status.get('share', 0)} of {status.get('samples', 0)}",
+        "local batch": f"{round(status.get('share', 0) / local_steps)} of {status.get('samples', 0) // local_steps}",
         "peers": str(status.get("peers", 0)),
         "samples/s": f"{status.get('samples_per_s', 0):.1f}",
-        "earned (if certified)": currency.format(status.get("credited", 0) * status.get("rate_wei", 0)),
+        "earned (pending)": currency.format(status.get("credited", 0) * status.get("rate_wei", 0)),
     }

@@ -8,12 +8,13 @@ well-known one, anybody who can send a transaction would own all its funds.
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from dataclasses import replace
 from pathlib import Path
 
 from filelock import FileLock, Timeout
 
+from hydra_node.chain.bindings.hydra_token import HydraToken
 from hydra_node.chain.contracts import deploy
 from hydra_node.chain.deployment import Deployment, InvalidDeploymentError
 from hydra_node.chain.files import private_directory
@@ -58,7 +59,7 @@ def up(directory: Path, kind: str = "embedded", *, block_time: int = 1, port: in
     `port` None keeps a running chain's port and otherwise prefers 8545; 0 picks a free port. On failure, a chain that
     this call started is stopped. Raises DevnetRunningError, DevnetBusyError, and launch or deployment errors.
     """
-    with _locked(directory):
+    with locked(directory):
         mnemonic, record = _mnemonic(directory), running(directory)
         if record is not None:
             if port and not record.rpc.endswith(f":{port}"):
@@ -85,7 +86,7 @@ def down(directory: Path) -> bool:
     """Stop the chain, keeping its data. Return whether it was running. Raises ProcessStuckError, DevnetBusyError."""
     if not (directory / RECORD).exists():
         return False
-    with _locked(directory):
+    with locked(directory):
         return ChainRecord.stop(directory / RECORD)
 
 
@@ -102,14 +103,33 @@ def contracts(directory: Path) -> dict[str, str] | None:
 
 def fund(directory: Path, account: str, tokens: int) -> None:
     """Send `tokens` wei of HYDRA, and ether for gas, from the deployer to `account`. Raises DevnetDownError."""
+    record = _require_running(directory)
+    grants = {account: deploy.Funds(FUND_ETHER, tokens)}
+    deploy.fund(_deployer(directory, record), Deployment.load(directory / DEPLOYMENT), grants)
+
+
+def top_up(directory: Path, accounts: Iterable[str], tokens: int) -> None:
+    """Send each account what it lacks of `tokens` wei of HYDRA, and of ether for gas. Raises DevnetDownError."""
+    record = _require_running(directory)
+    deployment = Deployment.load(directory / DEPLOYMENT)
+    rpc = Rpc(record.rpc, chain_id=record.chain_id)
+    token = HydraToken(rpc, deployment.address(HydraToken.NAME))
+    grants = {}
+    for account in accounts:
+        missing_ether = max(0, FUND_ETHER - rpc.balance_of(account))
+        missing_tokens = max(0, tokens - token.balance_of(account))
+        grants[account] = deploy.Funds(missing_ether, missing_tokens)
+    deploy.fund(_deployer(directory, record), deployment, grants)
+
+
+def _require_running(directory: Path) -> ChainRecord:
     record = running(directory)
     if record is None:
         raise DevnetDownError(
             "no devnet is running here",
             remedy="if you joined a network, ask its operator for funds; to start your own: hydra-node devnet up",
         )
-    grants = {account: deploy.Funds(FUND_ETHER, tokens)}
-    deploy.fund(_deployer(directory, record), Deployment.load(directory / DEPLOYMENT), grants)
+    return record
 
 
 def _launch_on_default_port(spec: ChainSpec, log: Path) -> LocalChain:
@@ -157,7 +177,8 @@ def _record(spec: ChainSpec, chain: LocalChain) -> ChainRecord:
 
 
 @contextlib.contextmanager
-def _locked(directory: Path) -> Iterator[None]:
+def locked(directory: Path) -> Iterator[None]:
+    """Keep other commands from starting or stopping the devnet. Raises DevnetBusyError."""
     lock = FileLock(private_directory(directory) / "lock")
     try:
         lock.acquire(timeout=_LOCK_SECONDS)

@@ -7,8 +7,10 @@ import os
 import re
 import subprocess
 import time
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
+from typing import Any
 
 from hydra_node.chain.files import write_private
 from hydra_node.devnet.daemon import Daemon, started_at
@@ -64,31 +66,43 @@ class Service:
         return self.directory / f"{self.name}.{suffix}"
 
     def _start(self, wanted: str, listen: str) -> str:
-        with self._file("log").open("wb") as output:
-            process = subprocess.Popen(  # noqa: S603  this package's own command, no shell
-                python_command("-m", *self.arguments, "--listen", listen),
-                # The empty values keep the daemon out of this machine's default network.
-                env={**os.environ, "HYDRA_HOME": str(self.directory), "HYDRA_BOOTSTRAP": "", "HYDRA_RPC": ""},
-                stdin=subprocess.DEVNULL,
-                stdout=output,
-                stderr=output,
-                start_new_session=True,
-            )
-        address = self._wait_until_serving(process)
+        # The empty values keep the daemon out of this machine's default network.
+        environment = {**os.environ, "HYDRA_HOME": str(self.directory), "HYDRA_BOOTSTRAP": "", "HYDRA_RPC": ""}
+        process = spawn((*self.arguments, "--listen", listen), environment, self._file("log"))
+        address = str(wait_for_event(self.name, process, self._file("log"), "serving", START_SECONDS)["address"])
         record = _Record(pid=process.pid, started=started_at(process.pid) or "", address=address, listen=wanted)
         record.save(self._file("json"))
         write_private(self._file("port"), re.findall(r"(?:/tcp/|:)(\d+)", address)[-1].encode())
         return address
 
-    def _wait_until_serving(self, process: subprocess.Popen[bytes]) -> str:
-        log, deadline = self._file("log"), time.monotonic() + START_SECONDS
-        while time.monotonic() < deadline and process.poll() is None:
-            for line in log.read_text(encoding="utf-8", errors="replace").splitlines():
-                if line.startswith('{"event": "serving"'):
-                    return str(json.loads(line)["address"])
-            time.sleep(_POLL_SECONDS)
-        process.kill()
-        raise ServiceFailedError(f"the devnet's {self.name} failed to start", remedy=f"see {log}")
+
+def spawn(arguments: Sequence[str], environment: Mapping[str, str], log: Path) -> subprocess.Popen[bytes]:
+    """Start `python -m ARGUMENTS` as a process that outlives this one, with its output in `log`."""
+    with log.open("wb") as output:
+        return subprocess.Popen(  # noqa: S603  this package's own command, no shell
+            python_command("-m", *arguments),
+            env=environment,
+            stdin=subprocess.DEVNULL,
+            stdout=output,
+            stderr=output,
+            start_new_session=True,
+        )
+
+
+def wait_for_event(name: str, process: subprocess.Popen[bytes], log: Path, kind: str, seconds: float) -> dict[str, Any]:
+    """Return the first event of this kind in the log of the daemon `name`.
+
+    Raises:
+        ServiceFailedError: The process exited first, or was killed because `seconds` had passed.
+    """
+    deadline = time.monotonic() + seconds
+    while time.monotonic() < deadline and process.poll() is None:
+        for line in log.read_text(encoding="utf-8", errors="replace").splitlines():
+            if line.startswith(f'{{"event": "{kind}"'):
+                return dict(json.loads(line))
+        time.sleep(_POLL_SECONDS)
+    process.kill()
+    raise ServiceFailedError(f"the devnet's {name} failed to start", remedy=f"see {log}")
 
 
 def peer(directory: Path) -> Service:

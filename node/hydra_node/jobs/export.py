@@ -31,7 +31,7 @@ from hydra_node.jobs.planning.recipe import (
 from hydra_node.sandbox.process import CouldNotCheckError, Limits, call_once
 from hydra_node.storage.ipld.cid import Cid
 from hydra_node.storage.kubo.client import IpfsClient
-from hydra_node.training.config.spec import TrainingSpec, describe_model
+from hydra_node.training.config.spec import TrainingSpec, describe_model, job_title
 from hydra_node.training.engine import profiler, serialization
 from hydra_node.training.engine.evaluate import evaluate, read_checkpoint
 from hydra_node.training.engine.program import Program
@@ -231,6 +231,7 @@ def _model_card(trained: TrainedModel, recipe: Recipe, data_license: str, metric
     if isinstance(recipe, TransformersRecipe):
         header |= {"library_name": "transformers", "pipeline_tag": recipe.task.pipeline}
     facts = {
+        "Title": job_title(spec),
         "Model": describe_model(spec),
         "Base model revision": origin.revision,
         "Base model license": (origin.model_license or "unknown") if origin.model else "",

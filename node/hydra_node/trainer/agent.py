@@ -20,7 +20,8 @@ from hydra_node.chain.amounts import pluralize
 from hydra_node.chain.bindings.events import ResultProposed, RoundSettled, TrainerBanned
 from hydra_node.chain.contracts import lifecycle
 from hydra_node.chain.contracts.client import ChainClient
-from hydra_node.chain.enums import Role
+from hydra_node.chain.contracts.phases import display_name
+from hydra_node.chain.enums import Kind, Role
 from hydra_node.chain.events.base import Event
 from hydra_node.chain.rewards.tree import RewardTree, claim
 from hydra_node.chain.rpc.clock import format_timestamp
@@ -40,7 +41,7 @@ from hydra_node.trainer.reporting import Reporter
 from hydra_node.trainer.review import find_problem
 from hydra_node.trainer.rpc_retry import CHAIN_OUTAGES, POLL_SECONDS, retry_rpc
 from hydra_node.trainer.session import TrainingSession
-from hydra_node.training.config.spec import TrainingSpec, describe_model
+from hydra_node.training.config.spec import TrainingSpec, describe_model, job_title
 from hydra_node.training.data.samples import InvalidSamplesError
 from hydra_node.training.engine import profiler
 from hydra_node.training.engine.compute import check_first_gradient
@@ -197,12 +198,13 @@ class Trainer:
         bind_context(job=job_id)
         is_new = await retry_rpc(lambda: self._join(job_id), self._report)
         fields = {"job": job_id, "steps": job.spec.steps, "rate_wei": job.terms.rate_per_sample}
+        name = display_name(Kind.TRAINING, job_id, job_title(job.spec))
         if not is_new:
-            text = f"rejoined job {job_id} as {self._host.peer_id}; resuming training"
+            text = f"rejoined {name}; resuming training"
         else:
             minimum = pluralize(job.spec.min_trainers, "trainer")
-            text = f"joined job {job_id} as {self._host.peer_id}; training starts with at least {minimum}"
-        self._report("joined", text, fields)
+            text = f"joined {name}; training starts with at least {minimum}"
+        self._report("joined", text, fields | {"local_steps": job.spec.inner_steps})
         monitor = JobMonitor(self._client, job_id, self._report)
         try:
             await race(self._work(job, monitor), self._follow_results(monitor), monitor.run(), self._await_end(job_id))
@@ -364,7 +366,7 @@ class Trainer:
             if self._client.address in monitor.head.expelled:
                 text = f"job {job_id}: validators found a false step by this trainer and expelled it"
                 self._report("expelled", f"{text}; check this machine with: hydra-node doctor", {"job": job_id})
-            text = f"job {job_id}: waiting for the settlement. Check progress with: hydra-node job show {job_id}"
+            text = f"job {job_id}: pay follows once validators have confirmed it; see: hydra-node job show {job_id}"
             self._report("awaiting_settlement", text, {"job": job_id})
             self.idle = True
             await asyncio.Event().wait()
@@ -458,7 +460,7 @@ class Trainer:
         if settled != self._explained:
             self._explained = settled
             fields = {"job": job_id, "round": number, "last": last, **mine.summary()}
-            self._report("round_settled", f"job {job_id}, round {number}: {mine.explain()}", fields)
+            self._report("round_settled", f"job {job_id}: {mine.explain()}", fields)
         return document
 
     async def _await_end(self, job_id: int) -> None:

@@ -148,7 +148,7 @@ class TrainingSession:
         """Train in the attempt of `head`, until it is superseded or leaves out too much of this trainer's work."""
         monitor = self._monitor
         if head.attempt != self._attempt:
-            text = f"job {self._job.job_id}: attempt {head.attempt} continues after {pluralize(head.step, 'step')}"
+            text = f"job {self._job.job_id}: attempt {head.attempt} continues after {self._count(head.step)}"
             fields = {"job": self._job.job_id, "attempt": head.attempt, "steps": head.step}
             monitor.report("attempt", text if head.attempt > 1 else "", fields)
         self._attempt, self._steps, self._records, self._collective = head.attempt, head.step, {}, None
@@ -240,7 +240,7 @@ class TrainingSession:
         state = await asyncio.to_thread(self._journal.rebuild, program, head.step, head.state, threads)
         if state is not None or not self._is_founding:
             return state
-        text = f"job {self._job.job_id}: downloading the checkpoint after {pluralize(head.step, 'step')}"
+        text = f"job {self._job.job_id}: downloading the checkpoint after {self._count(head.step)}"
         monitor.report("fetching_checkpoint", text, {"job": self._job.job_id, "steps": head.step})
         sources = self._sources
 
@@ -303,6 +303,10 @@ class TrainingSession:
             activity = Activity.WAITING
         return Status(activity, self._attempt, self._steps)
 
+    def _count(self, steps: int) -> str:
+        """Describe a number of all-reduces as the optimizer steps that the sponsor asked for."""
+        return pluralize(steps * self._job.spec.inner_steps, "step")
+
     def _observe(self, step: StepReport, log: metrics.Metrics) -> None:
         job_id, report = self._job.job_id, self._monitor.report
         self._credited = step.credited
@@ -314,7 +318,7 @@ class TrainingSession:
             report("low_share", f"job {job_id}: {notice}", {"job": job_id, **asdict(notice)})
         if step.step + 1 == self._job.spec.steps:
             done = {"job": job_id, "steps": step.step + 1, "digest": step.digest.hex()}
-            report("trained", f"job {job_id}: trained {pluralize(step.step + 1, 'step')}", done)
+            report("trained", f"job {job_id}: trained {self._count(step.step + 1)}", done)
         self._on_step(step)
 
 

@@ -264,14 +264,15 @@ def test_insufficient_balance_fails_before_prompt(hydra: Command, tmp_path: Path
 
 @pytest.mark.slow
 def test_a_dry_run_prints_the_first_gradient_and_keeps_nothing(home: Path, hydra: Command, tmp_path: Path) -> None:
-    (tmp_path / "spec.json").write_text(json.dumps({"optimizer": {"name": "sgd"}}))
-    job = ("--model=cnn", "--data", reference(tmp_path), "--scale=16", "--spec", str(tmp_path / "spec.json"))
+    (tmp_path / "job.toml").write_text('title = "Digits"\n[spec]\noptimizer.name = "sgd"')
+    job = ("--model=cnn", "--data", reference(tmp_path), "--scale=16", "--file", str(tmp_path / "job.toml"))
     store = BlockStore(home / "nodes" / "me" / "store")
     before = store.pins()
     done = hydra("job", "create", *job, "--micro-batch=4", "--dry-run", "--json")
     [plan] = (event for event in map(json.loads, done.stdout.splitlines()) if event["event"] == "plan")
     assert plan["first_gradient"] == plan["spec"]["first_gradient"] != "0" * 64
     assert (plan["micro_batch"], plan["spec"]["optimizer"]["name"]) == (4, "sgd")
+    assert plan["spec"]["provenance"]["title"] == "Digits"
     assert store.pins() == before
 
 

@@ -1,43 +1,46 @@
-"""Run the first commands of docs/tutorials/quickstart.md verbatim, until the dashboard prints its URL."""
+"""Run the commands of docs/tutorials/quickstart.md verbatim, until the dashboard prints its URL."""
 
-from __future__ import annotations
-
-import os
 import re
+import shutil
 import signal
-import subprocess
 import urllib.request
 from pathlib import Path
 
 import pytest
 
-from tests.support.commands import PASSWORD, run_in
-from tests.support.paths import ROOT
+from hydra_node.devnet import workers
+from hydra_node.devnet.daemon import started_at
+from tests.support.commands import run_in
+from tests.support.tutorials import blocks_of, shell_running
 
 
 @pytest.mark.smoke
-def test_quickstart_starts_the_dashboard(tmp_path: Path) -> None:
-    page = (ROOT / "docs/tutorials/quickstart.md").read_text(encoding="utf-8")
-    first = re.search(r"```bash\n(.*?)```", page, re.DOTALL)
-    assert first is not None
-    install, *lines = first[1].splitlines()
-    assert install == "make install" and lines[-1] == "hydra-node dashboard"
-    environment = {**os.environ, "HYDRA_HOME": str(tmp_path), "HYDRA_PASSWORD": PASSWORD, "COLUMNS": "400"}
-    environment |= {"HYDRA_WEB": "127.0.0.1:0", "DISPLAY": "", "WAYLAND_DISPLAY": ""}
-    script = "\n".join(["set -eu", *lines[:-1], f"exec {lines[-1]}"])
-    with subprocess.Popen(
-        ["bash", "-c", script], cwd=ROOT, env=environment, stdout=subprocess.PIPE, text=True, start_new_session=True
-    ) as shell:
-        try:
-            assert shell.stdout is not None
-            printed = next(line for line in shell.stdout if "the dashboard is at" in line)
-            link = re.search(r"http://\S+$", printed)
-            assert link is not None
-            with urllib.request.urlopen(link[0].partition("/login")[0] + "/login", timeout=20) as answer:
-                assert b"This dashboard is private" in answer.read()
-            shell.send_signal(signal.SIGINT)
-            assert shell.wait(30) == 130
-        finally:
-            if shell.poll() is None:
-                os.killpg(shell.pid, signal.SIGKILL)
-            run_in(tmp_path, "devnet", "down")
+@pytest.mark.timeout(900)
+def test_a_first_job_takes_three_commands(tmp_path: Path) -> None:
+    (install, activate), first_job, (export, dashboard), _join = blocks_of("quickstart.md")
+    assert install == "make install" and len(first_job) == 3
+    home = tmp_path / "home"
+    with shell_running([activate, *first_job, export, f"exec {dashboard}"], tmp_path, home) as shell:
+        assert shell.stdout is not None
+        printed = ""
+        while "the dashboard is at" not in printed:
+            line = shell.stdout.readline()
+            assert line, printed
+            printed += line
+        link = re.findall(r"http://\S+", printed)[-1]
+        with urllib.request.urlopen(link.partition("/login")[0] + "/login", timeout=20) as answer:
+            assert b"This dashboard is private" in answer.read()
+        shell.send_signal(signal.SIGINT)
+        assert shell.wait(30) == 130
+
+        assert 'job 1 "Digit reader": settled' in printed
+        assert printed.count("pay and model are released at") <= 1 and "audited until" not in printed
+        assert "Digit reader" in (tmp_path / "digit-reader" / "README.md").read_text()
+        shutil.rmtree(home / "titles")  # as on another machine
+        assert "Digit reader" in run_in(home, "job", "list").stdout
+
+        processes = workers.running(home / "devnet")
+        assert list(processes) == ["trainer-1", "trainer-2", "validator"]
+        assert run_in(home, "devnet", "up", "--trainers", "2").returncode == 0
+        assert workers.running(home / "devnet") == processes
+    assert [name for name, pid in processes.items() if started_at(pid)] == []

@@ -1,52 +1,33 @@
 """Run the commands of docs/tutorials/walkthrough.md verbatim."""
 
-from __future__ import annotations
-
-import contextlib
-import os
 import re
-import signal
-import subprocess
 from pathlib import Path
 
 import pytest
 
-from tests.support.paths import ROOT
+from tests.support.tutorials import blocks_of, shell_running
+
+COMMANDS = [command for block in blocks_of("walkthrough.md") for command in block]
 
 
-def lines_of(document: Path) -> str:
-    return "\n".join(re.findall(r"```bash\n(.*?)```", document.read_text(encoding="utf-8"), re.DOTALL))
+def test_the_walkthrough_takes_at_most_twelve_plain_commands() -> None:
+    assert len(COMMANDS) <= 12
+    assert [command for command in COMMANDS if re.search(r"[;&|(]", command)] == []
 
 
 @pytest.mark.slow
 @pytest.mark.timeout(900)
-def test_the_walkthrough_works_as_written(tmp_path: Path) -> None:
-    script = lines_of(ROOT / "docs/tutorials/walkthrough.md")
-    home = "$PWD/build/walkthrough"
-    assert home in script and "devnet down" in script
-    script = "set -eu\n" + script.replace(home, str(tmp_path / "home"))
-    # A file, not a pipe: programs in the background would keep a pipe open after the script has failed.
-    log_file = tmp_path / "told.txt"
-    with log_file.open("w") as output:
-        walk = subprocess.Popen(
-            ["bash", "-c", script],
-            cwd=ROOT,
-            env={**os.environ, "OMP_NUM_THREADS": "1"},
-            stdout=output,
-            stderr=subprocess.STDOUT,
-            start_new_session=True,
-        )
-    try:
-        status = walk.wait(timeout=840)
-        printed = log_file.read_text()
-        assert status == 0, printed
-    finally:
-        with contextlib.suppress(ProcessLookupError):
-            os.killpg(walk.pid, signal.SIGKILL)
-        subprocess.run(
-            [str(ROOT / ".venv" / "bin" / "hydra-node"), "devnet", "down", "--dir", str(tmp_path / "home" / "devnet")],
-            check=False,
-            capture_output=True,
-        )
+def test_a_wallet_is_paid_for_data_and_training_on_ganache(tmp_path: Path) -> None:
+    assert any("--chain ganache" in command for command in COMMANDS)
+    with shell_running(COMMANDS, tmp_path, tmp_path / "build" / "walkthrough") as shell:
+        printed, _ = shell.communicate(timeout=840)
+    (tmp_path / "printed.txt").write_text(printed)
+    assert shell.returncode == 0, printed
     assert re.search(r"^\d+ of \d+ items accepted", printed, re.MULTILINE)
-    assert (tmp_path / "home" / "model.safetensors").stat().st_size > 1000
+    assert 'joined job 2 "Digit reader"' in printed
+    for_data, for_training = map(float, re.findall(r"^([\d.]+) HYDRA claimed", printed, re.MULTILINE))
+    assert for_data > 0 and for_training > 0
+    (fee,) = map(float, re.findall(r"items, fee ([\d.]+) HYDRA", printed))
+    (balance,) = map(float, re.findall(r"([\d.]+) HYDRA, and .* for gas", printed))
+    funded, staked = 1000, 100
+    assert balance == pytest.approx(funded - staked - fee + for_data + for_training, abs=0.05)

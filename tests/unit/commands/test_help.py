@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 import typer.main
+from typer.testing import CliRunner
 
 from hydra_node.cli import app as node
 from hydra_validator.cli import app as validator
@@ -48,3 +49,17 @@ def test_commands_are_discovered() -> None:
 
 def test_every_parameter_has_help() -> None:
     assert [(*path, each.name) for path, command in COMMANDS for each in command.params if not each.help] == []
+
+
+def test_the_main_help_describes_a_few_commands_and_names_all() -> None:
+    shown = CliRunner().invoke(node, ["--help"]).stdout
+    assert len(re.findall(r"^  \w[\w-]+  +[A-Z]", shown, re.MULTILINE)) == 15
+    assert set(typer.main.get_group(node).commands) <= set(re.findall(r"[\w-]+", shown))
+
+
+def test_the_help_of_job_create_fits_one_screen_and_leads_to_the_rest() -> None:
+    shown = CliRunner().invoke(node, ["job", "create", "--help"], terminal_width=78).stdout
+    assert len(shown.splitlines()) <= 24 and "--help-all" in shown
+    everything = CliRunner().invoke(node, ["job", "create", "--help-all"]).stdout
+    create = dict(COMMANDS)["hydra-node", "job", "create"]
+    assert [each.name for each in create.params if each.opts[0] not in everything] == []

@@ -54,9 +54,9 @@ def test_conflicting_options_are_named() -> None:
     assert str(result.exception) == "--epochs cannot be used with --steps; remove --epochs or --steps"
 
 
-def test_an_unreadable_spec_file_is_reported(tmp_path: Path) -> None:
+def test_an_unreadable_job_file_is_reported(tmp_path: Path) -> None:
     result = CliRunner().invoke(
-        app, ["job", "create", "--model=mlp", "--data=table.csv", "--spec", str(tmp_path / "absent")]
+        app, ["job", "create", "--model=mlp", "--data=table.csv", "--file", str(tmp_path / "absent")]
     )
     assert f"cannot read {tmp_path / 'absent'}" in str(result.exception)
 

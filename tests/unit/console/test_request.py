@@ -5,14 +5,14 @@ from pathlib import Path
 import typer.main
 
 from hydra_node.commands.job import app
-from hydra_node.console.request import request_key
+from hydra_node.commands.job_create import job_key
 
 CREATE = typer.main.get_group(app).commands["create"]
 
 
 def key(data: Path, *options: str) -> str:
     with CREATE.make_context("create", ["--model", "mlp", "--data", str(data), *options]) as context:
-        return request_key(context, "spec", "model", "data")
+        return job_key(context)
 
 
 def test_only_the_options_and_data_of_the_job_count(tmp_path: Path) -> None:

@@ -46,6 +46,9 @@ def test_paths_are_made_absolute(tmp_path: Path, monkeypatch: pytest.MonkeyPatch
     ("name", "value"),
     [
         ("colour", "red"),
+        ("deployment", "absent.json"),
+        pytest.param("deployment", __file__, id="no-deployment"),
+        ("password_file", "absent"),
         ("upload_limit", "-1"),
         ("upload_limit", "much"),
         ("max_fee", "30"),

@@ -114,3 +114,10 @@ def test_progress_is_logged_without_a_terminal(capsys: pytest.CaptureFixture[str
             screen.report("step", "", {"step": step, "loss": 0.5})
     [line] = capsys.readouterr().out.splitlines()
     assert line.startswith("step 1 of 100, loss 0.5000")
+
+
+def test_progress_counts_local_steps(capsys: pytest.CaptureFixture[str]) -> None:
+    with TrainingScreen(Output(False), HYDRA_TOKEN, Console(force_terminal=False)) as screen:
+        screen.report("joined", "", {"steps": 4, "local_steps": 25, "rate_wei": 1})
+        screen.report("step", "", {"step": 1})
+    assert capsys.readouterr().out.startswith("step 50 of 100,")

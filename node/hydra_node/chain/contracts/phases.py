@@ -13,6 +13,9 @@ from hydra_node.chain.rpc.clock import chain_time, format_timestamp
 if TYPE_CHECKING:
     from hydra_node.chain.contracts.client import ChainClient
 
+TRAINING = "training"
+UNDER_APPEAL = "under appeal"
+
 
 @dataclass(frozen=True, slots=True)
 class Phase:
@@ -25,9 +28,10 @@ class Phase:
         return self.label if self.until is None else f"{self.label} until {format_timestamp(self.until)}"
 
 
-def display_name(kind: Kind, number: int) -> str:
-    """Return a name such as "campaign 1" or "job 2". Both kinds share one ID sequence."""
-    return f"{'campaign' if kind == Kind.CAMPAIGN else 'job'} {number}"
+def display_name(kind: Kind, number: int, title: str = "") -> str:
+    """Return a name such as `campaign 1` or `job 2 "Digit reader"`. Both kinds share one ID sequence."""
+    name = f"{'campaign' if kind == Kind.CAMPAIGN else 'job'} {number}"
+    return f'{name} "{title}"' if title else name
 
 
 def current_phase(client: ChainClient, number: int) -> Phase:
@@ -63,7 +67,7 @@ def _work_phase(projection: Projection, now: int, number: int) -> Phase:
         return Phase("waiting for trainers")
     if job.cancelled_at:
         return Phase("canceled; waiting for the last steps", job.work_end)
-    return Phase("training")
+    return Phase(TRAINING)
 
 
 def _round_phase(projection: Projection, number: int) -> Phase:
@@ -72,5 +76,7 @@ def _round_phase(projection: Projection, number: int) -> Phase:
         return Phase("waiting for validators")
     if current.stage == Stage.APPEALABLE:
         return Phase("result can be appealed", current.appeal_end)
-    judged = "being scored" if projection.jobs[number].kind == Kind.CAMPAIGN else "being audited"
-    return Phase("under appeal" if current.appeal_end else judged, projection.votes[current.vote_id].reveal_end)
+    if current.appeal_end:
+        return Phase(UNDER_APPEAL, projection.votes[current.vote_id].reveal_end)
+    # A vote's deadline is no estimate: it moves with each phase, and validators usually finish long before it.
+    return Phase("being scored" if projection.jobs[number].kind == Kind.CAMPAIGN else "being audited")

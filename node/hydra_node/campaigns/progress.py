@@ -1,0 +1,55 @@
+"""What a sponsor is told while its training job runs."""
+
+from dataclasses import dataclass, field
+
+from hydra_node.chain.contracts.phases import TRAINING, UNDER_APPEAL, Phase
+from hydra_node.chain.rpc.clock import format_timestamp
+
+TOLERANCE = 0.25
+"""The fraction of the remaining time by which an estimate must be off before it is revised."""
+MIN_REVISION_SECONDS = 60
+
+
+@dataclass
+class JobProgress:
+    """Describes a job's progress in the steps that its sponsor asked for, with an estimate that rarely changes.
+
+    Attributes:
+        steps: The job's steps as the chain counts them: one per all-reduce.
+        inner_steps: Optimizer steps in each of them.
+    """
+
+    steps: int
+    inner_steps: int = 1
+    _done: int = field(default=0, init=False)
+    _first: tuple[int, int] | None = field(default=None, init=False)
+    _end: int = field(default=0, init=False)
+
+    def observe(self, done: int, timestamp: int) -> None:
+        """Note that `done` steps were certified at this chain time. Earlier certificates are ignored."""
+        if done <= self._done:
+            return
+        self._done = done
+        # The pace counts from the first certificate, because the time before it includes downloads.
+        if self._first is None:
+            self._first = (done, timestamp)
+            return
+        first_done, first_timestamp = self._first
+        seconds_per_step = (timestamp - first_timestamp) / (done - first_done)
+        remaining = round((self.steps - done) * seconds_per_step)
+        error = abs(timestamp + remaining - self._end)
+        if error > max(MIN_REVISION_SECONDS, TOLERANCE * remaining):
+            self._end = timestamp + remaining
+
+    def describe(self, phase: Phase, pay_at: int | None) -> str:
+        """Return one line. `pay_at` is the chain time at which the closing result becomes final, once there is one."""
+        if not self._done or phase.label == UNDER_APPEAL:
+            return str(phase)
+        count = f"{self._done * self.inner_steps:,} of {self.steps * self.inner_steps:,} steps done"
+        if pay_at:
+            return f"{count}; pay and model are released at {format_timestamp(pay_at)}"
+        if self._done == self.steps:
+            return f"{count}; validators are confirming the pay"
+        if self._end and phase.label == TRAINING:
+            return f"{count}; training ends at about {format_timestamp(self._end)}"
+        return f"{count}; {phase}"
