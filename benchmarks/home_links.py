@@ -46,6 +46,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 from urllib.parse import urlsplit
 
+import tomlkit
 from rich.console import Console
 
 from benchmarks.allreduce import run
@@ -153,14 +154,14 @@ def job_options(folder: Path, case: str, arguments: argparse.Namespace) -> list[
     if case == "lora":
         options |= {"model": arguments.model, "data": arguments.data, "lora": 8}
     else:
-        model, data, spec = folder / "gpt", folder / "text.jsonl", folder / "spec.json"
+        model, data, job_file = folder / "gpt", folder / "text.jsonl", folder / "job.toml"
         model.mkdir()
         (model / "config.json").write_text(json.dumps(GPT))
         data.write_text(json.dumps({"text": arguments.text.read_text(encoding="utf-8")}))
         slowest = int(min(link.rate for link in TRAINERS))
         overrides = {"optimizer": {"name": "muon", "momentum": 0.6}, "min_link_speed": slowest}
-        spec.write_text(json.dumps(overrides | arguments.spec))
-        options |= {"model": model, "data": data, "spec": spec, "validation-split": 0.05}
+        job_file.write_text(tomlkit.dumps({"spec": overrides | arguments.spec}))
+        options |= {"model": model, "data": data, "file": job_file, "validation-split": 0.05}
     given = arguments.create if case == "lora" else []
     return [*(f"--{name}={value}" for name, value in options.items()), *given]
 

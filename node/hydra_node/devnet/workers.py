@@ -21,6 +21,7 @@ TOKENS = 20_000
 """What the user's wallet and each worker receive. A worker stakes them."""
 START_SECONDS = 120.0
 _RECORD = "process.json"
+_SHARED_SETTINGS = ("HYDRA_LOG", "HYDRA_TRUSTED_MODELS")
 
 
 class _Record(Daemon):
@@ -46,8 +47,12 @@ class _Worker:
 
     def start(self, network: dict[str, str]) -> subprocess.Popen[bytes]:
         """Start the process. `network` holds the environment variables that point to the devnet."""
-        # The user's settings may name another chain, wallet or port.
-        inherited = {name: value for name, value in os.environ.items() if not name.startswith("HYDRA_")}
+        # The user's other settings may name another chain, wallet or port.
+        inherited = {
+            name: value
+            for name, value in os.environ.items()
+            if name in _SHARED_SETTINGS or not name.startswith("HYDRA_")
+        }
         own = {"HYDRA_HOME": str(self.home), "HYDRA_PASSWORD_FILE": str(self.home / "password")}
         arguments = (*self.arguments, "--stake", str(TOKENS), "--yes", "--json")
         process = services.spawn(arguments, inherited | network | own, self.home / "log")
