@@ -12,6 +12,7 @@ from hydra_node.collective.tensor.packing import VectorFormat
 from hydra_node.errors import HydraError, first_validation_error
 
 MAX_SPEC_BYTES = 64 * 1024
+MAX_TITLE_LENGTH = 100
 MAX_EPOCHS = 100_000
 MAX_BROWSER_WAIT = 300.0
 MAX_GLOBAL_BATCH = 1 << 20
@@ -85,9 +86,10 @@ class Provenance(FrozenConfig):
 
     `description` says in a few words what is trained. `dataset` is the CID of the data before preprocessing, `model` a
     hub or folder name, and `job` the earlier job whose result this one starts from, if any. `software` lists the
-    sponsor's library versions.
+    sponsor's library versions. `title` is the sponsor's name for the job; see `job_title`.
     """
 
+    title: Annotated[str, Field(max_length=MAX_TITLE_LENGTH, pattern=r"^\P{C}*$")] = ""
     description: _Line = ""
     model: _Line = ""
     revision: _Line = ""
@@ -252,6 +254,11 @@ def max_segment_steps(spec: TrainingSpec) -> int:
 def total_parameter_count(spec: TrainingSpec) -> int:
     """Return the number of trainable and frozen parameters of the spec's model."""
     return spec.parameters + spec.frozen
+
+
+def job_title(spec: TrainingSpec) -> str:
+    """Return the name under which commands and pages show a job: the sponsor's title, or else what it trains."""
+    return spec.provenance.title or spec.provenance.description or "custom model"
 
 
 def describe_model(spec: TrainingSpec) -> str:
