@@ -40,11 +40,11 @@ class Loaded(Generic[T]):
 class DocumentCache:
     """A thread-safe, non-blocking LRU cache that fetches missing values in the background."""
 
-    def __init__(self, ipfs: IpfsClient) -> None:
+    def __init__(self, ipfs: IpfsClient, max_entries: int = MAX_ENTRIES) -> None:
         self._ipfs = ipfs
         self._workers = ThreadPoolExecutor(max_workers=WORKERS, thread_name_prefix="documents")
         self._lock = threading.Lock()
-        self._cache: LRUCache[Hashable, tuple[Loaded[Any], float]] = LRUCache(MAX_ENTRIES)  # with the time to retry
+        self._cache: LRUCache[Hashable, tuple[Loaded[Any], float]] = LRUCache(max_entries)  # with the time to retry
         self._pending: set[Hashable] = set()
 
     def close(self) -> None:

@@ -17,7 +17,7 @@ from aiohttp import hdrs, web
 from hydra_node.campaigns.documents import read_document
 from hydra_node.dashboard.access_control import AccessControl, add_headers
 from hydra_node.dashboard.exports import Exporter
-from hydra_node.dashboard.pages import PAGES, examples, job
+from hydra_node.dashboard.pages import examples, job, money, overview
 from hydra_node.dashboard.snapshot import Snapshot
 from hydra_node.dashboard.watcher import Watcher
 from hydra_node.errors import HydraError
@@ -134,12 +134,14 @@ class Dashboard:
 
     def _encode(self, snapshot: Snapshot, number: int, submission: int) -> dict[str, bytes]:
         pages: dict[str, Any] = {"chain": {"id": snapshot.chain_id, "now": snapshot.now, "currency": snapshot.currency}}
-        pages |= {name: page(snapshot) for name, page in PAGES.items()}
         if number:
             load = snapshot.load  # the viewed job's own cache, which other jobs' documents do not delay
             snapshot = replace(snapshot, document=lambda cid: load(read_document, cid).value)
             pages["job"] = (found := job.page(snapshot, number)) and found | {"export": self._exporter.status(number)}
             pages["examples"] = examples.page(snapshot, submission)
+        else:
+            pages["overview"] = overview.page(replace(snapshot, load=snapshot.load_listed))
+            pages["money"] = money.page(snapshot)
         return {name: msgspec.json.encode(page) for name, page in pages.items()}
 
     # Models and examples

@@ -27,10 +27,11 @@ class Snapshot:
     """The chain's state at chain time `now`.
 
     `wallets` maps local addresses to wallet names. On a cache miss, `document` and `rewards` return None and start a
-    background fetch; `load` is `DocumentCache.load`.
+    background fetch; `load` is `DocumentCache.load`, and `load_listed` the same for the overview's many jobs.
     """
 
     chain_id: int
+    training_registry: str
     currency: Currency
     now: int
     history: EventStore
@@ -38,6 +39,7 @@ class Snapshot:
     document: Callable[[str], Node | None]
     rewards: Callable[[int], RewardTree | None]
     load: Callable[..., Loaded[Any]]
+    load_listed: Callable[..., Loaded[Any]]
     wallets: Mapping[str, str] = field(default_factory=dict)
     balances: Mapping[str, Balances] = field(default_factory=dict)
 

@@ -20,6 +20,8 @@ from hydra_node.storage.kubo.client import IpfsClient
 BALANCE_SECONDS = 5.0
 MAX_ACCOUNTS = 20
 """Maximum number of local wallets whose balances are queried."""
+LISTED_ENTRIES = 1024
+"""Holds a result and a few segments for every job of the overview."""
 
 
 class Watcher:
@@ -28,6 +30,7 @@ class Watcher:
     def __init__(self, client: ChainClient, ipfs: IpfsClient, keystores: Sequence[Path]) -> None:
         # Unavailable documents of other jobs must not delay the job that is being viewed.
         self._details = DocumentCache(ipfs)
+        self._listed = DocumentCache(ipfs, LISTED_ENTRIES)
         self.client = client
         self._documents = DocumentCache(ipfs)
         self._keystores = [WalletStore(keystore) for keystore in keystores]
@@ -41,6 +44,7 @@ class Watcher:
         """Stop fetching documents."""
         self._documents.close()
         self._details.close()
+        self._listed.close()
 
     async def poll(self) -> Snapshot:
         """Return the current state. Chain client errors propagate."""
@@ -50,6 +54,7 @@ class Watcher:
             accounts = [*wallets][:MAX_ACCOUNTS]
             return Snapshot(
                 chain_id=self.client.rpc.chain_id,
+                training_registry=self.client.training.address,
                 currency=self.client.currency,
                 now=await asyncio.to_thread(chain_time, self.client.rpc),
                 history=self.client.history,
@@ -57,6 +62,7 @@ class Watcher:
                 document=self._documents.get,
                 rewards=self.rewards,
                 load=self._details.load,
+                load_listed=self._listed.load,
                 wallets=wallets,
                 balances={each: await asyncio.to_thread(self._get_balances, each) for each in accounts},
             )

@@ -26,7 +26,7 @@ from hydra_node.jobs.job import Job
 from hydra_node.p2p.tasks import TaskOwner, race
 from hydra_node.p2p.transport.rate_limit import subnet_to_evict
 from hydra_node.trainer.reporting import Reporter
-from hydra_node.training.config.spec import TrainingSpec, describe_model
+from hydra_node.training.config.spec import TrainingSpec, describe_model, job_title
 from hydra_node.training.engine.workload import RemoteGradient
 
 MAX_BROWSERS = 256
@@ -176,6 +176,7 @@ class ComputeService:
             {
                 "job": job.job_id,
                 "gateway": self._client.address.lower(),
+                "title": job_title(job.spec),
                 "model": describe_model(job.spec),
                 "wei_per_thousand": str(state.wage(1000)),  # one sample may earn less than a wei
                 "currency": msgspec.to_builtins(self._client.currency),

@@ -65,6 +65,7 @@ class DataApi:
     def routes(self) -> list[web.RouteDef]:
         return [
             web.get("/data/campaigns", self._campaigns),
+            web.get("/data/campaigns/{campaign:[0-9]{1,18}}/examples/{index:[0-9]{1,2}}.jpg", self._example),
             web.post("/data/submissions", self._upload),
             web.post("/data/submissions/{id}", self._sign),
             web.get("/data/submissions/{id}", self._status),
@@ -89,6 +90,7 @@ class DataApi:
             "kind": item_kind(policy),
             "shape": schema.shape,
             "labels": schema.class_names,
+            "example_labels": [example.label for example in self._relayer.examples(policy)],
             "groups": [row._asdict() for row in campaign_coverage(policy)[: len(policy.wants) + MAX_SHOWN_CLASSES]],
             "min_items": MIN_ITEMS,
             "max_items": _max_items(policy),
@@ -96,6 +98,14 @@ class DataApi:
             "price_wei": policy.price_wei and str(policy.price_wei),
             "seconds": self._relayer.commit_end(number) - self._relayer.now,
         }
+
+    async def _example(self, request: web.Request) -> web.StreamResponse:
+        policy = self._relayer.open_campaigns().get(int(request.match_info["campaign"]))
+        examples = self._relayer.examples(policy) if policy else []
+        index = int(request.match_info["index"])
+        if index >= len(examples):
+            raise web.HTTPNotFound(text="Image not found.")
+        return web.Response(body=examples[index].image, content_type="image/jpeg")
 
     async def _upload(self, request: web.Request) -> web.StreamResponse:
         """Receive items and return the values that the contributor must sign."""

@@ -40,6 +40,7 @@ from hydra_node.datasets import items, sealing
 from hydra_node.errors import HydraError
 from hydra_node.gateway import permits
 from hydra_node.gateway.budget import DAY_SECONDS, Charge, Cost, RelayRefusedError, admit
+from hydra_node.gateway.examples import Example, examples_of
 from hydra_node.host import Host
 from hydra_node.p2p.tasks import TaskOwner
 from hydra_node.storage.ipld import unixfs
@@ -123,6 +124,7 @@ class Relayer:
         self.submissions = {key: Submission(**record) for key, record in stored.items()}
         self._documents = DocumentCache(host.ipfs)
         self._results = DocumentCache(host.ipfs)  # apart, so that strangers' unavailable policies delay no pay
+        self._references = DocumentCache(host.ipfs)  # apart, because they are large
         self._admission = threading.Lock()
         self._failures: dict[str, str] = {}
         self._published: set[str] = set()
@@ -145,6 +147,10 @@ class Relayer:
                 limit = min(policy.max_items, self._terms(number).max_items)
                 found[number] = policy.model_copy(update={"max_items": limit})
         return found
+
+    def examples(self, policy: CampaignPolicy) -> list[Example]:
+        """Return the photos that the page may show for a campaign, once they have been fetched."""
+        return examples_of(self._references, policy)
 
     def commit_end(self, campaign: int) -> int:
         """Return the chain time at which a campaign's commit window closes."""
@@ -313,6 +319,7 @@ class Relayer:
         finally:
             await tasks.close()
             self._documents.close()
+            self._references.close()
             self._results.close()
 
     async def _run(self, tasks: TaskOwner) -> None:

@@ -1,10 +1,9 @@
-"""The activity feed: human-readable descriptions of contract events."""
+"""A job's transactions, described in words."""
 
 from __future__ import annotations
 
 import dataclasses
 from enum import Enum
-from itertools import islice
 from typing import Any
 
 from hydra_node.chain.bindings import events
@@ -22,7 +21,7 @@ _TEMPLATES: dict[type[Event], str] = {
     events.Revealed: "{contributor} revealed {item_count} items for {job}",
     events.Revoked: "{contributor} revoked submission {submission_id}",
     events.TrainerJoined: "{trainer} joined {job}",
-    events.Restarted: "Validators began attempt {number} of {job} at step {step}",
+    events.Restarted: "Validators began attempt {number} of {job}",
     events.Accused: "{accuser} accused a step of {job}",
     events.BondForfeited: "{accuser} lost a bond of {amount} for a wrong accusation",
     events.AccuserRewarded: "{accuser} earned {amount} for an accusation",
@@ -33,24 +32,14 @@ _TEMPLATES: dict[type[Event], str] = {
     events.AppealDecided: "The jury reviewed round {round} of {job}: {review}",
     events.RoundSettled: "Round {round} of {job} is final",
     events.RoundFailed: "Validators reached no result in round {round} of {job}",
-    events.Staked: "{operator} staked {amount} as {role}",
     events.Slashed: "{operator} was slashed {amount} as {role}",
     events.Claimed: "{account} was paid {amount}",
-}
-_ROUTINE: dict[type[Event], str] = {
-    events.Certified: "Validators certified {certificate.step} steps",
+    events.Certified: "Validators certified a segment",
     events.TrainerLeft: "{trainer} left",
     events.FeePaid: "A fee of {amount} went to {account}",
 }
-"""Events that only a job's own page lists."""
 MAX_TRANSACTIONS = 200
 _ACCOUNTS = {"sponsor", "validator", "contributor", "trainer", "challenger", "accuser", "operator", "account"}
-
-
-def recent_activity(snapshot: Snapshot, limit: int) -> list[dict[str, Any]]:
-    """Return up to `limit` entries, newest first, each with a timestamp and a description."""
-    shown = (event for event in reversed(snapshot.history.all()) if type(event) in _TEMPLATES)
-    return [{"at": event.timestamp, "text": _describe(snapshot, event)} for event in islice(shown, limit)]
 
 
 def transactions(snapshot: Snapshot, number: int) -> list[dict[str, Any]]:
@@ -59,11 +48,7 @@ def transactions(snapshot: Snapshot, number: int) -> list[dict[str, Any]]:
     updates = snapshot.history.find(events.JobUpdated, job_id=number)
     canceled = next((event for event in updates if event.job.cancelled_at), None)
     for event in reversed(snapshot.history.all()):
-        if (
-            isinstance(event, JobEvent)
-            and event.job_id == number
-            and (type(event) in _TEMPLATES or type(event) in _ROUTINE or event is canceled)
-        ):
+        if isinstance(event, JobEvent) and event.job_id == number and (type(event) in _TEMPLATES or event is canceled):
             if event.tx_hash not in found and len(found) == MAX_TRANSACTIONS:
                 break
             row = found.setdefault(
@@ -88,4 +73,4 @@ def _describe(snapshot: Snapshot, event: Event) -> str:
             "job": display_name(opened.kind, event.job_id),
             "reward": snapshot.currency.describe(opened.terms.reward),
         }
-    return (_TEMPLATES | _ROUTINE)[type(event)].format_map(fields)
+    return _TEMPLATES[type(event)].format_map(fields)

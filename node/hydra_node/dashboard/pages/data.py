@@ -1,4 +1,4 @@
-"""The Data page: campaign policies, submissions and scores."""
+"""A campaign's policy, submissions and scores."""
 
 from __future__ import annotations
 
@@ -14,15 +14,8 @@ from hydra_node.dashboard.snapshot import Snapshot
 from hydra_node.datasets.columns import with_role
 from hydra_node.datasets.records import is_table
 
-MAX_CAMPAIGNS = 20
 MAX_SUBMISSIONS = 200
 MAX_GROUPS = 100
-
-
-def page(snapshot: Snapshot) -> dict[str, Any]:
-    """Return the latest campaigns, newest first."""
-    numbers = sorted(snapshot.projection.campaigns, reverse=True)
-    return {"campaigns": [_campaign(snapshot, number) for number in numbers[:MAX_CAMPAIGNS]]}
 
 
 def policy_of(snapshot: Snapshot, number: int) -> CampaignPolicy | None:
@@ -37,7 +30,8 @@ def policy_of(snapshot: Snapshot, number: int) -> CampaignPolicy | None:
         return None
 
 
-def _campaign(snapshot: Snapshot, number: int) -> dict[str, Any]:
+def row(snapshot: Snapshot, number: int) -> dict[str, Any]:
+    """Return a campaign's title, status and terms."""
     job, campaign = snapshot.projection.jobs[number], snapshot.projection.campaigns[number]
     policy = policy_of(snapshot, number)
     return {
@@ -69,7 +63,7 @@ def details(snapshot: Snapshot, number: int) -> dict[str, Any]:
     policy = policy_of(snapshot, number)
     scored = scores.groups if scores else ()
     groups = campaign_coverage(policy, scored)[:MAX_GROUPS] if policy else []
-    return _campaign(snapshot, number) | {"submissions": rows, "groups": [row._asdict() for row in groups]}
+    return row(snapshot, number) | {"submissions": rows, "groups": [each._asdict() for each in groups]}
 
 
 def scores_of(snapshot: Snapshot, number: int) -> Scores | None:
@@ -85,7 +79,7 @@ def scores_of(snapshot: Snapshot, number: int) -> Scores | None:
 
 
 def _submission(snapshot: Snapshot, key: int, submission: Submission, scores: Scores | None) -> dict[str, Any]:
-    row = {
+    fields = {
         "number": key,
         "contributor": snapshot.name(submission.contributor),
         "account": submission.contributor,
@@ -96,5 +90,9 @@ def _submission(snapshot: Snapshot, key: int, submission: Submission, scores: Sc
     if scores is not None:
         for entry in scores.submissions:
             if entry.id == key:
-                row |= {"accepted": len(entry.accepted), "reward_wei": str(entry.amount), "why": scores.explain(entry)}
-    return row
+                fields |= {
+                    "accepted": len(entry.accepted),
+                    "reward_wei": str(entry.amount),
+                    "why": scores.explain(entry),
+                }
+    return fields

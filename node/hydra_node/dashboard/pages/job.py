@@ -24,6 +24,7 @@ def page(snapshot: Snapshot, number: int) -> dict[str, Any] | None:
         **phase_of(snapshot, number),
         "sponsor": {"name": snapshot.name(job.sponsor), "account": job.sponsor},
         "ended": printable(end_reason(snapshot.history, number)[:300]) if job.ended_at else "",
+        "ended_at": job.ended_at,
         "work_end": job.work_end,
         "escrow": money.escrow(snapshot, number),
         "transactions": activity.transactions(snapshot, number),

@@ -35,7 +35,7 @@ def escrow(snapshot: Snapshot, number: int) -> dict[str, Any]:
     job, result = snapshot.projection.jobs[number], snapshot.projection.rewards.get(number)
     awarded = result.total if result else 0
     paid = sum(amount for (key, _), amount in snapshot.projection.claimed.items() if key == number)
-    refunded = snapshot.history.find(JobEnded, job_id=number)[0].refund if job.ended_at else 0
+    refunded = refund(snapshot, number)
     rest = job.reward - awarded - refunded
     fee = rest if job.ended_at else job.validator_fee
     return {
@@ -48,6 +48,13 @@ def escrow(snapshot: Snapshot, number: int) -> dict[str, Any]:
         "refunded_wei": str(refunded),
         "left_wei": str(rest - fee),
     }
+
+
+def refund(snapshot: Snapshot, number: int) -> int:
+    """Return the wei that went back to a job's sponsor, which is 0 until the job ends."""
+    if not snapshot.projection.jobs[number].ended_at:
+        return 0
+    return snapshot.history.find(JobEnded, job_id=number)[0].refund
 
 
 def _account(snapshot: Snapshot, account: str, balances: Balances) -> dict[str, Any]:

@@ -1,39 +1,28 @@
-"""The Overview page: totals, active jobs and recent activity."""
+"""The Overview page: tables of the training jobs and campaigns, and the network's totals."""
 
 from __future__ import annotations
 
 from typing import Any
 
-from hydra_node.chain.enums import Kind, Role
-from hydra_node.dashboard.pages.activity import recent_activity
-from hydra_node.dashboard.pages.phases import phase_of
+from hydra_node.chain.enums import Role
+from hydra_node.dashboard.pages import data, training
 from hydra_node.dashboard.snapshot import Snapshot
 
-MAX_ACTIVITY = 15
+MAX_JOBS, MAX_CAMPAIGNS = 50, 20
 
 
 def page(snapshot: Snapshot) -> dict[str, Any]:
+    """Return the latest jobs and campaigns, newest first, and also older jobs that local wallets sponsor."""
     projection = snapshot.projection
-    active = {number: job for number, job in projection.jobs.items() if not job.ended_at}
+    jobs = sorted(projection.trainings, reverse=True)
+    own = [number for number in jobs[MAX_JOBS:] if snapshot.is_mine(projection.jobs[number].sponsor)]
+    campaigns = sorted(projection.campaigns, reverse=True)
     return {
-        "numbers": {
-            "campaigns": sum(job.kind == Kind.CAMPAIGN for job in projection.jobs.values()),
-            "jobs": sum(job.kind == Kind.TRAINING for job in projection.jobs.values()),
-            "items": sum(each.item_count for each in projection.submissions.values()),
-            "validators": _count_stakers(snapshot, Role.VALIDATOR),
-            "trainers": _count_stakers(snapshot, Role.TRAINER),
-            "paid_wei": str(sum(projection.claimed.values())),
-        },
-        "going_on": [
-            {
-                "number": number,
-                "kind": job.kind.name.lower(),
-                "reward_wei": str(job.reward),
-                **phase_of(snapshot, number),
-            }
-            for number, job in sorted(active.items(), reverse=True)
-        ],
-        "happened": recent_activity(snapshot, MAX_ACTIVITY),
+        "jobs": [training.row(snapshot, number) for number in jobs[:MAX_JOBS] + own[:MAX_JOBS]],
+        "campaigns": [data.row(snapshot, number) for number in campaigns[:MAX_CAMPAIGNS]],
+        "validators": _count_stakers(snapshot, Role.VALIDATOR),
+        "trainers": _count_stakers(snapshot, Role.TRAINER),
+        "paid_wei": str(sum(projection.claimed.values())),
     }
 
 

@@ -1,7 +1,11 @@
-"""The list of training jobs, and one job's progress, curves, configuration and audits."""
+"""A training job's row in the overview, and its progress, curves, configuration and audits.
+
+Pages count steps as users do. With local steps, each step on chain stands for `inner_steps` of them.
+"""
 
 from __future__ import annotations
 
+import math
 from typing import Any
 
 from hydra_node import settlements
@@ -9,69 +13,70 @@ from hydra_node.campaigns.documents import FETCH_TIMEOUT, Loaded
 from hydra_node.chain.bindings import events
 from hydra_node.chain.bindings.structs import Result
 from hydra_node.chain.contracts.lifecycle import opening
-from hydra_node.curves import SCALE, Curves, StepMetrics
+from hydra_node.curves import SCALE, Curves
+from hydra_node.dashboard.pages import money, segments
 from hydra_node.dashboard.pages.phases import phase_of
+from hydra_node.dashboard.pages.timeline import timeline
 from hydra_node.dashboard.snapshot import Snapshot
-from hydra_node.jobs.accusation_outcome import outcome_of
-from hydra_node.jobs.head import Certification, Head, head_of
-from hydra_node.jobs.segments import fetch_segment
+from hydra_node.jobs.head import Head, head_of
 from hydra_node.settlements import SettlementDocument
 from hydra_node.storage.kubo.client import IpfsClient
-from hydra_node.training.config.spec import InvalidSpecError, TrainingSpec, describe_model, parse_published
+from hydra_node.training.config.spec import InvalidSpecError, TrainingSpec, describe_model, job_title, parse_published
 
-MAX_JOBS, MAX_TRAINERS = 50, 200
-MAX_ROWS = 20
-"""Of the latest restarts, accusations and false steps."""
-MAX_SEGMENTS = 32
-"""Bounds the unsettled segments that are read for a curve."""
+MAX_TRAINERS = 200
+MAX_FALSE_STEPS = 20
+PAGE_SEGMENTS, ROW_SEGMENTS = 32, 4
+"""Bound the segments that are read for a job's page, and for its row in the overview."""
+ROW_POINTS = 40
 _PACE_SEGMENTS = 10  # from which the end of training is extrapolated
 _NO_RESULT = SettlementDocument([])
 
 
-def page(snapshot: Snapshot) -> dict[str, Any]:
-    """Return the latest training jobs, and then older ones that local wallets sponsor."""
-    jobs, numbers = snapshot.projection.jobs, sorted(snapshot.projection.trainings, reverse=True)
-    own = [number for number in numbers[MAX_JOBS:] if snapshot.is_mine(jobs[number].sponsor)]
-    return {"jobs": [_row(snapshot, number) for number in numbers[:MAX_JOBS] + own[:MAX_JOBS]]}
-
-
-def _row(snapshot: Snapshot, number: int) -> dict[str, Any]:
-    job, spec = snapshot.projection.jobs[number], _spec(snapshot, number)
+def row(snapshot: Snapshot, number: int) -> dict[str, Any]:
+    """Return a job's title, progress, spend and a coarse version of its curves."""
+    job = snapshot.projection.jobs[number]
+    spec = _spec(snapshot, number)
+    head = head_of(snapshot.history, number)
+    loaded = _final_document(snapshot, number)
+    final = loaded.value or _NO_RESULT
+    unsettled = [each for each in head.certifications if each.first_step >= final.steps]
+    if not loaded.value and not loaded.error:
+        unsettled = []  # until the result has arrived, it is unknown which segments are needed
+    sampled = segments.sample(snapshot, unsettled, ROW_SEGMENTS)
+    curves = _curves(final, sampled, snapshot.projection.trainings[number].steps, _inner_steps(spec))
     return {
         "number": number,
         **phase_of(snapshot, number),
-        "title": spec and describe_model(spec),
+        **_headline(snapshot, number, spec, head),
         "sponsor": snapshot.name(job.sponsor),
-        "reward_wei": str(job.reward),
+        "curves": {name: _thinned(points) for name, points in curves.items()},
     }
 
 
 def details(snapshot: Snapshot, number: int) -> dict[str, Any]:
     """Return the sections of a training job's page."""
-    terms, spec, history = snapshot.projection.trainings[number], _spec(snapshot, number), snapshot.history
-    result = snapshot.projection.rewards.get(number)
-    loaded = _document(snapshot, number, result) if result else Loaded(_NO_RESULT)
+    terms = snapshot.projection.trainings[number]
+    spec = _spec(snapshot, number)
+    inner_steps = _inner_steps(spec)
+    loaded = _final_document(snapshot, number)
     final = audited = loaded.value or _NO_RESULT
     current = snapshot.projection.rounds.get(number)
     if current and current.appeal_end:
-        proposed = history.find(events.ResultProposed, job_id=number)[-1].result
+        proposed = snapshot.history.find(events.ResultProposed, job_id=number)[-1].result
         audited = _document(snapshot, number, proposed).value or final
-    head = head_of(history, number)
-    settled = min(max(0, final.steps), terms.steps)
-    unsettled = [each for each in head.certifications if each.first_step >= settled]
-    if not loaded.value and not loaded.error:
-        unsettled = []  # until the result has arrived, it is unknown which segments are needed
+    head = head_of(snapshot.history, number)
+    sampled = segments.sample(snapshot, head.certifications, PAGE_SEGMENTS)
     return {
-        "title": spec and describe_model(spec),
-        "progress": _progress(snapshot, number, head),
-        "curves": _curves(snapshot, final.curves, unsettled, settled, terms.steps),
-        "attempts": _attempts(snapshot, head),
+        **_headline(snapshot, number, spec, head),
+        "curves": _curves(final, sampled, terms.steps, inner_steps),
+        "timeline": timeline(snapshot, number, sampled, inner_steps),
+        "segments": {"read": len(sampled), "certified": len(head.certifications)},
         "audits": {
             "final": audited is final,
             "error": loaded.error,
-            "false_steps": audited.false_steps[-MAX_ROWS:],
+            "settled": min(max(0, final.steps), terms.steps) * inner_steps,
+            "false_steps": [step * inner_steps for step in audited.false_steps[-MAX_FALSE_STEPS:]],
             "trainers": _trainers(snapshot, number, head, audited),
-            "accusations": _accusations(snapshot, number),
         },
         "model": final.model[:128],
         "configuration": {
@@ -83,6 +88,34 @@ def details(snapshot: Snapshot, number: int) -> dict[str, Any]:
     }
 
 
+def _headline(snapshot: Snapshot, number: int, spec: TrainingSpec | None, head: Head) -> dict[str, Any]:
+    return {
+        "title": spec and job_title(spec),
+        "description": spec and describe_model(spec),
+        "progress": _progress(snapshot, number, head, _inner_steps(spec)),
+        "reward_wei": str(snapshot.projection.jobs[number].reward),
+        "spent_wei": str(_spent(snapshot, number, spec, head)),
+    }
+
+
+def _spent(snapshot: Snapshot, number: int, spec: TrainingSpec | None, head: Head) -> int:
+    """Return a job's pay and fees in wei. Until it ends, every certified step counts as a full batch."""
+    job = snapshot.projection.jobs[number]
+    if job.ended_at:
+        return job.reward - money.refund(snapshot, number)
+    if not head.step:
+        return 0
+    result = snapshot.projection.rewards.get(number)
+    pay = result.total if result else 0
+    if spec:
+        pay = head.step * spec.global_batch * snapshot.projection.trainings[number].rate_per_sample
+    return min(job.reward, pay + job.validator_fee)
+
+
+def _inner_steps(spec: TrainingSpec | None) -> int:
+    return spec.inner_steps if spec else 1
+
+
 def _spec(snapshot: Snapshot, number: int) -> TrainingSpec | None:
     terms = opening(snapshot.history, number).terms
     document = snapshot.document(terms.spec_cid)
@@ -90,6 +123,11 @@ def _spec(snapshot: Snapshot, number: int) -> TrainingSpec | None:
         return parse_published(document, terms.spec_hash) if isinstance(document, bytes) else None
     except InvalidSpecError:
         return None
+
+
+def _final_document(snapshot: Snapshot, number: int) -> Loaded[SettlementDocument]:
+    result = snapshot.projection.rewards.get(number)
+    return _document(snapshot, number, result) if result else Loaded(_NO_RESULT)
 
 
 def _document(snapshot: Snapshot, number: int, result: Result) -> Loaded[SettlementDocument]:
@@ -101,10 +139,10 @@ def _read_document(ipfs: IpfsClient, number: int, root: bytes, total: int, cid: 
     return settlements.fetch(ipfs, number, Result(root, total, False, [], cid), FETCH_TIMEOUT)
 
 
-def _progress(snapshot: Snapshot, number: int, head: Head) -> dict[str, Any]:
+def _progress(snapshot: Snapshot, number: int, head: Head, inner_steps: int) -> dict[str, Any]:
     """Count the certified steps, and extrapolate the end of training from the latest moves of the committee."""
     job, terms = snapshot.projection.jobs[number], snapshot.projection.trainings[number]
-    progress = {"steps": terms.steps, "certified": head.step, "attempt": head.attempt}
+    progress = {"steps": terms.steps * inner_steps, "certified": head.step * inner_steps}
     starts = [(0, each.timestamp) for each in snapshot.history.find(events.Restarted, job_id=number, number=1)]
     certified = snapshot.history.find(events.Certified, job_id=number)
     marks = [*starts, *((each.certificate.step, each.timestamp) for each in certified)][-_PACE_SEGMENTS:]
@@ -121,51 +159,20 @@ def _progress(snapshot: Snapshot, number: int, head: Head) -> dict[str, Any]:
 
 
 def _curves(
-    snapshot: Snapshot, curves: Curves, unsettled: list[Certification], settled: int, steps: int
-) -> dict[str, Any]:
-    """Extend the final result's curves with some of the unsettled segments, spread evenly."""
-    stride = 1
-    while len(unsettled) > stride * MAX_SEGMENTS:
-        stride *= 2  # which keeps half of the cached choice
-    metrics: list[StepMetrics] = []
-    missing = 0
-    for certification in unsettled[:-1:stride] + unsettled[-1:]:
-        loaded = snapshot.load(_read_metrics, certification)
-        metrics += loaded.value or ()
-        if loaded.error:
-            missing += 1
-    curves = curves.extend(metrics, steps)
-    series = {name: [(p.step, p.value / SCALE) for p in getattr(curves, name)] for name in Curves.__struct_fields__}
-    return {"settled": settled, "missing": missing, **series}
+    final: SettlementDocument, sampled: list[segments.Segment], steps: int, inner_steps: int
+) -> dict[str, list[tuple[int, float]]]:
+    """Return the final result's curves, continued from later segments, as pairs of a step and a value."""
+    later = [each for segment in sampled for each in segment.metrics if each.step >= final.steps]
+    curves = final.curves.extend(later, steps)
+    return {
+        name: [(point.step * inner_steps, point.value / SCALE) for point in getattr(curves, name)]
+        for name in Curves.__struct_fields__
+    }
 
 
-def _read_metrics(ipfs: IpfsClient, certification: Certification) -> list[StepMetrics]:
-    return [step.metrics() for step in fetch_segment(ipfs, certification, FETCH_TIMEOUT)]
-
-
-def _attempts(snapshot: Snapshot, head: Head) -> list[dict[str, Any]]:
-    rows = [
-        {
-            "number": number,
-            "step": restart.step,
-            "roster": [snapshot.name(account) for account in restart.attempt.roster],
-            "expelled": [snapshot.name(account) for account in restart.attempt.expelled],
-        }
-        for number, restart in enumerate(head.restarts, start=1)
-    ]
-    return rows[-MAX_ROWS:]
-
-
-def _accusations(snapshot: Snapshot, number: int) -> list[dict[str, Any]]:
-    return [
-        {
-            "at": accused.timestamp,
-            "name": snapshot.name(accused.accuser),
-            "account": accused.accuser,
-            "outcome": outcome_of(snapshot.history, accused).value,
-        }
-        for accused in snapshot.history.find(events.Accused, job_id=number)[-MAX_ROWS:]
-    ]
+def _thinned(points: list[tuple[int, float]]) -> list[tuple[int, float]]:
+    stride = max(1, math.ceil(len(points) / ROW_POINTS))
+    return points[:-1:stride] + points[-1:]
 
 
 def _trainers(snapshot: Snapshot, number: int, head: Head, document: SettlementDocument) -> list[dict[str, Any]]:

@@ -50,3 +50,9 @@ export function facts(...pairs) {
   const known = pairs.filter(([, value]) => value !== null && value !== undefined && value !== "");
   return h("dl", { class: "facts" }, known.map(([name, value]) => h("div", {}, h("dt", {}, name), h("dd", {}, value))));
 }
+
+export const nothing = (text) => h("p", { class: "quiet" }, text);
+export const panel = (title, ...body) => h("section", { class: "panel" }, h("h2", {}, title), body);
+
+/** Create a key figure for a list of the class "numbers". */
+export const tile = (name, value, note) => h("div", {}, h("dt", {}, name), h("dd", { class: "value" }, value), h("dd", { class: "quiet" }, note));

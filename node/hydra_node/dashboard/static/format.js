@@ -28,6 +28,8 @@ export function amount(wei, { symbol, decimals } = currency) {
 }
 
 export const count = (number) => number.toLocaleString();
+export const short = (value) => value.toLocaleString(undefined, { maximumSignificantDigits: 3, notation: value >= 1e5 ? "compact" : "standard" });
+export const percent = (share) => `${short(100 * share)}%`;
 
 /** Format a byte count, such as "1.2 MB". */
 export function size(bytes) {
@@ -59,11 +61,16 @@ export function tick(seconds) {
 
 function remaining(seconds) {
   const left = seconds - now;
-  if (left <= 0) return "now";
-  if (left < 120) return `${left} s left`;
-  if (left < 7200) return `${Math.round(left / 60)} min left`;
-  return left < 172800 ? `${Math.round(left / 3600)} h left` : `${Math.round(left / 86400)} days left`;
+  if (left <= 0) return "moments";
+  if (left < 120) return `${left} s`;
+  if (left < 7200) return `${Math.round(left / 60)} min`;
+  return left < 172800 ? `${Math.round(left / 3600)} h` : `${Math.round(left / 86400)} days`;
 }
 
 /** Show an account's name, with its address as the tooltip. */
 export const account = (name, address) => h("span", { title: address }, name);
+
+export const named = ({ kind, number }) => (kind === "campaign" ? `Campaign ${number}` : `Job ${number}`);
+
+/** Show a job's status, and how long it lasts if that is known. */
+export const phase = (job) => h("span", { class: "tag", "data-phase": job.phase }, job.phase, job.until ? [", ", until(job.until), " left"] : "");

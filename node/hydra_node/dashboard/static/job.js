@@ -1,9 +1,9 @@
 // The page of one training job or campaign.
 
-import { at, facts, h, show, table } from "./dom.js";
-import { account, amount, count, size, until, when } from "./format.js";
-import { campaignFacts, escrowBar, named, nothing, phase } from "./pages.js";
-import { plot, short } from "./plot.js";
+import { at, facts, h, nothing, panel, show, table, tile } from "./dom.js";
+import { account, amount, count, named, percent, phase, short, size, when } from "./format.js";
+import { escrowBar } from "./money.js";
+import { curves, shares, tiles } from "./training.js";
 
 const REASONS = {
   "out-of-distribution": "Off topic, or noise.",
@@ -20,9 +20,7 @@ const REASONS = {
 const SHOWN_TRANSACTIONS = 6;
 
 const lookUp = (texts, key) => (Object.hasOwn(texts, key) ? texts[key] : "");
-const panel = (title, ...body) => h("section", { class: "panel" }, h("h2", {}, title), body);
 const button = (id, text, click, kind) => h("button", { id, type: "button", class: kind, click }, text);
-const percent = (share) => `${short(100 * share)}%`;
 
 /** Redraw a part of the page only if its data has changed, so that plots and selections survive updates. */
 function part(name, data, render) {
@@ -43,19 +41,22 @@ export function clear() {
 
 export function job(page) {
   if (!page) return show("job-title", "No such job");
-  show("job-title", named(page), " ", phase(page));
+  const title = page.title ?? named(page);
+  show("job-title", h("bdi", {}, title), " ", phase(page));
+  document.title = `${title} · Hydra`;
   part("summary", { ...page, transactions: null }, () => summary(page));
   if (page.kind === "training") {
     part("curves", page.curves, () => curves(page));
+    part("shares", [page.timeline, page.segments], () => shares(page));
     part("model", [page.model, page.export], () => page.model && model(page));
-    part("audits", [page.audits, page.attempts], () => [audits(page.audits), page.attempts.length > 0 && attempts(page.attempts)]);
+    part("audits", page.audits, () => audits(page.audits));
     part("configuration", page.configuration, () => configuration(page.configuration));
   } else {
     part("model", page.groups, () => page.groups.length > 1 && groups(page.groups));
     part("audits", page.submissions, () => submissions(page));
     part("configuration", page.title, () => panel("Terms", campaignFacts(page)));
   }
-  part("escrow", page.escrow, () => panel("Spend", escrowBar(page.escrow)));
+  part("escrow", [page.escrow, page.ended], () => escrow(page));
   part("transactions", page.transactions, () => transactions(page.transactions));
 }
 
@@ -70,50 +71,36 @@ function groups(rows) {
 }
 
 function summary(page) {
-  const { number, sponsor, progress, escrow } = page;
-  const tile = (name, value) => h("div", {}, h("dt", {}, name), h("dd", {}, value));
-  const spent = tile(["awarded, of ", amount(escrow.deposited_wei)], amount(BigInt(escrow.paid_wei) + BigInt(escrow.reserved_wei)));
-  const head = [
-    h("p", { class: "lead" }, page.title ?? "No peer has provided the description yet."),
-    facts(["sponsor", account(sponsor.name, sponsor.account)], page.ended ? ["ended because", page.phase === "settled" ? "" : page.ended] : ["deadline", when(page.work_end)]),
+  const { sponsor, description, title, ended } = page;
+  const origin = [named(page), " · by ", account(sponsor.name, sponsor.account), description && [" · ", h("bdi", {}, description)]];
+  return [
+    h("p", { class: "lead" }, origin),
+    title === null && nothing("No peer has provided the description yet."),
+    ended && page.phase !== "settled" && facts(["ended because", ended]),
+    h("dl", { class: "numbers" }, page.kind === "training" ? tiles(page) : campaignTiles(page)),
   ];
-  const hint = !page.ended && nothing(`To cancel as the sponsor, run: hydra-node job cancel ${number}`);
-  if (!progress) return [head, h("dl", { class: "numbers" }, tile("submissions", count(page.count)), spent), hint];
-  const { steps, certified, attempt } = progress;
-  const [loss, accuracy] = [page.curves.loss.at(-1), page.curves.validation_accuracy.at(-1)];
-  const bar = h("div", { class: "bar", "aria-hidden": "true" }, h("span", { class: "part-1" }), h("span", { class: "part-1 faint" }));
-  const settled = Math.min(page.curves.settled, certified);
-  [settled, certified - settled].forEach((each, index) => (bar.children[index].style.width = `${(100 * each) / steps}%`));
-  const tiles = [
-    tile(`of ${count(steps)} steps certified`, percent(certified / steps)),
-    progress.end_at && tile("estimated", until(progress.end_at)),
-    progress.stalled_at && tile(["no certificate since ", when(progress.stalled_at)], "stalled"),
-    loss && tile("loss", short(loss[1])),
-    accuracy && tile("validation accuracy", percent(accuracy[1])),
-    spent,
-  ];
-  const counts = attempt ? `Validators have certified ${count(certified)} steps, and settled the pay for ${count(settled)}.` : "Training has not begun.";
-  return [head, h("dl", { class: "numbers" }, tiles), bar, nothing(counts), hint];
 }
 
-function curves({ curves: all, progress: { steps } }) {
-  const split = (name, color, points) => {
-    const settled = points.filter(([step]) => step <= all.settled);
-    const later = points.slice(settled.length);
-    const tail = { name: `${name}, unsettled`, color, dashed: true, points: later.length ? [...settled.slice(-1), ...later] : [] };
-    return [{ name, color, points: settled }, tail];
-  };
-  const accuracy = all.validation_accuracy.map(([step, value]) => [step, 100 * value]);
-  const figures = [
-    plot({ id: "loss-table", title: "Loss", steps, lines: [...split("training", 0, all.loss), ...split("validation", 1, all.validation_loss)] }),
-    plot({ id: "accuracy-table", title: "Validation accuracy", unit: "%", steps, lines: split("accuracy", 1, accuracy) }),
-  ].filter(Boolean);
-  return panel(
-    "Learning curves",
-    nothing(figures.length ? "Trainers sign each loss, and a replay checks it. Validators compute the validation values." : "Curves appear after the first certificate."),
-    h("div", { class: "columns" }, figures),
-    all.missing > 0 && nothing(`${count(all.missing)} segments could not be read.`),
+function campaignTiles(page) {
+  const awarded = BigInt(page.escrow.paid_wei) + BigInt(page.escrow.reserved_wei);
+  return [tile("Submissions", count(page.count)), tile("Awarded", amount(awarded), ["of ", amount(page.reward_wei)])];
+}
+
+function campaignFacts(each) {
+  const asked = each.shape && `${each.shape.join(" × ")} values${each.classes > 1 ? ` and one of ${count(each.classes)} labels` : ""}`;
+  return facts(
+    ["reward", amount(each.reward_wei)],
+    ["item format", asked],
+    ["license", each.licences.join(" or ")],
+    ["bond", amount(each.bond_wei)],
+    ["readable by", each.shape && (each.sealed ? "validators, and the sponsor (paid items only)" : "anyone, once revealed")],
   );
+}
+
+function escrow(page) {
+  const cancel = h("code", {}, `hydra-node job cancel ${page.number}`);
+  const hint = ["The deadline is ", when(page.work_end), ". To cancel as the sponsor, run ", cancel];
+  return panel("Escrow", escrowBar(page.escrow), !page.ended && nothing(hint));
 }
 
 /** POST to the server. Errors carry its user-facing message. */
@@ -128,8 +115,8 @@ function model({ number, model: cid, export: status }) {
   const columns = [
     ["Measured on this machine", ([stage]) => `${stage} training`],
     ["Validation loss", ([, each]) => each.loss !== null && short(each.loss), "number"],
-    ["Accuracy", ([, each]) => ("accuracy" in each ? percent(each.accuracy) : "not measured"), "number"],
   ];
+  if (measured.every(([, each]) => Number.isFinite(each.accuracy))) columns.push(["Accuracy", ([, each]) => percent(each.accuracy), "number"]);
   return panel(
     "Model",
     facts(["certified parameters", h("code", {}, cid)], ["to replay the job", h("code", {}, `hydra-node job verify ${number}`)]),
@@ -147,7 +134,7 @@ function model({ number, model: cid, export: status }) {
   );
 }
 
-function audits({ final, error, false_steps: falseSteps, trainers, accusations }) {
+function audits({ final, error, false_steps: falseSteps, trainers, settled }) {
   const line = (text, kind) => h("div", { class: kind }, text);
   const conduct = (who) => {
     if (who.offence) return line(`It ${who.offence}`, "bad");
@@ -159,28 +146,13 @@ function audits({ final, error, false_steps: falseSteps, trainers, accusations }
     ["Samples paid", (who) => count(who.samples), "number"],
     ["Earned", (who) => [amount(who.earned_wei), who.slashed_wei && line([amount(who.slashed_wei), " slashed"], "bad")], "number"],
   ];
-  const accusationColumns = [
-    ["Accuser", (row) => account(row.name, row.account)],
-    ["Time", (row) => when(row.at)],
-    ["Outcome", (row) => `It ${row.outcome}`],
-  ];
   return panel(
-    ["Audits ", !final && h("span", { class: "tag" }, "not final: can be appealed")],
+    ["Audits and pay ", !final && h("span", { class: "tag" }, "not final: can be appealed")],
     error && nothing(`The latest result is unavailable: ${error}`),
     falseSteps.length > 0 && h("p", { class: "bad" }, `These false steps were certified, and are part of the model: ${falseSteps.join(", ")}.`),
     trainers.length ? table("Trainers", columns, trainers) : nothing("No trainers have joined."),
-    accusations.length > 0 && table("Accusations", accusationColumns, accusations),
+    nothing(`Pay is settled for ${count(settled)} steps.`),
   );
-}
-
-function attempts(rows) {
-  const columns = [
-    ["Attempt", (row) => count(row.number), "number"],
-    ["From step", (row) => count(row.step), "number"],
-    ["First trainers", (row) => row.roster.join(", ")],
-    ["Expelled", (row) => row.expelled.join(", ")],
-  ];
-  return panel("Attempts", nothing("After a stall or a false step, validators restart from the last certified step."), table("Attempts", columns, rows));
 }
 
 function configuration({ spec, rate_wei: rate, stake_wei: stake }) {

@@ -3,7 +3,8 @@
 import { at } from "./dom.js";
 import { setCurrency, tick } from "./format.js";
 import { clear, examples, job } from "./job.js";
-import * as pages from "./pages.js";
+import { money } from "./money.js";
+import { overview } from "./overview.js";
 
 const views = [...document.querySelectorAll(".page")];
 const status = at("status");
@@ -14,14 +15,12 @@ const draw = {
   chain: ({ id, now, currency }) => {
     setCurrency(currency);
     tick(now);
-    status.className = "";
-    status.textContent = `Live from chain ${id}.`;
+    status.className = "live";
+    status.textContent = `Live from chain ${id}`;
   },
   trouble: ({ text }) => showError(text),
-  overview: pages.overview,
-  training: pages.training,
-  data: pages.data,
-  money: pages.money,
+  overview,
+  money,
   job,
   examples,
 };

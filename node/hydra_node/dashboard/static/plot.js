@@ -1,15 +1,13 @@
-// Line plots drawn by uPlot, each with a table view.
+// Plots over a job's steps, drawn by uPlot.
 
 import { h, table } from "./dom.js";
+import { count, percent, short } from "./format.js";
 import uPlot from "./vendor/uplot.js";
 
-const HEIGHT = 210;
 const TABLE_ROWS = 8;
 
-export const short = (value) => value.toLocaleString(undefined, { maximumSignificantDigits: 3, notation: value >= 1e5 ? "compact" : "standard" });
-
 /** A plot that follows its container's width and is released when it leaves the page. */
-class LinePlot extends HTMLElement {
+class StepPlot extends HTMLElement {
   connectedCallback() {
     this.observer = new ResizeObserver(() => this.draw());
     this.observer.observe(this);
@@ -21,38 +19,96 @@ class LinePlot extends HTMLElement {
   }
 
   draw() {
-    const size = { width: this.clientWidth, height: HEIGHT };
+    const size = { width: this.clientWidth, height: this.options.height };
     if (!size.width) return;
-    if (this.chart) return this.chart.setSize(size);
-    const color = (name) => () => getComputedStyle(this).getPropertyValue(name);
-    const axis = { stroke: color("--quiet"), grid: { stroke: color("--line"), width: 1 }, ticks: { show: false } };
-    const label = (value) => (value == null ? "–" : short(value) + this.unit);
-    const series = this.lines.map((line) => ({
-      label: line.name,
-      stroke: color(`--line-${line.color + 1}`),
-      dash: line.dashed ? [5, 4] : [],
-      width: 2,
-      spanGaps: true,
-      points: { show: line.points.length < 20 },
-      value: (_, value, __, at) => label(at === null ? line.points.at(-1)[1] : value),
-    }));
-    const axes = [{ ...axis, size: 30 }, { ...axis, size: 52, values: (_, ticks) => ticks.map(label) }];
-    const scales = { x: { time: false, range: (_, __, last) => [0, Math.max(last, this.steps)] } };
-    this.chart = new uPlot({ ...size, axes, scales, cursor: { drag: { x: false } }, series: [{ label: "step" }, ...series] }, this.data, this);
+    if (this.chart) this.chart.setSize(size);
+    else this.chart = new uPlot({ cursor: { drag: { x: false }, y: false }, ...this.options, ...size }, this.data, this);
   }
 }
-customElements.define("line-plot", LinePlot);
+customElements.define("step-plot", StepPlot);
 
-/** Create a figure. Each line has a `name`, a `color` index and [step, value] `points`; the x axis extends to at least `steps`. */
-export function plot({ id, title, lines, unit = "", steps = 0 }) {
-  lines = lines.map((line) => ({ ...line, points: line.points.filter(([, value]) => value !== null) })).filter((line) => line.points.length);
+const plot = (label, data, options) => Object.assign(h("step-plot", { role: "img", "aria-label": label }), { data, options });
+const color = (name, opacity = "") => () => getComputedStyle(document.body).getPropertyValue(name) + opacity;
+const stepScale = (steps) => ({ time: false, range: [0, steps] });
+const stepSeries = (last) => ({ label: "step", value: (_, step) => count(step ?? last) });
+const transposed = (points) => [points.map(([step]) => step), points.map(([, value]) => value)];
+const trend = (name, points, format) => `${name} from ${format(points[0][1])} to ${format(points.at(-1)[1])}`;
+
+function axes(format) {
+  const axis = { stroke: color("--quiet"), grid: { stroke: color("--line"), width: 1 }, ticks: { show: false } };
+  const wholeSteps = (_, ticks) => ticks.map((step) => (Number.isInteger(step) ? count(step) : ""));
+  return [
+    { ...axis, size: 24, grid: { show: false }, values: wholeSteps },
+    { ...axis, size: 48, values: (_, ticks) => ticks.map(format) },
+  ];
+}
+
+/** Create a small curve without axes from [step, value] `points`, or null if there are none. */
+export function sparkline(name, points, steps) {
+  if (!points.length) return null;
+  const hidden = { show: false };
+  return plot(trend(name, points, short), transposed(points), {
+    height: 40,
+    axes: [hidden, hidden],
+    cursor: hidden,
+    legend: hidden,
+    scales: { x: stepScale(steps) },
+    series: [{}, { stroke: color("--line-1"), fill: color("--line-1", "22"), width: 1.5, points: { show: points.length === 1 } }],
+  });
+}
+
+/** Create a figure with a table view. Each line has a `name`, a `color` number and [step, value] `points`. */
+export function linePlot({ id, title, lines: all, steps, format }) {
+  const lines = all.filter((line) => line.points.length);
   if (!lines.length) return null;
-  const data = uPlot.join(lines.map(({ points }) => [points.map(([step]) => step), points.map(([, value]) => value)]));
-  const summary = lines.map(({ name, points }) => `${name}: from ${short(points[0][1])} to ${short(points.at(-1)[1])}${unit}`);
-  const chart = Object.assign(h("line-plot", { role: "img", "aria-label": `${title}. ${summary.join("; ")}` }), { lines, data, unit, steps });
+  const data = uPlot.join(lines.map((line) => transposed(line.points)));
+  const series = lines.map(({ name, color: number, points }) => ({
+    label: name,
+    stroke: color(`--line-${number}`),
+    width: 2,
+    spanGaps: true,
+    points: { show: points.length < 20 },
+    value: (_, __, ___, column) => {
+      const step = data[0].at(column ?? -1);
+      const latest = points.findLast((point) => point[0] <= step);
+      return latest ? format(latest[1]) : "–";
+    },
+  }));
+  const label = `${title}: ${lines.map((line) => trend(line.name, line.points, format)).join("; ")}`;
+  const chart = plot(label, data, { height: 180, axes: axes(format), scales: { x: stepScale(steps) }, series: [stepSeries(data[0].at(-1)), ...series] });
   const stride = Math.ceil(data[0].length / TABLE_ROWS);
   const rows = [...data[0].keys()].filter((row) => (data[0].length - 1 - row) % stride === 0);
-  const columns = lines.map((line, index) => [line.name, (row) => data[index + 1][row] != null && short(data[index + 1][row]) + unit, "number"]);
-  const values = table(title, [["step", (row) => String(data[0][row])], ...columns], rows);
-  return h("figure", {}, h("figcaption", {}, title), chart, h("details", { id }, h("summary", {}, "View as table"), values));
+  const columns = lines.map((line, index) => [line.name, (row) => data[index + 1][row] != null && format(data[index + 1][row]), "number"]);
+  const values = table(title, [["step", (row) => count(data[0][row])], ...columns], rows);
+  return h("figure", { class: "panel" }, h("figcaption", {}, title), chart, h("details", { id }, h("summary", {}, "Table"), values));
+}
+
+/** Stack `bands`, which have a share for each column between two `edges`. Each flag's `element` stands above its `step`. */
+export function sharePlot({ edges, bands, steps, flags }) {
+  const shareAt = (band, column) => band.shares[column] ?? band.shares.at(-1);
+  // Each band is filled down to zero, and the later ones are painted over it.
+  const tops = bands.map((_, first) => edges.map((_, column) => bands.slice(first).reduce((sum, band) => sum + shareAt(band, column), 0)));
+  const series = bands.map((band, index) => ({
+    label: band.name,
+    fill: color(`--band-${index + 1}`),
+    stroke: color("--panel"),
+    paths: uPlot.paths.stepped({ align: 1 }),
+    points: { show: false },
+    value: (_, __, ___, column) => percent(shareAt(band, column)),
+  }));
+  const placeFlags = (chart) => {
+    for (const { step, element } of flags) {
+      element.style.left = `${(100 * step) / steps}%`;
+      chart.over.append(element);
+    }
+  };
+  const label = `Latest shares: ${bands.map((band) => `${band.name} ${percent(band.shares.at(-1))}`).join(", ")}`;
+  return plot(label, [edges, ...tops], {
+    height: 150,
+    padding: [26, 24, 0, 0],
+    axes: axes(percent),
+    scales: { x: stepScale(steps), y: { range: [0, 1] } },
+    series: [stepSeries(edges.at(-1)), ...series],
+    hooks: { ready: [placeFlags] },
+  });
 }

@@ -1,7 +1,7 @@
 // The compute section: the job on offer, one button, and this device's receipts.
 
 import { tokens } from "./amounts.js";
-import { h } from "./dom.js";
+import { at, h } from "./dom.js";
 import { privateKeyToAccount, verifyMessage } from "./vendor/viem.js";
 import { pageKey, payoutAddress } from "./wallet.js";
 
@@ -29,16 +29,8 @@ let note = "";
 let [samples, traffic] = [0, 0];
 
 export function mount(section) {
-  const trust = [
-    "The gateway hands out the work, checks it, is paid by the job and then pays your address. It could pay too little. Its signed receipts prove that, but no contract enforces them.",
-    "You are paid out of what the gateway earns, before the gateway itself. If the job does not pay it, your pay can fall short. It does not send amounts that are too small for the gas.",
-    "You are paid when the job ends, even if you have left by then. A wrong result forfeits all your pay for the job.",
-  ];
   section.setAttribute("aria-labelledby", "compute-title");
-  section.append(
-    h("h2", { id: "compute-title" }, "Compute"), details, button, batteryField, progress, status, totals, receipts, save,
-    h("details", {}, h("summary", {}, "What you trust the gateway for when you compute"), h("ul", {}, trust.map((text) => h("li", {}, text)))),
-  );
+  section.append(h("h2", { id: "compute-title" }, "Train a model on this device"), details, button, batteryField, progress, status, totals, receipts, save);
   document.addEventListener("visibilitychange", update);
   addEventListener("hydra-wallet", update);
   navigator.getBattery?.().then((found) => {
@@ -48,6 +40,11 @@ export function mount(section) {
   });
   showReceipts();
   poll();
+}
+
+/** Hide the section from visitors who can do nothing in it and have done nothing. */
+function showSection() {
+  at("compute").hidden = !offer && !identity && !receipts.children.length;
 }
 
 function toggle() {
@@ -88,6 +85,7 @@ async function update() {
     worker.postMessage({ offer, key, payout, paused: false });
     note = "Loading the model …";
   }
+  showSection();
   button.hidden = Boolean(blocked);
   button.textContent = wanted ? "Stop computing" : "Start computing";
   batteryField.hidden = !offer || !battery || battery.charging;
@@ -145,6 +143,7 @@ async function poll() {
 
 function showOffer() {
   const facts = offer ? [
+    ["Job", offer.title],
     ["Model", offer.model],
     ["Download", `${size(offer.summary.download_bytes)} once, then up to ${size(8 * offer.summary.parameters)} plus the data for every ${plural(offer.summary.micro_batch)}`],
     ["Pay", `${tokens(offer.wei_per_thousand, offer.currency)} for ${plural(1000)}, after a commission of ${offer.commission / 100}%`],
@@ -184,6 +183,7 @@ function showReceipts() {
   });
   receipts.replaceChildren(...rows);
   save.hidden = rows.length === 0;
+  showSection();
 }
 
 function saveReceipts() {

@@ -3,12 +3,12 @@
 import { tokens } from "./amounts.js";
 import { at, h, reporting } from "./dom.js";
 import { encode, photoItem, textItem } from "./items.js";
-import { get, set, update } from "./vendor/idb-keyval.js";
+import { delMany, get, set, update } from "./vendor/idb-keyval.js";
 import { contributor } from "./wallet.js";
 
 const POLL_MS = 3000;
 const STAGES = {
-  queued: "Received. You can close this page: the gateway does the rest.",
+  queued: "Received. You can close this page: your items stay on this device until they are confirmed.",
   committed: "Submitted. You can close this page: the gateway does the rest.",
   revealed: "Published to the validators, who score it.",
   scored: "Scored. Fetching the verdicts …",
@@ -19,6 +19,8 @@ const STAGES = {
   unknown: "The gateway has no record of this submission.",
   offline: "The gateway does not answer. Trying again …",
 };
+const LOST = ["failed", "unknown"]; // stages from which the items can be submitted again
+const UNCONFIRMED = ["queued", "committed", "offline", ...LOST];
 const REASONS = {
   "out-of-distribution": "unlike what the campaign wants",
   "label-mismatch": "the label seems wrong",
@@ -37,7 +39,8 @@ let shown = "";
 const moment = (seconds) => new Date(Date.now() + 1000 * seconds).toLocaleString([], { dateStyle: "medium", timeStyle: "short" });
 const options = (names, chosen = 0) => names.map((name, value) => h("option", { value, selected: value === chosen }, name));
 const preview = (item, index) => (item.thumbnail ? h("img", { src: item.thumbnail, alt: `Photo ${index + 1}` }) : h("div", {}, item.text));
-const draftKey = () => `draft ${chain.registry} ${campaign.number} ${campaign.shape}`;
+const draftKey = ({ number, shape } = campaign) => `draft ${chain.registry} ${number} ${shape}`;
+const keptKey = (id) => `kept ${id}`;
 
 async function ask(path, query, body) {
   const request = query ? fetch(`/data/${path}?${new URLSearchParams(query)}`, { method: "POST", body }) : fetch(`/data/${path}`);
@@ -60,14 +63,26 @@ async function showCampaigns() {
   const found = await ask("campaigns");
   [chain, campaigns] = [found.chain, found.campaigns.filter((each) => each.kind)];
   const others = found.campaigns.length > campaigns.length ? " Others want files, which need the command line." : "";
-  at("data-note").textContent = campaigns.length ? "" : `No campaign is collecting photos or texts right now.${others}`;
-  at("data-form").hidden = !campaigns.length;
+  at("data-note").textContent = campaigns.length ? "" : `No campaign is collecting photos or texts right now. New work appears here by itself.${others}`;
+  at("data").hidden = !campaigns.length;
+  at("campaign").hidden = campaigns.length < 2;
+  showExamples();
   const numbers = campaigns.map((each) => each.number).join();
   if (numbers === at("campaign").dataset.numbers) return;
   at("campaign").dataset.numbers = numbers;
   const index = campaigns.findIndex((each) => each.number === (campaign?.number ?? Number(localStorage.getItem("hydra-campaign"))));
   at("campaign").replaceChildren(...options(campaigns.map((each) => each.title), index));
   if (campaigns.length && (index < 0 || !campaign)) await choose();
+}
+
+/** Show the chosen campaign's example photos, which the gateway may get later than its terms. */
+function showExamples() {
+  const { number, labels, example_labels: examples = [] } = campaigns.find((each) => each.number === campaign?.number) ?? {};
+  const key = `${number} ${examples}`;
+  if (key === at("examples").dataset.key) return;
+  at("examples").dataset.key = key;
+  const photo = (index) => h("img", { src: `/data/campaigns/${number}/examples/${index}.jpg`, alt: `Example ${index + 1}` });
+  at("examples").replaceChildren(...examples.map((label, index) => h("li", {}, photo(index), labels[label])));
 }
 
 async function choose() {
@@ -77,10 +92,13 @@ async function choose() {
   const facts = {
     Wanted: kind === "photo" ? `Photos, scaled to ${shape[1]} × ${shape[0]} pixels` : `Texts of up to ${shape[0]} bytes`,
     Labels: labels.slice(0, 12).join(", ") + (labels.length > 12 ? ` and ${labels.length - 12} more` : ""),
-    Reward: `${tokens(campaign.reward_wei, chain.currency)}, shared by quality${price ? `; up to ${tokens(price, chain.currency)} an item, plus any extra pay` : ""}`,
-    Deadline: moment(campaign.seconds),
-    "Seen by": campaign.sealed ? "This gateway, the validators and the sponsor" : "Anyone, after the deadline",
+    Pay: price && `Up to ${tokens(price, chain.currency)} an item, plus any extra pay`,
   };
+  const action = kind === "photo" ? "Take photos" : "Write texts";
+  at("data-title").replaceChildren(action, h("bdi", {}, campaign.title));
+  at("offer").replaceChildren(h("strong", { class: "good" }, tokens(campaign.reward_wei, chain.currency)), `, shared by quality. Open until ${moment(campaign.seconds)}.`);
+  at("seen-by").textContent = campaign.sealed ? "This gateway, the validators and the sponsor will see your items." : "Anyone can see your items after the deadline.";
+  showExamples();
   at("wanted").replaceChildren(...Object.entries(facts).flatMap(([name, value]) => (value ? [h("dt", {}, name), h("dd", {}, value)] : [])));
   const extraPay = ({ extra_percent: extra }) => (extra ? `+${extra}%` : "–");
   at("groups").replaceChildren(groupTable("Most wanted (rare items also score higher)", campaign.groups, "Extra pay", extraPay));
@@ -111,7 +129,8 @@ function showItems() {
     );
   };
   at("items").replaceChildren(...items.map(entry));
-  at("count").textContent = `${items.length} added. Submit ${least} to ${most} at once; 20 or more different ones score best.`;
+  at("count").textContent = `${items.length} added. Submit ${least} to ${most} at once.`;
+  at("finish").hidden = !items.length;
   at("submit").disabled = items.length < least;
 }
 
@@ -142,6 +161,7 @@ async function add(sources, convert) {
 
 async function submit() {
   const [{ number, title, labels, licences, groups }, sent, signer] = [campaign, [...items], contributor(chain)];
+  const draft = draftKey();
   at("data-form").inert = true;
   at("data-status").textContent = "Uploading …";
   try {
@@ -151,9 +171,10 @@ async function submit() {
     const signatures = { signature: await signer.signCommit(number, values), permit: await signer.signPermit() };
     // Recorded first: the gateway may accept the submission even if its answer is lost.
     const previews = sent.map(({ thumbnail, text, label }) => ({ thumbnail, text, label: labels[label] }));
-    await update("submissions", (all = []) => [{ id, title, groups, to: signer.payout || signer.address, items: previews }, ...all]);
+    await set(keptKey(id), sent);
+    await update("submissions", (all = []) => [{ id, draft, title, groups, to: signer.payout || signer.address, items: previews }, ...all]);
     await ask(`submissions/${id}`, signatures).catch(async (error) => {
-      if (error.status < 500) await update("submissions", (all) => all.filter((each) => each.id !== id));
+      if (error.status < 500) await forget(id);
       throw error;
     });
     if (campaign.number === number) await keep([]);
@@ -167,6 +188,31 @@ async function submit() {
 }
 
 // Submissions
+
+/** Delete the full-size copy of a submission's items. Their thumbnails stay. */
+const release = (id) => delMany([keptKey(id)]);
+
+async function forget(id) {
+  await update("submissions", (all) => all.filter((each) => each.id !== id));
+  await release(id);
+}
+
+const campaignIndex = ({ draft }) => campaigns.findIndex((each) => draftKey(each) === draft);
+const canRestore = (submission) => LOST.includes(submission.status.stage) && campaignIndex(submission) >= 0;
+
+/** Put the items of a submission that the gateway has lost back into the form. */
+async function restore(submission) {
+  at("campaign").value = campaignIndex(submission);
+  await choose();
+  const content = (item) => item.thumbnail ?? item.text;
+  const present = new Set(items.map(content)); // they are still there if the gateway's answer never came
+  const kept = await get(keptKey(submission.id));
+  await keep([...items, ...kept.filter((item) => !present.has(content(item)))]);
+  await forget(submission.id);
+  await showSubmissions();
+  at("data").scrollIntoView();
+  return "Your items are back in the form.";
+}
 
 function summary({ to, items: sent, status }) {
   const { stage, scores, fault, amount_wei: amount, currency, paid, seconds, error } = status;
@@ -191,21 +237,24 @@ function acceptance({ groups = [], status }) {
 }
 
 async function showSubmissions() {
+  if (at("data-form").inert) return; // a submission that is being sent would look lost
   const all = (await get("submissions")) ?? [];
   for (const each of all.filter(({ status }) => !status?.paid)) {
     each.status = await ask(`submissions/${each.id}`).catch((error) => ({ stage: error.status === 404 ? "unknown" : "offline" }));
+    if (!UNCONFIRMED.includes(each.status.stage)) await release(each.id);
     // The gateway deletes its record after a month.
     if (each.status.paid && !each.status.error) await update("submissions", (now) => now.map((other) => (other.id === each.id ? each : other)));
   }
-  const state = JSON.stringify(all.map(summary));
+  const state = JSON.stringify([all.map(summary), all.map(canRestore)]);
   if (state === shown) return;
   shown = state;
   at("submissions").hidden = !all.length;
   const entries = ({ items: sent, status }) => sent.map((item, index) => (
     h("li", { class: item.thumbnail ? "photo" : "text" }, preview(item, index), item.label, verdict(status, index))
   ));
+  const retry = (each) => h("button", { type: "button", click: reporting("data-status", () => restore(each)) }, "Try again with these items");
   at("submitted").replaceChildren(...all.map((each) => (
-    h("article", {}, h("h3", {}, each.title), h("p", {}, summary(each)), acceptance(each), h("ul", { class: "items" }, entries(each)))
+    h("article", {}, h("h3", {}, each.title), h("p", {}, summary(each)), canRestore(each) && retry(each), acceptance(each), h("ul", { class: "items" }, entries(each)))
   )));
 }
 

@@ -1,5 +1,8 @@
 // DOM helpers. Strings always become text nodes and are never parsed as HTML.
 
+const MAX_TEXT = 500;
+const clip = (child) => (typeof child === "string" && child.length > MAX_TEXT ? `${child.slice(0, MAX_TEXT)}…` : child);
+
 export const at = (id) => document.getElementById(id);
 
 /** Create an element. Function-valued attributes become event listeners. */
@@ -9,7 +12,7 @@ export function h(tag, attributes = {}, ...children) {
     if (typeof value === "function") element.addEventListener(name, value);
     else if (value !== false) element.setAttribute(name, value === true ? "" : value);
   }
-  element.append(...children.flat().filter(Boolean));
+  element.append(...children.flat().filter(Boolean).map(clip));
   return element;
 }
 

@@ -12,7 +12,7 @@ function showWallet() {
     : entered
       ? "This is your payout address. Pay for computing arrives directly. Pay for data first reaches an account made in this browser, and the gateway forwards it."
       : "This address belongs to a key that is kept only in this browser. Back it up: clearing site data deletes it, and its tokens with it.";
-  at("pay-goes").textContent = connected ? "your wallet" : entered ? "your payout address" : "a key kept in this browser";
+  at("pay-goes").textContent = connected ? "your wallet" : entered ? "your payout address" : "a key in this browser, which you should back up";
   at("payout").value = entered;
   at("payout-form").hidden = Boolean(connected);
   const button = (text, action) => h("button", { type: "button", class: "secondary", click: reporting("wallet-status", action) }, text);
@@ -38,6 +38,7 @@ at("restore").addEventListener("change", reporting("wallet-status", async ({ tar
   return "The key is restored.";
 }));
 
+at("pay-goes").addEventListener("click", () => (at("wallet").open = true));
 at("unencrypted").hidden = isSecureContext;
 addEventListener("hydra-wallet", showWallet);
 wallet.reconnect();

@@ -1,0 +1,89 @@
+// The first screen of a training job: its key figures, its curves and its trainers' shares.
+
+import { h, nothing, panel, tile } from "./dom.js";
+import { amount, count, percent, short, until, when } from "./format.js";
+import { linePlot, sharePlot } from "./plot.js";
+
+const SYMBOLS = { audit: "✓", departure: "↓", restart: "↻", accusation: "!" };
+
+export const progressBar = (value, max, label) => h("progress", { value, max, "aria-label": label });
+
+/** Return the figure by which a job is judged: its accuracy if it has one, or else its loss. Null before the first. */
+export function validationMetric(curves) {
+  const describe = (name, points, format) => {
+    const [step, value] = points.at(-1);
+    return { name, step, latest: format(value) };
+  };
+  if (curves.validation_accuracy.length) return describe("accuracy", curves.validation_accuracy, percent);
+  if (curves.validation_loss.length) return describe("loss", curves.validation_loss, short);
+  return null;
+}
+
+function metricTile({ curves, configuration: { spec } }) {
+  const metric = validationMetric(curves);
+  if (metric) return tile(`Validation ${metric.name}`, metric.latest, `at step ${count(metric.step)}`);
+  return tile("Validation", "–", spec?.validation_split === 0 ? "no data is held out" : "not measured yet");
+}
+
+function timeTile({ progress, ended, ended_at: endedAt, work_end: deadline }) {
+  const timeLeft = (value, ...note) => tile("Time left", value, note);
+  const isComplete = progress.certified === progress.steps;
+  if (ended) return timeLeft(isComplete ? "Done" : "Ended", when(endedAt));
+  if (isComplete) return timeLeft("Trained", "pay and model follow");
+  if (progress.stalled_at) return timeLeft("Stalled", "since ", when(progress.stalled_at));
+  if (progress.end_at) return timeLeft(until(progress.end_at), "until about ", when(progress.end_at));
+  return timeLeft("–", "deadline ", when(deadline));
+}
+
+export function tiles(page) {
+  const { steps, certified } = page.progress;
+  const done = `${Math.floor((100 * certified) / steps)}%`;
+  return [
+    metricTile(page),
+    tile("Progress", [done, progressBar(certified, steps, "Progress")], `${count(certified)} of ${count(steps)} steps`),
+    timeTile(page),
+    tile(page.ended ? "Spend" : "Estimated spend", amount(page.spent_wei), ["of ", amount(page.reward_wei), ", with fees"]),
+  ];
+}
+
+export function curves({ curves: all, progress: { steps } }) {
+  const losses = [
+    { name: "training", color: 1, points: all.loss },
+    { name: "validation", color: 2, points: all.validation_loss },
+  ];
+  const accuracy = [{ name: "validation", color: 2, points: all.validation_accuracy }];
+  const figures = [
+    linePlot({ id: "loss-table", title: "Loss", steps, lines: losses, format: short }),
+    linePlot({ id: "accuracy-table", title: "Accuracy", steps, lines: accuracy, format: percent }),
+  ].filter(Boolean);
+  if (!figures.length) return panel("Loss", nothing("Curves appear once validators have certified the first steps."));
+  return h("div", { class: "columns" }, figures);
+}
+
+const symbol = (kind) => h("span", { class: `symbol ${kind}`, "aria-hidden": "true" }, SYMBOLS[kind]);
+
+/** Create one flag for each step at which something happened. */
+function flags(marks) {
+  return [...new Set(marks.map((mark) => mark.step))].map((step) => {
+    const here = marks.filter((mark) => mark.step === step);
+    const incidents = [...new Set(here.map((mark) => mark.kind))].filter((kind) => kind !== "audit");
+    const title = [`Step ${count(step)}`, ...here.map((mark) => mark.text)].join("\n");
+    if (!incidents.length) return { step, element: h("div", { class: "flag", title }, symbol("audit")) };
+    return { step, element: h("div", { class: "flag incident", title }, incidents.map(symbol)) };
+  });
+}
+
+export function shares({ timeline: { edges, bands, marks }, segments, progress: { steps } }) {
+  if (!segments.certified) return null;
+  const incidents = marks.filter((mark) => mark.kind !== "audit");
+  const key = [
+    h("li", {}, symbol("audit"), "Audit passed"),
+    incidents.map((mark) => h("li", {}, symbol(mark.kind), `Step ${count(mark.step)}: ${mark.text}`)),
+  ];
+  return panel(
+    "Each trainer's share of the work",
+    bands.length > 0 && sharePlot({ edges, bands, steps, flags: flags(marks) }),
+    h("ul", { class: "marks" }, key),
+    segments.read < segments.certified && nothing(`Drawn from ${count(segments.read)} of the job's ${count(segments.certified)} segments.`),
+  );
+}
