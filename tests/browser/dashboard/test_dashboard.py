@@ -27,7 +27,7 @@ from tests.support.validator.validators import HYDRA, World, quiet, running_worl
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(400)]
 TIMEOUT_MS = 90_000
-PAGES = ("overview", "training", "data", "money")
+PAGES = ("overview", "money")
 
 
 @dataclass
@@ -84,7 +84,7 @@ def test_see_a_reward_and_examples(scene: Scene) -> None:
     page.get_by_role("link", name="Money", exact=True).click()
     expect(page.locator("#accounts")).to_contain_text("hydra-node claim --wallet visitor", timeout=TIMEOUT_MS)
 
-    page.get_by_role("link", name="Data", exact=True).click()
+    page.get_by_role("link", name="Overview", exact=True).click()
     page.locator("#campaigns").get_by_role("link", name=TITLE).click()
     expect(page.locator("#job-model tbody tr", has_text=" of ")).to_have_count(10, timeout=TIMEOUT_MS)  # the classes
     page.get_by_role("link", name="Examples of").first.click()
@@ -102,7 +102,7 @@ def test_see_a_reward_and_examples(scene: Scene) -> None:
 def test_pages_are_accessible_on_mobile_and_desktop(scene: Scene, scheme: str) -> None:
     axe = AXE.read_text(encoding="utf-8")
     page = scene.open(color_scheme=scheme)
-    page.locator("#happened li").first.wait_for()
+    page.locator("#campaigns a").first.wait_for()
     page.evaluate(axe)
     for width in (360, 1200):
         page.set_viewport_size({"width": width, "height": 800})
@@ -125,10 +125,10 @@ def test_pages_are_accessible_on_mobile_and_desktop(scene: Scene, scheme: str) -
 
 def test_keyboard_navigation(scene: Scene) -> None:
     page = scene.open()
-    page.locator("#happened li").first.wait_for()
+    page.locator("#campaigns a").first.wait_for()
     page.keyboard.press("Tab")
     expect(page.get_by_role("link", name="Skip to content")).to_be_focused()
-    for _ in range(5):
+    for _ in range(3):
         page.keyboard.press("Tab")
     page.keyboard.press("Enter")
     expect(page.get_by_role("heading", name="Money", exact=True)).to_be_visible()

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import re
 import zipfile
 from collections.abc import AsyncIterator, Iterator
 from dataclasses import dataclass
@@ -25,6 +26,7 @@ from tests.support.browser import (
     AXE,
     FLAGS,
     SCREENSHOTS,
+    TITLE,
     Background,
     accessibility_issues,
     dashboard,
@@ -49,8 +51,7 @@ class Scene:
         page.set_default_timeout(TIMEOUT_MS)
         page.on("pageerror", lambda error: print(error.stack))
         page.goto(self.url)
-        page.get_by_role("link", name="Training", exact=True).click()
-        page.locator("#jobs").get_by_role("link", name=f"Training job {job}").click()
+        page.locator("#jobs tr", has_text=f"Job {job} ·").get_by_role("link").click()
         return page
 
 
@@ -58,7 +59,8 @@ def plan_job(host: Host, dataset: str) -> TrainingSpec:
     options = TrainingOptions(steps=100, batch=64, validation_split=0.25)
     draft = planner.draft(host.ipfs, "mlp", Cid.parse(dataset), options, print)
     spec = planner.finalize(host.ipfs, planner.store(host.ipfs, draft, options)).spec
-    return spec.model_copy(update={"audit_rate": 0.1, "segment_steps": 10})
+    provenance = spec.provenance.model_copy(update={"title": TITLE})
+    return spec.model_copy(update={"provenance": provenance, "audit_rate": 0.1, "segment_steps": 10})
 
 
 @contextlib.asynccontextmanager
@@ -106,13 +108,18 @@ def test_follow_a_job_and_download_its_model(scene: Scene, width: int, tmp_path:
     expect(page.locator("#job-curves canvas")).to_have_count(2, timeout=TIMEOUT_MS)
     page.screenshot(path=SCREENSHOTS / f"job-early-{width}.png", full_page=True)
     expect(page.locator("#job-title")).to_contain_text("settled", timeout=2 * TIMEOUT_MS)
-    expect(page.locator("#job-summary")).to_contain_text(
-        "certified 100 steps, and settled the pay for 100.", timeout=TIMEOUT_MS
-    )
-    expect(page.locator("#job-summary")).to_contain_text("128 HYDRA")
+    expect(page.locator("#job-title")).to_contain_text(TITLE)
+    expect(page.locator("#job-audits")).to_contain_text("Pay is settled for 100 steps.", timeout=TIMEOUT_MS)
+    for text in ("Validation accuracy", "100 of 100 steps", "138 HYDRA"):  # 128 of pay and 10 of fees
+        expect(page.locator("#job-summary")).to_contain_text(text)
     expect(page.locator("#job-audits")).to_contain_text("No offence found")
     expect(page.locator("#job-curves canvas")).to_have_count(2)
-    expect(page.locator("#job-curves")).not_to_contain_text("unsettled")
+    expect(page.locator("#job-shares .flag").last).to_have_attribute(
+        "title", re.compile("Step 100"), timeout=TIMEOUT_MS
+    )
+    for account in (trainers.A, trainers.B):
+        expect(page.locator("#job-shares")).to_contain_text(trainers.wallet(account).address[:6])
+    expect(page.locator("#job-shares canvas" if width > 360 else "#job-curves canvas").first).to_be_in_viewport(ratio=1)
     page.screenshot(path=SCREENSHOTS / f"job-top-{width}.png")
     if width > 360:  # the archive is then ready for the phone
         page.get_by_role("button", name="Evaluate and prepare").click()
@@ -126,6 +133,12 @@ def test_follow_a_job_and_download_its_model(scene: Scene, width: int, tmp_path:
     page.evaluate(AXE.read_text(encoding="utf-8"))
     assert accessibility_issues(page) == []
 
+    page.get_by_role("link", name="Overview").click()
+    row = page.locator("#jobs tr", has_text=TITLE)
+    expect(row).to_contain_text("100 of 100 steps", timeout=TIMEOUT_MS)
+    expect(row.get_by_role("img", name="Training loss")).to_be_visible(timeout=TIMEOUT_MS)
+    assert accessibility_issues(page) == []
+
 
 @pytest.mark.parametrize("width", [1200, 360])
 def test_see_a_canceled_job(scene: Scene, width: int) -> None:
@@ -135,7 +148,7 @@ def test_see_a_canceled_job(scene: Scene, width: int) -> None:
     job = actions.open_job(client, JobTerms(bytes(32), "<img src=x onerror=alert(1)>", *OFFER), terms)
     before, page = client.token.balance_of(client.address), scene.open(width, job)
     page.on("dialog", lambda _: pytest.fail("a script in a name was run"))
-    expect(page.locator("#job-summary")).to_contain_text(f"hydra-node job cancel {job}", timeout=TIMEOUT_MS)
+    expect(page.locator("#job-escrow")).to_contain_text(f"hydra-node job cancel {job}", timeout=TIMEOUT_MS)
     client.settlements.cancel(job)
     expect(page.locator("#job-transactions")).to_contain_text("The sponsor canceled", timeout=TIMEOUT_MS)
     actions.collect(client)

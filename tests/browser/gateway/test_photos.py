@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import io
 import json
+import shutil
 import tarfile
 from collections.abc import AsyncIterator, Iterator
 from pathlib import Path
@@ -155,6 +156,47 @@ def submit_photos(page: Page, photos: dict[str, list[bytes]]) -> None:
     assert np.abs(sent[:, 4:] - wanted.reshape(20, -1).astype(int)).mean(axis=1).max() < 6
 
 
+def test_a_phone_sees_examples_and_keeps_photos_that_the_gateway_loses(world: World) -> None:
+    photos = deal_photos(world.folder / "photos")
+    references = dict.fromkeys(["Sealed", "Groceries"], world.folder / "photos")
+    world.fund("sponsor", "validator", "gateway")
+    client = world.client("gateway")
+    with (
+        contextlib.closing(Background()) as background,
+        background.entered(sponsoring(world, references)) as host,
+        running_gateway(world, "gateway", str(host.address)) as gateway,
+        phone_browser() as browser,
+    ):
+        page = open_page(new_phone(browser), gateway.url)
+        choose(page, "Groceries")
+        expect(page.locator("#examples img")).to_have_count(12, timeout=TIMEOUT_MS)
+        page.evaluate("Promise.all([...document.images].map((image) => image.decode()))")
+        assert set(page.locator("#examples li").all_inner_texts()[:2]) == set(photos)
+        expect(page.get_by_label("Take a photo")).to_be_in_viewport(ratio=1)
+        expect(page.locator("#compute")).to_be_hidden()
+        expect(page.locator("#trust li").first).to_be_hidden()
+        check_layout(page, "first-screen")
+
+        choose(page, "Sealed")
+        expect(page.locator("#examples img")).to_have_count(0)
+        assert page.evaluate("fetch('/data/campaigns/1/examples/0.jpg').then((response) => response.status)") == 404
+
+        submit_photos(page, photos)
+        (first_upload,) = page.evaluate("uploads")
+        wait_for_events(background, client, Committed, 1)
+        gateway.kill()
+        for lost in ("relayed", "store"):
+            shutil.rmtree(world.folder / "gateway" / "data" / lost)
+        gateway.start()
+        page.reload()
+        page.get_by_role("button", name="Try again").tap()
+        expect(page.locator("#items li")).to_have_count(20)
+        page.evaluate(f"() => {{ {RECORD_UPLOADS} }}")
+        submit(page)
+        assert page.evaluate("uploads") == [first_upload]
+        wait_for_events(background, client, Committed, 2)
+
+
 def test_phones_submit_leave_and_are_paid(world: World) -> None:
     photos = deal_photos(world.folder / "photos")
     plays = require_data("tinyshakespeare.txt")
@@ -176,6 +218,8 @@ def test_phones_submit_leave_and_are_paid(world: World) -> None:
         phones[2].add_init_script(ANNOUNCE)
         fresh, forwarded, connected = pages = [open_page(phone, gateway.url) for phone in phones]
         assert not fresh.evaluate("isSecureContext")
+        for page in pages:
+            page.get_by_text("Where your pay goes").tap()
         connected.get_by_role("button", name="Connect Test wallet").tap()
         expect(connected.locator("#paid-to")).to_have_text(extension.wallet.address)
         submit_texts(connected, lines[:20])
@@ -213,6 +257,8 @@ def test_phones_submit_leave_and_are_paid(world: World) -> None:
         assert client.token.balance_of(client.address) == before - fees
         assert [each["primaryType"] for each in extension.signed] == ["Commit"]
 
+        for page in pages:
+            page.get_by_text("Where your pay goes").tap()
         with pages[0].expect_download() as download:
             pages[0].get_by_role("button", name="Back up key").tap()
         pages[1].on("dialog", lambda dialog: dialog.accept())

@@ -145,7 +145,7 @@ async def test_three_phones_and_two_trainers_finish_a_paid_job(world: World) -> 
             (receipt,) = json.loads(await page.evaluate("localStorage.getItem('hydra-receipts')")).values()
             signer = recover_signer(receipt["text"].encode(), bytes.fromhex(receipt["signature"][2:]))
             *_, samples, wei = receipt["text"].split(":")
-            paid.append(job.sponsor.token.balance_of(await page.inner_text("#paid-to")))
+            paid.append(job.sponsor.token.balance_of(await page.text_content("#paid-to")))
             assert signer == world.client("gateway").address and int(wei) == int(samples) * RATE // 2
             assert page is liar or paid[-1] == int(wei)
         assert paid[2] == 0 < min(paid[:2]) and result["banned"] == 1

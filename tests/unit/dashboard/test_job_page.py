@@ -15,18 +15,29 @@ from PIL import Image
 
 from hydra_node.campaigns.documents import DocumentCache, Loaded
 from hydra_node.campaigns.policy import CampaignPolicy, ItemSchema
-from hydra_node.chain.bindings.events import Accused, BondForfeited, Certified, JobUpdated, Restarted, Revealed
+from hydra_node.chain.bindings.events import (
+    Accused,
+    BondForfeited,
+    Certified,
+    JobOpened,
+    JobUpdated,
+    Restarted,
+    Revealed,
+)
 from hydra_node.chain.bindings.structs import Attempt, Certificate
+from hydra_node.chain.contracts.projection import Projection
 from hydra_node.chain.enums import Kind, SubmissionState
 from hydra_node.chain.events.base import Event
 from hydra_node.chain.rewards.tree import NO_ROOT
-from hydra_node.curves import StepMetrics
-from hydra_node.dashboard.pages import examples, job
+from hydra_node.curves import Evaluation, StepMetrics
+from hydra_node.dashboard.pages import examples, job, overview
+from hydra_node.dashboard.pages.segments import Segment
 from hydra_node.datasets import items
 from hydra_node.datasets.errors import MalformedSubmissionError
 from hydra_node.errors import HydraError
 from hydra_node.jobs.head import Certification
 from hydra_node.storage.ipld.unixfs import cid_of
+from hydra_node.training.config.spec import UNKNOWN_DIGEST, make
 from tests.support.events import make_event
 from tests.unit.dashboard import test_pages
 from tests.unit.dashboard.test_pages import ADA, BOB, RESULT, TRAINING, committed, snapshot
@@ -59,7 +70,7 @@ def training_page(later: list[Event], now: int, load: Any = lambda *_: Loaded(),
 @pytest.mark.parametrize(("now", "end_at", "stalled_at"), [(310, 1100, None), (700, None, 300)])
 def test_time_left_follows_from_the_certificates(now: int, end_at: int | None, stalled_at: int | None) -> None:
     progress = training_page([certified(100, 200), certified(200, 300)], now)["progress"]
-    assert progress == {"steps": 1000, "certified": 200, "attempt": 1, "end_at": end_at, "stalled_at": stalled_at}
+    assert progress == {"steps": 1000, "certified": 200, "end_at": end_at, "stalled_at": stalled_at}
 
 
 def test_restarts_and_accusations_are_listed() -> None:
@@ -70,9 +81,42 @@ def test_restarts_and_accusations_are_listed() -> None:
         make_event(BondForfeited, job_id=1, number=1, accuser=BOB, amount=25, block=230),
     ]
     page = training_page(later, 300)
-    assert page["attempts"][-1] == {"number": 2, "step": 100, "roster": ["0xbbbb…bbbb"], "expelled": ["ada"]}
-    outcomes = [each["outcome"] for each in page["audits"]["accusations"]]
-    assert outcomes == ["awaits a final round", "was dismissed, and its bond burned"]
+    assert [(mark["step"], mark["text"]) for mark in page["timeline"]["marks"]] == [
+        (100, "An accusation by 0xbbbb…bbbb awaits a final round"),
+        (100, "An accusation by 0xbbbb…bbbb was dismissed, and its bond burned"),
+        (100, "Validators restarted the training and expelled ada"),
+    ]
+
+
+def test_a_titled_job_with_local_steps_and_no_accuracy() -> None:
+    spec = make(
+        dataset="d",
+        program="p",
+        parameters=1,
+        first_gradient=UNKNOWN_DIGEST,
+        provenance={"title": "House prices"},
+        optimizer={"name": "sgd", "lr": 1},
+        global_batch=10,
+        steps=8,
+        seed=0,
+        local={"steps": 5},
+        segment_steps=4,
+        audit_rate=1,
+    )
+    segment = Segment(4, [StepMetrics(3, 500_000, Evaluation(4, 750_000, None))], [])
+    seen = snapshot(
+        certified(4, 200),
+        document=lambda _: spec.canonical_bytes(),
+        load=lambda *_: Loaded(segment),
+        projection=Projection({1: test_pages.job(Kind.TRAINING, validator_fee=7)}, trainings={1: TRAINING}),
+    )
+    opened = seen.history.find(JobOpened)[0]
+    seen.history.all()[0] = replace(opened, terms=replace(opened.terms, spec_hash=spec.digest()))
+    for page in (job.page(seen, 1), overview.page(seen)["jobs"][0]):
+        assert page["title"] == "House prices"
+        assert (page["progress"]["certified"], page["progress"]["steps"]) == (20, 40)
+        assert page["curves"] == {"loss": [(20, 0.5)], "validation_loss": [(20, 0.75)], "validation_accuracy": []}
+        assert page["spent_wei"] == str(4 * 10 + 7)
 
 
 @pytest.mark.timeout(60)
@@ -101,10 +145,10 @@ def test_a_long_job_causes_few_fetches() -> None:
 
     def load(_read: object, certification: Certification) -> Loaded:
         fetched.append(certification)
-        return Loaded([StepMetrics(certification.first_step, 500_000)])
+        return Loaded(Segment(certification.certificate.step, [StepMetrics(certification.first_step, 500_000)], []))
 
     curves = training_page([certified(step, 200 + step) for step in range(1, 901)], 2000, load)["curves"]
-    assert len(fetched) <= 33 and curves["loss"][-1] == (900, 0.5) and curves["settled"] == 0
+    assert len(fetched) <= 33 and curves["loss"][-1] == (900, 0.5)
 
 
 @pytest.mark.timeout(60)

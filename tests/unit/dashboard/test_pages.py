@@ -26,13 +26,14 @@ from hydra_node.chain.enums import Kind, Review, Role, Stage, State, SubmissionS
 from hydra_node.chain.events.base import Event
 from hydra_node.chain.rewards.tree import Reward, RewardTree
 from hydra_node.chain.rpc.clock import format_timestamp
-from hydra_node.dashboard.pages import PAGES, activity, money, overview
+from hydra_node.dashboard.pages import activity, money, overview
 from hydra_node.dashboard.pages.phases import phase_of
 from hydra_node.dashboard.snapshot import Balances, Snapshot
 from tests.support.events import FakeHistory, make_event
 
 HYDRA = 10**18
 ADA, BOB = "0x" + "a" * 40, "0x" + "b" * 40
+REGISTRY = "0x" + "1" * 40
 TERMS = CampaignTerms(100, 100, 64, HYDRA)
 TRAINING = TrainingTerms(1, 1, 8, 4, 5, 1)
 RESULT = Result(b"root", 30 * HYDRA, True, (), "")
@@ -58,6 +59,7 @@ def snapshot(*events: Event, now: int = 0, **fields: Any) -> Snapshot:
     opened = make_event(JobOpened, job_id=1, kind=Kind.CAMPAIGN, sponsor=BOB, terms=terms)
     values: dict[str, Any] = {
         "chain_id": 1337,
+        "training_registry": REGISTRY,
         "currency": HYDRA_TOKEN,
         "now": now,
         "history": FakeHistory(opened, *events),
@@ -65,6 +67,7 @@ def snapshot(*events: Event, now: int = 0, **fields: Any) -> Snapshot:
         "document": lambda _: None,
         "rewards": lambda _: tree,
         "load": lambda *_: Loaded(),
+        "load_listed": lambda *_: Loaded(),
         "wallets": {ADA: "ada"},
         "balances": {ADA: Balances(5 * HYDRA, HYDRA)},
     }
@@ -97,8 +100,8 @@ def test_campaign_phase(now: int, phase: dict[str, Any]) -> None:
 def test_job_phase(changed: dict[str, Any], stage: Stage, label: str) -> None:
     held = Projection({1: job(Kind.TRAINING, **changed)}, trainings={1: TRAINING}, rounds={1: Round(stage, 1, 300)})
     assert str(phases.phase_of(held, 100, 1)) == label
-    seen = snapshot(projection=held, now=100)
-    assert label.startswith(PAGES["training"](seen)["jobs"][0]["phase"])
+    seen = snapshot(make_event(JobEnded, job_id=1, refund=0), projection=held, now=100)
+    assert label.startswith(overview.page(seen)["jobs"][0]["phase"])
 
 
 def committed(contributor: str) -> Event:
@@ -115,7 +118,7 @@ def test_escrow_parts_add_up(ended_at: int, expected: list[int]) -> None:
 
 
 def test_activity_templates_match_the_contracts() -> None:
-    for kind, template in (activity._TEMPLATES | activity._ROUTINE).items():
+    for kind, template in activity._TEMPLATES.items():
         keys = [key.partition(".")[0] for _, key, _, _ in Formatter().parse(template) if key]
         used = {"job_id" if key in {"job", "reward"} else key for key in keys}
         assert used <= {field.name for field in dataclasses.fields(kind)}, kind
@@ -123,9 +126,9 @@ def test_activity_templates_match_the_contracts() -> None:
 
 def test_pages_serialize_amounts_as_strings() -> None:
     # JavaScript numbers lose precision above 2^53, so amounts must be strings.
-    for name, page in PAGES.items():
+    for page in (overview.page, money.page):
         text = json.dumps(page(snapshot()))
-        assert str(500 * HYDRA) not in text.replace(f'"{500 * HYDRA}"', ""), name
+        assert str(500 * HYDRA) not in text.replace(f'"{500 * HYDRA}"', ""), page
 
 
 def test_claimable_excludes_claimed_rewards() -> None:
@@ -136,9 +139,9 @@ def test_claimable_excludes_claimed_rewards() -> None:
 
 
 def test_activity_is_newest_first() -> None:
-    decided = make_event(AppealDecided, job_id=1, round=1, review=Review.UPHELD)
-    slashed = make_event(Slashed, job_id=1, role=Role.VALIDATOR, operator=ADA, amount=60 * HYDRA)
-    result = [each["text"] for each in overview.page(snapshot(decided, slashed))["happened"]]
+    decided = make_event(AppealDecided, job_id=1, round=1, review=Review.UPHELD, tx_hash=b"2")
+    slashed = make_event(Slashed, job_id=1, role=Role.VALIDATOR, operator=ADA, amount=60 * HYDRA, tx_hash=b"3")
+    result = [each["texts"][0] for each in activity.transactions(snapshot(decided, slashed), 1)]
     assert result == [
         "ada was slashed 60 HYDRA as validator",
         "The jury reviewed round 1 of campaign 1: upheld",

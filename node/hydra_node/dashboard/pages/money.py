@@ -6,7 +6,10 @@ from typing import Any
 
 from hydra_node.chain.bindings.events import Claimed, JobEnded
 from hydra_node.chain.enums import Role
+from hydra_node.dashboard.pages.data import policy_of
+from hydra_node.dashboard.pages.training import spec_of
 from hydra_node.dashboard.snapshot import Balances, Snapshot
+from hydra_node.training.config.spec import job_title
 
 MAX_JOBS, MAX_PAYMENTS = 50, 30
 
@@ -15,7 +18,9 @@ def page(snapshot: Snapshot) -> dict[str, Any]:
     """Return the accounts, and the jobs and payments newest first."""
     return {
         "accounts": [_account(snapshot, account, balances) for account, balances in snapshot.balances.items()],
-        "jobs": [escrow(snapshot, number) for number in sorted(snapshot.projection.jobs, reverse=True)[:MAX_JOBS]],
+        "jobs": [
+            _titled_escrow(snapshot, number) for number in sorted(snapshot.projection.jobs, reverse=True)[:MAX_JOBS]
+        ],
         "payments": [
             {
                 "at": event.timestamp,
@@ -35,7 +40,7 @@ def escrow(snapshot: Snapshot, number: int) -> dict[str, Any]:
     job, result = snapshot.projection.jobs[number], snapshot.projection.rewards.get(number)
     awarded = result.total if result else 0
     paid = sum(amount for (key, _), amount in snapshot.projection.claimed.items() if key == number)
-    refunded = refund(snapshot, number)
+    refunded = snapshot.history.find(JobEnded, job_id=number)[0].refund if job.ended_at else 0
     rest = job.reward - awarded - refunded
     fee = rest if job.ended_at else job.validator_fee
     return {
@@ -50,11 +55,14 @@ def escrow(snapshot: Snapshot, number: int) -> dict[str, Any]:
     }
 
 
-def refund(snapshot: Snapshot, number: int) -> int:
-    """Return the wei that went back to a job's sponsor, which is 0 until the job ends."""
-    if not snapshot.projection.jobs[number].ended_at:
-        return 0
-    return snapshot.history.find(JobEnded, job_id=number)[0].refund
+def _titled_escrow(snapshot: Snapshot, number: int) -> dict[str, Any]:
+    if number in snapshot.projection.trainings:
+        spec = spec_of(snapshot, number)
+        title = job_title(spec) if spec else None
+    else:
+        policy = policy_of(snapshot, number)
+        title = policy.title if policy else None
+    return escrow(snapshot, number) | {"title": title}
 
 
 def _account(snapshot: Snapshot, account: str, balances: Balances) -> dict[str, Any]:

@@ -14,7 +14,7 @@ from hydra_node.chain.bindings import events
 from hydra_node.chain.bindings.structs import Result
 from hydra_node.chain.contracts.lifecycle import opening
 from hydra_node.curves import SCALE, Curves
-from hydra_node.dashboard.pages import money, segments
+from hydra_node.dashboard.pages import segments
 from hydra_node.dashboard.pages.phases import phase_of
 from hydra_node.dashboard.pages.timeline import timeline
 from hydra_node.dashboard.snapshot import Snapshot
@@ -35,7 +35,7 @@ _NO_RESULT = SettlementDocument([])
 def row(snapshot: Snapshot, number: int) -> dict[str, Any]:
     """Return a job's title, progress, spend and a coarse version of its curves."""
     job = snapshot.projection.jobs[number]
-    spec = _spec(snapshot, number)
+    spec = spec_of(snapshot, number)
     head = head_of(snapshot.history, number)
     loaded = _final_document(snapshot, number)
     final = loaded.value or _NO_RESULT
@@ -56,7 +56,7 @@ def row(snapshot: Snapshot, number: int) -> dict[str, Any]:
 def details(snapshot: Snapshot, number: int) -> dict[str, Any]:
     """Return the sections of a training job's page."""
     terms = snapshot.projection.trainings[number]
-    spec = _spec(snapshot, number)
+    spec = spec_of(snapshot, number)
     inner_steps = _inner_steps(spec)
     loaded = _final_document(snapshot, number)
     final = audited = loaded.value or _NO_RESULT
@@ -102,7 +102,7 @@ def _spent(snapshot: Snapshot, number: int, spec: TrainingSpec | None, head: Hea
     """Return a job's pay and fees in wei. Until it ends, every certified step counts as a full batch."""
     job = snapshot.projection.jobs[number]
     if job.ended_at:
-        return job.reward - money.refund(snapshot, number)
+        return job.reward - snapshot.history.find(events.JobEnded, job_id=number)[0].refund
     if not head.step:
         return 0
     result = snapshot.projection.rewards.get(number)
@@ -116,7 +116,8 @@ def _inner_steps(spec: TrainingSpec | None) -> int:
     return spec.inner_steps if spec else 1
 
 
-def _spec(snapshot: Snapshot, number: int) -> TrainingSpec | None:
+def spec_of(snapshot: Snapshot, number: int) -> TrainingSpec | None:
+    """Return a job's spec, or None if it is unavailable or invalid."""
     terms = opening(snapshot.history, number).terms
     document = snapshot.document(terms.spec_cid)
     try:

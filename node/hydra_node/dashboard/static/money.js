@@ -35,8 +35,8 @@ function owed(each, due) {
 }
 
 function escrow(each) {
-  const title = h("h3", {}, h("a", { href: `#job/${each.number}` }, named(each)), ": ", amount(each.deposited_wei));
-  return h("section", { class: "panel" }, title, escrowBar(each));
+  const title = h("h3", {}, h("a", { class: "title", href: `#job/${each.number}` }, each.title ?? named(each)));
+  return h("section", { class: "panel" }, title, h("div", { class: "quiet" }, named(each), " · ", amount(each.deposited_wei)), escrowBar(each));
 }
 
 export function escrowBar(each) {

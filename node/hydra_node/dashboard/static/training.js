@@ -31,7 +31,7 @@ function timeTile({ progress, ended, ended_at: endedAt, work_end: deadline }) {
   if (ended) return timeLeft(isComplete ? "Done" : "Ended", when(endedAt));
   if (isComplete) return timeLeft("Trained", "pay and model follow");
   if (progress.stalled_at) return timeLeft("Stalled", "since ", when(progress.stalled_at));
-  if (progress.end_at) return timeLeft(until(progress.end_at), "until about ", when(progress.end_at));
+  if (progress.end_at) return timeLeft(until(progress.end_at), "until ", when(progress.end_at));
   return timeLeft("–", "deadline ", when(deadline));
 }
 
