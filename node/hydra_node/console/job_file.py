@@ -6,24 +6,25 @@
     [spec]
     codec = "int8"
 
-Each key is turned into the command-line option of the same name, so it is checked like one, and takes precedence over
-the environment like one. The `[spec]` table replaces planned fields of the training spec.
+Each key is turned into the command-line option of the same name, so it is checked like one.
+The `[spec]` table replaces planned fields of the training spec.
 """
 
 import difflib
 import tomllib
 from collections.abc import Collection, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, fields
 from pathlib import Path
 from typing import Any, Self
 
 from typer.core import TyperOption
 
+from hydra_node.console.node_options import NodeOptions
 from hydra_node.errors import HydraError
 
 MAX_FILE_BYTES = 64 * 1024
-# A file may come from somebody else, so it cannot confirm its own spending.
-_COMMAND_LINE_ONLY = ("yes", "file", "help-all")
+# A file may come from somebody else, so it chooses no wallet, chain or port, and cannot confirm its own spending.
+_COMMAND_LINE_ONLY = ("yes", "file", "help_all", *(field.name for field in fields(NodeOptions)))
 
 
 class InvalidJobFileError(HydraError):
@@ -82,8 +83,8 @@ class JobFile:
                 arguments += self._values(key, option, value)
         return arguments
 
-    def _check_key(self, key: str, known: Collection[str]) -> None:
-        if key in _COMMAND_LINE_ONLY:
+    def _check_key(self, key: str, known: Mapping[str, TyperOption]) -> None:
+        if key in known and known[key].name in _COMMAND_LINE_ONLY:
             raise InvalidJobFileError(f"{self.path} cannot set {key}", remedy=f"pass --{key} on the command line")
         if key not in known:
             similar = difflib.get_close_matches(key, known, n=1)
