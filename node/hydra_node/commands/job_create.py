@@ -185,7 +185,9 @@ def create(
         if dry_run:
             return
         length = pluralize(plan.spec.steps * plan.spec.inner_steps, "step")
-        output.confirm(f"Escrow {client.currency.format(price.offer.reward, 'exact')} for {length}?")
+        reward = client.currency.format(price.offer.reward, "exact")
+        # Somebody else's job file can name any path on this machine.
+        output.confirm(f"Publish the data {data!r} and the model {model!r}, and escrow {reward} for {length}?")
         session.run(creation.open(price, key, wait=wait, timeout=timeout))
 
 

@@ -126,6 +126,8 @@ class InteractiveOutput(Output):
         """
         if self.yes:
             return
+        # It may quote a stranger, who must not hide the price or scroll it off the screen.
+        question = printable(" ".join(question.split()))
         if self.as_json:
             raise NotConfirmedError(f"confirmation required: {question}", remedy="pass --yes to confirm")
         try:

@@ -38,9 +38,14 @@ def describe(data: Dataset) -> str:
     return "\n\n".join("\n".join(lines) for lines in sections) + "\n"
 
 
+def escape_markdown(line: str) -> str:
+    """Escape a stranger's line of text, so that it can add no HTML, image or table cell to a card."""
+    return "".join(f"\\{each}" if each in "\\|<>[]`" else each for each in line)
+
+
 def _cell(untrusted: str) -> str:
-    printable = repr(untrusted[:MAX_GROUP_NAME])[1:-1]
-    return "".join(f"\\{each}" if each in "|<>[]`" else each for each in printable)
+    shown = (each if each.isprintable() else repr(each)[1:-1] for each in untrusted[:MAX_GROUP_NAME])
+    return escape_markdown("".join(shown))
 
 
 def _table(columns: Sequence[str], rows: Iterable[Sequence[object]]) -> list[str]:

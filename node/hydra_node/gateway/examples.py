@@ -7,6 +7,7 @@ file reaches an image decoder.
 from __future__ import annotations
 
 import io
+import logging
 from collections import defaultdict
 from itertools import chain, zip_longest
 from typing import NamedTuple
@@ -17,12 +18,15 @@ from PIL import Image
 from hydra_node.campaigns.documents import FETCH_TIMEOUT, DocumentCache
 from hydra_node.campaigns.policy import CampaignPolicy
 from hydra_node.datasets import items
+from hydra_node.datasets.errors import MalformedSubmissionError
 from hydra_node.storage.ipld.cid import Cid
 from hydra_node.storage.kubo.client import IpfsClient
 
 MAX_EXAMPLES = 12
 MAX_REFERENCE_BYTES = 64 << 20
 THUMBNAIL_SIDE = 192
+
+_log = logging.getLogger(__name__)
 
 
 class Example(NamedTuple):
@@ -45,8 +49,13 @@ def examples_of(cache: DocumentCache, policy: CampaignPolicy) -> list[Example]:
 
 def _read(ipfs: IpfsClient, reference: str, schema: items.Schema) -> list[Example]:
     data = ipfs.cat(Cid.parse(reference), MAX_REFERENCE_BYTES, timeout=FETCH_TIMEOUT)
+    try:
+        payload = items.unpack(data, schema=schema)
+    except MalformedSubmissionError as error:  # the cache would retry a failure, but these bytes never change
+        _log.warning("no examples from the reference %s: %s", reference, error)
+        return []
     classes: dict[int, list[items.Item]] = defaultdict(list)
-    for item in items.unpack(data, schema=schema).items:
+    for item in payload.items:
         classes[item.label].append(item)
     in_turns = chain.from_iterable(zip_longest(*(each[:MAX_EXAMPLES] for each in classes.values())))
     chosen = [item for item in in_turns if item is not None][:MAX_EXAMPLES]

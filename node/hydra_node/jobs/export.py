@@ -15,6 +15,7 @@ from hydra_node import settlements
 from hydra_node.chain.amounts import pluralize
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.datasets import columns, sharded
+from hydra_node.datasets.card import escape_markdown
 from hydra_node.errors import UnsupportedModelError
 from hydra_node.jobs.final_checkpoint import audit_warnings, checkpoint_limit, pin_model
 from hydra_node.jobs.head import Certification, head_of
@@ -279,7 +280,7 @@ def _model_card(trained: TrainedModel, recipe: Recipe, data_license: str, metric
     sections = [
         ["---", "tags: [hydra]", *(f"{key}: {json.dumps(value)}" for key, value in header.items() if value), "---"],
         [f"# Model of Hydra job {trained.job_id}"],
-        [f"- {name}: {value}" for name, value in facts.items() if value],
+        [f"- {name}: {escape_markdown(str(value))}" for name, value in facts.items() if value],
         ["## Metrics"],
         _metrics_section(recipe, metrics),
         ["## Verification"],

@@ -413,7 +413,7 @@ def test_pixel_scale_warning_precedes_payment(home: Path, hydra: Command, tmp_pa
     assert "pixels range from 0 to 16, but the model expects 0 to 1" in warning and "--scale" in warning
     assert "is open" in output
     asked = hydra("campaign", "create", "--reference", reference(tmp_path), "--reward", "50 HYDRA")
-    assert "pixels range from 0 to 16" in asked.stdout.partition("Escrow")[0] and "--scale" in asked.stdout
+    assert "pixels range from 0 to 16" in asked.stdout.partition("escrow")[0] and "--scale" in asked.stdout
 
 
 # --- folders, keystores, keys ---------------------------------------------------------------------------------------

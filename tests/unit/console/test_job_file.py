@@ -27,10 +27,9 @@ def test_every_kind_of_option_can_be_set() -> None:
     assert from_file.params == typed.params
 
 
-def test_the_file_ranks_between_command_line_and_environment(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setenv("HYDRA_WALLET", "savings")
-    values = parse('wallet = "ada"\nseed = 2\ndrop = ["a"]', "--seed=3", "--drop=b").params
-    assert (values["wallet"], values["seed"], list(values["drop"])) == ("ada", 3, ["b"])
+def test_the_file_yields_to_the_command_line() -> None:
+    values = parse('title = "ada"\nseed = 2\ndrop = ["a"]', "--seed=3", "--drop=b").params
+    assert (values["title"], values["seed"], list(values["drop"])) == ("ada", 3, ["b"])
 
 
 def test_only_a_changed_value_opens_another_job() -> None:

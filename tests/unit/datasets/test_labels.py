@@ -92,6 +92,11 @@ def test_the_score_of_a_corpus_with_metadata_is_no_label(read):
         (labeled("1,2", "1", "2"), "a number or a list"),
         (labeled(*range(1000, 9000, 100)), "80 different whole numbers.*regression"),
         (labeled(*(f"answer{n}" for n in range(30))), "its own label"),
+        (labeled([0, 1, 1], [1, 0]), "a value for each class"),
+        (labeled([1, -1, -1], [-1, 1, 1]), "a value for each class"),
+        (labeled([0, 2, 1], [3, 0, 0]), "a value for each class"),
+        (labeled("a|b", "a;b", "a", "b"), "one separator"),
+        ([{"tokens": WORDS, "tags": [1, -100, 0]}], "row 1.*-100"),
         (labeled(["a"], None), "row 2.*no label"),
         (labeled([[0, 2, "PER"]]), "row 1.*neither a string nor a number"),
         ([{"tokens": WORDS, "tags": TAGS[:2]}], "row 1.*3 in 'tokens' and 2 in 'tags'"),
@@ -105,6 +110,16 @@ def test_the_score_of_a_corpus_with_metadata_is_no_label(read):
 def test_unclear_and_unsupported_data_is_refused(read, rows, reason):
     with pytest.raises(InvalidDataError, match=reason):
         read(rows)
+
+
+def test_empty_cells_are_skipped_on_request(read):
+    data = read(labeled("a|b", "a", "", "b", "[]"), skip_unlabeled=True)
+    assert named_values(data)["label"] == SETS
+
+
+def test_a_separator_does_not_cut_through_parentheses(read):
+    with pytest.raises(InvalidDataError, match="parentheses"):
+        read(labeled("('a', 'b')", "('a',)"), label_kind="categories")
 
 
 def test_fractions_are_no_classes(read):

@@ -21,6 +21,7 @@ _FEW_CLASSES = 20
 _ENTITY_TAGS = re.compile(r"((O|[BIES]-\S+) ){2}")
 _AS_NUMBER = "--label-kind number for regression"
 _AS_SEVERAL = "--label-kind categories for several classes per row"
+_IGNORED_TAG = "-100"  # by the convention of transformers
 _YES = ("1", "true", "True", "TRUE")
 _NO = ("0", "false", "False", "FALSE")
 
@@ -117,6 +118,7 @@ class LabelLists:
     is_set: bool
     _items: set[str] = field(default_factory=set)
     _lengths: set[int] = field(default_factory=set)
+    _has_repeats: bool = False
 
     def add(self, cell: Any) -> None:
         """Account for a cell. Raises ValueError if it holds anything but classes."""
@@ -126,11 +128,30 @@ class LabelLists:
             is_fraction = number is not None and not number.is_integer()
             if is_fraction or not 0 < len(item) <= values.MAX_NAME or item.count("[") != item.count("]"):
                 raise ValueError(f"{item[:60]!r} is not a class name or a whole number")
+            if item == _IGNORED_TAG and not self.is_set:
+                raise ValueError(f"{item} marks a token to ignore, but every word needs a tag")
+            if self.separator and item.count("(") != item.count(")") and not lists.is_list(cell):
+                raise ValueError(f"splitting at {self.separator!r} leaves unmatched parentheses in {item[:60]!r}")
+        self._has_repeats |= len(set(items)) < len(items)
         self._items.update(items)
         if items:
             self._lengths.add(len(items))
         if max(len(self._items), len(items)) > MAX_CLASSES:
             raise ValueError(f"more than {MAX_CLASSES:,} classes")
+
+    def check(self) -> None:
+        """Raise ValueError if the cells, taken together, are unlikely to mean what `read` would return."""
+        if not self.is_set or self.is_multi_hot:
+            return
+        are_marks = all(item in (*_YES, *_NO) or values.parse(item)[1] is not None for item in self._items)
+        if are_marks and self._has_repeats:
+            raise ValueError(
+                "a list repeats a number: name each class once, or give every row a value for each class, 0 or 1"
+            )
+        for separator in _SEPARATORS:
+            parts = _parts(self._items, separator)
+            if parts and parts.keys() <= self._items:
+                raise ValueError(f"some classes are still joined by {separator!r}: use one separator throughout")
 
     @property
     def is_multi_hot(self) -> bool:

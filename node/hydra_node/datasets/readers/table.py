@@ -102,7 +102,8 @@ class Table:
                 try:
                     cell = nulls.get(name) if record.get(name, "") is None else record.get(name)
                     if name in self._label_lists and cell is not None:
-                        cell = self._label_lists[name].read(cell)
+                        is_skipped = self.options.skip_unlabeled and not values.to_text(cell).strip()
+                        cell = None if is_skipped else self._label_lists[name].read(cell)
                     row[target] = convert(cell)
                 except values.MissingLabelError as error:
                     if not self.options.skip_unlabeled:
@@ -150,7 +151,11 @@ class Table:
             except ValueError as error:
                 raise _invalid(where, name, error) from error
             empty += record.get(name) == ""
-        if empty:
+        try:
+            found.check()
+        except ValueError as error:
+            raise _invalid(self.name, name, error) from error
+        if empty and not self.options.skip_unlabeled:
             self.report(f"  {name!r}: {empty:,} empty cell(s) are read as rows to which no class applies")
         if found.is_multi_hot:
             self.report(f"  {name!r}: read as a 0 or 1 for each class; the classes are named by their position")
