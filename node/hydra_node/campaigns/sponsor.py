@@ -18,7 +18,7 @@ from hydra_node.campaigns.scores import ScoredSubmission, Scores, read_scores
 from hydra_node.campaigns.submit import fetch_policy, wait_for_committee
 from hydra_node.campaigns.terms import Offer, check_campaign, check_training
 from hydra_node.chain.amounts import pluralize
-from hydra_node.chain.bindings.events import Certified, JobEnded, ResultProposed, Revealed, Revoked
+from hydra_node.chain.bindings.events import Certified, JobEnded, Revealed, Revoked
 from hydra_node.chain.bindings.structs import CampaignTerms, Job, Result, TrainingTerms
 from hydra_node.chain.contracts import actions, lifecycle
 from hydra_node.chain.contracts.client import ChainClient
@@ -214,6 +214,7 @@ class Sponsor:
         """Report each change of a training job's phase and of its certified steps, until it has ended."""
         terms = await asyncio.to_thread(self.client.training.terms, job)
         progress = JobProgress(terms.steps, inner_steps)
+        pay_at: int | None = None
         seen, shown = 0, ""
 
         def news(state: Job) -> bool:
@@ -226,8 +227,10 @@ class Sponsor:
             for certified in self._history.find(Certified, job_id=job):
                 steps = certified.certificate.step
                 progress.observe(steps, certified.timestamp)
-            closing = [each for each in self._history.find(ResultProposed, job_id=job) if each.result.last]
-            text = progress.describe(phase, closing[-1].appeal_end if closing else None)
+            latest = await asyncio.to_thread(self.client.settlements.round, job)
+            if latest.closing and latest.appeal_end:
+                pay_at = latest.appeal_end
+            text = progress.describe(phase, pay_at)
             if text != shown:
                 self._report("progress", f"{name}: {text}", {"job": job, "steps": steps})
                 shown = text
