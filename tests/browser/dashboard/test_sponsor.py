@@ -146,6 +146,7 @@ def test_see_a_canceled_job(scene: Scene, width: int) -> None:
     client = scene.world.client("sponsor")
     terms = TrainingTerms(1, trainers.STAKE, 10, 10, 5, 2)
     job = actions.open_job(client, JobTerms(bytes(32), "<img src=x onerror=alert(1)>", *OFFER), terms)
+    actions.collect(client)  # the refunds of earlier jobs
     before, page = client.token.balance_of(client.address), scene.open(width, job)
     page.on("dialog", lambda _: pytest.fail("a script in a name was run"))
     expect(page.locator("#job-escrow")).to_contain_text(f"hydra-node job cancel {job}", timeout=TIMEOUT_MS)
