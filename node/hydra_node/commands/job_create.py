@@ -131,7 +131,7 @@ def create(
         _training("--local-steps", "Optimizer steps per all-reduce; 1 is synchronous. Default: from --links.", min=1),
     ] = None,
     browsers: Annotated[bool, _training("--browsers", "Admit browsers, through gateways. Steps take longer.")] = False,
-    file: Annotated[Path | None, typer.Option(help="TOML job file that sets any option by its name.")] = None,
+    file: Annotated[Path | None, typer.Option(help="TOML job file that sets options by their names.")] = None,
     help_all: Annotated[
         bool, typer.Option("--help-all", callback=_print_all_options, is_eager=True, help="List all options.")
     ] = False,
