@@ -81,6 +81,12 @@ def up(
     output.event(
         "up", text, rpc=status.rpc, chain_id=status.chain_id, peer=address, shared=shared, directory=str(folder)
     )
+    if os.environ.get("HYDRA_RPC", "") not in ("", status.rpc):
+        # The URL is not shown, because it may contain an API key.
+        output.note(
+            "WARNING: other commands use the chain in your rpc setting or HYDRA_RPC, which is not this devnet's URL; "
+            "unset rpc, deployment and bootstrap (see: hydra-node config --help), or use another HYDRA_HOME"
+        )
     if trainers is not None:
         with waiting_for("the validator and the trainers"):
             workers.up(folder, trainers, rpc=status.rpc, peer=address, user=user)

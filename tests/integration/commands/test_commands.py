@@ -58,6 +58,13 @@ def test_devnet_up_is_idempotent(hydra: Command) -> None:
     assert last_line(hydra("devnet", "status", "--json").stdout)["contracts"] == first["contracts"]
 
 
+def test_devnet_up_warns_if_another_chain_is_configured(hydra: Command, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("HYDRA_RPC", "https://rpc.example/secret")
+    shown = hydra("devnet", "up", "--port", "0").stdout
+    assert "not this devnet" in shown
+    assert "secret" not in shown
+
+
 def test_running_devnet_rejects_another_port(hydra: Command) -> None:
     assert_error(hydra("devnet", "up", "--port", "1"), "127.0.0.1", "devnet down")
 
