@@ -27,7 +27,7 @@ def _column(what: str) -> Any:
 class ColumnOptions:
     """The options that map a contributor's columns to a campaign's schema."""
 
-    label: Annotated[str, _column("class labels")] = ""
+    label: Annotated[str, _column("labels")] = ""
     text: Annotated[str, _column("input texts, or A,B for a pair")] = ""
     image: Annotated[str, _column("images or image paths")] = ""
     split: Annotated[str, typer.Option(help="Split to read, or all. Default: train, if there are splits.")] = ""

@@ -19,6 +19,7 @@ _SEPARATORS = "|;,"
 _RARE_SEPARATORS = "/+ "  # more often part of a name
 _FEW_CLASSES = 20
 _ENTITY_TAGS = re.compile(r"((O|[BIES]-\S+) ){2}")
+_AMOUNT = re.compile(r"-?[$€£¥₹]\s?[\d,.]+|[-+]?[\d,.]+\s?[$€£¥₹%]")
 _AS_NUMBER = "--label-kind number for regression"
 _AS_SEVERAL = "--label-kind categories for several classes per row"
 _YES = ("1", "true", "True", "TRUE")
@@ -38,6 +39,9 @@ def infer_kind(name: str, profile: Profile, *, has_words: bool) -> LabelKind:
         return "categories"
     if profile.kind == "number":
         return _kind_of_numbers(name, profile)
+    amounts = [each for each in profile.names if _AMOUNT.fullmatch(each)]
+    if len(amounts) > max(_FEW_CLASSES, len(profile.names) / 2):
+        raise _ambiguous(name, f"{min(amounts)!r} may be a number with a unit", "plain numbers for regression")
     if _joins_classes(name, profile.names):
         return "categories"
     if len(profile.names) > max(_FEW_CLASSES, 0.9 * (profile.counts["word"] + profile.counts["number"])):

@@ -43,7 +43,8 @@ class Source:
         with reading(name):
             if not path.exists():
                 if not _HUB_NAME.fullmatch(name) or format_of(path) in (*_KINDS, *ARCHIVES):
-                    raise InvalidDataError(f"{name} does not exist", expected="a path or a hub dataset OWNER/NAME")
+                    expected = "a path or a hub dataset OWNER/NAME"
+                    raise InvalidDataError(f"{path.absolute()} does not exist", expected=expected)
                 path, split = download(name, split, scratch / "hub.parquet", report), ""
             if path.is_file() and format_of(path) in ARCHIVES:
                 path = self._extractor.extract(path)

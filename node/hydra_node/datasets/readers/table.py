@@ -240,9 +240,10 @@ class Table:
         facts = [column.role, column.describe()]
         if column.kind in ("number", "array"):
             facts.append(f"from {profile.low:g} to {profile.high:g}")
-        if column.missing:
+        gaps = self.count - counts["number"] - counts["word"]
+        if column.missing and gaps:
             spellings = ", ".join(map(repr, sorted(profile.placeholders & self.gap_spellings))) or "absent"
-            facts.append(f"{self.count - counts['number'] - counts['word']:,} missing ({spellings})")
+            facts.append(f"{gaps:,} missing ({spellings})")
         if column.kind == "category" and counts["number"] >= counts["word"] > 0:
             facts.append(f"mixes numbers and words ({profile.first['word']})")
         if (column.kind, column.role) == ("category", "label") and labels.find_separator(set(column.names)):
