@@ -60,7 +60,7 @@ NumberArgument = Annotated[int, typer.Argument(min=1, help="Campaign ID.")]
 @app.command()
 def create(
     context: typer.Context,
-    reference: Annotated[Path, typer.Option("--reference", help=f"Clean reference set: {FORMATS}.")],
+    reference: Annotated[Path, typer.Option("--reference", help=f"Clean examples, which become public: {FORMATS}.")],
     reward: Annotated[str, typer.Option("--reward", help="Total reward to escrow, such as 1000.")],
     title: Annotated[str, typer.Option("--title", help="Short description of the requested data.")] = "training data",
     *,

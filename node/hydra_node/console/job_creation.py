@@ -215,8 +215,6 @@ def _describe(plan: Plan, price: Quote, links: Links, currency: Currency) -> dic
     }
     if spec.browser_wait:
         lines["browsers"] = f"admitted; each step may wait {spec.browser_wait:g} s for them, beyond the times above"
-    finetunes_everything = spec.provenance.model and spec.parameters > spec.frozen
-    if finetunes_everything and needs.slow_link_seconds > 10 * needs.lan_seconds:
-        flags = "--lora 8" if spec.codec != "fp32" else "--links home or --lora 8"
-        lines["hint"] = f"for trainers on home links, {flags} needs a small fraction of this traffic and disk"
+    if spec.provenance.model and spec.codec == "fp32" and needs.slow_link_seconds > 10 * needs.lan_seconds:
+        lines["hint"] = "for trainers on home links, --links home needs a fraction of this traffic and disk"
     return lines
