@@ -13,6 +13,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
+from hydra_node.chain.files import write_private
 from hydra_node.demo.cluster import NODE, SPONSOR, Cluster, Node
 from hydra_node.demo.facts import MAX_PIXEL
 from hydra_node.demo.participants import PARTICIPANTS, Role, of_kind
@@ -21,7 +22,7 @@ from hydra_node.demo.screen import Screen, program_name
 from hydra_node.devnet.supervisor import Event, Participant, ParticipantFailedError
 from hydra_node.devnet.time_warp import TimeWarp
 
-STEPS = 180
+STEPS = 160
 SEGMENT_STEPS = 20
 CHEAT_FROM_STEP = 2 * SEGMENT_STEPS  # by then a segment is certified, from which the others will continue
 VALIDATOR_STAKE = "300 HYDRA"
@@ -72,12 +73,15 @@ async def run(folder: Path, chain: str, seed: int, screen: Screen) -> dict[str, 
         try:
             dataset = await collect_data(cluster, PARTICIPANTS, seed, screen)
             await train(cluster, PARTICIPANTS, dataset, seed, screen)
-            screen.stage("participants claim their rewards")
+            await cluster.until(partial(_has_trained, cluster), "the last step")
+            screen.stage("the job settles and participants claim; another process trains the single-process baseline")
+            await _start_report(cluster)
+            await settle(cluster)
             await cluster.exits(*contributors, *(node.name for node in trainers))
         except ParticipantFailedError as error:
             screen.stage(f"stage failed: {error}")
-            cluster.may_fail.update(cluster.participants)
-        screen.stage("another process trains the single-process baseline and computes the report")
+            cluster.may_fail.update(cluster.participants.keys() - {"report"})
+        screen.stage("the report is computed from the chain and the block store")
         return await compute_report(cluster, PARTICIPANTS, started)
 
 
@@ -136,7 +140,7 @@ def _commitment(contributor: Participant) -> Event | None:
 
 
 async def train(cluster: Cluster, roles: Sequence[Role], dataset: str, seed: int, screen: Screen) -> None:
-    """Run the training job until it is settled, killing and restarting a trainer halfway."""
+    """Open the training job, and kill and restart a trainer halfway."""
     screen.stage("the accepted data became a dataset; the sponsor opens a training job on it")
     job = (f"--data={dataset}", f"--seed={seed}", f"--min-trainers={len(cluster.trainers)}", *JOB_TERMS)
     await cluster.spawn(Node(SPONSOR), NODE, "job", "create", *job, "--yes")
@@ -153,19 +157,32 @@ async def train(cluster: Cluster, roles: Sequence[Role], dataset: str, seed: int
     for victim in victims:
         screen.stage(f"trainer {victim.name} is killed with SIGKILL and restarted while the others continue")
         await cluster.kill_and_restart(victim.name)
+
+
+def _has_trained(cluster: Cluster) -> bool:
+    return not cluster[SPONSOR].running or any(cluster[node.name].last("trained") for node in cluster.trainers)
+
+
+async def settle(cluster: Cluster) -> None:
+    """Wait until the training job is settled and its sponsor has finished."""
     await cluster.event(SPONSOR, "job_settled")
     await cluster.exits(SPONSOR)
 
 
+async def _start_report(cluster: Cluster) -> None:
+    if "report" not in cluster.participants:
+        await cluster.spawn(Node("report"), "hydra_node.demo.report", str(cluster.folder))
+
+
 async def compute_report(cluster: Cluster, roles: Sequence[Role], started: float) -> dict[str, Any]:
     """Have another process compute the report. `started` is the demo's start, in Unix time."""
+    await _start_report(cluster)
     known = {
         "started": started,
-        "processes": len(cluster.participants) + 1,
+        "processes": len(cluster.participants),
         "peak_memory_bytes": cluster.peak_memory,
         "cast": {role.name: {**asdict(role), "address": cluster.addresses[role.name]} for role in roles},
     }
-    (cluster.folder / "run.json").write_text(json.dumps(known), encoding="utf-8")
-    await cluster.spawn(Node("report"), "hydra_node.demo.report", str(cluster.folder))
+    write_private(cluster.folder / "run.json", json.dumps(known).encode())
     report: dict[str, Any] = (await cluster.event("report", "report"))["report"]
     return report

@@ -3,7 +3,7 @@
     python -m hydra_node.demo.report FOLDER
 
 FOLDER is the demo's workspace, with the network's addresses, the participants and the sponsor's test set. The report is
-printed as one JSON event.
+printed as one JSON event. The baseline is trained at once, and the rest waits until the demo has written `run.json`.
 
 Sections that cannot be computed are listed in `missing`, and the checks that depend on them fail.
 """
@@ -11,12 +11,13 @@ Sections that cannot be computed are listed in `missing`, and the checks that de
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import json
 import sys
 import time
 from collections.abc import Callable
 from dataclasses import asdict
-from functools import partial
+from functools import cache, partial
 from pathlib import Path
 from typing import Any
 
@@ -41,6 +42,8 @@ from hydra_node.training.engine.baseline import train_single
 from hydra_node.training.engine.evaluate import accuracy, read_checkpoint
 
 MAX_CHECKPOINT = 1 << 30
+_POLL_SECONDS = 0.1
+_SECTION_ERRORS = (HydraError, LookupError, ValueError, TypeError, AttributeError)
 
 
 async def main(folder: Path) -> None:
@@ -51,6 +54,10 @@ async def main(folder: Path) -> None:
     deployment = Deployment.load(folder / "deployment.json")
     client = ChainClient(Rpc(network.rpc, chain_id=deployment.chain_id), deployment, with_transfers=True)
     async with Host.start(folder / "report", bootstrap=network.bootstrap) as host:
+        with contextlib.suppress(*_SECTION_ERRORS):  # it is tried again below, and then reported
+            await asyncio.to_thread(_baseline_accuracy, folder / "test.npz", client, host.ipfs)
+        while not await asyncio.to_thread((folder / "run.json").exists):  # noqa: ASYNC110  another process writes it
+            await asyncio.sleep(_POLL_SECONDS)
         report = await asyncio.to_thread(compute, folder, client, host.ipfs)
     sys.stdout.write(json.dumps({"event": "report", "report": report}, default=str) + "\n")
 
@@ -76,7 +83,7 @@ def compute(folder: Path, client: ChainClient, ipfs: IpfsClient) -> dict[str, An
     for name, section in sections.items():
         try:
             report[name] = section(sources)
-        except (HydraError, LookupError, ValueError, TypeError, AttributeError) as error:
+        except _SECTION_ERRORS as error:
             report["missing"][name] = f"{type(error).__name__}: {error}"
     report["wall_s"] = round(time.time() - report.pop("started"), 1)
     report["checks"] = [asdict(check) for check in evaluate(report)]
@@ -90,6 +97,13 @@ def _books(sources: Sources) -> dict[str, Any]:
     held = {contract.NAME: client.token.balance_of(contract.address) for contract in custodians}
     by_name = accounting.accounts(events, sources.name_of)
     return accounting.to_report(by_name, held, client.token.total_supply(), events)
+
+
+@cache
+def _baseline_accuracy(test_set: Path, client: ChainClient, ipfs: IpfsClient) -> float:
+    client.history.refresh()
+    job = load(client, ipfs, Sources(client, ipfs, {}).job(Kind.TRAINING))
+    return train_single(job.program, job.samples, facts.test_samples(test_set)).test_accuracy
 
 
 def _model(test_set: Path, sources: Sources) -> dict[str, Any]:
@@ -110,7 +124,7 @@ def _model(test_set: Path, sources: Sources) -> dict[str, Any]:
         # Each of them has signed the digest of the state from which it started.
         "signers_of_last_state": len(validly_signed(steps[max(steps)], Verifier().verify)),
         "test_accuracy": accuracy(job.program, read_checkpoint(job.program, checkpoint), test),
-        "single_process_accuracy": train_single(job.program, job.samples, test).test_accuracy,
+        "single_process_accuracy": _baseline_accuracy(test_set, sources.client, sources.ipfs),
     }
 
 

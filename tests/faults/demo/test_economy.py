@@ -214,6 +214,7 @@ async def run_demo(seed: int, folder: Path, switch: Switch | None) -> dict[str, 
             async with cluster.faults(seed):
                 dataset = await digits.collect_data(cluster, ROLES, seed, screen)
                 await digits.train(cluster, ROLES, dataset, seed, screen)
+                await digits.settle(cluster)
             await cluster.claim()
             print(f"requests {proxy.seen}")
             return await digits.compute_report(cluster, ROLES, started)
