@@ -189,7 +189,7 @@ def _measure(program: Program, parameters: Vector, validation: SampleSource) -> 
     if not len(validation):
         return {}
     has_accuracy = all("correct" in graphs.evaluation.outputs for graphs in program.graphs.values())
-    model = profiler.build_model_within_memory(program, vectors=1, threads=max(1, (os.cpu_count() or 1) - 1))
+    model = profiler.build_model_within_memory(program, vectors=1, threads=os.cpu_count() or 1)
     metrics: Metrics = {}
     for stage, vector in (("before", model.vector()), ("after", parameters)):
         model.load(vector)

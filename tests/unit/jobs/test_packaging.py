@@ -5,7 +5,14 @@ from collections import Counter
 import numpy as np
 import pytest
 
-from hydra_node.jobs.planning.packaging import MAX_BUCKETS, MAX_TOKENS, choose_buckets, choose_micro_batch
+from hydra_node.jobs.planning.packaging import (
+    MAX_BUCKETS,
+    MAX_TOKENS,
+    choose_buckets,
+    choose_micro_batch,
+    micro_batch_lengths,
+    shrink_for_padding,
+)
 from hydra_node.training.data.feeds import Feed
 
 TOKENS = [Feed(name="input", dtype="int32", padding=0)]
@@ -39,3 +46,15 @@ def test_the_micro_batch_is_bounded_by_the_share_and_the_longest_sample(
     feeds: list[Feed], lengths: dict[int, int], share: float, expected: int
 ) -> None:
     assert choose_micro_batch(feeds, Counter(lengths), share) == expected
+
+
+def test_micro_batches_shrink_only_if_lengths_vary_and_few_weights_train() -> None:
+    varied = Counter({12: 90, 60: 10})
+    assert shrink_for_padding(8, varied, 16, trainable_fraction=0.01) < 8
+    assert shrink_for_padding(8, varied, 16, trainable_fraction=1.0) == 8
+    assert shrink_for_padding(8, Counter({60: 100}), 16, trainable_fraction=0.01) == 8
+    assert shrink_for_padding(8, Counter(), 16, trainable_fraction=0.01) == 8
+
+
+def test_the_last_bucket_holds_even_a_very_rare_sample() -> None:
+    assert choose_buckets(micro_batch_lengths(Counter({10: 10**9, 500: 1}), 0.5, 4))[-1] == 500

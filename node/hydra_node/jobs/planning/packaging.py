@@ -2,6 +2,7 @@
 
 import contextlib
 import math
+import random
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
@@ -24,6 +25,10 @@ MAX_TOKENS = 2048  # in a micro-batch of the longest samples, which determines a
 MAX_DEFAULT_MICRO_BATCH = 16
 LARGE_SAMPLE_VALUES = 10_000  # such as a photo
 LARGE_SAMPLE_MICRO_BATCH = 8
+# Rough fixed costs of a micro-batch, in tokens: reading all weights, and quantizing and updating them if they train.
+READING_TOKENS, UPDATING_TOKENS = 16, 100
+SIMULATED_SAMPLES = 4096
+MIN_HALVING_SAVING = 0.1
 
 Loss = Callable[[Any, Any], Tensor | Mapping[str, Tensor]]
 """Maps a module and a batch to the loss of each sample, of shape (B,).
@@ -139,6 +144,45 @@ def choose_micro_batch(feeds: Sequence[Feed], lengths: Counter[int], share: floa
         limits.append(LARGE_SAMPLE_MICRO_BATCH)
     limit = max(1, int(min(limits)))
     return 1 << (limit.bit_length() - 1)
+
+
+def micro_batch_lengths(lengths: Counter[int], share: float, micro_batch: int) -> Counter[int]:
+    """Simulate trainers that sort their `share` of a step, and count the micro-batches by their longest sample.
+
+    These are the lengths that buckets should fit. The longest of all `lengths` is always among them.
+    """
+    if not lengths:
+        return Counter()
+    values = sorted(lengths)
+    drawn = random.Random(0).choices(values, [lengths[value] for value in values], k=SIMULATED_SAMPLES)
+    size = math.ceil(share)
+    longest = Counter([values[-1]])
+    for first in range(0, len(drawn), size):
+        local_batch = sorted(drawn[first : first + size])
+        for start in range(0, len(local_batch), micro_batch):
+            longest[max(local_batch[start : start + micro_batch])] += 1
+    return longest
+
+
+def shrink_for_padding(largest: int, lengths: Counter[int], share: float, trainable_fraction: float) -> int:
+    """Halve a micro-batch for as long as that saves more padding than it adds fixed costs.
+
+    Args:
+        largest: The result of `choose_micro_batch`.
+        lengths: As for `choose_buckets`.
+        share: The samples of one trainer in one optimizer step.
+        trainable_fraction: Of the model's parameters.
+    """
+    fixed_tokens = READING_TOKENS + UPDATING_TOKENS * trainable_fraction
+
+    def cost(micro_batch: int) -> float:
+        longest = micro_batch_lengths(lengths, share, micro_batch)
+        return sum(count * (micro_batch * length + fixed_tokens) for length, count in longest.items())
+
+    chosen = largest
+    while chosen > 1 and cost(chosen // 2) < (1 - MIN_HALVING_SAVING) * cost(chosen):
+        chosen //= 2
+    return chosen
 
 
 @contextlib.contextmanager

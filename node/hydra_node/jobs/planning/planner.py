@@ -16,7 +16,7 @@ from hydra_node.jobs import export
 from hydra_node.jobs.inference import load_exported
 from hydra_node.jobs.job import input_bytes, open_program, open_samples, pin_inputs
 from hydra_node.jobs.planning import networks, packaging
-from hydra_node.jobs.planning.draft import Draft
+from hydra_node.jobs.planning.draft import Draft, count_trainable
 from hydra_node.jobs.planning.links import Links
 from hydra_node.jobs.planning.options import InvalidRequestError, Note, TrainingOptions, apply_overrides
 from hydra_node.jobs.planning.recipe import RECIPE_FILE, ModuleRecipe, Network, NetworkRecipe, encode_recipe
@@ -116,7 +116,7 @@ def store(ipfs: IpfsClient, drafted: Draft, options: TrainingOptions) -> Trainin
         InvalidSpecError: An option is outside the limits of a spec.
     """
     share = drafted.schedule["global_batch"] / options.min_trainers
-    micro_batch = options.micro_batch or packaging.choose_micro_batch(drafted.feeds, drafted.lengths, share)
+    micro_batch = options.micro_batch or _micro_batch(drafted, share)
     with tempfile.TemporaryDirectory(prefix="hydra-") as name:
         folder = Path(name)
         for file_name, content in drafted.files.items():
@@ -128,7 +128,7 @@ def store(ipfs: IpfsClient, drafted: Draft, options: TrainingOptions) -> Trainin
             drafted.loss,
             drafted.feeds,
             micro_batch=micro_batch,
-            buckets=packaging.choose_buckets(drafted.lengths),
+            buckets=packaging.choose_buckets(packaging.micro_batch_lengths(drafted.lengths, share, micro_batch)),
             targets_per_sample=drafted.targets_per_sample,
         )
         program = ipfs.add(folder)
@@ -142,6 +142,13 @@ def store(ipfs: IpfsClient, drafted: Draft, options: TrainingOptions) -> Trainin
         provenance={**drafted.provenance, "description": _describe(drafted), "software": software},
         **drafted.schedule,
     )
+
+
+def _micro_batch(drafted: Draft, share: float) -> int:
+    largest = packaging.choose_micro_batch(drafted.feeds, drafted.lengths, share)
+    parameters = sum(each.numel() for each in drafted.module.parameters())
+    trainable_fraction = count_trainable(drafted.module) / max(1, parameters)
+    return packaging.shrink_for_padding(largest, drafted.lengths, share, trainable_fraction)
 
 
 def _describe(drafted: Draft) -> str:

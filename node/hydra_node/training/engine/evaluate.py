@@ -14,7 +14,7 @@ from hydra_node.training.engine.program import Program
 from hydra_node.training.engine.state import InvalidStateError
 from hydra_node.training.optim.optimizers import Vector
 
-_SORTED_MICRO_BATCHES = 8  # read at once, so that samples of similar length can share a micro-batch
+_SORTED_MICRO_BATCHES = 16  # read at once, so that samples of similar length can share a micro-batch
 
 
 class EvalResult(NamedTuple):
