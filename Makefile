@@ -106,7 +106,7 @@ _slow: install $(CLUSTER) $(SLITHER)
 
 # The schedules run in virtual time, so they yield to tests with real timeouts.
 _schedules: $(DEV)
-	nice -n 19 env $(PYTEST) -n $(WORKERS) -m stress tests/unit/collective/test_many_schedules.py \
+	nice -n 19 env $(PYTEST) -n $(WORKERS) -m stress tests/unit/allreduce/test_many_schedules.py \
 		tests/unit/validator/test_simulated_jobs.py
 
 # --- installation -----------------------------------------------------------------------------------------------------
@@ -122,7 +122,7 @@ $(PY):
 
 $(RUNTIME): pyproject.toml $(LOCK) | $(PY)
 	$(PY) $(PIP_INSTALL) -c $(LOCK) -e .
-	$(PY) -c 'from hydra_node.exact import self_test; self_test.check()'  # compiles and caches the kernels
+	$(PY) -c 'from hydra_node.compute.exact import self_test; self_test.check()'  # compiles and caches the kernels
 	@touch $@
 
 $(DEV): $(RUNTIME)

@@ -25,7 +25,7 @@ from typing import Any
 from benchmarks.networks import Network
 from benchmarks.support import result
 from benchmarks.support.processes import WORKERS, receive
-from hydra_node.collective.tensor.codec import CODECS
+from hydra_node.allreduce.tensor.codec import CODECS
 
 CASES = ((2, 100), (4, 100), (8, 16))
 ELEMENTS_PER_MB = 250_000

@@ -24,21 +24,21 @@ import numpy as np
 from sklearn.datasets import load_digits
 
 from benchmarks.support import result
-from hydra_node import allocator
+from hydra_node.allreduce.core.record import Ranges
+from hydra_node.allreduce.core.workload import Contribution
+from hydra_node.allreduce.options import Options
+from hydra_node.allreduce.runtime.driver import Collective
 from hydra_node.batching.planner import POLICIES
-from hydra_node.collective.options import Options
-from hydra_node.collective.protocol.record import Ranges
-from hydra_node.collective.protocol.workload import Contribution
-from hydra_node.collective.runtime.driver import Collective
-from hydra_node.exact.seeding import seeded
-from hydra_node.host import Host
-from hydra_node.jobs.planning import networks, packaging
-from hydra_node.jobs.planning.recipe import Network
-from hydra_node.training.config.spec import UNKNOWN_DIGEST, TrainingSpec, make
-from hydra_node.training.data.feeds import Feed
-from hydra_node.training.data.samples import Samples
-from hydra_node.training.engine.program import Counts, load_program
-from hydra_node.training.engine.workload import StepReport, TrainingWorkload, WorkerOptions
+from hydra_node.compute.data.feeds import Feed
+from hydra_node.compute.data.samples import Samples
+from hydra_node.compute.engine.program import Counts, load_program
+from hydra_node.compute.engine.workload import StepReport, TrainingWorkload, WorkerOptions
+from hydra_node.compute.exact.seeding import seeded
+from hydra_node.compute.spec import UNKNOWN_DIGEST, TrainingSpec, make
+from hydra_node.p2p.host import Host
+from hydra_node.roles.sponsor.planning import networks, packaging
+from hydra_node.roles.sponsor.planning.recipe import Network
+from hydra_node.system import allocator
 
 TRAINERS = 4
 CASES = {

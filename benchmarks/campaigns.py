@@ -42,12 +42,12 @@ from sklearn.model_selection import KFold, cross_val_predict
 
 from benchmarks.support import lots, result, shifts
 from benchmarks.support.lots import Corpus, Lot
-from hydra_node import allocator
-from hydra_node.console.campaign_models import load_located, locate_models
+from hydra_node.cli.console.campaign_models import load_located, locate_models
 from hydra_node.datasets.items import Item
 from hydra_node.errors import HydraError
-from hydra_node.inference import files
-from hydra_node.inference.roles import Models
+from hydra_node.protocol.scoring_models import files
+from hydra_node.protocol.scoring_models.roles import Models
+from hydra_node.system import allocator
 from hydra_validator.scoring.encoders import fit_encoder
 from hydra_validator.scoring.score import Submission, SubmissionScore, score_campaign
 

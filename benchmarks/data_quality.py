@@ -23,8 +23,8 @@ from sklearn.neighbors import NearestNeighbors
 from sklearn.preprocessing import StandardScaler
 
 from benchmarks.support import result
-from hydra_node.campaigns.policy import ItemSchema
 from hydra_node.datasets.items import Item
+from hydra_node.protocol.campaigns.policy import ItemSchema
 from hydra_validator.scoring.score import Submission, score_campaign
 
 NEIGHBOURS = 5

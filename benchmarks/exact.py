@@ -38,9 +38,9 @@ from PIL import Image
 from torch.nn import functional
 
 from benchmarks.support import result
-from hydra_node.exact.seeding import seeded
-from hydra_node.training.api.exact import ExactTrainer
-from hydra_node.training.config.spec import AdamWSpec
+from hydra_node.compute.exact.seeding import seeded
+from hydra_node.compute.spec import AdamWSpec
+from hydra_node.swarm.exact import ExactTrainer
 
 SCRATCH = "gpt"
 UNITS = {"seconds": "s", "memory": "MB", "loss": "nats", "accuracy": ""}

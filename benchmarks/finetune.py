@@ -34,15 +34,15 @@ from rich.console import Console
 from benchmarks.support import result
 from benchmarks.support.plain_finetune import PlainModel
 from benchmarks.support.stopwatch import Stopwatch
-from hydra_node import allocator
 from hydra_node.chain.amounts import HYDRA_TOKEN
-from hydra_node.console import session
-from hydra_node.demo import finetune_job, workspace
-from hydra_node.demo.cluster import SPONSOR, Cluster, Node, Outcome
-from hydra_node.demo.finetune_job import JobData
-from hydra_node.demo.screen import Screen
+from hydra_node.cli.console import session
+from hydra_node.cli.demo import finetune_job, workspace
+from hydra_node.cli.demo.cluster import SPONSOR, Cluster, Node, Outcome
+from hydra_node.cli.demo.finetune_job import JobData
+from hydra_node.cli.demo.screen import Screen
 from hydra_node.devnet.supervisor import Event
 from hydra_node.errors import HydraError
+from hydra_node.system import allocator
 
 KILLED = Node("killed")
 CHEAT = Node("cheat", ("--adversary", "bit-flip@0"))

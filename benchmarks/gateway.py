@@ -28,14 +28,14 @@ import numpy as np
 from benchmarks.support import result
 from benchmarks.support.browser_jobs import cnn_program, random_samples
 from benchmarks.support.scripted_browsers import JOB_ID, ScriptedBrowser, served
-from hydra_node.gateway.ledger import BrowserId, Ledger, LedgerState, ledger_path
-from hydra_node.gateway.protocol import result_digest
-from hydra_node.jobs import deterrence
-from hydra_node.jobs.head import LEAD_SEGMENTS
-from hydra_node.training.config.spec import TrainingSpec
-from hydra_node.training.engine.compute import FlatModel
-from hydra_node.training.engine.program import load_program
-from hydra_node.training.optim import optimizers
+from hydra_node.compute.engine.compute import FlatModel
+from hydra_node.compute.engine.program import load_program
+from hydra_node.compute.optim import optimizers
+from hydra_node.compute.spec import TrainingSpec
+from hydra_node.protocol.jobs import deterrence
+from hydra_node.protocol.jobs.head import LEAD_SEGMENTS
+from hydra_node.web.gateway.ledger import BrowserId, Ledger, LedgerState, ledger_path
+from hydra_node.web.gateway.protocol import result_digest
 
 SAMPLES_PER_WORKER = 16
 COMPARE_EVERY = 10

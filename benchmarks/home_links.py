@@ -56,20 +56,20 @@ from benchmarks.support.data import PLAYS, SUPPORT_REQUESTS, VARIABLE, find
 from benchmarks.support.processes import WORKERS, receive
 from benchmarks.support.synchronous import Baseline
 from benchmarks.support.utilisation import StepTime, Work, step_time, utilisation
-from hydra_node import allocator
-from hydra_node.console import session
-from hydra_node.console.dataset_source import offline_ipfs
-from hydra_node.console.node_options import StoreOptions
-from hydra_node.demo import workspace
-from hydra_node.demo.cluster import SPONSOR, Cluster, Node, Outcome
-from hydra_node.demo.screen import Screen
+from hydra_node.cli.console import session
+from hydra_node.cli.console.dataset_source import offline_ipfs
+from hydra_node.cli.console.node_options import StoreOptions
+from hydra_node.cli.demo import workspace
+from hydra_node.cli.demo.cluster import SPONSOR, Cluster, Node, Outcome
+from hydra_node.cli.demo.screen import Screen
+from hydra_node.compute.engine.evaluate import read_checkpoint
+from hydra_node.compute.engine.workload import Timing
+from hydra_node.compute.spec import TrainingSpec, parse, vector_format
 from hydra_node.errors import HydraError
-from hydra_node.jobs.final_checkpoint import final_checkpoint
-from hydra_node.jobs.job import open_program, open_samples
-from hydra_node.jobs.planning.base_model import locate
-from hydra_node.training.config.spec import TrainingSpec, parse, vector_format
-from hydra_node.training.engine.evaluate import read_checkpoint
-from hydra_node.training.engine.workload import Timing
+from hydra_node.protocol.jobs.final_checkpoint import final_checkpoint
+from hydra_node.protocol.jobs.job import open_program, open_samples
+from hydra_node.roles.sponsor.planning.base_model import locate
+from hydra_node.system import allocator
 
 MBIT = 1e6 / 8
 TRAINERS = (Link(20 * MBIT, 0.015), Link(10 * MBIT, 0.025), Link(3 * MBIT, 0.06), Link(5 * MBIT, 0.09))

@@ -28,15 +28,15 @@ import numpy as np
 from benchmarks.networks import NamespacesUnavailableError, Switch
 from benchmarks.support import result
 from benchmarks.support.processes import emit
-from hydra_node import allocator
+from hydra_node.allreduce.core.record import Ranges
+from hydra_node.allreduce.core.workload import UNCONSTRAINED, CommittedStep, Contribution
+from hydra_node.allreduce.options import Options
+from hydra_node.allreduce.runtime.driver import Collective
 from hydra_node.batching.telemetry import Telemetry
-from hydra_node.collective.options import Options
-from hydra_node.collective.protocol.record import Ranges
-from hydra_node.collective.protocol.workload import UNCONSTRAINED, CommittedStep, Contribution
-from hydra_node.collective.runtime.driver import Collective
 from hydra_node.p2p.address import PeerAddress
 from hydra_node.p2p.identity import Identity
 from hydra_node.p2p.node.peer import PeerNode
+from hydra_node.system import allocator
 
 ELEMENTS_PER_MB = 250_000
 TIMEOUT = 120.0

@@ -30,7 +30,7 @@ from benchmarks.support.computed_swarm import estimate_step, find_max, heartbeat
 from benchmarks.support.devices import MEAN_SESSION_SECONDS, MEGABIT, Device, sample_devices
 from benchmarks.support.virtual_dht import World
 from benchmarks.support.virtual_swarm import Job, StalledError, Swarm
-from hydra_node.collective.options import Options
+from hydra_node.allreduce.options import Options
 
 FULL = (256, 1_000, 10_000)
 EVERY_STEP = Job()

@@ -1,6 +1,6 @@
 """Write the self-test's vectors with the reference implementation.
 
-Run it only together with an increase of `hydra_node.exact.graph.VERSION`, or to add cases.
+Run it only together with an increase of `hydra_node.compute.exact.graph.VERSION`, or to add cases.
 """
 
 import base64
@@ -10,11 +10,11 @@ import msgspec
 import numpy as np
 from blake3 import blake3
 
-from hydra_node.exact import self_test
-from hydra_node.exact.builder import Builder, Kind, concat, elementwise, gather, matmul, scatter_add
-from hydra_node.exact.constants import BLOCK
-from hydra_node.exact.execution import REFERENCE, executor
-from hydra_node.exact.graph import ELEMENTWISE, DType
+from hydra_node.compute.exact import self_test
+from hydra_node.compute.exact.builder import Builder, Kind, concat, elementwise, gather, matmul, scatter_add
+from hydra_node.compute.exact.constants import BLOCK
+from hydra_node.compute.exact.execution import REFERENCE, executor
+from hydra_node.compute.exact.graph import ELEMENTWISE, DType
 
 KINDS = {DType.FLOAT: Kind.FLOAT, DType.INT: Kind.INT}
 SPECIAL_FLOATS = [0.0, -0.0, 1.0, -1.0, 0.5, 1.5, -2.5, 1e-45, -1e-40, 1.2e-38, 3.4e38, -3.4e38, 87.5, -87.5, 88.5]

@@ -5,7 +5,7 @@ import re
 import typer
 from typer.cli import get_docs_for_click
 
-from hydra_node.cli import app as node
+from hydra_node.cli.main import app as node
 from hydra_validator.cli import app as validator
 
 

@@ -26,7 +26,7 @@ from hydra_node.batching import policy_network
 from hydra_node.batching.features import MIN_SIZE
 from hydra_node.batching.residual import Residual, apply_corrections
 from hydra_node.batching.water_filling import FloatArray, round_sizes
-from hydra_node.testing.batching.cluster import CLIFF, SCENARIOS, Cluster
+from tests.simulators.batching.cluster import CLIFF, SCENARIOS, Cluster
 
 FIRST_SEED = 2**32
 """Training uses cluster seeds from this value up; lower seeds are reserved for evaluation."""

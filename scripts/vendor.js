@@ -1,7 +1,7 @@
 // Bundles the web pages' libraries with their licenses, and assembles the gateway's matrix product.
 // The output depends only on this file, matmul.wat and package-lock.json.
 //
-//     node scripts/vendor.js      write node/hydra_node/PAGE/static/vendor
+//     node scripts/vendor.js      write node/hydra_node/web/PAGE/static/vendor
 //     node scripts/vendor.js DIR  write DIR/PAGE/static/vendor instead
 
 "use strict";
@@ -12,7 +12,7 @@ const esbuild = require("esbuild");
 const loadWabt = require("wabt");
 
 const ROOT = path.resolve(__dirname, "..");
-const OUT = process.argv[2] ?? path.join(ROOT, "node/hydra_node");
+const OUT = process.argv[2] ?? path.join(ROOT, "node/hydra_node/web");
 const DASHBOARD = {
   "uplot.js": 'export { default } from "uplot";',
   "uplot.css": '@import "uplot/dist/uPlot.min.css";',
@@ -64,7 +64,7 @@ function vendor(page, bundles) {
 
 async function assemble(source, target) {
   const wabt = await loadWabt();
-  const module = wabt.parseWat(source, fs.readFileSync(path.join(ROOT, "node/hydra_node", source), "utf8"));
+  const module = wabt.parseWat(source, fs.readFileSync(path.join(ROOT, "node/hydra_node/web", source), "utf8"));
   module.validate();
   fs.writeFileSync(path.join(OUT, target), module.toBinary({}).buffer);
 }

@@ -10,11 +10,11 @@ from typing import Any
 import msgspec
 from playwright.sync_api import Page, sync_playwright
 
-from hydra_node.gateway.download import Download
-from hydra_node.gateway.protocol import encode_micro_batch
-from hydra_node.gateway.server import STATIC
-from hydra_node.training.engine.program import MicroBatch
-from hydra_node.training.optim.optimizers import Vector
+from hydra_node.compute.engine.program import MicroBatch
+from hydra_node.compute.optim.optimizers import Vector
+from hydra_node.web.gateway.download import Download
+from hydra_node.web.gateway.protocol import encode_micro_batch
+from hydra_node.web.gateway.server import STATIC
 
 POLICY = "default-src 'self'; script-src 'self' 'wasm-unsafe-eval'"
 WORKER = b"""

@@ -7,19 +7,19 @@ from typing import NamedTuple
 import numpy as np
 from torch import nn
 
-from hydra_node.exact.seeding import seeded
-from hydra_node.jobs.planning import base_model, networks, trainable
-from hydra_node.jobs.planning.losses import IGNORE_INDEX
-from hydra_node.jobs.planning.packaging import Loss, package
-from hydra_node.jobs.planning.recipe import Network, Task, TransformersRecipe
-from hydra_node.jobs.planning.tasks.causal_lm import language_modeling_loss
-from hydra_node.jobs.planning.tasks.image_classification import ImageClassificationLoss
-from hydra_node.jobs.planning.tasks.text import PADDING
-from hydra_node.jobs.planning.tasks.text_classification import text_classification_loss
-from hydra_node.training.config.spec import UNKNOWN_DIGEST, make
-from hydra_node.training.data.feeds import Feed
-from hydra_node.training.data.samples import Samples
-from hydra_node.training.engine.program import Program, load_program
+from hydra_node.compute.data.feeds import Feed
+from hydra_node.compute.data.samples import Samples
+from hydra_node.compute.engine.program import Program, load_program
+from hydra_node.compute.exact.seeding import seeded
+from hydra_node.compute.spec import UNKNOWN_DIGEST, make
+from hydra_node.roles.sponsor.planning import base_model, networks, trainable
+from hydra_node.roles.sponsor.planning.losses import IGNORE_INDEX
+from hydra_node.roles.sponsor.planning.packaging import Loss, package
+from hydra_node.roles.sponsor.planning.recipe import Network, Task, TransformersRecipe
+from hydra_node.roles.sponsor.tasks.causal_lm import language_modeling_loss
+from hydra_node.roles.sponsor.tasks.image_classification import ImageClassificationLoss
+from hydra_node.roles.sponsor.tasks.text import PADDING
+from hydra_node.roles.sponsor.tasks.text_classification import text_classification_loss
 
 CLASSES = 10
 _LABEL = Feed(name="label", dtype="int32", minimum=0, maximum=CLASSES - 1)

@@ -18,12 +18,12 @@ import numpy as np
 
 from benchmarks.support.devices import Device
 from benchmarks.support.virtual_swarm import INCARNATION, OVERHEAD, SIZE, SWARM, Job, name_of
-from hydra_node.collective.membership.heartbeats import MAX_MESH
-from hydra_node.collective.options import Options
-from hydra_node.collective.protocol import aliases
-from hydra_node.collective.protocol import messages as msg
-from hydra_node.collective.protocol.record import Ranges, StepRecord, View
-from hydra_node.collective.tensor.sharding import MAX_OWNERS, LinkSpeeds
+from hydra_node.allreduce.core import aliases
+from hydra_node.allreduce.core import messages as msg
+from hydra_node.allreduce.core.record import Ranges, StepRecord, View
+from hydra_node.allreduce.membership.heartbeats import MAX_MESH
+from hydra_node.allreduce.options import Options
+from hydra_node.allreduce.tensor.sharding import MAX_OWNERS, LinkSpeeds
 
 STEP = 1000
 DIGEST = bytes(32)

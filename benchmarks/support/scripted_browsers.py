@@ -18,14 +18,14 @@ from hydra_node.chain.amounts import HYDRA_TOKEN
 from hydra_node.chain.bindings.structs import TrainingTerms
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.wallet.keystore import Wallet
-from hydra_node.gateway import protocol
-from hydra_node.gateway.compute import ComputeOptions, ComputeService
-from hydra_node.gateway.server import Gateway
-from hydra_node.jobs.job import Job
-from hydra_node.training.data.samples import Samples
-from hydra_node.training.engine.compute import FlatModel
-from hydra_node.training.engine.program import MicroBatch, Program
-from hydra_node.training.engine.workload import RemoteGradient
+from hydra_node.compute.data.samples import Samples
+from hydra_node.compute.engine.compute import FlatModel
+from hydra_node.compute.engine.program import MicroBatch, Program
+from hydra_node.compute.engine.workload import RemoteGradient
+from hydra_node.protocol.jobs.job import Job
+from hydra_node.web.gateway import protocol
+from hydra_node.web.gateway.compute import ComputeOptions, ComputeService
+from hydra_node.web.gateway.server import Gateway
 
 GATEWAY = Wallet.from_key(b"\1" * 32)
 JOB_ID = 1

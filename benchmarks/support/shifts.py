@@ -16,7 +16,7 @@ from PIL import Image, ImageEnhance, ImageFilter
 from sklearn.cluster import KMeans
 
 from benchmarks.support.lots import Corpus, Lot
-from hydra_node.campaigns.reading import table_cells
+from hydra_node.protocol.campaigns.reading import table_cells
 
 Mask = NDArray[np.bool_]
 

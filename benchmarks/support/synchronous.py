@@ -3,14 +3,14 @@
 import math
 import os
 
-from hydra_node.training.data.sampler import Sampler
-from hydra_node.training.data.samples import SampleSource
-from hydra_node.training.engine.compute import gradient
-from hydra_node.training.engine.evaluate import EvalResult
-from hydra_node.training.engine.profiler import build_model_within_memory
-from hydra_node.training.engine.program import Program
-from hydra_node.training.optim import optimizers
-from hydra_node.training.optim.optimizers import Vector
+from hydra_node.compute.data.sampler import Sampler
+from hydra_node.compute.data.samples import SampleSource
+from hydra_node.compute.engine.compute import gradient
+from hydra_node.compute.engine.evaluate import EvalResult
+from hydra_node.compute.engine.profiler import build_model_within_memory
+from hydra_node.compute.engine.program import Program
+from hydra_node.compute.optim import optimizers
+from hydra_node.compute.optim.optimizers import Vector
 
 SEARCH_FRACTION = 0.1
 MAX_SEARCH_RUNS = 6

@@ -13,7 +13,7 @@ otherwise restores an upload that was hidden only because another trainer was wa
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from hydra_node.training.engine.workload import Timing
+from hydra_node.compute.engine.workload import Timing
 
 
 class Work(NamedTuple):

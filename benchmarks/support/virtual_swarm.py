@@ -18,27 +18,27 @@ from typing import Literal
 import numpy as np
 
 from benchmarks.support.devices import Device
+from hydra_node.allreduce.core import events as ev
+from hydra_node.allreduce.core import messages as msg
+from hydra_node.allreduce.core.certificate import Certificate, founding_ballot
+from hydra_node.allreduce.core.log import Entry
+from hydra_node.allreduce.core.record import Ranges, digest, genesis
+from hydra_node.allreduce.core.workload import Contribution
+from hydra_node.allreduce.member import Member
+from hydra_node.allreduce.options import Options
+from hydra_node.allreduce.runtime.result_buffer import reduce_shard
+from hydra_node.allreduce.runtime.send_queue import MIN_BULK_BYTES, RETRANSMIT_SECONDS
+from hydra_node.allreduce.tensor.codec import CODECS
+from hydra_node.allreduce.tensor.packing import VectorFormat
+from hydra_node.allreduce.tensor.piece import Piece, measure
+from hydra_node.allreduce.tensor.vectors import DTYPE, MAX_CHUNKS, MIN_CHUNK
 from hydra_node.batching.planner import BatchPlanner
 from hydra_node.batching.telemetry import Telemetry
-from hydra_node.collective.member import Member
-from hydra_node.collective.options import Options
-from hydra_node.collective.protocol import events as ev
-from hydra_node.collective.protocol import messages as msg
-from hydra_node.collective.protocol.certificate import Certificate, founding_ballot
-from hydra_node.collective.protocol.log import Entry
-from hydra_node.collective.protocol.record import Ranges, digest, genesis
-from hydra_node.collective.protocol.workload import Contribution
-from hydra_node.collective.runtime.result_buffer import reduce_shard
-from hydra_node.collective.runtime.send_queue import MIN_BULK_BYTES, RETRANSMIT_SECONDS
-from hydra_node.collective.tensor.codec import CODECS
-from hydra_node.collective.tensor.packing import VectorFormat
-from hydra_node.collective.tensor.piece import Piece, measure
-from hydra_node.collective.tensor.vectors import DTYPE, MAX_CHUNKS, MIN_CHUNK
+from hydra_node.compute.spec import TrainingSpec
 from hydra_node.p2p.dht.record_store import MAX_PUBLISHERS
 from hydra_node.p2p.errors import FrameTooLargeError
 from hydra_node.p2p.transport.frames import Head, MessageType, encode_head
-from hydra_node.testing.collective.invariants import FakeKeys
-from hydra_node.training.config.spec import TrainingSpec
+from tests.simulators.allreduce.invariants import FakeKeys
 
 SIZE = MAX_CHUNKS * MIN_CHUNK
 VECTOR = SIZE * DTYPE.itemsize
@@ -183,7 +183,7 @@ class Swarm:
     def join(self, device: Device) -> None:
         """Start a machine, which discovers the others."""
         name, job = name_of(len(self.machines)), self._job
-        # As in `hydra_node.trainer.session`, for a job that requires all machines.
+        # As in `hydra_node.roles.trainer.session`, for a job that requires all machines.
         grace = Options().straggler_factor * job.samples * device.per_sample + job.size / (MIN_LINK_SPEED / 2)
         # Without history a newcomer needs a snapshot, as it would late in a job.
         options = Options(min_members=self._members, history_bytes=0, grace=grace)

@@ -15,19 +15,19 @@ from typing import Any, cast
 
 import numpy as np
 
-from hydra_node import allocator
+from hydra_node.allreduce.core.record import Ranges
+from hydra_node.allreduce.core.workload import UNCONSTRAINED, CommittedStep, Contribution
+from hydra_node.allreduce.options import Options
+from hydra_node.allreduce.runtime.driver import Collective
+from hydra_node.allreduce.tensor import vectors
+from hydra_node.allreduce.tensor.vectors import Vector
 from hydra_node.batching.telemetry import Telemetry
-from hydra_node.collective.options import Options
-from hydra_node.collective.protocol.record import Ranges
-from hydra_node.collective.protocol.workload import UNCONSTRAINED, CommittedStep, Contribution
-from hydra_node.collective.runtime.driver import Collective
-from hydra_node.collective.tensor import vectors
-from hydra_node.collective.tensor.vectors import Vector
 from hydra_node.p2p.address import PeerAddress
 from hydra_node.p2p.bulk.stream import Payload
 from hydra_node.p2p.bulk.transport import BulkTransport
 from hydra_node.p2p.identity import Identity, PeerId
 from hydra_node.p2p.node.peer import PeerNode
+from hydra_node.system import allocator
 
 
 def exit_now() -> None:

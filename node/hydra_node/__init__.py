@@ -8,14 +8,14 @@ import importlib
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
-    from hydra_node.console.job_payment import PaymentOptions
-    from hydra_node.exact.seeding import seeded
+    from hydra_node.cli.console.job_payment import PaymentOptions
+    from hydra_node.compute.exact.seeding import seeded
+    from hydra_node.compute.spec import AdamWSpec, SgdSpec
     from hydra_node.sponsoring import create_job, load_trained
-    from hydra_node.training.api.exact import ExactTrainer
-    from hydra_node.training.api.huggingface import train
-    from hydra_node.training.api.job import SwarmJob
-    from hydra_node.training.api.swarm import Swarm
-    from hydra_node.training.config.spec import AdamWSpec, SgdSpec
+    from hydra_node.swarm.exact import ExactTrainer
+    from hydra_node.swarm.huggingface import train
+    from hydra_node.swarm.job import SwarmJob
+    from hydra_node.swarm.swarm import Swarm
 
 __all__ = [
     "AdamWSpec",
@@ -30,16 +30,16 @@ __all__ = [
     "train",
 ]
 _MODULES = {
-    "AdamWSpec": "training.config.spec",
-    "ExactTrainer": "training.api.exact",
-    "PaymentOptions": "console.job_payment",
-    "SgdSpec": "training.config.spec",
-    "Swarm": "training.api.swarm",
-    "SwarmJob": "training.api.job",
+    "AdamWSpec": "compute.spec",
+    "ExactTrainer": "swarm.exact",
+    "PaymentOptions": "cli.console.job_payment",
+    "SgdSpec": "compute.spec",
+    "Swarm": "swarm.swarm",
+    "SwarmJob": "swarm.job",
     "create_job": "sponsoring",
     "load_trained": "sponsoring",
-    "seeded": "exact.seeding",
-    "train": "training.api.huggingface",
+    "seeded": "compute.exact.seeding",
+    "train": "swarm.huggingface",
 }
 
 

@@ -1,5 +1,5 @@
 """`python -m hydra_node` is `hydra-node`."""
 
-from hydra_node.cli import main
+from hydra_node.cli.main import main
 
 main()

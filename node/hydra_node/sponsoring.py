@@ -13,23 +13,23 @@ import typer.main
 from torch import nn
 
 from hydra_node.chain.enums import Kind
-from hydra_node.console import settings
-from hydra_node.console.groups import Commands
-from hydra_node.console.job_creation import JobCreation
-from hydra_node.console.job_payment import PaymentOptions
-from hydra_node.console.jobs import require_job, resume_opening
-from hydra_node.console.node_options import NodeOptions
-from hydra_node.console.output import Output
+from hydra_node.cli.console import settings
+from hydra_node.cli.console.groups import Commands
+from hydra_node.cli.console.job_creation import JobCreation
+from hydra_node.cli.console.job_payment import PaymentOptions
+from hydra_node.cli.console.jobs import require_job, resume_opening
+from hydra_node.cli.console.node_options import NodeOptions
+from hydra_node.cli.console.output import Output
+from hydra_node.compute.spec import TrainingSpec
 from hydra_node.errors import UnsupportedModelError
-from hydra_node.jobs import export
-from hydra_node.jobs.job import load_spec, open_program
-from hydra_node.jobs.planning import custom
-from hydra_node.jobs.planning.draft import Draft
-from hydra_node.jobs.planning.options import TrainingOptions
-from hydra_node.jobs.planning.packaging import Loss
+from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.p2p import event_loop
-from hydra_node.storage.kubo.client import IpfsClient
-from hydra_node.training.config.spec import TrainingSpec
+from hydra_node.protocol.jobs.job import load_spec, open_program
+from hydra_node.roles.sponsor import export
+from hydra_node.roles.sponsor.planning import custom
+from hydra_node.roles.sponsor.planning.draft import Draft
+from hydra_node.roles.sponsor.planning.options import TrainingOptions
+from hydra_node.roles.sponsor.planning.packaging import Loss
 
 T = TypeVar("T")
 

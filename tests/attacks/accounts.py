@@ -7,14 +7,14 @@ from dataclasses import dataclass
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from hydra_node import settlements
 from hydra_node.chain.bindings.events import Accepted, JobEnded, JobOpened, JobUpdated, Slashed
-from hydra_node.jobs import verification
-from hydra_node.jobs.admission import enrollment_of
-from hydra_node.jobs.head import LEAD_SEGMENTS
-from hydra_node.jobs.segments import certified_samples
-from hydra_node.training.engine.compute import FlatModel
-from hydra_node.training.engine.state import TrainState
+from hydra_node.compute.engine.compute import FlatModel
+from hydra_node.compute.engine.state import TrainState
+from hydra_node.protocol import settlements
+from hydra_node.protocol.jobs import verification
+from hydra_node.protocol.jobs.admission import enrollment_of
+from hydra_node.protocol.jobs.head import LEAD_SEGMENTS
+from hydra_node.protocol.jobs.segments import certified_samples
 from tests.support.validator.audited_job import FEE, AuditedJob
 
 TICKETS = 18

@@ -9,20 +9,20 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from hydra_node.campaigns.claims import claim_everything
-from hydra_node.campaigns.keys import KeyExchange
 from hydra_node.chain.bindings.events import ResultProposed, Revealed, RoundSettled, VoteOpened
 from hydra_node.chain.contracts import actions
 from hydra_node.chain.contracts.lifecycle import JobEndedError
 from hydra_node.chain.enums import Review, Role
 from hydra_node.datasets.errors import KeyMissingError
-from hydra_node.host import Host
-from hydra_node.jobs.rendezvous import discover_peers
+from hydra_node.ipfs.ipld.cid import Cid
+from hydra_node.ipfs.ipld.unixfs import cid_of
 from hydra_node.p2p.address import PeerAddress
 from hydra_node.p2p.dht.service import Dht
 from hydra_node.p2p.errors import PeerBusyError
-from hydra_node.storage.ipld.cid import Cid
-from hydra_node.storage.ipld.unixfs import cid_of
+from hydra_node.p2p.host import Host
+from hydra_node.protocol.campaigns.keys import KeyExchange
+from hydra_node.protocol.claims import claim_everything
+from hydra_node.protocol.jobs.rendezvous import discover_peers
 from tests.support.chain.committee import skip_time
 from tests.support.chain.history import wait_for_event
 from tests.support.p2p.peers import peer as start_peer

@@ -10,16 +10,16 @@ from typing import Any
 import numpy as np
 import pytest
 
+from hydra_node.allreduce.core.keys import Keys
+from hydra_node.allreduce.member import Member
+from hydra_node.allreduce.options import Options
 from hydra_node.chain.bindings.events import JobEnded, Restarted, Slashed
-from hydra_node.collective.member import Member
-from hydra_node.collective.options import Options
-from hydra_node.collective.protocol.keys import Keys
-from hydra_node.jobs.admission import committee_peers
+from hydra_node.compute.engine.workload import StepReport
 from hydra_node.p2p.identity import Identity
-from hydra_node.testing.adversaries.gradients import Adversary
-from hydra_node.testing.adversaries.members import censor
-from hydra_node.trainer.session import OMITTED_FRACTION
-from hydra_node.training.engine.workload import StepReport
+from hydra_node.protocol.jobs.admission import committee_peers
+from hydra_node.roles.adversaries.gradients import Adversary
+from hydra_node.roles.adversaries.members import censor
+from hydra_node.roles.trainer.session import OMITTED_FRACTION
 from tests.attacks.accounts import close_accounts
 from tests.support.validator.audited_job import RATE, STAKE, Seat, audited_job
 from tests.support.validator.coalition import coalition

@@ -11,18 +11,18 @@ from pathlib import Path
 import numpy as np
 import pytest
 
+from hydra_node.allreduce.core import record
 from hydra_node.chain.abi.reverts import RevertedError
 from hydra_node.chain.bindings import events
 from hydra_node.chain.bindings.structs import Attempt, Certificate
 from hydra_node.chain.enums import Review
-from hydra_node.collective.protocol import record
-from hydra_node.jobs.final_checkpoint import audit_warnings
-from hydra_node.jobs.planning.options import AUDIT_RATE
-from hydra_node.jobs.registration import stake_up_to
-from hydra_node.jobs.segments import encode_segment
-from hydra_node.storage.ipld.unixfs import cid_of
-from hydra_node.testing.adversaries.gradients import Adversary
-from hydra_validator.testing.adversaries import DeadEvidence, FalseResult, Lazy
+from hydra_node.ipfs.ipld.unixfs import cid_of
+from hydra_node.protocol.jobs.final_checkpoint import audit_warnings
+from hydra_node.protocol.jobs.registration import stake_up_to
+from hydra_node.protocol.jobs.segments import encode_segment
+from hydra_node.roles.adversaries.gradients import Adversary
+from hydra_node.roles.sponsor.planning.options import AUDIT_RATE
+from hydra_validator.adversaries import DeadEvidence, FalseResult, Lazy
 from tests.attacks.accounts import close_accounts, first_false_step
 from tests.support.chain.committee import form_committee, make_move
 from tests.support.validator.audited_job import FEE, RATE, STAKE, Seat, audited_job

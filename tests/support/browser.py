@@ -17,15 +17,15 @@ from typing import Any, TypeVar
 import pytest
 from playwright.sync_api import Page
 
-from hydra_node.campaigns.policy import CampaignPolicy, ItemSchema
-from hydra_node.campaigns.reading import read_items
-from hydra_node.campaigns.sponsor import Sponsor
 from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.rpc.errors import RpcError
 from hydra_node.chain.wallet.keystore import Wallet
 from hydra_node.datasets.items import pack
 from hydra_node.devnet import network_file
-from hydra_node.host import Host
+from hydra_node.p2p.host import Host
+from hydra_node.protocol.campaigns.policy import CampaignPolicy, ItemSchema
+from hydra_node.protocol.campaigns.reading import read_items
+from hydra_node.roles.sponsor.sponsor import Sponsor
 from tests.support.paths import ROOT
 from tests.support.validator.validators import OFFER, PASSWORD, TERMS, World, digits_files, quiet
 

@@ -4,8 +4,8 @@ from typing import Any
 
 import numpy as np
 
-from hydra_node.training.data.samples import Samples
-from hydra_node.training.engine.program import Program
+from hydra_node.compute.data.samples import Samples
+from hydra_node.compute.engine.program import Program
 from tests.support.training.digits import labeled
 from tests.support.training.programs import mlp_program
 

@@ -20,9 +20,9 @@ from hydra_node.chain.wallet.keystore import WalletStore
 from hydra_node.datasets import items
 from hydra_node.datasets.dataset import Entry, Manifest
 from hydra_node.devnet import network_file
-from hydra_node.storage.blockstore.store import BlockStore
-from hydra_node.storage.ipld import dag, unixfs
-from hydra_node.storage.ipld.cid import Cid, Codec
+from hydra_node.ipfs.blockstore.store import BlockStore
+from hydra_node.ipfs.ipld import dag, unixfs
+from hydra_node.ipfs.ipld.cid import Cid, Codec
 
 Command = Callable[..., subprocess.CompletedProcess[str]]
 Event = dict[str, Any]

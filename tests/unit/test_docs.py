@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 import typer.main
 
-from hydra_node.cli import app as node
+from hydra_node.cli.main import app as node
 from hydra_validator.cli import app as validator
 from tests.support.paths import ROOT
 

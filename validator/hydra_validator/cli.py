@@ -10,9 +10,9 @@ import typer
 
 from hydra_node.chain.bindings.events import ResultProposed, RoundSettled
 from hydra_node.chain.enums import Role
-from hydra_node.console import entry, session
-from hydra_node.console.account_options import ChainOptions, SignerOptions
-from hydra_node.console.campaign_models import (
+from hydra_node.cli.console import entry, session
+from hydra_node.cli.console.account_options import ChainOptions, SignerOptions
+from hydra_node.cli.console.campaign_models import (
     CivilOption,
     EncoderOption,
     LanguageModelOption,
@@ -20,12 +20,12 @@ from hydra_node.console.campaign_models import (
     load_located,
     locate_models,
 )
-from hydra_node.console.data_options import FORMATS, SchemaOptions
-from hydra_node.console.jobs import appeal_round, confirm_stake
-from hydra_node.console.node_options import SwarmOptions, WorkerNodeOptions
-from hydra_node.console.options import check_positive
-from hydra_node.console.output import InteractiveOutput, Output
-from hydra_node.console.progress import waiting_for
+from hydra_node.cli.console.data_options import FORMATS, SchemaOptions
+from hydra_node.cli.console.jobs import appeal_round, confirm_stake
+from hydra_node.cli.console.node_options import SwarmOptions, WorkerNodeOptions
+from hydra_node.cli.console.options import check_positive
+from hydra_node.cli.console.output import InteractiveOutput, Output
+from hydra_node.cli.console.progress import waiting_for
 
 if TYPE_CHECKING:
     from hydra_validator.watch import Report
@@ -130,8 +130,8 @@ def score(
 
     Example: hydra-validator score --reference clean-photos my-photos
     """
-    from hydra_node.campaigns.wants import parse_wants
-    from hydra_node.console import campaign_notes
+    from hydra_node.cli.console import campaign_notes
+    from hydra_node.protocol.campaigns.wants import parse_wants
     from hydra_validator.campaign.local import DryRun
 
     options = columns.read_options(drop=())  # --drop applies to the reference only
@@ -208,7 +208,7 @@ def _resolve(device: str) -> str:
     """Return the device to audit on. The CPU is tested with the first job, so that an idle validator stays small."""
     if device == "cpu":
         return device
-    from hydra_node.exact.self_test import choose_device
+    from hydra_node.compute.exact.self_test import choose_device
 
     return choose_device(device)
 

@@ -11,7 +11,7 @@ from hydra_node.chain.finality import LOCAL_CHAINS
 from hydra_node.chain.rpc.clock import format_timestamp
 from hydra_node.chain.wallet.secrets import SecretStore
 from hydra_node.errors import HydraError
-from hydra_node.jobs import registration, rendezvous
+from hydra_node.protocol.jobs import registration, rendezvous
 from hydra_validator.campaign.judge import CampaignJudge
 from hydra_validator.committee import funds, resources, retention
 from hydra_validator.committee.agent import JobAgent

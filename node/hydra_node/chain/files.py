@@ -9,7 +9,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from hydra_node.errors import HydraError
-from hydra_node.filesystem import link_exclusively, sync_directory
+from hydra_node.system.filesystem import link_exclusively, sync_directory
 
 
 class FolderUnusableError(HydraError):

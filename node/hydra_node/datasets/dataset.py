@@ -15,10 +15,10 @@ from hydra_node.datasets.columns import Column, to_node
 from hydra_node.datasets.errors import KeyMissingError, MalformedManifestError, MalformedSubmissionError
 from hydra_node.datasets.items import Schema
 from hydra_node.datasets.sealing import Keys
-from hydra_node.storage.errors import MalformedNodeError
-from hydra_node.storage.ipld import dag
-from hydra_node.storage.ipld.cid import Cid, Codec
-from hydra_node.storage.kubo.client import IpfsClient
+from hydra_node.ipfs.errors import MalformedNodeError
+from hydra_node.ipfs.ipld import dag
+from hydra_node.ipfs.ipld.cid import Cid, Codec
+from hydra_node.ipfs.kubo.client import IpfsClient
 
 HASH_BYTES = 32
 MAX_SCORE = 255

@@ -1,6 +1,6 @@
 """Dataset exceptions."""
 
-from hydra_node.storage.errors import StorageError
+from hydra_node.ipfs.errors import StorageError
 
 SUPPORTED_TASKS = (
     "text, multi-label, token or image classification, regression on texts, language modeling and chat, "

@@ -21,8 +21,8 @@ from numpy.typing import NDArray
 from hydra_node.datasets import merkle, records
 from hydra_node.datasets.columns import Column, check_columns
 from hydra_node.datasets.errors import MalformedManifestError, MalformedSubmissionError
-from hydra_node.storage.errors import MalformedNodeError
-from hydra_node.storage.ipld import dag
+from hydra_node.ipfs.errors import MalformedNodeError
+from hydra_node.ipfs.ipld import dag
 
 MAX_ITEMS = 100_000
 MAX_PAYLOAD_BYTES = 256 * 1024 * 1024

@@ -19,8 +19,8 @@ from hydra_node.datasets.errors import InvalidDataError
 from hydra_node.datasets.readers import ReadOptions, Report
 from hydra_node.datasets.readers.sniffing import guess_suffix
 from hydra_node.datasets.readers.table import open_table
-from hydra_node.storage.ipld.cid import Cid
-from hydra_node.storage.kubo.client import IpfsClient
+from hydra_node.ipfs.ipld.cid import Cid
+from hydra_node.ipfs.kubo.client import IpfsClient
 
 _BATCH_BYTES = 4 * 1024 * 1024
 _UNIXFS_CID = re.compile(r"(?:/ipfs/|ipfs://)?(Qm[1-9A-HJ-NP-Za-km-z]{44}|baf(?:yb|kr)ei[a-z2-7]{52})/?")

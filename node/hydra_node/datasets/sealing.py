@@ -27,8 +27,8 @@ from cryptography.hazmat.primitives.kdf.hkdf import HKDFExpand
 from hydra_node.datasets import items
 from hydra_node.datasets.errors import KeyMissingError, MalformedSubmissionError, WrongKeyError
 from hydra_node.datasets.items import Item, Schema, SchemaLike
-from hydra_node.storage.errors import MalformedNodeError
-from hydra_node.storage.ipld import dag
+from hydra_node.ipfs.errors import MalformedNodeError
+from hydra_node.ipfs.ipld import dag
 
 KEY_BYTES = 32
 _NONCE = bytes(12)

@@ -26,9 +26,9 @@ from hydra_node.datasets import dataset, features, items, records
 from hydra_node.datasets.columns import MAX_ROW_BYTES, Column, Row, check_columns, to_node, with_role
 from hydra_node.datasets.dataset import ContentSource, KeyLookup, no_keys
 from hydra_node.datasets.errors import InvalidDataError, MalformedManifestError
-from hydra_node.storage.ipld import dag, unixfs
-from hydra_node.storage.ipld.cid import Cid
-from hydra_node.storage.kubo.client import IpfsClient
+from hydra_node.ipfs.ipld import dag, unixfs
+from hydra_node.ipfs.ipld.cid import Cid
+from hydra_node.ipfs.kubo.client import IpfsClient
 
 if TYPE_CHECKING:
     from hydra_node.datasets.parquet import Shard

@@ -13,7 +13,7 @@ from pathlib import Path
 from hydra_node.chain.contracts.deploy import Parameters
 from hydra_node.chain.rpc.client import Rpc
 from hydra_node.errors import HydraError
-from hydra_node.processes import CHECKOUT, python_command
+from hydra_node.system.processes import CHECKOUT, python_command
 
 TIMEOUT = 300.0
 BROWNIE = CHECKOUT / ".venv-contracts" / "bin" / "brownie"

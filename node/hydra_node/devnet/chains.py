@@ -30,7 +30,7 @@ import psutil
 
 from hydra_node.chain.files import private_directory
 from hydra_node.errors import HydraError
-from hydra_node.processes import CHECKOUT, python_command
+from hydra_node.system.processes import CHECKOUT, python_command
 
 DEV_MNEMONIC = "test test test test test test test test test test test junk"
 DEV_ACCOUNTS = 10

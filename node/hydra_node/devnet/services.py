@@ -15,7 +15,7 @@ from typing import Any
 from hydra_node.chain.files import write_private
 from hydra_node.devnet.daemon import Daemon, started_at
 from hydra_node.errors import HydraError
-from hydra_node.processes import python_command
+from hydra_node.system.processes import python_command
 
 START_SECONDS = 30.0
 _POLL_SECONDS = 0.1
@@ -113,4 +113,4 @@ def peer(directory: Path) -> Service:
 
 def gateway(directory: Path) -> Service:
     """Return the gateway of the devnet in `directory`. Its address is a URL."""
-    return Service(directory, "gateway", ("hydra_node.devnet.gateway", str(directory)))
+    return Service(directory, "gateway", ("hydra_node.devnet.proxy", str(directory)))

@@ -21,8 +21,8 @@ from multiformats import multibase
 from nacl.exceptions import CryptoError
 from nacl.signing import VerifyKey
 
-from hydra_node.filesystem import link_exclusively
 from hydra_node.p2p.errors import IdentityFileUnusableError, InvalidPeerIdError
+from hydra_node.system.filesystem import link_exclusively
 
 PeerId = NewType("PeerId", str)
 

@@ -9,9 +9,9 @@ from typing import Any
 import pytest
 from playwright.sync_api import Browser, Page, expect, sync_playwright
 
-from hydra_node.campaigns.submit import Submitter, prepare
 from hydra_node.chain.wallet.secrets import SecretStore
-from hydra_node.host import Host
+from hydra_node.p2p.host import Host
+from hydra_node.roles.contributor.submit import Submitter, prepare
 from tests.support.browser import (
     AXE,
     FLAGS,

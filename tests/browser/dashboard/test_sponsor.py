@@ -15,12 +15,12 @@ from playwright.sync_api import Browser, Page, expect, sync_playwright
 
 from hydra_node.chain.bindings.structs import JobTerms, TrainingTerms
 from hydra_node.chain.contracts import actions
-from hydra_node.host import Host
-from hydra_node.jobs.inference import load_exported
-from hydra_node.jobs.planning import planner
-from hydra_node.jobs.planning.options import TrainingOptions
-from hydra_node.storage.ipld.cid import Cid
-from hydra_node.training.config.spec import TrainingSpec
+from hydra_node.compute.spec import TrainingSpec
+from hydra_node.ipfs.ipld.cid import Cid
+from hydra_node.p2p.host import Host
+from hydra_node.roles.sponsor.inference import load_exported
+from hydra_node.roles.sponsor.planning import planner
+from hydra_node.roles.sponsor.planning.options import TrainingOptions
 from tests.browser.dashboard.test_dashboard import TIMEOUT_MS
 from tests.support.browser import (
     AXE,

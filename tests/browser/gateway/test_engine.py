@@ -11,11 +11,11 @@ from playwright.sync_api import Error as PageError
 
 from benchmarks.support.browser_engine import BrowserEngine, browser_engine
 from benchmarks.support.browser_jobs import MODELS, cnn_program, pretrained_program, random_samples
-from hydra_node.gateway.download import prepare_download
-from hydra_node.gateway.protocol import result_digest
-from hydra_node.training.engine.compute import FlatModel, add_gradients
-from hydra_node.training.engine.program import Program
-from hydra_node.training.optim import optimizers
+from hydra_node.compute.engine.compute import FlatModel, add_gradients
+from hydra_node.compute.engine.program import Program
+from hydra_node.compute.optim import optimizers
+from hydra_node.web.gateway.download import prepare_download
+from hydra_node.web.gateway.protocol import result_digest
 from tests.support.browser import require_browser
 from tests.support.hub import require_model
 from tests.support.training.programs import mlp_program

@@ -15,12 +15,6 @@ import pytest
 from PIL import Image
 from playwright.sync_api import Page, expect
 
-from hydra_node.campaigns.coverage import count_reference
-from hydra_node.campaigns.policy import CampaignPolicy, ItemSchema
-from hydra_node.campaigns.reading import infer_schema, to_items
-from hydra_node.campaigns.sponsor import Sponsor
-from hydra_node.campaigns.terms import Offer
-from hydra_node.campaigns.wants import parse_wants
 from hydra_node.chain.bindings.events import BondSettled, Claimed, Committed, Revealed
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.events.base import Event
@@ -29,7 +23,13 @@ from hydra_node.datasets import images
 from hydra_node.datasets.items import pack
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.datasets.readers.table import open_table
-from hydra_node.host import Host
+from hydra_node.p2p.host import Host
+from hydra_node.protocol.campaigns.coverage import count_reference
+from hydra_node.protocol.campaigns.policy import CampaignPolicy, ItemSchema
+from hydra_node.protocol.campaigns.reading import infer_schema, to_items
+from hydra_node.protocol.campaigns.terms import Offer
+from hydra_node.protocol.campaigns.wants import parse_wants
+from hydra_node.roles.sponsor.sponsor import Sponsor
 from tests.support.browser import ANNOUNCE, AXE, SCREENSHOTS, TITLE, Background, BrowserWallet, accessibility_issues
 from tests.support.data import require_data
 from tests.support.gateway import TIMEOUT_MS, new_phone, open_page, phone_browser, running_gateway

@@ -25,13 +25,13 @@ from rich.console import Console
 from benchmarks.networks import NamespacesUnavailableError, Switch
 from hydra_node.chain.contracts.deploy import Parameters
 from hydra_node.chain.rpc.client import Rpc
-from hydra_node.demo import cluster as clusters
-from hydra_node.demo import digits
-from hydra_node.demo.cluster import NODE, SPONSOR, Cluster, Node
-from hydra_node.demo.participants import PARTICIPANTS, Role, of_kind
-from hydra_node.demo.screen import Screen
+from hydra_node.cli.demo import cluster as clusters
+from hydra_node.cli.demo import digits
+from hydra_node.cli.demo.cluster import NODE, SPONSOR, Cluster, Node
+from hydra_node.cli.demo.participants import PARTICIPANTS, Role, of_kind
+from hydra_node.cli.demo.screen import Screen
 from hydra_node.devnet.supervisor import Participant
-from hydra_node.storage.blockstore.store import BlockStore
+from hydra_node.ipfs.blockstore.store import BlockStore
 from tests.support.chain.fault_proxy import FaultProxy, Plan
 from tests.support.paths import ROOT
 from tests.support.seeds import SEED

@@ -10,14 +10,14 @@ from pathlib import Path
 import numpy as np
 import pytest
 
+from hydra_node.allreduce.core import record as records
 from hydra_node.chain.bindings.events import Certified
-from hydra_node.collective.protocol import record as records
-from hydra_node.curves import SCALE
-from hydra_node.jobs.job import load
-from hydra_node.jobs.segments import fetch_segment
-from hydra_node.training.config.spec import AdamWSpec, TrainingSpec
-from hydra_node.training.data.sampler_state import SamplerState
-from hydra_node.training.engine.baseline import train_single
+from hydra_node.compute.data.sampler_state import SamplerState
+from hydra_node.compute.engine.baseline import train_single
+from hydra_node.compute.spec import AdamWSpec, TrainingSpec
+from hydra_node.protocol.curves import SCALE
+from hydra_node.protocol.jobs.job import load
+from hydra_node.protocol.jobs.segments import fetch_segment
 from hydra_validator.audit.follower import evaluated_samples
 from tests.support.chain.history import wait_for_event
 from tests.support.data import mnist

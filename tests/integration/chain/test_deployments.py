@@ -6,7 +6,6 @@ from pathlib import Path
 
 import pytest
 
-from hydra_node.campaigns.terms import InvalidTermsError, Offer, check_campaign
 from hydra_node.chain.abi.codec import encode_call
 from hydra_node.chain.abi.reverts import RevertedError
 from hydra_node.chain.bindings.events import CommitteeDrawn, DrawRequested, JobOpened
@@ -17,6 +16,7 @@ from hydra_node.chain.contracts.verification import trusted_parties, verify
 from hydra_node.chain.deployment import InvalidDeploymentError
 from hydra_node.chain.enums import Role
 from hydra_node.chain.tx.transactions import ContractCall
+from hydra_node.protocol.campaigns.terms import InvalidTermsError, Offer, check_campaign
 from hydra_validator.watch import Watch
 from tests.support.chain import drand
 from tests.support.chain.committee import CAMPAIGN, JOB, skip_time

@@ -6,7 +6,6 @@ from unittest.mock import MagicMock, patch
 
 import pytest
 
-from hydra_node.campaigns.terms import InvalidTermsError, Offer, check_campaign, default_bond
 from hydra_node.chain.abi.reverts import RevertedError, TokenRefusedError
 from hydra_node.chain.amounts import Currency
 from hydra_node.chain.bindings.events import Staked, Transfer
@@ -19,11 +18,12 @@ from hydra_node.chain.enums import Role
 from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.tx.sender import Sender
 from hydra_node.chain.wallet.keystore import Wallet
-from hydra_node.console.job_payment import PaymentOptions, quote
-from hydra_node.console.options import InvalidOptionError, require_tokens
+from hydra_node.cli.console.job_payment import PaymentOptions, quote
+from hydra_node.cli.console.options import InvalidOptionError, require_tokens
 from hydra_node.devnet.chains import LocalChain
-from hydra_node.gateway import payouts, permits
-from hydra_node.gateway.ledger import BrowserId, Ledger, LedgerState, ledger_path
+from hydra_node.protocol.campaigns.terms import InvalidTermsError, Offer, check_campaign, default_bond
+from hydra_node.web.gateway import payouts, permits
+from hydra_node.web.gateway.ledger import BrowserId, Ledger, LedgerState, ledger_path
 from hydra_validator.committee.policy import Policy
 from tests.support.chain.committee import skip_time
 from tests.support.chain.stablecoin import USDC, deploy_stablecoin, set_blocked

@@ -22,7 +22,7 @@ from hydra_node.chain.tx.transactions import (
 )
 from hydra_node.chain.wallet.keystore import Wallet
 from hydra_node.devnet.chains import ChainSpec, launch
-from hydra_node.jobs.registration import stake_up_to
+from hydra_node.protocol.jobs.registration import stake_up_to
 from tests.support.chain.network import Network, balance, gift, mining_stopped, submit
 from tests.support.chain.outbox import add_entry
 from tests.support.chain.rpc import InterceptedRpc

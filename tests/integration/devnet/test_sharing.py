@@ -13,8 +13,8 @@ from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.rpc.errors import RpcError
 from hydra_node.chain.wallet.keystore import Wallet
-from hydra_node.console.join_link import JoinLink
-from hydra_node.devnet import faucet, gateway
+from hydra_node.cli.console.join_link import JoinLink
+from hydra_node.devnet import faucet, proxy
 from hydra_node.devnet.chains import DEV_MNEMONIC, PROGRAMS
 from hydra_node.devnet.embedded.accounts import dev_accounts
 from tests.support.commands import run_in
@@ -55,8 +55,8 @@ def test_unsafe_methods_are_refused_alone_and_in_batches(link: JoinLink) -> None
 
 def test_requests_are_bounded(link: JoinLink) -> None:
     rpc = Rpc(link.rpc)
-    assert "error" in requests.post(link.rpc, json=[call("eth_chainId")] * (gateway.MAX_BATCH + 1)).json()
-    assert requests.post(link.rpc, data=b" " * (gateway.MAX_BODY_BYTES + 1)).status_code == 413
+    assert "error" in requests.post(link.rpc, json=[call("eth_chainId")] * (proxy.MAX_BATCH + 1)).json()
+    assert requests.post(link.rpc, data=b" " * (proxy.MAX_BODY_BYTES + 1)).status_code == 413
     assert requests.post(link.rpc, json=call("eth_chainId"), headers={"Origin": "https://a.example"}).status_code == 403
     for last in ("latest", hex(10**6)):
         with pytest.raises(RpcError, match="invalid params"):
@@ -66,7 +66,7 @@ def test_requests_are_bounded(link: JoinLink) -> None:
     with pytest.raises(RpcError, match="invalid params"):
         rpc.request("eth_call", supply, "latest", {"state": "override"})
     with pytest.raises(RpcError, match="bytes of data"):
-        rpc.request("eth_call", supply | {"data": "0x" + "00" * (gateway.MAX_CALL_BYTES + 1)}, "latest")
+        rpc.request("eth_call", supply | {"data": "0x" + "00" * (proxy.MAX_CALL_BYTES + 1)}, "latest")
 
 
 def refusal(link: JoinLink, method: str, parameter: object) -> str:

@@ -5,13 +5,13 @@ from pathlib import Path
 
 import pytest
 
-from hydra_node.console.dataset_source import offline_ipfs
-from hydra_node.console.node_options import StoreOptions
+from hydra_node.cli.console.dataset_source import offline_ipfs
+from hydra_node.cli.console.node_options import StoreOptions
 from hydra_node.datasets import local
 from hydra_node.datasets.readers import ReadOptions
-from hydra_node.jobs.job import open_program, open_samples
-from hydra_node.jobs.planning import planner
-from hydra_node.jobs.planning.options import TrainingOptions
+from hydra_node.protocol.jobs.job import open_program, open_samples
+from hydra_node.roles.sponsor.planning import planner
+from hydra_node.roles.sponsor.planning.options import TrainingOptions
 
 TURNS = [{"role": "user", "content": "hi"}, {"role": "assistant", "content": "hello"}]
 ROWS = {
@@ -28,8 +28,8 @@ def test_the_baseline_matches_the_job(tmp_path: Path, kind: str) -> None:
     import transformers
 
     from benchmarks.support.plain_finetune import PlainModel
-    from hydra_node.demo.cluster import Outcome
-    from hydra_node.demo.finetune_job import read_job
+    from hydra_node.cli.demo.cluster import Outcome
+    from hydra_node.cli.demo.finetune_job import read_job
 
     base, initial, file = tmp_path / "base", tmp_path / "initial", tmp_path / "rows.jsonl"
     vocabulary = {token: n for n, token in enumerate(sorted(tokenizers.pre_tokenizers.ByteLevel.alphabet()))}

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from hydra_node.commands.demo import DEFAULT_MODEL
+from hydra_node.cli.commands.demo import DEFAULT_MODEL
 from tests.support.hub import require_model
 
 CLASSIFY = """

@@ -12,8 +12,8 @@ from pathlib import Path
 
 import pytest
 
-from hydra_node.demo.cluster import Cluster, Node
-from hydra_node.jobs.planning.recipe import Task
+from hydra_node.cli.demo.cluster import Cluster, Node
+from hydra_node.roles.sponsor.planning.recipe import Task
 from tests.support.data import require_data
 from tests.support.hub import require_model
 
@@ -50,7 +50,7 @@ def tag_after_articles(words: list[str]) -> list[str]:
 @pytest.mark.parametrize("task", MODELS)
 async def test_a_paid_job_matches_plain_transformers(tmp_path: Path, task: Task) -> None:
     from benchmarks.finetune import Report, compare
-    from hydra_node.demo import finetune, finetune_job
+    from hydra_node.cli.demo import finetune, finetune_job
 
     require_model(MODELS[task])
     with (tmp_path / "rows.csv").open("w", encoding="utf-8", newline="") as file:

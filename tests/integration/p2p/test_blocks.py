@@ -9,18 +9,18 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from hydra_node.host import Host
+from hydra_node.ipfs.blockstore import tags
+from hydra_node.ipfs.blockstore.fetching import FetchingReader
+from hydra_node.ipfs.blockstore.store import BlockStore
+from hydra_node.ipfs.errors import ContentNotFoundError, CorruptBlockError
+from hydra_node.ipfs.ipld import unixfs
+from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.p2p.errors import RemoteError
 from hydra_node.p2p.exchange.blocks import PROTOCOL, BlockExchange, BlockSizes, Want, provider_key
+from hydra_node.p2p.host import Host
 from hydra_node.p2p.identity import PeerId
 from hydra_node.p2p.transport.connection import Handler
 from hydra_node.p2p.transport.frames import Message
-from hydra_node.storage.blockstore import tags
-from hydra_node.storage.blockstore.fetching import FetchingReader
-from hydra_node.storage.blockstore.store import BlockStore
-from hydra_node.storage.errors import ContentNotFoundError, CorruptBlockError
-from hydra_node.storage.ipld import unixfs
-from hydra_node.storage.ipld.cid import Cid
 from tests.support.p2p.peers import address_of, peer, until
 
 FILE = os.urandom(3 * 1024 * 1024 + 17)

@@ -14,24 +14,24 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from hydra_node.host import read_api_address
+from hydra_node.ipfs.blockstore.fetching import FetchingReader
+from hydra_node.ipfs.blockstore.store import BlockStore
+from hydra_node.ipfs.errors import ContentNotFoundError, QuotaExceededError
+from hydra_node.ipfs.ipld import unixfs
+from hydra_node.ipfs.ipld.cid import Cid
+from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.p2p.errors import RemoteError
 from hydra_node.p2p.exchange import inventory
 from hydra_node.p2p.exchange.banlist import BanList
 from hydra_node.p2p.exchange.blocks import PROTOCOL, BlockExchange, BlockSizes, ExchangeOptions, Want, provider_key
 from hydra_node.p2p.exchange.download import HAVE, JOIN, Downloads, Have, Join, JoinResponse
+from hydra_node.p2p.host import read_api_address
 from hydra_node.p2p.identity import PeerId
 from hydra_node.p2p.node.peer import PeerNode
 from hydra_node.p2p.transport.connection import Handler
 from hydra_node.p2p.transport.frames import Message
-from hydra_node.storage.blockstore.fetching import FetchingReader
-from hydra_node.storage.blockstore.store import BlockStore
-from hydra_node.storage.errors import ContentNotFoundError, QuotaExceededError
-from hydra_node.storage.ipld import unixfs
-from hydra_node.storage.ipld.cid import Cid
-from hydra_node.storage.kubo.client import IpfsClient
+from tests.support.ipfs.integrity import corrupt_blocks
 from tests.support.p2p.peers import TIMEOUT, peer, until
-from tests.support.storage.integrity import corrupt_blocks
 
 MB = 1_000_000
 

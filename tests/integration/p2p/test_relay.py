@@ -11,9 +11,11 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from hydra_node.collective.protocol.messages import Chunk
-from hydra_node.collective.runtime.send_queue import MIN_BULK_BYTES, SendQueue
-from hydra_node.collective.tensor.codec import Fp32
+from hydra_node.allreduce.core.messages import Chunk
+from hydra_node.allreduce.runtime.send_queue import MIN_BULK_BYTES, SendQueue
+from hydra_node.allreduce.tensor.codec import Fp32
+from hydra_node.ipfs.blockstore.store import BlockStore
+from hydra_node.ipfs.ipld.cid import Cid, Codec
 from hydra_node.p2p.bulk.stream import Payload
 from hydra_node.p2p.bulk.transport import BulkTransport
 from hydra_node.p2p.errors import PeerUnreachableError, RemoteError
@@ -23,8 +25,6 @@ from hydra_node.p2p.node import reachability
 from hydra_node.p2p.node.peer import NodeOptions, PeerNode
 from hydra_node.p2p.transport import relay
 from hydra_node.p2p.transport.frames import Message
-from hydra_node.storage.blockstore.store import BlockStore
-from hydra_node.storage.ipld.cid import Cid, Codec
 from tests.support.p2p.peers import TIMEOUT, address_of, peer, until
 
 

@@ -11,17 +11,17 @@ from unittest.mock import MagicMock
 import numpy as np
 import pytest
 
-from hydra_node import settlements
+from hydra_node.allreduce.core import record
 from hydra_node.chain.bindings.events import BallotRevealed, ResultProposed, RoundOpened, Slashed
 from hydra_node.chain.bindings.structs import Attempt, Certificate
-from hydra_node.collective.protocol import record
-from hydra_node.host import Host
-from hydra_node.jobs.final_checkpoint import final_checkpoint
-from hydra_node.jobs.journal import Journal, step_file
-from hydra_node.jobs.journal_sync import CHECKPOINT_STEPS
-from hydra_node.jobs.segments import encode_segment
-from hydra_node.storage import errors
-from hydra_node.training.engine.evaluate import read_checkpoint
+from hydra_node.compute.engine.evaluate import read_checkpoint
+from hydra_node.ipfs import errors
+from hydra_node.p2p.host import Host
+from hydra_node.protocol import settlements
+from hydra_node.protocol.jobs.final_checkpoint import final_checkpoint
+from hydra_node.protocol.jobs.journal import Journal, step_file
+from hydra_node.protocol.jobs.journal_sync import CHECKPOINT_STEPS
+from hydra_node.protocol.jobs.segments import encode_segment
 from hydra_validator.audit.judge import TrainingJudge
 from hydra_validator.audit.rounds import Holdings
 from hydra_validator.committee.judge import Check, Proposal, Services, UnsuitableJobError
@@ -200,7 +200,7 @@ async def test_a_job_whose_first_gradient_is_false_is_declined(world: World) -> 
 
 async def test_a_machine_that_fails_the_self_test_declines(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
     async with audited_job(world, {}) as job:
-        sabotage(monkeypatch, world.folder, ("hydra_node.exact.self_test.digest", "", "process_id"))
+        sabotage(monkeypatch, world.folder, ("hydra_node.compute.exact.self_test.digest", "", "process_id"))
         with pytest.raises(UnsuitableJobError, match="fails the arithmetic self-test"):
             await judge_of(job).assess()
 
@@ -210,6 +210,6 @@ async def test_a_job_with_too_many_operations_is_declined_before_it_runs(
 ) -> None:
     changes: Any = {"hidden": (1000, 1000), "global_batch": 1 << 20, "steps": 1, "segment_steps": 1}
     async with audited_job(world, {}, rate=1, window=60, **changes) as job:
-        sabotage(monkeypatch, world.folder, ("hydra_node.exact.execution.executor", "", "crash"))
+        sabotage(monkeypatch, world.folder, ("hydra_node.compute.exact.execution.executor", "", "crash"))
         with pytest.raises(UnsuitableJobError, match="an audit may take"):
             await judge_of(job).assess()

@@ -13,11 +13,11 @@ from typing import Any
 
 import pytest
 
-from hydra_node.campaigns.claims import claim_job, final_result
 from hydra_node.chain.bindings.events import BallotRevealed, FeePaid
 from hydra_node.chain.wallet.secrets import SecretStore
-from hydra_node.host import Host
-from hydra_node.storage.ipld.cid import Cid
+from hydra_node.ipfs.ipld.cid import Cid
+from hydra_node.p2p.host import Host
+from hydra_node.protocol.claims import claim_job, final_result
 from hydra_validator.committee.judge import Check, Services
 from hydra_validator.scoring.report import verify as verify_report
 from hydra_validator.validator import verify

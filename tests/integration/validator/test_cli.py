@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from hydra_node.host import Host
+from hydra_node.p2p.host import Host
 from tests.support.validator.validators import World, running_world
 
 pytestmark = pytest.mark.slow

@@ -30,11 +30,11 @@ from hydra_node.chain.enums import Review, Role, State
 from hydra_node.chain.events.base import E, Event
 from hydra_node.chain.rpc.clock import chain_time
 from hydra_node.chain.wallet.secrets import SecretStore
-from hydra_node.storage.blockstore.store import BlockStore
+from hydra_node.ipfs.blockstore.store import BlockStore
+from hydra_validator.adversaries import Lazy
 from hydra_validator.committee.agent import JobAgent
 from hydra_validator.committee.judge import Check, Inputs, Judge, Proposal, Services
 from hydra_validator.committee.policy import Policy
-from hydra_validator.testing.adversaries import Lazy
 from hydra_validator.watch import Watch
 from tests.support.chain.committee import decide, form_committee, skip_time
 from tests.support.validator.validators import HYDRA, POLL_SECONDS, World, eventually, running_world

@@ -10,18 +10,18 @@ import numpy as np
 import psutil
 import pytest
 
-from hydra_node.campaigns.sponsor import Sponsor
-from hydra_node.campaigns.submit import prepare_items
 from hydra_node.chain.bindings.events import Accepted, Declined, RoundOpened, Slashed
 from hydra_node.chain.bindings.structs import JobTerms
 from hydra_node.chain.contracts import actions, lifecycle
 from hydra_node.datasets import sharded
 from hydra_node.datasets.columns import Column
 from hydra_node.datasets.items import Item, pack
-from hydra_node.host import Host
-from hydra_node.inference.files import in_folder
-from hydra_node.inference.trust import VARIABLE, UntrustedModelError, require_trusted
-from hydra_node.sandbox.process import CouldNotCheckError
+from hydra_node.p2p.host import Host
+from hydra_node.protocol.scoring_models.files import in_folder
+from hydra_node.protocol.scoring_models.trust import VARIABLE, UntrustedModelError, require_trusted
+from hydra_node.roles.contributor.submit import prepare_items
+from hydra_node.roles.sponsor.sponsor import Sponsor
+from hydra_node.system.sandbox.process import CouldNotCheckError
 from hydra_validator.campaign.judge import CampaignJudge
 from hydra_validator.committee.judge import Check, Inputs, Proposal, Services
 from tests.support.chain.committee import form_committee, skip_time
@@ -76,7 +76,7 @@ async def test_a_validator_votes_and_stops_amid_hostile_jobs(world: World, monke
     sabotage(
         monkeypatch,
         world.folder,
-        ("hydra_node.training.engine.program.load_program", "seed=666", "crash"),
+        ("hydra_node.compute.engine.program.load_program", "seed=666", "crash"),
         ("hydra_node.datasets.parquet.Shard.__init__", "", "exhaust_memory"),
         ("hydra_validator.scoring.encoders.images.ImageEncoder.encode", "", "crash"),
     )

@@ -13,25 +13,25 @@ from pathlib import Path
 import pytest
 from safetensors.numpy import load_file
 
-from hydra_node.campaigns.claims import claim_everything
-from hydra_node.campaigns.keyring import KEYS_FOLDER, KeyRing
-from hydra_node.campaigns.sponsor import Sponsor
-from hydra_node.campaigns.submit import prepare
 from hydra_node.chain.bindings.events import JobEnded
 from hydra_node.chain.contracts import lifecycle
 from hydra_node.chain.wallet.secrets import SecretStore
 from hydra_node.datasets import dataset
-from hydra_node.host import Host
-from hydra_node.jobs import rendezvous
-from hydra_node.jobs.final_checkpoint import pin_model
-from hydra_node.jobs.job import load
-from hydra_node.settlements import ResultUnavailableError
-from hydra_node.storage.blockstore import tags
-from hydra_node.storage.blockstore.store import BlockStore
-from hydra_node.storage.kubo.client import IpfsClient
+from hydra_node.ipfs.blockstore import tags
+from hydra_node.ipfs.blockstore.store import BlockStore
+from hydra_node.ipfs.kubo.client import IpfsClient
+from hydra_node.p2p.host import Host
+from hydra_node.protocol.campaigns.keyring import KEYS_FOLDER, KeyRing
+from hydra_node.protocol.claims import claim_everything
+from hydra_node.protocol.jobs import rendezvous
+from hydra_node.protocol.jobs.final_checkpoint import pin_model
+from hydra_node.protocol.jobs.job import load
+from hydra_node.protocol.settlements import ResultUnavailableError
+from hydra_node.roles.contributor.submit import prepare
+from hydra_node.roles.sponsor.sponsor import Sponsor
 from tests.support.chain.committee import skip_time
 from tests.support.commands import save
-from tests.support.storage.server import serving
+from tests.support.ipfs.server import serving
 from tests.support.validator.audited_job import audited_job
 from tests.support.validator.campaigns import BUDGET, open_campaign
 from tests.support.validator.coalition import coalition

@@ -9,8 +9,8 @@ import pytest
 from hydra_node.chain.contracts import actions
 from hydra_node.chain.contracts.ceilings import Ceilings
 from hydra_node.chain.enums import Role
-from hydra_node.host import Host
-from hydra_node.training.engine.profiler import state_bytes
+from hydra_node.compute.engine.profiler import state_bytes
+from hydra_node.p2p.host import Host
 from hydra_validator.audit.judge import TrainingJudge
 from hydra_validator.campaign.judge import CampaignJudge
 from hydra_validator.committee import resources

@@ -13,9 +13,9 @@ from hydra_node.chain.bindings.structs import Attempt, Result
 from hydra_node.chain.contracts import actions, lifecycle
 from hydra_node.chain.enums import Role
 from hydra_node.chain.rpc.clock import chain_time
-from hydra_node.host import Host
-from hydra_node.storage.blockstore import tags
-from hydra_node.storage.ipld.cid import Cid
+from hydra_node.ipfs.blockstore import tags
+from hydra_node.ipfs.ipld.cid import Cid
+from hydra_node.p2p.host import Host
 from hydra_validator.audit.judge import TrainingJudge
 from hydra_validator.campaign.judge import CampaignJudge
 from hydra_validator.committee import retention

@@ -15,21 +15,21 @@ from unittest.mock import AsyncMock
 import numpy as np
 import pytest
 
-from hydra_node.campaigns.keyring import KeyRing
-from hydra_node.campaigns.keys import KeyExchange
-from hydra_node.campaigns.policy import CampaignPolicy, ItemSchema
-from hydra_node.campaigns.reading import read_items
-from hydra_node.campaigns.revocation import forget_submission
-from hydra_node.campaigns.sponsor import Sponsor
-from hydra_node.campaigns.submit import Submitter, prepare
 from hydra_node.chain.wallet.secrets import SecretStore
-from hydra_node.console.node_options import NodeOptions
+from hydra_node.cli.console.node_options import NodeOptions
 from hydra_node.datasets import dataset, sealing
 from hydra_node.datasets.errors import KeyMissingError
 from hydra_node.datasets.items import pack
-from hydra_node.host import Host
+from hydra_node.p2p.host import Host
+from hydra_node.protocol.campaigns.keyring import KeyRing
+from hydra_node.protocol.campaigns.keys import KeyExchange
+from hydra_node.protocol.campaigns.policy import CampaignPolicy, ItemSchema
+from hydra_node.protocol.campaigns.reading import read_items
+from hydra_node.roles.contributor.revocation import forget_submission
+from hydra_node.roles.contributor.submit import Submitter, prepare
+from hydra_node.roles.sponsor.sponsor import Sponsor
 from tests.support.chain.committee import skip_time
-from tests.support.storage.datasets import load
+from tests.support.ipfs.datasets import load
 from tests.support.validator.validators import OFFER, TERMS, World, digits_files, eventually, quiet, running_world
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(480)]

@@ -10,13 +10,13 @@ import numpy as np
 import pyarrow.parquet as pq
 import pytest
 
-from hydra_node.campaigns.claims import latest_evidence
-from hydra_node.campaigns.documents import read_document
-from hydra_node.campaigns.scores import read_scores
-from hydra_node.campaigns.submit import Submitter, fetch_policy, prepare
 from hydra_node.chain.bindings.events import CampaignOpened
 from hydra_node.chain.wallet.secrets import SecretStore
-from hydra_node.host import Host
+from hydra_node.p2p.host import Host
+from hydra_node.protocol.campaigns.documents import read_document
+from hydra_node.protocol.campaigns.scores import read_scores
+from hydra_node.protocol.claims import latest_evidence
+from hydra_node.roles.contributor.submit import Submitter, fetch_policy, prepare
 from tests.support.commands import run_in
 from tests.support.validator.validators import HYDRA, PASSWORD, World, eventually, quiet, running_world
 

@@ -10,7 +10,7 @@ from hydra_node.chain.bindings.hydra_token import HydraToken
 from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.tx.sender import Sender
 from hydra_node.chain.wallet.keystore import Wallet, WalletStore
-from hydra_node.console.account_options import KeystoreOptions
+from hydra_node.cli.console.account_options import KeystoreOptions
 from hydra_node.devnet.chains import ChainSpec, launch
 from tests.support.chain.drand import PUBLIC_KEY, drand_relay
 from tests.support.chain.network import gift

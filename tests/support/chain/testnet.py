@@ -12,7 +12,7 @@ from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.rpc.errors import RpcError
 from hydra_node.chain.tx.sender import Sender
 from hydra_node.chain.wallet.keystore import Wallet
-from hydra_node.demo.cluster import Cluster, Node, _create_wallet
+from hydra_node.cli.demo.cluster import Cluster, Node, _create_wallet
 from hydra_node.devnet.chains import ChainSpec, attach, launch
 from hydra_node.devnet.time_warp import TimeWarp
 from tests.support.chain.drand import PUBLIC_KEY, drand_relay

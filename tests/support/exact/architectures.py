@@ -15,9 +15,9 @@ import torch
 from torch import nn
 from torch.nn import functional
 
-from hydra_node.exact.seeding import seeded
-from hydra_node.training.api.exact import ExactTrainer
-from hydra_node.training.config.spec import AdamWSpec
+from hydra_node.compute.exact.seeding import seeded
+from hydra_node.compute.spec import AdamWSpec
+from hydra_node.swarm.exact import ExactTrainer
 
 SAMPLES = 3
 CLASSES = 4
@@ -217,7 +217,7 @@ def train(case: Case, steps: int, device: str = "cpu", threads: int = 1) -> str:
 
 
 if __name__ == "__main__":
-    from hydra_node.exact.fused import executor
+    from hydra_node.compute.exact.fused import executor
 
     executor.OPERATIONS_PER_THREAD = 1  # even these tiny graphs then use all threads
     steps, device, threads, *names = sys.argv[1:]

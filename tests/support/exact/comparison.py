@@ -5,9 +5,9 @@ import copy
 import numpy as np
 import torch
 
-from hydra_node.exact import tracing
-from hydra_node.exact.execution import REFERENCE, executor
-from hydra_node.exact.symbolic import to_array
+from hydra_node.compute.exact import tracing
+from hydra_node.compute.exact.execution import REFERENCE, executor
+from hydra_node.compute.exact.symbolic import to_array
 
 
 def run_everywhere(graph, inputs, frozen=None):

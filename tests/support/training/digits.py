@@ -6,8 +6,8 @@ import numpy as np
 from numpy.typing import ArrayLike
 from sklearn.datasets import load_digits
 
-from hydra_node.training.config.spec import UNKNOWN_DIGEST, TrainingSpec, make
-from hydra_node.training.data.samples import Samples
+from hydra_node.compute.data.samples import Samples
+from hydra_node.compute.spec import UNKNOWN_DIGEST, TrainingSpec, make
 
 HIDDEN = (64,)
 PARAMETERS = 65 * 64 + 65 * 10

@@ -2,12 +2,12 @@
 
 from collections.abc import Collection, Mapping
 
+from hydra_node.allreduce.core.certificate import Certificate
+from hydra_node.allreduce.core.record import StepRecord
+from hydra_node.allreduce.core.workload import CommittedStep, Contribution
+from hydra_node.allreduce.tensor.vectors import raw, vector_digest, weighted_mean
 from hydra_node.batching.telemetry import Telemetry
-from hydra_node.collective.protocol.certificate import Certificate
-from hydra_node.collective.protocol.record import StepRecord
-from hydra_node.collective.protocol.workload import CommittedStep, Contribution
-from hydra_node.collective.tensor.vectors import raw, vector_digest, weighted_mean
-from hydra_node.training.engine.workload import TrainingWorkload
+from hydra_node.compute.engine.workload import TrainingWorkload
 
 
 async def one_step(

@@ -12,13 +12,13 @@ import torch
 from torch import Tensor, nn
 from torch.nn import functional
 
-from hydra_node.exact import seeding, tracing
-from hydra_node.jobs.job import open_samples
-from hydra_node.training.config.spec import TrainingSpec
-from hydra_node.training.data.feeds import Feed
-from hydra_node.training.data.samples import SampleSource
-from hydra_node.training.engine.compute import FlatModel, first_gradient
-from hydra_node.training.engine.program import Graphs, Program, load_program, write_program
+from hydra_node.compute.data.feeds import Feed
+from hydra_node.compute.data.samples import SampleSource
+from hydra_node.compute.engine.compute import FlatModel, first_gradient
+from hydra_node.compute.engine.program import Graphs, Program, load_program, write_program
+from hydra_node.compute.exact import seeding, tracing
+from hydra_node.compute.spec import TrainingSpec
+from hydra_node.protocol.jobs.job import open_samples
 from tests.support.training.digits import HIDDEN, digits_spec
 
 Loss = Callable[[nn.Module, Mapping[str, Tensor]], Mapping[str, Tensor]]

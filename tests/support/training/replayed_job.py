@@ -7,18 +7,18 @@ from pathlib import Path
 import numpy as np
 from blake3 import blake3
 
-from hydra_node.collective.tensor.codec import CODECS
-from hydra_node.collective.tensor.packing import quantize, rounding_key
-from hydra_node.collective.tensor.vectors import weighted_mean
-from hydra_node.training.config.spec import AdamWSpec, SgdSpec, make, parse
-from hydra_node.training.data.sampler import Sampler
-from hydra_node.training.data.samples import Samples
-from hydra_node.training.engine.compute import FlatModel
-from hydra_node.training.engine.diloco import contribution, local_batch
-from hydra_node.training.engine.program import Program, load_program
-from hydra_node.training.engine.state import TrainState
-from hydra_node.training.optim import optimizers
-from hydra_node.training.optim.optimizers import Vector
+from hydra_node.allreduce.tensor.codec import CODECS
+from hydra_node.allreduce.tensor.packing import quantize, rounding_key
+from hydra_node.allreduce.tensor.vectors import weighted_mean
+from hydra_node.compute.data.sampler import Sampler
+from hydra_node.compute.data.samples import Samples
+from hydra_node.compute.engine.compute import FlatModel
+from hydra_node.compute.engine.diloco import contribution, local_batch
+from hydra_node.compute.engine.program import Program, load_program
+from hydra_node.compute.engine.state import TrainState
+from hydra_node.compute.optim import optimizers
+from hydra_node.compute.optim.optimizers import Vector
+from hydra_node.compute.spec import AdamWSpec, SgdSpec, make, parse
 
 SPEC_FILE = "spec.json"
 SCHEDULE = {"weight_decay": 1e-2, "schedule": "linear", "warmup": 5}

@@ -10,15 +10,15 @@ from typing import Any
 
 from hydra_node.chain.contracts.client import connect
 from hydra_node.chain.wallet.keystore import Wallet
+from hydra_node.compute.engine.workload import WorkerOptions
 from hydra_node.devnet.chains import DEV_MNEMONIC
 from hydra_node.devnet.embedded.accounts import dev_accounts
 from hydra_node.errors import HydraError
-from hydra_node.host import Host
-from hydra_node.testing.adversaries.gradients import Adversary
-from hydra_node.trainer import agent
-from hydra_node.trainer.agent import Trainer, TrainerOptions
-from hydra_node.trainer.availability import Availability
-from hydra_node.training.engine.workload import WorkerOptions
+from hydra_node.p2p.host import Host
+from hydra_node.roles.adversaries.gradients import Adversary
+from hydra_node.roles.trainer import agent
+from hydra_node.roles.trainer.agent import Trainer, TrainerOptions
+from hydra_node.roles.trainer.availability import Availability
 
 
 @dataclass(frozen=True)

@@ -12,6 +12,7 @@ from typing import Any, Self
 import numpy as np
 from sklearn.datasets import load_digits
 
+from hydra_node.allreduce.core.record import StepRecord
 from hydra_node.chain.bindings.structs import JobTerms, TrainingTerms
 from hydra_node.chain.contracts import actions
 from hydra_node.chain.contracts.client import ChainClient, connect
@@ -21,15 +22,14 @@ from hydra_node.chain.events.base import E
 from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.tx.sender import Sender
 from hydra_node.chain.wallet.keystore import Wallet
-from hydra_node.collective.protocol.record import StepRecord
+from hydra_node.compute.spec import TrainingSpec
 from hydra_node.datasets import dataset, items
 from hydra_node.devnet import chains
 from hydra_node.devnet.embedded.accounts import dev_accounts
-from hydra_node.host import Host
-from hydra_node.jobs.head import Head, head_of
-from hydra_node.jobs.segments import fetch_segment
-from hydra_node.storage.blockstore.store import BlockStore
-from hydra_node.training.config.spec import TrainingSpec
+from hydra_node.ipfs.blockstore.store import BlockStore
+from hydra_node.p2p.host import Host
+from hydra_node.protocol.jobs.head import Head, head_of
+from hydra_node.protocol.jobs.segments import fetch_segment
 from tests.support.chain.history import wait_for_event
 from tests.support.chain.snapshots import deployed_chain
 from tests.support.training.programs import digits_program, publish

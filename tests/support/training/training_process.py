@@ -7,17 +7,17 @@ import sys
 from pathlib import Path
 from typing import Any
 
-from hydra_node.collective.options import Options
-from hydra_node.collective.protocol.log import Entry
-from hydra_node.collective.protocol.workload import CommittedStep
-from hydra_node.collective.runtime.driver import Collective
-from hydra_node.host import Host
-from hydra_node.jobs.journal import Journal
-from hydra_node.training.config.spec import parse
-from hydra_node.training.engine.metrics import step_metrics
-from hydra_node.training.engine.program import load_program
-from hydra_node.training.engine.state import TrainState
-from hydra_node.training.engine.workload import StepReport, TrainingWorkload, WorkerOptions
+from hydra_node.allreduce.core.log import Entry
+from hydra_node.allreduce.core.workload import CommittedStep
+from hydra_node.allreduce.options import Options
+from hydra_node.allreduce.runtime.driver import Collective
+from hydra_node.compute.engine.metrics import step_metrics
+from hydra_node.compute.engine.program import load_program
+from hydra_node.compute.engine.state import TrainState
+from hydra_node.compute.engine.workload import StepReport, TrainingWorkload, WorkerOptions
+from hydra_node.compute.spec import parse
+from hydra_node.p2p.host import Host
+from hydra_node.protocol.jobs.journal import Journal
 from tests.support.training.digits import digits_samples
 
 

@@ -12,10 +12,10 @@ from hydra_node.chain.wallet.keystore import Wallet
 from hydra_node.chain.wallet.secrets import SecretStore
 from hydra_node.devnet.chains import DEV_MNEMONIC
 from hydra_node.devnet.embedded.accounts import dev_accounts
-from hydra_node.host import Host
+from hydra_node.p2p.host import Host
+from hydra_validator.adversaries import validator_class
 from hydra_validator.committee.agent import JobAgent
 from hydra_validator.committee.judge import Services
-from hydra_validator.testing.adversaries import validator_class
 from hydra_validator.validator import Validator
 
 

@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from hydra_node.host import Host
+from hydra_node.p2p.host import Host
 
 FETCH_SECONDS = 20.0
 """After which an agent gives up on a file that nobody provides."""

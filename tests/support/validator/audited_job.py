@@ -10,8 +10,6 @@ from typing import Any, NamedTuple, TypeVar
 
 import numpy as np
 
-from hydra_node import settlements
-from hydra_node.campaigns.claims import claim_everything
 from hydra_node.chain.bindings.events import Accepted, Accused, JobEnded, ResultProposed, RoundSettled
 from hydra_node.chain.bindings.structs import JobTerms, TrainingTerms
 from hydra_node.chain.contracts import actions
@@ -20,16 +18,18 @@ from hydra_node.chain.enums import Role
 from hydra_node.chain.events.base import E
 from hydra_node.chain.rpc.clock import chain_time
 from hydra_node.chain.wallet.secrets import SecretStore
+from hydra_node.compute.engine.state import TrainState
+from hydra_node.compute.engine.workload import FaultInjector, Observer, WorkerOptions
 from hydra_node.datasets import dataset, items
-from hydra_node.host import Host
-from hydra_node.jobs import accusations, registration
-from hydra_node.jobs.head import Head, head_of
-from hydra_node.jobs.job import Job, load
-from hydra_node.jobs.segments import SignedStep
+from hydra_node.p2p.host import Host
 from hydra_node.p2p.tasks import TaskOwner
-from hydra_node.trainer.agent import BannedError, Trainer, TrainerOptions
-from hydra_node.training.engine.state import TrainState
-from hydra_node.training.engine.workload import FaultInjector, Observer, WorkerOptions
+from hydra_node.protocol import settlements
+from hydra_node.protocol.claims import claim_everything
+from hydra_node.protocol.jobs import accusations, registration
+from hydra_node.protocol.jobs.head import Head, head_of
+from hydra_node.protocol.jobs.job import Job, load
+from hydra_node.protocol.jobs.segments import SignedStep
+from hydra_node.roles.trainer.agent import BannedError, Trainer, TrainerOptions
 from hydra_validator.committee.agent import JobAgent
 from hydra_validator.committee.judge import Services
 from hydra_validator.validator import Validator

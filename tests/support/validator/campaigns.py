@@ -6,18 +6,18 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from hydra_node.campaigns.policy import CampaignPolicy
-from hydra_node.campaigns.reading import read_items
-from hydra_node.campaigns.sponsor import Sponsor
-from hydra_node.campaigns.submit import PreparedSubmission, RevealArgs, Submitter, commitment_of, prepare
 from hydra_node.chain.bindings.events import Committed
 from hydra_node.chain.contracts import actions
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.rpc.clock import wait_until
 from hydra_node.chain.wallet.secrets import SecretStore
 from hydra_node.datasets.items import pack
-from hydra_node.host import Host
-from hydra_node.storage.ipld.unixfs import cid_of
+from hydra_node.ipfs.ipld.unixfs import cid_of
+from hydra_node.p2p.host import Host
+from hydra_node.protocol.campaigns.policy import CampaignPolicy
+from hydra_node.protocol.campaigns.reading import read_items
+from hydra_node.roles.contributor.submit import PreparedSubmission, RevealArgs, Submitter, commitment_of, prepare
+from hydra_node.roles.sponsor.sponsor import Sponsor
 from tests.support.validator.digits_campaign import SCHEMA
 from tests.support.validator.validators import HUNG_SECONDS, OFFER, TERMS, World, digits_files, quiet
 

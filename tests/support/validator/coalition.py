@@ -7,13 +7,13 @@ from collections.abc import AsyncIterator, Sequence
 from dataclasses import dataclass
 
 from hydra_node.chain.bindings.events import Restarted
-from hydra_node.host import Host
-from hydra_node.jobs import registration
-from hydra_node.jobs.admission import enrollment_of
-from hydra_node.jobs.job import swarm_id
-from hydra_node.jobs.journal import Journal
-from hydra_node.jobs.journal_sync import Activity, Status, protocol_of, serve_journal
-from hydra_node.training.engine.state import TrainState
+from hydra_node.compute.engine.state import TrainState
+from hydra_node.p2p.host import Host
+from hydra_node.protocol.jobs import registration
+from hydra_node.protocol.jobs.admission import enrollment_of
+from hydra_node.protocol.jobs.job import swarm_id
+from hydra_node.protocol.jobs.journal import Journal
+from hydra_node.protocol.jobs.journal_sync import Activity, Status, protocol_of, serve_journal
 from tests.support.validator.audited_job import STAKE, AuditedJob
 from tests.support.validator.scripted_swarm import Step, Swarm
 

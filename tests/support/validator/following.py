@@ -2,14 +2,14 @@
 
 from collections.abc import Iterable
 
+from hydra_node.allreduce.core.roster import Roster
 from hydra_node.chain.bindings.structs import TrainingTerms
-from hydra_node.collective.protocol.roster import Roster
-from hydra_node.jobs.job import Job
-from hydra_node.jobs.segments import SignedStep
-from hydra_node.training.data.samples import SampleSource
-from hydra_node.training.engine.compute import FlatModel
-from hydra_node.training.engine.program import Program
-from hydra_node.training.engine.state import TrainState
+from hydra_node.compute.data.samples import SampleSource
+from hydra_node.compute.engine.compute import FlatModel
+from hydra_node.compute.engine.program import Program
+from hydra_node.compute.engine.state import TrainState
+from hydra_node.protocol.jobs.job import Job
+from hydra_node.protocol.jobs.segments import SignedStep
 from hydra_validator.audit.follower import FalseStep, Follower
 from tests.support.validator.scripted_swarm import DATA, SWARM, Step
 

@@ -8,25 +8,25 @@ from typing import Any, NamedTuple, Self, TypeVar
 import numpy as np
 from msgspec.structs import replace
 
-from hydra_node.collective.allreduce import sum_messages
-from hydra_node.collective.member import Member
-from hydra_node.collective.options import Options
-from hydra_node.collective.protocol import certificate, record
-from hydra_node.collective.protocol import events as ev
-from hydra_node.collective.protocol import messages as msg
-from hydra_node.collective.protocol.keys import IdentityKeys
-from hydra_node.collective.protocol.log import Entry
-from hydra_node.collective.protocol.record import Commitment, Record, StepRecord, View, ViewRecord
-from hydra_node.collective.protocol.roster import Roster
-from hydra_node.collective.tensor import vectors
-from hydra_node.collective.tensor.codec import CODECS
-from hydra_node.collective.tensor.piece import measure
-from hydra_node.collective.tensor.vectors import Vector
-from hydra_node.jobs.replay import Verdict, replay
-from hydra_node.jobs.segments import SignedStep, check_signed
-from hydra_node.training.engine.compute import FlatModel
-from hydra_node.training.engine.state import InvalidStateError, TrainState
-from hydra_node.training.engine.workload import TrainingWorkload
+from hydra_node.allreduce.core import certificate, record
+from hydra_node.allreduce.core import events as ev
+from hydra_node.allreduce.core import messages as msg
+from hydra_node.allreduce.core.keys import IdentityKeys
+from hydra_node.allreduce.core.log import Entry
+from hydra_node.allreduce.core.record import Commitment, Record, StepRecord, View, ViewRecord
+from hydra_node.allreduce.core.roster import Roster
+from hydra_node.allreduce.member import Member
+from hydra_node.allreduce.options import Options
+from hydra_node.allreduce.reduction import sum_messages
+from hydra_node.allreduce.tensor import vectors
+from hydra_node.allreduce.tensor.codec import CODECS
+from hydra_node.allreduce.tensor.piece import measure
+from hydra_node.allreduce.tensor.vectors import Vector
+from hydra_node.compute.engine.compute import FlatModel
+from hydra_node.compute.engine.state import InvalidStateError, TrainState
+from hydra_node.compute.engine.workload import TrainingWorkload
+from hydra_node.protocol.jobs.replay import Verdict, replay
+from hydra_node.protocol.jobs.segments import SignedStep, check_signed
 from tests.support.validator.scripted_swarm import DATA, MEMBERS, PEERS, SWARM, program
 from tests.support.validator.simulated_trainers import run_action
 

@@ -6,29 +6,29 @@ from pathlib import Path
 from typing import Any
 from unittest.mock import AsyncMock, MagicMock
 
+from hydra_node.allreduce.core import record
 from hydra_node.chain.bindings import events
 from hydra_node.chain.bindings.structs import Attempt, Certificate, Result, TrainingTerms
 from hydra_node.chain.enums import Review
 from hydra_node.chain.events.base import E, Event
-from hydra_node.collective.protocol import record
+from hydra_node.compute.engine.compute import FlatModel
+from hydra_node.compute.engine.state import TrainState
 from hydra_node.datasets import sharded
 from hydra_node.datasets.columns import Column
-from hydra_node.jobs import accusations
-from hydra_node.jobs.admission import sign_binding
-from hydra_node.jobs.job import Job, swarm_id
-from hydra_node.jobs.segments import SignedStep, encode_segment
+from hydra_node.ipfs.blockstore.store import BlockStore
+from hydra_node.ipfs.ipld.cid import Cid
+from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.p2p.identity import Identity
-from hydra_node.storage.blockstore.store import BlockStore
-from hydra_node.storage.ipld.cid import Cid
-from hydra_node.storage.kubo.client import IpfsClient
-from hydra_node.training.engine.compute import FlatModel
-from hydra_node.training.engine.state import TrainState
+from hydra_node.protocol.jobs import accusations
+from hydra_node.protocol.jobs.admission import sign_binding
+from hydra_node.protocol.jobs.job import Job, swarm_id
+from hydra_node.protocol.jobs.segments import SignedStep, encode_segment
 from hydra_validator.audit import settlement
 from hydra_validator.audit.rounds import Holdings, Round
 from hydra_validator.audit.workbench import Workbench
 from hydra_validator.committee.judge import Inputs
 from hydra_validator.committee.workers import Workers
-from tests.support.storage.server import serving
+from tests.support.ipfs.server import serving
 from tests.support.training.programs import publish
 from tests.support.validator.scripted_swarm import DATA, MEMBERS, PEERS, Step, Swarm, program, wallet_of
 

@@ -10,29 +10,29 @@ from typing import Any, Self
 import numpy as np
 from msgspec import structs
 
-from hydra_node.collective.allreduce import sum_messages
-from hydra_node.collective.protocol import certificate, record
-from hydra_node.collective.protocol.keys import IdentityKeys
-from hydra_node.collective.protocol.log import Entry
-from hydra_node.collective.protocol.record import Ranges, Record, StepRecord, View, ViewRecord
-from hydra_node.collective.protocol.roster import Roster
-from hydra_node.collective.tensor import vectors
-from hydra_node.collective.tensor.codec import CODECS
-from hydra_node.collective.tensor.packing import quantize, rounding_key
-from hydra_node.collective.tensor.piece import measure
-from hydra_node.collective.tensor.vectors import Vector
-from hydra_node.jobs.replay import Offence, replay
-from hydra_node.jobs.segments import SignedStep, check_signed
+from hydra_node.allreduce.core import certificate, record
+from hydra_node.allreduce.core.keys import IdentityKeys
+from hydra_node.allreduce.core.log import Entry
+from hydra_node.allreduce.core.record import Ranges, Record, StepRecord, View, ViewRecord
+from hydra_node.allreduce.core.roster import Roster
+from hydra_node.allreduce.reduction import sum_messages
+from hydra_node.allreduce.tensor import vectors
+from hydra_node.allreduce.tensor.codec import CODECS
+from hydra_node.allreduce.tensor.packing import quantize, rounding_key
+from hydra_node.allreduce.tensor.piece import measure
+from hydra_node.allreduce.tensor.vectors import Vector
+from hydra_node.compute.data.sampler import Sampler
+from hydra_node.compute.data.samples import Samples, SampleSource
+from hydra_node.compute.engine.attachments import attachment
+from hydra_node.compute.engine.compute import FlatModel
+from hydra_node.compute.engine.diloco import contribution, local_batch
+from hydra_node.compute.engine.program import Program
+from hydra_node.compute.engine.state import TrainState
+from hydra_node.compute.spec import TrainingSpec
 from hydra_node.p2p.identity import Identity
-from hydra_node.testing.adversaries.gradients import Adversary
-from hydra_node.training.config.spec import TrainingSpec
-from hydra_node.training.data.sampler import Sampler
-from hydra_node.training.data.samples import Samples, SampleSource
-from hydra_node.training.engine.attachments import attachment
-from hydra_node.training.engine.compute import FlatModel
-from hydra_node.training.engine.diloco import contribution, local_batch
-from hydra_node.training.engine.program import Program
-from hydra_node.training.engine.state import TrainState
+from hydra_node.protocol.jobs.replay import Offence, replay
+from hydra_node.protocol.jobs.segments import SignedStep, check_signed
+from hydra_node.roles.adversaries.gradients import Adversary
 from tests.support.training.digits import digits_spec, labeled
 from tests.support.training.programs import mlp_program
 

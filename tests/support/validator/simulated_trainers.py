@@ -12,24 +12,24 @@ from typing import Self
 
 import numpy as np
 
-from hydra_node.collective.member import Member
-from hydra_node.collective.options import Options
-from hydra_node.collective.protocol import events as ev
-from hydra_node.collective.protocol import messages as msg
-from hydra_node.collective.protocol.events import Action, Event
-from hydra_node.collective.protocol.keys import DOMAIN, IdentityKeys
-from hydra_node.collective.protocol.log import Entry
-from hydra_node.collective.protocol.roster import Roster
-from hydra_node.collective.protocol.workload import CommittedStep
-from hydra_node.collective.runtime.result_buffer import reduce_shard
-from hydra_node.collective.tensor.codec import CODECS
-from hydra_node.collective.tensor.piece import measure
+from hydra_node.allreduce.core import events as ev
+from hydra_node.allreduce.core import messages as msg
+from hydra_node.allreduce.core.events import Action, Event
+from hydra_node.allreduce.core.keys import DOMAIN, IdentityKeys
+from hydra_node.allreduce.core.log import Entry
+from hydra_node.allreduce.core.roster import Roster
+from hydra_node.allreduce.core.workload import CommittedStep
+from hydra_node.allreduce.member import Member
+from hydra_node.allreduce.options import Options
+from hydra_node.allreduce.runtime.result_buffer import reduce_shard
+from hydra_node.allreduce.tensor.codec import CODECS
+from hydra_node.allreduce.tensor.piece import measure
+from hydra_node.compute.data.samples import Samples
+from hydra_node.compute.engine.program import Program
+from hydra_node.compute.engine.state import TrainState
+from hydra_node.compute.engine.workload import TrainingWorkload, WorkerOptions
 from hydra_node.p2p.identity import Identity, verify
-from hydra_node.testing.adversaries.gradients import SLOW_SECONDS, Adversary
-from hydra_node.training.data.samples import Samples
-from hydra_node.training.engine.program import Program
-from hydra_node.training.engine.state import TrainState
-from hydra_node.training.engine.workload import TrainingWorkload, WorkerOptions
+from hydra_node.roles.adversaries.gradients import SLOW_SECONDS, Adversary
 from tests.support.validator.scripted_swarm import SWARM, Step
 
 COMPUTE_SECONDS, LATENCY_SECONDS = 0.1, 0.001

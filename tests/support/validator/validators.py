@@ -17,7 +17,6 @@ from typing import Any, TypeVar
 import numpy as np
 from sklearn.datasets import load_digits
 
-from hydra_node.campaigns.terms import Offer
 from hydra_node.chain.bindings.structs import CampaignTerms
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.deploy import Funds, Parameters, fund
@@ -27,6 +26,7 @@ from hydra_node.chain.tx.sender import Sender
 from hydra_node.chain.wallet.keystore import Kdf, Wallet, WalletStore
 from hydra_node.devnet.chains import LocalChain
 from hydra_node.devnet.time_warp import TimeWarp
+from hydra_node.protocol.campaigns.terms import Offer
 from tests.support.chain.snapshots import deployed_chain
 
 HYDRA = 10**18

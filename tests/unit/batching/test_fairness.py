@@ -9,7 +9,7 @@ import pytest
 from hydra_node.batching.planner import BatchPlanner
 from hydra_node.batching.telemetry import Telemetry
 from hydra_node.batching.water_filling import FloatArray, IntArray
-from hydra_node.testing.batching.cluster import recorded_noise
+from tests.simulators.batching.cluster import recorded_noise
 
 STEPS = 20
 SHARE = 64

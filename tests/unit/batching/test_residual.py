@@ -10,7 +10,7 @@ from hydra_node.batching.forecast import Forecast
 from hydra_node.batching.hedge import Hedge
 from hydra_node.batching.policy import BatchPolicy, WaterFill
 from hydra_node.batching.residual import Residual, pretrained_weights
-from hydra_node.testing.batching.cluster import SCENARIOS, Cluster
+from tests.simulators.batching.cluster import SCENARIOS, Cluster
 
 WORKERS, BATCH = 8, 512
 UNMEASURED = np.full(1, np.nan)

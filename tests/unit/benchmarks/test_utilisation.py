@@ -3,7 +3,7 @@
 import pytest
 
 from benchmarks.support.utilisation import StepTime, Work, step_time, utilisation
-from hydra_node.training.engine.workload import Timing
+from hydra_node.compute.engine.workload import Timing
 
 CPU, UPLOADS, CONSENSUS = (9.0, 7.0), (0.5, 3.0), 1.0
 

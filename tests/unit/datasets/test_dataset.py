@@ -6,9 +6,9 @@ from hydra_node.datasets import dataset, items
 from hydra_node.datasets.dataset import Manifest
 from hydra_node.datasets.errors import MalformedManifestError, MalformedSubmissionError
 from hydra_node.datasets.items import Schema
-from hydra_node.storage.errors import ContentNotFoundError
-from hydra_node.storage.ipld import dag
-from tests.support.storage.datasets import SCHEMA, Memory, entry_of, item_of, load
+from hydra_node.ipfs.errors import ContentNotFoundError
+from hydra_node.ipfs.ipld import dag
+from tests.support.ipfs.datasets import SCHEMA, Memory, entry_of, item_of, load
 
 
 @pytest.fixture

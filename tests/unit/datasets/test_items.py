@@ -5,11 +5,11 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from hydra_node.campaigns.policy import ItemSchema
 from hydra_node.datasets import items, merkle
 from hydra_node.datasets.errors import MalformedSubmissionError
 from hydra_node.datasets.items import Item, Schema
-from hydra_node.storage.ipld import dag
+from hydra_node.ipfs.ipld import dag
+from hydra_node.protocol.campaigns.policy import ItemSchema
 
 DIGITS = Schema("u1", (2, 2), 16, 10)
 FLOATS = Schema("f4", (3,), 1.5, 2)

@@ -4,12 +4,12 @@ import json
 
 import pytest
 
-from hydra_node.campaigns.reading import infer_schema
 from hydra_node.datasets import local
 from hydra_node.datasets.errors import InvalidDataError
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.datasets.readers.table import open_table
-from tests.support.storage.datasets import create, named_values, write_files
+from hydra_node.protocol.campaigns.reading import infer_schema
+from tests.support.ipfs.datasets import create, named_values, write_files
 
 
 def labeled(*labels, name="label") -> list[dict]:

@@ -3,14 +3,14 @@
 import numpy as np
 import pytest
 
-from hydra_node.console.dataset_source import offline_ipfs
-from hydra_node.console.node_options import StoreOptions
+from hydra_node.cli.console.dataset_source import offline_ipfs
+from hydra_node.cli.console.node_options import StoreOptions
 from hydra_node.datasets import local, sharded
 from hydra_node.datasets.errors import InvalidDataError
 from hydra_node.datasets.features import to_features
 from hydra_node.datasets.readers import ReadOptions
-from hydra_node.storage.blockstore.store import BlockStore
-from tests.support.storage.datasets import create, picture, write_files
+from hydra_node.ipfs.blockstore.store import BlockStore
+from tests.support.ipfs.datasets import create, picture, write_files
 
 
 @pytest.mark.parametrize("x", [np.linspace(-1, 1, 12, dtype="f4").reshape(2, 3, 2), [[0], [255]], [[0], [50_000]]])

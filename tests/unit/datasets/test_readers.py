@@ -19,7 +19,7 @@ from hydra_node.datasets import images
 from hydra_node.datasets.errors import InvalidDataError
 from hydra_node.datasets.features import to_features
 from hydra_node.datasets.readers import archives, sources
-from tests.support.storage.datasets import create, named_values, picture, write_files
+from tests.support.ipfs.datasets import create, named_values, picture, write_files
 
 
 def encoded(save) -> bytes:

@@ -63,7 +63,7 @@ def test_tampered_ciphertext_is_rejected(sealed, keys):
     "change", [lambda boxes: boxes[:0], lambda boxes: [*boxes, b"short"], lambda boxes: [*boxes, 1], lambda _boxes: 5]
 )
 def test_malformed_payloads_are_rejected(sealed, change):
-    from hydra_node.storage.ipld import dag
+    from hydra_node.ipfs.ipld import dag
 
     data = dag.encode({"schema": SCHEMA.to_node(), "boxes": change(list(sealed.boxes))})
     with pytest.raises(MalformedSubmissionError, match="box"):

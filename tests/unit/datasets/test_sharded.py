@@ -11,9 +11,9 @@ import pytest
 from hydra_node.datasets import parquet, sharded
 from hydra_node.datasets.columns import Column
 from hydra_node.datasets.errors import InvalidDataError, MalformedManifestError
-from hydra_node.storage.errors import ContentNotFoundError
-from hydra_node.storage.ipld.cid import Codec
-from tests.support.storage.datasets import Memory
+from hydra_node.ipfs.errors import ContentNotFoundError
+from hydra_node.ipfs.ipld.cid import Codec
+from tests.support.ipfs.datasets import Memory
 
 COLUMNS = (
     Column("text", "text"),

@@ -10,7 +10,7 @@ from aiohttp import web
 from hydra_node.devnet import lifecycle
 from hydra_node.devnet.embedded.encoding import RpcError
 from hydra_node.devnet.faucet import MAX_PER_HOST, MAX_TOTAL, PERIOD_SECONDS, FaucetLimitError, Grant, admit
-from hydra_node.devnet.gateway import Gateway
+from hydra_node.devnet.proxy import Gateway
 
 
 def test_an_account_is_funded_once_per_period() -> None:

@@ -4,9 +4,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from hydra_node.host import default_listen_address, parse_listen
 from hydra_node.p2p.address import PeerAddress
 from hydra_node.p2p.errors import InvalidAddressError
+from hydra_node.p2p.host import default_listen_address, parse_listen
 from hydra_node.p2p.identity import Identity
 
 PEER = Identity.from_seed(bytes(32)).peer_id

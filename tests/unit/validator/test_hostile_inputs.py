@@ -5,12 +5,12 @@ import tracemalloc
 
 import pytest
 
+from hydra_node.compute import pretrained
 from hydra_node.datasets import sealing
 from hydra_node.datasets.errors import WrongKeyError
 from hydra_node.errors import UnsupportedModelError
-from hydra_node.jobs import pretrained
-from hydra_node.storage.errors import MalformedNodeError
-from hydra_node.storage.ipld import dag
+from hydra_node.ipfs.errors import MalformedNodeError
+from hydra_node.ipfs.ipld import dag
 
 SIZE = 200_000
 LONG = b"\x7a" + SIZE.to_bytes(4) + bytes(SIZE)

@@ -4,9 +4,9 @@ import pytest
 
 from hydra_node.chain.contracts import ceilings
 from hydra_node.chain.contracts.ceilings import Ceilings
-from hydra_node.jobs.planning.estimate import validator_disk_bytes
-from hydra_node.storage.blockstore.store import BlockStore
-from hydra_node.training.engine.profiler import state_bytes
+from hydra_node.compute.engine.profiler import state_bytes
+from hydra_node.ipfs.blockstore.store import BlockStore
+from hydra_node.protocol.jobs.estimate import validator_disk_bytes
 from hydra_validator.committee import resources
 from hydra_validator.committee.workers import Workers
 from tests.support.chain.profiles import limits_of

@@ -6,13 +6,13 @@ from collections.abc import Callable
 
 import pytest
 
-from hydra_node.jobs.head import Head
-from hydra_node.testing.collective.simulator import InvariantViolationError
+from hydra_node.protocol.jobs.head import Head
 from hydra_validator.audit import certifier
 from hydra_validator.audit.certifier import Certifier
-from hydra_validator.testing.simulation import validator
-from hydra_validator.testing.simulation.schedule import Attack, Betrayal, JobSchedule, Outage, terms_of
-from hydra_validator.testing.simulation.simulator import simulate
+from tests.simulators.allreduce.simulator import InvariantViolationError
+from tests.simulators.jobs import validator
+from tests.simulators.jobs.schedule import Attack, Betrayal, JobSchedule, Outage, terms_of
+from tests.simulators.jobs.simulator import simulate
 from tests.support.seeds import SEED
 
 FAST_SCHEDULES = 40

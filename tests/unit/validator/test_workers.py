@@ -6,7 +6,7 @@ from functools import partial
 
 import pytest
 
-from hydra_node.sandbox.process import CouldNotCheckError
+from hydra_node.system.sandbox.process import CouldNotCheckError
 from hydra_validator.committee import workers
 from hydra_validator.committee.workers import Workers
 from tests.support.sandbox import crash, process_id

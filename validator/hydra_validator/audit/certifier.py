@@ -8,9 +8,9 @@ from collections.abc import Collection, Mapping
 from dataclasses import dataclass
 from typing import NamedTuple
 
+from hydra_node.allreduce.options import MAX_FIRST_VIEW
 from hydra_node.chain.bindings.structs import Attempt, TrainingTerms
-from hydra_node.collective.options import MAX_FIRST_VIEW
-from hydra_node.jobs.head import Head, Restart
+from hydra_node.protocol.jobs.head import Head, Restart
 
 RECOVERY_SECONDS = 8.0
 """For which no trainer must have had a quorum before a restart."""

@@ -5,21 +5,21 @@ import secrets
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 
-from hydra_node.collective.errors import CollectiveError
-from hydra_node.collective.protocol import record as records
-from hydra_node.collective.protocol.log import Entry, Log
-from hydra_node.collective.protocol.record import StepRecord
-from hydra_node.collective.protocol.roster import Roster
-from hydra_node.collective.tensor.vectors import from_bytes
-from hydra_node.curves import Evaluation
-from hydra_node.jobs.job import Job
-from hydra_node.jobs.replay import Offence, replay, sampler_after
-from hydra_node.jobs.segments import InvalidStepError, SignedStep, Verifier, check_signed
-from hydra_node.training.data.sampler_state import SamplerState
-from hydra_node.training.data.samples import SampleSource
-from hydra_node.training.engine.compute import FlatModel
-from hydra_node.training.engine.evaluate import EvalResult
-from hydra_node.training.engine.state import TrainState
+from hydra_node.allreduce.core import record as records
+from hydra_node.allreduce.core.log import Entry, Log
+from hydra_node.allreduce.core.record import StepRecord
+from hydra_node.allreduce.core.roster import Roster
+from hydra_node.allreduce.errors import CollectiveError
+from hydra_node.allreduce.tensor.vectors import from_bytes
+from hydra_node.compute.data.sampler_state import SamplerState
+from hydra_node.compute.data.samples import SampleSource
+from hydra_node.compute.engine.compute import FlatModel
+from hydra_node.compute.engine.evaluate import EvalResult
+from hydra_node.compute.engine.state import TrainState
+from hydra_node.protocol.curves import Evaluation
+from hydra_node.protocol.jobs.job import Job
+from hydra_node.protocol.jobs.replay import Offence, replay, sampler_after
+from hydra_node.protocol.jobs.segments import InvalidStepError, SignedStep, Verifier, check_signed
 
 EVALUATED_SHARE = 8  # a segment's evaluation covers one held-out sample for this many trained ones
 MIN_EVALUATED = 64

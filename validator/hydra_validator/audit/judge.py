@@ -11,20 +11,20 @@ from typing import Any
 
 from rich.filesize import decimal
 
-from hydra_node import settlements
 from hydra_node.chain.amounts import pluralize
 from hydra_node.chain.bindings import events
 from hydra_node.chain.bindings.structs import Ballot, Result, TrainingTerms
 from hydra_node.chain.contracts.lifecycle import job_state
+from hydra_node.compute.engine.attachments import execution_hash
 from hydra_node.errors import HydraError
-from hydra_node.jobs import registration
-from hydra_node.jobs.head import head_of
-from hydra_node.jobs.planning.estimate import validator_disk_bytes
+from hydra_node.ipfs.blockstore import tags
+from hydra_node.ipfs.errors import ContentNotFoundError
+from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.p2p.tasks import race
-from hydra_node.storage.blockstore import tags
-from hydra_node.storage.errors import ContentNotFoundError
-from hydra_node.storage.ipld.cid import Cid
-from hydra_node.training.engine.attachments import execution_hash
+from hydra_node.protocol import settlements
+from hydra_node.protocol.jobs import registration
+from hydra_node.protocol.jobs.estimate import validator_disk_bytes
+from hydra_node.protocol.jobs.head import head_of
 from hydra_validator.audit import settlement, suitability
 from hydra_validator.audit.member import CommitteeMember
 from hydra_validator.audit.rounds import Holdings, Round

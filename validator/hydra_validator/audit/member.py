@@ -7,23 +7,23 @@ from collections import Counter
 from dataclasses import dataclass
 from functools import partial
 
+from hydra_node.allreduce.core import record as records
+from hydra_node.allreduce.core.roster import Roster
 from hydra_node.chain.bindings.events import Accused, RoundOpened, RoundSettled
 from hydra_node.chain.bindings.structs import Attempt, Certificate, TrainingTerms
 from hydra_node.chain.contracts.lifecycle import job_state
 from hydra_node.chain.contracts.moves import Move
 from hydra_node.chain.enums import Role
 from hydra_node.chain.finality import LOCAL_CHAINS
-from hydra_node.collective.protocol import record as records
-from hydra_node.collective.protocol.roster import Roster
 from hydra_node.errors import HydraError
-from hydra_node.jobs import accusations
-from hydra_node.jobs.admission import Enrollment, committee_peers, enrollment_of
-from hydra_node.jobs.head import Head, head_of
-from hydra_node.jobs.job import swarm_id
-from hydra_node.jobs.journal_sync import Activity, Status, serve_journal
-from hydra_node.jobs.segments import InvalidStepError, SignedStep, encode_segment
-from hydra_node.sandbox.process import CouldNotCheckError
-from hydra_node.storage.blockstore import tags
+from hydra_node.ipfs.blockstore import tags
+from hydra_node.protocol.jobs import accusations
+from hydra_node.protocol.jobs.admission import Enrollment, committee_peers, enrollment_of
+from hydra_node.protocol.jobs.head import Head, head_of
+from hydra_node.protocol.jobs.job import swarm_id
+from hydra_node.protocol.jobs.journal_sync import Activity, Status, serve_journal
+from hydra_node.protocol.jobs.segments import InvalidStepError, SignedStep, encode_segment
+from hydra_node.system.sandbox.process import CouldNotCheckError
 from hydra_validator.audit import sandboxed
 from hydra_validator.audit.certifier import Certifier, Checked, Trainers
 from hydra_validator.audit.follower import LossAlarm

@@ -11,11 +11,11 @@ from hydra_node.chain.abi.reverts import RevertedError
 from hydra_node.chain.bindings.events import Accepted, CommitteeDrawn
 from hydra_node.chain.bindings.structs import Attempt, Certificate
 from hydra_node.chain.contracts.moves import Move, move_digest, signer_of
-from hydra_node.jobs.admission import committee_peers
-from hydra_node.jobs.head import head_of
 from hydra_node.p2p.errors import MalformedFrameError, PeerError
 from hydra_node.p2p.identity import PeerId
 from hydra_node.p2p.transport.frames import Message
+from hydra_node.protocol.jobs.admission import committee_peers
+from hydra_node.protocol.jobs.head import head_of
 from hydra_validator.committee.judge import Services
 
 ANSWER_SECONDS = 5.0

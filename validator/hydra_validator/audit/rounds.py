@@ -9,15 +9,21 @@ from typing import TypeVar
 
 import msgspec
 
-from hydra_node import settlements
+from hydra_node.allreduce.core import record as records
 from hydra_node.chain.bindings.events import RoundOpened, RoundSettled
-from hydra_node.collective.protocol import record as records
-from hydra_node.jobs.accusations import Judgment
-from hydra_node.jobs.admission import committee_peers, enrollment_of
-from hydra_node.jobs.head import Certification, head_of
-from hydra_node.jobs.job import swarm_id
-from hydra_node.jobs.segments import InvalidEvidenceError, InvalidStepError, SignedStep, check_signed, decode_canonical
-from hydra_node.storage.errors import ContentNotFoundError
+from hydra_node.ipfs.errors import ContentNotFoundError
+from hydra_node.protocol import settlements
+from hydra_node.protocol.jobs.accusations import Judgment
+from hydra_node.protocol.jobs.admission import committee_peers, enrollment_of
+from hydra_node.protocol.jobs.head import Certification, head_of
+from hydra_node.protocol.jobs.job import swarm_id
+from hydra_node.protocol.jobs.segments import (
+    InvalidEvidenceError,
+    InvalidStepError,
+    SignedStep,
+    check_signed,
+    decode_canonical,
+)
 from hydra_validator.audit import sandboxed
 from hydra_validator.audit.settlement import PaidSegment, RoundInputs
 from hydra_validator.audit.workbench import Workbench

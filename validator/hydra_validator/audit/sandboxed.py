@@ -12,24 +12,23 @@ from typing import NamedTuple
 
 import msgspec
 
+from hydra_node.allreduce.core.log import Entry
+from hydra_node.allreduce.core.roster import Roster
 from hydra_node.chain.bindings.structs import TrainingTerms
-from hydra_node.collective.protocol.log import Entry
-from hydra_node.collective.protocol.roster import Roster
+from hydra_node.compute.data.sampler import Sampler
+from hydra_node.compute.engine import profiler
+from hydra_node.compute.engine.compute import FlatModel, check_first_gradient
+from hydra_node.compute.engine.evaluate import checkpoint_buffers
+from hydra_node.compute.spec import TrainingSpec
 from hydra_node.errors import HydraError
-from hydra_node.jobs import accusations
-from hydra_node.jobs.job import Job, open_program, open_samples
-from hydra_node.jobs.journal import Journal
-from hydra_node.jobs.journal_sync import checkpoint_interval
-from hydra_node.jobs.planning import estimate
-from hydra_node.jobs.replay import Offence
-from hydra_node.jobs.segments import SignedStep
-from hydra_node.storage.blockstore import tags
-from hydra_node.storage.kubo.client import IpfsClient
-from hydra_node.training.config.spec import TrainingSpec
-from hydra_node.training.data.sampler import Sampler
-from hydra_node.training.engine import profiler
-from hydra_node.training.engine.compute import FlatModel, check_first_gradient
-from hydra_node.training.engine.evaluate import checkpoint_buffers
+from hydra_node.ipfs.blockstore import tags
+from hydra_node.ipfs.kubo.client import IpfsClient
+from hydra_node.protocol.jobs import accusations, estimate
+from hydra_node.protocol.jobs.job import Job, open_program, open_samples
+from hydra_node.protocol.jobs.journal import Journal
+from hydra_node.protocol.jobs.journal_sync import checkpoint_interval
+from hydra_node.protocol.jobs.replay import Offence
+from hydra_node.protocol.jobs.segments import SignedStep
 from hydra_validator.audit.follower import FalseStep, Follower, evaluated_samples
 from hydra_validator.committee.workers import Store
 

@@ -8,11 +8,11 @@ import msgspec
 
 from hydra_node.chain.bindings.structs import Result
 from hydra_node.chain.rewards.tree import Reward, RewardTree
-from hydra_node.curves import StepMetrics
-from hydra_node.jobs.accusations import Judgment
-from hydra_node.settlements import SettlementDocument, TrainerStatement
-from hydra_node.storage.ipld import dag
-from hydra_node.storage.ipld.cid import Cid, Codec
+from hydra_node.ipfs.ipld import dag
+from hydra_node.ipfs.ipld.cid import Cid, Codec
+from hydra_node.protocol.curves import StepMetrics
+from hydra_node.protocol.jobs.accusations import Judgment
+from hydra_node.protocol.settlements import SettlementDocument, TrainerStatement
 
 MAX_PENALTIES = 64  # that the contract accepts in one result
 MAX_FALSE_STEPS = 1024  # that a document names

@@ -9,18 +9,17 @@ from functools import partial
 from hydra_node.chain.bindings.structs import TrainingTerms
 from hydra_node.chain.contracts.lifecycle import job_state
 from hydra_node.chain.rpc.errors import RpcError, RpcUnavailableError
-from hydra_node.datasets.errors import INVALID_DATA
-from hydra_node.errors import HydraError
-from hydra_node.jobs import deterrence
-from hydra_node.jobs.job import PROGRAM_EXTRA_BYTES, input_bytes, load_spec, pin_inputs
-from hydra_node.jobs.planning import estimate
-from hydra_node.storage.blockstore import tags
-from hydra_node.storage.errors import InvalidCidError, MalformedNodeError, StorageError, TooLargeError
-from hydra_node.training.config.spec import TrainingSpec
-from hydra_node.training.engine.profiler import (
+from hydra_node.compute.engine.profiler import (
     check_memory,
     state_bytes,
 )
+from hydra_node.compute.spec import TrainingSpec
+from hydra_node.datasets.errors import INVALID_DATA
+from hydra_node.errors import HydraError
+from hydra_node.ipfs.blockstore import tags
+from hydra_node.ipfs.errors import InvalidCidError, MalformedNodeError, StorageError, TooLargeError
+from hydra_node.protocol.jobs import deterrence, estimate
+from hydra_node.protocol.jobs.job import PROGRAM_EXTRA_BYTES, input_bytes, load_spec, pin_inputs
 from hydra_validator.audit import sandboxed
 from hydra_validator.committee.judge import Services, UnsuitableJobError
 from hydra_validator.committee.resources import free_disk

@@ -11,17 +11,17 @@ import msgspec
 from hydra_node.chain.bindings.events import Accused, RoundOpened, RoundSettled
 from hydra_node.chain.bindings.structs import TrainingTerms
 from hydra_node.chain.deployment import chain_name
-from hydra_node.jobs import accusations
-from hydra_node.jobs.accusations import Judgment
-from hydra_node.jobs.head import Certification, Head
-from hydra_node.jobs.job import pin, swarm_id
-from hydra_node.jobs.journal import Journal
-from hydra_node.jobs.journal_sync import Sources, UnavailableError, protocol_of
-from hydra_node.jobs.segments import InvalidEvidenceError, SignedStep, fetch_segment, segment_limit
-from hydra_node.sandbox.process import CouldNotCheckError, Sandbox
-from hydra_node.storage.errors import InvalidCidError, MalformedNodeError, TooLargeError
-from hydra_node.storage.ipld.cid import Cid
-from hydra_node.training.config.spec import TrainingSpec
+from hydra_node.compute.spec import TrainingSpec
+from hydra_node.ipfs.errors import InvalidCidError, MalformedNodeError, TooLargeError
+from hydra_node.ipfs.ipld.cid import Cid
+from hydra_node.protocol.jobs import accusations
+from hydra_node.protocol.jobs.accusations import Judgment
+from hydra_node.protocol.jobs.head import Certification, Head
+from hydra_node.protocol.jobs.job import pin, swarm_id
+from hydra_node.protocol.jobs.journal import Journal
+from hydra_node.protocol.jobs.journal_sync import Sources, UnavailableError, protocol_of
+from hydra_node.protocol.jobs.segments import InvalidEvidenceError, SignedStep, fetch_segment, segment_limit
+from hydra_node.system.sandbox.process import CouldNotCheckError, Sandbox
 from hydra_validator.audit import sandboxed, suitability
 from hydra_validator.audit.follower import EVALUATED_SHARE
 from hydra_validator.committee.judge import Services

@@ -10,23 +10,23 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import partial
 
-from hydra_node.campaigns.access import Access, get_access
-from hydra_node.campaigns.capacity import FETCHES_PER_SECOND, Capacity, payload_limit
-from hydra_node.campaigns.policy import MAX_POLICY_BYTES, CampaignPolicy, InvalidPolicyError
-from hydra_node.campaigns.scores import submission_bit
-from hydra_node.campaigns.terms import InvalidTermsError
 from hydra_node.chain.amounts import pluralize
 from hydra_node.chain.bindings.events import CampaignOpened, JobEnded, ResultProposed, Revealed, Revoked, RoundOpened
 from hydra_node.chain.bindings.structs import Ballot, CampaignTerms, Job, Result
 from hydra_node.chain.contracts import ceilings, lifecycle
 from hydra_node.datasets.errors import MalformedSubmissionError
 from hydra_node.errors import HydraError, UnsupportedModelError
+from hydra_node.ipfs.blockstore import tags
+from hydra_node.ipfs.errors import ContentNotFoundError, InvalidCidError, MalformedNodeError, TooLargeError
+from hydra_node.ipfs.ipld import dag
+from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.p2p.tasks import race
-from hydra_node.sandbox.process import CouldNotCheckError
-from hydra_node.storage.blockstore import tags
-from hydra_node.storage.errors import ContentNotFoundError, InvalidCidError, MalformedNodeError, TooLargeError
-from hydra_node.storage.ipld import dag
-from hydra_node.storage.ipld.cid import Cid
+from hydra_node.protocol.campaigns.access import Access, get_access
+from hydra_node.protocol.campaigns.capacity import FETCHES_PER_SECOND, Capacity, payload_limit
+from hydra_node.protocol.campaigns.policy import MAX_POLICY_BYTES, CampaignPolicy, InvalidPolicyError
+from hydra_node.protocol.campaigns.scores import submission_bit
+from hydra_node.protocol.campaigns.terms import InvalidTermsError
+from hydra_node.system.sandbox.process import CouldNotCheckError
 from hydra_validator.campaign import sandboxed
 from hydra_validator.campaign.payloads import UNAVAILABLE, Payloads, Reveal, fault_tag, read_chunks, read_file
 from hydra_validator.campaign.scoring import Scoring

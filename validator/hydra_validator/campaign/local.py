@@ -11,17 +11,17 @@ from typing import Any, Self
 
 import numpy as np
 
-from hydra_node.campaigns.coverage import Coverage, describe_groups, distinct
-from hydra_node.campaigns.policy import ADVISED_REFERENCE, ItemSchema
-from hydra_node.campaigns.reading import infer_schema, read_items, to_items
-from hydra_node.campaigns.submit import fetch_policy
-from hydra_node.campaigns.wants import Want
 from hydra_node.chain.contracts.client import ChainClient
-from hydra_node.console.node_options import SwarmOptions
+from hydra_node.cli.console.node_options import SwarmOptions
 from hydra_node.datasets.items import Item
 from hydra_node.datasets.readers import ReadOptions, Report
 from hydra_node.datasets.readers.table import open_table
-from hydra_node.inference.roles import Models
+from hydra_node.protocol.campaigns.coverage import Coverage, describe_groups, distinct
+from hydra_node.protocol.campaigns.policy import ADVISED_REFERENCE, ItemSchema
+from hydra_node.protocol.campaigns.reading import infer_schema, read_items, to_items
+from hydra_node.protocol.campaigns.wants import Want
+from hydra_node.protocol.scoring_models.roles import Models
+from hydra_node.roles.contributor.submit import fetch_policy
 from hydra_validator.campaign import published
 from hydra_validator.scoring.pieces import using
 from hydra_validator.scoring.score import NO_MODELS, CampaignScore, Submission, score_campaign

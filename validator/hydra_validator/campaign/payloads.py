@@ -16,19 +16,19 @@ from dataclasses import dataclass
 from functools import partial
 from typing import TypeVar
 
-from hydra_node.campaigns.capacity import FETCHES_PER_SECOND, payload_limit
-from hydra_node.campaigns.keys import KeyExchange
-from hydra_node.campaigns.policy import CampaignPolicy
 from hydra_node.chain.bindings.events import Revealed
 from hydra_node.datasets import sealing
 from hydra_node.datasets.errors import KeyMissingError, MalformedSubmissionError, WrongKeyError
-from hydra_node.host import Host
-from hydra_node.sandbox.process import CouldNotCheckError, Limits
-from hydra_node.storage.blockstore import tags
-from hydra_node.storage.blockstore.fetching import FetchingReader, first_error
-from hydra_node.storage.errors import ContentNotFoundError, InvalidCidError, MalformedNodeError, TooLargeError
-from hydra_node.storage.ipld import unixfs
-from hydra_node.storage.ipld.cid import Cid, Codec
+from hydra_node.ipfs.blockstore import tags
+from hydra_node.ipfs.blockstore.fetching import FetchingReader, first_error
+from hydra_node.ipfs.errors import ContentNotFoundError, InvalidCidError, MalformedNodeError, TooLargeError
+from hydra_node.ipfs.ipld import unixfs
+from hydra_node.ipfs.ipld.cid import Cid, Codec
+from hydra_node.p2p.host import Host
+from hydra_node.protocol.campaigns.capacity import FETCHES_PER_SECOND, payload_limit
+from hydra_node.protocol.campaigns.keys import KeyExchange
+from hydra_node.protocol.campaigns.policy import CampaignPolicy
+from hydra_node.system.sandbox.process import CouldNotCheckError, Limits
 from hydra_validator.campaign import sandboxed
 from hydra_validator.campaign.sandboxed import StoredSubmission
 from hydra_validator.committee.retention import keep

@@ -6,16 +6,16 @@ import asyncio
 from collections.abc import Callable, Mapping
 from types import MappingProxyType
 
-from hydra_node.campaigns.policy import CampaignPolicy
 from hydra_node.datasets import items
 from hydra_node.errors import UnsupportedModelError
-from hydra_node.host import Host
-from hydra_node.inference.files import in_folder
-from hydra_node.inference.roles import Models
-from hydra_node.inference.trust import DEFAULTS, require_trusted
-from hydra_node.storage.ipld.cid import Cid
-from hydra_node.storage.ipld.unixfs import cid_of
-from hydra_node.storage.kubo.client import IpfsClient
+from hydra_node.ipfs.ipld.cid import Cid
+from hydra_node.ipfs.ipld.unixfs import cid_of
+from hydra_node.ipfs.kubo.client import IpfsClient
+from hydra_node.p2p.host import Host
+from hydra_node.protocol.campaigns.policy import CampaignPolicy
+from hydra_node.protocol.scoring_models.files import in_folder
+from hydra_node.protocol.scoring_models.roles import Models
+from hydra_node.protocol.scoring_models.trust import DEFAULTS, require_trusted
 
 
 def load_reference(ipfs: IpfsClient, policy: CampaignPolicy) -> tuple[items.Item, ...]:
@@ -43,7 +43,7 @@ async def fetch_models(host: Host, policy: CampaignPolicy, note: Callable[[str],
     def load() -> Models:
         known: dict[str, bytes] = {}
         for name in DEFAULTS.keys() & {model.name for model in policy.models.values()}:
-            from hydra_node.jobs.planning.base_model import locate
+            from hydra_node.roles.sponsor.planning.base_model import locate
 
             try:
                 contents = [path.read_bytes() for path in in_folder(locate(name, note)[0]).values()]

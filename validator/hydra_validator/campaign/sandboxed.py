@@ -3,12 +3,12 @@
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from hydra_node.campaigns.capacity import payload_limit
-from hydra_node.campaigns.policy import CampaignPolicy
 from hydra_node.datasets import items, sealing
-from hydra_node.inference.roles import Models
-from hydra_node.storage.ipld.cid import Cid
-from hydra_node.storage.kubo.client import IpfsClient
+from hydra_node.ipfs.ipld.cid import Cid
+from hydra_node.ipfs.kubo.client import IpfsClient
+from hydra_node.protocol.campaigns.capacity import payload_limit
+from hydra_node.protocol.campaigns.policy import CampaignPolicy
+from hydra_node.protocol.scoring_models.roles import Models
 from hydra_validator.campaign.published import load_models, load_reference
 from hydra_validator.committee.workers import Store
 from hydra_validator.scoring.pieces import using

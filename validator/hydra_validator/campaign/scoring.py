@@ -5,8 +5,8 @@ import math
 from dataclasses import dataclass, field
 from functools import partial
 
-from hydra_node.campaigns.capacity import Capacity
-from hydra_node.sandbox.process import CouldNotCheckError
+from hydra_node.protocol.campaigns.capacity import Capacity
+from hydra_node.system.sandbox.process import CouldNotCheckError
 from hydra_validator.campaign import sandboxed
 from hydra_validator.campaign.sandboxed import Setting, StoredSubmission
 from hydra_validator.committee.workers import Workers

@@ -22,7 +22,7 @@ from hydra_node.chain.events.base import E, Event
 from hydra_node.chain.finality import LOCAL_CHAINS
 from hydra_node.chain.wallet.secrets import SecretStore
 from hydra_node.errors import HydraError
-from hydra_node.logs import bind_context
+from hydra_node.system.logs import bind_context
 from hydra_validator.committee import retention
 from hydra_validator.committee.judge import Check, Inputs, Judge, Proposal, UnsuitableJobError
 from hydra_validator.committee.policy import Policy

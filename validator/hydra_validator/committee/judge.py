@@ -6,12 +6,12 @@ from dataclasses import dataclass, field
 from enum import Enum
 from typing import Self, TypeVar
 
-from hydra_node.campaigns.keys import KeyExchange
 from hydra_node.chain.bindings.events import RoundOpened
 from hydra_node.chain.bindings.structs import Ballot, Result
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.errors import HydraError
-from hydra_node.host import Host
+from hydra_node.p2p.host import Host
+from hydra_node.protocol.campaigns.keys import KeyExchange
 from hydra_validator.committee.workers import Workers
 from hydra_validator.rewards import split
 from hydra_validator.watch import Report, Watch

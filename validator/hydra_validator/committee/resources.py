@@ -7,7 +7,7 @@ import psutil
 from hydra_node.chain.bindings.structs import Limits
 from hydra_node.chain.contracts.ceilings import USABLE_SHARE
 from hydra_node.errors import HydraError
-from hydra_node.storage.blockstore.store import BlockStore
+from hydra_node.ipfs.blockstore.store import BlockStore
 
 
 class MachineTooSmallError(HydraError):

@@ -9,18 +9,18 @@ import re
 from functools import cache, partial
 from pathlib import Path
 
-from hydra_node.campaigns.claims import final_result
 from hydra_node.chain.bindings.events import BallotRevealed, JobEnded, RoundSettled, VoteOpened
 from hydra_node.chain.contracts.lifecycle import job_state, retained_until
 from hydra_node.chain.deployment import chain_name
 from hydra_node.chain.enums import Kind
 from hydra_node.chain.files import private_directory, write_private
 from hydra_node.errors import HydraError
-from hydra_node.host import Host
-from hydra_node.jobs.final_checkpoint import NoModelError, pin_model
-from hydra_node.jobs.job import pin
-from hydra_node.storage.blockstore import tags
-from hydra_node.storage.ipld.cid import MAX_BLOCK_BYTES, Cid
+from hydra_node.ipfs.blockstore import tags
+from hydra_node.ipfs.ipld.cid import MAX_BLOCK_BYTES, Cid
+from hydra_node.p2p.host import Host
+from hydra_node.protocol.claims import final_result
+from hydra_node.protocol.jobs.final_checkpoint import NoModelError, pin_model
+from hydra_node.protocol.jobs.job import pin
 from hydra_validator.committee.judge import Services, UnsuitableJobError
 from hydra_validator.committee.resources import free_disk
 

@@ -11,9 +11,9 @@ import psutil
 from cachetools import LRUCache
 
 from hydra_node.chain.contracts.ceilings import MEMORY_SHARE
-from hydra_node.host import Host
-from hydra_node.sandbox.process import CouldNotCheckError, Limits, Sandbox
-from hydra_node.storage.kubo.client import IpfsClient
+from hydra_node.ipfs.kubo.client import IpfsClient
+from hydra_node.p2p.host import Host
+from hydra_node.system.sandbox.process import CouldNotCheckError, Limits, Sandbox
 
 LIBRARY_BYTES = 10**9  # that a sandbox occupies before it reads anything
 BASE_BYTES = 3 * 10**9  # that even the smallest work may use

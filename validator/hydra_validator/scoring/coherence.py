@@ -12,7 +12,7 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from hydra_node.campaigns.policy import FLUENCY_TOKENS
+from hydra_node.protocol.campaigns.policy import FLUENCY_TOKENS
 from hydra_validator.scoring.evidence import percentile, rate, select_junk
 from hydra_validator.scoring.linalg import invert, multiply, sum_rows
 from hydra_validator.scoring.rows import Features, Integers, Mask, Rows, Values

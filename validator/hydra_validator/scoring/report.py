@@ -16,13 +16,13 @@ from typing import Any
 
 from pydantic import BaseModel, ConfigDict, Field, ValidationError
 
-from hydra_node.campaigns.coverage import Group
-from hydra_node.campaigns.wants import MAX_EXTRA_PERCENT, MAX_GROUPS
 from hydra_node.chain.amounts import BASE_UNITS
 from hydra_node.chain.rewards.tree import Reward, RewardTree
 from hydra_node.datasets import merkle
 from hydra_node.errors import HydraError
-from hydra_node.storage.ipld import dag
+from hydra_node.ipfs.ipld import dag
+from hydra_node.protocol.campaigns.coverage import Group
+from hydra_node.protocol.campaigns.wants import MAX_EXTRA_PERCENT, MAX_GROUPS
 from hydra_validator.rewards import split
 from hydra_validator.scoring.rule import BUCKETS, NAME, REASONS
 from hydra_validator.scoring.score import CampaignScore, SubmissionScore

@@ -11,9 +11,9 @@ from enum import IntEnum
 import numpy as np
 from numpy.typing import NDArray
 
-from hydra_node.campaigns.policy import ItemSchema
 from hydra_node.datasets import features, items
 from hydra_node.datasets.columns import Column
+from hydra_node.protocol.campaigns.policy import ItemSchema
 
 WRONG_SHAPE = "wrong-shape"
 NOT_FINITE = "not-finite"

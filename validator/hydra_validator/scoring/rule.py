@@ -4,7 +4,7 @@ from collections import Counter
 
 import numpy as np
 
-from hydra_node.campaigns.policy import MIN_ITEMS
+from hydra_node.protocol.campaigns.policy import MIN_ITEMS
 from hydra_validator.scoring import rows
 from hydra_validator.scoring.rows import Integers, Values
 

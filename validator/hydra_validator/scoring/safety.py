@@ -16,7 +16,7 @@ from hydra_validator.scoring.pieces import map_pieces
 from hydra_validator.scoring.rows import Mask
 
 if TYPE_CHECKING:
-    from hydra_node.inference.models import SafetyModel
+    from hydra_node.protocol.scoring_models.models import SafetyModel
 
 
 def mark_hateful(model: SafetyModel, submissions: Sequence[Sequence[Item]], faults: Sequence[list[str]]) -> None:

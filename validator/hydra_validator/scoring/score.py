@@ -10,12 +10,12 @@ from typing import TYPE_CHECKING
 
 import numpy as np
 
-from hydra_node.campaigns.coverage import Group, distinct
-from hydra_node.campaigns.policy import MIN_REFERENCE, ItemSchema
-from hydra_node.campaigns.wants import Want
 from hydra_node.datasets.items import Item
 from hydra_node.errors import HydraError
-from hydra_node.inference.roles import Models
+from hydra_node.protocol.campaigns.coverage import Group, distinct
+from hydra_node.protocol.campaigns.policy import MIN_REFERENCE, ItemSchema
+from hydra_node.protocol.campaigns.wants import Want
+from hydra_node.protocol.scoring_models.roles import Models
 from hydra_validator.scoring.pieces import in_pieces
 from hydra_validator.scoring.rows import Rows, find_faults
 from hydra_validator.scoring.tally import Tally

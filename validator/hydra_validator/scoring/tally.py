@@ -7,10 +7,10 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
-from hydra_node.campaigns.coverage import Group, count_reference
-from hydra_node.campaigns.policy import ItemSchema
-from hydra_node.campaigns.wants import Want, find_groups
 from hydra_node.datasets.items import Item
+from hydra_node.protocol.campaigns.coverage import Group, count_reference
+from hydra_node.protocol.campaigns.policy import ItemSchema
+from hydra_node.protocol.campaigns.wants import Want, find_groups
 from hydra_validator.scoring.rule import OVER_LIMIT
 
 if TYPE_CHECKING:

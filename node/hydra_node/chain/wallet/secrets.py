@@ -14,7 +14,7 @@ from pathlib import Path
 
 from hydra_node.chain.files import create_private, private_directory
 from hydra_node.errors import HydraError
-from hydra_node.filesystem import sync_directory
+from hydra_node.system.filesystem import sync_directory
 
 Value = int | str | bytes
 SALT_BYTES = 32

@@ -20,16 +20,9 @@ from typing import Annotated
 import msgspec
 from cachetools import FIFOCache
 
-from hydra_node.p2p.errors import BlockUnavailableError, MalformedFrameError, PeerBusyError, PeerError, RemoteError
-from hydra_node.p2p.exchange.banlist import BanList
-from hydra_node.p2p.identity import PeerId
-from hydra_node.p2p.node.handler_threads import HandlerThreads
-from hydra_node.p2p.node.peer import PeerNode
-from hydra_node.p2p.transport.frames import Message
-from hydra_node.p2p.transport.upload_scheduler import UploadScheduler
-from hydra_node.storage.blockstore.fetching import first_error
-from hydra_node.storage.blockstore.store import BlockStore
-from hydra_node.storage.errors import (
+from hydra_node.ipfs.blockstore.fetching import first_error
+from hydra_node.ipfs.blockstore.store import BlockStore
+from hydra_node.ipfs.errors import (
     BlockNotFoundError,
     ContentNotFoundError,
     CorruptBlockError,
@@ -37,9 +30,16 @@ from hydra_node.storage.errors import (
     MalformedNodeError,
     StorageError,
 )
-from hydra_node.storage.ipld.cid import MAX_BLOCK_BYTES, Cid
-from hydra_node.storage.ipld.links import decode_links
-from hydra_node.storage.threads import to_store_thread
+from hydra_node.ipfs.ipld.cid import MAX_BLOCK_BYTES, Cid
+from hydra_node.ipfs.ipld.links import decode_links
+from hydra_node.ipfs.threads import to_store_thread
+from hydra_node.p2p.errors import BlockUnavailableError, MalformedFrameError, PeerBusyError, PeerError, RemoteError
+from hydra_node.p2p.exchange.banlist import BanList
+from hydra_node.p2p.identity import PeerId
+from hydra_node.p2p.node.handler_threads import HandlerThreads
+from hydra_node.p2p.node.peer import PeerNode
+from hydra_node.p2p.transport.frames import Message
+from hydra_node.p2p.transport.upload_scheduler import UploadScheduler
 
 log = logging.getLogger(__name__)
 

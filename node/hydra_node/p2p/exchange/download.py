@@ -18,6 +18,11 @@ from typing import Annotated
 import msgspec
 import numpy as np
 
+from hydra_node.ipfs.blockstore.fetching import first_error
+from hydra_node.ipfs.blockstore.store import BlockStore
+from hydra_node.ipfs.errors import ContentNotFoundError, CorruptBlockError, InvalidCidError, StorageError
+from hydra_node.ipfs.ipld.cid import Cid
+from hydra_node.ipfs.threads import to_store_thread
 from hydra_node.p2p.errors import BlockUnavailableError, FrameError, MalformedFrameError, PeerBusyError, PeerError
 from hydra_node.p2p.exchange import inventory
 from hydra_node.p2p.exchange.blocks import BlockExchange
@@ -27,11 +32,6 @@ from hydra_node.p2p.identity import PeerId
 from hydra_node.p2p.node.handler_threads import HandlerThreads
 from hydra_node.p2p.node.peer import PeerNode
 from hydra_node.p2p.transport.frames import Message
-from hydra_node.storage.blockstore.fetching import first_error
-from hydra_node.storage.blockstore.store import BlockStore
-from hydra_node.storage.errors import ContentNotFoundError, CorruptBlockError, InvalidCidError, StorageError
-from hydra_node.storage.ipld.cid import Cid
-from hydra_node.storage.threads import to_store_thread
 
 log = logging.getLogger(__name__)
 

@@ -8,9 +8,9 @@ from threading import Lock
 import numpy as np
 from cachetools import LRUCache
 
+from hydra_node.ipfs.blockstore.store import BlockStore
+from hydra_node.ipfs.ipld.cid import Cid, Codec
 from hydra_node.p2p.errors import MalformedFrameError
-from hydra_node.storage.blockstore.store import BlockStore
-from hydra_node.storage.ipld.cid import Cid, Codec
 
 SEGMENT = 16384
 """Maximum blocks per segment (4 GiB of file data). Each segment is downloaded separately."""

@@ -3,11 +3,11 @@
 import asyncio
 from pathlib import Path
 
+from hydra_node.ipfs.blockstore import tags
+from hydra_node.ipfs.blockstore.store import BlockStore
+from hydra_node.ipfs.ipld.cid import Cid
+from hydra_node.ipfs.threads import to_store_thread
 from hydra_node.p2p.exchange.blocks import BlockExchange
-from hydra_node.storage.blockstore import tags
-from hydra_node.storage.blockstore.store import BlockStore
-from hydra_node.storage.ipld.cid import Cid
-from hydra_node.storage.threads import to_store_thread
 
 POLL_SECONDS = 0.2
 

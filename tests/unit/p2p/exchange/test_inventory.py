@@ -8,15 +8,15 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from hydra_node.ipfs.blockstore.store import BlockStore
+from hydra_node.ipfs.errors import BlockNotFoundError
+from hydra_node.ipfs.ipld import unixfs
+from hydra_node.ipfs.ipld.cid import Cid, Codec
 from hydra_node.p2p.errors import MalformedFrameError
 from hydra_node.p2p.exchange import inventory
 from hydra_node.p2p.exchange.banlist import BAN_SECONDS, MAX_BANS, BanList
 from hydra_node.p2p.exchange.inventory import Inventory, from_bitmap, to_bitmap
 from hydra_node.p2p.identity import Identity
-from hydra_node.storage.blockstore.store import BlockStore
-from hydra_node.storage.errors import BlockNotFoundError
-from hydra_node.storage.ipld import unixfs
-from hydra_node.storage.ipld.cid import Cid, Codec
 
 
 @given(st.integers(1, 200).flatmap(lambda n: st.tuples(st.just(n), st.sets(st.integers(0, n - 1)))))

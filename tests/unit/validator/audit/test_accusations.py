@@ -6,18 +6,18 @@ from typing import Any
 import pytest
 from msgspec import msgpack, structs
 
+from hydra_node.allreduce.core import record
+from hydra_node.allreduce.tensor import vectors
 from hydra_node.chain.bindings.events import TrainerBanned
 from hydra_node.chain.enums import Role
-from hydra_node.collective.protocol import record
-from hydra_node.collective.tensor import vectors
-from hydra_node.jobs import accusations
-from hydra_node.jobs.accusations import Judgment
-from hydra_node.jobs.replay import Offence
-from hydra_node.jobs.segments import InvalidStepError, SignedStep, check_signed
+from hydra_node.ipfs.errors import ContentNotFoundError
+from hydra_node.ipfs.ipld.cid import Cid
+from hydra_node.ipfs.ipld.unixfs import cid_of
 from hydra_node.p2p.identity import Identity
-from hydra_node.storage.errors import ContentNotFoundError
-from hydra_node.storage.ipld.cid import Cid
-from hydra_node.storage.ipld.unixfs import cid_of
+from hydra_node.protocol.jobs import accusations
+from hydra_node.protocol.jobs.accusations import Judgment
+from hydra_node.protocol.jobs.replay import Offence
+from hydra_node.protocol.jobs.segments import InvalidStepError, SignedStep, check_signed
 from hydra_validator.audit.rounds import Holdings
 from tests.support.validator.recorded_job import JOB_ID, RecordedJob
 from tests.support.validator.scripted_swarm import ANN, BEN, EVE, MEMBERS, negated, wallet_of

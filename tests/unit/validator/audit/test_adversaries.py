@@ -7,15 +7,15 @@ from typing import Any
 import numpy as np
 import pytest
 
-from hydra_node.collective.consensus.slot import Slot
-from hydra_node.collective.member import Member
-from hydra_node.collective.protocol.events import Sum
-from hydra_node.collective.tensor.piece import Piece, measure
-from hydra_node.jobs import deterrence
-from hydra_node.jobs.replay import Offence
-from hydra_node.jobs.segments import SignedStep
-from hydra_node.testing.adversaries.gradients import ATTACKS, Adversary
-from hydra_node.testing.adversaries.members import PROTOCOL_ATTACKS
+from hydra_node.allreduce.consensus.slot import Slot
+from hydra_node.allreduce.core.events import Sum
+from hydra_node.allreduce.member import Member
+from hydra_node.allreduce.tensor.piece import Piece, measure
+from hydra_node.protocol.jobs import deterrence
+from hydra_node.protocol.jobs.replay import Offence
+from hydra_node.protocol.jobs.segments import SignedStep
+from hydra_node.roles.adversaries.gradients import ATTACKS, Adversary
+from hydra_node.roles.adversaries.members import PROTOCOL_ATTACKS
 from hydra_validator.audit.follower import FalseStep
 from tests.support.validator.following import follow, follower_of
 from tests.support.validator.scripted_swarm import ANN, DATA, EVE, MEMBERS, PEERS, negated, program, three_trainers

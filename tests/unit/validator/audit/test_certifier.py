@@ -6,7 +6,7 @@ from dataclasses import replace
 import pytest
 
 from hydra_node.chain.bindings.structs import Attempt, Certificate, TrainingTerms
-from hydra_node.jobs.head import Certification, Head, Restart
+from hydra_node.protocol.jobs.head import Certification, Head, Restart
 from hydra_validator.audit.certifier import (
     GATHER_SECONDS,
     RECOVERY_SECONDS,

@@ -12,9 +12,9 @@ import pytest
 import torch
 from torch import nn
 
-from hydra_node.exact import seeding
-from hydra_node.training.engine.compute import FlatModel
-from hydra_node.training.engine.program import Program
+from hydra_node.compute.engine.compute import FlatModel
+from hydra_node.compute.engine.program import Program
+from hydra_node.compute.exact import seeding
 from tests.support.training.programs import classifier_feeds, trace_program, with_spec
 from tests.support.validator.scripted_swarm import DATA, FIELDS, Step, Swarm, identities, program, three_trainers
 
@@ -71,7 +71,7 @@ TRAPS: dict[str, Callable[[], Trap]] = {
 @pytest.fixture(autouse=True)
 def threads_for_small_graphs(monkeypatch: pytest.MonkeyPatch) -> None:
     """Otherwise these graphs would run on one thread, however many a trainer has."""
-    monkeypatch.setattr("hydra_node.exact.fused.executor.OPERATIONS_PER_THREAD", 1)
+    monkeypatch.setattr("hydra_node.compute.exact.fused.executor.OPERATIONS_PER_THREAD", 1)
 
 
 @cache

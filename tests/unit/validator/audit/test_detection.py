@@ -16,11 +16,11 @@ from unittest import mock
 import numpy as np
 import pytest
 
-from hydra_node.testing.adversaries.gradients import ATTACKS
-from hydra_node.training.data.samples import Samples
-from hydra_node.training.engine.evaluate import accuracy
-from hydra_node.training.engine.program import Program
-from hydra_node.training.engine.state import TrainState
+from hydra_node.compute.data.samples import Samples
+from hydra_node.compute.engine.evaluate import accuracy
+from hydra_node.compute.engine.program import Program
+from hydra_node.compute.engine.state import TrainState
+from hydra_node.roles.adversaries.gradients import ATTACKS
 from hydra_validator.audit.follower import FalseStep
 from tests.support.data import mnist
 from tests.support.training.digits import digits_samples, labeled

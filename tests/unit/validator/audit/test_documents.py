@@ -5,9 +5,9 @@ from typing import Any
 
 import pytest
 
-from hydra_node import settlements
 from hydra_node.chain.rewards.tree import Reward, RewardTree
-from hydra_node.storage.ipld.unixfs import cid_of
+from hydra_node.ipfs.ipld.unixfs import cid_of
+from hydra_node.protocol import settlements
 
 TREE = RewardTree(7, [Reward("0x" + "ab" * 20, 5, bytes(32))])
 

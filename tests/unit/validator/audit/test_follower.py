@@ -8,12 +8,12 @@ import numpy as np
 import pytest
 from msgspec import structs
 
-from hydra_node.collective.protocol import record
-from hydra_node.collective.tensor import vectors
-from hydra_node.curves import Evaluation
-from hydra_node.jobs.replay import Offence
-from hydra_node.jobs.segments import InvalidStepError, SignedStep
-from hydra_node.training.data.sampler_state import MAX_LISTED, SamplerState
+from hydra_node.allreduce.core import record
+from hydra_node.allreduce.tensor import vectors
+from hydra_node.compute.data.sampler_state import MAX_LISTED, SamplerState
+from hydra_node.protocol.curves import Evaluation
+from hydra_node.protocol.jobs.replay import Offence
+from hydra_node.protocol.jobs.segments import InvalidStepError, SignedStep
 from hydra_validator.audit.follower import EMPTY_STEPS, FalseStep, LossAlarm
 from tests.support.validator.following import follow, follower_of
 from tests.support.validator.scripted_swarm import (

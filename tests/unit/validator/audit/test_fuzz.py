@@ -8,12 +8,12 @@ from typing import Any
 import pytest
 from msgspec import Struct, structs
 
-from hydra_node import settlements
-from hydra_node.collective.protocol import messages
-from hydra_node.collective.tensor import vectors
-from hydra_node.jobs.journal import parse_entry
-from hydra_node.jobs.segments import InvalidStepError, SignedStep, encode_segment
-from hydra_node.storage.ipld.cid import Cid
+from hydra_node.allreduce.core import messages
+from hydra_node.allreduce.tensor import vectors
+from hydra_node.ipfs.ipld.cid import Cid
+from hydra_node.protocol import settlements
+from hydra_node.protocol.jobs.journal import parse_entry
+from hydra_node.protocol.jobs.segments import InvalidStepError, SignedStep, encode_segment
 from tests.support.validator.following import follow, follower_of
 from tests.support.validator.recorded_job import JOB_ID, RATE, RecordedJob
 from tests.support.validator.scripted_swarm import ANN, BEN, EVE, PEERS, Step, three_trainers, wallet_of

@@ -7,11 +7,11 @@ from unittest.mock import AsyncMock
 
 import pytest
 
+from hydra_node.allreduce.core import record
 from hydra_node.chain.bindings.events import Certified, TrainerBanned
 from hydra_node.chain.bindings.structs import Certificate
-from hydra_node.collective.protocol import record
-from hydra_node.jobs.journal_sync import Activity, Status
-from hydra_node.sandbox.process import CouldNotCheckError
+from hydra_node.protocol.jobs.journal_sync import Activity, Status
+from hydra_node.system.sandbox.process import CouldNotCheckError
 from hydra_validator.audit import member
 from hydra_validator.audit.member import CommitteeMember
 from hydra_validator.audit.sandboxed import Offer

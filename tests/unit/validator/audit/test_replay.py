@@ -11,11 +11,11 @@ from unittest.mock import Mock
 import numpy as np
 import pytest
 
-from hydra_node.collective.tensor import vectors
-from hydra_node.jobs.replay import Offence, replay
-from hydra_node.jobs.segments import InvalidStepError
-from hydra_node.training.data.samples import InvalidSamplesError, LazySamples
-from hydra_node.training.optim import optimizers
+from hydra_node.allreduce.tensor import vectors
+from hydra_node.compute.data.samples import InvalidSamplesError, LazySamples
+from hydra_node.compute.optim import optimizers
+from hydra_node.protocol.jobs.replay import Offence, replay
+from hydra_node.protocol.jobs.segments import InvalidStepError
 from tests.support.paths import ROOT
 from tests.support.validator.scripted_swarm import ANN, BEN, DATA, EVE, PEERS, Claim, Lie, negated, three_trainers
 

@@ -9,15 +9,15 @@ import numpy as np
 import pytest
 from msgspec import structs
 
-from hydra_node import settlements
 from hydra_node.chain.bindings.structs import Result
 from hydra_node.chain.contracts.beacon import SeedUnavailableError
-from hydra_node.jobs.segments import MAX_STEP_BYTES, encode_segment
-from hydra_node.sandbox.process import CouldNotCheckError
-from hydra_node.storage.errors import ContentNotFoundError
-from hydra_node.storage.ipld.cid import Cid
-from hydra_node.storage.ipld.unixfs import cid_of
-from hydra_node.training.engine.evaluate import read_checkpoint
+from hydra_node.compute.engine.evaluate import read_checkpoint
+from hydra_node.ipfs.errors import ContentNotFoundError
+from hydra_node.ipfs.ipld.cid import Cid
+from hydra_node.ipfs.ipld.unixfs import cid_of
+from hydra_node.protocol import settlements
+from hydra_node.protocol.jobs.segments import MAX_STEP_BYTES, encode_segment
+from hydra_node.system.sandbox.process import CouldNotCheckError
 from hydra_validator.audit.rounds import Holdings
 from tests.support.sandbox import crash_in
 from tests.support.validator.recorded_job import JOB_ID, QUORUM, RATE, RecordedJob, vote_of
@@ -170,7 +170,7 @@ async def test_the_last_resort_pays_without_running_the_model(job: RecordedJob) 
     false = swarm.step({EVE: negated})
     job.certify(swarm, [false])
     job.accuse(false.signed, false.before)
-    await job.bench.compute("sabotage", partial(crash_in, "hydra_node.jobs.accusations.replay"))
+    await job.bench.compute("sabotage", partial(crash_in, "hydra_node.protocol.jobs.accusations.replay"))
     round_ = await job.open_round()
     with pytest.raises(CouldNotCheckError, match="accusation 0"):
         await job.result(round_)

@@ -2,12 +2,12 @@
 
 from dataclasses import replace
 
-from hydra_node.curves import StepMetrics
-from hydra_node.jobs.accusations import Judgment
-from hydra_node.jobs.replay import Offence
-from hydra_node.settlements import SettlementDocument, TrainerStatement
-from hydra_node.storage.ipld import dag
-from hydra_node.storage.ipld.cid import MAX_BLOCK_BYTES
+from hydra_node.ipfs.ipld import dag
+from hydra_node.ipfs.ipld.cid import MAX_BLOCK_BYTES
+from hydra_node.protocol.curves import StepMetrics
+from hydra_node.protocol.jobs.accusations import Judgment
+from hydra_node.protocol.jobs.replay import Offence
+from hydra_node.protocol.settlements import SettlementDocument, TrainerStatement
 from hydra_validator.audit.settlement import MAX_PENALTIES, PaidSegment, RoundInputs, penalties, rewards, settle
 
 ANN, EVE = "0x" + "Aa" * 20, "0x" + "Ee" * 20

@@ -8,8 +8,8 @@ import numpy as np
 import pytest
 from PIL import Image
 
-from hydra_node.campaigns.policy import ItemSchema
 from hydra_node.datasets.items import Item
+from hydra_node.protocol.campaigns.policy import ItemSchema
 from hydra_validator.scoring.score import Submission, SubmissionScore, score_campaign
 from tests.support.validator.digits_campaign import digits
 

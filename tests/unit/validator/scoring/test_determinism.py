@@ -13,11 +13,11 @@ import numpy as np
 import pytest
 from PIL import Image
 
-from hydra_node.campaigns.policy import ItemSchema
 from hydra_node.datasets import records
 from hydra_node.datasets.columns import Column
 from hydra_node.datasets.items import Item
-from hydra_node.inference.roles import Models
+from hydra_node.protocol.campaigns.policy import ItemSchema
+from hydra_node.protocol.scoring_models.roles import Models
 from hydra_validator.scoring import alignment, duplicates, encoders, linalg, neighbors, pieces, report
 from hydra_validator.scoring.score import CampaignScore, Submission, score_campaign
 from tests.support.paths import ROOT

@@ -15,11 +15,11 @@ import pytest
 from benchmarks.campaigns import Trial, load_models
 from benchmarks.support import data, shifts
 from benchmarks.support.lots import Corpus
-from hydra_node.campaigns.policy import ItemSchema
-from hydra_node.campaigns.reading import read_items
 from hydra_node.datasets.items import Item
 from hydra_node.datasets.readers import ReadOptions
-from hydra_node.inference import files
+from hydra_node.protocol.campaigns.policy import ItemSchema
+from hydra_node.protocol.campaigns.reading import read_items
+from hydra_node.protocol.scoring_models import files
 from hydra_validator.campaign.local import DryRun
 from hydra_validator.scoring.score import Submission, score_campaign
 from tests.support.data import require_data

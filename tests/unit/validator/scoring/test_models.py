@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 import torch
 
-from hydra_node.inference import models
+from hydra_node.protocol.scoring_models import models
 from hydra_validator.scoring import pieces
 from hydra_validator.scoring.score import CampaignScore
 from tests.support.machines import start_machine

@@ -18,13 +18,13 @@ import numpy as np
 import pytest
 from pydantic import ValidationError
 
-from hydra_node.campaigns.policy import CampaignPolicy, ItemSchema
-from hydra_node.campaigns.scores import Scores
 from hydra_node.datasets import items
-from hydra_node.host import Host
-from hydra_node.storage.errors import MalformedNodeError, QuotaExceededError
-from hydra_node.storage.ipld import dag, dagpb, unixfs
-from hydra_node.storage.ipld.cid import Cid, Codec
+from hydra_node.ipfs.errors import MalformedNodeError, QuotaExceededError
+from hydra_node.ipfs.ipld import dag, dagpb, unixfs
+from hydra_node.ipfs.ipld.cid import Cid, Codec
+from hydra_node.p2p.host import Host
+from hydra_node.protocol.campaigns.policy import CampaignPolicy, ItemSchema
+from hydra_node.protocol.campaigns.scores import Scores
 from hydra_validator.campaign import sandboxed
 from hydra_validator.campaign.payloads import Payloads, Reveal, read_file
 from hydra_validator.committee.workers import Workers

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from hydra_node.campaigns.policy import CampaignPolicy
-from hydra_node.campaigns.wants import parse_wants
 from hydra_node.datasets.items import Item
+from hydra_node.protocol.campaigns.policy import CampaignPolicy
+from hydra_node.protocol.campaigns.wants import parse_wants
 from hydra_validator.scoring import report
 from hydra_validator.scoring.rule import REASONS
 from hydra_validator.scoring.score import CampaignScore, SubmissionScore, score_campaign

@@ -2,7 +2,7 @@
 
 import pytest
 
-from hydra_node.storage.ipld import dag
+from hydra_node.ipfs.ipld import dag
 from hydra_validator.scoring import report
 from hydra_validator.scoring.score import score_campaign, seed_of
 from tests.support.validator.digits_campaign import SCHEMA, cast

@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 
 from hydra_node.chain.rewards import merkle
 from hydra_node.chain.rewards.tree import NO_ROOT, RewardTree
-from hydra_node.storage.ipld import dag
+from hydra_node.ipfs.ipld import dag
 from hydra_validator.rewards import split
 from hydra_validator.scoring.report import InvalidReportError, Payload, Round, build, verify
 from hydra_validator.scoring.score import CampaignScore, SubmissionScore

@@ -10,11 +10,11 @@ import pytest
 
 from benchmarks import hate_speech as benchmark
 from benchmarks.support import hate_speech
-from hydra_node.campaigns.policy import InvalidPolicyError, check_roles
 from hydra_node.datasets.items import Item
-from hydra_node.inference import files
-from hydra_node.inference.models import HATEFUL, LOG_UNIT, OBJECTS, SafetyModel
-from hydra_node.inference.roles import Models
+from hydra_node.protocol.campaigns.policy import InvalidPolicyError, check_roles
+from hydra_node.protocol.scoring_models import files
+from hydra_node.protocol.scoring_models.models import HATEFUL, LOG_UNIT, OBJECTS, SafetyModel
+from hydra_node.protocol.scoring_models.roles import Models
 from hydra_validator.scoring import pieces
 from hydra_validator.scoring.rule import OFFENSIVE
 from hydra_validator.scoring.score import Submission, score_campaign

@@ -9,9 +9,9 @@ import time
 import numpy as np
 import pytest
 
-from hydra_node.campaigns.capacity import Capacity
-from hydra_node.campaigns.policy import ItemSchema
 from hydra_node.datasets.items import Item
+from hydra_node.protocol.campaigns.capacity import Capacity
+from hydra_node.protocol.campaigns.policy import ItemSchema
 from hydra_validator.scoring.score import Submission, score_campaign
 from tests.support.data import require_data
 

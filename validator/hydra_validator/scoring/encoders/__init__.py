@@ -2,9 +2,9 @@
 
 from collections.abc import Sequence
 
-from hydra_node.campaigns.policy import ItemSchema
 from hydra_node.datasets.items import Item
-from hydra_node.inference.roles import Models
+from hydra_node.protocol.campaigns.policy import ItemSchema
+from hydra_node.protocol.scoring_models.roles import Models
 from hydra_validator.scoring.encoders.images import ImageEncoder
 from hydra_validator.scoring.encoders.tables import TableEncoder
 from hydra_validator.scoring.encoders.texts import TextEncoder, decode_text

@@ -9,10 +9,10 @@ from typing import Self
 import numpy as np
 from numpy.typing import NDArray
 
-from hydra_node.campaigns.policy import ItemSchema
-from hydra_node.campaigns.reading import table_cells
 from hydra_node.datasets import unicode
 from hydra_node.datasets.items import Item
+from hydra_node.protocol.campaigns.policy import ItemSchema
+from hydra_node.protocol.campaigns.reading import table_cells
 from hydra_validator.scoring.rows import LIMIT, Features, Quality, Rows, Values, hash_cells, to_features
 
 _PLACES = 1 << 20  # in a column's range, when its deviation is measured

@@ -13,16 +13,16 @@ import numpy as np
 from numpy.typing import NDArray
 from sklearn.feature_extraction.text import HashingVectorizer
 
-from hydra_node.campaigns.policy import FLUENCY_TOKENS, ItemSchema
 from hydra_node.datasets import unicode
 from hydra_node.datasets.columns import Column
 from hydra_node.datasets.features import ROLE_MARKS, split
 from hydra_node.datasets.items import Item
-from hydra_node.inference.roles import Models
+from hydra_node.protocol.campaigns.policy import FLUENCY_TOKENS, ItemSchema
+from hydra_node.protocol.scoring_models.roles import Models
 from hydra_validator.scoring.rows import Features, Rows, Values, hash_tokens, to_features
 
 if TYPE_CHECKING:
-    from hydra_node.inference.models import LanguageModel
+    from hydra_node.protocol.scoring_models.models import LanguageModel
 
 _TEXT_FEATURES = 512
 _TEXT_LENGTH = 400  # of an encoded text: single features seldom reach their limit

@@ -1,0 +1,43 @@
+"""The Paxos acceptor, kept in isolation because safety depends on it."""
+
+from dataclasses import dataclass
+
+from hydra_node.allreduce.core import record as records
+from hydra_node.allreduce.core.record import Record
+
+NO_ATTEMPT = -1
+MAX_ATTEMPT_GAP = 2**32
+"""No slot sees this many attempts. A larger jump is an attack that tries to exhaust the attempt numbers."""
+
+
+@dataclass(slots=True)
+class Acceptor:
+    """One member's promises and votes at one height (Lamport, "Paxos Made Simple", 2001).
+
+    An attempt is a Paxos ballot number. The acceptor rejects attempts below `promised`, votes for at most one record
+    per attempt, and reports its latest vote to every later proposer.
+    """
+
+    promised: int = NO_ATTEMPT
+    voted_attempt: int = NO_ATTEMPT
+    voted: Record | None = None
+
+    def is_plausible(self, attempt: int) -> bool:
+        """Return whether `attempt` is within the allowed gap. Rejecting an attempt is always safe."""
+        return attempt <= self.promised + MAX_ATTEMPT_GAP
+
+    def promise(self, attempt: int) -> bool:
+        """Promise to reject attempts below `attempt`; return False if a higher one was already promised."""
+        if attempt < self.promised:
+            return False
+        self.promised = attempt
+        return True
+
+    def vote(self, attempt: int, record: Record) -> bool:
+        """Vote for `record` in `attempt` if permitted, and return whether it was."""
+        if attempt < self.promised:
+            return False
+        if self.voted_attempt == attempt and self.voted is not None:
+            return records.digest(self.voted) == records.digest(record)
+        self.promised, self.voted_attempt, self.voted = attempt, attempt, record
+        return True

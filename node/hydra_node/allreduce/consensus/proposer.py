@@ -1,0 +1,391 @@
+"""The Paxos proposer for one slot: plans and proposes steps and view changes, and replaces a failed leader.
+
+Attempt a belongs to member a mod n of the view. Attempt 0 is the leader's and skips phase 1, since no earlier vote can
+exist. Later attempts first collect promises from a quorum and re-propose the latest value that may have been chosen.
+"""
+
+import operator
+from collections import Counter
+from collections.abc import Collection, Iterable, Mapping
+from dataclasses import dataclass, field
+
+from hydra_node.allreduce.consensus.acceptor import MAX_ATTEMPT_GAP
+from hydra_node.allreduce.consensus.disputes import MAX_UNPROVEN_RETRIES, Disputes
+from hydra_node.allreduce.consensus.probation import next_members
+from hydra_node.allreduce.consensus.slot import Slot
+from hydra_node.allreduce.consensus.validity import BANNED, DOWN, IDLE, INVALID_PROPOSAL, LEFT
+from hydra_node.allreduce.core import aliases
+from hydra_node.allreduce.core import record as records
+from hydra_node.allreduce.core.context import Context
+from hydra_node.allreduce.core.events import RequestPlan
+from hydra_node.allreduce.core.messages import Accept, Plan, Prepare, Promise, Report, Resend, Status
+from hydra_node.allreduce.core.record import Ranges, Record, StepRecord, View, ViewRecord
+from hydra_node.allreduce.reduction import Round
+from hydra_node.batching.telemetry import MAX_SECONDS
+
+INFINITY = float("inf")
+MAX_ATTEMPT_JUMP = MAX_ATTEMPT_GAP // 16
+"""Small enough that an acceptor that missed some attempts still finds the next one plausible."""
+
+
+@dataclass(slots=True)
+class Proposal:
+    """One attempt by this member, with the `plan` and `record` broadcast in it, and a `draft` of the record."""
+
+    attempt: int
+    started: float
+    promises: dict[str, Promise] = field(default_factory=dict)
+    plan: Plan | None = None
+    record: Record | None = None
+    draft: StepRecord | None = None
+    disputes: Disputes | None = None
+
+
+class Proposer:
+    """Active only while all members of lower `rank` (index in the view) are due for removal."""
+
+    def __init__(self, slot: Slot) -> None:
+        self.slot = slot
+        self.context: Context = slot.context
+        self.view: View = slot.view
+        self.rank = self.view.members.index(self.context.me)
+        self.proposal: Proposal | None = None
+        self.wake_at = INFINITY
+        self._outbid = -1
+        self._peer_attempts: dict[str, int] = {}
+        self._outbid_peers: set[str] = set()
+        self._late: set[str] = set()
+        self._unproven_retries = 0
+        self._answered: set[str] = set()  # since the last heartbeat, because a plan is far larger than its request
+        self._plan_requested = False
+        self._planned: Mapping[str, Ranges] | None = None
+
+    def receive(self, sender: str, message: Promise | Report, now: float) -> None:
+        """Handle a response to this member's attempt. Late reports still update telemetry."""
+        if sender not in self.view.members:
+            return
+        if isinstance(message, Report) and message.telemetry is not None:
+            self.context.telemetry[sender] = message.telemetry
+        proposal = self.proposal
+        if proposal is None or message.attempt != proposal.attempt:
+            return
+        if isinstance(message, Promise):
+            proposal.promises[sender] = message
+        elif proposal.plan is not None and self.slot.round is not None:
+            self.slot.round.record_report(sender, message, now)
+            proposal.draft = None
+
+    def resend(self, peer: str, request: Resend) -> None:
+        """Retransmit this attempt's plan and proposal to a member that has lost them."""
+        proposal = self.proposal
+        if proposal is None or request.attempt != proposal.attempt or peer not in self.view.members:
+            return
+        if peer in self._answered:
+            return
+        self._answered.add(peer)
+        if request.plan and proposal.plan is not None:
+            self._send((peer,), proposal.plan)
+        if proposal.record is not None:
+            self._send((peer,), Accept(**self._fence(proposal), record=proposal.record))
+
+    def on_status(self, peer: str, status: Status) -> None:
+        """Have an owner repeat a lost report, and outbid a member's promised attempt if it is higher.
+
+        Each peer can force the latter only once: it may be lying, and a quorum without it need not wait.
+        """
+        attempt, current = status.promised, self.slot.round
+        plan = self.proposal.plan if self.proposal is not None else None
+        if plan is not None and current is not None and status.reported == plan.attempt and peer not in current.reports:
+            self.resend(peer, Resend(height=plan.height, view=plan.view, attempt=plan.attempt, plan=True))
+        self._peer_attempts[peer] = attempt
+        if attempt > self._highest_attempt() and peer not in self._outbid_peers:
+            self._outbid_peers.add(peer)
+            self._outbid = self._clamp_attempt(attempt)
+
+    def abandon(self) -> None:
+        """Abandon the current attempt; the next one uses a higher number."""
+        if self.proposal is not None:
+            self._outbid = max(self._outbid, self.proposal.attempt)
+            self.proposal = None
+
+    def planned(self, step: int, ranges: Mapping[str, Ranges]) -> None:
+        if step == self.slot.log.step:
+            self._planned = {peer: ranges.get(peer, ()) for peer in self.view.members}
+
+    def drive(self, now: float) -> None:
+        self.wake_at = INFINITY
+        if not self._is_leader() or self._count_alive() < self.view.majority:
+            return
+        proposal = self.proposal
+        if proposal is None:
+            proposal = self._begin(now)
+        if proposal.record is not None:
+            self._watch_proposal(proposal, now)
+        elif proposal.attempt == 0 or (self._has_quorum(proposal) and self._has_enough_promises(proposal, now)):
+            self._choose(proposal, now)
+        elif self._highest_attempt() > proposal.attempt:
+            self._retry_at(proposal.started + self.context.options.min_timeout, now, ())
+
+    def on_heartbeat(self) -> None:
+        """Retransmit `Prepare` to the members that have not promised. They ask for other lost messages themselves."""
+        self._answered.clear()
+        proposal = self.proposal
+        if proposal is None or not self._is_leader():
+            return
+        if proposal.record is None and proposal.disputes is not None:
+            proposal.disputes.repeat_requests()
+        if proposal.record is None and proposal.plan is None and proposal.attempt > 0:
+            silent = (peer for peer in self.view.members if peer != self.context.me and peer not in proposal.promises)
+            self.context.send(silent, Prepare(**self._fence(proposal)))
+
+    # leadership and quorum
+
+    def _is_leader(self) -> bool:
+        earlier = self.view.members[: self.rank]
+        return all(self.context.should_remove(peer) for peer in earlier)
+
+    def _count_alive(self) -> int:
+        """Count the live voters, including a stand-in in a two-member view (`Replica.stands_in`)."""
+        down = self.context.down
+        if len(self.view.members) == 2:
+            down = down - set(self.context.joining)
+        return sum(peer not in down for peer in self.view.members)
+
+    def _begin(self, now: float) -> Proposal:
+        """Start this member's next attempt."""
+        highest = max(self._highest_attempt(), self.proposal.attempt if self.proposal is not None else -1)
+        attempt = self._next_attempt(highest)
+        self.proposal = Proposal(attempt, now)
+        if attempt > 0:
+            self.context.send(self.view.members, Prepare(**self._fence(self.proposal)))
+        return self.proposal
+
+    def _highest_attempt(self) -> int:
+        """Return the attempt to outbid: the highest one that denies lower attempts a quorum of live members."""
+        live = (attempt for peer, attempt in self._peer_attempts.items() if peer not in self.context.down)
+        reported = sorted(live, reverse=True)
+        spare = max(0, self._count_alive() - self.view.majority)
+        lost = self._clamp_attempt(reported[spare]) if len(reported) > spare else -1
+        return max(self.slot.acceptor.promised, self._outbid, lost)
+
+    def _clamp_attempt(self, attempt: int) -> int:
+        """Clamp `attempt` to a jump that acceptors will find plausible."""
+        own = self.proposal.attempt if self.proposal is not None else -1
+        return min(attempt, max(self.slot.acceptor.promised, own) + MAX_ATTEMPT_JUMP)
+
+    def _next_attempt(self, highest: int) -> int:
+        """Return the lowest attempt above `highest` that belongs to this member."""
+        count = len(self.view.members)
+        return highest + 1 + (self.rank - highest - 1) % count
+
+    def _has_quorum(self, proposal: Proposal) -> bool:
+        return len(proposal.promises) >= self.view.majority
+
+    def _has_enough_promises(self, proposal: Proposal, now: float) -> bool:
+        """Return whether to stop waiting for promises beyond the quorum.
+
+        A single member may know the step's plan and be working on it. More promises also help to rule out that a lone
+        vote was committed.
+        """
+        step, promises = self.slot.log.step, proposal.promises.values()
+        reported = any(each.step == step and each.ranges for each in promises)
+        planned = reported or self.context.ranges_of(step) is not None
+        if proposal.plan is not None or (planned and all(each.voted is None for each in promises)):
+            return True
+        deadline = proposal.started + self.context.options.min_timeout
+        silent = self.context.down | self.context.faulty_proposers
+        if now >= deadline or all(peer in proposal.promises for peer in self.view.members if peer not in silent):
+            return True
+        self.wake_at = min(self.wake_at, deadline)
+        return False
+
+    # choosing a value
+
+    def _choose(self, proposal: Proposal, now: float) -> None:
+        adopted = self._voted_value(proposal)
+        if adopted is not None:
+            self._propose(proposal, adopted)
+        elif proposal.plan is not None:
+            self._watch_round(proposal, proposal.plan, now)
+        elif self.context.finished(self.slot.log):
+            return
+        elif (change := self._build_view_change(proposal)) is not None:
+            self._propose(proposal, change)
+        elif self.rank == 0 and self.context.may_start(self.slot.log.step):
+            self._plan(proposal)
+
+    def _voted_value(self, proposal: Proposal) -> StepRecord | ViewRecord | None:
+        """Return the value that must be re-proposed because an earlier attempt may have committed it.
+
+        A committed value has a quorum of votes, which its voters still report. A value that falls short even counting
+        all non-responders was not committed, so one Byzantine member cannot force it. In a two-member view a vote may
+        have been lost in a restart (`Replica.stands_in`), so every vote counts.
+        """
+        votes = [(promise.voted_attempt, promise.voted) for promise in proposal.promises.values() if promise.voted]
+        counts = Counter(records.digest(record) for _, record in votes)
+        silent = len(self.view.members) - len(proposal.promises)
+        needed = self.view.majority - silent if len(self.view.members) > 2 else 1
+        possible = [vote for vote in votes if counts[records.digest(vote[1])] >= needed]
+        return max(possible, key=operator.itemgetter(0))[1] if possible else None
+
+    def _build_view_change(self, proposal: Proposal) -> ViewRecord | None:
+        """Build the next view if any peer is down, leaving, banned or joining."""
+        context, view = self.context, self.view
+        self._adopt_assignment(proposal)
+        removed = {peer: self._removal_reason(peer) for peer in view.members if context.should_remove(peer)}
+        joining = {
+            peer: incarnation
+            for peer, incarnation in context.joining.items()
+            if not context.is_banned(peer) and view.incarnation(peer) != incarnation
+        }
+        remaining = [peer for peer in view.members if peer not in removed and peer not in joining]
+        members = next_members(context, self.slot.log, remaining, list(joining))
+        removed |= {peer: IDLE for peer in remaining if peer not in members}
+        incarnations = tuple(joining[peer] if peer in joining else view.incarnation(peer) or 0 for peer in members)
+        if not members or (members, incarnations) == (view.members, view.incarnations):
+            return None
+        return ViewRecord(
+            swarm=context.swarm,
+            height=self.slot.log.height,
+            view=view.number,
+            attempt=proposal.attempt,
+            step=self.slot.log.step,
+            next=View(view.number + 1, members, incarnations),
+            removed=removed,
+            previous_digest=self.slot.log.head,
+        )
+
+    def _removal_reason(self, peer: str) -> str:
+        if self.context.is_banned(peer):
+            return BANNED
+        if peer in self.context.faulty_proposers:
+            return INVALID_PROPOSAL
+        return LEFT if peer in self.context.leaving else DOWN
+
+    def _adopt_assignment(self, proposal: Proposal) -> None:
+        """Recover the previous leader's sample assignment from the promises, so that no work is repeated."""
+        if self.context.ranges_of(self.slot.log.step) is not None:
+            return
+        for promise in proposal.promises.values():
+            reported = promise.ranges if promise.step == self.slot.log.step else None
+            if reported is not None and self.context.can_apply(self.slot.log, reported):
+                self.context.assignment = (promise.step, reported)
+
+    def _plan(self, proposal: Proposal) -> None:
+        context, step = self.context, self.slot.log.step
+        self._adopt_assignment(proposal)
+        ranges = context.ranges_of(step)
+        if ranges is None:
+            ranges = self._planned
+        if ranges is None:
+            if context.synced and not self._plan_requested:
+                self._plan_requested = True
+                known = {peer: context.telemetry[peer] for peer in self.view.members if peer in context.telemetry}
+                context.request(RequestPlan(step, self.view.members, known))
+            return
+        participants = tuple(peer for peer in self.view.members if peer not in context.down)
+        candidates = tuple(peer for peer in participants if peer not in self._late)
+        if not candidates:
+            self._late.clear()
+        shards = context.speeds.assign(candidates or participants, len(self.view.members))
+        proposal.plan = Plan(
+            **self._fence(proposal),
+            step=step,
+            participants=participants,
+            owners=shards.owners,
+            shares=shards.shares,
+            gather_seconds=min(MAX_SECONDS, shards.seconds),
+            ranges=dict(ranges),
+        )
+        self._send(self.view.members, proposal.plan)
+
+    def _propose(self, proposal: Proposal, record: Record) -> None:
+        proposal.record = record
+        # Owners come first, since they may have to sum their shards again.
+        owners = proposal.plan.owners if proposal.plan is not None else ()
+        members = sorted(self.view.members, key=lambda peer: peer not in owners)
+        self._send(members, Accept(**self._fence(proposal), record=record))
+
+    def _send(self, to: Iterable[str], message: Plan | Accept) -> None:
+        self.context.send(to, aliases.shorten(message, self.view))
+
+    # timeouts and retries
+
+    def _watch_round(self, proposal: Proposal, plan: Plan, now: float) -> None:
+        """Propose once every owner has reported; retry without owners that are down or too slow."""
+        current = self.slot.round
+        if current is not None and current.plan.attempt != proposal.attempt:
+            current = None
+        ready = current is not None and all(owner in current.reports for owner in plan.owners)
+        # Propose a complete round even if a member claims a higher attempt: the rest may form a quorum.
+        if self._highest_attempt() > proposal.attempt and not ready:
+            self._retry_at(proposal.started + self.context.options.min_timeout, now, ())
+            return
+        if current is None:
+            return
+        if any(peer in self.context.down for peer in plan.owners):
+            self._begin(now)
+            return
+        if ready:
+            self._propose_step(proposal, current, now)
+            return
+        silent = [owner for owner in plan.owners if owner not in current.reports]
+        if preempted := [owner for owner in silent if self._peer_attempts.get(owner, -1) > proposal.attempt]:
+            # They ignore this attempt, and after an outage the deadline below can be minutes away.
+            self._retry_at(proposal.started + self.context.options.min_timeout, now, preempted)
+        elif current.reports_half_at is not None:
+            options = self.context.options
+            elapsed = current.reports_half_at - current.started
+            deadline = current.reports_half_at + options.straggler_timeout(elapsed) + options.min_timeout
+            self._retry_at(deadline, now, silent)
+
+    def _propose_step(self, proposal: Proposal, current: Round, now: float) -> None:
+        """Propose the record that the owners' reports yield, once no contribution in it is disputed."""
+        if (draft := proposal.draft or current.build_record(self.slot.log)) is None:
+            return
+        disputes = proposal.disputes or Disputes(self.context, current)
+        proposal.draft, proposal.disputes = draft, disputes
+        current.confirmed.update(draft.contributors)
+        if self.context.options.grace and (delay := disputes.drive(draft, now)) is not None:
+            self._retry_at(delay.until, now, delay.owners)
+        elif disputes.suspects and self._unproven_retries < MAX_UNPROVEN_RETRIES:
+            self._unproven_retries += 1
+            self._retry_at(now, now, disputes.suspects)
+        else:
+            self._propose(proposal, draft)
+
+    def _watch_proposal(self, proposal: Proposal, now: float) -> None:
+        """Retry if the result is incomplete at the deadline or a higher attempt preempted this one."""
+        options, current = self.context.options, self.slot.round
+        if self._highest_attempt() > proposal.attempt:
+            self._retry_at(proposal.started + options.min_timeout, now, ())
+        elif isinstance(proposal.record, StepRecord) and not proposal.record.result_digest and current is not None:
+            missing = current.missing_parts()
+            if any(owner in self.context.down for owner in missing):
+                self._begin(now)
+            elif missing:
+                self._retry_at(current.parts_deadline(now), now, missing)
+            elif now >= current.parts_deadline(now) and (equivocating := self.slot.find_equivocating_owners(now)):
+                self._retry_at(now, now, equivocating)
+        else:
+            self._retry_at(proposal.started + options.failure_timeout, now, ())
+
+    def _retry_at(self, deadline: float, now: float, late: Collection[str]) -> None:
+        """Start the next attempt at the deadline. The `late` owners get no shard in it, nor in the next steps."""
+        if now >= deadline:
+            for owner in late:
+                self.context.speeds.observe(owner)
+            self._late.update(late)
+            self._begin(now)
+        else:
+            self.wake_at = min(self.wake_at, deadline)
+
+    def _fence(self, proposal: Proposal) -> dict[str, int]:
+        return {"height": self.slot.log.height, "view": self.view.number, "attempt": proposal.attempt}
+
+
+class PassiveProposer(Proposer):
+    """Never proposes. Used by a stand-in, which only votes for its previous incarnation."""
+
+    def _is_leader(self) -> bool:
+        return False

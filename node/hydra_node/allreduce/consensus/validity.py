@@ -1,0 +1,71 @@
+"""What a member checks before it votes for a record.
+
+With a roster, validators check every step again. A step that they refuse stalls the job and convicts nobody, so members
+apply the same rules first.
+"""
+
+from hydra_node.allreduce.core.context import Context
+from hydra_node.allreduce.core.log import Log
+from hydra_node.allreduce.core.record import StepRecord, View, ViewRecord, validly_signed
+
+# Reasons for which a view removes a member.
+BANNED = "banned"
+DOWN = "gone"
+IDLE = "idle"
+INVALID_PROPOSAL = "invalid proposal"
+LEFT = "left"
+
+
+def is_faithful(context: Context, record: StepRecord, attempt: int) -> bool:
+    """Return whether a step belongs to `attempt`, and says only what its contributors signed or what follows from it.
+
+    This does not depend on the local state, so a proposer that fails it is certainly faulty.
+    """
+    is_reproposed = bool(record.result_digest)
+    if record.attempt > attempt or is_reproposed != (record.attempt < attempt):
+        return False
+    if record.codec != context.options.codec:
+        return False
+    if context.roster is not None and not record.has_assigned_samples():
+        return False
+
+    def verify(peer: str, message: bytes, signature: bytes) -> bool:
+        incarnation = record.incarnations[record.members.index(peer)]
+        held = context.contributions.find(record.step, peer, incarnation, record.ranges.get(peer, ()))
+        verified = (held.commitment.message(), held.commitment.signature) if held and not held.fault else None
+        return verified == (message, signature) or context.keys.verify(peer, message, signature)
+
+    signers = validly_signed(record, verify, allow_unknown_state=context.roster is None)
+    return len(signers) == len(record.contributors) and record.is_clipped_correctly(context.options.clip_slack)
+
+
+def state_differs(context: Context, record: StepRecord) -> bool:
+    """Return whether a step is known to start from another state than this member's."""
+    if not context.synced:
+        return False
+    if context.roster is None and not (context.state_digest and record.state_digest):
+        return False
+    return record.state_digest != context.state_digest
+
+
+def may_vote_for_step(context: Context, log: Log, record: StepRecord) -> bool:
+    """Return whether this member can vouch for a step now. It may be able to later, once it has applied the last."""
+    if context.roster is not None and (not context.synced or context.finished(log)):
+        return False
+    return (
+        context.may_start(record.step)
+        and not state_differs(context, record)
+        and context.can_apply(log, record.ranges, record.size)
+    )
+
+
+def may_vote_for_view(context: Context, view: View, record: ViewRecord) -> bool:
+    """Return whether a successor of `view` agrees with this member's options and ban list."""
+    banned = [peer for peer, reason in record.removed.items() if reason == BANNED]
+    return (
+        all(context.is_banned(peer) for peer in banned)
+        and not any(context.is_banned(peer) for peer in record.next.members)
+        and len(record.next.members) <= context.options.max_members
+        and record.next.epoch == view.epoch
+        and record.next.incarnation(context.me) in {None, view.incarnation(context.me), context.incarnation}
+    )

@@ -1,0 +1,91 @@
+"""Signed votes and quorum certificates."""
+
+import msgspec
+
+from hydra_node.allreduce.core.keys import Keys
+from hydra_node.allreduce.core.record import GENESIS_VIEW, Record, View, ViewRecord
+from hydra_node.allreduce.core.record import digest as record_digest
+from hydra_node.allreduce.errors import InvalidCertificateError
+
+_encoder = msgspec.msgpack.Encoder(order="deterministic")
+
+
+class Certificate(msgspec.Struct, frozen=True):
+    """Signatures of a quorum of a view over one record in one attempt.
+
+    `attempt` is the attempt of the votes. A record re-proposed by a later proposer keeps its original attempt.
+    """
+
+    digest: bytes
+    height: int
+    view: int
+    attempt: int
+    votes: dict[str, bytes]
+
+
+_decoder = msgspec.msgpack.Decoder(Certificate)
+
+
+def ballot(swarm: bytes, view: int, height: int, attempt: int, digest: bytes) -> bytes:
+    """Return the bytes a voter signs. Two signed ballots that differ only in `digest` prove a double vote."""
+    return _encoder.encode(("hydra-vote/1", swarm, view, height, attempt, digest))
+
+
+def founding_ballot(record: ViewRecord) -> bytes:
+    """Return the ballot of a genesis or takeover record, which is signed in its own attempt."""
+    return ballot(record.swarm, record.view, record.height, record.attempt, record_digest(record))
+
+
+def sign_takeover(record: ViewRecord, founder: str, keys: Keys) -> Certificate:
+    """Return the certificate of a takeover record, signed with the founder's `keys`."""
+    signature = keys.sign(founding_ballot(record))
+    return Certificate(record_digest(record), record.height, record.view, record.attempt, {founder: signature})
+
+
+def encode(certificate: Certificate) -> bytes:
+    """Serialize a certificate as msgpack with sorted keys."""
+    return _encoder.encode(certificate)
+
+
+def decode(raw: bytes) -> Certificate:
+    """Deserialize a certificate, or raise InvalidCertificateError."""
+    try:
+        return _decoder.decode(raw)
+    except (msgspec.DecodeError, RecursionError) as error:
+        raise InvalidCertificateError(f"cannot decode certificate: {error}") from error
+
+
+def check(
+    certificate: Certificate,
+    record: Record,
+    view: View,
+    keys: Keys,
+    *,
+    founder_signs: bool = False,
+    has_roster: bool = False,
+) -> None:
+    """Raise InvalidCertificateError unless a quorum of `view` signed `record`.
+
+    The genesis entry needs all members, unless the swarm `has_roster`. So does a takeover (`quorum_recovery`), unless
+    members trust each other and only its `founder_signs`.
+    """
+    wanted = record_digest(record)
+    if (certificate.digest, certificate.height, certificate.view) != (wanted, record.height, record.view):
+        raise InvalidCertificateError(f"certificate does not match the record at height {record.height}")
+    voters, needed = view.members, view.majority
+    if isinstance(record, ViewRecord):
+        if record.view == GENESIS_VIEW:
+            needed = needed if has_roster else len(voters)
+        elif record.takes_over:
+            voters, needed = (record.next.members, 1) if founder_signs else (voters, len(voters))
+    if record.view not in {GENESIS_VIEW, view.number}:
+        raise InvalidCertificateError(f"certificate is for view {record.view}", expected=f"view {view.number}")
+    message = ballot(record.swarm, record.view, record.height, certificate.attempt, wanted)
+    votes = certificate.votes
+    valid = sum(peer in votes and keys.verify(peer, message, votes[peer]) for peer in voters)
+    if valid < needed:
+        raise InvalidCertificateError(
+            f"only {valid} valid votes for height {record.height}", expected=f"{needed} of view {view.number}"
+        )
+    if valid < len(votes):  # certificates are stored and posted as they are
+        raise InvalidCertificateError(f"the certificate for height {record.height} is padded with invalid votes")

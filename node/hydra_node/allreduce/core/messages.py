@@ -1,0 +1,461 @@
+"""Wire messages: a small msgpack body and an optional raw payload.
+
+A `VectorMessage` carries a vector slice, which is hashed on receipt before the protocol sees it. A `BytesMessage`
+carries buffers that are sent in sequence without copying.
+"""
+
+import io
+import struct
+from collections.abc import Callable, Sequence
+from typing import Annotated, Self
+
+import msgspec
+import numpy as np
+
+from hydra_node.allreduce.core.log import Entry
+from hydra_node.allreduce.core.record import Commitment, Count, Ranges, Record, ShortBytes, StepRecord
+from hydra_node.allreduce.errors import MalformedMessageError
+from hydra_node.allreduce.tensor import vectors
+from hydra_node.allreduce.tensor.codec import CODECS, Codec
+from hydra_node.allreduce.tensor.packing import VectorFormat, count_packed, make_unpacker, pack
+from hydra_node.allreduce.tensor.piece import EMPTY_PIECE, Piece, measure
+from hydra_node.batching.telemetry import MAX_SECONDS, Telemetry
+from hydra_node.p2p.errors import FrameTooLargeError
+from hydra_node.p2p.transport.frames import MAX_HEADER, Buffer
+
+Square = Annotated[float, msgspec.Meta(ge=0)]
+Seconds = Annotated[float, msgspec.Meta(ge=0, le=MAX_SECONDS)]
+Name = Annotated[str, msgspec.Meta(max_length=128)]
+Names = Annotated[tuple[Name, ...], msgspec.Meta(max_length=256)]
+
+
+MAX_BODY = MAX_HEADER - 1024
+"""Leaves room for the transport's own fields."""
+MAX_LONG_BODY = 512 * 1024
+ANY_STEP = -1
+Buffers = tuple[memoryview, ...]
+
+
+class _Message(msgspec.Struct, frozen=True, tag=True, kw_only=True):
+    pass
+
+
+class _Fenced(_Message, frozen=True, tag=True, kw_only=True):
+    """A message that is valid only for one height, view and attempt."""
+
+    height: Count
+    view: Count
+    attempt: Count
+
+
+# bootstrap and catch-up
+
+
+class Hello(_Message, frozen=True, tag=True, kw_only=True):
+    """Announces a peer looking for the swarm; also the response to a peer with a different `codec`."""
+
+    incarnation: Count
+    codec: Name
+
+
+class Genesis(_Message, frozen=True, tag=True, kw_only=True):
+    """Proposes the first view of a swarm, or of an epoch in quorum recovery."""
+
+    record: Record
+
+
+class GenesisVote(_Message, frozen=True, tag=True, kw_only=True):
+    """A signature over a `Genesis` proposal."""
+
+    digest: bytes
+    signature: bytes
+
+
+class Welcome(_Message, frozen=True, tag=True, kw_only=True):
+    """Announces an existing swarm by its genesis entry."""
+
+    entry: Entry
+
+
+class Status(_Message, frozen=True, tag=True, kw_only=True, omit_defaults=True):
+    """Heartbeat with the sender's log position and retransmission requests.
+
+    `promised` is its current attempt. `planned`, `reported` and `proposed` are the latest attempts in which it has
+    the plan, has reported as an owner and has the proposal (-1 if none). A heartbeat follows these messages on the same
+    connection, so a receiver that lacks one knows that it is lost. The sender is missing `parts` from these owners, and
+    the result of the record with digest `value`. `ask` requests missing entries, `follow` subscribes to new ones, and
+    `ready` requests admission after catch-up. `suspects` are leaders that seem to stall or censor. `pace` is the
+    measured time to send one vector. `ping` requests a status from a peer that would otherwise send none. A leader
+    lists the members that it considers `down`.
+    """
+
+    incarnation: Count
+    genesis: bytes
+    height: Count
+    view: Count
+    promised: int = -1
+    planned: int = -1
+    reported: int = -1
+    proposed: int = -1
+    parts: Names = ()
+    value: bytes = b""
+    follow: bool = False
+    ask: bool = False
+    ready: bool = False
+    suspects: Names = ()
+    down: Names = ()
+    pace: Seconds = 0.0
+    ping: bool = False
+
+
+class Committed(_Message, frozen=True, tag=True, kw_only=True):
+    """Committed entries in the payload; the sender's log reaches `height`."""
+
+    height: Count
+    payload: Buffers = ()
+
+
+class Behind(_Message, frozen=True, tag=True, kw_only=True):
+    """The entries that the receiver needs were compacted; it must request a snapshot."""
+
+    height: Count
+
+
+class StateRequest(_Message, frozen=True, tag=True, kw_only=True):
+    """Requests the snapshot before `step`, if still available, or by default at the latest commit point."""
+
+    step: Annotated[int, msgspec.Meta(ge=-1, lt=2**62)] = ANY_STEP
+
+
+class StateOffer(_Message, frozen=True, tag=True, kw_only=True):
+    """Offers a `size`-byte snapshot of the state before `step`; the payload proves its commit point."""
+
+    step: Count
+    size: Count
+    payload: Buffers = ()
+
+
+class ChunkRequest(_Message, frozen=True, tag=True, kw_only=True):
+    """Requests bytes `start` to `stop` of an offered snapshot."""
+
+    step: Count
+    start: Count
+    stop: Count
+
+
+class Chunk(_Message, frozen=True, tag=True, kw_only=True):
+    """Snapshot bytes at offset `start`."""
+
+    step: Count
+    start: Count
+    payload: Buffers = ()
+
+
+class StateRelease(_Message, frozen=True, tag=True, kw_only=True):
+    """Releases the sender's hold on the snapshot before `step`."""
+
+    step: Count
+
+
+class Leave(_Message, frozen=True, tag=True, kw_only=True):
+    """The sender asks the leader for a view without it."""
+
+
+# consensus on one slot
+
+
+class Plan(_Fenced, frozen=True, tag=True, kw_only=True):
+    """The leader starts an attempt at a step by assigning samples and shard owners.
+
+    `shares` are as in `StepRecord`. `gather_seconds` is the expected duration of the all-gather, or 0 if unknown.
+    """
+
+    step: Count
+    participants: Names
+    owners: Names
+    ranges: dict[Name, Ranges]
+    shares: tuple[int, ...] = ()
+    gather_seconds: Seconds = 0.0
+
+
+class Resend(_Fenced, frozen=True, tag=True, kw_only=True):
+    """Asks the proposer for this attempt's lost `Accept`, and for its `Plan` if `plan` is set."""
+
+    plan: bool
+
+
+class Shard(_Message, frozen=True, tag=True, kw_only=True, omit_defaults=True):
+    """Reduce-scatter: a contribution slice at offset `start`, sent to its owner. Valid in every attempt at the step.
+
+    A `relayed` one comes from the leader, and replaces what the owner has reported in the current attempt.
+    """
+
+    commitment: Commitment
+    start: Count = 0
+    relayed: bool = False
+    payload: Piece = EMPTY_PIECE
+
+    @property
+    def size(self) -> int:
+        """Number of elements in the full vector."""
+        return self.commitment.size
+
+
+class ContributionRequest(_Fenced, frozen=True, tag=True, kw_only=True):
+    """The leader asks for a whole contribution, because an owner has omitted or rejected it."""
+
+
+class ShardAck(_Message, frozen=True, tag=True, kw_only=True):
+    """The sender's `incarnation` holds elements `start` to `stop` of the contribution with this `signature`."""
+
+    incarnation: Count
+    signature: bytes
+    start: Count
+    stop: Count
+
+
+class ShardReceipt(msgspec.Struct, frozen=True, array_like=True):
+    """An owner's summary of a received shard: `Commitment` fields, the shard's squared norm and any fault."""
+
+    peer: Name
+    samples: Count
+    size: Count
+    digest: ShortBytes
+    signature: ShortBytes
+    squared_norm: Square
+    state: ShortBytes
+    norm: float
+    fault: str = ""
+    attachment: ShortBytes = b""
+
+    @classmethod
+    def of(cls, commitment: Commitment, squared_norm: float, fault: str = "") -> Self:
+        signed = (commitment.peer, commitment.samples, commitment.size, commitment.digest, commitment.signature)
+        return cls(*signed, squared_norm, commitment.state, commitment.norm, fault, commitment.attachment)
+
+
+class Report(_Fenced, frozen=True, tag=True, kw_only=True):
+    """Sends the leader a member's telemetry and, if it is an owner, its shard receipts."""
+
+    received: Annotated[tuple[ShardReceipt, ...], msgspec.Meta(max_length=256)]
+    state_digest: ShortBytes
+    telemetry: Telemetry | None = None
+
+
+class Accept(_Fenced, frozen=True, tag=True, kw_only=True):
+    """Paxos phase 2a. Proposes a new step (result pending), a previously accepted step (with result) or a view."""
+
+    record: Record
+
+
+class Part(_Fenced, frozen=True, tag=True, kw_only=True, omit_defaults=True):
+    """All-gather: the shard reduced by `owner` under `spec_id`, at offset `start` of a vector of `size` elements.
+
+    The owner's `signature` covers `allreduce.sum_message`, so any member may relay a part.
+    """
+
+    owner: Name
+    spec_id: bytes
+    start: Count
+    size: Count
+    signature: bytes = b""
+    payload: Piece = EMPTY_PIECE
+
+
+class Vote(_Fenced, frozen=True, tag=True, kw_only=True):
+    """Paxos phase 2b. The sender holds the record's full result and accepts the record."""
+
+    digest: bytes
+    signature: bytes
+
+
+class Prepare(_Fenced, frozen=True, tag=True, kw_only=True):
+    """Paxos phase 1a. Requests promises to reject all earlier attempts."""
+
+
+class Promise(_Fenced, frozen=True, tag=True, kw_only=True):
+    """Paxos phase 1b. `voted` is the latest record that the sender accepted at this height, if any."""
+
+    voted_attempt: int = -1
+    voted: Record | None = None
+    step: int = -1
+    ranges: dict[Name, Ranges] | None = None
+
+
+class Value(_Fenced, frozen=True, tag=True, kw_only=True, omit_defaults=True):
+    """An accepted step and its result, retransmitted on request."""
+
+    record: StepRecord
+    payload: Piece = EMPTY_PIECE
+
+    @property
+    def size(self) -> int:
+        """Number of elements in the result."""
+        return self.record.size
+
+    @property
+    def start(self) -> int:
+        """Offset of the payload in the result."""
+        return 0
+
+
+class LongBody(_Message, frozen=True, tag=True, kw_only=True):
+    """Replaces a body that exceeds a frame's header. The payload begins with the `length` bytes of that body."""
+
+    length: Annotated[int, msgspec.Meta(ge=0, le=MAX_LONG_BODY)]
+
+
+Message = (
+    Hello
+    | Genesis
+    | GenesisVote
+    | Welcome
+    | Status
+    | Committed
+    | Behind
+    | StateRequest
+    | StateOffer
+    | ChunkRequest
+    | Chunk
+    | StateRelease
+    | Leave
+    | Plan
+    | Resend
+    | Shard
+    | ShardAck
+    | ContributionRequest
+    | Report
+    | Accept
+    | Part
+    | Vote
+    | Prepare
+    | Promise
+    | Value
+)
+Fenced = Plan | Resend | ContributionRequest | Report | Accept | Part | Vote | Prepare | Promise | Value
+BytesMessage = Committed | StateOffer | Chunk
+VectorMessage = Shard | Part | Value
+
+_encoder = msgspec.msgpack.Encoder(order="deterministic")
+_decoder = msgspec.msgpack.Decoder(Message | LongBody)
+_entries = msgspec.msgpack.Decoder(list[tuple[Entry, Count]])
+_LENGTH = struct.Struct(">Q")
+
+
+def encode(message: Message, codec: Codec) -> tuple[bytes, Buffers]:
+    """Serialize a message as (body, payload). The payload is copied only if the codec requires it.
+
+    Raises:
+        FrameTooLargeError: It repeats oversized data from another peer, and receivers would blame its sender.
+    """
+    body, payload = _encode(message, codec)
+    if len(body) > MAX_LONG_BODY:
+        raise FrameTooLargeError(
+            f"a {type(message).__name__} has {len(body)} bytes", expected=f"at most {MAX_LONG_BODY}"
+        )
+    if len(body) <= MAX_BODY:
+        return body, payload
+    return _encoder.encode(LongBody(length=len(body))), (memoryview(body), *payload)
+
+
+def _encode(message: Message, codec: Codec) -> tuple[bytes, Buffers]:
+    if isinstance(message, VectorMessage):
+        bare = msgspec.structs.replace(message, payload=EMPTY_PIECE)
+        return _encoder.encode(bare), (pack(message.payload.values, message.size, codec),)
+    if isinstance(message, BytesMessage):
+        return _encoder.encode(msgspec.structs.replace(message, payload=())), message.payload
+    return _encoder.encode(message), ()
+
+
+def decode_body(body: bytes, size: int, read_into: Callable[[memoryview], object]) -> tuple[Message, int]:
+    """Decode a message without its payload, or raise MalformedMessageError.
+
+    Args:
+        size: Bytes in the payload.
+        read_into: Fills a buffer with the next bytes of the payload.
+
+    Returns:
+        The message, and the number of bytes that were read from the payload.
+    """
+    try:
+        message: Message | LongBody = _decoder.decode(body)
+        long = bytearray(min(size, message.length) if isinstance(message, LongBody) else 0)
+        if long:
+            read_into(memoryview(long))
+            message = _decoder.decode(long)
+    except (msgspec.DecodeError, RecursionError) as error:
+        raise MalformedMessageError(f"cannot decode message: {error}") from error
+    if isinstance(message, LongBody):
+        raise MalformedMessageError("a long message body is empty or nested")
+    return message, len(long)
+
+
+def decode(body: bytes, payload: bytes | bytearray | memoryview, codec: Codec) -> Message:
+    """Decode a message and hash its payload, or raise MalformedMessageError."""
+    message, used = decode_body(body, len(payload), lambda out: io.BytesIO(payload).readinto(out))
+    payload = memoryview(payload)[used:]
+    if isinstance(message, VectorMessage):
+        values = np.empty(count_packed(len(payload), message.start, message.size, codec), vectors.DTYPE)
+        fill = make_unpacker(io.BytesIO(payload).readinto, codec)
+        measured = measure(values, message.size, fill, norms=isinstance(message, Shard))
+        return msgspec.structs.replace(message, payload=measured)
+    if isinstance(message, BytesMessage):
+        return msgspec.structs.replace(message, payload=(memoryview(payload),))
+    if payload:
+        raise MalformedMessageError(f"unexpected payload in a {type(message).__name__} message")
+    return message
+
+
+def pack_entries(entries: Sequence[Entry]) -> Buffers:
+    """Serialize entries for `Committed` or `StateOffer`: records and certificates, then the packed results."""
+    results = [_pack_result(entry) for entry in entries]
+    bare = [(Entry(each.record, each.certificate), len(result)) for each, result in zip(entries, results, strict=True)]
+    head = _encoder.encode(bare)
+    # Align the results, which the receiver uses in place.
+    padding = b"\0" * (-len(head) % _LENGTH.size)
+    first = memoryview(_LENGTH.pack(len(head)) + head + padding)
+    return (first, *(result for result in results if len(result)))
+
+
+def _pack_result(entry: Entry) -> memoryview:
+    record = entry.record
+    if not isinstance(record, StepRecord) or not entry.result:
+        return entry.result
+    return pack(vectors.from_bytes(entry.result), record.size, CODECS[record.codec])
+
+
+def _unpack_result(record: Record, packed: memoryview) -> memoryview:
+    """Return a result as float32 bytes, in place if it was sent as such; raise MalformedMessageError."""
+    if not isinstance(record, StepRecord) or not packed:
+        return packed
+    if (codec := CODECS.get(record.codec)) is None:
+        raise MalformedMessageError(f"unknown codec {record.codec[:32]!r} in a committed entry")
+    return vectors.raw(VectorFormat(record.size, codec).unpack(packed))
+
+
+def unpack_entries(payload: Buffers) -> list[Entry]:
+    """Decode the output of `pack_entries`, or raise MalformedMessageError."""
+    return unpack_state(payload)[0]
+
+
+def pack_state(proof: Sequence[Entry], *state: Buffer) -> Buffers:
+    """Serialize a checkpoint: the proof of its commit point, then the state."""
+    return (*pack_entries(proof), *(memoryview(part) for part in state))
+
+
+def unpack_state(payload: Buffers) -> tuple[list[Entry], memoryview]:
+    """Return the entries and the trailing state bytes as views, or raise MalformedMessageError."""
+    data = payload[0] if len(payload) == 1 else memoryview(b"".join(payload))
+    head = int.from_bytes(data[: _LENGTH.size])
+    try:
+        headers = _entries.decode(data[_LENGTH.size : _LENGTH.size + head])
+    except (msgspec.DecodeError, RecursionError) as error:
+        raise MalformedMessageError(f"cannot decode committed entries: {error}") from error
+    entries = []
+    at = _LENGTH.size + head + -head % _LENGTH.size
+    for entry, length in headers:
+        entries.append(Entry(entry.record, entry.certificate, _unpack_result(entry.record, data[at : at + length])))
+        at += length
+    if at > len(data):
+        raise MalformedMessageError(f"committed entries need {at} bytes, but the payload has {len(data)}")
+    return entries, data[at:]

@@ -1,0 +1,203 @@
+"""Swarm bootstrap: the lowest peer ID proposes the genesis view, and all of its members sign it.
+
+A peer signs for one proposer at a time, until that proposer times out. Two sides of a partition may each form a swarm;
+when they reconnect, the one without commits yields. If `min_members` is at least two thirds of all eligible peers, at
+most one of two genesis views can have a quorum, because too many members of the other have signed again.
+
+Nobody proposes before it has looked up the other peers and heard from each. Peers announce themselves before that
+lookup, so of any two, at least one waits for the other. A peer that knows of a swarm answers with its genesis entry.
+
+A roster fixes the members, and one that defects must not block the rest: they take turns to propose, and a majority of
+signatures suffices after a timeout. A restarted member could then help to found a second swarm beside the first. So it
+also waits for those answers before it signs, and never signs if it lacks the state at the roster's first step.
+"""
+
+import logging
+from collections.abc import Iterable, Sequence
+
+from hydra_node.allreduce.core import record as records
+from hydra_node.allreduce.core.certificate import Certificate, founding_ballot
+from hydra_node.allreduce.core.context import Context
+from hydra_node.allreduce.core.log import Entry, is_genesis
+from hydra_node.allreduce.core.messages import Genesis, GenesisVote, Hello, Welcome
+from hydra_node.allreduce.core.record import GENESIS_VIEW, ViewRecord
+from hydra_node.allreduce.core.roster import Roster
+
+log = logging.getLogger(__name__)
+
+ANSWER_TIMEOUTS = 6
+"""How long a discovered peer that is reachable but silent delays a proposal, in multiples of `failure_timeout`."""
+TURN_TIMEOUTS = 4
+"""Length of a roster member's turn to propose, in multiples of `failure_timeout`."""
+
+
+class Bootstrap:
+    """Exchanges `Hello` with discovered peers; `entry` is set once the genesis view is certified."""
+
+    def __init__(self, context: Context) -> None:
+        self._context = context
+        self._me = context.me
+        self._options = context.options
+        self._last_seen: dict[str, tuple[int, float]] = {}
+        self._awaited: dict[str, float] = {}  # when each peer that has not answered yet was discovered
+        self._looked_up = False
+        self._incompatible: set[str] = set()
+        self._proposed: tuple[ViewRecord, float] | None = None
+        self._votes: dict[str, bytes] = {}
+        self._attempt = 0
+        self._quorum_since: float | None = None
+        self._signed: tuple[str, float] | None = None
+        self._signed_digest = b""
+        self._abandoned: set[bytes] = set()
+        self.entry: Entry | None = None
+
+    def make_hello(self) -> Hello:
+        return Hello(incarnation=self._context.incarnation, codec=self._options.codec)
+
+    def is_compatible(self, sender: str, message: Hello) -> bool:
+        """Return whether a peer uses the same codec, warning once per peer if not."""
+        if message.codec != self._options.codec and sender not in self._incompatible:
+            self._incompatible.add(sender)
+            log.warning(
+                "%s cannot join: it uses codec %s, this peer uses %s; start all peers with the same Options(codec=)",
+                sender,
+                message.codec,
+                self._options.codec,
+            )
+        return message.codec == self._options.codec
+
+    def on_discovered(self, peers: Sequence[str], now: float) -> None:
+        """Greet the new peers that a lookup has found, which may be none."""
+        if self._context.roster is None or not self._looked_up:
+            # Strangers could otherwise hold up a roster for good, by announcing themselves one after another.
+            self._awaited |= dict.fromkeys(peers, now)
+        self._looked_up = True
+        self._context.send(peers, self.make_hello())
+
+    def on_hello(self, sender: str, message: Hello, now: float) -> None:
+        """Record a live peer and respond if its incarnation is new."""
+        known = self._last_seen.get(sender)
+        self._last_seen[sender] = (message.incarnation, now)
+        self._awaited.pop(sender, None)
+        if known is None or known[0] != message.incarnation:
+            self._context.send((sender,), self.make_hello())
+        self._propose(now)
+
+    def on_peer_down(self, peer: str) -> None:
+        self._last_seen.pop(peer, None)
+        self._awaited.pop(peer, None)
+        if self._proposed is not None and peer in self._proposed[0].next.members:
+            self._proposed = None
+        if self._signed is not None and self._signed[0] == peer:
+            self._signed = None
+
+    def on_genesis(self, sender: str, message: Genesis, now: float) -> None:
+        """Sign a genesis view that includes this member, unless it recently signed for another proposer."""
+        record = message.record
+        if not isinstance(record, ViewRecord) or record.swarm != self._context.swarm or record.view != GENESIS_VIEW:
+            return
+        busy = self._signed_for_other(sender, now)
+        records.check_well_formed(record)
+        view = record.next
+        if busy or view.members[0] != sender or view.incarnation(self._me) != self._context.incarnation:
+            return
+        if not is_genesis(record, self._context.swarm, self._context.roster):
+            return
+        if self._context.roster is not None and not self._may_found(now):
+            return
+        self._signed = (sender, now)
+        digest = self._signed_digest = records.digest(record)
+        signature = self._context.keys.sign(founding_ballot(record))
+        self._context.send((sender,), GenesisVote(digest=digest, signature=signature))
+
+    def on_vote(self, sender: str, message: GenesisVote) -> None:
+        """Collect a signature, and announce the genesis entry once all members have signed."""
+        if self._proposed is None:
+            return
+        record = self._proposed[0]
+        if message.digest != records.digest(record) or sender not in record.next.members:
+            return
+        if self._context.keys.verify(sender, founding_ballot(record), message.signature):
+            self._votes[sender] = message.signature
+        self._complete(record)
+
+    def abandon(self, genesis: bytes) -> None:
+        """Start over after discarding the log, and with it the votes, that began with this digest."""
+        self._abandoned.add(genesis)
+        self.entry = None
+
+    def has_abandoned(self, record: ViewRecord) -> bool:
+        """Return whether this incarnation is in `record` but has since left it or signed a different genesis view."""
+        digest, named = records.digest(record), record.next.incarnation(self._me) == self._context.incarnation
+        return named and (digest != self._signed_digest or digest in self._abandoned)
+
+    def on_heartbeat(self, discovered: Iterable[str], now: float) -> None:
+        """Expire silent peers and retransmit `Hello` and any pending proposal."""
+        self._context.send(tuple(discovered), self.make_hello())
+        stale = now - self._options.failure_timeout
+        self._last_seen = {peer: known for peer, known in self._last_seen.items() if known[1] >= stale}
+        if self._proposed is not None and self._proposed[1] < stale:
+            self._complete(self._proposed[0], majority=self._context.roster is not None)
+            self._proposed = None
+        if self._proposed is not None:
+            self._context.send(self._others(self._proposed[0]), Genesis(record=self._proposed[0]))
+        self._propose(now)
+
+    def _propose(self, now: float) -> None:
+        if self._proposed is not None or self.entry is not None or self._signed_for_other(self._me, now):
+            return
+        if not self._may_found(now):
+            return
+        present = {self._me: self._context.incarnation} | {peer: known[0] for peer, known in self._last_seen.items()}
+        roster = self._context.roster
+        chosen = self._choose_lowest(set(present)) if roster is None else self._take_turns(roster, set(present), now)
+        if not chosen or chosen[0] != self._me:
+            return
+        incarnations = tuple(present.get(peer, 0) for peer in chosen)
+        first_step = 0 if roster is None else roster.first_step
+        record = records.genesis(self._context.swarm, chosen, incarnations, self._attempt, first_step)
+        self._attempt += 1
+        self._proposed = (record, now)
+        self._signed = (self._me, now)
+        self._signed_digest = records.digest(record)
+        self._votes = {self._me: self._context.keys.sign(founding_ballot(record))}
+        self._context.send(self._others(record), Genesis(record=record))
+        self._complete(record)
+
+    def _may_found(self, now: float) -> bool:
+        """Return whether this peer has the first state, and has given everyone time to tell it of a running swarm."""
+        since = now - ANSWER_TIMEOUTS * self._options.failure_timeout
+        silent = {peer for peer, found in self._awaited.items() if found > since} - self._incompatible
+        return self._context.synced and self._looked_up and not silent
+
+    def _choose_lowest(self, present: set[str]) -> tuple[str, ...]:
+        """Return the view to propose without a roster, if any, beginning with its proposer."""
+        size = max(1, self._options.min_members)
+        return tuple(sorted(present)[:size]) if len(present) >= size else ()
+
+    def _take_turns(self, roster: Roster, present: set[str], now: float) -> tuple[str, ...]:
+        """Return the roster beginning with the member whose turn it is, or nothing while too many are absent."""
+        if 2 * len(roster.members & present) <= len(roster.members):
+            return ()
+        if self._quorum_since is None:
+            self._quorum_since = now
+        turn = int((now - self._quorum_since) / (TURN_TIMEOUTS * self._options.failure_timeout))
+        if turn == 0 and not roster.members <= present:
+            return ()
+        members = sorted(roster.members)
+        first = turn % len(members)
+        return (*members[first:], *members[:first])
+
+    def _signed_for_other(self, proposer: str, now: float) -> bool:
+        signed = self._signed
+        return signed is not None and signed[0] != proposer and now < signed[1] + self._options.failure_timeout
+
+    def _complete(self, record: ViewRecord, *, majority: bool = False) -> None:
+        if len(self._votes) < (record.next.majority if majority else len(record.next.members)):
+            return
+        proof = Certificate(records.digest(record), 0, GENESIS_VIEW, record.attempt, dict(self._votes))
+        self.entry = Entry(record, proof)
+        self._context.send(self._others(record), Welcome(entry=self.entry))
+
+    def _others(self, record: ViewRecord) -> tuple[str, ...]:
+        return tuple(peer for peer in record.next.members if peer != self._me)

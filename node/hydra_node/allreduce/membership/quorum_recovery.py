@@ -1,0 +1,124 @@
+"""Recovery without a roster after a majority of members restarted and lost their votes.
+
+Nobody can declare a peer permanently failed. But once every member of the view reports its incarnation, all can see
+that the view will never reach a quorum again. The most up-to-date peer then starts an epoch, in which old votes do
+not count. This *takeover* is certified by the signatures of all members.
+"""
+
+from collections.abc import Iterable
+from dataclasses import dataclass
+
+from hydra_node.allreduce.core import record as records
+from hydra_node.allreduce.core.certificate import Certificate, founding_ballot, sign_takeover
+from hydra_node.allreduce.core.context import Context
+from hydra_node.allreduce.core.log import Entry, Log
+from hydra_node.allreduce.core.messages import Genesis, GenesisVote, Status
+from hydra_node.allreduce.core.record import EPOCH_VIEWS, STAND_IN_VIEW, Record, ViewRecord
+
+DISCOVERY_TIMEOUT_FACTOR = 24
+"""Multiple of `failure_timeout` for which a restarted member waits for discovered peers that have not responded."""
+MINUTE = 60 * 10**9
+"""In nanoseconds, the unit of incarnations."""
+
+
+@dataclass(frozen=True, slots=True)
+class _PeerStatus:
+    """A peer's last reported incarnation and (view, height), and when the report arrived."""
+
+    incarnation: int
+    position: tuple[int, int]
+    seen_at: float
+
+
+class QuorumRecovery:
+    """Tracks peers' progress and collects their signatures if this member is to found the next epoch."""
+
+    def __init__(self, context: Context) -> None:
+        self._context = context
+        self._statuses: dict[str, _PeerStatus] = {}
+        self._started: float | None = None
+        self._proposed: tuple[ViewRecord, float] | None = None
+        self._votes: dict[str, bytes] = {}
+        self._last_vote = (0, b"")
+        self._excused: tuple[str, ...] = ()
+
+    def observe(self, peer: str, status: Status, now: float) -> None:
+        self._statuses[peer] = _PeerStatus(status.incarnation, (status.view, status.height), now)
+
+    def absent(self, log: Log, now: float) -> tuple[str, ...]:
+        """Return the members of the view with no recent heartbeat."""
+        present = {self._context.me, *self._present(now)}
+        return tuple(peer for peer in log.view.members if peer not in present)
+
+    def is_due(self, log: Log, discovered: Iterable[str], now: float, *, excuse_absent: bool = False) -> bool:
+        """Return whether the view has provably lost its quorum and this member should found the next epoch.
+
+        A freshly restarted member may be unaware of a later view, so it first waits for all `discovered` peers.
+        With `excuse_absent`, the members that are absent count as gone for good.
+        """
+        self._started = now if self._started is None else self._started
+        context, view = self._context, log.view
+        absent = self.absent(log, now)
+        self._excused = absent if excuse_absent else ()
+        if context.roster is not None or not context.synced or absent != self._excused:
+            return False
+        statuses = self._present(now)
+        incarnations = {peer: status.incarnation for peer, status in statuses.items()}
+        incarnations[context.me] = context.incarnation
+        voters = [peer for peer in view.members if incarnations.get(peer) == view.incarnation(peer)]
+        if len(voters) >= view.majority or (voters and not absent and len(view.members) == STAND_IN_VIEW):
+            return False
+        factor = 1 if absent or set(discovered) <= set(self._statuses) else DISCOVERY_TIMEOUT_FACTOR
+        if context.me not in voters and now < self._started + context.options.failure_timeout * factor:
+            return False
+        mine = (view.number, log.height)
+        return all((status.position, context.me) < (mine, peer) for peer, status in statuses.items())
+
+    def propose(self, log: Log, now: float) -> None:
+        """Propose a new epoch to all members of the view, moving to a higher epoch after a timeout."""
+        members = log.view.members
+        record = None if self._proposed is None else self._proposed[0]
+        fresh = self._proposed is not None and now < self._proposed[1] + self._context.options.failure_timeout
+        if record is None or record.previous_digest != log.head or not fresh:
+            # All peers may have forgotten an earlier proposal; clock-derived epoch numbers avoid reuse.
+            epoch = max(log.view.epoch + 1, self._last_vote[0] + 1, self._context.incarnation // MINUTE)
+            if self._excused and self._context.me in members:
+                # Both sides of a partition may do this, and only a higher epoch makes one of them yield.
+                epoch += (members.index(self._context.me) - epoch) % len(members)
+            record = log.takeover(epoch, self._context.me, self._context.incarnation)
+            self._proposed, self._votes = (record, now), {}
+        self._context.send(members, Genesis(record=record))
+
+    def on_proposal(self, sender: str, record: Record, log: Log) -> GenesisVote | None:
+        """Vote for `sender` as founder if its log is at least as up to date, for at most one record per epoch."""
+        if self._context.roster is not None or not isinstance(record, ViewRecord) or not record.takes_over:
+            return None
+        records.check_well_formed(record)
+        view, digest = record.next, records.digest(record)
+        first = view.epoch * EPOCH_VIEWS
+        alone = record.swarm == self._context.swarm and (view.number, view.members) == (first, (sender,))
+        behind = (record.view, record.height) < (log.view.number, log.height)
+        if not alone or behind or (view.epoch <= self._last_vote[0] and digest != self._last_vote[1]):
+            return None
+        self._last_vote = (view.epoch, digest)
+        return GenesisVote(digest=digest, signature=self._context.keys.sign(founding_ballot(record)))
+
+    def on_vote(self, sender: str, message: GenesisVote, log: Log) -> Entry | None:
+        """Collect a signature, and return the epoch's first entry once all members have signed."""
+        if self._proposed is None:
+            return None
+        record, members = self._proposed[0], log.view.members
+        if record.previous_digest != log.head or message.digest != records.digest(record) or sender not in members:
+            return None
+        if self._context.keys.verify(sender, founding_ballot(record), message.signature):
+            self._votes[sender] = message.signature
+        if not set(members) <= {*self._votes, *self._excused}:
+            return None
+        self._proposed = None
+        if self._context.options.trusted:
+            return Entry(record, sign_takeover(record, self._context.me, self._context.keys))
+        return Entry(record, Certificate(message.digest, record.height, record.view, record.attempt, self._votes))
+
+    def _present(self, now: float) -> dict[str, _PeerStatus]:
+        since = now - self._context.options.failure_timeout
+        return {peer: status for peer, status in self._statuses.items() if status.seen_at >= since}

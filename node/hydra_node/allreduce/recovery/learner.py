@@ -1,0 +1,149 @@
+"""Catch-up by replicating the log from one donor."""
+
+import hashlib
+import math
+from collections.abc import Iterable
+
+import msgspec
+
+from hydra_node.allreduce.core.context import Context
+from hydra_node.allreduce.core.log import Log
+from hydra_node.allreduce.core.messages import Status
+from hydra_node.allreduce.core.record import STAND_IN_VIEW
+
+MIN_TIMEOUT_HEARTBEATS = 4
+MAX_TIMEOUT_HEARTBEATS = 600
+"""Backoff cap, in heartbeats: donors that are themselves waiting for a quorum may stay silent for hours."""
+
+
+class Learner:
+    """Follows one donor at a time, preferably not the leader, and replaces it if it is unresponsive or faulty.
+
+    One request is in flight at a time. The donor responds with a batch of entries and pushes later commits. The learner
+    asks the leader for admission once it can fetch the rest within `min_timeout`: if steps take about as long as their
+    results take to download, it catches up only when the swarm waits for it.
+    """
+
+    def __init__(self, context: Context) -> None:
+        self._context = context
+        self._donor: str | None = None
+        self._previous: str | None = None
+        self._requested_at: float | None = None
+        self._timeout = self._min_timeout = MIN_TIMEOUT_HEARTBEATS * context.options.heartbeat_interval
+        self._head: int | None = None
+        self._sent_ready = False
+        self._announced_at = 0
+        self._result_seconds = math.inf
+        self._epoch = 0
+        self._receiving: set[str] = set()
+
+    def on_heartbeat(self, log: Log, discovered: Iterable[str], status: Status, now: float) -> None:
+        """Poll the donor, which renews the subscription, and switch donors after a timeout."""
+        if log.view.epoch != self._epoch:
+            # A new epoch has an active member, so reset the backoff.
+            self._epoch, self._previous, self._donor = log.view.epoch, None, None
+            self._timeout = self._min_timeout
+        receiving = self._donor in self._receiving
+        # The donor's uplink is shared with its transfers to every other member.
+        timeout = self._timeout + (self._context.options.grace * len(log.view.members) if receiving else 0.0)
+        overdue = self._requested_at is not None and now - self._requested_at > timeout
+        if overdue:
+            self._timeout = min(2 * self._timeout, MAX_TIMEOUT_HEARTBEATS * self._context.options.heartbeat_interval)
+        if overdue or self._donor is None:
+            self._choose_donor(log, discovered)
+        elif receiving:
+            self._context.send((self._donor,), msgspec.structs.replace(status, follow=True))
+        self._sent_ready = False
+        self._request_entries(status, now)
+        self.advance(log, status, now)
+
+    def advance(self, log: Log, status: Status, now: float) -> None:
+        """Request missing entries, and admission to the view once nearly caught up."""
+        missing = math.inf if self._head is None else self._head - log.height
+        if missing > 0:
+            self._request_entries(status, now)
+        near = missing <= 0 or missing * self._result_seconds <= self._context.options.min_timeout
+        if near and self._has_usable_state(log) and not self._sent_ready:
+            self._sent_ready = True
+            self._context.send(sorted(self._leaders(log)), msgspec.structs.replace(status, ready=True))
+
+    def _has_usable_state(self, log: Log) -> bool:
+        """Return whether this learner could vote. With a roster, no donor may plant a state in a voter.
+
+        A view of two cannot commit the step that would confirm a snapshot until its missing member is back.
+        """
+        context = self._context
+        is_awaited = len(log.view.members) == STAND_IN_VIEW and context.me in log.view.members
+        return context.synced and (context.roster is None or context.is_state_confirmed or is_awaited)
+
+    def on_receiving(self, peer: str) -> None:
+        """Record that entries from `peer` are in transit; requesting them elsewhere would only delay them."""
+        self._receiving.add(peer)
+
+    def on_received(self, peer: str, now: float) -> None:
+        """Record the arrival of a result."""
+        if peer == self._donor and self._requested_at is not None:
+            self._result_seconds = now - self._requested_at
+        self._receiving.discard(peer)
+
+    def observe(self, sender: str, head: int, log: Log, grew: bool, now: float) -> None:
+        """Record the donor's height `head`, and complete the pending request unless the message is merely a push."""
+        if sender != self._donor:
+            return
+        self._head = head
+        if self._requested_at is not None and (grew or head <= log.height):
+            self._timeout = max(self._min_timeout, 2 * (now - self._requested_at))
+            self._requested_at = None
+
+    def follow(self, peer: str, duration: float) -> None:
+        """Follow the donor of a snapshot that took `duration` seconds; it retains the subsequent entries."""
+        self._previous = self._donor = peer
+        self._head = self._requested_at = None
+        # A result is no larger than a snapshot, and a premature retry would only delay it.
+        self._timeout = max(self._timeout, duration)
+
+    def observe_height(self, height: int) -> None:
+        """Record that the swarm has reached `height`."""
+        if self._head is not None:
+            self._head = max(self._head, height)
+
+    def on_peer_down(self, peer: str) -> None:
+        self._receiving.discard(peer)
+        if peer == self._donor:
+            self._donor = self._requested_at = None
+
+    def _request_entries(self, status: Status, now: float) -> None:
+        if self._requested_at is None and self._donor is not None:
+            self._requested_at = now
+            self._context.send((self._donor,), msgspec.structs.replace(status, follow=True, ask=True))
+
+    def distrust(self, peer: str) -> None:
+        """Permanently exclude a donor that sent invalid data."""
+        self._context.distrusted.add(peer)
+        self.on_peer_down(peer)
+
+    def _leaders(self, log: Log) -> set[str]:
+        """Return the leader and, if it is suspected (perhaps wrongly), its successor.
+
+        If the members watch their leader for censorship, all of them are told once per height.
+        """
+        others = [peer for peer in log.view.members if peer != self._context.me]
+        present = [peer for peer in others if peer not in self._context.down]
+        announced, self._announced_at = self._announced_at == log.height, log.height
+        return set(others) if self._context.options.grace and not announced else {*others[:1], *present[:1]}
+
+    def _choose_donor(self, log: Log, discovered: Iterable[str]) -> None:
+        """Rotate to the next donor: followers in the latest known view, then its leader, then non-members."""
+        me, (leader, *others) = self._context.me, log.view.members
+        non_members = set(discovered) - set(log.view.members)
+        order = [*shuffle_peers(me, others), leader, *shuffle_peers(me, non_members)]
+        order = [peer for peer in order if peer not in self._context.distrusted and peer != me]
+        order = [peer for peer in order if peer not in self._context.down] or order
+        index = order.index(self._previous) + 1 if self._previous in order else 0
+        self._previous = self._donor = order[index % len(order)] if order else None
+        self._head = self._requested_at = None
+
+
+def shuffle_peers(me: str, peers: Iterable[str], salt: int = 0) -> list[str]:
+    """Shuffle `peers` deterministically by learner and `salt`, to spread load across donors."""
+    return sorted(peers, key=lambda peer: hashlib.sha256(f"{me} {salt} {peer}".encode()).digest())

@@ -1,0 +1,436 @@
+"""The asyncio driver: sockets, timers and workload calls for the protocol in `member.Member`.
+
+collective = Collective(node, identity, swarm_id, workload, Options(min_members=3))
+await collective.run(until_step=1000, eject=is_banned)
+"""
+
+import asyncio
+import contextlib
+import io
+import logging
+import time
+from collections.abc import Callable, Sequence
+from contextvars import copy_context
+
+import msgspec
+
+from hydra_node.allreduce.core import events as ev
+from hydra_node.allreduce.core import messages as msg
+from hydra_node.allreduce.core.context import always, never
+from hydra_node.allreduce.core.events import Role
+from hydra_node.allreduce.core.keys import IdentityKeys
+from hydra_node.allreduce.core.log import Entry, Log
+from hydra_node.allreduce.core.record import View
+from hydra_node.allreduce.core.roster import Roster
+from hydra_node.allreduce.core.workload import CommittedStep, Workload
+from hydra_node.allreduce.errors import EjectedError, MalformedMessageError, UnknownStateError
+from hydra_node.allreduce.member import Member
+from hydra_node.allreduce.options import Options
+from hydra_node.allreduce.runtime import validation
+from hydra_node.allreduce.runtime.rendezvous import Rendezvous
+from hydra_node.allreduce.runtime.result_buffer import ResultBuffer, reduce_shard
+from hydra_node.allreduce.runtime.send_queue import SendQueue
+from hydra_node.allreduce.runtime.status_log import StatusLog
+from hydra_node.allreduce.tensor.codec import CODECS
+from hydra_node.allreduce.tensor.packing import count_packed, make_unpacker, quantize, rounding_key
+from hydra_node.allreduce.tensor.piece import measure
+from hydra_node.p2p.bulk.stream import Payload
+from hydra_node.p2p.bulk.transport import BulkTransport
+from hydra_node.p2p.identity import Identity, PeerId
+from hydra_node.p2p.node.peer import PeerNode
+from hydra_node.p2p.transport.frames import Buffer, Message
+from hydra_node.p2p.transport.upload_scheduler import UploadScheduler
+from hydra_node.system.logs import bind_context
+
+log = logging.getLogger(__name__)
+
+MIN_DISCOVERY_SECONDS = 0.25
+MAX_DISCOVERY_SECONDS = 5.0
+"""Discovery backoff cap. On reaching it, the member logs what it is waiting for."""
+LINGER_SECONDS = 30.0
+EJECTION_GRACE_SECONDS = 10.0
+MAX_INLINE_BYTES = 64 * 1024
+"""Payloads up to this size are hashed on the event loop, where a thread would cost more."""
+
+OnCommit = Callable[[CommittedStep], None]
+
+
+class Collective:
+    """Fault-tolerant all-reduce over a swarm with elastic membership. Use one instance per swarm and node.
+
+    Args:
+        node: Running peer node.
+        identity: The node's signing key.
+        swarm_id: Job identifier, identical on all members. Only peers that know it can reach the swarm.
+        workload: Training callbacks, at the state before the first step.
+        options: Limits and timeouts; defaults to `Options()`.
+        on_commit: Called after each step is applied. Must not block.
+        roster: The first view, if members do not trust each other.
+        may_start: Returns whether a step may begin. Until then this member neither plans, computes nor votes for it,
+            and does everything else as usual. Polled at least once per heartbeat; must not block.
+        absent_are_gone: Returns whether quorum recovery may proceed without the members that are absent.
+        uploads: Scheduler for large uploads.
+        member_class: State machine to run; devnets substitute adversarial ones.
+    """
+
+    def __init__(
+        self,
+        node: PeerNode,
+        identity: Identity,
+        swarm_id: bytes,
+        workload: Workload,
+        options: Options | None = None,
+        *,
+        on_commit: OnCommit | None = None,
+        roster: Roster | None = None,
+        may_start: Callable[[int], bool] = always,
+        absent_are_gone: Callable[[], bool] = never,
+        uploads: UploadScheduler | None = None,
+        member_class: type[Member] = Member,
+    ) -> None:
+        self._node = node
+        self._identity = identity
+        self._swarm = swarm_id
+        self._workload = workload
+        self._options = options or Options()
+        self._on_commit = on_commit
+        self._roster = roster
+        self._may_start = may_start
+        self._absent_are_gone = absent_are_gone
+        self._uploads = uploads
+        self._member_class = member_class
+        self._rendezvous = Rendezvous(node, swarm_id)
+        self._protocol = self._rendezvous.protocol
+        self._eject: Callable[[str], bool] = lambda peer: False
+        self._member: Member | None = None
+        self._send_queue: SendQueue | None = None
+        self._work: asyncio.Queue[ev.Action] = asyncio.Queue()
+        self._results = ResultBuffer()
+        self._codec = CODECS[self._options.codec]
+        self._state_lock = asyncio.Lock()
+        self._loop: asyncio.AbstractEventLoop | None = None
+        self._tasks: asyncio.TaskGroup | None = None
+        self._timer: asyncio.TimerHandle | None = None
+        self._timer_at = float("inf")
+        self._changed = asyncio.Event()
+        self._role = Role.FORMING
+        self._stopped = False
+        # Only the task that runs the workload changes these, so they describe the state that its next call will see.
+        self._has_state = True
+        self._state_digest = b""
+        self._status_log = StatusLog()
+        self._context = copy_context()
+
+    @property
+    def _log(self) -> Log | None:
+        return None if self._member is None else self._member.log
+
+    # public API
+
+    @property
+    def lineage(self) -> Sequence[Entry]:
+        """All committed views since genesis with their certificates, as needed to verify later certificates."""
+        return () if self._log is None else tuple(self._log.lineage)
+
+    @property
+    def role(self) -> Role:
+        """This member's lifecycle state; `Role.WAITING` while the swarm has no quorum."""
+        return self._role
+
+    @property
+    def view(self) -> View | None:
+        """The current view, or None before bootstrap."""
+        return None if self._log is None else self._log.view
+
+    async def checkpoint(self) -> msg.Buffers | None:
+        """Serialize the workload's state with the proof of its commit point.
+
+        Returns:
+            Buffers to concatenate and pass to `run` after a restart, or None if there is no commit point.
+        """
+        async with self._state_lock:
+            step, state = await self._workload.state()
+        commit_point = None if self._log is None else self._log.commit_point(step)
+        if self._log is None or commit_point is None:
+            return None
+        return msg.pack_state(self._log.proof(commit_point), state)
+
+    def leave(self) -> None:
+        """Leave after the current step. `run` returns once a view without this member is committed."""
+        if self._member is not None:
+            self._feed(ev.LeaveRequested())
+
+    async def run(
+        self,
+        until_step: int,
+        eject: Callable[[str], bool] = lambda peer: False,
+        checkpoint: Buffer | None = None,
+        state_digest: bytes = b"",
+        has_state: bool = True,
+    ) -> None:
+        """Discover peers through the DHT, form or join the swarm, and train until finished or `leave` is called.
+
+        Exceptions from the workload propagate. After the last step, the call lingers while peers catch up.
+
+        Args:
+            until_step: Total number of steps to apply.
+            eject: Returns whether a peer ID is banned from the job. Called frequently; must not block.
+            checkpoint: Output of `checkpoint()` in a previous process, to resume from if all members have failed.
+            state_digest: Of the workload's initial state. Without it, the first step's state is not checked.
+            has_state: If False, the workload's state is unusable. Unless `checkpoint` replaces it, this member founds
+                no swarm, but joins one as a learner and takes a snapshot.
+
+        Raises:
+            EjectedError: If `eject` returns True for this peer.
+            UnknownStateError: If the swarm has a roster and the initial state has no `state_digest`.
+        """
+        if self._roster is not None and has_state and not state_digest:
+            raise UnknownStateError("the initial state has no digest", remedy="pass state_digest or has_state=False")
+        self._state_digest = state_digest
+        self._has_state = has_state
+        self._eject = eject
+        bind_context(step=lambda: self._log.step if self._log else None)
+        self._context = copy_context()
+        me = self._node.peer_id
+        self._member = self._member_class(
+            me,
+            time.time_ns(),
+            self._swarm,
+            IdentityKeys(self._identity),
+            self._options,
+            is_banned=eject,
+            until=until_step,
+            roster=self._roster,
+            may_start=self._may_start,
+            absent_are_gone=self._absent_are_gone,
+            constraints=self._workload.constraints,
+            state_digest=state_digest,
+            has_state=has_state,
+        )
+        undo = [self._node.handle(self._protocol, self._receive), self._node.on_disconnect(self._disconnected)]
+        self._loop = asyncio.get_running_loop()
+        payloads = BulkTransport.start(
+            self._node,
+            f"{self._protocol}/payloads",
+            self._read,
+            encrypted=self._options.encrypted,
+            uploads=self._uploads,
+        )
+        try:
+            async with payloads as bulk, asyncio.TaskGroup() as tasks:
+                self._tasks = tasks
+                self._send_queue = SendQueue(
+                    self._node, self._protocol, bulk, tasks, codec=self._codec, on_unreachable=self._unreachable
+                )
+                running = [tasks.create_task(self._discover()), tasks.create_task(self._run_workload())]
+                self._feed(ev.Tick() if checkpoint is None else ev.CheckpointLoaded(checkpoint))
+                checkpoint = None  # Release the state-sized buffer.
+                try:
+                    await self._until_done(until_step)
+                finally:
+                    for task in running:
+                        task.cancel()
+                    self._send_queue.close()
+        except ExceptionGroup as group:
+            if len(group.exceptions) == 1:
+                raise group.exceptions[0] from None
+            raise
+        finally:
+            self._stopped = True
+            for each in undo:
+                each()
+            if self._timer is not None:
+                self._timer.cancel()
+            self._rendezvous.withdraw()
+
+    # state machine and timers
+
+    def _feed(self, event: ev.Event) -> None:
+        if self._member is None or self._stopped or self._send_queue is None:
+            return
+        now = asyncio.get_running_loop().time()
+        # Use the contextvars of `run` for every event source, so that log lines carry the job and step.
+        for action in self._context.run(self._member.handle, event, now):
+            if isinstance(action, ev.Send):
+                self._send_queue.send(PeerId(action.to), action.message)
+            elif isinstance(action, ev.Sum):
+                assert self._tasks is not None
+                self._tasks.create_task(self._reduce_shard(action))
+            elif isinstance(action, ev.RequestSnapshot):
+                assert self._tasks is not None
+                self._tasks.create_task(self._take_snapshot())
+            else:
+                self._work.put_nowait(action)
+        if self._member.role is not self._role:
+            self._role = self._member.role
+            log.info("role changed: %s", self._role.value)
+            self._status_log.role_changed(self._member)
+        self._set_timer(self._member.wake_at)
+        self._changed.set()
+
+    def _set_timer(self, at: float) -> None:
+        if self._timer is not None:
+            if at == self._timer_at and not self._timer.cancelled():
+                return
+            self._timer.cancel()
+        self._timer_at = at
+        self._timer = asyncio.get_running_loop().call_at(at, self._tick)
+
+    def _tick(self) -> None:
+        self._timer_at = float("inf")
+        self._feed(ev.Tick())
+
+    async def _until_done(self, until_step: int) -> None:
+        """Wait for the last step, then linger for peers that are still catching up."""
+        loop = asyncio.get_running_loop()
+        deadline: float | None = None
+        member = self._member
+        assert member is not None and self._send_queue is not None
+        while True:
+            self._changed.clear()
+            if self._role is Role.LEFT:
+                # The others may need this member's last vote to commit the view without it.
+                await self._send_queue.flush(self._options.failure_timeout)
+                return
+            if self._role is Role.EJECTED:
+                # Keep voting for the view change that removes this member: the quorum may depend on it.
+                deadline = deadline if deadline is not None else loop.time() + EJECTION_GRACE_SECONDS
+                if loop.time() >= deadline or not member.in_view:
+                    await self._send_queue.flush(self._options.failure_timeout)
+                    raise EjectedError(
+                        f"this peer was ejected from the swarm after step {member.log.step if member.log else 0}",
+                        remedy="see the job's events for the reason",
+                    )
+            elif member.done:
+                deadline = deadline if deadline is not None else loop.time() + LINGER_SECONDS + self._options.grace
+                if loop.time() >= deadline or not member.needed_by(loop.time()):
+                    log.info("finished %d steps", until_step)
+                    return
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout_at(deadline):
+                    await self._changed.wait()
+
+    # network
+
+    async def _receive(self, peer: PeerId, message: Message) -> None:
+        """Handle a message from the node. A MalformedMessageError is reported back to the sender."""
+        if self._eject(peer):
+            bare, _ = msg.decode_body(message.body, len(message.payload), io.BytesIO(message.payload).readinto)
+            # The view change that removes a peer may need its vote.
+            if not isinstance(bare, msg.Vote | msg.Promise):
+                return
+        try:
+            if len(message.payload) > MAX_INLINE_BYTES:
+                decoded = await asyncio.to_thread(msg.decode, message.body, message.payload, self._codec)
+            else:
+                decoded = msg.decode(message.body, message.payload, self._codec)
+        except MalformedMessageError:
+            self._feed(ev.Malformed(peer))
+            raise
+        self._feed(ev.Received(peer, decoded))
+
+    def _read(self, peer: PeerId, header: bytes, payload: Payload) -> None:
+        """Read a large payload into its final buffer, hashing each chunk on arrival. Runs in a worker thread."""
+        assert self._loop is not None
+        message, used = msg.decode_body(header, payload.size, payload.read_into)
+        if self._eject(peer):
+            return
+        if isinstance(message, msg.VectorMessage):
+            if 0 < (size := self._workload.constraints.size) < message.size:
+                raise MalformedMessageError(f"a vector has {message.size} elements", expected=f"at most {size}")
+            length = count_packed(payload.size - used, message.start, message.size, self._codec)
+            if isinstance(message, msg.Part):
+                position = ev.ResultPosition(message.height, message.view, message.attempt, message.size, message.start)
+                values = self._results.take(position, length)
+            else:
+                values = self._results.buffers.take(length)
+            norms = isinstance(message, msg.Shard)
+            measured = measure(values, message.size, make_unpacker(payload.read_into, self._codec), norms=norms)
+            message = msgspec.structs.replace(message, payload=measured)
+        elif isinstance(message, msg.BytesMessage):
+            if isinstance(message, msg.Committed):
+                self._loop.call_soon_threadsafe(self._feed, ev.ReceivingEntries(peer))
+            message = msgspec.structs.replace(message, payload=(payload.read(),))
+        self._loop.call_soon_threadsafe(self._feed, ev.Received(peer, message))
+
+    async def _reduce_shard(self, work: ev.Sum) -> None:
+        values = self._results.take(work.position, work.length)
+        total = await asyncio.to_thread(reduce_shard, work, values, self._codec)
+        self._feed(ev.Summed(work, total))
+
+    def _disconnected(self, peer: PeerId) -> None:
+        def notify() -> None:
+            # A connection that was merely replaced is registered again by now.
+            if peer not in self._node.peers:
+                self._feed(ev.PeerDown(peer))
+
+        asyncio.get_running_loop().call_soon(notify)
+
+    def _unreachable(self, peer: PeerId) -> None:
+        if peer not in self._node.peers:
+            self._feed(ev.PeerDown(peer))
+
+    async def _discover(self) -> None:
+        """Announce this peer in the DHT and poll for other members, unless the swarm needs no lookups from it."""
+        backoff = MIN_DISCOVERY_SECONDS
+        while True:
+            if self._rendezvous.is_announced and self._member is not None and self._member.is_settled:
+                await asyncio.sleep(self._options.heartbeat_interval)
+                continue
+            allowed = tuple(peer for peer in await self._rendezvous.find() if not self._eject(peer))
+            self._feed(ev.Discovered(allowed))
+            await asyncio.sleep(backoff)
+            backoff = min(MAX_DISCOVERY_SECONDS, 1.5 * backoff)
+            if backoff == MAX_DISCOVERY_SECONDS and self._member is not None:
+                self._status_log.explain_wait(self._member, len(allowed))
+
+    # workload
+
+    async def _take_snapshot(self) -> None:
+        """Take a snapshot for a learner, concurrently with the next gradient computation."""
+        async with self._state_lock:
+            step, state = await self._workload.state()
+        self._feed(ev.SnapshotTaken(step, state))
+
+    async def _run_workload(self) -> None:
+        """Run workload actions sequentially."""
+        while True:
+            action = await self._work.get()
+            self._feed(await self._perform(action))
+
+    async def _restore(self, step: int, state: memoryview) -> ev.Event:
+        """Restore a snapshot, attributing any failure to its donor."""
+        try:
+            digest = await self._workload.restore(step, state) or b""
+        except Exception:
+            # Untrusted bytes in user code can raise anything.
+            log.warning("failed to restore the snapshot before step %d", step, exc_info=True)
+            self._has_state = False
+            return ev.RestoreFailed()
+        self._has_state, self._state_digest = True, digest
+        return ev.Restored(step, digest, self._workload.constraints)
+
+    async def _perform(self, action: ev.Action) -> ev.Event:
+        workload = self._workload
+        match action:
+            case ev.RequestPlan(step, members, telemetry):
+                return ev.Planned(step, validation.validate_plan(workload.plan(step, members, telemetry), step))
+            case ev.RequestContribution(step, ranges):
+                contribution = validation.validate_contribution(await workload.contribute(step, ranges), step)
+                vector, key = contribution.vector, rounding_key(step, ranges)
+                self._results.size = len(vector)
+                measured = await asyncio.to_thread(lambda: measure(quantize(vector, self._codec, key), len(vector)))
+                return ev.Contributed(step, ranges, contribution, measured, self._state_digest)
+            case ev.Apply() if not self._has_state:
+                return ev.RestoreFailed()
+            case ev.Apply(committed):
+                async with self._state_lock:
+                    self._state_digest = await workload.apply(committed)
+                if self._on_commit is not None:
+                    self._on_commit(committed)
+                return ev.Applied(committed.step, self._state_digest, workload.constraints)
+            case ev.Restore(step, state):
+                async with self._state_lock:
+                    return await self._restore(step, memoryview(state))
+            case ev.Send() | ev.Sum() | ev.RequestSnapshot():
+                raise AssertionError(f"{type(action).__name__} is not a queued workload action")

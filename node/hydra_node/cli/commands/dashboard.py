@@ -1,0 +1,122 @@
+"""`hydra-node dashboard`: serve the web dashboard."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import ipaddress
+import os
+import secrets
+import sys
+import webbrowser
+from dataclasses import dataclass, replace
+from pathlib import Path
+from typing import Annotated
+
+import typer
+
+from hydra_node.cli.console import session
+from hydra_node.cli.console.node_options import NodeOptions
+from hydra_node.cli.console.options import reject_conflicts
+from hydra_node.cli.console.output import Output
+from hydra_node.errors import HydraError
+
+MIN_PASSWORD_LENGTH = 12
+
+
+class PasswordRequiredError(HydraError):
+    """The dashboard password is missing or too short."""
+
+
+@dataclass(frozen=True, kw_only=True)
+class DashboardOptions(NodeOptions):
+    """The options of the dashboard's node, which belongs to no wallet and so has no `--wallet`."""
+
+    wallet: str = "dashboard"
+
+
+def dashboard(
+    context: typer.Context,
+    web: Annotated[
+        str, typer.Option("--web", envvar="HYDRA_WEB", help="HOST:PORT of the dashboard; port 0 picks a free port.")
+    ] = "127.0.0.1:8470",
+    web_password_file: Annotated[
+        Path | None,
+        typer.Option("--web-password-file", help="File with the dashboard password. Required unless on loopback."),
+    ] = None,
+    browser: Annotated[bool, typer.Option("--browser/--no-browser", help="Open the dashboard in a browser.")] = True,
+    demo: Annotated[
+        Path | None, typer.Option("--demo", help="Watch a running demo, given the directory that it prints.")
+    ] = None,
+    *,
+    node: DashboardOptions,
+    output: Output,
+) -> None:
+    """Serve the web dashboard.
+
+    Shows every job and campaign on the chain, and lets you download models.
+    Do not share the printed URL: it contains an access token.
+
+    Example: hydra-node dashboard
+    """
+    from hydra_node.chain.rpc.client import RETRY_SECONDS
+    from hydra_node.devnet import network_file
+    from hydra_node.p2p.host import parse_listen
+    from hydra_node.web.dashboard.exports import Exporter
+    from hydra_node.web.dashboard.server import Dashboard
+    from hydra_node.web.dashboard.watcher import Watcher
+
+    address, port = parse_listen(web)
+    password = read_web_password(address, web_password_file)
+    secret = password or secrets.token_urlsafe(24)
+    keystores = [node.keystore_folder]
+    if demo is not None:
+        reject_conflicts(context, "--demo", "rpc", "deployment", "keystore", "bootstrap")
+        running = network_file.read(demo)
+        if running is None:
+            raise session.NoNetworkError(f"no demo is running in {demo}", remedy="start one: hydra-node demo")
+        node = replace(node, rpc=running.rpc, deployment=demo / "deployment.json", bootstrap=list(running.bootstrap))
+        keystores = sorted(demo.glob("*/keystore"))
+    client = node.reader(daemon=True)
+
+    async def main() -> None:
+        async with contextlib.AsyncExitStack() as stack:
+            host = await stack.enter_async_context(node.host(client))
+            client.rpc.outages.patience = RETRY_SECONDS  # from now on, the page shows an outage and asks again
+            watcher = Watcher(client, host.ipfs, keystores)
+            stack.callback(watcher.close)
+            exporter = Exporter(client, host.ipfs, host.directory / "export")
+            stack.push_async_callback(exporter.aclose)
+            server = Dashboard(watcher, exporter, secret)
+            async with server.running(address, port) as chosen:
+                shown = f"[{address}]" if ":" in address else address
+                url = f"http://{shown}:{chosen}/" + ("" if password else f"login?secret={secret}")
+                text = f"press Ctrl-C to stop; the dashboard is at {url}"
+                if password:
+                    text += "\nanyone with the password has access; traffic is unencrypted unless you add a TLS proxy"
+                output.event("dashboard", text, url=url)
+                if browser and not output.as_json and _has_desktop():
+                    await asyncio.to_thread(webbrowser.open, url)
+                await asyncio.Event().wait()
+
+    # An export's thread cannot be interrupted, and its output is discarded.
+    session.run(main(), daemon=client, exit_grace=0)
+
+
+def _has_desktop() -> bool:
+    """Return whether a desktop is available. Without one, a text browser would take over this terminal."""
+    return sys.platform in {"darwin", "win32"} or bool(os.environ.get("DISPLAY") or os.environ.get("WAYLAND_DISPLAY"))
+
+
+def read_web_password(address: str, file: Path | None) -> str:
+    """Return the dashboard password, which may be omitted ("") only on loopback. Raises PasswordRequiredError."""
+    password = file.read_text(encoding="utf-8").strip() if file else ""
+    if ipaddress.ip_address(address).is_loopback and file is None:
+        return ""
+    if len(password) < MIN_PASSWORD_LENGTH:
+        raise PasswordRequiredError(
+            f"the dashboard at {address} needs a password",
+            expected=f"at least {MIN_PASSWORD_LENGTH} characters",
+            remedy="pass --web-password-file, or listen on 127.0.0.1",
+        )
+    return password

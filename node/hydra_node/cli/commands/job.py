@@ -1,0 +1,232 @@
+"""`hydra-node job`: create and manage training jobs."""
+
+from __future__ import annotations
+
+import asyncio
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated, Any
+
+import typer
+
+from hydra_node.chain.bindings.events import Accused, RoundSettled, TrainerJoined
+from hydra_node.chain.enums import Kind
+from hydra_node.cli.commands.job_create import CreateCommand, create
+from hydra_node.cli.commands.job_verify import verify
+from hydra_node.cli.console import session
+from hydra_node.cli.console.account_options import ChainOptions, SignerOptions
+from hydra_node.cli.console.groups import Commands
+from hydra_node.cli.console.jobs import (
+    ESCROW_COLUMNS,
+    FETCH_TIMEOUT,
+    UNAVAILABLE,
+    SettledTimeout,
+    cancel_job,
+    fetch_spec,
+    list_jobs,
+    require_job,
+    serve_until_settled,
+)
+from hydra_node.cli.console.node_options import GuestOptions, NodeOptions, SwarmOptions
+from hydra_node.cli.console.options import InvalidOptionError
+from hydra_node.cli.console.output import InteractiveOutput, Output
+from hydra_node.cli.console.progress import waiting_for
+from hydra_node.errors import HydraError
+from hydra_node.ipfs.disk import atomic_create
+from hydra_node.system.allocator import without_garbage_collection
+
+if TYPE_CHECKING:
+    from hydra_node.chain.contracts.client import ChainClient
+    from hydra_node.ipfs.kubo.client import IpfsClient
+
+app = Commands(no_args_is_help=True, help="Create and manage training jobs.")
+
+NumberArgument = Annotated[int, typer.Argument(min=1, help="Job ID.")]
+
+app.command(cls=CreateCommand)(create)
+app.command()(verify)
+
+
+@app.command()
+def wait(number: NumberArgument, timeout: SettledTimeout = None, *, node: NodeOptions, output: Output) -> None:
+    """Follow a job until it is settled, and store its model on this node.
+
+    Example: hydra-node job wait 2
+    """
+    from hydra_node.roles.sponsor.sponsor import Sponsor
+
+    client = node.client()
+    require_job(client, number, Kind.TRAINING)
+
+    async def main() -> None:
+        async with node.shared(client, number) as host:
+            await serve_until_settled(Sponsor(host, client, output.reporter()), output, number, timeout)
+
+    session.run(main())
+
+
+@app.command()
+def cancel(number: NumberArgument, signer: SignerOptions, output: InteractiveOutput) -> None:
+    """Cancel your job. It ends at once if training has not begun, and otherwise after a paid notice period.
+
+    Also ends and refunds an overdue job, which validators normally do.
+
+    Example: hydra-node job cancel 2
+    """
+    cancel_job(signer.client(), number, Kind.TRAINING, output)
+
+
+@app.command()
+def leave(number: NumberArgument, signer: SignerOptions, output: InteractiveOutput) -> None:
+    """Leave a job as a trainer. Before training begins, this frees your stake.
+
+    Example: hydra-node job leave 2
+    """
+    client = signer.client()
+    require_job(client, number, Kind.TRAINING)
+    question = f"Leave job {number}? If training has begun, you cannot rejoin."
+    output.confirm(question)
+    client.training.leave(number)
+    allocated = client.training.trainer(number, client.address).allocation
+    when = "once the job has ended" if allocated else "now"
+    output.event("left", f"left job {number}; you can unstake {when}", job=number, allocated_wei=allocated)
+
+
+@app.command("list")
+@without_garbage_collection()
+def list_training(chain: ChainOptions, swarm: SwarmOptions, output: Output) -> None:
+    """List the training jobs on this chain.
+
+    Example: hydra-node job list
+    """
+    from hydra_node.cli.console.titles import find_titles
+
+    client = chain.reader()
+    found = list_jobs(client, Kind.TRAINING)
+    titles = find_titles(client, swarm, found)
+    rows = [(number, titles[number], *row) for number, row in found.items()]
+    empty = "no jobs yet; to create one, see: hydra-node job create --help"
+    output.table("jobs", ("job", "title", *ESCROW_COLUMNS), rows, empty, client.currency)
+
+
+@app.command()
+def show(number: NumberArgument, chain: ChainOptions, swarm: SwarmOptions, output: Output) -> None:
+    """Show a job's model, dataset, escrow, terms, progress and trainers.
+
+    Example: hydra-node job show 2
+    """
+    from hydra_node.compute.spec import describe_model, job_title
+    from hydra_node.protocol.jobs.accusation_outcome import outcome_of
+    from hydra_node.protocol.jobs.head import head_of
+
+    client = chain.reader()
+    fields: dict[str, Any] = {"title": None, **require_job(client, number, Kind.TRAINING)}
+    terms = client.training.terms(number)
+    joined = dict.fromkeys(event.trainer for event in client.history.find(TrainerJoined, job_id=number))
+    head = head_of(client.history, number)
+    accusations = client.history.find(Accused, job_id=number)
+    fields |= {
+        "rate_per_sample_wei": terms.rate_per_sample,
+        "min_stake_wei": terms.stake,
+        "steps": terms.steps,
+        "segment_steps": terms.segment_steps,
+        "stall_seconds": terms.stall_seconds,
+        "certified_steps": head.step,
+        "certified_state": head.state.hex() or None,
+        "attempt": head.attempt,
+        "roster": list(head.roster),
+        "expelled": sorted(head.expelled),
+        "accusations": [f"{each.number} {outcome_of(client.history, each)}" for each in accusations],
+        "settled_rounds": len(client.history.find(RoundSettled, job_id=number)),
+        "trainers": [account for account in joined if any(client.training.trainer(number, account).peer_key)],
+    }
+
+    async def main() -> None:
+        async with swarm.ephemeral_host(client) as host:
+            spec = await fetch_spec(client, host.ipfs, number)
+            if spec is None:
+                fields["spec"] = UNAVAILABLE
+            else:
+                fields.update(
+                    title=job_title(spec),
+                    dataset=spec.provenance.dataset or spec.dataset,
+                    model=describe_model(spec),
+                    optimizer=spec.optimizer.name,
+                    global_batch=spec.global_batch,
+                    local_steps=spec.inner_steps,
+                    codec=spec.codec,
+                    min_trainers=spec.min_trainers,
+                    audit_rate=spec.audit_rate,
+                )
+                if not output.as_json:
+                    _count_optimizer_steps(fields, spec.inner_steps)
+            pay = await asyncio.to_thread(_pay, client, host.ipfs, number, fields["trainers"])
+        if output.as_json:
+            fields["pay"] = pay
+        output.details("job", fields, client.currency)
+        if not output.as_json:
+            for each in pay:
+                output.event("pay", f"{each['account']}: {each['explanation']}")
+
+    session.run(main())
+
+
+def _count_optimizer_steps(fields: dict[str, Any], inner_steps: int) -> None:
+    """Restate a job's fields in the steps that its sponsor asked for. The chain counts one step per all-reduce."""
+    for name in ("steps", "segment_steps", "certified_steps"):
+        fields[name] *= inner_steps
+    fields["global_batch"] //= inner_steps
+
+
+def _pay(client: ChainClient, ipfs: IpfsClient, number: int, trainers: list[str]) -> list[dict[str, object]]:
+    """Return each trainer's pay in the latest settlement."""
+    from hydra_node.protocol import settlements
+
+    if not (rounds := settlements.settled_rounds(client.history, number)):
+        return []
+    try:
+        document = settlements.read(ipfs, rounds[-1], FETCH_TIMEOUT)
+    except HydraError as error:
+        return [{"account": account.lower(), "explanation": str(error)} for account in trainers]
+    return [each.summary() | {"explanation": each.explain()} for each in document.trainers]
+
+
+@app.command()
+def export(
+    number: NumberArgument,
+    out: Annotated[Path, typer.Option("--out", help="Folder to create, or a .safetensors file for the weights alone.")],
+    chain: ChainOptions,
+    node: GuestOptions,
+    output: Output,
+) -> None:
+    """Save a job's trained model with its metrics and a model card.
+
+    A fine-tuned model loads with transformers' from_pretrained; LoRA adapters are merged. Files come from the wallet's
+    node if it has them, and otherwise from peers. The node then keeps the model. Validators keep it for 30 days.
+
+    Example: hydra-node job export 2 --out my-model/
+    """
+    if not out.absolute().parent.is_dir():
+        raise InvalidOptionError(f"directory {out.parent} does not exist", remedy="create it, or change --out")
+    client = chain.reader()
+    require_job(client, number, Kind.TRAINING)
+
+    async def main() -> None:
+        from hydra_node.protocol.settlements import fetching_result
+        from hydra_node.roles.sponsor.export import describe_metrics, find_model, write_file, write_folder
+
+        write = write_file if out.suffix == ".safetensors" else write_folder
+        with atomic_create(out) as temporary, waiting_for("the model's download and evaluation"):
+            async with node.guest(client) as host:
+                trained = await find_model(client, host.ipfs, number)
+                what, alternative = (
+                    f"job {number}'s dataset, which the metrics need,",
+                    ", or use --out FILE.safetensors",
+                )
+                with fetching_result(client.history, number, what, alternative):
+                    metrics = await asyncio.to_thread(write, host.ipfs, trained, temporary)
+        lines = [f"{out}: the model of job {number}, {trained.checkpoint}"]
+        lines += [f"{stage} training: {describe_metrics(each)}" for stage, each in metrics.items()]
+        fields = {"job": number, "cid": str(trained.checkpoint), "file": str(out), "metrics": metrics}
+        output.event("model", "\n".join(lines), **fields)
+
+    session.run(main())

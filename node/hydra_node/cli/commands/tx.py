@@ -1,0 +1,73 @@
+"""`hydra-node tx`: list transactions and cancel a pending one."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from hydra_node.cli.console import session
+from hydra_node.cli.console.account_options import AccountOptions, SignerOptions
+from hydra_node.cli.console.groups import Commands
+from hydra_node.cli.console.output import InteractiveOutput, Output
+
+if TYPE_CHECKING:
+    from hydra_node.chain.tx.outbox import Outbox
+
+app = Commands(no_args_is_help=True, help="List transactions and cancel a pending one.")
+
+
+@app.command("list")
+def list_(
+    last: Annotated[int, typer.Option("--last", min=1, help="Number of recent transactions to show.")] = 20,
+    *,
+    account: AccountOptions,
+    output: Output,
+) -> None:
+    """List an account's transactions, oldest first. No password is required.
+
+    Example: hydra-node tx list --wallet me
+    """
+    rows = []
+    for entry in _outbox(account).entries()[-last:]:
+        hashes = " ".join(f"0x{attempt.tx_hash.hex()}" for attempt in entry.attempts)
+        rows.append((entry.number, entry.state, entry.call.title, int(entry.created), hashes, entry.reason or ""))
+    columns = ("number", "state", "call", "created_at", "hashes", "reason")
+    output.table("transactions", columns, rows, empty="no transactions sent from this machine")
+
+
+@app.command()
+def cancel(
+    number: Annotated[int, typer.Argument(help="Transaction number, as listed by `tx list`.")],
+    signer: SignerOptions,
+    output: InteractiveOutput,
+) -> None:
+    """Cancel a pending transaction.
+
+    Sends a no-op replacement with the same nonce and a higher fee. The original may still be mined first. To speed a
+    transaction up instead, rerun the command that sent it.
+
+    Example: hydra-node tx cancel 3
+    """
+    client = signer.client()
+    sender = client.sender
+    assert sender is not None
+    title = sender.outbox.entry(number).call.title
+    output.confirm(f"Cancel transaction {number} ({title})?")
+    sender.cancel(number)
+    text = f"sent a cancellation of transaction {number}; check the result with: {client.command('tx list')}"
+    output.event("cancelling", text, number=number)
+
+
+def _outbox(account: AccountOptions) -> Outbox:
+    """Return the account's outbox, synchronized with the chain, without unlocking the wallet."""
+    from hydra_node.chain.deployment import chain_name
+    from hydra_node.chain.tx.outbox import Outbox
+    from hydra_node.chain.tx.sender import outbox_path
+    from hydra_node.chain.tx.tracking import Tracker
+
+    address = account.address()
+    client = account.reader()
+    outbox = Outbox(outbox_path(chain_name(client.rpc), address, session.accounts_dir()))
+    Tracker(client.rpc, address, outbox).refresh_all()
+    return outbox

@@ -1,0 +1,92 @@
+"""`hydra-node wallet`: manage encrypted local wallets."""
+
+from __future__ import annotations
+
+import sys
+from pathlib import Path
+from typing import Annotated
+
+import typer
+
+from hydra_node.chain.wallet.password import read_password
+from hydra_node.cli.console.account_options import KeystoreOptions, PasswordFileOption
+from hydra_node.cli.console.groups import Commands
+from hydra_node.cli.console.output import Output
+
+app = Commands(no_args_is_help=True, help="Create, list and import wallets.")
+
+NameArgument = Annotated[str, typer.Argument(help="Wallet name (letters and digits).")]
+
+
+@app.command()
+def new(
+    name: NameArgument, *, keystore: KeystoreOptions, password_file: PasswordFileOption = None, output: Output
+) -> None:
+    """Create a wallet.
+
+    Example: hydra-node wallet new me
+    """
+    store = keystore.wallets()
+    store.check_free(name)
+    wallet = store.new(name, read_password(password_file, confirm=True))
+    output.event("wallet", f"{name}: {wallet.address}", name=name, address=wallet.address)
+
+
+@app.command("list")
+def list_wallets(keystore: KeystoreOptions, output: Output) -> None:
+    """List the wallets in the keystore.
+
+    Example: hydra-node wallet list --json
+    """
+    store = keystore.wallets()
+    entries = store.list()
+    rows = [(entry.name, entry.address, entry.path) for entry in entries]
+    empty = "no wallets yet; create one with: hydra-node wallet new NAME"
+    output.table("wallets", ("name", "address", "file"), rows, empty)
+    for path in store.list_corrupt():
+        sys.stderr.write(f"{path} is not a valid keystore\n")
+
+
+@app.command("import")
+def import_wallet(
+    name: NameArgument,
+    key_file: Annotated[
+        Path | None, typer.Option("--key-file", help="File with a hex private key or a JSON keystore. Default: prompt.")
+    ] = None,
+    mnemonic_file: Annotated[
+        Path | None, typer.Option("--mnemonic-file", help="File with a BIP-39 recovery phrase.")
+    ] = None,
+    account: Annotated[int, typer.Option("--account", help="Account index to derive from the recovery phrase.")] = 0,
+    *,
+    keystore: KeystoreOptions,
+    password_file: PasswordFileOption = None,
+    output: Output,
+) -> None:
+    """Import a private key, recovery phrase or JSON keystore.
+
+    Secrets are read from a file or a prompt, never from arguments. An imported keystore keeps its password.
+
+    Example: hydra-node wallet import old --key-file key.txt
+    """
+    from hydra_node.chain.wallet.keystore import InvalidWalletError, read_secret
+
+    if key_file and mnemonic_file:
+        raise InvalidWalletError("conflicting options", expected="--key-file or --mnemonic-file, not both")
+    store = keystore.wallets()
+    store.check_free(name)
+    if file := key_file or mnemonic_file:
+        secret = read_secret(file)
+    else:
+        secret = typer.prompt("Private key (hex) or recovery phrase", hide_input=True)
+    is_phrase = mnemonic_file is not None or (key_file is None and len(secret.split()) > 1)
+    if account and not is_phrase:
+        raise InvalidWalletError("--account requires a recovery phrase", remedy="omit it to import a private key")
+    is_keystore = key_file is not None and secret.startswith("{")
+    password = read_password(password_file, confirm=not is_keystore)
+    if key_file is not None and is_keystore:
+        wallet = store.import_keystore(name, key_file, password)
+    elif is_phrase:
+        wallet = store.import_mnemonic(name, secret, password, index=account)
+    else:
+        wallet = store.import_key(name, secret.strip(), password)
+    output.event("wallet", f"{name}: {wallet.address}", name=name, address=wallet.address)

@@ -1,0 +1,77 @@
+"""What `hydra-node campaign` and `hydra-validator score` tell a sponsor about its reference set and its groups."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from hydra_node.chain.amounts import pluralize
+from hydra_node.cli.console.output import Output
+from hydra_node.datasets.items import Item
+from hydra_node.protocol.campaigns.coverage import Coverage, count_reference, distinct
+from hydra_node.protocol.campaigns.policy import ADVISED_REFERENCE, MIN_REFERENCE, InvalidPolicyError, ItemSchema
+from hydra_node.protocol.campaigns.wants import Want, is_editable
+
+_BLIND_SPOTS = {
+    "tabular": (
+        "whether a plausible row is true, or really comes from the group that it names",
+        "whether a new category exists, or an unusual number is possible",
+        "two people with equal rows from a copy: only the first is paid, so a few coarse columns do not suffice",
+        "a submission of only one rare label from one with wrong labels, so they may reject it",
+    ),
+    "text": ("whether a person or a language model wrote a text", "whether a text or a reply is true"),
+    "image": ("whether a photo is the contributor's own, or was generated",),
+}
+
+
+def note_blind_spots(output: Output, schema: ItemSchema) -> None:
+    """Say what scoring cannot tell about this kind of data, while the sponsor can still decide not to pay for it."""
+    spots = list(_BLIND_SPOTS[schema.modality])
+    if schema.classes > 1:
+        spots.append("whether labels are right where the reference has nothing similar, or where classes overlap")
+        spots.append("a label that somebody checked from a good guess, which extra pay for a class invites")
+    spots.append("a neighboring topic from a group that the reference lacks, so they may pay for it")
+    output.note("inspect the dataset before you use it, because validators cannot tell:")
+    for spot in spots:
+        output.note(f"  - {spot}")
+
+
+def note_duplicates(output: Output, reference: Sequence[Item]) -> None:
+    """Report repeated items of a reference set, which scoring leaves out."""
+    count = len(distinct(reference))
+    if count < len(reference):
+        duplicates = pluralize(len(reference) - count, "duplicate")
+        output.note(f"the reference set has {duplicates}; scoring uses its {pluralize(count, 'distinct item')}")
+
+
+def check_size(output: Output, reference: Sequence[Item]) -> None:
+    """Raise InvalidPolicyError for a reference set that validators would decline, and warn of a small one."""
+    count = len(distinct(reference))
+    size = f"the reference set has only {count} items that differ"
+    if count < MIN_REFERENCE:
+        raise InvalidPolicyError(size, expected=f"at least {MIN_REFERENCE}, and better {ADVISED_REFERENCE} or more")
+    if count < ADVISED_REFERENCE:
+        output.note(f"WARNING: {size}; with fewer than {ADVISED_REFERENCE}, bad items are harder to recognize")
+
+
+def note_wants(output: Output, schema: ItemSchema, wants: Sequence[Want], reference: Sequence[Item]) -> None:
+    """Say how each `--want` was understood, what it pays, and how it can be abused."""
+    counts = count_reference(schema, wants, reference)[schema.classes :]
+    abuse = "contributors can meet this by degrading or editing ordinary items"
+    for want, count in zip(wants, counts, strict=True):
+        output.note(f"wanted: {want}: +{want.extra_percent}% pay, {count:,} in the reference set")
+        if not count and any(each.comparison == "=" for each in want.conditions):
+            output.note("  no item of the reference set matches, so check the spelling: names must match exactly")
+        if not is_editable(want, schema):
+            continue
+        if want.extra_percent:
+            output.note(f"  WARNING: {abuse}, and you would pay them extra")
+        else:
+            output.note(f"  counted, but not paid extra: {abuse}; to pay anyway, append a rate such as +20%")
+
+
+def show_coverage(output: Output, coverage: Sequence[Coverage]) -> None:
+    """Print a table of groups. Before scoring, it has only what is wanted and what the reference set covers."""
+    columns = ["group", "extra_percent", "reference"]
+    if any(row.submitted is not None for row in coverage):
+        columns += ["submitted", "accepted", "accepted_percent"]
+    output.table("groups", columns, [[getattr(row, name) for name in columns] for row in coverage], "no groups")

@@ -1,0 +1,62 @@
+"""CLI entry point: `--version`, error reporting and exit status."""
+
+from __future__ import annotations
+
+import errno
+import sys
+from importlib.metadata import version
+from typing import Annotated
+
+import typer
+from typer.core import TyperGroup
+
+from hydra_node.chain.wallet import password
+from hydra_node.cli.console import settings
+from hydra_node.cli.console.groups import Commands
+from hydra_node.errors import HydraError
+from hydra_node.system import allocator, logs, processes
+
+EXIT_STATUS = "Exit status: 0 success; 1 prompt declined or check failed; 2 error; 130 interrupted."
+_NO_SPACE = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG)
+
+
+def _print_version(wanted: bool) -> None:
+    if wanted:
+        sys.stdout.write(version("hydra-node") + "\n")
+        raise typer.Exit
+
+
+VersionOption = Annotated[
+    bool, typer.Option("--version", callback=_print_version, is_eager=True, help="Show the version and exit.")
+]
+
+
+def program(group: type[TyperGroup] = TyperGroup) -> Commands:
+    """Return an empty root command, with shell completion and the exit statuses in its help."""
+    # Rich help truncates option names on narrow terminals.
+    return Commands(
+        cls=group, no_args_is_help=True, pretty_exceptions_enable=False, rich_markup_mode=None, epilog=EXIT_STATUS
+    )
+
+
+def run(app: typer.Typer, name: str) -> None:
+    """Run `app` with the user's settings. On a HydraError or file error, print one line to stderr and exit with 2."""
+    allocator.retain_freed_memory()
+    processes.protect_descendants()
+    password.withhold_from_descendants()
+    try:
+        settings.apply()
+        logs.configure(settings.log_level(), sys.stderr)
+        app()
+    except HydraError as error:
+        sys.stderr.write(f"{name}: {error}\n")
+    except OSError as error:
+        if error.errno in _NO_SPACE:
+            sys.stderr.write(f"{name}: {error.strerror}; free some space and try again\n")
+            sys.exit(2)
+        if error.filename is None:
+            raise
+        sys.stderr.write(f"{name}: {error.filename}: {error.strerror}; check the path, permissions and disk\n")
+    else:
+        return
+    sys.exit(2)

@@ -1,0 +1,220 @@
+"""The stages of creating a training job, shared by `hydra-node job create` and `hydra_node.create_job`."""
+
+import asyncio
+import contextlib
+import math
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping
+from dataclasses import dataclass, field, replace
+from datetime import timedelta
+from typing import Any, Literal
+
+from rich.filesize import decimal
+
+from hydra_node.chain.amounts import Currency, pluralize
+from hydra_node.chain.contracts.client import ChainClient
+from hydra_node.chain.contracts.lifecycle import RETENTION_DAYS
+from hydra_node.chain.finality import LOCAL_CHAINS
+from hydra_node.cli.console import titles
+from hydra_node.cli.console.job_payment import PaymentOptions, Quote, count_auditors, quote
+from hydra_node.cli.console.jobs import serve_until_accepted, serve_until_settled
+from hydra_node.cli.console.node_options import NodeOptions
+from hydra_node.cli.console.options import InvalidOptionError, require_tokens
+from hydra_node.cli.console.output import Output
+from hydra_node.cli.console.progress import waiting_for
+from hydra_node.compute.engine.profiler import state_bytes
+from hydra_node.compute.spec import MAX_TITLE_LENGTH, describe_model, job_title, vector_format
+from hydra_node.ipfs.kubo.client import IpfsClient
+from hydra_node.protocol.jobs.deterrence import describe_guarantee
+from hydra_node.protocol.jobs.estimate import audit_window, check_ceilings
+from hydra_node.protocol.jobs.job import publish_inputs
+from hydra_node.roles.sponsor.planning import planner
+from hydra_node.roles.sponsor.planning.draft import Draft
+from hydra_node.roles.sponsor.planning.links import Links
+from hydra_node.roles.sponsor.planning.options import TrainingOptions, check_overrides
+from hydra_node.roles.sponsor.planning.planner import Plan
+from hydra_node.roles.sponsor.sponsor import Sponsor
+from hydra_node.system.allocator import release_freed_memory
+
+
+@dataclass(frozen=True)
+class JobCreation:
+    """One sponsor's attempt to create a job: `plan` it, `show` it, `open` it and `serve` it.
+
+    Attributes:
+        node: The sponsor's node.
+        client: Signs with the sponsor's wallet.
+        payment: What the sponsor offers.
+        output: Receives the plan and the progress.
+        title: The sponsor's name for the job, or "" to name it after what it trains.
+        provisional: CIDs that were stored for the job, and that nobody needs unless it is opened.
+    """
+
+    node: NodeOptions
+    client: ChainClient
+    payment: PaymentOptions
+    output: Output
+    title: str = ""
+    provisional: set[str] = field(default_factory=set)
+
+    def require_funds(self) -> None:
+        """Raise InvalidOptionError unless the wallet holds the reward and the opening fee."""
+        reward = self.payment.reward_wei(self.client)
+        require_tokens(self.client, reward + self.client.escrow.opening_fee(reward))
+
+    def links(self, kind: Literal["home", "lan"] | None, local_steps: int | None) -> Links:
+        """Return the trainers' network, which by default is a LAN on a devnet and home links elsewhere."""
+        default: Literal["home", "lan"] = "lan" if self.client.deployment.chain_id in LOCAL_CHAINS else "home"
+        return Links(kind or default, local_steps)
+
+    @contextlib.contextmanager
+    def discarding_unused(self) -> Iterator[None]:
+        """On exit, delete what is still `provisional`, unless the node already held it on entry."""
+        store = self.node.block_store()
+        before = store.pins()
+        try:
+            yield
+        finally:
+            unused = [cid for cid in store.pins() - before if str(cid) in self.provisional]
+            if unused:
+                store.discard(*unused)
+
+    async def plan(
+        self,
+        make_draft: Callable[[IpfsClient], Awaitable[Draft]],
+        options: TrainingOptions,
+        links: Links,
+        overrides: Mapping[str, Any],
+    ) -> tuple[Plan, Quote]:
+        """Trace a model, store the job's inputs on the sponsor's node and price the job. Moves no funds."""
+        check_overrides(overrides)
+        _check_title(self.title)
+        async with self.node.guest(self.client) as host:
+            draft = await make_draft(host.ipfs)
+            draft = replace(draft, provenance={**draft.provenance, "title": self.title})
+            self.provisional.add(str(draft.dataset))
+            with waiting_for("the trace of the model"):
+                spec = await asyncio.to_thread(planner.store, host.ipfs, draft, options)
+            self.provisional.add(spec.program)
+            del draft  # its weights are about to be loaded again, as a trainer would load them
+            release_freed_memory()
+            # Fail before the slow part. The segments can only be checked once the codec is known.
+            await asyncio.to_thread(quote, self.client, replace(self.payment, segment_steps=1), spec, math.inf, 0)
+            with waiting_for("the first gradient"):
+                plan = await asyncio.to_thread(planner.finalize, host.ipfs, spec, links, overrides)
+        release_freed_memory()
+        price = await asyncio.to_thread(
+            quote, self.client, self.payment, plan.spec, plan.samples_per_s, plan.input_bytes
+        )
+        return plan._replace(spec=price.spec), price
+
+    def show(self, plan: Plan, price: Quote, links: Links) -> None:
+        """Print a plan. Refuse a job that validators would decline, and warn of one that they may: opening burns a fee.
+
+        Raises:
+            JobTooLargeError: The job exceeds the chain's ceilings.
+        """
+        lines = _describe(plan, price, links, self.client.currency)
+        self.output.event(
+            "plan",
+            "\n".join(f"{name + ':':<10}{line}" for name, line in lines.items()),
+            spec=plan.spec.model_dump(mode="json"),
+            first_gradient=plan.spec.first_gradient,
+            train_samples=plan.train,
+            validation_samples=plan.validation,
+            micro_batch=plan.micro_batch,
+            samples_per_s=plan.samples_per_s,
+            rate_wei=price.terms.rate_per_sample,
+            cost_wei=price.cost,
+            stake_wei=price.terms.stake,
+            stall_seconds=price.terms.stall_seconds,
+            window_seconds=price.offer.window,
+            duration_seconds=price.offer.duration,
+            retention_days=RETENTION_DAYS,
+            **price.needs._asdict(),
+        )
+        if not count_auditors(self.client):
+            hint = "training starts once they accept the job; see: hydra-validator run --help"
+            self.output.event("no_validators", f"this chain has no validators yet: {hint}")
+        check_ceilings(self.client.ceilings, plan.spec, plan.input_bytes, plan.working_bytes)
+        needed = audit_window(plan.spec, plan.samples_per_s)
+        if price.offer.window < needed:
+            text = (
+                f"validators as fast as this machine will decline a window below {needed:,} s, "
+                "and the opening fee is then lost: raise --window"
+            )
+            self.output.event("short_window", text, needed_seconds=needed)
+
+    async def open(self, price: Quote, key: str | None, *, wait: bool, timeout: float | None = None) -> int:
+        """Escrow the reward under the idempotency key `key`, `serve` the job and return its ID."""
+        self.provisional.clear()
+        spec = price.spec
+        titles.remember(spec.digest(), job_title(spec))
+        async with self._sponsor() as sponsor:
+            number = await sponsor.open_job(
+                spec.canonical_bytes(), spec.digest(), price.offer, price.terms, spec.global_batch, key=key
+            )
+            await self._serve(sponsor, number, wait, timeout)
+        return number
+
+    async def serve(self, number: int, *, wait: bool, timeout: float | None = None) -> None:
+        """Provide an open job's inputs until it is settled or, without `wait`, until validators hold them."""
+        async with self._sponsor() as sponsor:
+            await self._serve(sponsor, number, wait, timeout)
+
+    @contextlib.asynccontextmanager
+    async def _sponsor(self) -> AsyncIterator[Sponsor]:
+        async with self.node.shared(self.client) as host:
+            yield Sponsor(host, self.client, self.output.reporter())
+
+    async def _serve(self, sponsor: Sponsor, number: int, wait: bool, timeout: float | None) -> None:
+        await asyncio.to_thread(publish_inputs, self.client, sponsor.host.ipfs, number)
+        if wait:
+            await serve_until_settled(sponsor, self.output, number, timeout)
+        else:
+            await serve_until_accepted(sponsor, self.output, number, self.node)
+
+
+def _check_title(title: str) -> None:
+    if len(title) > MAX_TITLE_LENGTH or not title.isprintable():
+        raise InvalidOptionError("invalid title", expected=f"one line of at most {MAX_TITLE_LENGTH} characters")
+
+
+def _describe(plan: Plan, price: Quote, links: Links, currency: Currency) -> dict[str, str]:
+    """Return the lines of a plan by their labels."""
+    spec, needs, offer = plan.spec, price.needs, price.offer
+    epochs = spec.steps * spec.global_batch / plan.train
+    exchange = "synchronous"
+    if spec.local:
+        exchange = f"every {spec.inner_steps} steps (DiLoCo)"
+    duration = f"{timedelta(seconds=needs.lan_seconds)} on a LAN"
+    if links.kind == "home":
+        duration = f"{timedelta(seconds=needs.slow_link_seconds)} at {spec.min_link_speed * 8 / 1e6:g} Mbit/s"
+    lines = {
+        "title": job_title(spec),
+        "model": describe_model(spec),
+        "data": f"{plan.train:,} training and {plan.validation:,} validation samples; all rows become public",
+        "training": f"{spec.steps * spec.inner_steps:,} steps of {spec.global_batch // spec.inner_steps:,} samples "
+        f"({epochs:.3g} epochs) in micro-batches of {plan.micro_batch}, learning rate {spec.optimizer.lr:g}",
+        "gradient": f"the first one has the digest {spec.first_gradient[:16]} on every machine",
+        "exchange": f"{exchange}, {spec.codec} vectors of {decimal(vector_format(spec).width)}",
+        "audits": describe_guarantee(spec, price.terms.stake, currency),
+        "segments": f"validators certify {pluralize(spec.segment_steps * spec.inner_steps, 'step')} at a time, "
+        f"and restart a swarm that is idle for {timedelta(seconds=price.terms.stall_seconds)}",
+        "time": f"about {duration}, with {pluralize(spec.min_trainers, 'trainer')} as fast as one "
+        f"core here ({plan.samples_per_s:,.1f} samples/s)",
+        "traffic": f"{decimal(needs.download_bytes)} to download, then {decimal(needs.upload_bytes)} sent per trainer",
+        "disk": f"about {decimal(needs.disk_bytes)} per trainer, freed after the settlement",
+        "memory": f"{decimal(state_bytes(spec) + plan.working_bytes)} per trainer, plus Python and its libraries",
+        "cost": f"{currency.format(price.trainer_pay, 'up')} for trainers "
+        f"({currency.format(price.terms.rate_per_sample, 'exact')} per sample) and "
+        f"{currency.format(offer.validator_fee, 'up')} for audits; the rest is refunded. "
+        f"Opening burns another {currency.format(price.opening_fee, 'up')}",
+        "stake": f"only trainers that stake {currency.format(price.terms.stake, 'up')} can join",
+        "limits": f"training {timedelta(seconds=offer.duration)}; voting phase {timedelta(seconds=offer.window)}",
+        "result": f"validators keep the model for {RETENTION_DAYS} days after the job ends",
+    }
+    if spec.browser_wait:
+        lines["browsers"] = f"admitted; each step may wait {spec.browser_wait:g} s for them, beyond the times above"
+    if spec.provenance.model and spec.codec == "fp32" and needs.slow_link_seconds > 10 * needs.lan_seconds:
+        lines["hint"] = "for trainers on home links, --links home needs a fraction of this traffic and disk"
+    return lines

@@ -1,0 +1,233 @@
+"""The runner of both demos: a private devnet on which every participant runs the command line in its own process.
+
+Example:
+    async with Cluster.start(folder, [Node("a"), Node("b")], [Node("validator")]) as cluster:
+        await cluster.open_job("--model", "mlp", "--data", "digits.npz")
+        outcome = await cluster.finish()
+"""
+
+import asyncio
+import contextlib
+import shutil
+from collections import Counter
+from collections.abc import AsyncIterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Self
+
+from hydra_node.allreduce.core.record import StepRecord
+from hydra_node.chain.amounts import HYDRA_TOKEN
+from hydra_node.chain.contracts.client import ChainClient
+from hydra_node.chain.contracts.deploy import Funds, Parameters, deploy, fund
+from hydra_node.chain.deployment import Deployment
+from hydra_node.chain.enums import Kind, Role
+from hydra_node.chain.files import private_directory, write_private
+from hydra_node.chain.rpc.client import Rpc
+from hydra_node.chain.tx.sender import Sender
+from hydra_node.chain.wallet.keystore import Kdf, Wallet, WalletStore
+from hydra_node.cli.demo import facts
+from hydra_node.devnet import brownie, chains, network_file
+from hydra_node.devnet.supervisor import Listener, Supervisor
+from hydra_node.ipfs.kubo.client import IpfsClient
+from hydra_node.p2p.host import read_api_address
+from hydra_node.system.processes import python_command
+
+NODE, VALIDATOR = "hydra_node", "hydra_validator"
+SPONSOR = "sponsor"
+FUNDS = Funds(ether=10 * 10**18, tokens=1_000_000 * HYDRA_TOKEN.unit)
+STAKE = "1000 HYDRA"
+PARAMETERS = Parameters(appeal_seconds=2, grace_seconds=4)
+
+
+@dataclass(frozen=True, slots=True)
+class Node:
+    """A participant, with additional arguments and environment variables, and a command that wraps it."""
+
+    name: str
+    arguments: tuple[str, ...] = ()
+    env: Mapping[str, str] = field(default_factory=dict)
+    wrapper: Sequence[str] = ()
+
+    @property
+    def honest(self) -> bool:
+        return "--adversary" not in self.arguments
+
+
+@dataclass(frozen=True, slots=True)
+class Account:
+    """A participant's samples in certified steps, their price (`owed`), and its payment and penalty, in wei."""
+
+    samples: int
+    owed: int
+    paid: int
+    slashed: int
+
+
+@dataclass(frozen=True, slots=True)
+class Outcome:
+    """A settled job: its certified steps in order, and accounts by name."""
+
+    job: int
+    steps: list[StepRecord]
+    accounts: dict[str, Account]
+
+
+class Cluster(Supervisor):
+    """A chain, a bootstrap peer, a sponsor, trainers and validators. Create one with `start`.
+
+    Attributes:
+        addresses: The funded wallets, by participant.
+        env: The variables that connect a participant to this network instead of the user's.
+    """
+
+    client: ChainClient
+    ipfs: IpfsClient
+
+    def __init__(self, folder: Path, trainers: Sequence[Node], validators: Sequence[Node], listener: Listener) -> None:
+        self.folder, self.trainers, self.validators = folder.absolute(), trainers, validators
+        super().__init__(self.folder / "logs", listener)
+        self.addresses: dict[str, str] = {}
+        unset = ("HYDRA_RPC", "HYDRA_BOOTSTRAP", "HYDRA_LISTEN", "HYDRA_UPLOAD_LIMIT", "HYDRA_IPFS_API")
+        self.env = {**dict.fromkeys(unset, ""), "HYDRA_DEPLOYMENT": str(self.folder / "deployment.json")}
+
+    @classmethod
+    @contextlib.asynccontextmanager
+    async def start(
+        cls,
+        folder: Path,
+        trainers: Sequence[Node],
+        validators: Sequence[Node],
+        listener: Listener = lambda *_: None,
+        *,
+        others: Sequence[str] = (),
+        chain: str = "embedded",
+        listen: str = "",
+        cleanup: bool = False,
+    ) -> AsyncIterator[Self]:
+        """Start the network and fund the participants. All processes are stopped on exit.
+
+        Args:
+            folder: An empty directory. It receives `logs` and one data directory per participant, by name.
+            trainers: Started by `start_trainers`.
+            validators: Started by `start_validators`.
+            listener: Called with the participant's name for every JSON event.
+            others: Names of further participants that need a wallet.
+            chain: A key of `chains.PROGRAMS`, or the URL of a running chain with developer accounts.
+            listen: HOST:PORT of the bootstrap peer; loopback by default.
+            cleanup: Whether to delete the large directories of trainers and validators on exit.
+        """
+        self = cls(folder, trainers, validators, listener)
+        workers = [node.name for node in (*trainers, *validators)]
+        async with contextlib.AsyncExitStack() as stack:
+            if cleanup:
+                for name in workers:
+                    stack.callback(shutil.rmtree, self.folder / name, ignore_errors=True)
+            await stack.enter_async_context(self.running())
+            bootstrap = Node("serve", env={"HYDRA_LISTEN": listen})
+            await self.spawn(bootstrap, NODE, "node", "start", "--foreground", "--locked")
+            rpc_url = await self._start_chain(chain)
+            await asyncio.to_thread(self._deploy, chain, rpc_url, [SPONSOR, *workers, *others])
+            peer = await self.event("serve", "serving")
+            self.env |= {"HYDRA_RPC": rpc_url, "HYDRA_BOOTSTRAP": peer["address"]}
+            network_file.write(self.folder, rpc_url, (peer["address"],))
+            api = read_api_address(self.folder / "serve")
+            with IpfsClient(api) as self.ipfs:
+                yield self
+
+    async def spawn(self, node: Node, module: str, *arguments: str) -> None:
+        """Start `python -m MODULE ARGUMENTS --json` on this network, with the node's wallet and data directory."""
+        if not node.honest:
+            self.may_fail.add(node.name)
+        home = self.folder / node.name
+        own = {
+            "HYDRA_HOME": str(home),
+            "HYDRA_DATA_DIR": str(home),
+            "HYDRA_WALLET": node.name,
+            "HYDRA_KEYSTORE": str(home / "keystore"),
+            "HYDRA_PASSWORD_FILE": str(home / "password"),
+        }
+        command = python_command("-m", module, *arguments, *node.arguments, "--json")
+        await self.launch(node.name, [*node.wrapper, *command], {**own, **self.env, **node.env})
+
+    async def command(self, *arguments: str) -> None:
+        """Run a `hydra-node` command to completion as the sponsor, while it has no job open."""
+        await self.spawn(Node(SPONSOR), NODE, *arguments)
+        await self.exits(SPONSOR)
+
+    async def start_validators(self, stake: str) -> None:
+        """Start the validators and wait until they have staked, because a job's draw counts only earlier stake."""
+        for node in self.validators:
+            await self.spawn(node, VALIDATOR, "run", "--stake", stake, "--yes")
+        for node in self.validators:
+            await self.event(node.name, "staked")
+
+    async def start_trainers(self, stake: str) -> None:
+        """Start the trainers, which join the next job."""
+        for node in self.trainers:
+            await self.spawn(node, NODE, "stake-and-train", "--stake", stake, "--yes")
+
+    async def open_job(self, *arguments: str) -> None:
+        """Run `job create` with `arguments`, start the validators and trainers, and wait until the job is open."""
+        await self.start_validators(STAKE)
+        await self.spawn(Node(SPONSOR), NODE, "job", "create", *arguments, "--yes")
+        await self.start_trainers(STAKE)
+        await self.event(SPONSOR, "job_created")
+
+    async def finish(self) -> Outcome:
+        """Wait until the job is settled and the honest trainers have claimed, then read the outcome from the chain."""
+        await self.event(SPONSOR, "job_settled")
+        await self.exits(SPONSOR, *(node.name for node in self.trainers if node.honest))
+        return await asyncio.to_thread(self._outcome)
+
+    def peer(self, name: str) -> str:
+        """Return the peer ID by which step records name a trainer, or "" for other participants."""
+        return str((self[name].last("trainer_started") or {}).get("peer", ""))
+
+    async def _start_chain(self, chain: str) -> str:
+        """Start the chain, unless it is given by its URL, and return its URL."""
+        if chains.parse_kind(chain) is None:
+            return chain
+        command = chains.command(chains.ChainSpec(chain, data=private_directory(self.folder / "chain")))
+        await self.launch("chain", command.arguments)
+        await self.until(lambda: chains.probe_chain_id(command.rpc_url), "the chain's first response")
+        return command.rpc_url
+
+    def _deploy(self, chain: str, rpc_url: str, names: Sequence[str]) -> None:
+        """Deploy the contracts, and create and fund a wallet for each name."""
+        rpc, path = Rpc(rpc_url), self.folder / "deployment.json"
+        deployer = Wallet.from_key(chains.attach(rpc_url).deployer_key())
+        sender = Sender(rpc, deployer, self.folder / "deployer")
+        if chain == "ganache":
+            brownie.deploy(rpc_url, path, PARAMETERS, self.folder)
+        else:
+            deploy(rpc, sender, path, PARAMETERS)
+        self.client = ChainClient(rpc, Deployment.load(path))
+        self.client.deployment.check(rpc)
+        self.addresses = {name: _create_wallet(self.folder / name) for name in names}
+        fund(sender, self.client.deployment, dict.fromkeys(self.addresses.values(), FUNDS))
+
+    def _outcome(self) -> Outcome:
+        sources = facts.Sources(self.client, self.ipfs, {})
+        sources.history.refresh()
+        job = sources.job(Kind.TRAINING)
+        steps = list(facts.step_records(sources, job).values())
+        terms = self.client.training.terms(job)
+        if len(steps) != terms.steps:
+            raise facts.MissingDataError(f"job {job} ended with the records of {len(steps)} of {terms.steps} steps")
+        samples: Counter[str] = Counter()
+        for step in steps:
+            samples.update(dict(zip(step.contributors, step.samples, strict=True)))
+        accounts = {}
+        for node in (*self.trainers, *self.validators):
+            address, count = self.addresses[node.name], samples[self.peer(node.name)]
+            slashed = sum(sources.slashed(role, address) for role in Role)
+            accounts[node.name] = Account(count, count * terms.rate_per_sample, sources.paid(address), slashed)
+        return Outcome(job, steps, accounts)
+
+
+def _create_wallet(home: Path) -> str:
+    """Create the directory `home` with a wallet named after it and its password file. Return the address."""
+    home.mkdir()
+    password = f"password of {home.name}"
+    write_private(home / "password", password.encode())
+    return WalletStore(home / "keystore", kdf=Kdf.LIGHT).new(home.name, password).address

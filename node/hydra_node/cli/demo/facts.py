@@ -1,0 +1,217 @@
+"""The report's data, collected only from the chain and the block store."""
+
+from __future__ import annotations
+
+import itertools
+from collections.abc import Mapping
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+
+from hydra_node.allreduce.core.record import StepRecord
+from hydra_node.chain.bindings import events
+from hydra_node.chain.contracts.client import ChainClient
+from hydra_node.chain.enums import Kind, Role
+from hydra_node.chain.events.store import EventStore
+from hydra_node.compute.data.samples import Samples
+from hydra_node.datasets.sharded import open_dataset
+from hydra_node.errors import HydraError
+from hydra_node.ipfs.ipld.cid import Cid
+from hydra_node.ipfs.kubo.client import IpfsClient
+from hydra_node.protocol import settlements
+from hydra_node.protocol.campaigns.scores import read_scores
+from hydra_node.protocol.jobs.admission import enrollment_of
+from hydra_node.protocol.jobs.head import head_of
+from hydra_node.protocol.jobs.job import load_spec
+from hydra_node.protocol.jobs.segments import fetch_segment
+
+ParticipantInfo = Mapping[str, Mapping[str, Any]]
+BUCKETS = 64
+MAX_PIXEL = 16  # of the digits
+
+
+class MissingDataError(HydraError):
+    """Data that the demo should have produced is missing from the chain or the store."""
+
+
+@dataclass(frozen=True, slots=True)
+class Sources:
+    """The report's data sources: contracts, events, block store and the list of participants."""
+
+    client: ChainClient
+    ipfs: IpfsClient
+    participants: ParticipantInfo
+
+    @property
+    def history(self) -> EventStore:
+        return self.client.history
+
+    def name_of(self, address: str) -> str:
+        """Return the participant's name, or the address if it is unknown."""
+        known = {participant["address"].lower(): name for name, participant in self.participants.items()}
+        return known.get(address.lower(), address)
+
+    def job(self, kind: Kind) -> int:
+        """Return the ID of the latest campaign or training job. Raises MissingDataError."""
+        opened = self.history.find(events.JobOpened, kind=kind)
+        if not opened:
+            raise MissingDataError(f"no {kind.name.lower()} was opened")
+        return opened[-1].job_id
+
+    def of_kind(self, kind: str) -> list[tuple[str, str]]:
+        """Return (name, address) for every participant of a kind."""
+        return [
+            (name, str(participant["address"]))
+            for name, participant in self.participants.items()
+            if participant["kind"] == kind
+        ]
+
+    def settlement(self, job: int) -> events.RoundSettled:
+        """Return a job's latest `RoundSettled` event. Raises MissingDataError."""
+        if not (found := self.history.find(events.RoundSettled, job_id=job)):
+            raise MissingDataError(f"job {job} has no final result on chain")
+        return found[-1]
+
+    def latest_evidence(self, job: int) -> Any:
+        """Return the evidence document of a job's latest final result. Raises MissingDataError."""
+        return self.ipfs.get_node(Cid.parse(self.settlement(job).result.evidence_cid))
+
+    def paid(self, address: str) -> int:
+        """Return the rewards and fees paid to an address, in wei, without those for accusations."""
+        payments = self.history.find(events.Claimed) + self.history.find(events.FeePaid)
+        return sum(e.amount for e in payments if _same(e.account, address))
+
+    def slashed(self, role: Role, address: str) -> int:
+        """Return the total slashed from an address's stake in a role, in wei."""
+        slashed = self.history.find(events.Slashed, role=role)
+        return sum(e.amount for e in slashed if _same(e.operator, address))
+
+
+def chain_facts(sources: Sources) -> dict[str, Any]:
+    """Return whether each contract has code."""
+    rpc, addresses = sources.client.rpc, sources.client.deployment.addresses
+    codes = {name: rpc.request("eth_getCode", address, "latest") for name, address in addresses.items()}
+    return {"contracts": {name: code not in {"0x", ""} for name, code in codes.items()}}
+
+
+def scoring_facts(sources: Sources) -> dict[str, Any]:
+    """Return who decided the campaign's final result, and the weight that backed it."""
+    settled = sources.settlement(sources.job(Kind.CAMPAIGN))
+    vote = sources.client.voting.vote(settled.vote_id)
+    ballots = sources.history.find(events.BallotRevealed, vote_id=settled.vote_id)
+    return {
+        "decided_by": "jury" if vote.snapshot else "committee",
+        "backing": sum(e.weight for e in ballots if e.ballot.result.root == settled.result.root),
+        "total": vote.total,
+    }
+
+
+def contributor_facts(sources: Sources) -> dict[str, Any]:
+    """Return each contributor's submitted and accepted items, mean score in [0, 1] and payment."""
+    campaign = sources.job(Kind.CAMPAIGN)
+    scores = read_scores(sources.latest_evidence(campaign))
+    facts = {}
+    for name, address in sources.of_kind("contributor"):
+        entries = [entry for entry in scores.submissions if _same(entry.contributor, address)]
+        buckets = b"".join(entry.buckets for entry in entries)
+        revealed = sources.history.find(events.Revealed, job_id=campaign)
+        items = sum(e.item_count for e in revealed if _same(e.contributor, address))
+        facts[name] = {
+            "items": items,
+            "accepted": sum(1 for bucket in buckets if bucket),
+            "score": sum(buckets) / (BUCKETS * items) if items else 0.0,
+            "paid_wei": sources.paid(address),
+        }
+    return facts
+
+
+def validator_facts(sources: Sources) -> dict[str, Any]:
+    """Return each validator's commits, reveals, payment and slashed stake."""
+
+    def count(kind: type[events.BallotCommitted | events.BallotRevealed], address: str) -> int:
+        return sum(_same(e.validator, address) for e in sources.history.find(kind))
+
+    return {
+        name: {
+            "commits": count(events.BallotCommitted, address),
+            "reveals": count(events.BallotRevealed, address),
+            "paid_wei": sources.paid(address),
+            "slashed_wei": sources.slashed(Role.VALIDATOR, address),
+        }
+        for name, address in sources.of_kind("validator")
+    }
+
+
+def dataset_facts(sources: Sources) -> dict[str, Any]:
+    """Return the CID and the size of the dataset that the job trained on."""
+    cid = training_facts(sources)["spec"]["dataset"]
+    return {"cid": cid, "items": len(open_dataset(sources.ipfs, Cid.parse(cid)))}
+
+
+def training_facts(sources: Sources) -> dict[str, Any]:
+    """Return the training job's ID, its pay per sample and its spec."""
+    job = sources.job(Kind.TRAINING)
+    spec, terms = load_spec(sources.client, sources.ipfs, job)
+    return {"job": job, "rate_per_sample_wei": terms.rate_per_sample, "spec": spec.model_dump(mode="json")}
+
+
+def claim_facts(sources: Sources) -> dict[str, Any]:
+    """Return published and claimed rewards by job, in wei."""
+    ledgers = {job: sources.client.escrow.ledger(job) for job in range(1, sources.client.escrow.job_count() + 1)}
+    return {str(job): {"published_wei": e.total, "claimed_wei": e.claimed} for job, e in ledgers.items() if e.total}
+
+
+def step_records(sources: Sources, job: int) -> dict[int, StepRecord]:
+    """Return the record of each certified step. Raises StorageError or InvalidEvidenceError."""
+    segments = (fetch_segment(sources.ipfs, each) for each in head_of(sources.history, job).certifications)
+    return {step.record.step: step.record for segment in segments for step in segment}
+
+
+def trainer_facts(sources: Sources) -> dict[str, Any]:
+    """Return each trainer's certified work, restarts, payment and punishment."""
+    job = sources.job(Kind.TRAINING)
+    steps = step_records(sources, job)
+    document = settlements.read(sources.ipfs, sources.settlement(job))
+    peers = {wallet: peer for peer, wallet in enrollment_of(sources.client, job).wallets.items()}
+    expelled = head_of(sources.history, job).expelled
+    facts = {}
+    for name, address in sources.of_kind("trainer"):
+        statement = document.statement(address)
+        facts[name] = {
+            **_work_of(peers.get(address, ""), steps),
+            "offence": statement.offence,
+            "paid_wei": sources.paid(address),
+            "slashed_wei": sources.slashed(Role.TRAINER, address),
+            "expelled": address in expelled,
+        }
+    return facts
+
+
+def _work_of(peer: str, steps: Mapping[int, StepRecord]) -> dict[str, Any]:
+    samples = {
+        step: record.samples[record.contributors.index(peer)]
+        for step, record in sorted(steps.items())
+        if peer in record.contributors
+    }
+    present = [step for step, record in sorted(steps.items()) if peer in record.members]
+    rejoins = [step for previous, step in itertools.pairwise(present) if step - 1 != previous and step - 1 in steps]
+    worked = [step for step, count in samples.items() if count]
+    return {
+        "steps": len(worked),
+        "samples": sum(samples.values()),
+        "restarts": len(rejoins),
+        "steps_after_restart": sum(step >= rejoins[-1] for step in worked) if rejoins else 0,
+    }
+
+
+def test_samples(path: Path) -> Samples:
+    """Load the sponsor's private test set, scaled like the job's dataset."""
+    with np.load(path) as arrays:
+        features = (arrays["X"] / MAX_PIXEL).astype(np.float32)
+        return Samples({"input": features, "label": arrays["y"].astype(np.int32)})
+
+
+def _same(one: object, other: object) -> bool:
+    return str(one).lower() == str(other).lower()

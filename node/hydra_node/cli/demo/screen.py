@@ -1,0 +1,144 @@
+"""Terminal output of the demos: their progress, and a summary of the digits demo's report."""
+
+from __future__ import annotations
+
+import sys
+import time
+from pathlib import Path
+from typing import Any, Self
+
+from rich.console import Console, Group
+from rich.live import Live
+from rich.markup import escape
+from rich.table import Table
+from rich.text import Text
+
+from hydra_node.chain.amounts import HYDRA_TOKEN, pluralize
+from hydra_node.cli.demo.participants import PARTICIPANTS
+from hydra_node.devnet.supervisor import Event
+from hydra_node.system.processes import python_command
+
+_SHOWN = (
+    "step",
+    "loss",
+    "share",
+    "accepted",
+    "items",
+    "submission",
+    "campaign",
+    "job",
+    "round",
+    "steps",
+    "attempt",
+    "total",
+)
+_ROLES = {role.name: ", ".join(filter(None, (role.kind, role.adversary, role.fate))) for role in PARTICIPANTS}
+_MILESTONES = {"job_created", "joined", "trained", "convicted", "restarted", "audited", "claimed"}
+_STEPS_PER_LINE = 10
+SUMMARY_COLUMNS = 100
+_MAX_FAILURES = 4
+"""Failed checks that are listed, so that the summary and the next prompt fit in 24 lines."""
+
+
+class Screen:
+    """Progress display: one line per stage, above a live table on a terminal or between milestones elsewhere."""
+
+    def __init__(self, console: Console) -> None:
+        self._console = console
+        self._started = time.monotonic()
+        self._stage = ""
+        self._next_step = 0
+        self._latest: dict[str, str] = {}
+        self._live = Live(console=console, refresh_per_second=4, transient=True) if console.is_terminal else None
+
+    def __enter__(self) -> Self:
+        if self._live is not None:
+            self._live.start()
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        if self._live is not None:
+            self._live.stop()
+
+    def stage(self, text: str) -> None:
+        """Announce what happens next."""
+        self._stage = text
+        self._print(text)
+        self._refresh()
+
+    def event(self, name: str, event: Event) -> None:
+        """Show a participant's event."""
+        kind, summary = event.get("event"), summarize_event(event)
+        self._latest[name] = summary
+        if (name, kind) == ("sponsor", "note"):
+            self._print(f"{name}: {event.get('message', summary)}")
+        elif self._live is not None:
+            self._refresh()
+        elif kind in _MILESTONES:
+            self._print(f"{name}: {event.get('message', summary)}")
+        elif kind == "step" and event["step"] >= self._next_step:
+            self._next_step = event["step"] + _STEPS_PER_LINE
+            self._print(f"{name}: {summary}")
+
+    def _print(self, text: str) -> None:
+        self._console.print(Text(f"{time.monotonic() - self._started:6.1f} s  {text}"), soft_wrap=True)
+
+    def _refresh(self) -> None:
+        if self._live is None:
+            return
+        table = Table("participant", "role", "latest", expand=True, box=None, pad_edge=False)
+        for name, latest in self._latest.items():
+            table.add_row(name, _ROLES.get(name, ""), escape(latest))
+        self._live.update(Group(Text(self._stage, style="bold"), table))
+
+
+def program_name() -> str:
+    """Return the command that started this program, which is not on PATH unless its virtualenv is activated."""
+    return " ".join(python_command("-m", "hydra_node")) if Path(sys.argv[0]).name == "__main__.py" else sys.argv[0]
+
+
+def print_report(console: Console, report: dict[str, Any], path: Path) -> None:
+    """Print a summary of one screen, ending with the failed checks and the verdict."""
+    lines = [_ROW.format("participant", "role", "result", "paid", "slashed")]
+    for section, result in _RESULTS.items():
+        for name, facts in report.get(section, {}).items():
+            paid, slashed = (
+                HYDRA_TOKEN.format(wei) if (wei := facts.get(key)) else "-" for key in ("paid_wei", "slashed_wei")
+            )
+            lines.append(_ROW.format(name, section.removesuffix("s"), result.format(**facts), paid, slashed))
+    lines.append("")
+    model = report.get("model", {})
+    if "test_accuracy" in model:
+        baseline = model.get("single_process_accuracy", float("nan"))
+        lines.append(
+            f"test accuracy {model['test_accuracy']:.1%} after {model['steps']} steps; in one process {baseline:.1%}"
+        )
+    failed = [f"FAILED: {check['name']}: {check['detail']}" for check in report["checks"] if not check["passed"]]
+    lines += [*failed[:_MAX_FAILURES], f"all {len(report['checks'])} checks, with details: {path}"]
+    verdict = f"{pluralize(len(failed), 'check')} FAILED" if failed else "every check passed"
+    balanced = "balanced" if report.get("books", {}).get("balanced") else "NOT balanced"
+    lines.append(f"{verdict}; accounts are {balanced}; {report.get('wall_s', 0):.0f} s")
+    for line in lines:
+        text = Text(line.replace("\n", " "), style="bold red" if "FAILED" in line else "")
+        text.truncate(SUMMARY_COLUMNS, overflow="ellipsis")
+        console.print(text, soft_wrap=True)
+
+
+_ROW = "{:<12} {:<12} {:<28} {:>13} {:>10}"
+_RESULTS = {
+    "contributors": "{accepted} of {items} items accepted",
+    "validators": "{reveals} of {commits} votes revealed",
+    "trainers": "{samples} samples certified",
+}
+
+
+def summarize_event(event: Event) -> str:
+    """Summarize an event, e.g. "step 63, loss 0.412, share 128"."""
+    kind = str(event.get("event", "")).replace("_", " ")
+    facts = {key: _short(event[key]) for key in _SHOWN if event.get(key) is not None}
+    head = f"{kind} {facts.pop(kind)}" if kind in facts else kind
+    return ", ".join([head, *(f"{key} {value}" for key, value in facts.items())])
+
+
+def _short(value: object) -> str:
+    return f"{value:.3f}" if isinstance(value, float) else str(value)[:40]

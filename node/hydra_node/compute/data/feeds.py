@@ -1,0 +1,143 @@
+"""Feeds: how the columns of a dataset become the inputs of a graph.
+
+A feed only copies, converts and pads values. Decoding, tokenizing and resizing depend on libraries, so the sponsor does
+them once before the job opens, and normalization is part of the graph.
+"""
+
+import math
+from collections.abc import Sequence
+from typing import Annotated, Any, Literal, Self
+
+import numpy as np
+from numpy.typing import NDArray
+from pydantic import Field, model_validator
+
+from hydra_node.compute.data.samples import InvalidSamplesError, Samples
+from hydra_node.compute.spec import FrozenConfig
+from hydra_node.datasets.columns import Column, Row
+
+MIN_INT32 = -(2**31)
+MAX_INT32 = 2**31 - 1
+
+Name = Annotated[str, Field(min_length=1, max_length=512, pattern=r"^\P{C}*$")]
+Dimension = Annotated[int, Field(ge=1, le=MAX_INT32)]
+_Int32 = Annotated[int, Field(ge=MIN_INT32, le=MAX_INT32)]
+
+_NUMERIC_KINDS = ("array", "tokens", "category", "number")
+_REMEDY = "create the job with: hydra-node job create --model MODEL --data DATA"
+
+
+class Feed(FrozenConfig):
+    """A dataset column of the kind array, tokens, category or number, which is the graph input `batch/<name>`.
+
+    Attributes:
+        name: Name of the column.
+        dtype: Type of the graph input. An integer column may feed a float32 input, but not the other way around.
+        shape: Shape of one sample's value. Empty for a scalar and for a sequence of variable length.
+        minimum: The smallest valid value of an int32 feed.
+        maximum: The largest valid value of an int32 feed.
+        padding: The value that fills a sequence up to the length of its bucket. None for a fixed shape.
+    """
+
+    name: Name
+    dtype: Literal["float32", "int32"]
+    shape: tuple[Dimension, ...] = Field(default=(), max_length=4)
+    minimum: _Int32 = MIN_INT32
+    maximum: _Int32 = MAX_INT32
+    padding: _Int32 | None = None
+
+    @model_validator(mode="after")
+    def _check_sequence(self) -> Self:
+        if self.is_sequence and self.shape:
+            raise ValueError("a feed has either a shape or a padding value")
+        return self
+
+    @property
+    def is_sequence(self) -> bool:
+        """Whether the length of the value differs between samples."""
+        return self.padding is not None
+
+    def sample_shape(self, bucket: int) -> tuple[int, ...]:
+        """Return the shape of one sample in a micro-batch whose sequences are padded to `bucket` elements."""
+        if self.is_sequence:
+            return (bucket,)
+        return self.shape
+
+    def pad(self, values: Sequence[NDArray[Any]] | NDArray[Any], length: int) -> NDArray[Any]:
+        """Stack N sequences into shape (N, length), cutting or padding each on the right."""
+        padded = np.full((len(values), length), self.padding, self.dtype)
+        for row, value in zip(padded, values, strict=True):
+            row[: len(value)] = value[:length]
+        return padded
+
+
+def collate(feeds: Sequence[Feed], max_length: int, columns: Sequence[Column], rows: Sequence[Row]) -> Samples:
+    """Check untrusted rows against the feeds and stack them.
+
+    Args:
+        feeds: What the graphs read.
+        max_length: The most elements that a sequence may have.
+        columns: The dataset's columns.
+        rows: At least one row.
+
+    Returns:
+        One tensor for each feed. Sequences are padded to the longest among them.
+
+    Raises:
+        InvalidSamplesError: A column is missing, or a value has the wrong type, shape or range.
+    """
+    tensors = {}
+    sequence_lengths = []
+    for feed in feeds:
+        values = _values(feed, columns, rows)
+        if feed.is_sequence:
+            lengths = [_length(feed, value, max_length) for value in values]
+            sequence_lengths.append(lengths)
+            _check_values(feed, np.concatenate(values))
+            tensors[feed.name] = feed.pad(values, max(lengths))
+        else:
+            stacked = np.stack([_reshape(feed, value) for value in values])
+            _check_values(feed, stacked)
+            tensors[feed.name] = stacked.astype(feed.dtype, copy=False)
+    if not sequence_lengths:
+        return Samples(tensors)
+    return Samples(tensors, lengths=np.max(sequence_lengths, axis=0))
+
+
+def _values(feed: Feed, columns: Sequence[Column], rows: Sequence[Row]) -> list[NDArray[Any]]:
+    if not any(column.name == feed.name and column.kind in _NUMERIC_KINDS for column in columns):
+        raise InvalidSamplesError(f"the dataset has no numeric column {feed.name!r}", remedy=_REMEDY)
+    if any(row.get(feed.name) is None for row in rows):
+        raise InvalidSamplesError(f"column {feed.name!r}: a value is missing", remedy=_REMEDY)
+    return [np.asarray(row[feed.name]) for row in rows]
+
+
+def _length(feed: Feed, value: NDArray[Any], max_length: int) -> int:
+    if value.ndim != 1 or not 1 <= len(value) <= max_length:
+        raise InvalidSamplesError(
+            f"column {feed.name!r}: a value has the shape {list(value.shape)}",
+            expected=f"a sequence of 1 to {max_length} elements",
+        )
+    return len(value)
+
+
+def _reshape(feed: Feed, value: NDArray[Any]) -> NDArray[Any]:
+    if value.size != math.prod(feed.shape):
+        raise InvalidSamplesError(
+            f"column {feed.name!r}: a value has the shape {list(value.shape)}", expected=str(list(feed.shape))
+        )
+    return value.reshape(feed.shape)
+
+
+def _check_values(feed: Feed, values: NDArray[Any]) -> None:
+    if feed.dtype == "float32":
+        largest = np.finfo(np.float32).max
+        if not -largest <= values.min() <= values.max() <= largest:
+            raise InvalidSamplesError(f"column {feed.name!r}: a value is NaN or infinite in float32")
+    elif not np.issubdtype(values.dtype, np.integer):
+        raise InvalidSamplesError(f"column {feed.name!r}: the values are {values.dtype}", expected="integers")
+    elif not feed.minimum <= int(values.min()) <= int(values.max()) <= feed.maximum:
+        raise InvalidSamplesError(
+            f"column {feed.name!r}: the values range from {values.min()} to {values.max()}",
+            expected=f"{feed.minimum} to {feed.maximum}",
+        )

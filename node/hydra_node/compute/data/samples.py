@@ -1,0 +1,126 @@
+"""Collections of samples, in memory or read on demand."""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from dataclasses import dataclass, replace
+from typing import Any
+
+import numpy as np
+import numpy.typing as npt
+
+from hydra_node.compute.data.sampler import Indices, Sampler, Words
+from hydra_node.compute.spec import TrainingSpec
+from hydra_node.errors import HydraError
+
+_RANDOM_READ_COST = 50  # relative to reading a row in order
+_SCAN_BATCH = 256
+
+
+class InvalidSamplesError(HydraError):
+    """The samples do not match the job's program."""
+
+
+class SampleSource(ABC):
+    """An indexable collection of samples."""
+
+    @abstractmethod
+    def __len__(self) -> int: ...
+
+    @abstractmethod
+    def take(self, indices: Indices) -> Samples:
+        """Return the samples at `indices`, in that order."""
+
+    def batches(self, size: int) -> Iterator[Samples]:
+        """Yield all samples in order, at most `size` at a time."""
+        for start in range(0, len(self), size):
+            yield self.take(np.arange(start, min(start + size, len(self))))
+
+    def read_all(self) -> Samples:
+        """Return all samples as one batch."""
+        return self.take(np.arange(len(self)))
+
+    def select(self, sampler: Sampler, ranges: Iterable[tuple[int, int]]) -> SampleSource:
+        """Return a view of the samples at the given sampler positions, with their RNG keys."""
+        parts = [(sampler.indices(start, stop), sampler.keys(start, stop)) for start, stop in ranges]
+        indices = np.concatenate([np.zeros(0, np.int64), *(part[0] for part in parts)])
+        keys = np.concatenate([np.zeros(0, np.uint64), *(part[1] for part in parts)])
+        if not len(indices):
+            return replace(self.take(indices), keys=keys)
+        return LazySamples(len(indices), lambda chosen: replace(self.take(indices[chosen]), keys=keys[chosen]))
+
+    def draw(self, sampler: Sampler, ranges: Iterable[tuple[int, int]]) -> Samples:
+        """Like `select`, but read the samples at once."""
+        return self.select(sampler, ranges).read_all()
+
+    def draw_first(self, spec: TrainingSpec, count: int) -> Samples:
+        """Return the first `count` samples that the job trains on."""
+        return self.draw(Sampler(spec.seed, len(self)), [(0, count)])
+
+    def scan(self, spec: TrainingSpec) -> Iterator[Samples]:
+        """Collate every sample of this dataset that a job trains on, so that an invalid one raises before it starts."""
+        count = spec.steps * spec.global_batch
+        if count * _RANDOM_READ_COST >= len(self):
+            return self.batches(_SCAN_BATCH)
+        train, _ = self.split(spec)
+        order = Sampler(spec.seed, len(train))
+        starts = range(0, count, _SCAN_BATCH)
+        return (train.draw(order, [(start, min(start + _SCAN_BATCH, count))]) for start in starts)
+
+    def head(self, count: int) -> SampleSource:
+        """Return a view of the first `count` samples, or of all if there are fewer."""
+        return LazySamples(min(count, len(self)), self.take)
+
+    def split(self, spec: TrainingSpec) -> tuple[SampleSource, SampleSource]:
+        """Return views of the (training, validation) split, determined by the spec's seed."""
+        count = int(len(self) * spec.validation_split)
+        if not count:
+            return self, self.head(0)
+        order = Sampler((spec.seed + 1) % 2**63, len(self))
+        return (
+            LazySamples(len(self) - count, lambda indices: self.take(order.permute(indices + count))),
+            LazySamples(count, lambda indices: self.take(order.permute(indices))),
+        )
+
+
+@dataclass(frozen=True, slots=True)
+class Samples(SampleSource):
+    """A collated batch of N samples.
+
+    Attributes:
+        tensors: At least one float32 or int32 array of shape (N, ...), by the name of its feed. Those of variable
+            length are padded on the right.
+        keys: The RNG key of each sample, of shape (N,), after `draw`.
+        lengths: The length of each sample's longest sequence, of shape (N,). None if no feed has a variable length.
+    """
+
+    tensors: Mapping[str, npt.NDArray[Any]]
+    keys: Words | None = None
+    lengths: Indices | None = None
+
+    def __len__(self) -> int:
+        return len(next(iter(self.tensors.values())))
+
+    def read_all(self) -> Samples:
+        return self
+
+    def take(self, indices: Indices) -> Samples:
+        tensors = {name: tensor[indices] for name, tensor in self.tensors.items()}
+        keys = None if self.keys is None else self.keys[indices]
+        lengths = None if self.lengths is None else self.lengths[indices]
+        return Samples(tensors, keys, lengths)
+
+
+@dataclass(frozen=True, slots=True)
+class LazySamples(SampleSource):
+    """`size` samples that `read` loads on demand, at least one at a time."""
+
+    size: int
+    read: Callable[[Indices], Samples]
+
+    def __len__(self) -> int:
+        return self.size
+
+    def take(self, indices: Indices) -> Samples:
+        return self.read(indices) if len(indices) else self.read(np.zeros(1, np.int64)).take(indices)

@@ -1,0 +1,35 @@
+"""Single-process reference training, for comparison with a swarm's result."""
+
+from typing import NamedTuple
+
+from hydra_node.compute.data.sampler import Sampler
+from hydra_node.compute.data.samples import SampleSource
+from hydra_node.compute.engine.compute import FlatModel, gradient
+from hydra_node.compute.engine.evaluate import accuracy
+from hydra_node.compute.engine.program import Program
+from hydra_node.compute.optim import optimizers
+from hydra_node.compute.optim.optimizers import Vector
+
+
+class BaselineResult(NamedTuple):
+    """Final parameters, per-step training losses and test accuracy."""
+
+    parameters: Vector
+    losses: list[float]
+    test_accuracy: float
+
+
+def train_single(program: Program, train: SampleSource, test: SampleSource) -> BaselineResult:
+    """Train in one process with the job's sampler, batch size, initialization and optimizer."""
+    spec = program.spec
+    sampler = Sampler(spec.seed, len(train))
+    flat = FlatModel.of(program)
+    parameters = flat.vector()
+    optimizer = optimizers.build(spec, program.hidden_matrices())
+    losses = []
+    for step in range(spec.steps):
+        batch = train.draw(sampler, [(step * spec.global_batch, (step + 1) * spec.global_batch)])
+        computed = gradient(flat, parameters, batch)
+        optimizer.update(step, parameters, computed.vector)
+        losses.append(computed.loss)
+    return BaselineResult(parameters, losses, accuracy(program, parameters, test))

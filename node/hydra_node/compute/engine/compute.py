@@ -1,0 +1,191 @@
+"""Exact gradients of a job's program, on a flat float32 parameter vector."""
+
+from collections.abc import Callable, Iterable
+from contextvars import ContextVar
+from typing import NamedTuple, Self
+
+import numpy as np
+from blake3 import blake3
+
+from hydra_node.allreduce.tensor.vectors import raw
+from hydra_node.compute.data.samples import Samples, SampleSource
+from hydra_node.compute.engine.program import MicroBatch, Program
+from hydra_node.compute.exact import execution, self_test
+from hydra_node.compute.exact.execution_trace import TRACE_SIZE
+from hydra_node.compute.exact.graph import Array
+from hydra_node.compute.optim.optimizers import Vector, canonicalize
+from hydra_node.errors import HydraError
+
+cancellation_check = ContextVar[Callable[[], object]]("cancellation_check", default=lambda: None)
+"""Called before each micro-batch of this thread. It may raise `concurrent.futures.CancelledError`."""
+
+
+class InvalidVectorError(HydraError):
+    """A vector's length differs from the model's parameter count."""
+
+
+class GradientMismatchError(HydraError):
+    """This machine does not reproduce the sponsor's first gradient."""
+
+
+class Gradient(NamedTuple):
+    """The result of a forward and backward pass.
+
+    Attributes:
+        vector: The flat float32 gradient, in the order of the trainable parameters, averaged over the samples.
+        loss: The mean loss.
+        trace: The execution trace, float32 (TRACE_SIZE,). It proves the work, so it is never sent to other trainers.
+    """
+
+    vector: Vector
+    loss: float
+    trace: Vector
+
+
+def empty_trace() -> Vector:
+    """Return the execution trace of no samples, in a new array."""
+    return np.zeros(TRACE_SIZE, np.float32)
+
+
+class Score(NamedTuple):
+    """The loss summed over `targets` labels or tokens, of which `correct` are predicted correctly."""
+
+    loss: float
+    correct: float
+    targets: float
+
+
+class FlatModel:
+    """Runs a program at the weights in one flat vector. Create it with `of`. Not thread-safe.
+
+    Attributes:
+        program: The job's program.
+        parameters: The current trainable weights, of shape (size,). They may be changed in place.
+        size: The number of trainable parameters.
+        device: Where the graphs run.
+        threads: The CPU threads that a computation uses. Like the device, it never changes a result.
+        gradient_operations: The counted operations of all gradients so far.
+    """
+
+    def __init__(
+        self, program: Program, parameters: Vector, executor: execution.Executor, device: str, threads: int
+    ) -> None:
+        self.program = program
+        self.parameters = parameters
+        self.size = len(parameters)
+        self.device = device
+        self.threads = threads
+        self.gradient_operations = 0
+        self._executor = executor
+        self._state = program.unflatten(parameters, "state/")
+
+    @classmethod
+    def of(cls, program: Program, device: str = "cpu", threads: int = 1) -> Self:
+        """Read a program's initial weights and prepare to run it.
+
+        Args:
+            program: The job's program.
+            device: "cpu", "auto" or a GPU. A GPU that fails the self-test is replaced by the CPU.
+            threads: The CPU threads to use.
+
+        Raises:
+            SelfTestError: This machine's arithmetic is wrong.
+            InvalidProgramError: The weights do not match the graphs.
+        """
+        device = self_test.choose_device(device)
+        executor = execution.executor(program.read_frozen(), device, threads)
+        return cls(program, program.read_parameters(), executor, device, threads)
+
+    def vector(self) -> Vector:
+        """Return a copy of the trainable parameters."""
+        return self.parameters.copy()
+
+    def load(self, parameters: Vector) -> None:
+        """Replace the trainable parameters. Raises InvalidVectorError unless they have the shape (size,)."""
+        if parameters.shape != (self.size,):
+            raise InvalidVectorError(f"the parameter vector has shape {parameters.shape}", expected=f"({self.size},)")
+        self.parameters[:] = parameters
+
+    def gradient(self, samples: Samples) -> Gradient:
+        """Return the gradient of the mean loss in a new vector; zero if `samples` is empty."""
+        return self._accumulate(self.program.micro_batches(samples))
+
+    def micro_gradient(self, batch: MicroBatch) -> Gradient:
+        """Return one micro-batch's term of `gradient`. `add_gradients` combines such terms to the same bits."""
+        return self._accumulate([batch])
+
+    def inputs(self, batch: MicroBatch) -> dict[str, Array]:
+        """Return all inputs of a micro-batch's graphs except the frozen ones. The weights are views, not copies."""
+        return self._state | batch.inputs
+
+    def score(self, samples: Samples) -> Score:
+        """Run the evaluation graphs, which have no dropout, and sum their outputs over the samples."""
+        loss = correct = targets = 0.0
+        for batch in self.program.micro_batches(samples):
+            cancellation_check.get()()
+            outputs = self._executor.run(self.program.graphs[batch.bucket].evaluation, self.inputs(batch))
+            for row in range(batch.samples):
+                loss += float(outputs["loss"][row])
+                correct += float(outputs["correct"][row]) if "correct" in outputs else 0.0
+                targets += float(outputs["targets"][row]) if "targets" in outputs else 1.0
+        return Score(loss, correct, targets)
+
+    def _accumulate(self, batches: Iterable[MicroBatch]) -> Gradient:
+        vector = np.zeros(self.size, np.float32)
+        totals = self.program.unflatten(vector, "gradient/")
+        totals["loss"] = np.zeros((), np.float32)
+        totals["trace"] = empty_trace()
+        for batch in batches:
+            cancellation_check.get()()
+            graph = self.program.graphs[batch.bucket].gradient
+            self._executor.accumulate(graph, self.inputs(batch), totals)
+            self.gradient_operations += graph.operations
+        return Gradient(vector, float(totals["loss"]), totals["trace"])
+
+
+def gradient(model: FlatModel, parameters: Vector, samples: Samples) -> Gradient:
+    """Return the mean gradient at `parameters`, as contributed by trainers and recomputed by auditors."""
+    model.load(parameters)
+    return model.gradient(samples)
+
+
+def add_gradients(size: int, terms: Iterable[Gradient]) -> Gradient:
+    """Add the results of `FlatModel.micro_gradient`, which must come in the order of `Program.micro_batches`."""
+    vector = np.zeros(size, np.float32)
+    loss = np.float32(0)
+    trace = empty_trace()
+    with np.errstate(all="ignore"):
+        for term in terms:
+            vector += term.vector
+            loss += np.float32(term.loss)
+            trace += term.trace
+    canonicalize(vector)
+    canonicalize(trace)
+    return Gradient(vector, float(loss), trace)
+
+
+def first_gradient(model: FlatModel, samples: SampleSource) -> str:
+    """Return the digest that a spec states as `first_gradient`. It is the same on every machine.
+
+    Args:
+        model: Holds the job's initial weights.
+        samples: The job's training split.
+
+    Returns:
+        The BLAKE3 hash, in hexadecimal, of the gradient of the first `micro_batch` samples in the job's order.
+    """
+    program = model.program
+    batch = samples.draw_first(program.spec, program.manifest.micro_batch)
+    return blake3(raw(model.gradient(batch).vector)).hexdigest()
+
+
+def check_first_gradient(model: FlatModel, samples: SampleSource) -> None:
+    """Raise GradientMismatchError unless `first_gradient` gives the digest in the spec."""
+    computed = first_gradient(model, samples)
+    expected = model.program.spec.first_gradient
+    if computed != expected:
+        raise GradientMismatchError(
+            f"the job's first gradient has the digest {computed[:16]} on this machine ({model.device})",
+            expected=f"the sponsor's {expected[:16]}",
+            remedy="either this machine or the sponsor's computes wrongly; run: hydra-node doctor",
+        )

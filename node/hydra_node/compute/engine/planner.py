@@ -1,0 +1,39 @@
+"""Partitioning of the global batch into local batches, based on the members' telemetry."""
+
+from collections.abc import Collection, Mapping
+from dataclasses import dataclass, field, replace
+
+from hydra_node.allreduce.core.workload import StepConstraints
+from hydra_node.batching.planner import BatchPlanner
+from hydra_node.batching.rounding import round_to_micro_batches
+from hydra_node.batching.telemetry import Telemetry
+from hydra_node.compute.data.sampler_state import Ranges, SamplerState
+
+
+@dataclass(frozen=True, slots=True)
+class SamplerPlanValidator(StepConstraints):
+    """Checks that a plan assigns only pending positions, at most `lookahead` beyond the cursor."""
+
+    sampler_state: SamplerState = field(default_factory=SamplerState)
+    lookahead: int = 0
+
+    def after(self, ranges: Mapping[str, Ranges], contributors: Collection[str]) -> StepConstraints:
+        return replace(self, sampler_state=self.sampler_state.after(ranges, contributors, self.lookahead))
+
+
+class Planner:
+    """Assigns local batches using the named policy. `expected` is each member's predicted time in seconds."""
+
+    def __init__(self, shares: str, global_batch: int, micro_batch: int = 1) -> None:
+        self.expected: dict[str, float] = {}
+        self._shares = BatchPlanner(shares)
+        self._global_batch = global_batch
+        self._micro_batch = 1 if shares == "equal" else micro_batch  # rounding would make them unequal
+
+    def plan(
+        self, sampler_state: SamplerState, members: tuple[str, ...], telemetry: Mapping[str, Telemetry]
+    ) -> dict[str, Ranges]:
+        plan = self._shares.plan(self._global_batch, members, telemetry)
+        plan = round_to_micro_batches(plan, self._micro_batch)
+        self.expected = plan.seconds
+        return sampler_state.plan(plan.sizes)

@@ -1,0 +1,143 @@
+"""What a job costs on this machine. Memory is counted before anything is allocated; throughput is measured."""
+
+import math
+import time
+import timeit
+from functools import partial
+
+import numpy as np
+import psutil
+
+from hydra_node.compute.data.sampler import Sampler
+from hydra_node.compute.data.samples import SampleSource
+from hydra_node.compute.engine.compute import FlatModel
+from hydra_node.compute.engine.diloco import build_inner, typical_share
+from hydra_node.compute.engine.program import Program
+from hydra_node.compute.exact.execution import memory_bytes
+from hydra_node.compute.spec import MuonSpec, TrainingSpec, total_parameter_count
+from hydra_node.errors import HydraError
+
+MEASURE_SECONDS = 0.5
+# Model-sized buffers of a trainer: state 3, contribution 1, shards 1, results 2, checkpoint 1, journal entry 2,
+# and 2 for temporaries that the allocator retains
+VECTORS = 12
+LOCAL_VECTORS = 4  # that local steps add: the initial weights, their change and the inner optimizer's state
+
+
+class InsufficientMemoryError(HydraError):
+    """The job needs more memory than is available."""
+
+
+def state_bytes(spec: TrainingSpec, vectors: int = VECTORS) -> int:
+    """Return the memory of the weights, a gradient and `vectors` more copies; by default, those of a trainer."""
+    if spec.local:
+        vectors += LOCAL_VECTORS
+    return 4 * (total_parameter_count(spec) + (1 + vectors) * spec.parameters)
+
+
+def working_bytes(program: Program) -> int:
+    """Return the memory that loading and training a program take in addition to `state_bytes`, without running it."""
+    spec = program.spec
+    # Reading copies the tensors out of their file, and collating copies the samples out of their rows.
+    loading = 2 * program.largest_shard_bytes()
+    # One trainer may be assigned a whole batch.
+    batch = math.ceil(spec.global_batch / spec.inner_steps) + program.manifest.micro_batch
+    training = 2 * batch * program.manifest.sample_bytes
+
+    graphs = [graph for pair in program.graphs.values() for graph in pair]
+    training += memory_bytes(graphs, program.frozen_types.keys())
+    if isinstance(spec.optimizer, MuonSpec):
+        training += max((matrix.working_bytes for matrix in program.hidden_matrices()), default=0)
+    return max(loading, training)
+
+
+def check_memory(spec: TrainingSpec, memory_limit: int | None, vectors: int = VECTORS, working: int = 0) -> None:
+    """Raise InsufficientMemoryError unless `state_bytes` and `working` more bytes are available.
+
+    `memory_limit` is the maximum resident memory of this process in bytes, or None for all that is available.
+    """
+    free: int = psutil.virtual_memory().available
+    if memory_limit is not None:
+        free = min(free, memory_limit - psutil.Process().memory_info().rss)
+    needed = state_bytes(spec, vectors) + working
+    if needed > free:
+        raise InsufficientMemoryError(
+            f"a model with {total_parameter_count(spec):,} parameters does not fit in memory",
+            expected=f"at least {(needed - free) / 1e6 + 1:,.0f} MB more",
+            remedy="free memory, raise --memory-limit if it is set, or choose a smaller job",
+        )
+
+
+def build_model_within_memory(
+    program: Program, device: str = "cpu", memory_limit: int | None = None, *, vectors: int = VECTORS, threads: int = 1
+) -> FlatModel:
+    """Return `FlatModel.of(program, device, threads)` if even the longest samples fit in memory.
+
+    Args:
+        program: The job's program.
+        device: "cpu", "auto" or a GPU.
+        memory_limit: Maximum resident memory of this process in bytes, or None for all that is available.
+        vectors: Number of vectors of the size of the trainable parameters to reserve memory for.
+        threads: The CPU threads to use.
+
+    Raises:
+        InsufficientMemoryError: The program does not fit. Nothing has been allocated.
+        InvalidProgramError: The weights do not match the graphs.
+        SelfTestError: This machine's arithmetic is wrong.
+    """
+    check_memory(program.spec, memory_limit, vectors, working_bytes(program))
+    return FlatModel.of(program, device, threads)
+
+
+def measure(model: FlatModel, samples: SampleSource) -> float:
+    """Return the model's throughput in samples per second. Blocks for half a second or a few micro-batches."""
+    spec = model.program.spec
+    largest = spec.global_batch
+    overhead = 0.0
+    if spec.local:
+        largest = _typical_inner_batch(spec)
+        overhead = _inner_step_seconds(model) / largest
+
+    model.gradient(samples.draw_first(spec, 1))  # the first call loads the kernels
+    order = Sampler(spec.seed, len(samples))
+    random = np.random.default_rng()
+    count = min(model.program.manifest.micro_batch, largest)
+    while True:
+        # The sponsor could put short samples at any positions that it can predict.
+        positions = random.integers(spec.steps * spec.global_batch, size=count).tolist()
+        batch = samples.draw(order, [(position, position + 1) for position in positions])
+        started = time.perf_counter()
+        model.gradient(batch)
+        busy = time.perf_counter() - started
+        if busy >= MEASURE_SECONDS / 2 or count >= largest:
+            return 1 / max(busy / count + overhead, 1e-9)
+        count = min(2 * count, largest)
+
+
+def is_overhead_bound(model: FlatModel, samples: SampleSource) -> bool:
+    """Return whether a local step with one sample takes more than half as long as one with a typical batch."""
+    spec = model.program.spec
+    counts = (1, min(len(samples), _typical_inner_batch(spec)))
+    works = [partial(model.gradient, samples.draw_first(spec, count)) for count in counts]
+    times: list[list[float]] = []
+    # Alternating exposes both sizes to the same load, and short steps need many repetitions to outlast the warmup.
+    while len(times) < 2 or (len(times) < 20 and np.sum(times) < MEASURE_SECONDS):
+        times.append([timeit.timeit(work, timer=time.thread_time, number=1) for work in works])
+    single, typical = _inner_step_seconds(model) + np.min(times, axis=0)
+    return bool(2 * single > typical)
+
+
+def _typical_inner_batch(spec: TrainingSpec) -> int:
+    return math.ceil(typical_share(spec) / spec.inner_steps)
+
+
+def _inner_step_seconds(model: FlatModel) -> float:
+    """Return the time of a local step apart from its gradient. With Muon or small batches, it can dominate."""
+    optimizer = build_inner(model, 0)
+    parameters = model.vector()
+    times = []
+    for step in range(2):  # the first one faults in the optimizer's memory
+        started = time.perf_counter()
+        optimizer.update(step, parameters, model.parameters)  # any gradient takes as long
+        times.append(time.perf_counter() - started)
+    return min(times)

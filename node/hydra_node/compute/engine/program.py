@@ -1,0 +1,437 @@
+"""A job's program: the graphs of its loss and gradient, its initial weights, and how samples reach them.
+
+A program is a folder of data that the sponsor traced (see docs/reference/training.md). Nothing in it is trusted:
+`load_program` checks it against the spec, so running it costs at most its counted operations and memory.
+"""
+
+import bisect
+import math
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import NamedTuple, Protocol
+
+import numpy as np
+from pydantic import ValidationError
+
+from hydra_node.compute.data.feeds import Feed, collate
+from hydra_node.compute.data.samples import Samples
+from hydra_node.compute.engine import serialization
+from hydra_node.compute.engine.manifest import (
+    FROZEN_PREFIX,
+    MANIFEST_FILE,
+    TRAINABLE_PREFIX,
+    Manifest,
+    evaluation_file,
+    gradient_file,
+)
+from hydra_node.compute.exact.execution_trace import TRACE_SIZE, with_trace
+from hydra_node.compute.exact.graph import Array, DType, Graph, InvalidGraphError, TensorType
+from hydra_node.compute.optim.muon import Matrix
+from hydra_node.compute.optim.optimizers import Vector
+from hydra_node.compute.spec import MuonSpec, TrainingSpec
+from hydra_node.datasets.columns import Column, Row
+from hydra_node.errors import HydraError, first_validation_error
+
+MAX_MANIFEST_BYTES = 8 << 20
+MAX_GRAPH_BYTES = 128 << 20  # of all graphs together
+MAX_OPERATIONS = 1 << 43  # of one micro-batch or optimizer step, which cannot be interrupted
+SHARD_BYTES = 128 << 20  # reading a file of weights briefly takes twice its size
+SCORES = ("loss", "correct", "targets")
+_REMEDY = "choose another job, or create this one again"
+
+
+class InvalidProgramError(HydraError):
+    """A job's program is malformed, too costly, or does not match its spec."""
+
+
+class SizedFile(Protocol):
+    """A file that is not on the local file system, such as one in the block store. `size` is in bytes."""
+
+    @property
+    def name(self) -> str: ...
+    @property
+    def size(self) -> int: ...
+    def read_bytes(self) -> bytes: ...
+
+
+ProgramFile = Path | SizedFile
+"""A file of a program's folder."""
+
+
+class Graphs(NamedTuple):
+    """The graphs of one bucket.
+
+    Attributes:
+        gradient: Computes "gradient/<name>" for each parameter, and the weighted sum "loss" of shape ().
+            `write_program` adds the execution trace, "trace".
+        evaluation: Computes "loss", and optionally "correct" and "targets", each of shape (micro_batch,).
+    """
+
+    gradient: Graph
+    evaluation: Graph
+
+
+class MicroBatch(NamedTuple):
+    """The samples of one run of a graph.
+
+    Attributes:
+        bucket: Selects the graphs.
+        inputs: "batch/<name>" for each feed, "weight" and "key", each with one row per slot of the micro-batch.
+        samples: The number of leading rows that hold real samples. The others have a weight of zero.
+    """
+
+    bucket: int
+    inputs: dict[str, Array]
+    samples: int
+
+
+class Counts(NamedTuple):
+    """The values of a spec's `parameters` and `frozen`."""
+
+    parameters: int
+    frozen: int
+
+
+@dataclass(frozen=True, slots=True)
+class Program:
+    """A validated program, as returned by `load_program`. Weights stay in its files until they are asked for.
+
+    Attributes:
+        spec: The job's spec.
+        manifest: The contents of `program.json`.
+        graphs: The graphs of each bucket.
+        frozen_types: The dtype and shape of each frozen tensor that a graph reads.
+        files: All files of the folder, by name.
+    """
+
+    spec: TrainingSpec
+    manifest: Manifest
+    graphs: Mapping[int, Graphs]
+    frozen_types: Mapping[str, TensorType]
+    files: Mapping[str, ProgramFile]
+
+    def shapes(self) -> dict[str, tuple[int, ...]]:
+        """Return the shape of each trainable parameter, in the order of the flat vector."""
+        return {parameter.name: parameter.shape for parameter in self.manifest.parameters}
+
+    def unflatten(self, vector: Vector, prefix: str = "") -> dict[str, Vector]:
+        """Return a view of each parameter's part of a flat vector, named `prefix` + the parameter's name."""
+        views = {}
+        start = 0
+        for parameter in self.manifest.parameters:
+            views[prefix + parameter.name] = vector[start : start + parameter.size].reshape(parameter.shape)
+            start += parameter.size
+        return views
+
+    def hidden_matrices(self) -> list[Matrix]:
+        """Return where the weights of the hidden layers lie in the flat vector, for Muon."""
+        matrices = []
+        start = 0
+        for parameter in self.manifest.parameters:
+            if parameter.hidden:
+                rows = parameter.shape[0]
+                matrices.append(Matrix(start, rows, parameter.size // rows))
+            start += parameter.size
+        return matrices
+
+    def largest_shard_bytes(self) -> int:
+        """Return the size of the largest file of weights. Each is read into memory as a whole."""
+        shards = self._shards(TRAINABLE_PREFIX) + self._shards(FROZEN_PREFIX)
+        return max(map(_size, shards), default=0)
+
+    def extra_files(self) -> list[str]:
+        """Return the names of the files that training does not read, such as a tokenizer's."""
+        graphs = [name(bucket) for bucket in self.graphs for name in (gradient_file, evaluation_file)]
+        shards = self._shards(TRAINABLE_PREFIX) + self._shards(FROZEN_PREFIX)
+        return sorted(self.files.keys() - {MANIFEST_FILE, *graphs, *(shard.name for shard in shards)})
+
+    def read_parameters(self) -> Vector:
+        """Read the initial trainable weights into a new flat vector. Raises InvalidProgramError."""
+        vector = np.empty(self.spec.parameters, np.float32)
+        views = self.unflatten(vector, "state/")
+        types = {name: TensorType(DType.FLOAT, view.shape) for name, view in views.items()}
+        for name, tensor in self._read_tensors(TRAINABLE_PREFIX, types):
+            views[name][...] = tensor
+        return vector
+
+    def read_frozen(self) -> dict[str, Array]:
+        """Read the frozen tensors that the graphs use, by their input names. Raises InvalidProgramError."""
+        return dict(self._read_tensors(FROZEN_PREFIX, self.frozen_types))
+
+    def read_weights(self) -> dict[str, Array]:
+        """Read every tensor of the folder by its input name, including those that no graph uses. For export."""
+        weights: dict[str, Array] = {}
+        for prefix in (TRAINABLE_PREFIX, FROZEN_PREFIX):
+            for shard in self._shards(prefix):
+                weights.update(_load_tensors(shard))
+        return weights
+
+    def collate(self, columns: Sequence[Column], rows: Sequence[Row]) -> Samples:
+        """Convert rows of the job's dataset to a batch. Raises InvalidSamplesError unless they match the manifest."""
+        return collate(self.manifest.feeds, self.manifest.buckets[-1], columns, rows)
+
+    def micro_batches(self, samples: Samples) -> Iterator[MicroBatch]:
+        """Cut samples into micro-batches, in the order in which their gradients are added.
+
+        Samples are sorted by length, so that little is padded. The weights make the sum over all micro-batches the mean
+        loss per target.
+        """
+        order = np.arange(len(samples))
+        if samples.lengths is not None:
+            order = np.argsort(samples.lengths, kind="stable")
+        size = self.manifest.micro_batch
+        for start in range(0, len(samples), size):
+            chosen = order[start : start + size]
+            slots = np.full(size, chosen[0])
+            slots[: len(chosen)] = chosen
+            weights = np.zeros(size, np.float32)
+            weights[: len(chosen)] = 1 / (len(samples) * self.manifest.targets_per_sample)
+            bucket, inputs = self._inputs(samples.take(slots))
+            yield MicroBatch(bucket, inputs | {"weight": weights}, len(chosen))
+
+    def _inputs(self, samples: Samples) -> tuple[int, dict[str, Array]]:
+        """Return the smallest bucket that holds the samples, and their tensors and keys in its shapes."""
+        buckets = self.manifest.buckets
+        bucket = buckets[0]
+        if samples.lengths is not None:
+            bucket = buckets[bisect.bisect_left(buckets, int(samples.lengths.max()))]
+        inputs: dict[str, Array] = {"key": np.zeros(len(samples), np.int32)}
+        if samples.keys is not None:
+            inputs["key"] = samples.keys.astype(np.uint32).view(np.int32)
+        for feed in self.manifest.feeds:
+            tensor = samples.tensors[feed.name]
+            if feed.is_sequence:
+                tensor = feed.pad(tensor, bucket)
+            inputs[f"batch/{feed.name}"] = np.ascontiguousarray(tensor)
+        return bucket, inputs
+
+    def _read_tensors(self, prefix: str, types: Mapping[str, TensorType]) -> Iterator[tuple[str, Array]]:
+        """Yield the tensors named in `types` from the files that start with `prefix`, one file at a time."""
+        missing = set(types)
+        for shard in self._shards(prefix):
+            tensors = _load_tensors(shard)
+            for name in sorted(missing & tensors.keys()):
+                tensor, expected = tensors[name], types[name]
+                if (tensor.dtype.name, tensor.shape) != expected:
+                    found = f"{tensor.dtype}{list(tensor.shape)}"
+                    raise InvalidProgramError(f"the program's tensor {name!r} is {found}", expected=str(expected))
+                missing.remove(name)
+                yield name, tensor
+            tensors.clear()  # or two files would be in memory at once
+        if missing:
+            raise InvalidProgramError(f"the program's weights lack {min(missing)!r}", remedy=_REMEDY)
+
+    def _shards(self, prefix: str) -> list[ProgramFile]:
+        return [self.files[name] for name in sorted(self.files) if name.startswith(prefix)]
+
+
+def load_program(spec: TrainingSpec, files: Iterable[ProgramFile]) -> Program:
+    """Read a program's manifest and graphs and check them against the spec, without allocating any tensor.
+
+    Args:
+        spec: The job's spec.
+        files: The contents of the folder `spec.program`, such as `folder.iterdir()`.
+
+    Returns:
+        The program.
+
+    Raises:
+        InvalidProgramError: A file is missing or malformed, the parts disagree, or a graph exceeds MAX_OPERATIONS.
+    """
+    by_name = {file.name: file for file in files}
+    manifest = _parse_manifest(_read(by_name, MANIFEST_FILE, MAX_MANIFEST_BYTES))
+    size = sum(parameter.size for parameter in manifest.parameters)
+    if size != spec.parameters:
+        raise InvalidProgramError(f"the program trains {size:,} parameters", expected=f"{spec.parameters:,}")
+
+    graphs = _read_graphs(manifest, by_name)
+    frozen_types: dict[str, TensorType] = {}
+    for bucket, pair in graphs.items():
+        _check_outputs(manifest, pair)
+        supplied = _supplied_types(manifest, bucket)
+        for graph in pair:
+            _check_inputs(graph, supplied, frozen_types)
+    frozen = sum(math.prod(shape) for _, shape in frozen_types.values())
+    if frozen > spec.frozen:
+        raise InvalidProgramError(f"the program reads {frozen:,} frozen values", expected=f"at most {spec.frozen:,}")
+    program = Program(spec, manifest, graphs, frozen_types, by_name)
+    if isinstance(spec.optimizer, MuonSpec):
+        _check_operations("a step of Muon", sum(matrix.operations for matrix in program.hidden_matrices()))
+    return program
+
+
+def write_program(
+    folder: Path,
+    *,
+    feeds: Sequence[Feed],
+    micro_batch: int,
+    graphs: Mapping[int, Graphs],
+    trainable: Mapping[str, Array],
+    frozen: Mapping[str, Array],
+    hidden: Collection[str] = (),
+    targets_per_sample: float = 1.0,
+) -> Counts:
+    """Write a program into an existing folder. Equal arguments give identical files.
+
+    Args:
+        folder: Receives the files.
+        feeds: The dataset columns that the graphs read.
+        micro_batch: The batch size at which the graphs were traced.
+        graphs: The graphs by the length of their sequences, or under the single key 0 if there are no sequences.
+        trainable: Float32 initial weights by input name ("state/<name>"), in the order of the flat vector.
+        frozen: The other weights and the graphs' constants, by input name.
+        hidden: The keys of `trainable` whose updates Muon orthogonalizes.
+        targets_per_sample: The constant that divides each sample's loss.
+
+    Returns:
+        The counts that the job's spec must state.
+
+    Raises:
+        InvalidProgramError: An argument is outside the limits of a manifest.
+    """
+    parameters = [
+        {"name": name.removeprefix("state/"), "shape": tensor.shape, "hidden": name in hidden}
+        for name, tensor in trainable.items()
+    ]
+    fields = {"parameters": parameters, "feeds": feeds, "micro_batch": micro_batch, "buckets": sorted(graphs)}
+    try:
+        manifest = Manifest.model_validate(fields | {"targets_per_sample": targets_per_sample})
+    except ValidationError as error:
+        raise _manifest_error(error) from None
+    (folder / MANIFEST_FILE).write_bytes(manifest.model_dump_json().encode())
+    for bucket, pair in graphs.items():
+        (folder / gradient_file(bucket)).write_bytes(with_trace(pair.gradient).to_bytes())
+        (folder / evaluation_file(bucket)).write_bytes(pair.evaluation.to_bytes())
+    return Counts(_write_tensors(folder, TRAINABLE_PREFIX, trainable), _write_tensors(folder, FROZEN_PREFIX, frozen))
+
+
+def _write_tensors(folder: Path, prefix: str, tensors: Mapping[str, Array]) -> int:
+    """Write the tensors into files of about SHARD_BYTES, and return the number of their elements."""
+    shards: dict[int, dict[str, Array]] = {}
+    offset = 0
+    for name in sorted(tensors):
+        shards.setdefault(offset // SHARD_BYTES, {})[name] = tensors[name]
+        offset += tensors[name].nbytes
+    for number, shard in enumerate(shards.values()):
+        with (folder / f"{prefix}{number:05}.safetensors").open("wb") as file:
+            file.writelines(serialization.buffers(shard, {}))
+    return sum(tensor.size for tensor in tensors.values())
+
+
+def _size(file: ProgramFile) -> int:
+    if isinstance(file, Path):
+        return file.stat().st_size
+    return file.size
+
+
+def _read(files: Mapping[str, ProgramFile], name: str, max_bytes: int) -> bytes:
+    if name not in files:
+        raise InvalidProgramError(f"the program has no {name}", remedy=_REMEDY)
+    size = _size(files[name])
+    if size > max_bytes:
+        raise InvalidProgramError(f"the program's {name} has {size:,} bytes", expected=f"at most {max_bytes:,}")
+    return files[name].read_bytes()
+
+
+def _load_tensors(shard: ProgramFile) -> dict[str, Array]:
+    try:
+        tensors, _ = serialization.load(shard.read_bytes())
+    except serialization.InvalidTensorsError as error:
+        raise InvalidProgramError(f"the program's weights are malformed: {error}", remedy=_REMEDY) from error
+    return tensors
+
+
+def _parse_manifest(document: bytes) -> Manifest:
+    try:
+        return Manifest.model_validate_json(document)
+    except ValidationError as error:
+        raise _manifest_error(error) from None
+
+
+def _manifest_error(error: ValidationError) -> InvalidProgramError:
+    where, what = first_validation_error(error, Manifest.model_fields)
+    return InvalidProgramError(f"invalid {MANIFEST_FILE}: {where or 'document'}: {what}")
+
+
+def _read_graphs(manifest: Manifest, files: Mapping[str, ProgramFile]) -> dict[int, Graphs]:
+    graphs = {}
+    remaining = MAX_GRAPH_BYTES
+    for bucket in manifest.buckets:
+        pair = []
+        for name in (gradient_file(bucket), evaluation_file(bucket)):
+            document = _read(files, name, remaining)
+            remaining -= len(document)
+            pair.append(_parse_graph(name, document))
+        graphs[bucket] = Graphs(*pair)
+    return graphs
+
+
+def _parse_graph(name: str, document: bytes) -> Graph:
+    try:
+        graph = Graph.from_bytes(document)
+    except InvalidGraphError as error:
+        raise InvalidProgramError(f"the program's {name} is invalid: {error}") from error
+    _check_operations(f"the program's {name}", graph.operations)
+    return graph
+
+
+def _check_operations(what: str, operations: int) -> None:
+    if operations > MAX_OPERATIONS:
+        raise InvalidProgramError(
+            f"{what} takes {operations:,} operations",
+            expected=f"at most {MAX_OPERATIONS:,}",
+            remedy="use a smaller model, shorter samples or a smaller micro-batch",
+        )
+
+
+def _supplied_types(manifest: Manifest, bucket: int) -> dict[str, TensorType]:
+    """Return the inputs that a trainer passes to a bucket's graphs. Any other input is a frozen tensor."""
+    rows = manifest.micro_batch
+    types: dict[str, TensorType] = {"weight": TensorType(DType.FLOAT, (rows,)), "key": TensorType(DType.INT, (rows,))}
+    for feed in manifest.feeds:
+        types[f"batch/{feed.name}"] = TensorType(DType(feed.dtype), (rows, *feed.sample_shape(bucket)))
+    for parameter in manifest.parameters:
+        types[f"state/{parameter.name}"] = TensorType(DType.FLOAT, parameter.shape)
+    return types
+
+
+def _check_inputs(graph: Graph, supplied: Mapping[str, TensorType], frozen_types: dict[str, TensorType]) -> None:
+    """Check the types of a graph's inputs, and add its frozen ones to `frozen_types`."""
+    for name, found in graph.inputs.items():
+        if name in supplied:
+            expected = supplied[name]
+        elif name.startswith("batch/"):
+            raise InvalidProgramError(f"a graph reads {name!r}, but the program has no such feed", remedy=_REMEDY)
+        else:
+            expected = frozen_types.setdefault(name, found)
+        _check_type(f"the input {name!r}", found, expected)
+
+
+def _check_outputs(manifest: Manifest, graphs: Graphs) -> None:
+    expected = {f"gradient/{parameter.name}": parameter.shape for parameter in manifest.parameters}
+    expected["loss"] = ()
+    expected["trace"] = (TRACE_SIZE,)
+    outputs = graphs.gradient.output_types
+    if outputs.keys() != expected.keys():
+        name = min(outputs.keys() ^ expected.keys())
+        raise InvalidProgramError(f"a gradient graph and the manifest disagree about the output {name!r}")
+    for name, shape in expected.items():
+        _check_type(f"the output {name!r}", outputs[name], TensorType(DType.FLOAT, shape))
+
+    scores = graphs.evaluation.output_types
+    per_sample = all(score.shape == (manifest.micro_batch,) for score in scores.values())
+    if "loss" not in scores or not scores.keys() <= set(SCORES) or not per_sample:
+        raise InvalidProgramError(
+            "an evaluation graph has invalid outputs",
+            expected="loss, and optionally correct and targets, with one value for each sample",
+        )
+
+
+def _check_type(what: str, found: TensorType, expected: TensorType) -> None:
+    if found != expected:
+        raise InvalidProgramError(
+            f"{what} of the program is {found}",
+            expected=str(expected),
+            remedy=_REMEDY,
+        )

@@ -1,0 +1,108 @@
+"""The replicated training state, its serialization and its digest."""
+
+from dataclasses import dataclass
+from typing import Annotated, Self
+
+import msgspec
+import numpy as np
+from blake3 import blake3
+
+from hydra_node.allreduce.tensor.vectors import raw
+from hydra_node.compute.data.sampler_state import SamplerState
+from hydra_node.compute.engine.compute import FlatModel
+from hydra_node.compute.engine.program import Program
+from hydra_node.compute.engine.serialization import InvalidTensorsError, buffers, load, save
+from hydra_node.compute.optim import optimizers
+from hydra_node.compute.optim.optimizers import Optimizer, Vector, canonicalize
+from hydra_node.compute.spec import TrainingSpec
+from hydra_node.errors import HydraError
+
+_HEADER = "hydra"
+STATE_VECTORS = 3  # at most: the parameters and two optimizer slots
+_MAX_HEADER_BYTES = 16 << 20
+
+
+class InvalidStateError(HydraError):
+    """A serialized training state is malformed or does not match the job."""
+
+
+@dataclass(slots=True)
+class TrainState:
+    """The state after `step` optimizer steps; `step` is also the index of the next one."""
+
+    step: int
+    parameters: Vector
+    optimizer: Optimizer
+    sampler_state: SamplerState
+
+    @classmethod
+    def start(cls, spec: TrainingSpec, model: FlatModel) -> Self:
+        """Return the initial state, given a newly built `model`."""
+        optimizer = optimizers.build(spec, model.program.hidden_matrices(), model.threads)
+        return cls(0, model.vector(), optimizer, SamplerState())
+
+    @classmethod
+    def initial(cls, program: Program, threads: int = 1) -> Self:
+        """Return the initial state, reading the weights from the program's files."""
+        optimizer = optimizers.build(program.spec, program.hidden_matrices(), threads)
+        return cls(0, program.read_parameters(), optimizer, SamplerState())
+
+    def apply(self, gradient: Vector, sampler_state: SamplerState) -> None:
+        """Take one optimizer step with the aggregated `gradient`."""
+        self.optimizer.update(self.step, self.parameters, gradient)
+        for vector in self._vectors().values():
+            canonicalize(vector)
+        self.sampler_state = sampler_state
+        self.step += 1
+
+    def digest(self) -> bytes:
+        """Return the BLAKE3 digest of the step, sampler state, parameters and optimizer state."""
+        hasher = blake3(self._header())
+        for _, vector in sorted(self._vectors().items()):
+            hasher.update(raw(vector))
+        return hasher.digest()
+
+    def to_bytes(self) -> memoryview:
+        """Serialize the parameters and optimizer state as safetensors, with step and sampler state as metadata."""
+        return save(self._vectors(), {_HEADER: self._header().decode()})
+
+    def buffers(self) -> list[memoryview]:
+        """Return the consecutive parts of `to_bytes` without copying. They are valid until the next step."""
+        return buffers(self._vectors(), {_HEADER: self._header().decode()})
+
+    @classmethod
+    def from_bytes(cls, program: Program, data: bytes | memoryview, threads: int = 1) -> Self:
+        """Deserialize the output of `to_bytes` and validate it against the program. The result may alias `data`."""
+        size = program.spec.parameters
+        optimizer = optimizers.build(program.spec, program.hidden_matrices(), threads)
+        try:
+            vectors, metadata = load(data)
+            header = msgspec.json.decode(metadata[_HEADER], type=_Header)
+        except (InvalidTensorsError, msgspec.DecodeError, RecursionError, ValueError, KeyError, TypeError) as error:
+            raise InvalidStateError(f"invalid training state: {error}", remedy="fetch it from another peer") from error
+        expected = {"parameters", *optimizer.slots}
+        if set(vectors) != expected or any(
+            vector.shape != (size,) or vector.dtype != np.float32 for vector in vectors.values()
+        ):
+            raise InvalidStateError(
+                f"the training state contains {sorted(vectors)}", expected=f"{sorted(expected)}, each float32[{size}]"
+            )
+        parameters = vectors.pop("parameters")
+        optimizer.slots.update(vectors)
+        return cls(header.step, parameters, optimizer, header.sampler_state)
+
+    def _header(self) -> bytes:
+        return msgspec.json.encode({"step": self.step, "ledger": self.sampler_state}, order="deterministic")
+
+    def _vectors(self) -> dict[str, Vector]:
+        return {"parameters": self.parameters, **self.optimizer.slots}
+
+
+def max_state_bytes(spec: TrainingSpec) -> int:
+    """Return an upper bound on the size of a job's serialized state."""
+    return 4 * STATE_VECTORS * spec.parameters + _MAX_HEADER_BYTES
+
+
+class _Header(msgspec.Struct):
+    step: Annotated[int, msgspec.Meta(ge=0)]
+    sampler_state: SamplerState = msgspec.field(name="ledger")

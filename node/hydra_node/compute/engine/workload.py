@@ -1,0 +1,346 @@
+"""The collective's workload for a training spec: plan, compute and apply each step."""
+
+import asyncio
+import math
+import threading
+import time
+from collections.abc import Callable, Mapping
+from concurrent.futures import CancelledError, ThreadPoolExecutor
+from dataclasses import dataclass
+from functools import partial
+from typing import NamedTuple, Protocol, Self, TypeVar
+
+import numpy as np
+
+from hydra_node.allreduce.core.record import Ranges
+from hydra_node.allreduce.core.workload import CommittedStep, Contribution
+from hydra_node.allreduce.member import Member
+from hydra_node.allreduce.tensor.packing import quantize, rounding_key
+from hydra_node.batching.telemetry import Telemetry
+from hydra_node.compute.data.sampler import Sampler
+from hydra_node.compute.data.sampler_state import InvalidPlanError, length
+from hydra_node.compute.data.samples import Samples, SampleSource
+from hydra_node.compute.engine.attachments import attachment
+from hydra_node.compute.engine.compute import FlatModel, Gradient, cancellation_check
+from hydra_node.compute.engine.diloco import contribution, inner_batches, local_batch
+from hydra_node.compute.engine.planner import Planner, SamplerPlanValidator
+from hydra_node.compute.engine.profiler import build_model_within_memory
+from hydra_node.compute.engine.program import Program
+from hydra_node.compute.engine.state import InvalidStateError, TrainState
+from hydra_node.compute.optim.optimizers import Vector
+from hydra_node.compute.spec import vector_format
+from hydra_node.errors import HydraError
+
+MAX_LOCAL_OVERHEAD = 0.9  # of the time that a contribution of local steps takes
+
+_T = TypeVar("_T")
+
+
+class StepMismatchError(HydraError):
+    """A step was requested out of order."""
+
+
+class InvalidLimitError(HydraError):
+    """The CPU limit or the number of threads is out of range."""
+
+
+class Timing(NamedTuple):
+    """A computation's start and end in Unix time, and its CPU seconds per thread, which exclude other load."""
+
+    started: float
+    ended: float
+    cpu: float
+
+
+@dataclass(frozen=True, slots=True)
+class StepReport:
+    """This member's report of a committed step.
+
+    `loss` is its local batch's, or None without one. `shares` maps peers to local batch sizes, and `contributors` are
+    the peers that delivered. `credited` is this member's cumulative sample count, and `seconds` the time since the
+    previous step. `expected`, set only on the leader, is each member's predicted time in seconds. `timing` is that of
+    the local batch.
+    """
+
+    step: int
+    loss: float | None
+    me: str
+    shares: dict[str, int]
+    contributors: tuple[str, ...]
+    samples: int
+    credited: int
+    seconds: float
+    digest: bytes
+    expected: dict[str, float]
+    timing: Timing | None
+
+
+class FaultInjector(Protocol):
+    """Hooks through which tests and devnets override a worker's behavior."""
+
+    def member_class(self) -> type[Member]: ...
+    def pause(self, step: int) -> float: ...
+    def learn(self, average: Vector) -> None: ...
+    def contribution(self, model: FlatModel, samples: SampleSource, step: int) -> Gradient: ...
+
+
+RemoteGradient = Callable[[int, FlatModel, Samples], Gradient]
+
+
+@dataclass(frozen=True, slots=True)
+class WorkerOptions:
+    """Resource limits and device of a worker.
+
+    Attributes:
+        cpu_limit: Fraction of each thread's core to use, in (0, 1]; enforced by sleeping after each computation.
+        adversary: Injects faults. For tests and development networks only.
+        device: Where gradients are computed: "cpu", "auto" or a GPU.
+        memory_limit: Maximum resident memory of the process in bytes; a job that needs more is refused.
+        threads: CPU threads that compute gradients and optimizer steps.
+        remote: Computes a step's gradient with the help of other devices, given the step, the model and the samples.
+    """
+
+    cpu_limit: float = 1.0
+    adversary: FaultInjector | None = None
+    device: str = "cpu"
+    memory_limit: int | None = None
+    threads: int = 1
+    remote: RemoteGradient | None = None
+
+    def __post_init__(self) -> None:
+        if not 0.0 < self.cpu_limit <= 1.0:
+            raise InvalidLimitError(f"invalid CPU limit {self.cpu_limit}", expected="above 0, at most 1")
+        if self.threads < 1:
+            raise InvalidLimitError(f"invalid number of threads {self.threads}", expected="at least 1")
+
+    def cpu_seconds(self) -> float:
+        """Read a clock that counts the CPU time of the calling thread's computations, divided by `threads`."""
+        if self.threads == 1:
+            return time.thread_time()
+        return time.process_time() / self.threads  # the calling thread's own clock would miss its helpers
+
+    def pause_after(self, busy: float) -> float:
+        """Return the seconds to sleep after `busy` seconds of computation."""
+        return busy * (1.0 / self.cpu_limit - 1.0)
+
+
+Observer = Callable[[StepReport], None]  # called for each committed step; must not block
+
+
+class TrainingWorkload:
+    """`Workload` that trains a program on `samples`. Use it as a context manager, since it owns a worker thread.
+
+    Gradients and optimizer steps run in that thread, to keep the event loop responsive.
+
+    Attributes:
+        training: The current state.
+        swarm: The ID of the swarm that it works for, which its execution hashes cover.
+        omitted: The samples that it has computed for steps that were committed without them.
+        on_applied: Called in the worker thread with each committed step and the state after it.
+    """
+
+    def __init__(
+        self,
+        program: Program,
+        samples: SampleSource,
+        me: str,
+        *,
+        options: WorkerOptions | None = None,
+        observer: Observer | None = None,
+    ) -> None:
+        self.spec = spec = program.spec
+        self._format = vector_format(spec)
+        self._samples = samples
+        self._me = me
+        self._options = options or WorkerOptions()
+        self._closed = False
+        self._observer = observer
+        self._sampler = Sampler(spec.seed, len(samples))
+        self._planner = Planner(spec.shares, spec.global_batch, program.manifest.micro_batch * spec.inner_steps)
+        self._model = build_model_within_memory(
+            program, self._options.device, self._options.memory_limit, threads=self._options.threads
+        )
+        self.training = TrainState.start(spec, self._model)
+        self.swarm = b""
+        self.omitted = 0
+        self.on_applied: Callable[[CommittedStep, TrainState], None] = lambda _committed, _state: None
+        self._digest = b""
+        self._losses: dict[int, float] = {}
+        self._timings: dict[int, Timing] = {}
+        self._contributed_at = self._applied_at = time.monotonic()
+        self._wait_seconds = self._apply_seconds = self._overhead_seconds = 0.0
+        self._state_lock = threading.Lock()
+        self._thread = ThreadPoolExecutor(1, thread_name_prefix="training")
+
+    def __enter__(self) -> Self:
+        self._thread.submit(self._warm_up)
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._closed = True
+        self._thread.shutdown(wait=True, cancel_futures=True)
+
+    @property
+    def constraints(self) -> SamplerPlanValidator:
+        return SamplerPlanValidator(len(self.training.parameters), self.training.sampler_state, self.spec.global_batch)
+
+    def plan(self, step: int, members: tuple[str, ...], telemetry: Mapping[str, Telemetry]) -> dict[str, Ranges]:
+        """Partition the next global batch using the spec's policy and the members' telemetry."""
+        self._expect(step)
+        return self._planner.plan(self.training.sampler_state, members, telemetry)
+
+    async def contribute(self, step: int, ranges: Ranges) -> Contribution:
+        """Compute the quantized (pseudo-)gradient over `ranges`; raise InvalidPlanError if they are not pending."""
+        self._expect(step)
+        if not self.training.sampler_state.is_pending(ranges, self.spec.global_batch):
+            raise InvalidPlanError(
+                f"step {step} assigns unavailable ranges {ranges[:4]}",
+                expected=f"pending positions (cursor at {self.training.sampler_state.cursor})",
+            )
+        started = time.monotonic()
+        count = length(ranges)
+        computed, timing = await self._in_thread(partial(self._compute_timed, ranges))
+        if count:
+            await asyncio.sleep(self._options.pause_after(timing.cpu))
+            if self._options.adversary is not None:
+                await asyncio.sleep(self._options.adversary.pause(step))
+            self._losses, self._timings = {step: computed.loss}, {step: timing}
+        self._contributed_at = time.monotonic()
+        telemetry = self._telemetry(count, self._contributed_at - started, timing)
+        return Contribution(computed.vector, count, telemetry, attachment(computed, self.swarm, step, self._me))
+
+    def _telemetry(self, count: int, spent: float, timing: Timing) -> Telemetry:
+        """Describe a contribution of `count` samples that took `spent` seconds, so that the leader can size the next.
+
+        A small batch must not look slow, or it would shrink further. Fixed costs are therefore reported apart, and the
+        samples that only fill the last micro-batch are counted, since they take as long as real ones.
+        """
+        if not count:
+            return Telemetry(0, 0.0, self._wait_seconds, self._apply_seconds + spent)
+        batches = inner_batches(self.spec, count)
+        micro_batch = self._model.program.manifest.micro_batch
+        padded = sum(math.ceil(len(batch) / micro_batch) * micro_batch for batch in batches)
+        fixed = self._overhead_seconds * len(batches)
+        if self.spec.local and timing.cpu:
+            overhead = min(fixed * spent / timing.cpu, MAX_LOCAL_OVERHEAD * spent)
+        else:
+            overhead = min(fixed / self._options.cpu_limit, spent / 2)
+        return Telemetry(padded, spent - overhead, self._wait_seconds, self._apply_seconds + overhead)
+
+    async def apply(self, committed: CommittedStep) -> bytes:
+        """Apply a committed step, and return the new state digest."""
+        self._expect(committed.step)
+        started = time.monotonic()
+        self._digest = await self._in_thread(lambda: self._apply(committed))
+        now = time.monotonic()
+        self._apply_seconds = now - started
+        self._wait_seconds = now - self._contributed_at
+        if committed.step in self._losses and self._me not in committed.record.contributors:
+            self.omitted += length(committed.record.ranges.get(self._me, ()))
+        if self._observer is not None:
+            self._observer(self._report(committed, now - self._applied_at))
+        # Another member may plan the next step.
+        self._planner.expected = {}
+        self._applied_at = now
+        return self._digest
+
+    async def state(self) -> tuple[int, memoryview]:
+        """Return the next step and the serialized state, without waiting for a running gradient computation."""
+        return await asyncio.to_thread(self._copy)
+
+    async def restore(self, step: int, state: memoryview) -> bytes:
+        """Load a state saved before `step` and return its digest; raise InvalidStateError for any other state."""
+        model = self._model
+        restored = await self._in_thread(lambda: TrainState.from_bytes(model.program, state, model.threads))
+        if restored.step != step:
+            raise InvalidStateError(f"received a state for step {restored.step}", expected=f"step {step}")
+        return await self.resume(restored)
+
+    async def resume(self, state: TrainState) -> bytes:
+        """Continue from `state`, which may precede the current one, and return its digest."""
+
+        def replace() -> bytes:
+            self.training = state
+            return state.digest()
+
+        self._losses, self._timings = {}, {}
+        # In the worker thread, because a step whose task was canceled may still be running there.
+        self._digest = await self._in_thread(replace)
+        return self._digest
+
+    def _copy(self) -> tuple[int, memoryview]:
+        # A step whose task was canceled may still be running.
+        with self._state_lock:
+            return self.training.step, self.training.to_bytes()
+
+    def _warm_up(self) -> None:
+        """Load the kernels, then measure what a contribution costs apart from its micro-batches."""
+        samples = self._samples.draw_first(self.spec, 1)
+        self._model.gradient(samples)
+        no_samples = samples.take(np.arange(0))
+        times = []
+        for _ in range(3):
+            # CPU time, because load during this one measurement would otherwise cost the trainer samples in every step.
+            started = self._options.cpu_seconds()
+            self._model.load(self.training.parameters)
+            computed = contribution(self._model, samples, 0, lambda _: self._model.gradient(no_samples))
+            quantize(computed.vector, self._format.codec, 0)
+            times.append(self._options.cpu_seconds() - started)
+        self._overhead_seconds = min(times)
+
+    def _compute_timed(self, ranges: Ranges) -> tuple[Gradient, Timing]:
+        started = time.time()
+        cpu_started = self._options.cpu_seconds()
+        computed = self._compute(ranges)
+        return computed, Timing(started, time.time(), self._options.cpu_seconds() - cpu_started)
+
+    def _compute(self, ranges: Ranges) -> Gradient:
+        step, options = self.training.step, self._options
+        samples = local_batch(self.spec, self._samples, self._sampler, ranges)
+        self._model.load(self.training.parameters)
+        if options.adversary is not None:
+            computed = options.adversary.contribution(self._model, samples, step)
+        elif options.remote is not None:
+            cancellation_check.set(self._require_open)  # closing must not wait for other devices
+            computed = contribution(self._model, samples, step, partial(options.remote, step, self._model))
+        else:
+            computed = contribution(self._model, samples, step)
+        return computed._replace(vector=quantize(computed.vector, self._format.codec, rounding_key(step, ranges)))
+
+    def _require_open(self) -> None:
+        if self._closed:
+            raise CancelledError
+
+    def _apply(self, committed: CommittedStep) -> bytes:
+        record, training = committed.record, self.training
+        sampler_state = training.sampler_state.after(record.ranges, record.contributors, self.spec.global_batch)
+        with self._state_lock:
+            training.apply(committed.vector, sampler_state)
+        if self._options.adversary is not None:
+            self._options.adversary.learn(committed.vector)
+        self.on_applied(committed, training)
+        return training.digest()
+
+    def _report(self, committed: CommittedStep, seconds: float) -> StepReport:
+        record = committed.record
+        return StepReport(
+            step=record.step,
+            loss=self._losses.get(record.step),
+            me=self._me,
+            shares={peer: length(ranges) for peer, ranges in record.ranges.items()},
+            contributors=record.contributors,
+            samples=sum(record.samples),
+            credited=self.training.sampler_state.credited.get(self._me, 0),
+            seconds=seconds,
+            digest=self._digest,
+            expected=self._planner.expected,
+            timing=self._timings.get(record.step),
+        )
+
+    def _expect(self, step: int) -> None:
+        if step != self.training.step:
+            raise StepMismatchError(f"step {step} was requested out of order", expected=f"step {self.training.step}")
+
+    async def _in_thread(self, work: Callable[[], _T]) -> _T:
+        # Shielded so that a canceled step still completes and the state stays consistent.
+        return await asyncio.shield(asyncio.get_running_loop().run_in_executor(self._thread, work))

@@ -1,0 +1,396 @@
+"""Write a graph as if with an array library: each operation on a `Value` adds nodes instead of computing."""
+
+from __future__ import annotations
+
+import enum
+import math
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass
+
+import numpy as np
+from blake3 import blake3
+from msgspec.structs import replace
+
+from hydra_node.compute.exact.graph import Array, DType, Graph, Node, Operator, Shape, View, contiguous_strides
+from hydra_node.errors import UnsupportedModelError
+
+_INT32 = np.iinfo(np.int32)
+_INT64_EXTREME = 2**62
+
+
+class UnsupportedOperatorError(UnsupportedModelError):
+    """A model does something that a graph cannot express."""
+
+
+class Kind(enum.IntEnum):
+    """The type of a value. An operation on mixed kinds promotes them to the highest."""
+
+    BOOL = 0
+    INT = 1
+    FLOAT = 2
+
+    @property
+    def dtype(self) -> DType:
+        """How the graph stores it."""
+        return DType.FLOAT if self is Kind.FLOAT else DType.INT
+
+
+def kind_of(operand: Operand) -> Kind:
+    """Return the kind of a value or a Python number."""
+    if isinstance(operand, Value):
+        return operand.kind
+    if isinstance(operand, bool):
+        return Kind.BOOL
+    return Kind.INT if isinstance(operand, int) else Kind.FLOAT
+
+
+class Builder:
+    """The nodes of a graph under construction.
+
+    Attributes:
+        nodes: All nodes so far, including those that no output will need.
+        constants: The tables that `table` has turned into inputs, by name.
+    """
+
+    def __init__(self) -> None:
+        self.nodes: list[Node] = []
+        self.constants: dict[str, Array] = {}
+        self._shared: dict[Node, int] = {}
+
+    def add(
+        self, operator: Operator, kind: Kind, shape: Shape, *operands: Value, name: str = "", value: int = 0
+    ) -> Value:
+        """Append a node and return its result."""
+        if 0 in shape:
+            return self.constant(0, kind).expand(shape)  # never read, because no element depends on it
+        node = Node(operator, kind.dtype, shape, tuple(operand.view for operand in operands), name, value)
+        index = len(self.nodes)
+        # Masks and indices repeat in every layer. Floats are not shared: keeping one until the backward pass needs
+        # it again would cost more memory than torch does.
+        if kind is not Kind.FLOAT or not operands:
+            index = self._shared.setdefault(node, index)
+        if index == len(self.nodes):
+            self.nodes.append(node)
+        return Value(self, View(index, (), (), 0), kind).strided(shape, contiguous_strides(shape))
+
+    def input(self, name: str, kind: Kind, shape: Shape) -> Value:
+        """Return an array that is passed by name when the graph runs."""
+        return self.add(Operator.INPUT, kind, shape, name=name)
+
+    def constant(self, number: float, kind: Kind | None = None) -> Value:
+        """Return a scalar. The extremes of int64, which stand for infinity, become those of int32."""
+        if kind is None:
+            kind = kind_of(number)
+        if kind is Kind.FLOAT:
+            with np.errstate(over="ignore"):
+                bits = int(np.float32(number).view(np.int32))
+        elif kind is Kind.BOOL:
+            bits = int(number != 0)
+        elif _INT32.max < abs(number) < _INT64_EXTREME and number != _INT32.min:
+            raise UnsupportedOperatorError(f"the model uses the integer {number}", expected="32 bits at most")
+        else:
+            bits = int(min(max(number, _INT32.min), _INT32.max))
+        return self.add(Operator.CONSTANT, kind, (), value=bits)
+
+    def table(self, array: Array, kind: Kind) -> Value:
+        """Return a constant array. It becomes an input that is named after its content."""
+        if array.size <= 1:
+            return self.constant(array.sum().item(), kind).expand(array.shape)
+        stored = np.array(array, kind.dtype.value, order="C")
+        content = blake3(f"{stored.dtype}{stored.shape}".encode() + stored.tobytes())
+        name = f"constant/{content.hexdigest(16)}"
+        self.constants[name] = stored
+        return self.input(name, kind, stored.shape)
+
+    def range(self, length: int, trailing_axes: int = 0) -> Value:
+        """Return the integers below `length`, followed by axes of length 1 for broadcasting."""
+        return self.add(Operator.RANGE, Kind.INT, (length,)).reshape((length,) + (1,) * trailing_axes)
+
+    def finish(self, outputs: Mapping[str, Value]) -> Graph:
+        """Return the graph of the nodes that `outputs` depend on."""
+        needed = {value.view.node for value in outputs.values()}
+        for index in range(len(self.nodes) - 1, -1, -1):
+            if index in needed:
+                needed.update(view.node for view in self.nodes[index].operands)
+        new_index = {old: new for new, old in enumerate(sorted(needed))}
+
+        def renumber(view: View) -> View:
+            return replace(view, node=new_index[view.node])
+
+        kept = [self.nodes[index] for index in new_index]
+        nodes = [replace(node, operands=tuple(map(renumber, node.operands))) for node in kept]
+        return Graph.checked(nodes, {name: renumber(value.view) for name, value in outputs.items()})
+
+
+@dataclass(frozen=True, eq=False, slots=True)
+class Value:
+    """A tensor that a graph will compute. Operators broadcast and promote as in torch. Axes may be negative."""
+
+    builder: Builder
+    view: View
+    kind: Kind
+
+    @property
+    def shape(self) -> Shape:
+        """The length of each axis."""
+        return self.view.shape
+
+    @property
+    def rank(self) -> int:
+        """The number of axes."""
+        return len(self.view.shape)
+
+    def axis(self, axis: int) -> int:
+        """Return an axis as a non-negative number."""
+        return axis % max(1, self.rank)
+
+    def strided(self, shape: Sequence[int], strides: Sequence[int], offset: int = 0) -> Value:
+        """Return another view of the same node, `offset` elements further on."""
+        canonical = tuple(stride * (length > 1) for length, stride in zip(shape, strides, strict=True))
+        return Value(self.builder, View(self.view.node, tuple(shape), canonical, self.view.offset + offset), self.kind)
+
+    def permute(self, axes: Sequence[int]) -> Value:
+        """Reorder the axes: axis `i` of the result is `axes[i]`."""
+        return self.strided([self.shape[axis] for axis in axes], [self.view.strides[axis] for axis in axes])
+
+    def unpermute(self, axes: Sequence[int]) -> Value:
+        """Undo `permute(axes)`."""
+        return self.permute([axes.index(axis) for axis in range(self.rank)])
+
+    def move(self, source: int, destination: int) -> Value:
+        """Move one axis, keeping the order of the others."""
+        axes = list(range(self.rank))
+        axes.insert(self.axis(destination), axes.pop(source))
+        return self.permute(axes)
+
+    def expand(self, shape: Sequence[int]) -> Value:
+        """Broadcast to `shape`."""
+        if tuple(shape) == self.shape:
+            return self
+        added = len(shape) - self.rank
+        if added < 0 or any(old not in (1, new) for old, new in zip(self.shape, shape[added:], strict=True)):
+            raise ValueError(f"the shape {list(self.shape)} cannot be broadcast to {list(shape)}")
+        return self.strided(shape, (0,) * added + self.view.strides)
+
+    def narrow(self, axis: int, start: int, length: int, step: int = 1) -> Value:
+        """Keep `length` positions of an axis, from `start`."""
+        shape, strides = list(self.shape), list(self.view.strides)
+        offset = start * strides[axis]
+        shape[axis] = length
+        strides[axis] *= step
+        return self.strided(shape, strides, offset)
+
+    def reshape(self, shape: Sequence[int]) -> Value:
+        """Give the elements another shape, copying them only if no view can. One length may be -1."""
+        known = math.prod(length for length in shape if length != -1)
+        shape = [self.view.size // max(1, known) if length == -1 else length for length in shape]
+        if math.prod(shape) != self.view.size:
+            raise ValueError(f"the shape {list(self.shape)} cannot be reshaped to {shape}")
+        if 0 in shape:
+            return self.strided(shape, [0] * len(shape))
+        runs = self.view.runs()
+        strides: list[int] = []
+        remaining, stride = 1, 0
+        for length in reversed(shape):
+            if remaining == 1 and length > 1:
+                remaining, stride = runs.pop()
+            if remaining % length:
+                return self.contiguous().reshape(shape)
+            strides.insert(0, stride)
+            stride *= length
+            remaining //= length
+        return self.strided(shape, strides)
+
+    def contiguous(self) -> Value:
+        """Return the elements in row-major order without gaps."""
+        if self.view.runs() == [(self.view.size, 1)]:
+            return self
+        return self.builder.add(Operator.COPY, self.kind, self.shape, self)
+
+    def memory_order(self, axes: Iterable[int]) -> list[int]:
+        """Sort axes from the outermost in memory to the innermost."""
+        return sorted(axes, key=lambda axis: -self.view.strides[axis])
+
+    def to(self, kind: Kind) -> Value:
+        """Convert to another kind. Floats are rounded towards zero."""
+        if kind is self.kind:
+            return self
+        if kind is Kind.BOOL:
+            return ~equal(self, 0)
+        if kind is Kind.FLOAT:
+            return elementwise(Operator.TO_FLOAT, kind, self)
+        if self.kind is Kind.FLOAT:
+            return elementwise(Operator.TO_INT, kind, self)
+        return Value(self.builder, self.view, kind)
+
+    def apply(self, function: Operator) -> Value:
+        """Apply a function of one float, such as `Operator.EXP`."""
+        return elementwise(function, Kind.FLOAT, self.to(Kind.FLOAT))
+
+    def sum(self, axes: Iterable[int]) -> Value:
+        """Add over `axes`, which remain with length 1."""
+        return _reduce(Operator.SUM, self.to(max(self.kind, Kind.INT)), axes)
+
+    def max(self, axes: Iterable[int]) -> Value:
+        """Take the largest element over `axes`, which remain with length 1."""
+        return _reduce(Operator.MAX, self, axes)
+
+    def __add__(self, other: Operand) -> Value:
+        if self.kind is Kind.BOOL and kind_of(other) is Kind.BOOL:
+            return self | other
+        return binary(Operator.ADD, self, other)
+
+    def __radd__(self, other: float) -> Value:
+        return self + other
+
+    def __sub__(self, other: Operand) -> Value:
+        return binary(Operator.SUBTRACT, self, other)
+
+    def __rsub__(self, other: float) -> Value:
+        return binary(Operator.SUBTRACT, other, self)
+
+    def __mul__(self, other: Operand) -> Value:
+        if other == 1 and kind_of(other) <= self.kind:
+            return self
+        return binary(Operator.MULTIPLY, self, other)
+
+    def __rmul__(self, other: float) -> Value:
+        return self * other
+
+    def __truediv__(self, other: Operand) -> Value:
+        return binary(Operator.DIVIDE, self.to(Kind.FLOAT), other)
+
+    def __rtruediv__(self, other: float) -> Value:
+        return binary(Operator.DIVIDE, other, self.to(Kind.FLOAT))
+
+    def __floordiv__(self, other: Operand) -> Value:
+        quotient = binary(Operator.DIVIDE, self, other)
+        if quotient.kind is Kind.FLOAT:
+            return quotient.apply(Operator.FLOOR)
+        return quotient
+
+    def __neg__(self) -> Value:
+        return self * -1
+
+    def __abs__(self) -> Value:
+        return binary(Operator.MAXIMUM, self, 0 - self)
+
+    def __and__(self, other: Operand) -> Value:
+        return binary(Operator.AND, self, other)
+
+    def __or__(self, other: Operand) -> Value:
+        return binary(Operator.OR, self, other)
+
+    def __xor__(self, other: Operand) -> Value:
+        return binary(Operator.XOR, self, other)
+
+    def __invert__(self) -> Value:
+        return self ^ (True if self.kind is Kind.BOOL else -1)
+
+    def __lt__(self, other: Operand) -> Value:
+        return elementwise(Operator.LESS, Kind.BOOL, *promote(self, other))
+
+    def __le__(self, other: Operand) -> Value:
+        return elementwise(Operator.LESS_EQUAL, Kind.BOOL, *promote(self, other))
+
+    def __gt__(self, other: Operand) -> Value:
+        return elementwise(Operator.LESS, Kind.BOOL, *promote(other, self))
+
+    def __ge__(self, other: Operand) -> Value:
+        return elementwise(Operator.LESS_EQUAL, Kind.BOOL, *promote(other, self))
+
+
+Operand = Value | float
+
+
+def promote(*operands: Operand, builder: Builder | None = None) -> list[Value]:
+    """Convert values and Python numbers to their highest kind."""
+    builder = builder or next(operand.builder for operand in operands if isinstance(operand, Value))
+    kind = max(map(kind_of, operands))
+    return [each.to(kind) if isinstance(each, Value) else builder.constant(each, kind) for each in operands]
+
+
+def elementwise(operator: Operator, kind: Kind, *operands: Value) -> Value:
+    """Apply an elementwise operator, storing the result in the memory order of its largest operand."""
+    shape = np.broadcast_shapes(*(operand.shape for operand in operands))
+    expanded = [operand.expand(shape) for operand in operands]
+    # An axis along which no operand varies is computed once and broadcast.
+    varying = [axis for axis in range(len(shape)) if any(each.view.strides[axis] for each in expanded)]
+    leader = min(expanded, key=lambda each: each.view.strides.count(0))
+    if all(leader.view.strides[axis] for axis in varying):
+        varying = leader.memory_order(varying)
+    ordered = [each.permute(varying) for each in expanded]
+    result = leader.builder.add(operator, kind, ordered[0].shape, *ordered)
+    strides = dict(zip(varying, result.view.strides, strict=True))
+    return result.strided(shape, [strides.get(axis, 0) for axis in range(len(shape))])
+
+
+def binary(operator: Operator, left: Operand, right: Operand) -> Value:
+    """Apply an operator whose result has the kind of its operands."""
+    operands = promote(left, right)
+    return elementwise(operator, operands[0].kind, *operands)
+
+
+def equal(left: Operand, right: Operand) -> Value:
+    """Compare for equality."""
+    return elementwise(Operator.EQUAL, Kind.BOOL, *promote(left, right))
+
+
+def where(condition: Value, chosen: Operand, otherwise: Operand) -> Value:
+    """Select `chosen` where `condition` holds."""
+    options = promote(chosen, otherwise, builder=condition.builder)
+    return elementwise(Operator.WHERE, options[0].kind, condition.to(Kind.BOOL), *options)
+
+
+def _reduce(operator: Operator, values: Value, axes: Iterable[int]) -> Value:
+    reduced = {values.axis(axis) for axis in axes} & set(range(values.rank))
+    count = math.prod(values.shape[axis] for axis in reduced)
+    if count == 1:
+        return values
+    if operator is Operator.SUM and not values.view.size:
+        shape = [1 if axis in reduced else length for axis, length in enumerate(values.shape)]
+        return values.builder.constant(0, values.kind).expand(shape)
+    kept = values.memory_order(axis for axis in range(values.rank) if axis not in reduced)
+    order = kept + values.memory_order(sorted(reduced))
+    rows, _ = values.permute(kept).view.runs()[-1]
+    terms = values.permute(order).reshape((-1, rows, count))
+    result = values.builder.add(operator, values.kind, terms.shape[:2], terms)
+    return result.reshape([values.shape[axis] for axis in kept] + [1] * len(reduced)).unpermute(order)
+
+
+def matmul(left: Value, right: Value) -> Value:
+    """Return the dot products (batch, m, n) of the rows of `left` (batch, m, k) and `right` (batch, n, k)."""
+    if left.shape[::2] != right.shape[::2]:
+        shapes = [list(each.shape[each.shape[0] == 1 :]) for each in (left, right.move(1, 2))]
+        raise ValueError(f"matrices of the shapes {shapes[0]} and {shapes[1]} cannot be multiplied")
+    if left.kind is not Kind.FLOAT or right.kind is not Kind.FLOAT:
+        raise UnsupportedOperatorError("the model multiplies matrices of integers", remedy="convert them to float")
+    return left.builder.add(Operator.MATMUL, Kind.FLOAT, (*left.shape[:2], right.shape[1]), left, right)
+
+
+def concat(parts: Sequence[Value], axis: int) -> Value:
+    """Join values along an axis. Empty ones are skipped."""
+    parts = promote(*([part for part in parts if part.view.size] or parts[:1]))
+    if len(parts) == 1:
+        return parts[0]
+    first = parts[0]
+    shape = list(first.shape)
+    shape[axis] = sum(part.shape[axis] for part in parts)
+    return first.builder.add(Operator.CONCAT, first.kind, tuple(shape), *parts, value=first.axis(axis))
+
+
+def gather(table: Value, index: Value) -> Value:
+    """Look up `index` (...) on the first axis of `table` (n, ...). A row that does not exist is zero."""
+    rows = table.reshape((table.shape[0], -1))
+    flat = index.reshape((-1,))
+    result = table.builder.add(Operator.GATHER, table.kind, (flat.shape[0], rows.shape[1]), rows, flat)
+    return result.reshape(index.shape + table.shape[1:])
+
+
+def scatter_add(rows: Value, index: Value, length: int) -> Value:
+    """Undo `gather`: add up `rows` in a table of `length` rows. Rows without a target are dropped."""
+    row_shape = rows.shape[index.rank :]
+    width = math.prod(row_shape)
+    operands = rows.reshape((-1, width)), index.reshape((-1,))
+    result = rows.builder.add(Operator.SCATTER_ADD, max(rows.kind, Kind.INT), (length, width), *operands)
+    return result.reshape((length, *row_shape))

@@ -1,0 +1,59 @@
+"""The execution trace: a few numbers that only someone who has run a gradient graph can know.
+
+A parameter's gradient is a sum over the samples. The terms are never sent, and the sums do not reveal them.
+The trace holds the total magnitude of those terms at several places, from the loss to the end of the backward pass. One
+place would not do: a new LoRA adapter passes zeros back, and the terms of an embedding are visible in its gradient if
+no token occurs twice.
+"""
+
+from msgspec.structs import replace
+
+from hydra_node.compute.exact.builder import Builder, Kind, Value, concat
+from hydra_node.compute.exact.graph import DType, Graph, Node, Operator, View, contiguous_strides
+
+TRACE_SIZE = 8
+
+_SUMS = (Operator.SUM, Operator.MATMUL, Operator.SCATTER_ADD)
+
+
+def with_trace(graph: Graph) -> Graph:
+    """Give a graph from `trace_gradient` the further output "trace" (TRACE_SIZE,). No other output changes."""
+    terms = _summed_terms(graph)
+    places = [terms[slot * (len(terms) - 1) // (TRACE_SIZE - 1)] for slot in range(TRACE_SIZE)]
+
+    builder = Builder()
+    new_index: list[int] = []
+    magnitudes: dict[int, Value] = {}
+
+    def renumber(view: View) -> View:
+        return replace(view, node=new_index[view.node])
+
+    for index, node in enumerate(graph.nodes):
+        new_index.append(len(builder.nodes))
+        builder.nodes.append(replace(node, operands=tuple(map(renumber, node.operands))))
+        if index in places:  # at once, because a later reader would keep the node in memory until then
+            magnitudes[index] = _magnitude(builder, new_index[index], node)
+
+    outputs = {name: renumber(view) for name, view in graph.outputs.items()}
+    outputs["trace"] = concat([magnitudes[place] for place in places], axis=0).view
+    return Graph.checked(builder.nodes, outputs)
+
+
+def _summed_terms(graph: Graph) -> list[int]:
+    """Return the loss and the nodes of the backward pass that some sum reads, in the order of their computation."""
+    backward: set[int] = set()  # only the backward pass and the weighted loss depend on the samples' weights
+    terms = {graph.outputs["loss"].node}
+    for index, node in enumerate(graph.nodes):
+        operands = backward.intersection(view.node for view in node.operands)
+        if operands or node.name == "weight":
+            backward.add(index)
+        if node.operator in _SUMS:
+            terms |= operands
+    return sorted(index for index in terms if graph.nodes[index].dtype is DType.FLOAT)
+
+
+def _magnitude(builder: Builder, index: int, node: Node) -> Value:
+    """Return the sum of the absolute values of a node's elements, with the shape (1,)."""
+    elements = Value(builder, View(index, node.shape, contiguous_strides(node.shape), 0), Kind.FLOAT)
+    row_sums = abs(elements).sum([-1])  # threads can share the rows, but not one long sum
+    return row_sums.reshape((-1,)).sum([0])

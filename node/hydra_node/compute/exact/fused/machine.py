@@ -1,0 +1,315 @@
+"""Run a plan in compiled code. See `instructions` for its format.
+
+Every element of a result is computed by one unit of work, from start to finish. Which thread takes that unit therefore
+cannot change a bit. Nothing here checks bounds: the planner derives all addresses from a checked graph.
+"""
+
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any, TypeVar, cast
+
+import numba
+import numpy as np
+from blake3 import blake3
+from numpy.typing import NDArray
+
+from hydra_node.compute.exact.constants import BLOCK
+from hydra_node.compute.exact.fused import kernels
+from hydra_node.compute.exact.fused.instructions import (
+    CHUNK,
+    HEADER,
+    LANES,
+    NOWHERE,
+    PACKED_BLOCK_BYTES,
+    REGISTER_BYTES,
+    VECTOR_BYTES,
+    Kind,
+    Step,
+)
+from hydra_node.compute.exact.fused.simd import fetch_and_add, floats_at, ints_at, read_atomically, yield_processor
+
+Words = NDArray[Any]
+_Function = TypeVar("_Function", bound=Callable[..., Any])
+
+_SPINS = 2000  # a few microseconds, after which a waiting thread lets others have its core
+
+
+def _compiled(function: _Function) -> _Function:
+    """Compile a function that only other compiled functions call, and that allocates nothing."""
+    options = {"error_model": "numpy", "_nrt": False, "no_cpython_wrapper": True, "no_cfunc_wrapper": True}
+    return cast(_Function, numba.njit(**options)(function))
+
+
+@_compiled
+def _count(length: int, size: int) -> int:
+    return (length + size - 1) // size
+
+
+@_compiled
+def _place(words: Words, at: int, slots: Words) -> int:
+    return int(slots[words[at]] + words[at + 1])
+
+
+@_compiled
+def _copy(target: int, target_stride: int, source: int, source_stride: int, count: int) -> None:
+    done = 0
+    if target_stride == 1 and source_stride <= 1:
+        if source_stride == 1:
+            kernels.copy_vectors(target, source, VECTOR_BYTES, count // LANES)
+        else:
+            kernels.fill_vectors(target, source, count // LANES)
+        done = count // LANES * LANES
+    for index in range(done, count):
+        ints_at(target)[index * target_stride] = ints_at(source)[index * source_stride]
+
+
+@_compiled
+def _locate(words: Words, view: int, slots: Words, position: int) -> int:
+    """Return the address of a view's element."""
+    address = _place(words, view, slots)
+    outermost = view + 1 + 2 * words[view + 2]
+    for axis in range(view + 3, outermost, 2):
+        address += 4 * (position % words[axis]) * words[axis + 1]
+        position //= words[axis]
+    return int(address + 4 * position * words[outermost + 1])
+
+
+@_compiled
+def _transfer(words: Words, view: int, slots: Words, start: int, count: int, buffer: int, is_load: bool) -> None:
+    """Copy `count` elements of a view to or from a contiguous buffer, one run of its innermost axis at a time."""
+    length, stride = words[view + 3], words[view + 4]
+    rows, row_stride = (words[view + 5], words[view + 6]) if words[view + 2] > 1 else (1, 0)
+    column = start % length
+    row = start // length % rows
+    address = _locate(words, view, slots, start - column)
+    done = 0
+    while True:
+        run = min(count - done, length - column)
+        if is_load:
+            _copy(buffer + 4 * done, 1, address + 4 * column * stride, stride, run)
+        else:
+            _copy(address + 4 * column * stride, stride, buffer + 4 * done, 1, run)
+        done += run
+        if done == count:
+            return
+        column = 0
+        row += 1
+        address += 4 * row_stride
+        if row == rows:
+            row = 0
+            address = _locate(words, view, slots, start + done)
+
+
+@_compiled
+def _map(words: Words, slots: Words, unit: int, scratch: int, registers: Words) -> None:
+    """`registers` holds each register's address and step. It points to its own buffer only if it has to."""
+    start = unit * CHUNK
+    count = min(CHUNK, words[0] - start)
+    at = 1
+    while at < len(words):
+        step, register = words[at], words[at + 1]
+        address, advance = scratch + register * REGISTER_BYTES, VECTOR_BYTES
+        if step == Step.COMPUTE:
+            if words[at + 2] != NOWHERE:
+                address = _place(words, at + 2, slots) + 4 * start
+            first, second, third = registers[words[at + 5]], registers[words[at + 6]], registers[words[at + 7]]
+            vectors = _count(count, LANES)
+            kernels.compute(
+                words[at + 4], address, vectors, start, first[0], first[1], second[0], second[1], third[0], third[1]
+            )
+            registers[register, 0], registers[register, 1] = address, advance
+            at += 8
+            continue
+        view = at + 2
+        at = view + 3 + 2 * words[view + 2]
+        if step == Step.STORE:
+            _transfer(words, view, slots, start, count, registers[register, 0], is_load=False)
+            continue
+        length, stride = words[view + 3], words[view + 4]
+        within_run = words[view + 2] == 1 or start % length + count <= length
+        if within_run and stride == 0:
+            kernels.fill_vectors(address, _locate(words, view, slots, start), 1)
+            advance = 0
+        elif within_run and stride == 1 and count % LANES == 0:
+            address = _locate(words, view, slots, start)
+        else:
+            _transfer(words, view, slots, start, count, address, is_load=True)
+        registers[register, 0], registers[register, 1] = address, advance
+
+
+@_compiled
+def _stage(stage: int, matrix: Words, slots: Words, batch: int, panel: int, block: int) -> int:
+    """Copy a block of a panel into a stage, and return the number of its columns."""
+    rows = min(LANES, matrix[3] - panel * LANES)
+    columns = min(BLOCK, matrix[4] - block * BLOCK)
+    batch_stride, row_stride, stride = matrix[5], matrix[6], matrix[7]
+    source = _place(matrix, 0, slots) + 4 * (batch * batch_stride + panel * LANES * row_stride + block * BLOCK * stride)
+    done = 0
+    if row_stride == 1 and rows == LANES:
+        kernels.copy_vectors(stage, source, 4 * stride, columns)
+        done = columns
+    elif stride == 1:
+        kernels.transpose(stage, source, 4 * row_stride, rows, columns // 4)
+        done = columns // 4 * 4
+    for column in range(done, columns):
+        for row in range(LANES):
+            element = min(row, rows - 1) * row_stride + column * stride
+            ints_at(stage)[column * LANES + row] = ints_at(source)[element]
+    return int(columns)
+
+
+@_compiled
+def _panel_bytes(depth: int) -> int:
+    return VECTOR_BYTES * (_count(depth, BLOCK) + _count(depth, 2))
+
+
+@_compiled
+def _pack(words: Words, slots: Words, unit: int, scratch: int) -> None:
+    panels, blocks = _count(words[3], LANES), _count(words[4], BLOCK)
+    batch, rest = divmod(unit, panels * blocks)
+    # Consecutive units follow the matrix through memory.
+    if words[6] == 1:
+        block, panel = divmod(rest, panels)
+    else:
+        panel, block = divmod(rest, blocks)
+    columns = _stage(scratch, words, slots, batch, panel, block)
+    for lane in range(LANES):
+        ints_at(scratch)[columns * LANES + lane] = 0  # completes the last pair of an odd number of columns
+    packed = _place(words, 8, slots) + (batch * panels + panel) * _panel_bytes(words[4]) + block * PACKED_BLOCK_BYTES
+    kernels.quantize(packed, scratch, _count(columns, 2))
+
+
+@_compiled
+def _matmul(words: Words, slots: Words, unit: int, scratch: int) -> None:
+    rows, columns, depth, band = words[6], words[7], words[8], words[9]
+    left_panels, right_panels = _count(rows, LANES), _count(columns, LANES)
+    batch, rest = divmod(unit, left_panels * right_panels)
+    # A band of left panels stays in the second-level cache while all right panels pass by.
+    band_index, rest = divmod(rest, band * right_panels)
+    right_panel, left_panel = divmod(rest, min(band, left_panels - band_index * band))
+    left_panel += band_index * band
+    left = _place(words, 0, slots) + (batch * left_panels + left_panel) * _panel_bytes(depth)
+    right = _place(words, 2, slots) + (batch * right_panels + right_panel) * _panel_bytes(depth)
+    height = min(LANES, rows - left_panel * LANES)
+    width = min(LANES, columns - right_panel * LANES)
+    kernels.multiply_panels(scratch, left, right, height, _count(depth, 2))
+    corner = _place(words, 4, slots) + 4 * ((batch * rows + left_panel * LANES) * columns + right_panel * LANES)
+    for row in range(height):
+        target, source = corner + 4 * row * columns, scratch + row * VECTOR_BYTES
+        if width == LANES:
+            kernels.copy_vectors(target, source, 0, 1)
+        else:
+            _copy(target, 1, source, 1, width)
+
+
+@_compiled
+def _reduce(words: Words, slots: Words, unit: int, scratch: int) -> None:
+    rows, opcode, group = words[3], words[10], words[11]
+    panels = _count(rows, LANES)
+    batch, group_index = divmod(unit, _count(panels, group))
+    first = group_index * group
+    count = min(group, panels - first)
+    totals = scratch + BLOCK * VECTOR_BYTES  # for each panel, the result so far and that of the current block
+    for block in range(_count(words[4], BLOCK)):
+        for index in range(count):
+            total = totals + 2 * index * VECTOR_BYTES
+            columns = _stage(scratch, words, slots, batch, first + index, block)
+            kernels.fold(opcode, total + min(block, 1) * VECTOR_BYTES, scratch, columns)
+            if block:
+                kernels.fold(opcode, total, total, 2)
+    for index in range(count):
+        row = (first + index) * LANES
+        target = _place(words, 8, slots) + 4 * (batch * rows + row)
+        _copy(target, 1, totals + 2 * index * VECTOR_BYTES, 1, min(LANES, rows - row))
+
+
+@_compiled
+def _gather(words: Words, slots: Words, unit: int, scratch: int) -> None:
+    length, width = words[10], words[11]
+    row = ints_at(_place(words, 4, slots))[unit * words[6]]
+    target = _place(words, 7, slots) + 4 * unit * width
+    if 0 <= row < length:
+        _copy(target, 1, _place(words, 0, slots) + 4 * row * words[2], words[3], width)
+    else:
+        ints_at(scratch)[0] = 0
+        _copy(target, 1, scratch, 0, width)
+
+
+@_compiled
+def _scatter_add(words: Words, slots: Words, unit: int, scratch: int) -> None:
+    count, length, width, is_float, share = words[9], words[10], words[11], words[12], words[13]
+    rows, index, result = _place(words, 0, slots), ints_at(_place(words, 4, slots)), _place(words, 7, slots)
+    row_stride, stride, index_stride = words[2], words[3], words[6]
+    first = unit * share
+    end = min(length, first + share)
+    ints_at(scratch)[0] = 0
+    _copy(result + 4 * first * width, 1, scratch, 0, (end - first) * width)
+    for position in range(count):
+        row = index[position * index_stride]
+        if not first <= row < end:
+            continue
+        target, source = result + 4 * row * width, rows + 4 * position * row_stride
+        if is_float:
+            for column in range(width):
+                floats_at(target)[column] += floats_at(source)[column * stride]
+        else:
+            for column in range(width):
+                ints_at(target)[column] += ints_at(source)[column * stride]
+
+
+@_compiled
+def _work(kind: int, words: Words, slots: Words, unit: int, scratch: int, registers: Words) -> None:
+    if kind == Kind.MAP:
+        _map(words, slots, unit, scratch, registers)
+    elif kind == Kind.PACK:
+        _pack(words, slots, unit, scratch)
+    elif kind == Kind.MATMUL:
+        _matmul(words, slots, unit, scratch)
+    elif kind == Kind.REDUCE:
+        _reduce(words, slots, unit, scratch)
+    elif kind == Kind.GATHER:
+        _gather(words, slots, unit, scratch)
+    else:
+        _scatter_add(words, slots, unit, scratch)
+
+
+def _entry_point() -> Callable[[Words, Words, Words, int, Words], None]:
+    # Numba renews its cache when this file or a captured value changes, but not when the kernels do.
+    folder = Path(__file__).parent
+    sources = [*sorted(folder.glob("*.py")), folder.parent / "constants.py", folder.parent / "graph.py"]
+    version = blake3(b"".join(source.read_bytes() for source in sources)).hexdigest()
+
+    def run(code: Words, slots: Words, counters: Words, scratch: int, registers: Words) -> None:
+        """Take part in running `code`. Any number of threads may call this with the same first three arguments.
+
+        Args:
+            code: The instructions.
+            slots: The address of each slot.
+            counters: Two zeros for each instruction, which count its claimed and its finished units.
+            scratch: The address of this thread's SCRATCH_BYTES.
+            registers: This thread's table of the shape (REGISTERS, 2).
+        """
+        at = 0
+        claimed = np.int64(counters.ctypes.data)
+        while at < len(code) and len(version):
+            length, kind, units, grain = code[at], code[at + 1], code[at + 2], code[at + 3]
+            finished = claimed + 8
+            first = fetch_and_add(claimed, grain)
+            while first < units:
+                end = min(units, first + grain)
+                for unit in range(first, end):
+                    _work(kind, code[at + HEADER : at + length], slots, unit, scratch, registers)
+                fetch_and_add(finished, end - first)
+                first = fetch_and_add(claimed, grain)
+            spins = 0
+            while read_atomically(finished) < units:
+                spins += 1
+                if spins > _SPINS:
+                    yield_processor(0)
+            at += length
+            claimed += 16
+
+    return cast(Callable[..., None], numba.njit(nogil=True, cache=True, error_model="numpy")(run))
+
+
+run = _entry_point()

@@ -1,0 +1,271 @@
+"""Vector code for Numba, which has no vector types of its own.
+
+A function decorated with `kernel` runs once, at compile time. Its arguments are `Register`s, and every operator on
+them emits one LLVM instruction. No fast-math flag is set, so LLVM neither reorders nor fuses floating-point
+operations. LLVM splits a vector of 16 lanes into whatever the processor has.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import inspect
+import sys
+from collections.abc import Callable, Iterator, Sequence
+from typing import Any
+
+import numpy as np
+from llvmlite import ir
+from numba.core import cgutils, types
+from numba.core.registry import cpu_target
+from numba.core.typing.templates import ConcreteTemplate, infer_global
+from numba.extending import lower_builtin
+
+from hydra_node.compute.exact.fused.instructions import LANES
+
+_INT32, _INT64 = ir.IntType(32), ir.IntType(64)
+FLOATS = ir.VectorType(ir.FloatType(), LANES)
+DOUBLES = ir.VectorType(ir.DoubleType(), LANES)
+INTS = ir.VectorType(_INT32, LANES)
+LONGS = ir.VectorType(_INT64, LANES)
+FOUR_INTS = ir.VectorType(_INT32, 4)
+
+# x86 has an instruction for `dot_pairs`: its feature, its name in LLVM, and its lanes.
+_PAIR_INSTRUCTIONS = (
+    ("+avx512bw", "llvm.x86.avx512.pmaddw.d.512", 16),
+    ("+avx2", "llvm.x86.avx2.pmadd.wd", 8),
+    ("+sse2", "llvm.x86.sse2.pmadd.wd", 4),
+)
+
+
+class Register:
+    """A vector, or an int64 that counts or holds an address. Integers wrap around, and comparisons give masks."""
+
+    def __init__(self, builder: Any, value: Any) -> None:
+        self.builder = builder
+        self.value = value
+
+    @property
+    def is_float(self) -> bool:
+        """Whether the lanes hold floating-point numbers."""
+        return self.value.type in (FLOATS, DOUBLES)
+
+    def constant(self, number: float | Sequence[int], of: Any = None) -> Register:
+        """Return `number` in every lane, or one number for each lane, in this register's type unless `of` is given."""
+        of = of or self.value.type
+        if of == FLOATS and not isinstance(number, Sequence):
+            number = float(np.float32(number))
+        lanes = [number] * of.count if isinstance(of, ir.VectorType) and not isinstance(number, Sequence) else number
+        return Register(self.builder, ir.Constant(of, lanes))
+
+    def _emit(self, instruction: str, *operands: Any) -> Register:
+        return Register(self.builder, getattr(self.builder, instruction)(*operands))
+
+    def _like(self, other: Operand) -> Any:
+        return other.value if isinstance(other, Register) else self.constant(other).value
+
+    def _arithmetic(self, instruction: str, other: Operand) -> Register:
+        return self._emit("f" * self.is_float + instruction, self.value, self._like(other))
+
+    def _compare(self, relation: str, other: Operand) -> Register:
+        return self._emit("fcmp_ordered" if self.is_float else "icmp_signed", relation, self.value, self._like(other))
+
+    def __add__(self, other: Operand) -> Register:
+        return self._arithmetic("add", other)
+
+    def __sub__(self, other: Operand) -> Register:
+        return self._arithmetic("sub", other)
+
+    def __mul__(self, other: Operand) -> Register:
+        return self._arithmetic("mul", other)
+
+    def __truediv__(self, other: Operand) -> Register:
+        return self._arithmetic("div", other)
+
+    def __and__(self, other: Operand) -> Register:
+        return self._emit("and_", self.value, self._like(other))
+
+    def __or__(self, other: Operand) -> Register:
+        return self._emit("or_", self.value, self._like(other))
+
+    def __xor__(self, other: Operand) -> Register:
+        return self._emit("xor", self.value, self._like(other))
+
+    def __lshift__(self, other: Operand) -> Register:
+        return self._emit("shl", self.value, self._like(other))
+
+    def __rshift__(self, other: Operand) -> Register:
+        return self._emit("ashr", self.value, self._like(other))
+
+    def __lt__(self, other: Operand) -> Register:
+        return self._compare("<", other)
+
+    def __le__(self, other: Operand) -> Register:
+        return self._compare("<=", other)
+
+    def __gt__(self, other: Operand) -> Register:
+        return self._compare(">", other)
+
+    def __ge__(self, other: Operand) -> Register:
+        return self._compare(">=", other)
+
+    def equals(self, other: Operand) -> Register:
+        """Compare for equality."""
+        return self._compare("==", other)
+
+    def is_nan(self) -> Register:
+        """Test for NaN."""
+        return self._emit("fcmp_unordered", "uno", self.value, self.value)
+
+    def shift_in_zeros(self, count: Operand) -> Register:
+        """Shift right as an unsigned number."""
+        return self._emit("lshr", self.value, self._like(count))
+
+    def select(self, chosen: Operand, otherwise: Operand) -> Register:
+        """Take `chosen` in the lanes where this mask is set. At least one option must be a register."""
+        like = chosen if isinstance(chosen, Register) else otherwise
+        assert isinstance(like, Register)
+        return self._emit("select", self.value, like._like(chosen), like._like(otherwise))
+
+    def convert(self, instruction: str, to: Any) -> Register:
+        """Apply an LLVM conversion, such as "sitofp" or "bitcast"."""
+        return self._emit(instruction, self.value, to)
+
+    def apply(self, name: str) -> Register:
+        """Apply LLVM's "sqrt", "floor" or "rint", all of which IEEE 754 defines exactly."""
+        suffix = "f32" if self.value.type == FLOATS else "f64"
+        return self._call(f"llvm.{name}.v{LANES}{suffix}", self.value.type, self.value)
+
+    def shuffle(self, other: Register, lanes: Sequence[int]) -> Register:
+        """Pick lanes from this vector followed by `other`."""
+        mask = ir.Constant(ir.VectorType(_INT32, len(lanes)), list(lanes))
+        return self._emit("shuffle_vector", self.value, other.value, mask)
+
+    def load(self, of: Any) -> Register:
+        """Read from this address."""
+        pointer = self.builder.inttoptr(self.value, of.as_pointer())
+        return Register(self.builder, self.builder.load(pointer, align=4, typ=of))
+
+    def store(self, content: Register) -> None:
+        """Write to this address."""
+        self.builder.store(content.value, self.builder.inttoptr(self.value, content.value.type.as_pointer()), align=4)
+
+    def broadcast(self) -> Register:
+        """Repeat the low 32 bits of this integer in every lane."""
+        word = self.value if self.value.type == _INT32 else self.builder.trunc(self.value, _INT32)
+        first = self._emit("insert_element", self.constant(0, INTS).value, word, _INT32(0))
+        return first.shuffle(first, [0] * LANES)
+
+    def load_repeated(self, of: Any) -> Register:
+        """Read one element from this address into every lane."""
+        return self.load(_INT32).broadcast().convert("bitcast", of)
+
+    def _call(self, name: str, result: Any, *operands: Any) -> Register:
+        signature = ir.FunctionType(result, [operand.type for operand in operands])
+        return self._emit("call", cgutils.get_or_insert_function(self.builder.module, signature, name), operands)
+
+
+Operand = Register | float
+
+
+class Variable:
+    """A register that a loop carries from one iteration to the next."""
+
+    def __init__(self, initial: Register) -> None:
+        self._builder = initial.builder
+        self._slot = cgutils.alloca_once_value(initial.builder, initial.value)
+
+    def get(self) -> Register:
+        """Return the current content."""
+        return Register(self._builder, self._builder.load(self._slot))
+
+    def set(self, content: Register) -> None:
+        """Replace the content."""
+        self._builder.store(content.value, self._slot)
+
+
+@contextlib.contextmanager
+def loop(count: Register, start: int = 0) -> Iterator[Register]:
+    """Repeat the block at run time for each index from `start` to `count`."""
+    with cgutils.for_range(count.builder, count.value, start=_INT64(start)) as state:
+        yield Register(count.builder, state.index)
+
+
+def switch(selector: Register, cases: Sequence[int]) -> Iterator[int]:
+    """Yield each case. What the caller emits for it runs only if `selector` has that value."""
+    builder = selector.builder
+    end = builder.append_basic_block()
+    jump = builder.switch(selector.value, end)
+    for case in cases:
+        block = builder.append_basic_block()
+        jump.add_case(_INT64(case), block)
+        builder.position_at_end(block)
+        yield case
+        builder.branch(end)
+    builder.position_at_end(end)
+
+
+def join(parts: Sequence[Register]) -> Register:
+    """Concatenate a power of two of equal vectors."""
+    if len(parts) == 1:
+        return parts[0]
+    left, right = join(parts[: len(parts) // 2]), join(parts[len(parts) // 2 :])
+    return left.shuffle(right, range(2 * left.value.type.count))
+
+
+def dot_pairs(left: Register, right: Register) -> Register:
+    """Read each lane as two int16, multiply them pairwise, and add the two products."""
+    features = cpu_target.target_context.codegen().magic_tuple()[2].split(",")
+    for feature, name, width in _PAIR_INSTRUCTIONS:
+        if feature in features:
+            shorts = ir.VectorType(ir.IntType(16), 2 * width)
+            parts = []
+            for first in range(0, LANES, width):
+                pieces = [each.shuffle(each, range(first, first + width)) for each in (left, right)]
+                operands = [piece.convert("bitcast", shorts).value for piece in pieces]
+                parts.append(left._call(name, ir.VectorType(_INT32, width), *operands))
+            return join(parts)
+    # LLVM recognizes this form as a widening multiplication, which ARM has.
+    shorts, products = ir.VectorType(ir.IntType(16), 2 * LANES), ir.VectorType(_INT32, 2 * LANES)
+    wide_left, wide_right = (each.convert("bitcast", shorts).convert("sext", products) for each in (left, right))
+    product = wide_left * wide_right
+    return product.shuffle(product, range(0, 2 * LANES, 2)) + product.shuffle(product, range(1, 2 * LANES, 2))
+
+
+def kernel(emit: Callable[..., Register | None], result: Any = types.none) -> Callable[..., Any]:
+    """Make a function of registers callable from Numba code, with int64 arguments."""
+    parameters = [types.int64] * len(inspect.signature(emit).parameters)
+
+    class Template(ConcreteTemplate):  # type: ignore[misc]
+        key = emit
+        cases = (result(*parameters),)
+
+    def lower(context: Any, builder: Any, _signature: Any, arguments: Sequence[Any]) -> Any:
+        returned = emit(*(Register(builder, argument) for argument in arguments))
+        return context.get_dummy_value() if returned is None else returned.value
+
+    infer_global(emit, types.Function(Template))
+    lower_builtin(emit, *parameters)(lower)
+    return emit
+
+
+def _fetch_and_add(address: Register, amount: Register) -> Register:
+    pointer = address.convert("inttoptr", _INT64.as_pointer())
+    return address._emit("atomic_rmw", "add", pointer.value, amount.value, "seq_cst")
+
+
+def _read_atomically(address: Register) -> Register:
+    pointer = address.convert("inttoptr", _INT64.as_pointer())
+    return Register(address.builder, address.builder.load_atomic(pointer.value, "acquire", 8, typ=_INT64))
+
+
+def _yield_processor(_unused: Register) -> None:
+    _unused._call("SwitchToThread" if sys.platform == "win32" else "sched_yield", _INT32)
+
+
+fetch_and_add = kernel(_fetch_and_add, types.int64)
+read_atomically = kernel(_read_atomically, types.int64)
+yield_processor = kernel(_yield_processor)
+ints_at = kernel(lambda address: address.convert("inttoptr", _INT32.as_pointer()), types.CPointer(types.int32))
+floats_at = kernel(
+    lambda address: address.convert("inttoptr", ir.FloatType().as_pointer()), types.CPointer(types.float32)
+)

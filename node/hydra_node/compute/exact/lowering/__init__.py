@@ -1,0 +1,11 @@
+"""Express torch's ATen operators in the few operators of a graph.
+
+Each function takes the arguments of the ATen operator that it is registered for, with a `Value` in place of each
+tensor. The tracer handles `dtype=`, in-place variants and torch's own decompositions. To support another operator,
+add a function to the module of its kind, and a case to `tests/unit/compute/exact/test_lowering.py`.
+"""
+
+from hydra_node.compute.exact.lowering import indexing, layers, pointwise, reductions, shapes, windows
+from hydra_node.compute.exact.lowering.registry import FACTORIES, OPERATORS, VIEWS
+
+__all__ = ["FACTORIES", "OPERATORS", "VIEWS", "indexing", "layers", "pointwise", "reductions", "shapes", "windows"]

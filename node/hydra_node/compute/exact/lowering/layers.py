@@ -1,0 +1,198 @@
+"""Linear layers, normalization and the cross-entropy loss."""
+
+import enum
+from collections.abc import Sequence
+
+from hydra_node.compute.exact.builder import Kind, UnsupportedOperatorError, Value, equal, gather, matmul, where
+from hydra_node.compute.exact.lowering.indexing import gather_elements
+from hydra_node.compute.exact.lowering.pointwise import rsqrt
+from hydra_node.compute.exact.lowering.reductions import mean, total
+from hydra_node.compute.exact.lowering.registry import lowers
+from hydra_node.compute.exact.lowering.shapes import new_zeros, squeeze, unsqueeze
+
+Gradients = tuple[Value | None, ...]
+
+
+class _Reduction(enum.IntEnum):
+    """ATen's codes for the `reduction` of a loss."""
+
+    NONE = 0
+    MEAN = 1
+    SUM = 2
+
+
+def requested(gradients: Sequence[Value], mask: Sequence[bool]) -> Gradients:
+    """Keep the gradients that autograd asks for. The nodes of the others never reach the graph."""
+    return tuple(gradient if wanted else None for gradient, wanted in zip(gradients, mask, strict=True))
+
+
+@lowers("bmm")
+def batched_product(left: Value, right: Value) -> Value:
+    return matmul(left, right.move(1, 2))
+
+
+@lowers("mm")
+def product(left: Value, right: Value) -> Value:
+    return squeeze(batched_product(unsqueeze(left, 0), unsqueeze(right, 0)), 0)
+
+
+@lowers("addmm", "baddbmm")
+def affine(bias: Value, left: Value, right: Value, beta: float = 1, alpha: float = 1) -> Value:
+    multiply = product if left.rank == 2 else batched_product
+    result = multiply(left, right) * alpha
+    return result + bias * beta if beta else result
+
+
+@lowers("mv", "dot")
+def vector_product(left: Value, right: Value) -> Value:
+    return total(left * right, -1)
+
+
+def _scale_and_shift(values: Value, weight: Value | None, bias: Value | None) -> Value:
+    if weight is not None:
+        values = values * weight
+    if bias is not None:
+        values = values + bias
+    return values
+
+
+@lowers("native_layer_norm")
+def layer_norm(
+    values: Value, shape: Sequence[int], weight: Value | None, bias: Value | None, eps: float
+) -> tuple[Value, Value, Value]:
+    axes = range(-len(shape), 0)
+    center = mean(values, axes, keepdim=True)
+    centered = values - center
+    scale = rsqrt(mean(centered * centered, axes, keepdim=True) + eps)
+    return _scale_and_shift(centered * scale, weight, bias), center, scale
+
+
+@lowers("native_layer_norm_backward")
+def layer_norm_backward(
+    gradient: Value,
+    values: Value,
+    shape: Sequence[int],
+    center: Value,
+    scale: Value,
+    weight: Value | None,
+    _bias: Value | None,
+    mask: Sequence[bool],
+) -> Gradients:
+    axes = range(-len(shape), 0)
+    samples = range(values.rank - len(shape))
+    normalized = (values - center) * scale
+    weighted = _scale_and_shift(gradient, weight, None)
+    projection = mean(weighted * normalized, axes, keepdim=True)
+    of_values = (weighted - mean(weighted, axes, keepdim=True) - normalized * projection) * scale
+    of_weight = (gradient * normalized).sum(samples).reshape(shape)
+    return requested([of_values, of_weight, gradient.sum(samples).reshape(shape)], mask)
+
+
+def per_channel(vector: Value, like: Value) -> Value:
+    """Shape a vector so that it broadcasts along the second axis of `like`."""
+    return vector.reshape((-1,) + (1,) * (like.rank - 2))
+
+
+def sum_per_channel(values: Value) -> Value:
+    """Add over all axes but the second."""
+    return total(values, [0, *range(2, values.rank)])
+
+
+@lowers("native_batch_norm")
+def batch_norm(
+    values: Value,
+    weight: Value | None,
+    bias: Value | None,
+    center: Value | None,
+    variance: Value | None,
+    training: bool,
+    _momentum: float,
+    eps: float,
+) -> tuple[Value, Value, Value]:
+    if center is None and values.shape[0] == 1:  # how torch expresses instance normalization
+        normalized, center, scale = layer_norm(values, values.shape[2:], None, None, eps)
+        weight, bias = (None if each is None else per_channel(each, values) for each in (weight, bias))
+        return _scale_and_shift(normalized, weight, bias), center.reshape((-1,)), scale.reshape((-1,))
+    if training or center is None or variance is None:
+        raise UnsupportedOperatorError(
+            "the model uses batch normalization with the statistics of the batch, which mixes its samples",
+            remedy="keep track_running_stats and call .eval() on those layers, or use GroupNorm",
+        )
+    scale = _scale_and_shift(rsqrt(variance + eps), weight, None)
+    shift = _scale_and_shift(-center, scale, bias)
+    unused = new_zeros(values, (0,))
+    return values * per_channel(scale, values) + per_channel(shift, values), unused, unused
+
+
+@lowers("native_batch_norm_backward")
+def batch_norm_backward(
+    gradient: Value, values: Value, weight: Value | None, center: Value, variance: Value, *options: object
+) -> Gradients:
+    saved_center, saved_scale, training, eps, mask = options
+    assert isinstance(eps, float) and isinstance(mask, list)
+    if training:
+        assert isinstance(saved_center, Value) and isinstance(saved_scale, Value)
+        return requested(_instance_norm_backward(gradient, values, weight, saved_center, saved_scale), mask)
+    inverse_deviation = rsqrt(variance + eps)
+    of_weight = sum_per_channel(gradient * (values - per_channel(center, values))) * inverse_deviation
+    of_bias = sum_per_channel(gradient)
+    of_values = gradient * per_channel(_scale_and_shift(inverse_deviation, weight, None), values)
+    return requested([of_values, of_weight, of_bias], mask)
+
+
+def _instance_norm_backward(
+    gradient: Value, values: Value, weight: Value | None, center: Value, scale: Value
+) -> list[Value]:
+    center, scale = per_channel(center, values), per_channel(scale, values)
+    weighted = gradient if weight is None else gradient * per_channel(weight, values)
+    of_values, _, _ = layer_norm_backward(weighted, values, values.shape[2:], center, scale, None, None, [True] * 3)
+    assert of_values is not None
+    return [of_values, sum_per_channel(gradient * (values - center) * scale), sum_per_channel(gradient)]
+
+
+@lowers("_weight_norm_interface_backward")
+def weight_norm_backward(gradient: Value, direction: Value, length: Value, norm: Value, axis: int) -> Gradients:
+    unit = direction / norm
+    of_length = total(gradient * unit, [each for each in range(unit.rank) if each != axis]).reshape(length.shape)
+    return (gradient - unit * of_length) * (length / norm), of_length
+
+
+def _target_weights(target: Value, class_weights: Value | None, ignored: int) -> Value:
+    counts = ~equal(target, ignored)
+    if class_weights is None:
+        return counts.to(Kind.FLOAT)
+    return where(counts, gather(class_weights, target), 0.0)
+
+
+@lowers("nll_loss_forward", "nll_loss2d_forward")
+def negative_log_likelihood(
+    scores: Value, target: Value, class_weights: Value | None, reduction: int, ignored: int
+) -> tuple[Value, Value]:
+    classes = min(1, scores.rank - 1)
+    weights = _target_weights(target, class_weights, ignored)
+    chosen = squeeze(gather_elements(scores, classes, unsqueeze(target, classes)), classes)
+    losses = where(equal(target, ignored), 0.0, -chosen * weights)
+    total_weight = total(weights)
+    if reduction == _Reduction.MEAN:
+        return total(losses) / total_weight, total_weight
+    if reduction == _Reduction.SUM:
+        return total(losses), total_weight
+    return losses, total_weight
+
+
+@lowers("nll_loss_backward", "nll_loss2d_backward")
+def negative_log_likelihood_backward(
+    gradient: Value,
+    scores: Value,
+    target: Value,
+    class_weights: Value | None,
+    reduction: int,
+    ignored: int,
+    total_weight: Value,
+) -> Value:
+    classes = min(1, scores.rank - 1)
+    if reduction == _Reduction.MEAN:
+        gradient = gradient / total_weight
+    of_chosen = where(equal(target, ignored), 0.0, -gradient * _target_weights(target, class_weights, ignored))
+    labels = scores.builder.range(scores.shape[classes], scores.rank - 1 - classes)
+    return where(equal(labels, unsqueeze(target, classes)), unsqueeze(of_chosen, classes), 0.0)

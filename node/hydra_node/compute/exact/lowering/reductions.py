@@ -1,0 +1,175 @@
+"""Sums, extremes and other statistics over axes."""
+
+import math
+from collections.abc import Sequence
+
+from hydra_node.compute.exact.builder import Kind, Value, concat, equal, where
+from hydra_node.compute.exact.graph import Operator
+from hydra_node.compute.exact.lowering.pointwise import maximum, minimum, power
+from hydra_node.compute.exact.lowering.registry import lowers
+
+Axes = int | Sequence[int] | None
+"""One axis or several. None and an empty list mean all of them."""
+
+
+def _axes(values: Value, axes: Axes) -> list[int]:
+    if isinstance(axes, int):
+        axes = [axes]
+    return [values.axis(axis) for axis in axes or range(values.rank) if values.rank]
+
+
+def _finish(result: Value, axes: Sequence[int], keepdim: bool) -> Value:
+    if keepdim:
+        return result
+    return result.reshape([length for axis, length in enumerate(result.shape) if axis not in axes])
+
+
+def _count(values: Value, axes: Axes) -> int:
+    return math.prod(values.shape[axis] for axis in _axes(values, axes))
+
+
+@lowers("sum")
+def total(values: Value, axes: Axes = None, keepdim: bool = False) -> Value:
+    axes = _axes(values, axes)
+    return _finish(values.sum(axes), axes, keepdim)
+
+
+@lowers("mean")
+def mean(values: Value, axes: Axes = None, keepdim: bool = False) -> Value:
+    return total(values.to(Kind.FLOAT), axes, keepdim) / _count(values, axes)
+
+
+@lowers("var")
+def variance(values: Value, axes: Axes = None, correction: float | None = None, keepdim: bool = False) -> Value:
+    centered = values - mean(values, axes, keepdim=True)
+    freedom = _count(values, axes) - (1 if correction is None else correction)
+    return total(centered * centered, axes, keepdim) / freedom
+
+
+@lowers("var_mean")
+def variance_and_mean(
+    values: Value, axes: Axes = None, correction: float | None = None, keepdim: bool = False
+) -> tuple[Value, Value]:
+    return variance(values, axes, correction, keepdim), mean(values, axes, keepdim)
+
+
+@lowers("linalg_vector_norm")
+def norm(values: Value, order: float = 2, axes: Axes = None, keepdim: bool = False) -> Value:
+    if order == math.inf:
+        return amax(abs(values), axes, keepdim)
+    if order == -math.inf:
+        return amin(abs(values), axes, keepdim)
+    if order == 0:
+        return total(values.to(Kind.BOOL), axes, keepdim).to(Kind.FLOAT)
+    return power(total(power(abs(values), order), axes, keepdim), 1 / order)
+
+
+@lowers("amax")
+def amax(values: Value, axes: Axes = None, keepdim: bool = False) -> Value:
+    axes = _axes(values, axes)
+    return _finish(values.max(axes), axes, keepdim)
+
+
+@lowers("amin")
+def amin(values: Value, axes: Axes = None, keepdim: bool = False) -> Value:
+    return _reverse_order(amax(_reverse_order(values), axes, keepdim))
+
+
+def _reverse_order(values: Value) -> Value:
+    return -values if values.kind is Kind.FLOAT else ~values
+
+
+@lowers("any")
+def any_of(values: Value, axes: Axes = None, keepdim: bool = False) -> Value:
+    if axes == []:  # unlike a sum, this reduces nothing
+        return values.to(Kind.BOOL)
+    return amax(values.to(Kind.BOOL), axes, keepdim)
+
+
+@lowers("all")
+def all_of(values: Value, axes: Axes = None, keepdim: bool = False) -> Value:
+    if axes == []:
+        return values.to(Kind.BOOL)
+    return amin(values.to(Kind.BOOL), axes, keepdim)
+
+
+@lowers("argmax")
+def argmax(values: Value, axis: int | None = None, keepdim: bool = False) -> Value:
+    """Return the first position of the largest element, or of a NaN."""
+    if axis is None:
+        return argmax(values.reshape((-1,)), 0).reshape([1] * values.rank * keepdim)
+    axis = values.axis(axis)
+    length = values.shape[axis]
+    positions = values.builder.range(length, values.rank - 1 - axis)
+    is_largest = equal(values, values.max([axis])) | ~equal(values, values)
+    return length - amax(where(is_largest, length - positions, 0), axis, keepdim)
+
+
+@lowers("argmin")
+def argmin(values: Value, axis: int | None = None, keepdim: bool = False) -> Value:
+    return argmax(_reverse_order(values), axis, keepdim)
+
+
+@lowers("max")
+def largest(values: Value, axis: int | Value | None = None, keepdim: bool = False) -> Value | tuple[Value, Value]:
+    if isinstance(axis, Value):
+        return maximum(values, axis)
+    if axis is None:
+        return amax(values)
+    return amax(values, axis, keepdim), argmax(values, axis, keepdim)
+
+
+@lowers("min")
+def smallest(values: Value, axis: int | Value | None = None, keepdim: bool = False) -> Value | tuple[Value, Value]:
+    if isinstance(axis, Value):
+        return minimum(values, axis)
+    if axis is None:
+        return amin(values)
+    return amin(values, axis, keepdim), argmin(values, axis, keepdim)
+
+
+@lowers("cumsum")
+def cumulative_sum(values: Value, axis: int) -> Value:
+    """Add shifted copies at doubling distances (Hillis and Steele 1986)."""
+    sums = values.to(max(values.kind, Kind.INT))
+    length = values.shape[axis]
+    distance = 1
+    while distance < length:
+        shifted = sums.narrow(axis, distance, length - distance) + sums.narrow(axis, 0, length - distance)
+        sums = concat([sums.narrow(axis, 0, distance), shifted], axis)
+        distance *= 2
+    return sums
+
+
+@lowers("_softmax")
+def softmax(values: Value, axis: int, _half_to_float: bool = False) -> Value:
+    weights = (values - values.max([axis])).apply(Operator.EXP)
+    return weights * (1 / weights.sum([axis]))
+
+
+@lowers("_safe_softmax")
+def safe_softmax(values: Value, axis: int, _dtype: object = None) -> Value:
+    """Like `softmax`, but a row that is masked entirely gives zeros."""
+    peak = values.max([axis])
+    is_masked = equal(peak, -math.inf)
+    weights = (values - where(is_masked, 0.0, peak)).apply(Operator.EXP)
+    return weights * where(is_masked, 0.0, 1 / weights.sum([axis]))
+
+
+@lowers("_softmax_backward_data")
+def softmax_backward(gradient: Value, result: Value, axis: int, _dtype: object) -> Value:
+    return result * (gradient - (gradient * result).sum([axis]))
+
+
+@lowers("_log_softmax")
+def log_softmax(values: Value, axis: int, _half_to_float: bool = False) -> Value:
+    peak = values.max([axis])
+    normalizer = (values - peak).apply(Operator.EXP).sum([axis])
+    # Subtracting the peak again is cheaper than storing the differences, which can be as wide as a vocabulary.
+    return values - peak - normalizer.apply(Operator.LOG)
+
+
+@lowers("_log_softmax_backward_data")
+def log_softmax_backward(gradient: Value, result: Value, axis: int, _dtype: object) -> Value:
+    gradient_sum = gradient.sum([axis])
+    return gradient - result.apply(Operator.EXP) * gradient_sum

@@ -1,0 +1,356 @@
+"""Convolution, pooling and interpolation, in any number of dimensions.
+
+Images are kept with their channels last, so that a pixel is one row of a table. The forward pass gathers the rows of
+each window, and the backward pass scatters them back (Chellapilla et al. 2006).
+"""
+
+import functools
+import itertools
+import math
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from typing import Any
+
+import numpy as np
+
+from hydra_node.compute.exact.builder import Builder, Kind, Value, gather, matmul, scatter_add, where
+from hydra_node.compute.exact.graph import Shape
+from hydra_node.compute.exact.lowering.indexing import flat_position
+from hydra_node.compute.exact.lowering.layers import Gradients, per_channel, requested, sum_per_channel
+from hydra_node.compute.exact.lowering.reductions import amax, argmax, total
+from hydra_node.compute.exact.lowering.registry import OPERATORS, lowers
+
+_CUBIC = -0.75  # torch's parameter of the cubic convolution kernel (Keys 1981)
+
+
+def _per_axis(values: Sequence[int], count: int) -> Sequence[int]:
+    return list(values) * count if len(values) == 1 else values
+
+
+@dataclass(frozen=True)
+class _Sliding:
+    """How a window slides along one axis."""
+
+    size: int
+    stride: int
+    padding: int
+    dilation: int = 1
+
+    @property
+    def span(self) -> int:
+        return self.dilation * (self.size - 1) + 1
+
+    def steps(self, length: int, ceil_mode: bool = False) -> int:
+        """Return the number of windows. With `ceil_mode`, the last may overhang if it starts within the data."""
+        room = length + 2 * self.padding - self.span
+        if not ceil_mode:
+            return room // self.stride + 1
+        return min(math.ceil(room / self.stride) + 1, math.ceil((length + self.padding) / self.stride))
+
+
+def _slidings(count: int, *settings: Sequence[int]) -> list[_Sliding]:
+    return [_Sliding(*axis) for axis in zip(*(_per_axis(setting, count) for setting in settings), strict=True)]
+
+
+@dataclass(frozen=True)
+class _Windows:
+    """The windows over images of the shape (samples, channels, *lengths)."""
+
+    builder: Builder
+    shape: Shape
+    slidings: Sequence[_Sliding]
+    ceil_mode: bool = False
+
+    @property
+    def steps(self) -> Shape:
+        pairs = zip(self.slidings, self.shape[2:], strict=True)
+        return tuple(sliding.steps(length, self.ceil_mode) for sliding, length in pairs)
+
+    def pixels(self) -> Value:
+        """Return the position (windows, window size) of each pixel within its image, or -1 for padding."""
+        count = len(self.slidings)
+        coordinates = []
+        for axis, (sliding, steps) in enumerate(zip(self.slidings, self.steps, strict=True)):
+            starts = self.builder.range(steps, 2 * count - 1 - axis) * sliding.stride - sliding.padding
+            coordinates.append(starts + self.builder.range(sliding.size, count - 1 - axis) * sliding.dilation)
+        return flat_position(coordinates, self.shape[2:]).reshape((math.prod(self.steps), -1))
+
+    def unfold(self, images: Value) -> Value:
+        """Return the content (samples * windows, window size, channels) of every window."""
+        table = images.move(1, -1).reshape((-1, self.shape[1]))
+        if self._is_pointwise():
+            return table.reshape((-1, 1, self.shape[1]))
+        return gather(table, self._rows())
+
+    def fold(self, contents: Value) -> Value:
+        """Add up the result of `unfold` where windows overlap."""
+        samples, channels, *lengths = self.shape
+        if not self._is_pointwise():
+            contents = scatter_add(contents, self._rows(), samples * math.prod(lengths))
+        return contents.reshape((samples, *lengths, channels)).move(-1, 1)
+
+    def as_images(self, rows: Value) -> Value:
+        """Turn a row of channels for each window into (samples, channels, *steps)."""
+        return rows.reshape((self.shape[0], *self.steps, -1)).move(-1, 1)
+
+    def _is_pointwise(self) -> bool:
+        return all(sliding == _Sliding(1, 1, 0) for sliding in self.slidings)
+
+    def _rows(self) -> Value:
+        pixels = self.pixels()
+        first_rows = self.builder.range(self.shape[0], 2) * math.prod(self.shape[2:])
+        return where(pixels < 0, -1, first_rows + pixels).reshape((-1, pixels.shape[1]))
+
+
+@dataclass(frozen=True)
+class _Convolution:
+    """The three products between images, weights and results. Each group of channels is one matrix product."""
+
+    windows: _Windows
+    weight: Value
+    groups: int
+
+    def forward(self, images: Value) -> Value:
+        rows = matmul(self._patches(images), self._filters())
+        return self.windows.as_images(rows.move(0, 1))
+
+    def images_gradient(self, gradient: Value) -> Value:
+        patches = matmul(self._result_rows(gradient), self._filters().move(1, 2))
+        contents = patches.reshape((*patches.shape[:2], -1, self.weight.shape[1])).move(0, 2)
+        return self.windows.fold(contents.reshape((*contents.shape[:2], -1)))
+
+    def weight_gradient(self, gradient: Value, images: Value) -> Value:
+        filters = matmul(self._result_rows(gradient).move(1, 2), self._patches(images).move(1, 2))
+        return filters.reshape(self.weight.move(1, -1).shape).move(-1, 1)
+
+    def _patches(self, images: Value) -> Value:
+        contents = self.windows.unfold(images)
+        grouped = contents.reshape((*contents.shape[:2], self.groups, -1)).move(2, 0)
+        return grouped.reshape((*grouped.shape[:2], -1))
+
+    def _filters(self) -> Value:
+        return self.weight.move(1, -1).reshape((self.groups, self.weight.shape[0] // self.groups, -1))
+
+    def _result_rows(self, results: Value) -> Value:
+        return results.move(1, -1).reshape((-1, self.groups, results.shape[1] // self.groups)).move(1, 0)
+
+
+def _convolution(
+    images: Value,
+    weight: Value,
+    stride: Sequence[int],
+    padding: Sequence[int],
+    dilation: Sequence[int],
+    transposed: bool,
+    extra: Sequence[int],
+    groups: int,
+) -> _Convolution:
+    """Describe a convolution, or for a transposed one the convolution whose backward pass it is."""
+    count = weight.rank - 2
+    slidings = _slidings(count, weight.shape[2:], stride, padding, dilation)
+    shape = images.shape
+    if transposed:
+        axes = zip(slidings, images.shape[2:], _per_axis(extra, count), strict=True)
+        lengths = [(steps - 1) * each.stride - 2 * each.padding + each.span + added for each, steps, added in axes]
+        shape = (images.shape[0], weight.shape[1] * groups, *lengths)
+    elif shape[1] != weight.shape[1] * groups:
+        raise ValueError(f"a convolution for {weight.shape[1] * groups} channels received {shape[1]}")
+    return _Convolution(_Windows(images.builder, shape, slidings), weight, groups)
+
+
+@lowers("convolution")
+def convolve(images: Value, weight: Value, bias: Value | None, *settings: Any) -> Value:
+    convolution = _convolution(images, weight, *settings)
+    _stride, _padding, _dilation, transposed, _extra, _groups = settings
+    result = convolution.images_gradient(images) if transposed else convolution.forward(images)
+    return result if bias is None else result + per_channel(bias, result)
+
+
+@lowers("convolution_backward")
+def convolve_backward(gradient: Value, images: Value, weight: Value, _bias_shape: object, *settings: Any) -> Gradients:
+    convolution = _convolution(images, weight, *settings[:-1])
+    _stride, _padding, _dilation, transposed, _extra, _groups, mask = settings
+    of_bias = sum_per_channel(gradient)
+    if transposed:
+        of_weight = convolution.weight_gradient(images, gradient)
+        of_images = convolution.forward(gradient)
+    else:
+        of_weight = convolution.weight_gradient(gradient, images)
+        of_images = convolution.images_gradient(gradient)
+    return requested([of_images, of_weight, of_bias], mask)
+
+
+def _with_samples(images: Value, count: int) -> Value:
+    """Pooling also accepts one image without an axis of samples."""
+    return images.reshape((-1, *images.shape[-1 - count :]))
+
+
+def _max_pool(
+    count: int,
+    images: Value,
+    size: Sequence[int],
+    stride: Sequence[int] = (),
+    padding: Sequence[int] = (0,),
+    dilation: Sequence[int] = (1,),
+    ceil_mode: bool = False,
+) -> tuple[Value, Value]:
+    batch = _with_samples(images, count)
+    samples, channels = batch.shape[:2]
+    windows = _Windows(
+        images.builder, batch.shape, _slidings(count, size, stride or size, padding, dilation), ceil_mode
+    )
+    pixels = windows.pixels()
+    contents = windows.unfold(batch).reshape((samples, *pixels.shape, channels))
+    candidates = where(pixels.reshape((*pixels.shape, 1)) < 0, -math.inf, contents)
+    winners = argmax(candidates, 2) + images.builder.range(pixels.shape[0], 1) * pixels.shape[1]
+    positions = gather(pixels.reshape((-1,)), winners)
+    shape = images.shape[:-count] + windows.steps
+    return windows.as_images(amax(candidates, 2)).reshape(shape), windows.as_images(positions).reshape(shape)
+
+
+def _max_pool_backward(count: int, gradient: Value, images: Value, *settings: Any) -> Value:
+    samples, channels, *lengths = _with_samples(images, count).shape
+    rows = _with_samples(gradient, count).move(1, -1)
+    pixels = _with_samples(settings[-1], count).move(1, -1)
+    first_pixels = images.builder.range(samples, count + 1) * math.prod(lengths)
+    positions = (pixels + first_pixels) * channels + images.builder.range(channels)
+    sums = scatter_add(rows, positions, images.view.size)
+    return sums.reshape((samples, *lengths, channels)).move(-1, 1).reshape(images.shape)
+
+
+Taps = list[list[tuple[int, float]]]
+"""A linear map along one axis: for each position of the result, the positions that it reads and their weights."""
+
+
+def _tables(builder: Builder, taps: Taps, rank: int) -> tuple[Value, Value]:
+    padded = np.array(list(itertools.zip_longest(*taps, fillvalue=(-1, 0.0))))
+    weights = builder.table(padded[..., 1], Kind.FLOAT)
+    return builder.table(padded[..., 0], Kind.INT), weights.reshape(weights.shape + (1,) * (rank - 1))
+
+
+def _resample(images: Value, maps: Sequence[Taps]) -> Value:
+    """Apply one map to each of the last axes."""
+    for axis, taps in enumerate(maps, -len(maps)):
+        positions, weights = _tables(images.builder, taps, images.rank)
+        images = total(gather(images.move(axis, 0), positions) * weights, 0).move(0, axis)
+    return images
+
+
+def _resample_backward(gradient: Value, shape: Sequence[int], maps: Sequence[Taps]) -> Value:
+    for axis, taps in enumerate(maps, -len(maps)):
+        positions, weights = _tables(gradient.builder, taps, gradient.rank)
+        gradient = scatter_add(gradient.move(axis, 0) * weights, positions, shape[axis]).move(0, axis)
+    return gradient
+
+
+def _average_taps(
+    shape: Shape,
+    size: Sequence[int],
+    stride: Sequence[int] = (),
+    padding: Sequence[int] = (0,),
+    ceil_mode: bool = False,
+    count_padding: bool = True,
+    divisor: int | None = None,
+) -> list[Taps]:
+    maps: list[Taps] = []
+    for sliding, length in zip(_slidings(len(shape), size, stride or size, padding), shape, strict=True):
+        taps: Taps = []
+        for step in range(sliding.steps(length, ceil_mode)):
+            start = step * sliding.stride - sliding.padding
+            padded = range(start, min(start + sliding.size, length + sliding.padding))
+            inside = range(max(0, padded.start), min(length, padded.stop))
+            count = len(padded if count_padding else inside)
+            if divisor is not None:
+                count = 1 if maps else divisor
+            taps.append([(position, 1 / count) for position in inside])
+        maps.append(taps)
+    return maps
+
+
+def _adaptive_taps(shape: Shape, result_shape: Sequence[int]) -> list[Taps]:
+    maps = []
+    for length, steps in zip(shape, result_shape, strict=True):
+        windows = [range(step * length // steps, math.ceil((step + 1) * length / steps)) for step in range(steps)]
+        maps.append([[(position, 1 / len(window)) for position in window] for window in windows])
+    return maps
+
+
+@lowers("replication_pad1d_backward", "replication_pad2d_backward", "replication_pad3d_backward")
+def replication_backward(gradient: Value, images: Value, counts: Sequence[int]) -> Value:
+    maps: list[Taps] = []
+    for length, before, after in zip(reversed(images.shape), counts[::2], counts[1::2], strict=False):
+        maps.insert(0, [[(min(max(each, 0), length - 1), 1.0)] for each in range(-before, length + after)])
+    return _resample_backward(gradient, images.shape, maps)
+
+
+def _nearest_taps(length: int, steps: int, scale: float | None, _align_corners: bool) -> Taps:
+    ratio = np.float32(1 / scale if scale else length / steps)
+    return [[(min(length - 1, int(np.float32(step) * ratio)), 1.0)] for step in range(steps)]
+
+
+def _interpolating_taps(
+    kernel: Callable[[float], float], radius: int, length: int, steps: int, scale: float | None, align_corners: bool
+) -> Taps:
+    taps = []
+    for step in range(steps):
+        if align_corners:
+            center = step * (length - 1) / max(1, steps - 1)
+        else:
+            center = (step + 0.5) / (scale or steps / length) - 0.5
+        neighbours = range(math.floor(center) - radius + 1, math.floor(center) + radius + 1)
+        taps.append([(min(max(each, 0), length - 1), kernel(abs(center - each))) for each in neighbours])
+    return taps
+
+
+def _cubic_kernel(distance: float) -> float:
+    if distance <= 1:
+        return ((_CUBIC + 2) * distance - (_CUBIC + 3)) * distance * distance + 1
+    return (((distance - 5) * distance + 8) * distance - 4) * _CUBIC
+
+
+def _register_interpolation(name: str, taps: Callable[[int, int, float | None, bool], Taps]) -> None:
+    def maps(shape: Sequence[int], size: Sequence[int], options: Sequence[Any]) -> list[Taps]:
+        align_corners, *scales = (False, *options) if taps is _nearest_taps else options
+        axes = itertools.zip_longest(shape[2:], size, scales)
+        return [taps(length, steps, scale, align_corners) for length, steps, scale in axes]
+
+    @lowers(name)
+    def forward(images: Value, size: Sequence[int], *options: Any) -> Value:
+        return _resample(images, maps(images.shape, size, options))
+
+    @lowers(f"{name}_backward")
+    def backward(gradient: Value, size: Sequence[int], shape: Sequence[int], *options: Any) -> Value:
+        return _resample_backward(gradient, shape, maps(shape, size, options))
+
+
+def _register_pooling(count: int) -> None:
+    OPERATORS[f"max_pool{count}d_with_indices"] = functools.partial(_max_pool, count)
+    OPERATORS[f"max_pool{count}d_with_indices_backward"] = functools.partial(_max_pool_backward, count)
+    OPERATORS[f"adaptive_max_pool{count}d_backward"] = functools.partial(_max_pool_backward, count)
+
+    @lowers(f"avg_pool{count}d")
+    def average(images: Value, *settings: Any) -> Value:
+        return _resample(images, _average_taps(images.shape[-count:], *settings))
+
+    @lowers(f"avg_pool{count}d_backward")
+    def average_backward(gradient: Value, images: Value, *settings: Any) -> Value:
+        return _resample_backward(gradient, images.shape, _average_taps(images.shape[-count:], *settings))
+
+    @lowers(f"_adaptive_avg_pool{count}d")
+    def adaptive(images: Value, size: Sequence[int]) -> Value:
+        return _resample(images, _adaptive_taps(images.shape[-count:], size))
+
+    @lowers(f"_adaptive_avg_pool{count}d_backward")
+    def adaptive_backward(gradient: Value, images: Value) -> Value:
+        maps = _adaptive_taps(images.shape[-count:], gradient.shape[-count:])
+        return _resample_backward(gradient, images.shape, maps)
+
+
+_linear_taps = functools.partial(_interpolating_taps, lambda distance: 1 - distance, 1)
+_register_pooling(2)  # torch expresses one dimension as two
+_register_pooling(3)
+_register_interpolation("upsample_nearest1d", _nearest_taps)
+_register_interpolation("upsample_nearest2d", _nearest_taps)
+_register_interpolation("upsample_linear1d", _linear_taps)
+_register_interpolation("upsample_bilinear2d", _linear_taps)
+_register_interpolation("upsample_bicubic2d", functools.partial(_interpolating_taps, _cubic_kernel, 2))

@@ -1,0 +1,331 @@
+"""Run torch code on tensors without data, so that each ATen operator adds nodes to a graph.
+
+The operators are intercepted below autograd. A model therefore needs no changes, and its backward pass is recorded
+like its forward pass.
+"""
+
+from __future__ import annotations
+
+import itertools
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any, Final
+
+import numpy as np
+import torch
+from torch import Tensor
+from torch._decomp import decomposition_table
+from torch._ops import OpOverload
+from torch.utils._mode_utils import no_dispatch
+from torch.utils._python_dispatch import TorchDispatchMode
+
+from hydra_node.compute.exact import execution
+from hydra_node.compute.exact.builder import Builder, Kind, UnsupportedOperatorError, Value
+from hydra_node.compute.exact.graph import Array, contiguous_strides
+from hydra_node.compute.exact.lowering import FACTORIES, OPERATORS, VIEWS
+from hydra_node.compute.exact.lowering.indexing import write_rows
+from hydra_node.compute.exact.lowering.randomness import KeyedRandom
+
+_DTYPES = {Kind.BOOL: torch.bool, Kind.INT: torch.int64, Kind.FLOAT: torch.float32}
+_LAYOUT: Final = ("C", "ALIGNED")  # weights that are mapped from a file may not be aligned
+_IGNORED_OPTIONS = ("dtype", "layout", "device", "pin_memory", "memory_format", "non_blocking", "generator")
+_RESHAPES = {Tensor.reshape, Tensor.reshape_as, Tensor.flatten, torch.reshape, torch.flatten}
+_COMPACTIONS = {Tensor.contiguous, Tensor.ravel, torch.ravel}
+
+
+def kind_of_dtype(dtype: torch.dtype) -> Kind:
+    """Return how a graph represents a torch type: every float is float32, and every integer int32."""
+    if dtype.is_complex:
+        raise UnsupportedOperatorError("the model uses complex numbers, which exact arithmetic lacks")
+    if dtype.is_floating_point:
+        return Kind.FLOAT
+    return Kind.BOOL if dtype is torch.bool else Kind.INT
+
+
+def to_array(tensor: Tensor) -> Array:
+    """Return a tensor as a graph's input. It shares memory if the tensor is contiguous float32 or int32 on the CPU.
+
+    Raises:
+        UnsupportedOperatorError: An integer does not fit 32 bits.
+    """
+    with no_dispatch():
+        tensor = tensor.detach().cpu()
+        if kind_of_dtype(tensor.dtype) is Kind.FLOAT:
+            return np.require(tensor.float().numpy(), requirements=_LAYOUT)
+        integers = np.require(tensor.int().numpy(), requirements=_LAYOUT)
+        if not np.array_equal(integers, tensor.numpy()):
+            raise UnsupportedOperatorError("a tensor holds an integer beyond 32 bits, which exact arithmetic lacks")
+        return integers
+
+
+class _Cell:
+    """The current content of a tensor. Graphs are immutable, so an in-place operator replaces the content.
+
+    Attributes:
+        layout: Where torch would keep each element, as a view that is no part of the graph.
+    """
+
+    def __init__(self, value: Value, writable: bool = True, like: _Cell | None = None) -> None:
+        order = list(range(value.rank))
+        if like is not None:
+            order = like.layout.memory_order(order)
+        self.layout: Value = Builder().range(value.view.size).reshape(value.permute(order).shape).unpermute(order)
+        self._value = value
+        self._writable = writable
+
+    def read(self) -> Value:
+        return self._value
+
+    def write(self, value: Value) -> None:
+        if not self._writable:
+            raise UnsupportedOperatorError(
+                "the model changes a parameter or a buffer in place, as BatchNorm does in training mode",
+                remedy="call .eval() on batch normalization layers to freeze their statistics, or clone the tensor",
+            )
+        self._value = value
+
+
+class _ViewCell(_Cell):
+    """The content of a view, which reads from and writes to that of its base."""
+
+    def __init__(self, base: _Cell, select: Callable[[Value], Value], value: Value) -> None:
+        self.layout = select(base.layout)
+        self._value = value
+        self._base = base
+        self._select = select
+        self._source = base.read()
+
+    def read(self) -> Value:
+        source = self._base.read()
+        if source is not self._source:
+            self._source, self._value = source, self._select(source)
+        return self._value
+
+    def write(self, value: Value) -> None:
+        base = self._base.read()
+        everything = base.builder.range(base.view.size)
+        positions = self._select(everything.reshape(base.shape))
+        if positions.view.node != everything.view.node or positions.view.runs() != everything.view.runs():
+            value = write_rows(base.reshape((-1,)), positions, value)
+        self._base.write(value.reshape(base.shape))
+
+
+class Symbolic(Tensor):
+    """A tensor that has a shape and a type, and a `Value` in place of data."""
+
+    cell: _Cell
+
+    @staticmethod
+    def of(cell: _Cell) -> Symbolic:
+        """Wrap the content of a tensor."""
+        value = cell.read()
+        tensor: Symbolic = Tensor._make_wrapper_subclass(Symbolic, value.shape, dtype=_DTYPES[value.kind])
+        tensor.cell = cell
+        return tensor
+
+    @classmethod
+    def __torch_function__(
+        cls, func: Callable[..., Any], types: object, args: Sequence[Any] = (), kwargs: Mapping[str, Any] | None = None
+    ) -> Any:
+        """Copy where torch would. It takes every traced tensor for contiguous, so it would share their elements."""
+        with torch._C.DisableTorchFunctionSubclass():
+            result = func(*args, **(kwargs or {}))
+            if (func in _RESHAPES or func in _COMPACTIONS) and args and isinstance(args[0], Symbolic):
+                before, after = args[0].cell.layout.view, result.cell.layout.view
+                has_gaps = after.runs() != [(after.size, 1)]
+                if after.node != before.node or (has_gaps and func in _COMPACTIONS):
+                    return result.clone(memory_format=torch.contiguous_format)
+            return result
+
+    @classmethod
+    def __torch_dispatch__(cls, *_: object, **__: object) -> Any:
+        raise UnsupportedOperatorError("the model kept a traced tensor and used it later", remedy="disable its cache")
+
+    def __repr__(self) -> str:  # type: ignore[override]
+        return f"Symbolic({list(self.shape)}, {self.dtype})"
+
+    def tolist(self) -> Any:
+        if self.dim() == 0:
+            return self.item()
+        return [row.tolist() for row in self]
+
+    def numpy(self, *, force: bool = False) -> Any:
+        return np.array(self.tolist())
+
+
+class Recorder(TorchDispatchMode):
+    """While entered, turns every ATen operator of this thread into nodes.
+
+    Args:
+        builder: Receives the nodes.
+        state: The real tensors that become inputs, by name. Other real tensors become constants.
+        samples: The size of the batch, for dropout.
+    """
+
+    def __init__(self, builder: Builder, state: Mapping[str, Tensor], samples: int) -> None:
+        super().__init__()  # type: ignore[no-untyped-call]
+        self._builder = builder
+        self._names = {_identity(tensor): name for name, tensor in state.items()}
+        self._trained = {name: _addresses(tensor) for name, tensor in state.items() if tensor.requires_grad}
+        self._operators = OPERATORS | KeyedRandom(builder, samples).operators()
+
+    @classmethod
+    def _should_skip_dynamo(cls) -> bool:
+        return False  # the default imports the compiler, which takes seconds
+
+    def input(self, name: str, like: Tensor) -> Tensor:
+        """Return an input of the graph that has the shape and type of `like`."""
+        return Symbolic.of(_Cell(self._builder.input(name, kind_of_dtype(like.dtype), tuple(like.shape))))
+
+    def value(self, tensor: Tensor) -> Value:
+        """Return what a tensor currently holds."""
+        return self._cell(tensor).read()
+
+    def __torch_dispatch__(
+        self, func: OpOverload, types: object, args: Sequence[Any] = (), kwargs: Mapping[str, Any] | None = None
+    ) -> Any:
+        kwargs = kwargs or {}
+        # torch omits trailing arguments that have their default value, and overloads differ in their defaults.
+        omitted = [each for each in func._schema.arguments[len(args) :] if not each.kwarg_only]
+        args = (*args, *(each.default_value for each in omitted))
+        name = func.overloadpacket.__name__
+        if kwargs.get("generator") is not None:
+            raise UnsupportedOperatorError(
+                "the model draws from its own generator, but a graph draws from each sample's key",
+                remedy="omit generator=, or draw the numbers once and keep them in a buffer",
+            )
+        if name == "_local_scalar_dense":
+            return self._evaluate(self.value(args[0]))
+        if func.namespace == "aten" and not any(each.is_out for each in func._schema.arguments):
+            if name.endswith("_") and not name.endswith("__"):
+                return self._apply_in_place(func, args, kwargs)
+            if name in VIEWS or name in FACTORIES or name in self._operators:
+                return self._lower(name, args, kwargs, _layout_source(func, args, kwargs))
+        return self._decompose(func, args, kwargs)
+
+    def _cell(self, tensor: Tensor) -> _Cell:
+        if isinstance(tensor, Symbolic):
+            if tensor.cell.read().builder is not self._builder:
+                Symbolic.__torch_dispatch__()
+            return tensor.cell
+        kind = kind_of_dtype(tensor.dtype)
+        name = self._names.get(_identity(tensor))
+        address = tensor.data_ptr()
+        for owner, addresses in self._trained.items():
+            if address in addresses and owner != name:
+                raise UnsupportedOperatorError(
+                    f"another tensor shares its memory with {owner}, and would not follow it during training",
+                    remedy="use the parameter itself, or clone the other tensor",
+                )
+        if name is None:
+            return _Cell(self._builder.table(to_array(tensor), kind), writable=False)
+        return _Cell(self._builder.input(name, kind, tuple(tensor.shape)), writable=False)
+
+    def _unwrap(self, argument: Any) -> Any:
+        if isinstance(argument, list | tuple):
+            return [self._unwrap(each) for each in argument]
+        return self.value(argument) if isinstance(argument, Tensor) else argument
+
+    def _lower(self, name: str, args: Sequence[Any], kwargs: Mapping[str, Any], like: _Cell | None = None) -> Any:
+        arguments = self._unwrap(args)
+        options = {key: self._unwrap(each) for key, each in kwargs.items() if key not in _IGNORED_OPTIONS}
+        if name in VIEWS:
+            if any(isinstance(each, torch.dtype) for each in arguments):
+                raise UnsupportedOperatorError("the model reinterprets the bits of a tensor with view(dtype)")
+
+            def select(base: Value) -> Value:
+                selected: Value = VIEWS[name](base, *arguments[1:], **options)
+                return selected
+
+            base = self._cell(args[0])
+            return Symbolic.of(_ViewCell(base, select, select(base.read())))
+
+        kind = None if kwargs.get("dtype") is None else kind_of_dtype(kwargs["dtype"])
+        if kind is not None and isinstance(arguments[0], Value):
+            arguments[0] = arguments[0].to(kind)
+        if name in FACTORIES:
+            result = FACTORIES[name](self._builder, kind, *arguments, **options)
+        else:
+            result = self._operators[name](*arguments, **options)
+        if isinstance(result, tuple):
+            return tuple(None if each is None else Symbolic.of(_Cell(each)) for each in result)
+        if like is not None and like.layout.shape != result.shape:
+            like = None
+        return Symbolic.of(_Cell(result if kind is None else result.to(kind), like=like))
+
+    def _apply_in_place(self, func: OpOverload, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Tensor:
+        name = func.overloadpacket.__name__.removesuffix("_")
+        target: Tensor = args[0]
+        if name in VIEWS and isinstance(target, Symbolic):
+            target.cell = self._lower(name, args, kwargs).cell
+            shape = target.cell.read().shape
+            with no_dispatch():
+                return target.as_strided_(shape, contiguous_strides(shape))
+        if name in self._operators:
+            result = self._lower(name, args, kwargs)
+        else:
+            functional = getattr(getattr(torch.ops.aten, name, None), func._overloadname, func)
+            result = self._decompose(functional, args, kwargs)
+        cell = self._cell(target)
+        cell.write(self.value(result).to(cell.read().kind))
+        return target
+
+    def _decompose(self, func: OpOverload, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Any:
+        """Express an operator in others, as torch itself defines it."""
+        result = NotImplemented
+        if func.namespace == "aten":
+            with self:
+                try:
+                    if func in decomposition_table:
+                        result = decomposition_table[func](*args, **kwargs)
+                    else:
+                        result = func.decompose(*args, **kwargs)
+                except (_MissingOperatorError, _UnknownValueError) as error:
+                    raise _MissingOperatorError(func) from error
+        if result is NotImplemented:
+            raise _MissingOperatorError(func)
+        return result
+
+    def _evaluate(self, value: Value) -> float:
+        """Compute a number that Python asks for, which must not depend on the inputs."""
+        graph = self._builder.finish({"result": value})
+        if not graph.inputs.keys() <= self._builder.constants.keys():
+            raise _UnknownValueError(
+                "the model branches on, or reads into Python, a value that depends on the data or the weights",
+                remedy="compute both outcomes and choose with torch.where",
+            )
+        number: float = execution.executor(self._builder.constants).run(graph, {})["result"].item()
+        return bool(number) if value.kind is Kind.BOOL else number
+
+
+class _UnknownValueError(UnsupportedOperatorError):
+    pass
+
+
+class _MissingOperatorError(UnsupportedOperatorError):
+    def __init__(self, operator: OpOverload) -> None:
+        variant = " with out=" if any(each.is_out for each in operator._schema.arguments) else ""
+        super().__init__(
+            f"the model uses the operator {operator.overloadpacket}{variant}, which exact arithmetic lacks",
+            remedy="express it with other operators, or choose another model",
+        )
+
+
+def _layout_source(func: OpOverload, args: Sequence[Any], kwargs: Mapping[str, Any]) -> _Cell | None:
+    """Return the operand whose order of axes in memory torch gives to the result, if there is one."""
+    is_elementwise = torch.Tag.pointwise in func.tags or func is torch.ops.aten._to_copy.default
+    if not is_elementwise or kwargs.get("memory_format") not in (None, torch.preserve_format):
+        return None
+    cells = [each.cell for each in args if isinstance(each, Symbolic)]
+    # A broadcast axis has no place in the order.
+    whole = [cell for cell in cells if all(stride for _, stride in cell.layout.view.runs())]
+    return max(whole, key=lambda cell: cell.layout.view.size, default=None)
+
+
+def _addresses(tensor: Tensor) -> range:
+    """Return addresses that certainly belong to a tensor. One with gaps may be interleaved with others."""
+    return range(tensor.data_ptr(), tensor.data_ptr() + (tensor.nbytes if tensor.is_contiguous() else 1))
+
+
+def _identity(tensor: Tensor) -> tuple[object, ...]:
+    """Autograd hands back aliases of the tensors that it saved, so `id` would not recognize them."""
+    return tuple(itertools.chain((tensor.data_ptr(), tensor.dtype), tensor.shape, tensor.stride()))

@@ -1,0 +1,173 @@
+"""Turn a torch module into a graph, by running it once on tensors that have shapes but no data.
+
+A graph's inputs are named "batch/<name>" for the data, "state/<name>" for parameters and buffers, and "key" for the
+int32 keys (B,) that seed each sample's dropout.
+"""
+
+import contextlib
+import traceback
+from collections.abc import Callable, Iterator, Mapping
+from pathlib import Path
+from typing import Any, NamedTuple
+
+import torch
+from torch import Tensor, nn
+from torch.distributions import Distribution
+from torch.nn.attention import SDPBackend, sdpa_kernel
+
+from hydra_node.compute.exact.builder import Builder, UnsupportedOperatorError, Value
+from hydra_node.compute.exact.graph import Array, Graph
+from hydra_node.compute.exact.seeding import LOCK
+from hydra_node.compute.exact.symbolic import Recorder, to_array
+from hydra_node.errors import UnsupportedModelError
+
+__all__ = ["Batch", "Loss", "Traced", "UnsupportedOperatorError", "state", "trace_forward", "trace_gradient"]
+
+Batch = Mapping[str, Tensor]
+"""Named tensors whose first axis spans the same B samples."""
+Loss = Callable[[Any, Any], Tensor | Mapping[str, Tensor]]
+"""Maps a module and a batch to the loss (B,) of each sample, or to a mapping that has it under "loss"."""
+
+_LIBRARIES = (str(Path(torch.__file__).parent), str(Path(__file__).parent), contextlib.__file__)
+
+
+class Traced(NamedTuple):
+    """A graph, and the constant tensors that it needs as further frozen inputs."""
+
+    graph: Graph
+    constants: dict[str, Array]
+
+
+def state(module: nn.Module) -> tuple[dict[str, Array], dict[str, Array]]:
+    """Return a module's trainable and frozen tensors under their input names. Float32 ones share its memory."""
+    tensors = _state_tensors(module)
+    trainable = {name: to_array(tensor) for name, tensor in tensors.items() if tensor.requires_grad}
+    frozen = {name: to_array(tensor) for name, tensor in tensors.items() if not tensor.requires_grad}
+    return trainable, frozen
+
+
+def trace_gradient(module: nn.Module, loss: Loss, batch: Batch) -> Traced:
+    """Record the forward and backward pass of a module in its current mode.
+
+    Args:
+        module: The model. Its trainable parameters must be float32.
+        loss: Computes the loss of each sample.
+        batch: An example, of which only the shapes and types matter.
+
+    Returns:
+        A graph with the further input "weight" (B,). Its output "loss" is the weighted sum of the losses, and
+        "gradient/<name>" is that sum's gradient for each parameter that requires one.
+
+    Raises:
+        UnsupportedOperatorError: The model uses an operator that exact arithmetic lacks, or branches on a value.
+        UnsupportedModelError: The loss has the wrong shape, or does not depend on a trainable parameter.
+    """
+    trainable = {name: tensor for name, tensor in _state_tensors(module).items() if tensor.requires_grad}
+    for name, parameter in trainable.items():
+        if parameter.dtype is not torch.float32:
+            raise UnsupportedModelError(f"{name} is {parameter.dtype}", expected="float32", remedy="call .float()")
+    samples = _count_samples(batch)
+    like_weights = torch.empty(samples)
+    builder = Builder()
+    with _recording(builder, module, batch) as (recorder, inputs), torch.enable_grad():
+        losses = _per_sample_losses(loss(module, inputs), samples)
+        total = (losses * recorder.input("weight", like_weights)).sum()
+        gradients = torch.autograd.grad(total, list(trainable.values()), allow_unused=True)
+        outputs = {"loss": recorder.value(total)}
+        for (name, parameter), gradient in zip(trainable.items(), gradients, strict=True):
+            value = recorder.value(torch.zeros_like(parameter) if gradient is None else gradient)
+            outputs["gradient/" + name.removeprefix("state/")] = value
+    return _finish(builder, outputs)
+
+
+def trace_forward(module: nn.Module, function: Callable[[Any, Any], Mapping[str, Tensor]], batch: Batch) -> Traced:
+    """Record `function(module, batch)`, whose named results become the graph's outputs. See `trace_gradient`."""
+    builder = Builder()
+    with _recording(builder, module, batch) as (recorder, inputs), torch.no_grad():
+        outputs = {name: recorder.value(result) for name, result in function(module, inputs).items()}
+    return _finish(builder, outputs)
+
+
+def _state_tensors(module: nn.Module) -> dict[str, Tensor]:
+    named: list[tuple[str, Tensor]] = [*module.named_parameters(), *module.named_buffers()]
+    return {f"state/{name}": tensor for name, tensor in named if tensor.numel()}
+
+
+def _count_samples(batch: Batch) -> int:
+    lengths = {name: tuple(tensor.shape[:1]) for name, tensor in batch.items()}
+    distinct = set(lengths.values())
+    if len(distinct) != 1 or distinct & {(), (0,)}:
+        raise UnsupportedModelError(
+            f"the tensors of the batch have the first axes {lengths}", expected="the same number of samples in each"
+        )
+    return distinct.pop()[0]
+
+
+def _per_sample_losses(result: Tensor | Mapping[str, Tensor], samples: int) -> Tensor:
+    losses = result.get("loss") if isinstance(result, Mapping) else result
+    if not isinstance(losses, Tensor) or losses.shape != (samples,):
+        found = f"the shape {list(losses.shape)}" if isinstance(losses, Tensor) else "no tensor"
+        raise UnsupportedModelError(
+            f"the loss has {found}",
+            expected=f"one loss for each sample, of shape [{samples}]",
+            remedy='pass reduction="none", and sum over all axes but the first',
+        )
+    if not losses.requires_grad:
+        raise UnsupportedModelError("the loss does not depend on any parameter that requires grad")
+    return losses
+
+
+def _finish(builder: Builder, outputs: Mapping[str, Value]) -> Traced:
+    graph = builder.finish(outputs)
+    return Traced(graph, {name: array for name, array in builder.constants.items() if name in graph.inputs})
+
+
+@contextlib.contextmanager
+def _recording(builder: Builder, module: nn.Module, batch: Batch) -> Iterator[tuple[Recorder, dict[str, Tensor]]]:
+    recorder = Recorder(builder, _state_tensors(module), _count_samples(batch))
+    with LOCK, torch.random.fork_rng(devices=[]), _plain_operators(), _attributes_restored(module):
+        torch.default_generator.manual_seed(0)  # the number of the first random draw
+        inputs = {name: recorder.input(f"batch/{name}", tensor) for name, tensor in batch.items()}
+        try:
+            with recorder:
+                yield recorder, inputs
+        except UnsupportedOperatorError as error:
+            frames = traceback.extract_tb(error.__traceback__)
+            callers = [frame for frame in frames if not frame.filename.startswith(_LIBRARIES)]
+            place = "".join(f" ({Path(frame.filename).name}, line {frame.lineno})" for frame in callers[-1:])
+            raise UnsupportedOperatorError(error.what + place, expected=error.expected, remedy=error.remedy) from error
+
+
+@contextlib.contextmanager
+def _plain_operators() -> Iterator[None]:
+    """Switch off torch's fused kernels, and the shortcuts and checks for which libraries look at values."""
+    was_compiling = torch.compiler._is_compiling_flag
+    had_fast_path = torch.backends.mha.get_fastpath_enabled()
+    had_mkldnn = torch.backends.mkldnn.enabled
+    was_validating = Distribution._validate_args
+    torch.compiler._is_compiling_flag = True
+    torch.backends.mha.set_fastpath_enabled(False)
+    torch._C._set_mkldnn_enabled(False)
+    Distribution.set_default_validate_args(False)
+    try:
+        with sdpa_kernel(SDPBackend.MATH), torch.autocast("cpu", enabled=False):
+            yield
+    finally:
+        torch.compiler._is_compiling_flag = was_compiling
+        torch.backends.mha.set_fastpath_enabled(had_fast_path)
+        torch._C._set_mkldnn_enabled(bool(had_mkldnn))
+        Distribution.set_default_validate_args(was_validating)
+
+
+@contextlib.contextmanager
+def _attributes_restored(module: nn.Module) -> Iterator[None]:
+    """Undo assignments such as `self.cache = ...`, which would leave tensors without data in the module."""
+    tables = [table for layer in module.modules() for table in (vars(layer), layer._buffers)]
+    copies = [dict(table) for table in tables]
+    try:
+        yield
+    finally:
+        for table, copy in zip(tables, copies, strict=True):
+            table.update(copy)
+            for name in table.keys() - copy.keys():
+                del table[name]

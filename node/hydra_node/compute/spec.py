@@ -1,0 +1,278 @@
+"""The training spec: a validated job description with a canonical encoding and hash."""
+
+import hashlib
+import json
+from typing import Annotated, Literal, Self
+
+from pydantic import BaseModel, ConfigDict, Field, ValidationError, model_validator
+
+from hydra_node.allreduce.options import CodecName
+from hydra_node.allreduce.tensor.codec import CODECS
+from hydra_node.allreduce.tensor.packing import VectorFormat
+from hydra_node.errors import HydraError, first_validation_error
+
+MAX_SPEC_BYTES = 64 * 1024
+MAX_TITLE_LENGTH = 100
+MAX_EPOCHS = 100_000
+MAX_BROWSER_WAIT = 300.0
+MAX_GLOBAL_BATCH = 1 << 20
+MAX_SEGMENT_STEPS = 1000
+MAX_SEGMENT_BYTES = 256 << 20
+"""Of the results of one segment. Trainers and validators keep a few segments, so this bounds their disks."""
+UNKNOWN_DIGEST = "0" * 64
+"""The `first_gradient` of a draft, until the sponsor has computed it."""
+
+_Line = Annotated[str, Field(max_length=256, pattern=r"^\P{C}*$")]
+Fraction = Annotated[float, Field(ge=0.0, lt=1.0, allow_inf_nan=False)]
+Rate = Annotated[float, Field(ge=0.0, le=10.0, allow_inf_nan=False)]
+
+
+class InvalidSpecError(HydraError):
+    """A training spec failed validation."""
+
+
+class FrozenConfig(BaseModel):
+    """Base class of spec sections: immutable, and rejects unknown fields."""
+
+    model_config = ConfigDict(frozen=True, extra="forbid")
+
+
+class _OptimizerSpec(FrozenConfig):
+    lr: Annotated[float, Field(gt=0.0, le=10.0, allow_inf_nan=False)]
+    weight_decay: Rate = 0.0
+    schedule: Literal["constant", "linear"] = "constant"  # "linear" decays the learning rate to zero over the job
+    warmup: int = Field(default=0, ge=0, le=1_000_000)  # steps of linear learning rate warmup
+
+
+class SgdSpec(_OptimizerSpec):
+    """SGD with momentum and L2 weight decay."""
+
+    name: Literal["sgd"] = "sgd"
+    momentum: Fraction = 0.9
+
+
+class _AdamWSpec(_OptimizerSpec):
+    beta1: Fraction = 0.9
+    beta2: Fraction = 0.999
+    eps: Annotated[float, Field(gt=1e-12, le=1.0, allow_inf_nan=False)] = 1e-8
+
+
+class AdamWSpec(_AdamWSpec):
+    """Adam with decoupled weight decay."""
+
+    name: Literal["adamw"] = "adamw"
+
+
+class MuonSpec(_AdamWSpec):
+    """Muon with `momentum` for hidden layer weights and AdamW for all other parameters."""
+
+    name: Literal["muon"] = "muon"
+    momentum: Fraction = 0.95
+
+
+OptimizerSpec = SgdSpec | AdamWSpec | MuonSpec
+
+
+class LocalSteps(FrozenConfig):
+    """DiLoCo settings: `steps` inner steps per outer step, and the outer optimizer's `lr` and `momentum`."""
+
+    steps: int = Field(default=50, ge=2, le=100_000)
+    lr: Annotated[float, Field(gt=0.0, le=10.0, allow_inf_nan=False)] = 0.7
+    momentum: Fraction = 0.9
+
+
+class Provenance(FrozenConfig):
+    """The sponsor's statement of where a job's inputs came from, for the model card. It does not affect training.
+
+    `description` says in a few words what is trained. `dataset` is the CID of the data before preprocessing, `model` a
+    hub or folder name, and `job` the earlier job whose result this one starts from, if any. `software` lists the
+    sponsor's library versions. `title` is the sponsor's name for the job; see `job_title`.
+    """
+
+    title: Annotated[str, Field(max_length=MAX_TITLE_LENGTH, pattern=r"^\P{C}*$")] = ""
+    description: _Line = ""
+    model: _Line = ""
+    revision: _Line = ""
+    model_license: _Line = ""
+    dataset: _Line = ""
+    job: int = Field(default=0, ge=0)
+    software: _Line = ""
+
+
+class TrainingSpec(FrozenConfig):
+    """Immutable description of a training job.
+
+    Attributes:
+        arithmetic: Version of the exact arithmetic that defines every result.
+        dataset: CID of the dataset manifest.
+        program: CID of the folder with the job's graphs and initial weights.
+        parameters: Number of trainable parameters.
+        frozen: Number of elements in the program's other tensors.
+        first_gradient: The sponsor's digest of the gradient of the first micro-batch. A machine that computes another
+            one declines the job.
+        provenance: Origin of the weights and the data.
+        optimizer: Optimizer and learning rate schedule; with DiLoCo, the inner optimizer.
+        global_batch: Samples per step (per outer step with DiLoCo), summed over all trainers.
+        steps: Number of steps (outer steps with DiLoCo).
+        seed: Seed for shuffling, dropout and the validation split.
+        local: DiLoCo settings, or None to all-reduce every gradient.
+        segment_steps: Steps that the committee certifies at once; at most `max_segment_steps`. Trainers work at most
+            two segments ahead of the last certified step.
+        min_trainers: Trainers required to start; more can join later.
+        audit_rate: Probability with which each validator replays a step before it certifies it.
+        min_link_speed: Slowest supported uplink in bytes per second, shared by the all-reduce and all validators.
+            Default time limits follow from it.
+        shares: Policy that sizes the local batches.
+        validation_split: Fraction of the dataset that is used for evaluation and never trained on.
+        codec: Quantization of vectors on the wire and on disk; "int8" and "int4" need 1/4 and 1/8 of the bytes.
+        max_grad_norm: Limit on the L2 norm of each step's aggregated gradient; 0 disables it. Validators apply it too,
+            so it bounds what one false step can do even if all trainers collude. With DiLoCo it limits each inner
+            gradient, and the pseudo-gradient is limited to what the inner steps can add up to.
+        clip: Maximum contribution norm as a multiple of the median, adjusted for local batch size; 0 disables clipping.
+        browser_wait: Seconds that a gateway may wait for its browsers in each step; 0 admits no browsers.
+    """
+
+    version: Literal[1] = 1
+    arithmetic: Literal[1] = 1
+    dataset: str = Field(min_length=1, max_length=128)
+    program: str = Field(min_length=1, max_length=128)
+    parameters: int = Field(ge=1, lt=1 << 48)
+    frozen: int = Field(default=0, ge=0, lt=1 << 48)
+    first_gradient: str = Field(pattern=r"^[0-9a-f]{64}$")
+    provenance: Provenance = Provenance()
+    optimizer: OptimizerSpec = Field(discriminator="name")
+    global_batch: int = Field(ge=1, le=MAX_GLOBAL_BATCH)
+    steps: int = Field(ge=1, le=100_000_000)
+    seed: int = Field(ge=0, lt=2**63)
+    local: LocalSteps | None = None
+    segment_steps: int = Field(ge=1, le=MAX_SEGMENT_STEPS)
+    min_trainers: int = Field(default=2, ge=1, le=64)
+    audit_rate: float = Field(ge=0.0, le=1.0, allow_inf_nan=False)
+    min_link_speed: int = Field(default=625_000, ge=10_000, le=10**11)
+    shares: Literal["equal", "throughput", "waterfill", "rl"] = "rl"
+    validation_split: Fraction = 0.0
+    codec: CodecName = "fp32"
+    max_grad_norm: Annotated[float, Field(ge=0.0, le=1e6, allow_inf_nan=False)] = 0.0
+    clip: Annotated[float, Field(ge=0.0, le=1e6, allow_inf_nan=False)] = 4.0
+    browser_wait: float = Field(default=0.0, ge=0.0, le=MAX_BROWSER_WAIT, allow_inf_nan=False)
+
+    @model_validator(mode="after")
+    def _check_consistency(self) -> Self:
+        longest = max_segment_steps(self)
+        if self.segment_steps > longest:
+            raise ValueError(
+                f"segment_steps must be at most {longest} for {self.parameters:,} parameters in {self.codec}"
+            )
+        return self
+
+    @property
+    def inner_steps(self) -> int:
+        """The optimizer steps that a trainer takes for one contribution."""
+        return self.local.steps if self.local else 1
+
+    def canonical_bytes(self) -> bytes:
+        """Return the canonical encoding: JSON with sorted keys and no whitespace."""
+        return json.dumps(self.model_dump(mode="json"), sort_keys=True, separators=(",", ":"), allow_nan=False).encode()
+
+    def digest(self) -> bytes:
+        """Return the SHA-256 of the canonical encoding, stored on chain as `specHash`."""
+        return hashlib.sha256(self.canonical_bytes()).digest()
+
+
+def parse(document: bytes) -> TrainingSpec:
+    """Parse and validate a spec.
+
+    Args:
+        document: JSON of at most 64 KiB.
+
+    Returns:
+        The validated spec.
+
+    Raises:
+        InvalidSpecError: The document is invalid. The one-line message names the first invalid field.
+    """
+    if len(document) > MAX_SPEC_BYTES:
+        raise InvalidSpecError(f"the training spec has {len(document)} bytes", expected=f"at most {MAX_SPEC_BYTES}")
+    try:
+        return TrainingSpec.model_validate_json(document)
+    except ValidationError as error:
+        raise _to_spec_error(error) from None
+
+
+def make(**fields: object) -> TrainingSpec:
+    """Build a spec from keyword arguments.
+
+    Args:
+        **fields: Attributes of `TrainingSpec`. Nested sections may be dicts.
+
+    Returns:
+        The validated spec.
+
+    Raises:
+        InvalidSpecError: A field is missing, unknown or invalid.
+    """
+    try:
+        return TrainingSpec.model_validate(fields)
+    except ValidationError as error:
+        raise _to_spec_error(error) from None
+
+
+def parse_published(document: bytes, spec_hash: bytes) -> TrainingSpec:
+    """Parse a published spec and verify it against its on-chain hash.
+
+    Args:
+        document: Canonical JSON.
+        spec_hash: The job's 32-byte `specHash`.
+
+    Returns:
+        The verified spec.
+
+    Raises:
+        InvalidSpecError: The document is invalid, is not canonical or has a different hash.
+    """
+    spec = parse(document)
+    if hashlib.sha256(document).digest() != spec_hash or spec.canonical_bytes() != document:
+        raise InvalidSpecError(
+            "the training spec does not match the on-chain hash",
+            expected=f"canonical JSON with sha-256 {spec_hash.hex()}",
+            remedy="ask the sponsor for the published document",
+        )
+    return spec
+
+
+def vector_format(spec: TrainingSpec) -> VectorFormat:
+    """Return the format of the job's contributions and results."""
+    return VectorFormat(spec.parameters, CODECS[spec.codec])
+
+
+def max_segment_steps(spec: TrainingSpec) -> int:
+    """Return the length of the longest segment whose results fit MAX_SEGMENT_BYTES. One step is always allowed."""
+    fitting = MAX_SEGMENT_BYTES // vector_format(spec).width
+    return max(1, min(fitting, MAX_SEGMENT_STEPS))
+
+
+def total_parameter_count(spec: TrainingSpec) -> int:
+    """Return the number of trainable and frozen parameters of the spec's model."""
+    return spec.parameters + spec.frozen
+
+
+def job_title(spec: TrainingSpec) -> str:
+    """Return the name under which commands and pages show a job: the sponsor's title, or else what it trains."""
+    return spec.provenance.title or spec.provenance.description or "custom model"
+
+
+def describe_model(spec: TrainingSpec) -> str:
+    """Return one line on what a job trains: the sponsor's description, followed by the number of parameters."""
+    description = spec.provenance.description or "custom model"
+    if spec.provenance.job:
+        description += f" after job {spec.provenance.job}"
+    if spec.frozen:
+        return f"{description}, {spec.parameters:,} of {total_parameter_count(spec):,} parameters trained"
+    return f"{description}, {spec.parameters:,} parameters"
+
+
+def _to_spec_error(error: ValidationError) -> InvalidSpecError:
+    where, what = first_validation_error(error, TrainingSpec.model_fields)
+    more = f" (and {error.error_count() - 1} more)" if error.error_count() > 1 else ""
+    fault = f"{where}: {what}" if where else what
+    return InvalidSpecError(f"invalid training spec: {fault}{more}", remedy="correct it and try again")

@@ -1,0 +1,122 @@
+"""Read-through access to the block store that fetches missing blocks from peers."""
+
+from collections.abc import AsyncIterator, Sequence
+from typing import Protocol
+
+from hydra_node.ipfs.blockstore.store import BlockStore
+from hydra_node.ipfs.errors import BlockNotFoundError, ContentNotFoundError, CorruptBlockError
+from hydra_node.ipfs.ipld import unixfs
+from hydra_node.ipfs.ipld.cid import Cid, Codec
+from hydra_node.ipfs.ipld.links import decode_links
+from hydra_node.ipfs.threads import to_store_thread
+
+READ_AHEAD = 16
+"""Number of blocks requested at a time."""
+
+
+class Fetch(Protocol):
+    """A callback that fetches, verifies and stores blocks, or raises ContentNotFoundError.
+
+    It may be called concurrently and is canceled when the caller times out.
+    """
+
+    async def __call__(self, *cids: Cid) -> None: ...
+
+
+class FetchLeaves(Protocol):
+    """Like `Fetch`, for all raw leaves of a DAG whose inner nodes are already stored."""
+
+    async def __call__(self, root: Cid, /) -> None: ...
+
+
+class FetchingReader:
+    """An async block reader that runs disk I/O in threads.
+
+    Missing blocks come from `fetch`. If `fetch_leaves` is given, `fetch_dag` uses it to download leaves in bulk.
+    """
+
+    def __init__(self, store: BlockStore, fetch: Fetch | None = None, fetch_leaves: FetchLeaves | None = None) -> None:
+        self._store = store
+        self._fetch = fetch
+        self._fetch_leaves = fetch_leaves
+
+    async def get(self, cid: Cid) -> bytes:
+        """Return a verified block. Raises ContentNotFoundError and propagates errors from `fetch`."""
+        try:
+            return await to_store_thread(self._store.get, cid)
+        except BlockNotFoundError as error:
+            if self._fetch is None:
+                raise ContentNotFoundError(f"block {cid} not found") from error
+        except CorruptBlockError:
+            if self._fetch is None:
+                raise
+        await self._fetch(cid)
+        try:
+            return await to_store_thread(self._store.get, cid)
+        except BlockNotFoundError as error:
+            raise ContentNotFoundError(f"block {cid} not found: no peer delivered it") from error
+
+    async def prefetch(self, cids: Sequence[Cid]) -> None:
+        if self._fetch is None:
+            return
+        missing = await to_store_thread(self._missing, cids)
+        while missing:
+            try:
+                await self._fetch(*missing)
+                return
+            except ContentNotFoundError:
+                # A slow link may deliver only some of the blocks before the others time out.
+                before, missing = missing, await to_store_thread(self._missing, missing)
+                if missing == before:
+                    raise
+
+    def _missing(self, cids: Sequence[Cid]) -> list[Cid]:
+        return [cid for cid in dict.fromkeys(cids) if not self._store.has(cid)]
+
+    async def file(self, cid: Cid) -> AsyncIterator[bytes]:
+        """Yield the chunks of a UnixFS file."""
+        walk = unixfs.FileWalk(cid)
+        window: Sequence[Cid] = ()
+        while (wanted := walk.wanted) is not None:
+            if wanted not in window:
+                window = walk.upcoming(READ_AHEAD)
+                await self.prefetch(window)
+            yield walk.feed(await self.get(wanted))
+
+    async def fetch_dag(self, root: Cid) -> None:
+        """Fetch `root` and all its descendants.
+
+        Files linked from a dag-cbor node are looked up separately, since their providers may not have that node.
+        """
+        if self._fetch_leaves is None:
+            await self._fetch_blocks(root)
+            return
+        files = [root] if root.codec is Codec.DAG_PB else await self._fetch_blocks(root, skip=Codec.DAG_PB)
+        for file in files:
+            await self._fetch_blocks(file, skip=Codec.RAW)
+            await self._fetch_leaves(file)
+
+    async def _fetch_blocks(self, root: Cid, *, skip: Codec | None = None) -> list[Cid]:
+        """Fetch a DAG block by block, skipping descendants with the codec `skip`, and return the skipped CIDs."""
+        skipped: list[Cid] = []
+        seen = {(root.codec, root.digest)}
+        frontier = [root]
+        while frontier:
+            part, frontier = frontier[-READ_AHEAD:], frontier[:-READ_AHEAD]
+            await self.prefetch(part)
+            for cid in part:
+                if cid.codec is Codec.RAW and await to_store_thread(self._store.has, cid):
+                    continue
+                for link in decode_links(cid, await self.get(cid)):
+                    if (link.codec, link.digest) not in seen:
+                        seen.add((link.codec, link.digest))
+                        (skipped if link.codec is skip else frontier).append(link)
+        return skipped
+
+
+def first_error(group: ExceptionGroup[Exception]) -> Exception:
+    """Return the first leaf of a nested exception group."""
+    error: Exception = group
+    while isinstance(error, ExceptionGroup):
+        error = error.exceptions[0]
+    return error

@@ -1,0 +1,33 @@
+"""Named pins. A tag is a small pinned node that links to a file, so removing it leaves other users' pins intact."""
+
+from collections.abc import Callable
+
+from hydra_node.ipfs.blockstore.store import BlockStore
+from hydra_node.ipfs.errors import StorageError
+from hydra_node.ipfs.ipld import dag
+from hydra_node.ipfs.ipld.cid import Cid, Codec
+
+_MAX_BYTES = 32 * 1024
+
+
+def node(name: str, file: Cid) -> dag.Node:
+    """Return the node to pin in order to keep `file` under `name`."""
+    return {"tag": name, "file": file}
+
+
+def read(store: BlockStore, pin: Cid) -> tuple[str, Cid]:
+    """Return a tag's name and file. Any other pin has an empty name and refers to itself."""
+    try:
+        decoded = dag.decode(store.get(pin)) if pin.codec is Codec.DAG_CBOR and store.size(pin) <= _MAX_BYTES else None
+    except StorageError:  # removed concurrently, or awaiting repair
+        return "", pin
+    match decoded:
+        case {"tag": str(name), "file": Cid() as file}:
+            return name, file
+    return "", pin
+
+
+def discard(store: BlockStore, matches: Callable[[str], bool]) -> int:
+    """Remove the tags whose name matches, delete the blocks that only they kept, and return the bytes freed."""
+    pins = [pin for pin in store.pins() if (name := read(store, pin)[0]) and matches(name)]
+    return store.discard(*pins) if pins else 0

@@ -1,0 +1,307 @@
+"""UnixFS files and directories (specs.ipfs.tech/unixfs).
+
+Files use Kubo's balanced layout (256 KiB leaves, 174 links per node), so CIDs match those of
+`ipfs add --cid-version=1 --raw-leaves`. Memory use is bounded by one chunk and one node per level.
+"""
+
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from enum import IntEnum
+from typing import Any, BinaryIO
+
+from google.protobuf import descriptor_pb2
+from google.protobuf.message import DecodeError
+
+from hydra_node.ipfs.errors import MalformedNodeError, TooLargeError
+from hydra_node.ipfs.ipld import dagpb
+from hydra_node.ipfs.ipld.cid import Cid, Codec
+from hydra_node.ipfs.ipld.dagpb import Link
+
+CHUNK_BYTES = 256 * 1024
+LINKS_PER_NODE = 174
+MAX_DIRECTORY_BYTES = 256 * 1024
+"""Maximum total size of a directory's names and CIDs. Kubo shards larger directories (HAMT), which are only read."""
+MAX_DEPTH = 16
+"""Maximum depth of a file's DAG. 174^7 leaves already exceed any disk."""
+_MAX_OVERHEAD, _SPARE_BYTES = 4, 1 << 16  # bound a file's blocks, or padding would defeat every limit on its size
+
+Put = Callable[[Cid, bytes], object]
+Get = Callable[[Cid], bytes]
+
+
+class Kind(IntEnum):
+    """The `Type` field of the UnixFS message."""
+
+    RAW = 0
+    DIRECTORY = 1
+    FILE = 2
+    METADATA = 3
+    SYMLINK = 4
+    SHARD = 5
+
+
+@dataclass(frozen=True, slots=True)
+class Entry:
+    """A stored file or directory: `size` bytes of content, `total_size` bytes of blocks."""
+
+    cid: Cid
+    size: int
+    total_size: int
+
+
+@dataclass(frozen=True, slots=True)
+class FsNode:
+    """A decoded UnixFS node. `block_sizes[i]` is the number of content bytes under `links[i]`."""
+
+    kind: Kind
+    data: bytes
+    size: int
+    links: tuple[Link, ...]
+    block_sizes: tuple[int, ...]
+    fanout: int = 0
+
+
+_Field = descriptor_pb2.FieldDescriptorProto
+_UnixFs: Any = dagpb.message_class(
+    "hydra.unixfs",
+    {
+        "Data": {
+            # Enums are encoded as varints, so `Kind` needs no enum descriptor.
+            "Type": (1, _Field.TYPE_UINT64, _Field.LABEL_OPTIONAL, ""),
+            "Data": (2, _Field.TYPE_BYTES, _Field.LABEL_OPTIONAL, ""),
+            "filesize": (3, _Field.TYPE_UINT64, _Field.LABEL_OPTIONAL, ""),
+            "blocksizes": (4, _Field.TYPE_UINT64, _Field.LABEL_REPEATED, ""),
+            "fanout": (6, _Field.TYPE_UINT64, _Field.LABEL_OPTIONAL, ""),
+        }
+    },
+    "Data",
+)
+
+
+class FileWriter:
+    """A streaming DAG builder that passes blocks to `put`. `raw_leaves=False, version=0` matches plain `ipfs add`."""
+
+    def __init__(self, put: Put, *, raw_leaves: bool = True, version: int = 1) -> None:
+        self._put = put
+        self._raw_leaves = raw_leaves
+        self._version = version
+        self._pending = bytearray()
+        self._levels: list[list[Entry]] = [[]]
+
+    def write(self, data: bytes) -> None:
+        view = memoryview(data)
+        if self._pending:
+            taken = CHUNK_BYTES - len(self._pending)
+            self._pending += view[:taken]
+            view = view[taken:]
+            if len(self._pending) < CHUNK_BYTES:
+                return
+            self._leaf(bytes(self._pending))
+            self._pending.clear()
+        while len(view) >= CHUNK_BYTES:
+            self._leaf(bytes(view[:CHUNK_BYTES]))
+            view = view[CHUNK_BYTES:]
+        self._pending += view
+
+    def finish(self) -> Entry:
+        """Flush buffered data and return the root."""
+        if self._pending or self._levels == [[]]:
+            self._leaf(bytes(self._pending))
+            self._pending.clear()
+        level = 0
+        while level < len(self._levels) - 1:
+            if self._levels[level]:
+                self._close(level)
+            level += 1
+        if len(self._levels[-1]) > 1:
+            self._close(level)
+        return self._levels[-1][0]
+
+    def _leaf(self, chunk: bytes) -> None:
+        if self._raw_leaves:
+            block, codec, version = chunk, Codec.RAW, 1
+        else:
+            message = _UnixFs(Type=Kind.FILE, filesize=len(chunk))
+            if chunk:
+                message.Data = chunk
+            block, codec, version = dagpb.encode((), message.SerializeToString()), Codec.DAG_PB, self._version
+        cid = Cid.of(codec, block, version)
+        self._put(cid, block)
+        self._push(0, Entry(cid, len(chunk), len(block)))
+
+    def _push(self, level: int, entry: Entry) -> None:
+        if level == len(self._levels):
+            self._levels.append([])
+        self._levels[level].append(entry)
+        if len(self._levels[level]) == LINKS_PER_NODE:
+            self._close(level)
+
+    def _close(self, level: int) -> None:
+        children = self._levels[level]
+        self._levels[level] = []
+        size = sum(child.size for child in children)
+        message = _UnixFs(Type=Kind.FILE, filesize=size, blocksizes=[child.size for child in children])
+        links = [Link(child.cid, "", child.total_size) for child in children]
+        cid, total = _put_node(self._put, links, message.SerializeToString(), self._version)
+        self._push(level + 1, Entry(cid, size, total))
+
+
+def import_file(stream: BinaryIO, put: Put) -> Cid:
+    """Import a file and return its root CID. `put` receives children before parents."""
+    return import_stream(stream, put).cid
+
+
+def import_stream(stream: BinaryIO, put: Put, *, raw_leaves: bool = True, version: int = 1) -> Entry:
+    """Import a file and return its directory entry."""
+    writer = FileWriter(put, raw_leaves=raw_leaves, version=version)
+    while chunk := stream.read(CHUNK_BYTES):
+        writer.write(chunk)
+    return writer.finish()
+
+
+def put_directory(children: Mapping[str, Entry], put: Put) -> Entry:
+    """Store a directory of already stored children; raises TooLargeError beyond MAX_DIRECTORY_BYTES."""
+    links = [Link(entry.cid, name, entry.total_size) for name, entry in children.items()]
+    links.sort(key=lambda link: link.name.encode())
+    estimate = sum(len(link.name.encode()) + len(bytes(link.cid)) for link in links)
+    if estimate > MAX_DIRECTORY_BYTES:
+        raise TooLargeError(
+            f"directory has {len(links)} entries", expected=f"{MAX_DIRECTORY_BYTES} bytes of names", remedy="split it"
+        )
+    cid, total = _put_node(put, links, _UnixFs(Type=Kind.DIRECTORY).SerializeToString(), version=1)
+    return Entry(cid, 0, total)
+
+
+def _put_node(put: Put, links: Sequence[Link], data: bytes, version: int) -> tuple[Cid, int]:
+    block = dagpb.encode(links, data)
+    cid = Cid.of(Codec.DAG_PB, block, version)
+    put(cid, block)
+    return cid, len(block) + sum(link.total_size for link in links)
+
+
+def read_node(cid: Cid, block: bytes) -> FsNode:
+    """Decode a verified block as UnixFS. Raises MalformedNodeError."""
+    if cid.codec is Codec.RAW:
+        return FsNode(Kind.FILE, block, len(block), (), ())
+    if cid.codec is not Codec.DAG_PB:
+        raise MalformedNodeError(f"{cid} is a {cid.codec.name} node", expected="a UnixFS file or directory")
+    node = dagpb.decode(block)
+    message = _UnixFs()
+    try:
+        message.ParseFromString(node.data or b"")
+        kind = Kind(message.Type)
+    except (DecodeError, ValueError) as error:
+        raise MalformedNodeError(f"{cid} is not a UnixFS node ({error})") from error
+    if node.data is None or not message.HasField("Type"):
+        raise MalformedNodeError(f"{cid} is not a UnixFS node")
+    fs = FsNode(kind, message.Data, message.filesize, node.links, tuple(message.blocksizes), message.fanout)
+    if kind in (Kind.FILE, Kind.RAW):
+        _check_file_node(cid, fs)
+    return fs
+
+
+def _check_file_node(cid: Cid, node: FsNode) -> None:
+    """Reject inconsistent sizes and empty children, which would let a few blocks cause unbounded work."""
+    if len(node.block_sizes) != len(node.links):
+        raise MalformedNodeError(f"{cid} has {len(node.links)} links and {len(node.block_sizes)} block sizes")
+    if node.size != len(node.data) + sum(node.block_sizes):
+        raise MalformedNodeError(f"{cid} declares {node.size} bytes, which is not the sum of its parts")
+    if not all(node.block_sizes):
+        raise MalformedNodeError(f"{cid} has an empty child")
+
+
+@dataclass(frozen=True, slots=True)
+class _PendingBlock:
+    cid: Cid
+    size: int | None  # as declared by the parent
+    depth: int
+
+
+class FileWalk:
+    """A sans-IO reader of a file, which checks each block against the size that its parent declares.
+
+    While `wanted` is not None, pass that block (verified) to `feed`, which returns the next, possibly empty, chunk.
+    Raises MalformedNodeError, or TooLargeError if the root declares more than `max_bytes`.
+    """
+
+    def __init__(self, cid: Cid, max_bytes: int | None = None) -> None:
+        self._stack = [_PendingBlock(cid, None, 0)]
+        self._max_bytes = max_bytes
+        self._allowance = _SPARE_BYTES
+
+    @property
+    def wanted(self) -> Cid | None:
+        return self._stack[-1].cid if self._stack else None
+
+    def upcoming(self, count: int) -> list[Cid]:
+        """Return up to `count` CIDs to prefetch."""
+        return [pending.cid for pending in self._stack[: -count - 1 : -1]]
+
+    def feed(self, block: bytes) -> bytes:
+        pending = self._stack.pop()
+        node = read_node(pending.cid, block)
+        if node.kind not in (Kind.FILE, Kind.RAW):
+            raise MalformedNodeError(f"{pending.cid} is a {node.kind.name.lower()}", expected="a file")
+        if pending.size is None and self._max_bytes is not None and node.size > self._max_bytes:
+            raise TooLargeError(f"{pending.cid} has {node.size} bytes", expected=f"at most {self._max_bytes}")
+        if pending.size is not None and pending.size != node.size:
+            raise MalformedNodeError(f"{pending.cid} has {node.size} bytes", expected=f"{pending.size} per its parent")
+        self._allowance += (_MAX_OVERHEAD * node.size if pending.size is None else 0) - len(block)
+        if self._allowance < 0:
+            raise MalformedNodeError(f"the file's blocks take more than {_MAX_OVERHEAD} times its size")
+        if node.links and pending.depth >= MAX_DEPTH:
+            raise MalformedNodeError(f"the file's DAG is deeper than {MAX_DEPTH} levels")
+        children = zip(node.links, node.block_sizes, strict=True)
+        self._stack += reversed([_PendingBlock(link.cid, size, pending.depth + 1) for link, size in children])
+        return node.data
+
+
+def export_file(cid: Cid, get: Get, max_bytes: int | None = None) -> Iterator[bytes]:
+    """Yield a file's chunks using `FileWalk`. `get` must return verified blocks."""
+    walk = FileWalk(cid, max_bytes)
+    while (wanted := walk.wanted) is not None:
+        if chunk := walk.feed(get(wanted)):
+            yield chunk
+
+
+def list_directory(cid: Cid, block: bytes) -> tuple[Link, ...]:
+    """Return a directory's entries. Raises MalformedNodeError for other nodes."""
+    node = read_node(cid, block)
+    if node.kind is Kind.SHARD:
+        raise MalformedNodeError(f"{cid} is a sharded directory", expected="a basic directory (up to ~4,000 entries)")
+    if node.kind is not Kind.DIRECTORY:
+        raise MalformedNodeError(f"{cid} is a {node.kind.name.lower()}", expected="a directory")
+    if len({link.name for link in node.links}) < len(node.links):
+        raise MalformedNodeError(f"{cid} has duplicate entry names")
+    return node.links
+
+
+def read_directory(cid: Cid, block: bytes, get: Get) -> Iterator[Link]:
+    """Yield the entries of a basic or sharded (HAMT) directory. Raises MalformedNodeError."""
+    if read_node(cid, block).kind is not Kind.SHARD:
+        yield from list_directory(cid, block)
+        return
+    pending, seen = [(cid, 0)], set[bytes]()
+    while pending:
+        shard, depth = pending.pop()
+        node = read_node(shard, get(shard))
+        # Every shard leads to an entry within a few levels, so the caller's limit on entries bounds the work.
+        if node.kind is not Kind.SHARD or not node.links or shard.digest in seen or depth > MAX_DEPTH:
+            raise MalformedNodeError(f"{cid} is not a valid sharded directory")
+        seen.add(shard.digest)
+        # A name starts with its bucket in hexadecimal. A bucket alone links to the next level.
+        width = len(f"{node.fanout - 1:X}")
+        for link in node.links:
+            if len(link.name) == width:
+                pending.append((link.cid, depth + 1))
+            else:
+                yield Link(link.cid, link.name[width:], link.total_size)
+
+
+def cid_of(data: bytes) -> Cid:
+    """Return the CID that `import_file` would assign to `data`, without storing it."""
+    writer = FileWriter(lambda _cid, _block: None)
+    view = memoryview(data)
+    for start in range(0, len(data), CHUNK_BYTES):
+        writer.write(bytes(view[start : start + CHUNK_BYTES]))
+    return writer.finish().cid

@@ -1,0 +1,217 @@
+"""The services every participant runs: a peer, a block store, and a local Kubo RPC server that exposes both."""
+
+import contextlib
+import os
+import secrets
+from collections.abc import AsyncIterator, Iterable, Iterator, Sequence
+from dataclasses import dataclass, field
+from ipaddress import ip_address
+from pathlib import Path
+from typing import Self
+
+from filelock import FileLock, Timeout
+
+from hydra_node.ipfs.blockstore.fetching import FetchingReader, FetchLeaves
+from hydra_node.ipfs.blockstore.maintenance import Maintenance
+from hydra_node.ipfs.blockstore.store import BlockStore
+from hydra_node.ipfs.kubo.bridge import KuboBridge, TimedFetch
+from hydra_node.ipfs.kubo.client import IpfsClient
+from hydra_node.ipfs.kubo.server import KuboRpcServer, Traffic
+from hydra_node.p2p.address import PeerAddress, parse_port
+from hydra_node.p2p.dht.service import STATE_FILE, load_state
+from hydra_node.p2p.errors import DirectoryBusyError, InvalidAddressError
+from hydra_node.p2p.exchange.banlist import BanList
+from hydra_node.p2p.exchange.blocks import BlockExchange, ExchangeOptions
+from hydra_node.p2p.exchange.download import Downloads
+from hydra_node.p2p.exchange.provider import PinProvider
+from hydra_node.p2p.identity import Identity, PeerId
+from hydra_node.p2p.node.peer import NodeOptions, PeerNode
+from hydra_node.p2p.tasks import TaskOwner
+from hydra_node.p2p.transport.peerstore import PEERSTORE_FILE, read_addresses
+
+API_FILE = "api"
+"""Owner-only file in the data directory that holds the Kubo RPC URL, with its secret, while the host runs."""
+ADDRESS_FILE = "address"
+MAX_SAVED_PEERS = 16  # from which a guest bootstraps
+
+
+@dataclass(frozen=True, slots=True)
+class Host:
+    """A running IPFS node that provides its pinned content to peers and fetches missing blocks from them.
+
+    Attributes:
+        directory: Data directory.
+        identity: The peer's key pair.
+        node: Peer connections and the DHT.
+        store: Local block store.
+        exchange: Block exchange with other peers.
+        ipfs: Synchronous client of the Kubo RPC server. From asyncio code, call it with `asyncio.to_thread`.
+        api: URL of the Kubo RPC server. It includes the server's secret, so never print it.
+        address: Address that other peers can dial.
+        fetch: Fetches blocks into the store, from peers and from the Kubo daemon if there is one.
+    """
+
+    directory: Path
+    identity: Identity
+    node: PeerNode
+    store: BlockStore
+    exchange: BlockExchange
+    ipfs: IpfsClient
+    api: str = field(repr=False)
+    address: PeerAddress
+    fetch: TimedFetch
+
+    @property
+    def peer_id(self) -> PeerId:
+        """This host's peer ID."""
+        return self.identity.peer_id
+
+    @classmethod
+    @contextlib.asynccontextmanager
+    async def start(
+        cls,
+        directory: Path,
+        *,
+        listen: str = "",
+        bootstrap: Sequence[str] = (),
+        guest: bool = False,
+        upload_limit: float | None = None,
+        options: NodeOptions | None = None,
+        ipfs_api: str | None = None,
+    ) -> AsyncIterator[Self]:
+        """Run a host for the duration of an `async with` block.
+
+        Args:
+            directory: Data directory for the key, the peer store and blocks.
+            listen: `HOST:PORT`; port 0 picks a free one. The default is reachable by the bootstrap or saved peers.
+            bootstrap: Multiaddrs of bootstrap peers, which may still be offline.
+            guest: Share the block store with the directory's node, which may be running, under a temporary peer key.
+                A guest also bootstraps from that node and its peers, and leaves the store's maintenance to it.
+            upload_limit: Total block upload rate in bytes per second, or None for unlimited.
+            options: Transport, DHT and relay settings.
+            ipfs_api: RPC address of a Kubo daemon to bridge to, or "" for none. The default is HYDRA_IPFS_API.
+
+        Raises:
+            InvalidAddressError: `listen` or a bootstrap address is malformed.
+            PortUnavailableError: The listen address cannot be bound.
+            IdentityFileUnusableError: The key file cannot be created or loaded.
+            DirectoryBusyError: Another process is using `directory`.
+            StorageError: The block store or the RPC server cannot be opened, or `ipfs_api` is malformed.
+        """
+        entries = [PeerAddress.parse(text) for text in bootstrap] + (_known_peers(directory) if guest else [])
+        state = directory / ("guest" if guest else "peer")
+        host, port = parse_listen(listen or default_listen_address(bootstrap_hosts(entries, state)))
+        owner = Identity.load_or_create(directory / "peer.key")
+        identity = Identity.generate() if guest else owner
+        store = BlockStore(directory / "store")
+        async with contextlib.AsyncExitStack() as stack:
+            if not guest:
+                stack.enter_context(lock_directory(directory, label="--data-dir"))
+            node = await stack.enter_async_context(
+                PeerNode.start(identity, host, port, entries, state, options=options)
+            )
+            assert node.address is not None
+            exchange = BlockExchange(
+                node, store, ExchangeOptions(upload=upload_limit), BanList(None if guest else state / "banlist.json")
+            )
+            downloads = Downloads(node, store, exchange)
+            fetch: TimedFetch = exchange.fetch
+            fetch_leaves: FetchLeaves = downloads.fetch_below
+            if kubo := os.environ.get("HYDRA_IPFS_API") if ipfs_api is None else ipfs_api:
+                bridge = KuboBridge(kubo, store, owner.peer_id, fetch, fetch_leaves)
+                await stack.enter_async_context(bridge.running())
+                fetch, fetch_leaves = bridge.fetch, bridge.fetch_leaves
+            reader = FetchingReader(store, fetch, fetch_leaves)
+            rpc = await stack.enter_async_context(
+                KuboRpcServer(
+                    store,
+                    fetch,
+                    fetch_leaves=fetch_leaves,
+                    secret=secrets.token_hex(16),
+                    traffic=lambda: Traffic(exchange.received, exchange.uploads.sent),
+                )
+            )
+            ipfs = stack.enter_context(IpfsClient(rpc.api))
+            tasks = TaskOwner()
+            stack.push_async_callback(tasks.close)
+            if not guest:
+                stack.enter_context(_published(directory / API_FILE, rpc.api))
+                stack.enter_context(_published(directory / ADDRESS_FILE, str(node.address)))
+                tasks.start(PinProvider(store, exchange).run())
+                tasks.start(Maintenance(store, reader).run())
+            yield cls(directory, identity, node, store, exchange, ipfs, rpc.api, node.address, fetch)
+
+
+@contextlib.contextmanager
+def lock_directory(directory: Path, *, label: str) -> Iterator[None]:
+    """Lock a data directory, because two processes that share a key would receive each other's traffic.
+
+    Raises DirectoryBusyError, whose remedy refers to the directory as `label` (for example, a CLI option).
+    """
+    lock = FileLock(directory / "running", thread_local=False)
+    try:
+        lock.acquire(timeout=0)
+    except Timeout:
+        raise DirectoryBusyError(
+            f"another process runs a node in {directory}", remedy=f"stop it, or choose another {label}"
+        ) from None
+    try:
+        yield
+    finally:
+        lock.release()
+
+
+@contextlib.contextmanager
+def _published(path: Path, text: str) -> Iterator[None]:
+    """Write an owner-only file for local clients and remove it on exit. A crash leaves a stale file."""
+    path.unlink(missing_ok=True)
+    with os.fdopen(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "w", encoding="ascii") as file:
+        file.write(text)
+    try:
+        yield
+    finally:
+        path.unlink(missing_ok=True)
+
+
+def read_api_address(directory: Path) -> str:
+    """Return the Kubo RPC URL of the host running in `directory`. Raises DirectoryBusyError."""
+    try:
+        return (directory / API_FILE).read_text(encoding="ascii")
+    except FileNotFoundError:
+        raise DirectoryBusyError(f"the node in {directory} is starting or shutting down", remedy="try again") from None
+
+
+def _known_peers(directory: Path) -> list[PeerAddress]:
+    """Return the address of the directory's node, if it runs, and those of the peers that it has saved."""
+    saved = [each for each in read_addresses(directory / "peer" / PEERSTORE_FILE) if each.relay is None]
+    with contextlib.suppress(FileNotFoundError, InvalidAddressError):
+        saved.insert(0, PeerAddress.parse((directory / ADDRESS_FILE).read_text(encoding="ascii")))
+    return saved[:MAX_SAVED_PEERS]
+
+
+def bootstrap_hosts(entries: Iterable[PeerAddress], state_dir: Path | None) -> list[str]:
+    """Return the IP addresses of the bootstrap peers or, if there are none, of the peers saved by the last run."""
+    if (own := [entry.host for entry in entries]) or state_dir is None:
+        return own
+    saved = [host for host, _ in load_state(state_dir / STATE_FILE)[0]]
+    return saved or [address.host for address in read_addresses(state_dir / PEERSTORE_FILE)]
+
+
+def default_listen_address(others: Iterable[str]) -> str:
+    """Return a listen address reachable from the given IP addresses: loopback, unless one of them is remote."""
+    hosts = [ip_address(other) for other in others]
+    if all(host.is_loopback for host in hosts):
+        return "[::1]:0" if hosts and all(host.version == 6 for host in hosts) else "127.0.0.1:0"
+    return "[::]:0" if any(host.version == 6 for host in hosts) else "0.0.0.0:0"
+
+
+def parse_listen(text: str) -> tuple[str, int]:
+    """Parse HOST:PORT, where HOST is an IP literal (IPv6 in brackets) and PORT may be 0. Raises InvalidAddressError."""
+    name, _, port = text.rpartition(":")
+    try:
+        host = str(ip_address(name.removeprefix("[").removesuffix("]")))
+    except ValueError as error:
+        raise InvalidAddressError(
+            f"invalid listen address {text!r}", expected="IP:PORT such as 127.0.0.1:4001"
+        ) from error
+    return host, 0 if port == "0" else parse_port(port)

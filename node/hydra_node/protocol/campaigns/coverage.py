@@ -1,0 +1,83 @@
+"""How well a campaign's data covers its groups: the classes, and those that its sponsor wants."""
+
+from collections import Counter
+from collections.abc import Iterable, Sequence
+from itertools import chain
+from typing import NamedTuple
+
+from hydra_node.datasets.items import Item
+from hydra_node.protocol.campaigns.policy import CampaignPolicy, ItemSchema
+from hydra_node.protocol.campaigns.wants import Want, find_groups
+
+
+class Group(NamedTuple):
+    """How many items of a group the reference has, were submitted, and were accepted. See `find_groups` for numbers."""
+
+    number: int
+    reference: int
+    submitted: int
+    accepted: int
+
+
+class Coverage(NamedTuple):
+    """A group as people see it. `submitted` and `accepted` are None until the campaign is scored."""
+
+    number: int
+    group: str
+    extra_percent: int
+    reference: int
+    submitted: int | None
+    accepted: int | None
+
+    @property
+    def accepted_percent(self) -> int | None:
+        if not self.submitted or self.accepted is None:
+            return None
+        return 100 * self.accepted // self.submitted
+
+
+def distinct(reference: Iterable[Item]) -> list[Item]:
+    """Return the items of a reference set whose features no earlier item has."""
+    first: dict[bytes, Item] = {}
+    for item in reference:
+        first.setdefault(item.features, item)
+    return list(first.values())
+
+
+def count_reference(schema: ItemSchema, wants: Sequence[Want], reference: Sequence[Item]) -> tuple[int, ...]:
+    """Return how many distinct items of a reference set are in each group, by its number."""
+    counts = Counter(chain.from_iterable(find_groups(schema, wants, distinct(reference))))
+    return tuple(counts[number] for number in range(schema.classes + len(wants)))
+
+
+def campaign_coverage(policy: CampaignPolicy, scored: Sequence[Group] = ()) -> list[Coverage]:
+    """Describe a campaign's groups by the validators' counts if it was `scored`, and otherwise by the sponsor's."""
+    declared = [(number, count, None, None) for number, count in enumerate(policy.reference_counts)]
+    return describe_groups(policy.item_schema, policy.wants, scored or declared)
+
+
+def describe_groups(
+    schema: ItemSchema, wants: Sequence[Want], counts: Iterable[tuple[int, int, int | None, int | None]]
+) -> list[Coverage]:
+    """Give names and pay to counts in the form of `Group`.
+
+    Args:
+        schema: The form of the campaign's items.
+        wants: The groups that its sponsor asks for.
+        counts: Untrusted counts. Those of unknown groups are left out.
+
+    Returns:
+        The wanted groups in the sponsor's order, and then the classes, the thinnest first.
+    """
+    by_number = {row[0]: row[1:] for row in counts if 0 <= row[0] < schema.classes + len(wants)}
+    wanted = [
+        Coverage(number, str(want), want.extra_percent, *by_number[number])
+        for number, want in enumerate(wants, schema.classes)
+        if number in by_number
+    ]
+    classes = [
+        Coverage(number, name, 0, *by_number[number])
+        for number, name in enumerate(schema.class_names or ["all"])
+        if number in by_number
+    ]
+    return wanted + sorted(classes, key=lambda row: row.reference)

@@ -1,0 +1,241 @@
+"""Key distribution for sealed submissions (protocol `keys/1`).
+
+A request carries a payload CID and an ephemeral X25519 key, signed by the requester's wallet. The response is an
+envelope encrypted to that key. Any provider of the payload can respond, including validators that already hold the
+keys, so a contributor cannot disclose its data selectively. Access comes from the chain (access.py) or a local grant.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import threading
+import time
+from collections.abc import Awaitable, Callable, Sequence
+from typing import TYPE_CHECKING, Annotated
+
+import msgspec
+
+from hydra_node.chain.bindings.events import Revealed
+from hydra_node.chain.rpc.clock import chain_time
+from hydra_node.chain.wallet.secrets import SecretStore
+from hydra_node.chain.wallet.signatures import recover_signer
+from hydra_node.datasets import items, sealing
+from hydra_node.datasets.dataset import Entry, Manifest, locked_entries
+from hydra_node.datasets.errors import KeyMissingError
+from hydra_node.datasets.sealing import Keys
+from hydra_node.errors import HydraError
+from hydra_node.ipfs.errors import InvalidCidError, StorageError
+from hydra_node.ipfs.ipld.cid import Cid
+from hydra_node.p2p.errors import MalformedFrameError, PeerError
+from hydra_node.p2p.identity import PeerId
+from hydra_node.p2p.node.handler_threads import HandlerThreads
+from hydra_node.p2p.transport.frames import Message
+from hydra_node.protocol.campaigns.access import Access, get_access, is_revoked
+from hydra_node.protocol.campaigns.keyring import KEYS_FOLDER, KeyRecord, KeyRing
+from hydra_node.protocol.campaigns.scores import read_scores
+from hydra_node.protocol.claims import final_result
+
+if TYPE_CHECKING:
+    from hydra_node.chain.contracts.client import ChainClient
+    from hydra_node.p2p.host import Host
+
+log = logging.getLogger(__name__)
+
+PROTOCOL = "keys/1"
+REQUEST_TIMEOUT = 10.0
+RETRY_INTERVAL = 1.0
+REVOCATION_SECONDS = 5.0
+
+
+class AccessDeniedError(HydraError):
+    """The wallet is not authorized to receive the requested keys."""
+
+
+class KeyRequest(msgspec.Struct, frozen=True, array_like=True):
+    """A signed request for the keys of `payload` in campaign `job`, to be encrypted to `recipient`."""
+
+    job: Annotated[int, msgspec.Meta(ge=0)]
+    payload: Annotated[str, msgspec.Meta(max_length=128)]
+    recipient: Annotated[bytes, msgspec.Meta(min_length=32, max_length=32)]
+    signature: Annotated[bytes, msgspec.Meta(min_length=65, max_length=65)]
+
+
+_request = msgspec.msgpack.Decoder(KeyRequest)
+
+
+class KeyExchange:
+    """Client and server for `keys/1`. At most one per host may `serve`, since that registers the protocol handler."""
+
+    def __init__(self, host: Host, client: ChainClient, *, serve: bool = True) -> None:
+        self._host = host
+        self._client = client
+        self._history = client.history
+        self.ring = KeyRing(SecretStore(host.directory / KEYS_FOLDER))
+        self._serving = HandlerThreads(PROTOCOL, host.node.subnet, threads=4, share=2)
+        self._refreshing = threading.Lock()
+        self._now, self._refresh_at = 0, 0.0
+        if serve:
+            host.node.handle(PROTOCOL, self._handle_request)
+
+    async def obtain(self, job: int, payload: Cid, timeout: float, verify: Callable[[Keys], Awaitable[bytes]]) -> Keys:
+        """Request a payload's keys from its providers, then store and return them.
+
+        `verify` returns the items root, or raises StorageError for wrong keys. Raises KeyMissingError after `timeout`
+        seconds.
+        """
+        try:
+            async with asyncio.timeout(timeout):
+                while True:
+                    async for peers in self._host.exchange.candidates(payload):
+                        if record := await self._race(peers, job, payload, verify):
+                            await asyncio.to_thread(self.ring.add, record)
+                            return record.keys
+                    await self._host.exchange.pause(RETRY_INTERVAL)
+        except TimeoutError:
+            raise KeyMissingError(
+                f"no peer provided the keys for {payload} within {timeout:.0f} s",
+                remedy="check that its contributor or another key holder is online",
+            ) from None
+
+    async def unlock(self, manifest: Manifest, timeout: float) -> int:
+        """Fetch the missing keys of a dataset and return the number of payloads unlocked.
+
+        Raises KeyMissingError after `timeout` seconds per payload, or StorageError if a payload cannot be read.
+        """
+        ipfs = self._host.ipfs
+        await asyncio.to_thread(self._history.refresh)
+        locked = await asyncio.to_thread(locked_entries, ipfs, manifest, self.ring.get_keys)
+        for entry in locked:
+            await self._unlock_entry(manifest.schema, entry, timeout)
+        return len(locked)
+
+    async def _unlock_entry(self, schema: items.Schema, entry: Entry, timeout: float) -> None:
+        if not (revealed := self._history.find(Revealed, submission_id=entry.submission)):
+            raise KeyMissingError(f"submission {entry.submission} is not on this chain", remedy="check --deployment")
+        sealed = sealing.unpack(await asyncio.to_thread(self._host.ipfs.cat, entry.payload), schema=schema)
+
+        async def verify(keys: Keys) -> bytes:
+            await asyncio.to_thread(sealed.open, keys, entry.accepted)
+            return revealed[0].items_root
+
+        await self.obtain(revealed[0].job_id, entry.payload, timeout, verify)
+        await asyncio.to_thread(self._host.ipfs.pin, entry.payload)  # so that peers find this node as a key holder
+
+    async def follow_revocations(self) -> None:
+        """Destroy the keys of revoked submissions until canceled."""
+        while True:
+            try:
+                await asyncio.to_thread(self._forget_revoked)
+            except HydraError as error:
+                log.warning("failed to process revocations: %s", error)
+            await asyncio.sleep(REVOCATION_SECONDS)
+
+    def _forget_revoked(self) -> None:
+        self._history.refresh()
+        now = chain_time(self._client.rpc)
+        for record in self.ring.all():
+            if is_revoked(self._history, record, now):
+                self.forget(record.payload, record.job)
+
+    def forget(self, payload: Cid, job: int | None = None) -> None:
+        """Destroy a payload's keys, and unpin it unless another campaign needs it (blocking)."""
+        self.ring.forget(payload, job)
+        if self.ring.get(payload):
+            return
+        try:
+            self._host.ipfs.unpin(payload)
+        except StorageError as error:
+            log.debug("%s was not pinned: %s", payload, error)
+
+    # Client
+
+    async def _race(
+        self, peers: Sequence[PeerId], job: int, payload: Cid, verify: Callable[[Keys], Awaitable[bytes]]
+    ) -> KeyRecord | None:
+        """Ask all peers at once, so that silent ones cannot use up the timeout."""
+        private, recipient = sealing.new_recipient()
+        context = self._signing_context(job, payload, recipient)
+        signature = await asyncio.to_thread(self._client.sign_message, context)
+        body = msgspec.msgpack.encode(KeyRequest(job, str(payload), recipient, signature))
+
+        def unseal(envelope: bytes) -> Keys:
+            return sealing.open_envelope(envelope, private, context)
+
+        requests = [asyncio.create_task(self._request_keys(peer, body, unseal)) for peer in peers]
+        try:
+            for response in asyncio.as_completed(requests):
+                keys = await response
+                try:
+                    if keys is not None:
+                        return KeyRecord(payload, job, keys, await verify(keys))
+                except StorageError as error:
+                    log.debug("a peer sent wrong keys for %s: %s", payload, error)
+            return None
+        finally:
+            for request in requests:
+                request.cancel()
+            await asyncio.gather(*requests, return_exceptions=True)
+
+    async def _request_keys(self, peer: PeerId, body: bytes, unseal: Callable[[bytes], Keys]) -> Keys | None:
+        try:
+            response = await self._host.node.request(peer, PROTOCOL, body, timeout=REQUEST_TIMEOUT)
+            return await asyncio.to_thread(unseal, bytes(response.payload))
+        except (PeerError, StorageError) as error:
+            log.debug("key request to %s failed: %s", peer, error)
+        except (OSError, MemoryError):
+            raise
+        except Exception:  # one peer's input must not abort the requests to all others
+            log.exception("unexpected failure of a key request to %s", peer)
+        return None
+
+    # Server
+
+    async def _handle_request(self, peer: PeerId, message: Message) -> Message:
+        try:
+            request = _request.decode(message.body)
+            payload = Cid.parse(request.payload)
+        except (msgspec.DecodeError, RecursionError, InvalidCidError) as error:
+            raise MalformedFrameError(f"malformed key request: {error}") from error
+        return await self._serving.run(peer, self._respond, peer, request, payload)
+
+    def _respond(self, peer: PeerId, request: KeyRequest, payload: Cid) -> Message:
+        context = self._signing_context(request.job, payload, request.recipient)
+        wallet, record = recover_signer(context, request.signature), self.ring.get(payload, request.job)
+        if wallet is None or record is None:
+            raise AccessDeniedError(f"no keys for {payload} are available to {wallet or 'an invalid signer'}")
+        keys = self._authorized_keys(wallet, record)
+        log.info("sent keys for %s to %s at %s", payload, wallet, peer)
+        return Message(b"", sealing.seal_envelope(keys, request.recipient, context))
+
+    def _refresh(self) -> None:
+        """Read the chain, unless that would take over a tenth of the time: anyone can send requests."""
+        with self._refreshing:
+            if (started := time.monotonic()) >= self._refresh_at:
+                self._history.refresh()
+                self._now = chain_time(self._client.rpc)
+                self._refresh_at = started + min(10 * (time.monotonic() - started), REVOCATION_SECONDS)
+
+    def _authorized_keys(self, wallet: str, record: KeyRecord) -> Keys:
+        """Return the keys that `wallet` is authorized to receive, or raise AccessDeniedError."""
+        self._refresh()
+        if is_revoked(self._history, record, self._now):
+            raise AccessDeniedError(f"{record.payload} was revoked")
+        # Before the reveal, a validator could still submit the data as its own.
+        reveals = self._history.find(Revealed, job_id=record.job, cid=str(record.payload))
+        access = get_access(self._client, record.job, wallet) if reveals else Access.NONE
+        if access is Access.ALL or self.ring.has_granted(record.payload, wallet):
+            return record.keys
+        if access is Access.ACCEPTED and (result := final_result(self._history, record.job)):
+            scores = read_scores(self._host.ipfs.get_node(Cid.parse(result.evidence_cid)))
+            ids = {event.submission_id for event in reveals}
+            return record.keys.only(
+                index for entry in scores.submissions if entry.id in ids for index in entry.accepted
+            )
+        raise AccessDeniedError(f"{wallet} is not authorized to decrypt {record.payload}", remedy="request access")
+
+    def _signing_context(self, job: int, payload: Cid, recipient: bytes) -> bytes:
+        """Return the message that the wallet signs, which is also the envelope's HPKE `info`."""
+        deployment = self._client.deployment
+        registry = self._client.submissions.address.lower()
+        return f"hydra-keys:{deployment.chain_id}:{registry}:{job}:{payload}:{recipient.hex()}".encode()

@@ -1,0 +1,190 @@
+"""Conversion of users' data to a campaign's fixed-shape items."""
+
+import logging
+import math
+from collections import Counter
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+from msgspec.structs import replace
+from numpy.typing import NDArray
+
+from hydra_node.datasets import features, items, records
+from hydra_node.datasets.columns import Column, Row, abbreviate, to_node, with_role
+from hydra_node.datasets.errors import InvalidDataError
+from hydra_node.datasets.readers import ReadOptions, Report, roles
+from hydra_node.datasets.readers.table import Table, open_table
+from hydra_node.datasets.readers.values import MISSING
+from hydra_node.protocol.campaigns.policy import ItemSchema
+
+MIN_NAME_BYTES = 64
+"""Room for the name of a category, however short those of the reference set are."""
+_ITEM_OVERHEAD = 128
+"""Upper bound on the bytes that framing and encryption add to an item."""
+_log = logging.getLogger(__name__)
+
+
+def infer_schema(table: Table, *, text_bytes: int | None = None, image_size: int | None = None) -> dict[str, Any]:
+    """Return the `ItemSchema` fields for a reference set.
+
+    Args:
+        table: The reference set.
+        text_bytes: Maximum length of a text, conversation or category. The default is twice the longest in its column.
+        image_size: Side to resize images to. The default is their most common size, reduced to 128 pixels.
+
+    Raises:
+        InvalidDataError: The data is not suitable for a campaign.
+    """
+    columns = tuple(table.infer_columns(keep_unused=False).values())
+    inputs, labels = features.encoded_columns(columns), with_role(columns, "label")
+    if labels and labels[0].kind != "category":
+        raise InvalidDataError(
+            f"{table.name}: the label {labels[0].name!r} is of the kind {labels[0].describe()}",
+            expected="one class per item in a campaign",
+            remedy=f"name another --label, pass --label-kind category if these are classes, or --drop {labels[0].name}",
+        )
+    first, dtype = inputs[0], features.raw_dtype(inputs)
+    if is_text := first.kind in ("text", "messages"):
+        inputs = [replace(c, shape=(text_bytes or 2 * max(1, table.profiles[c.name].longest),)) for c in inputs]
+    elif first.kind == "image" and image_size:
+        inputs = [replace(first, shape=(image_size, image_size, *first.shape[2:]))]
+    if labels and len(labels[0].names) < 2:
+        raise InvalidDataError(
+            f"{table.name} has only one class", remedy=f"add another, or for texts pass --drop {labels[0].name}"
+        )
+    shape = features.feature_shape(inputs, normalize=False)
+    if records.is_table(inputs):
+        inputs = [_with_room_for_names(column, text_bytes) for column in inputs]
+        dtype, shape = "u1", (records.size(inputs),)
+    return {
+        "modality": "text" if is_text else "image" if dtype == "u1" and len(shape) > 1 else "tabular",
+        "dtype": dtype,
+        "shape": shape,
+        "scale": {"image": 255, "array": first.scale}.get(first.kind, 1),
+        "classes": len(labels[0].names) if labels else 1,
+        "columns": to_node(inputs + labels),
+    }
+
+
+def read_items(
+    path: Path, schema: ItemSchema, options: ReadOptions | None = None, report: Report = _log.info
+) -> list[items.Item]:
+    """Read a file, folder or archive as a campaign's items. See `to_items`."""
+    with open_table(path, options or ReadOptions(), report) as table:
+        return to_items(table, schema)
+
+
+def to_items(table: Table, schema: ItemSchema) -> list[items.Item]:
+    """Convert a table to items, matching columns and classes by name and resizing images. Raises InvalidDataError."""
+    size = items.item_bytes(items.Schema.of(schema))
+    if table.count > (limit := min(items.MAX_ITEMS, items.MAX_PAYLOAD_BYTES // (size + _ITEM_OVERHEAD))):
+        raise InvalidDataError(f"{table.name} has {table.count:,} items", expected=f"at most {limit:,} of this size")
+    matched = _match_columns(table, schema.typed_columns())
+    if extra := [name for name in table.profiles if name not in matched]:
+        table.report(f"left out columns that the campaign does not collect: {abbreviate(extra)}")
+    gaps = {
+        column.name: _note_categories(table, name, column)
+        for name, column in matched.items()
+        if column.kind == "category" and column.role == "input"
+    }
+    columns, found = tuple(matched.values()), []
+    for where, row in table.rows(matched):
+        missing = {name: None for name, spellings in gaps.items() if row[name] in spellings}
+        try:
+            found.append(_to_item(schema, columns, row | missing))
+        except InvalidDataError as error:
+            raise InvalidDataError(f"{where}, {error.what}", expected=error.expected, remedy=error.remedy) from error
+    return found
+
+
+def table_cells(schema: ItemSchema, found: Sequence[items.Item]) -> tuple[NDArray[np.float32], NDArray[np.object_]]:
+    """Return what the rows of a tabular campaign hold, in the order of its columns.
+
+    Args:
+        schema: A tabular schema, with or without named columns.
+        found: `n` well-formed items.
+
+    Returns:
+        The unscaled numbers (n, p), with arrays flattened and NaN for a gap, and the names of the categories (n, q),
+        with "" for a gap.
+    """
+    columns, raw = schema.typed_columns(), [item.features for item in found]
+    if records.is_table(columns):
+        return records.decode_all(columns, raw)
+    numbers = np.frombuffer(b"".join(raw), items.numpy_dtype(schema)).reshape(len(raw), math.prod(schema.shape))
+    return numbers.astype(np.float32), np.empty((len(raw), 0), dtype=object)
+
+
+def _with_room_for_names(column: Column, name_bytes: int | None) -> Column:
+    if column.kind != "category":
+        return column
+    longest = max((len(name.encode()) for name in column.names), default=0)
+    return replace(column, shape=(name_bytes or max(MIN_NAME_BYTES, 2 * longest),))
+
+
+def _note_categories(table: Table, name: str, column: Column) -> set[str]:
+    """Report a column's new categories, which may be typing errors, and return the spellings that mean a gap."""
+    profile = table.profiles[name]
+    # "None" can be an answer and "NA" a country, so they are gaps only where gaps are known to occur.
+    gaps = set(MISSING if column.missing else table.gap_spellings).difference(column.names)
+    spelled_out = sorted(profile.placeholders & (gaps - {""}))
+    if spelled_out:
+        table.report(f"column {name!r}: read as missing: {abbreviate(spelled_out)}")
+    new = sorted((profile.names | profile.placeholders).difference(column.names, gaps))
+    if new:
+        table.report(f"column {name!r}: kept categories that the reference set lacks: {abbreviate(new)}")
+    return gaps
+
+
+def _to_item(schema: ItemSchema, columns: Sequence[Column], row: Row) -> items.Item:
+    if records.is_table(columns):
+        label = next((row[column.name] for column in with_role(columns, "label")), 0)
+        return items.Item(records.encode(columns, row), label)
+    values, labels = features.to_features(columns, [row], normalize=False)
+    return items.Item(values.astype(items.numpy_dtype(schema)).tobytes(), int(labels[0]))
+
+
+def _match_columns(table: Table, columns: tuple[Column, ...]) -> dict[str, Column]:
+    """Return the campaign's columns, keyed by their names in `table`."""
+    matched: dict[str, Column] = {}
+    per_role = Counter(column.role for column in columns)
+    for column in columns:
+        name = _source_name(table, column, alone=per_role[column.role] == 1)
+        if name not in table.profiles or name in matched:
+            raise InvalidDataError(
+                f"{table.name} has no column {name or column.name!r}",
+                expected=f"the campaign's columns {abbreviate([each.name for each in columns], 20)}",
+                remedy="rename or convert yours; --label, --text and --image name single columns",
+            )
+        if name != column.name:
+            table.report(f"using column {name!r} as {column.name!r}")
+        profile, shape = table.profiles[name], column.shape
+        pixels = column.kind == "image" or (column.dtype == "uint8" and len(shape) > 1 and shape[2:] in ((), (3,)))
+        # Image files and pixel arrays are interchangeable.
+        convertible = pixels and not records.is_table(columns) and profile.kind in ("image", "array")
+        matched[name] = replace(column, kind=profile.kind, dtype="uint8") if convertible else column
+        if pixels and (resized := sum(count for size, count in profile.sizes.items() if size != shape[:2])):
+            table.report(f"resized {resized:,} image(s) to the campaign's {shape[1]} x {shape[0]} pixels")
+        if pixels and len(shape) == 2 and profile.counts["color"]:
+            table.report("converted color images to the campaign's grayscale")
+    return matched
+
+
+def _source_name(table: Table, column: Column, *, alone: bool) -> str:
+    """Return the name of `column` in `table`. If it is `alone` in its role, the table may call it anything."""
+    options = table.options
+    given = {"label": options.label, "input": options.text or options.image}.get(column.role, "") if alone else ""
+    if given or column.name in table.profiles:
+        return given or column.name
+    if similar := [name for name in table.profiles if name.casefold() == column.name.casefold()]:
+        return similar[0]
+    if column.role == "label":
+        return roles.find_label(table.profiles, options)
+    if not alone or column.kind in ("number", "category"):
+        return ""
+    kinds = ("image", "array") if column.kind in ("image", "array") else (column.kind,)
+    assigned = roles.assign(table.profiles, options, declared=table.profiles).items()  # by the campaign
+    found = [name for name, (kind, role) in assigned if kind in kinds and role == column.role]
+    return found[0] if len(found) == 1 else ""

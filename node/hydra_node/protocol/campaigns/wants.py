@@ -1,0 +1,253 @@
+"""The groups that a sponsor asks for, such as `Black women: sex=Female,race=Black +50%`.
+
+A group is a conjunction of conditions on an item's class, cells, pixels or words. Contributors declare nothing besides
+the item, and every measure is exact, so all validators find the same members.
+"""
+
+from __future__ import annotations
+
+import csv
+import operator
+import re
+from collections.abc import Callable, Iterator, Sequence
+from enum import Enum
+from functools import lru_cache
+from typing import TYPE_CHECKING, Any, Literal
+from unicodedata import ucd_3_2_0
+
+import numpy as np
+from pydantic import BaseModel, ConfigDict, Field, ValidationError
+
+from hydra_node.datasets import items, records
+from hydra_node.datasets.columns import Column, abbreviate, with_role
+from hydra_node.datasets.readers import values
+from hydra_node.errors import HydraError, first_validation_error
+
+if TYPE_CHECKING:
+    from hydra_node.protocol.campaigns.policy import ItemSchema
+
+MAX_WANTS, MAX_CONDITIONS = 32, 8
+MAX_GROUPS = items.MAX_CLASSES + MAX_WANTS
+DEFAULT_EXTRA_PERCENT, MAX_EXTRA_PERCENT = 50, 400
+_GRAY_SPREAD = 2  # the mean difference between channels that compression may leave in a gray photo
+_WANT = re.compile(r"(?:(?P<title>[^=<>]*):\s)?(?P<conditions>.*?)(?:\s\+(?P<extra>\d{1,9})%)?", re.DOTALL)
+_CONDITION = re.compile(r"(.+?)(!=|<=|>=|=|<|>)(.*)")
+_STRAY_SYNTAX = re.compile(r"^=|\sand\s.*[=<>]|\s[0-9]+%$")
+_COMPARISONS: dict[str, Callable[[Any, Any], bool]] = {
+    "=": operator.eq,
+    "!=": operator.ne,
+    "<": operator.lt,
+    "<=": operator.le,
+    ">": operator.gt,
+    ">=": operator.ge,
+}
+
+
+class InvalidWantError(HydraError):
+    """A wanted group is malformed, or does not apply to a campaign's items."""
+
+
+class Condition(BaseModel):
+    """A comparison of a column or measure with a value, such as `age>65`."""
+
+    model_config = ConfigDict(frozen=True, extra="forbid")
+
+    subject: str = Field(max_length=200)
+    comparison: Literal["=", "!=", "<", "<=", ">", ">="]
+    value: str = Field(min_length=1, max_length=values.MAX_NAME)
+
+    def __str__(self) -> str:
+        return f"{self.subject}{self.comparison}{self.value}"
+
+
+class Want(BaseModel):
+    """The items that meet all `conditions`, and how much more each accepted one earns."""
+
+    model_config = ConfigDict(frozen=True, extra="forbid")
+
+    title: str = Field(default="", max_length=80)
+    conditions: tuple[Condition, ...] = Field(min_length=1, max_length=MAX_CONDITIONS, fail_fast=True)
+    extra_percent: int = Field(default=0, ge=0, le=MAX_EXTRA_PERCENT)
+
+    def __str__(self) -> str:
+        # A title never stands alone, since it could promise something else than the conditions pay for.
+        conditions = ", ".join(map(str, self.conditions))
+        return f"{self.title} ({conditions})" if self.title else conditions
+
+
+class _Subject(Enum):
+    """What a condition is about. A measure's value is its name in conditions."""
+
+    CLASS = "class"
+    CATEGORY = "category"
+    NUMBER = "number"
+    BRIGHTNESS = "brightness"
+    GRAYSCALE = "grayscale"
+    WORDS = "words"
+    MENTIONS = "mentions"
+
+
+_PHOTO_MEASURES = (_Subject.BRIGHTNESS, _Subject.GRAYSCALE)
+_TEXT_MEASURES = (_Subject.WORDS, _Subject.MENTIONS)
+_NUMERIC = (_Subject.NUMBER, _Subject.BRIGHTNESS, _Subject.WORDS)
+
+
+def parse_wants(options: Sequence[str], schema: ItemSchema) -> tuple[Want, ...]:
+    """Parse the values of `--want`.
+
+    Args:
+        options: Each is `[TITLE: ]CONDITION[,CONDITION...][ +PERCENT%]`. A condition with a comma is double-quoted.
+        schema: The form of the campaign's items.
+
+    Returns:
+        The groups. One without a percentage pays DEFAULT_EXTRA_PERCENT, or nothing extra if it `is_editable`.
+
+    Raises:
+        InvalidWantError: An option is malformed or does not apply to the items.
+    """
+    if len(options) > MAX_WANTS:
+        raise InvalidWantError(f"{len(options)} groups are wanted", expected=f"at most {MAX_WANTS}")
+    return tuple(_parse(option, schema) for option in options)
+
+
+def check_wants(wants: Sequence[Want], schema: ItemSchema) -> None:
+    """Raise InvalidWantError or InvalidDataError unless every condition can be tested on a campaign's items."""
+    if not wants:
+        return
+    subjects, class_names = _subjects(schema), schema.class_names
+    columns = {column.name: column for column in schema.typed_columns()}
+    for condition in (condition for want in wants for condition in want.conditions):
+        subject, invalid = subjects.get(condition.subject), f"invalid condition {str(condition)!r}"
+        if subject is None:
+            raise InvalidWantError(invalid, expected=f"one about {abbreviate(list(subjects), 30)}")
+        if subject in _NUMERIC:
+            _number(condition.value)
+        elif condition.comparison not in ("=", "!="):
+            raise InvalidWantError(invalid, expected="= or !=, since it is not about a number")
+        elif subject is _Subject.CATEGORY:
+            column = columns[condition.subject]
+            records.encode_name(column, condition.value)
+            if condition.value not in column.names and _STRAY_SYNTAX.search(condition.value):
+                raise InvalidWantError(invalid, expected="a single =, commas between conditions, and + before a rate")
+        elif subject is _Subject.CLASS and condition.value not in class_names:
+            raise InvalidWantError(invalid, expected=f"one of the classes {abbreviate(class_names)}")
+        elif subject is _Subject.GRAYSCALE and condition.value not in ("yes", "no"):
+            raise InvalidWantError(invalid, expected="yes or no")
+        elif subject is _Subject.MENTIONS and _searchable(condition.value).isspace():
+            raise InvalidWantError(invalid, expected="a word or phrase")
+
+
+def is_editable(want: Want, schema: ItemSchema) -> bool:
+    """Return whether an item could join the group by being darkened, cut short, padded or the like."""
+    subjects = _subjects(schema)
+    return any(subjects[condition.subject] in _PHOTO_MEASURES + _TEXT_MEASURES for condition in want.conditions)
+
+
+def find_groups(schema: ItemSchema, wants: Sequence[Want], found: Sequence[items.Item]) -> Iterator[list[int]]:
+    """Yield the groups of each item.
+
+    Args:
+        schema: The form of the campaign's items.
+        wants: Groups that passed `check_wants`.
+        found: Untrusted items. One with a wrong size or label is in no group.
+
+    Yields:
+        Group numbers. Every class is a group, numbered by its label, and `wants[i]` is `schema.classes + i`.
+    """
+    subjects, columns, class_names = _subjects(schema), schema.typed_columns(), schema.class_names
+    class_subjects = [name for name, subject in subjects.items() if subject is _Subject.CLASS]
+    for item in found:
+        if len(item.features) != items.item_bytes(schema) or not 0 <= item.label < schema.classes:
+            yield []
+            continue
+        facts = _measure(schema, columns, item.features) if wants else {}
+        for name in class_subjects:
+            facts[name] = class_names[item.label]
+        groups = [item.label]
+        for number, want in enumerate(wants, schema.classes):
+            if all(_holds(each, subjects[each.subject], facts[each.subject]) for each in want.conditions):
+                groups.append(number)
+        yield groups
+
+
+def _parse(option: str, schema: ItemSchema) -> Want:
+    invalid, example = f"invalid --want {option[:200]!r}", 'a group such as "Older women: sex=Female,age>65 +50%"'
+    parts = _WANT.fullmatch(option.strip())
+    if parts is None or len(option.splitlines()) != 1:
+        raise InvalidWantError(invalid, expected=example)
+    conditions = []
+    for text in next(csv.reader([parts["conditions"]], skipinitialspace=True)):
+        match = _CONDITION.fullmatch(text)
+        if match is None:
+            raise InvalidWantError(invalid, expected=example)
+        value, _ = values.parse(match[3])  # spelled as the readers spell a category
+        conditions.append({"subject": match[1].strip(), "comparison": match[2], "value": value})
+    fields = {"title": parts["title"] or "", "conditions": conditions, "extra_percent": parts["extra"] or 0}
+    try:
+        want = Want.model_validate(fields)
+    except ValidationError as error:
+        where, what = first_validation_error(error, Want.model_fields)
+        raise InvalidWantError(f"{invalid}: {where}: {what}", expected=example) from error
+    check_wants([want], schema)
+    if parts["extra"] or is_editable(want, schema):
+        return want
+    return want.model_copy(update={"extra_percent": DEFAULT_EXTRA_PERCENT})
+
+
+def _subjects(schema: ItemSchema) -> dict[str, _Subject]:
+    """Return what conditions may name. A column hides a measure of the same name."""
+    columns, subjects = schema.typed_columns(), {}
+    if schema.modality == "text":
+        subjects = {subject.value: subject for subject in _TEXT_MEASURES}
+    elif _is_photo(schema):
+        subjects = {subject.value: subject for subject in _PHOTO_MEASURES}
+    for column in with_role(columns, "label"):
+        subjects |= {"class": _Subject.CLASS, column.name: _Subject.CLASS}
+    cells = [column for column in with_role(columns, "input") if column.kind in ("number", "category")]
+    return subjects | {column.name: _Subject(column.kind) for column in cells}
+
+
+def _is_photo(schema: ItemSchema) -> bool:
+    return schema.is_picture and schema.dtype == "u1"
+
+
+def _measure(schema: ItemSchema, columns: Sequence[Column], features: bytes) -> dict[str, Any]:
+    """Return an item's cells or measures by name."""
+    if schema.modality == "text":
+        text = re.sub(rb"[\0-\3]+", b" ", features)  # padding, and the marks of a conversation's roles
+        return {"words": len(text.split()), "mentions": _searchable(text.decode(errors="replace"))}
+    if _is_photo(schema):
+        pixels = np.frombuffer(features, np.uint8).astype(np.int64).reshape(schema.shape[0] * schema.shape[1], -1)
+        is_gray = np.ptp(pixels, axis=1).sum() <= _GRAY_SPREAD * len(pixels)
+        return {"brightness": int(pixels.sum()) // pixels.size, "grayscale": "yes" if is_gray else "no"}
+    return records.decode(columns, features) if records.is_table(columns) else {}
+
+
+def _holds(condition: Condition, subject: _Subject, fact: Any) -> bool:
+    if fact is None:
+        return False  # even for !=, or blanking a cell would earn extra pay
+    if subject is _Subject.MENTIONS:
+        is_mentioned = _searchable_phrase(condition.value) in fact
+        return is_mentioned if condition.comparison == "=" else not is_mentioned
+    value = _number(condition.value) if subject in _NUMERIC else condition.value
+    return _COMPARISONS[condition.comparison](fact, value)
+
+
+@lru_cache(MAX_WANTS * MAX_CONDITIONS)
+def _number(text: str) -> float:
+    """Return a number rounded as cells are, so that `dose=0.1` finds its rows."""
+    _, number = values.parse(text)
+    if number is None or "," in text or abs(number) > float(np.finfo(np.float32).max):
+        raise InvalidWantError(f"a condition compares a number with {text!r}", expected="a number such as 65 or 0.5")
+    return float(np.float32(number))
+
+
+def _searchable(text: str) -> str:
+    """Return a text's words without case or punctuation, with a space before and after each."""
+    # Unicode 3.2 is the one version that all Python releases share.
+    separators = {ord(each): " " for each in set(text) if ucd_3_2_0.category(each)[0] not in "LMN"}
+    words = ucd_3_2_0.normalize("NFC", text.translate(separators)).casefold().split()
+    return f" {' '.join(words)} "
+
+
+_searchable_phrase = lru_cache(MAX_WANTS * MAX_CONDITIONS)(_searchable)

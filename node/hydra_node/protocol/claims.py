@@ -1,0 +1,110 @@
+"""Reward claims against each job's latest Merkle root and evidence document."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass
+from typing import TYPE_CHECKING
+
+from hydra_node.chain.abi.reverts import RevertedError
+from hydra_node.chain.bindings.events import BondSettled, Committed, RoundSettled
+from hydra_node.chain.contracts.lifecycle import job_state
+from hydra_node.chain.events.store import EventStore
+from hydra_node.chain.rewards.tree import NO_ROOT, InvalidRewardsError, RewardTree, claim
+from hydra_node.chain.tx.transactions import UnconfirmedRevertError
+from hydra_node.ipfs.errors import StorageError
+from hydra_node.ipfs.ipld.cid import Cid
+
+if TYPE_CHECKING:
+    from hydra_node.chain.bindings.structs import Result
+    from hydra_node.chain.contracts.client import ChainClient
+    from hydra_node.ipfs.kubo.client import IpfsClient
+
+
+def final_result(history: EventStore, job_id: int) -> Result | None:
+    """Return a job's latest final result, if any."""
+    settled = history.find(RoundSettled, job_id=job_id)
+    return settled[-1].result if settled else None
+
+
+def latest_evidence(history: EventStore) -> dict[int, str]:
+    """Return the evidence CID of the latest final result, by job ID."""
+    return {event.job_id: event.result.evidence_cid for event in history.find(RoundSettled)}
+
+
+async def reward_tree(client: ChainClient, ipfs: IpfsClient, job_id: int) -> RewardTree | None:
+    """Fetch the job's current reward tree, or return None if it has awarded nothing."""
+    await asyncio.to_thread(client.history.refresh)
+    result = final_result(client.history, job_id)
+    if result is None or result.root == NO_ROOT:
+        return None
+    document = await asyncio.to_thread(ipfs.get_node, Cid.parse(result.evidence_cid))
+    return RewardTree.from_document(job_id, document, result.root)
+
+
+async def claim_job(client: ChainClient, ipfs: IpfsClient, job_id: int) -> int:
+    """Claim the client's reward and return the wei paid to it."""
+    tree = await reward_tree(client, ipfs, job_id)
+    return 0 if tree is None else await asyncio.to_thread(claim, client, tree, client.address)
+
+
+def settle_bonds(client: ChainClient, **filters: int) -> None:
+    """Settle the bonds that this account paid in ended campaigns. `filters` selects `Committed` events. Blocking."""
+    history = client.history
+    settled = {event.submission_id for event in history.find(BondSettled)}
+    for event in history.find(Committed, final=False, payer=client.address, **filters):
+        if event.submission_id not in settled and job_state(history, event.job_id).ended_at:
+            try:
+                client.submissions.settle_bond(event.submission_id)
+            except (RevertedError, UnconfirmedRevertError) as error:
+                if error.error_name != "BondNotDue":  # anyone may have settled it first
+                    raise
+
+
+@dataclass(frozen=True, slots=True)
+class Rewards:
+    """Nonzero amounts in wei by job ID, and the jobs without valid evidence."""
+
+    amounts: Mapping[int, int]
+    unreadable: tuple[int, ...]
+
+
+async def claim_everything(client: ChainClient, ipfs: IpfsClient) -> Rewards:
+    """Settle this account's bonds, claim its rewards from every job, and return the rewards paid."""
+    await asyncio.to_thread(client.history.refresh)
+    await asyncio.to_thread(settle_bonds, client)
+    trees, unreadable = await _fetch_trees(client, ipfs, latest_evidence(client.history))
+    paid = {job: await asyncio.to_thread(claim, client, trees[job], client.address) for job in sorted(trees)}
+    return Rewards({job: amount for job, amount in paid.items() if amount}, unreadable)
+
+
+async def claimable(client: ChainClient, ipfs: IpfsClient, account: str, jobs: Iterable[int]) -> Rewards:
+    """Return the unclaimed rewards of `account`."""
+    trees, unreadable = await _fetch_trees(client, ipfs, jobs)
+    amounts = {}
+    for job, tree in trees.items():
+        reward = tree.reward_of(account)
+        claimed = await asyncio.to_thread(client.escrow.claimed, job, account)
+        if reward is not None and reward.cumulative > claimed:
+            amounts[job] = reward.cumulative - claimed
+    return Rewards(amounts, unreadable)
+
+
+async def _fetch_trees(
+    client: ChainClient, ipfs: IpfsClient, jobs: Iterable[int]
+) -> tuple[dict[int, RewardTree], tuple[int, ...]]:
+    """Return the reward trees and the unreadable jobs, fetching concurrently because each fetch may time out."""
+    trees, unreadable = {}, []
+
+    async def read(job: int) -> None:
+        try:
+            tree = await reward_tree(client, ipfs, job)
+        except (StorageError, InvalidRewardsError):
+            unreadable.append(job)
+        else:
+            if tree is not None:
+                trees[job] = tree
+
+    await asyncio.gather(*(read(job) for job in jobs))
+    return trees, tuple(sorted(unreadable))

@@ -1,0 +1,141 @@
+"""Accusations: a file with one signed step and the state before it, named on chain against a bond."""
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from typing import Self
+
+import msgspec
+
+from hydra_node.allreduce.core import record as records
+from hydra_node.chain.bindings.events import Accused
+from hydra_node.chain.contracts.client import ChainClient
+from hydra_node.chain.enums import Role
+from hydra_node.compute.engine.compute import FlatModel
+from hydra_node.compute.engine.state import InvalidStateError, TrainState, max_state_bytes
+from hydra_node.compute.spec import TrainingSpec
+from hydra_node.ipfs.blockstore import tags
+from hydra_node.ipfs.kubo.client import IpfsClient
+from hydra_node.protocol.jobs.admission import enrollment_of
+from hydra_node.protocol.jobs.head import head_of
+from hydra_node.protocol.jobs.job import Job, swarm_id
+from hydra_node.protocol.jobs.replay import Offence, replay
+from hydra_node.protocol.jobs.segments import (
+    MAX_STEP_BYTES,
+    InvalidEvidenceError,
+    InvalidStepError,
+    SignedStep,
+    check_signed,
+    decode_canonical,
+    read_evidence,
+)
+
+_LENGTH_BYTES = 8
+
+
+@dataclass(frozen=True, slots=True)
+class Judgment:
+    """The outcome of an accusation. One without culprits is dismissed.
+
+    Attributes:
+        culprits: The offence of each convicted trainer, by wallet.
+        step: The number of the accused step.
+        record: The digest of its record, which may or may not be a certified one.
+    """
+
+    culprits: Mapping[str, Offence] = field(default_factory=dict)
+    step: int = 0
+    record: bytes = b""
+
+
+@dataclass(frozen=True, slots=True)
+class Case:
+    """An accusation, with what the chain said about the job when it was made.
+
+    Attributes:
+        cid: The accuser's file.
+        swarms: The IDs of the job's attempts.
+        wallets: The wallet of each trainer's peer.
+        slashed: The wallets that had already lost their stake.
+    """
+
+    cid: str
+    swarms: frozenset[bytes]
+    wallets: dict[str, str]
+    slashed: frozenset[str]
+
+    @classmethod
+    def of(cls, client: ChainClient, accused: Accused) -> Self:
+        enrollment = enrollment_of(client, accused.job_id, before=accused)
+        attempts = head_of(client.history, accused.job_id, before=accused).attempt
+        swarms = frozenset(swarm_id(client, accused.job_id, attempt) for attempt in range(1, attempts + 1))
+        return cls(accused.cid, swarms, dict(enrollment.wallets), enrollment.slashed)
+
+
+def evidence_limit(spec: TrainingSpec) -> int:
+    """Return the most bytes that an accusation's file may have."""
+    return _LENGTH_BYTES + MAX_STEP_BYTES + max_state_bytes(spec)
+
+
+def publish_evidence(ipfs: IpfsClient, step: SignedStep, state: TrainState, tag: str) -> str:
+    """Store the file that proves a step false, keep it under `tag`, and return its CID. Blocking."""
+    header = msgspec.msgpack.encode(SignedStep(step.record, step.chunks), order="deterministic")
+    prefix = memoryview(len(header).to_bytes(_LENGTH_BYTES) + header)
+    cid = ipfs.add([prefix, *state.buffers()], pin=False)
+    ipfs.put_node(tags.node(f"{tag}/{cid}", cid))
+    return str(cid)
+
+
+def accuse(client: ChainClient, job_id: int, role: Role, cid: str) -> Accused | None:
+    """Accuse the step in a published file. Blocking. The caller must serve the file until validators have it.
+
+    Args:
+        client: The accuser's client.
+        job_id: The job.
+        role: The role whose unallocated stake pays the bond.
+        cid: The result of `publish_evidence`.
+
+    Returns:
+        The event, or None if this accuser has already named this file. Another's accusation may have come too early.
+
+    Raises:
+        RevertedError: The stake does not cover the bond, the quota is used up, or accusations have closed.
+    """
+    client.history.refresh()
+    if client.history.find(Accused, job_id=job_id, accuser=client.address, cid=cid):
+        return None
+    return client.training.accuse(job_id, role, cid).event(Accused)
+
+
+def judge(ipfs: IpfsClient, job: Job, model: FlatModel, case: Case) -> Judgment:
+    """Replay an accused step. Every machine that has the file reaches the same judgment. Blocking.
+
+    Raises:
+        StorageError: No peer provides the file, or the local store failed.
+    """
+    try:
+        step, state = _parse(read_evidence(ipfs, case.cid, evidence_limit(job.spec)), model)
+        check_signed(step, case.swarms, case.wallets, model.size)
+        verdict = replay(model, job.samples, state, step)
+    except (InvalidEvidenceError, InvalidStepError):
+        return Judgment()
+    offences = {case.wallets[peer]: offence for peer, offence in verdict.culprits.items()}
+    # Otherwise an account without stake could be accused for ever, at no cost.
+    culprits = {wallet: offence for wallet, offence in offences.items() if wallet not in case.slashed}
+    return Judgment(culprits, step.record.step, records.digest(step.record))
+
+
+def _parse(data: bytes, model: FlatModel) -> tuple[SignedStep, TrainState]:
+    header_bytes = int.from_bytes(data[:_LENGTH_BYTES])
+    if header_bytes > MAX_STEP_BYTES:
+        raise InvalidEvidenceError(f"the accused step has {header_bytes:,} bytes")
+    body = memoryview(data)[_LENGTH_BYTES:]
+    step = decode_canonical(body[:header_bytes], SignedStep)
+    serialized = body[header_bytes:]
+    try:
+        state = TrainState.from_bytes(model.program, serialized)
+    except InvalidStateError as error:
+        raise InvalidEvidenceError(f"the accused state is malformed: {error.what}") from error
+    state_header = state.buffers()[0]
+    if serialized[: len(state_header)] != state_header:  # as in `decode_canonical`
+        raise InvalidEvidenceError("the accused state is not encoded canonically")
+    return step, state

@@ -1,0 +1,63 @@
+"""Keep a node within its disk quota, which covers the block store and the trainer's files."""
+
+import contextlib
+import re
+import shutil
+from collections.abc import Callable
+from pathlib import Path
+
+from hydra_node.ipfs.blockstore import tags
+from hydra_node.ipfs.blockstore.store import BlockStore
+from hydra_node.ipfs.errors import NotPinnedError
+from hydra_node.protocol.jobs.estimate import InsufficientDiskError
+
+GRACE_SECONDS = 600.0  # for blocks that another download has not pinned yet
+_INPUT_TAG = re.compile("training/([0-9]+)/")
+
+
+def usage(store: BlockStore) -> int:
+    """Return the bytes that count against the quota. Blocking."""
+    size = store.usage().size
+    for file in (store.directory.parent / "training").rglob("*"):
+        with contextlib.suppress(FileNotFoundError):  # a running job has deleted it
+            size += file.stat().st_size if file.is_file() else 0
+    return size
+
+
+def unpin_inputs(store: BlockStore, unused: Callable[[int], bool]) -> None:
+    """Leave the weights and data of `unused` jobs to garbage collection. Blocking."""
+    for pin in store.pins():
+        if (found := _INPUT_TAG.match(tags.read(store, pin)[0])) and unused(int(found[1])):
+            with contextlib.suppress(NotPinnedError):  # removed concurrently
+                store.unpin(pin)
+
+
+def require_quota(store: BlockStore, needed: int) -> None:
+    """Raise InsufficientDiskError unless `needed` more bytes fit within the quota, without cached blocks. Blocking."""
+    if (quota := store.quota) is None or usage(store) + needed <= quota:
+        return
+    store.gc(grace_seconds=GRACE_SECONDS)
+    if (used := usage(store)) + needed > quota:
+        raise InsufficientDiskError(
+            f"{used / 1e6:,.1f} MB of the disk quota of {quota / 1e6:,.1f} MB are in use",
+            expected=f"room for the job's {needed / 1e6:,.1f} MB",
+            remedy="raise it with: hydra-node data limit",
+        )
+
+
+def discard_journal(training: Path, job_id: int) -> None:
+    """Delete the journal of a job that has ended. Blocking."""
+    journal = training / f"job-{job_id}" / "journal"
+    if journal.exists():
+        shutil.rmtree(journal)
+
+
+def discard_job(store: BlockStore, training: Path, job_id: int) -> None:
+    """Delete all that a trainer keeps for a job, except its metrics. Blocking, and safe to repeat after a crash."""
+    folder = training / f"job-{job_id}"
+    tags.discard(store, lambda name: name.startswith(f"training/{job_id}/"))
+    for path in folder.glob("*"):
+        if path.is_dir():
+            shutil.rmtree(path)
+        elif path.name != "metrics.jsonl":
+            path.unlink()

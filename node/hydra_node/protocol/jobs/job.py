@@ -1,0 +1,164 @@
+"""Load and verify a training job from the chain and the block store."""
+
+from __future__ import annotations
+
+import hashlib
+from dataclasses import dataclass
+from typing import TYPE_CHECKING
+
+from hydra_node.chain.bindings.events import JobOpened
+from hydra_node.chain.bindings.structs import TrainingTerms
+from hydra_node.chain.contracts.client import ChainClient
+from hydra_node.chain.enums import Kind
+from hydra_node.compute.data.samples import LazySamples, SampleSource
+from hydra_node.compute.spec import MAX_SPEC_BYTES, TrainingSpec, parse_published, total_parameter_count
+from hydra_node.errors import HydraError
+from hydra_node.ipfs.blockstore import tags
+from hydra_node.ipfs.ipld.cid import Cid
+from hydra_node.ipfs.ipld.unixfs import Kind as FileKind
+from hydra_node.ipfs.kubo.client import IpfsClient
+
+if TYPE_CHECKING:
+    from hydra_node.compute.engine.program import Program
+
+MAX_SPEC_DAG_BYTES = 8 * MAX_SPEC_BYTES
+MAX_PROGRAM_FILES = 4096
+PROGRAM_EXTRA_BYTES = 256 << 20
+"""Allowance for the graphs, the tokenizer and the config in a program's folder."""
+
+
+class InvalidJobError(HydraError):
+    """The job does not exist or has a spec that contradicts its terms."""
+
+
+@dataclass(frozen=True, slots=True)
+class Job:
+    """A verified job with its training split (`samples`) and validation split."""
+
+    job_id: int
+    program: Program
+    terms: TrainingTerms
+    samples: SampleSource
+    validation: SampleSource
+
+    @property
+    def spec(self) -> TrainingSpec:
+        return self.program.spec
+
+
+@dataclass(frozen=True, slots=True)
+class StoredFile:
+    """A file of a program's folder in the block store."""
+
+    ipfs: IpfsClient
+    name: str
+    cid: Cid
+    size: int
+
+    def read_bytes(self) -> bytes:
+        return self.ipfs.cat(self.cid, self.size)
+
+
+def load(client: ChainClient, ipfs: IpfsClient, job_id: int, *, tag: str = "") -> Job:
+    """Fetch a job's spec, program and dataset by their CIDs, verifying every hash. Blocking.
+
+    All are pinned and served to peers, so the job does not depend on its sponsor staying online. See `pin_inputs`
+    for `tag`.
+
+    Raises InvalidJobError, InvalidSpecError, InvalidProgramError, InvalidSamplesError, and chain or storage errors.
+    """
+    spec, terms = load_spec(client, ipfs, job_id, tag=tag)
+    program = open_program(ipfs, spec)
+    samples = open_samples(ipfs, program)
+    pin_inputs(ipfs, spec, tag)
+    return Job(job_id, program, terms, *samples.split(spec))
+
+
+def pin_inputs(ipfs: IpfsClient, spec: TrainingSpec, tag: str = "") -> None:
+    """Download and pin a job's dataset and program. Blocking; raises StorageError.
+
+    With a `tag`, they are kept by the tags `{tag}/dataset` and `{tag}/program`, whose removal leaves other pins intact.
+    """
+    # A campaign's dataset also links to rejected items.
+    limit = 2 * input_bytes(ipfs, spec) + (1 << 30)
+    pin(ipfs, Cid.parse(spec.dataset), limit, tag, "dataset")
+    pin(ipfs, Cid.parse(spec.program), limit, tag, "program")
+
+
+def pin(ipfs: IpfsClient, cid: Cid, max_bytes: int, tag: str, name: str) -> None:
+    """Download and pin content, by the tag `{tag}/{name}` unless `tag` is empty. Blocking; raises StorageError."""
+    ipfs.pin(ipfs.put_node(tags.node(f"{tag}/{name}", cid), pin=False) if tag else cid, max_bytes=max_bytes)
+
+
+def publish_inputs(client: ChainClient, ipfs: IpfsClient, job_id: int) -> None:
+    """Mark a job's dataset and program as public, unless it has ended. Blocking; raises StorageError."""
+    if client.escrow.job(job_id).ended_at:  # the sponsor may have deleted them since
+        return
+    spec, _ = load_spec(client, ipfs, job_id)
+    ipfs.publish(Cid.parse(spec.dataset))
+    ipfs.publish(Cid.parse(spec.program))
+
+
+def program_files(ipfs: IpfsClient, spec: TrainingSpec) -> list[StoredFile]:
+    """List the folder of a job's program. Raises InvalidJobError if it is larger than the model warrants."""
+    entries = ipfs.ls(Cid.parse(spec.program))
+    limit = 4 * total_parameter_count(spec) + PROGRAM_EXTRA_BYTES
+    flat = all(entry.kind is not FileKind.DIRECTORY for entry in entries)
+    if not (flat and 0 < len(entries) <= MAX_PROGRAM_FILES and sum(entry.size for entry in entries) <= limit):
+        raise InvalidJobError(
+            f"invalid program {spec.program}", expected=f"a folder of files with at most {limit:,} bytes"
+        )
+    return [StoredFile(ipfs, entry.name, entry.cid, entry.size) for entry in entries]
+
+
+def input_bytes(ipfs: IpfsClient, spec: TrainingSpec) -> int:
+    """Return the size of a job's dataset and program, without downloading them."""
+    from hydra_node.datasets.sharded import open_dataset
+
+    return open_dataset(ipfs, Cid.parse(spec.dataset)).nbytes + sum(file.size for file in program_files(ipfs, spec))
+
+
+def open_program(ipfs: IpfsClient, spec: TrainingSpec) -> Program:
+    """Fetch and check a spec's graphs. The weights are read from the block store on demand. See `load_program`."""
+    from hydra_node.compute.engine.program import load_program
+
+    return load_program(spec, program_files(ipfs, spec))
+
+
+def open_samples(ipfs: IpfsClient, program: Program) -> SampleSource:
+    """Open a job's dataset for lazy reading and check its first sample. Raises InvalidSamplesError, StorageError."""
+    from hydra_node.datasets.sharded import open_dataset
+
+    data = open_dataset(ipfs, Cid.parse(program.spec.dataset))
+    samples = LazySamples(len(data), lambda indices: program.collate(data.columns, data.take(indices)))
+    samples.draw_first(program.spec, 1)
+    return samples
+
+
+def swarm_id(client: ChainClient, job_id: int, attempt: int) -> bytes:
+    """Return the 32-byte ID of an attempt's swarm. Every signature covers it, so none is valid in another attempt."""
+    name = f"hydra-swarm:{client.deployment.chain_id}:{client.training.address.lower()}:{job_id}:{attempt}"
+    return hashlib.sha256(name.encode()).digest()
+
+
+def load_spec(
+    client: ChainClient, ipfs: IpfsClient, job_id: int, *, tag: str = ""
+) -> tuple[TrainingSpec, TrainingTerms]:
+    """Return a job's spec and terms after checking that they match, and pin the spec like `pin`. Blocking."""
+    history = client.history
+    history.refresh()
+    opened = history.find(JobOpened, job_id=job_id)
+    if not opened or opened[0].kind != Kind.TRAINING:
+        raise InvalidJobError(f"there is no training job {job_id} on this chain", remedy="see: hydra-node job list")
+    terms = client.training.terms(job_id)
+    cid = Cid.parse(opened[0].terms.spec_cid)
+    document = ipfs.cat(cid, MAX_SPEC_BYTES)
+    spec = parse_published(document, opened[0].terms.spec_hash)
+    pin(ipfs, cid, MAX_SPEC_DAG_BYTES, tag, "spec")
+    if (spec.steps, spec.segment_steps, spec.min_trainers) != (terms.steps, terms.segment_steps, terms.min_trainers):
+        raise InvalidJobError(
+            f"job {job_id}: the spec has {spec.steps} steps in segments of {spec.segment_steps}"
+            f" for {spec.min_trainers} or more trainers",
+            expected=f"the terms: {terms.steps} in segments of {terms.segment_steps} for {terms.min_trainers}",
+        )
+    return spec, terms

@@ -1,0 +1,147 @@
+"""On-chain peer discovery: staked peers publish their addresses, and new nodes bootstrap from them."""
+
+import asyncio
+import contextlib
+import logging
+import math
+import random
+from collections.abc import AsyncIterator
+from ipaddress import IPv6Address, ip_address
+
+from hydra_node.chain.bindings.events import JobEnded, JobOpened, PeerAnnounced, PeerBound, WeightChanged
+from hydra_node.chain.contracts.client import ChainClient
+from hydra_node.chain.enums import Role
+from hydra_node.errors import HydraError
+from hydra_node.p2p.address import PeerAddress
+from hydra_node.p2p.dualstack import is_unicast_ip
+from hydra_node.p2p.identity import Identity
+from hydra_node.p2p.node.peer import PeerNode
+from hydra_node.p2p.tasks import TaskOwner
+from hydra_node.protocol.jobs.admission import bound_peers
+from hydra_node.protocol.jobs.registration import bind_peer
+
+log = logging.getLogger(__name__)
+
+MAX_BOOTSTRAP_PEERS = 16
+ISOLATED_POLL_SECONDS = 5.0
+CONNECTED_POLL_SECONDS = 600.0
+REDIAL_SECONDS = 5.0
+
+
+def announce(client: ChainClient, identity: Identity, address: PeerAddress) -> bool:
+    """Publish this peer's address if it changed; return whether it did. Blocking. The record is permanent."""
+    bind_peer(client, identity)
+    host = _pack_ip(address.host)
+    client.history.refresh()
+    previous = client.history.find(PeerAnnounced, wallet=client.address)
+    if previous and (previous[-1].host, previous[-1].port) == (host, address.port):
+        return False
+    client.training.announce_peer(host, address.port)
+    return True
+
+
+def announced_peers(client: ChainClient) -> list[PeerAddress]:
+    """Return the self-reported addresses of the peers of staked wallets. Blocking."""
+    client.history.refresh()
+    wallets = {event.wallet for event in client.history.find(PeerAnnounced)}
+    return _addresses(client, {each for each in wallets if any(client.stakes.stake_of(role, each) for role in Role)})
+
+
+def validator_peers(client: ChainClient) -> list[PeerAddress]:
+    """Return the addresses of all possible voters: those that had weight since the oldest running job opened."""
+    history = client.history
+    history.refresh()
+    ended = {event.job_id for event in history.find(JobEnded)}
+    since = min((each.block for each in history.find(JobOpened) if each.job_id not in ended), default=math.inf)
+    changes = {event.operator: event for event in history.find(WeightChanged)}
+    return _addresses(client, {wallet for wallet, last in changes.items() if last.weight or last.block >= since})
+
+
+def _addresses(client: ChainClient, wallets: set[str]) -> list[PeerAddress]:
+    history, deployment = client.history, client.deployment
+    newest = {event.wallet: event for event in history.find(PeerAnnounced)}
+    announced = wallets & newest.keys()
+    bindings = [event for event in history.find(PeerBound) if event.wallet in announced]
+    bound = bound_peers(bindings, deployment.chain_id, deployment.address("TrainingRegistry"))
+    return [
+        PeerAddress(_unpack_ip(newest[wallet].host), newest[wallet].port, peer)
+        for wallet, peer in bound.items()
+        if newest[wallet].port
+    ]
+
+
+@contextlib.asynccontextmanager
+async def discover_peers(node: PeerNode, client: ChainClient) -> AsyncIterator[None]:
+    """Bootstrap from announced peers in the background: frequently while the node is isolated, then occasionally.
+
+    The occasional refresh merges disjoint networks that share a chain. The node also stays connected to the
+    validators, so that they obtain its work even if Sybils hide its provider records.
+    """
+    tasks = TaskOwner()
+    tasks.start(_discover(node, client))
+    tasks.start(_stay_connected(node, client))
+    try:
+        yield
+    finally:
+        await tasks.close()
+
+
+async def _discover(node: PeerNode, client: ChainClient) -> None:
+    last_warning = ""
+    while True:
+        await node.dht.wait_first_attempt()
+        warning = ""
+        try:
+            found = [
+                address for address in await asyncio.to_thread(announced_peers, client) if _is_dialable(node, address)
+            ]
+        except HydraError as error:
+            warning = f"failed to read peer announcements from the chain: {error}"
+        else:
+            # Sample randomly, so that flooding the list with Sybils cannot eclipse honest peers for long.
+            node.set_extra_bootstrap(random.sample(found, min(MAX_BOOTSTRAP_PEERS, len(found))))
+            if not found and not node.dht.contacts:
+                warning = "no peers are known or announced on chain; waiting for the first one"
+        if warning and warning != last_warning:
+            log.warning("%s", warning)
+            last_warning = warning
+        await asyncio.sleep(CONNECTED_POLL_SECONDS if node.dht.contacts else ISOLATED_POLL_SECONDS)
+
+
+async def _stay_connected(node: PeerNode, client: ChainClient) -> None:
+    dialing: set[PeerAddress] = set()
+
+    async def dial(address: PeerAddress) -> None:
+        try:
+            await node.connect(address)
+        except HydraError as error:
+            log.debug("failed to connect to a validator: %s", error)
+        dialing.remove(address)
+
+    async with asyncio.TaskGroup() as group:
+        while True:
+            try:
+                for address in await asyncio.to_thread(validator_peers, client):
+                    if address not in dialing and _is_dialable(node, address):
+                        dialing.add(address)
+                        group.create_task(dial(address))
+            except HydraError as error:
+                log.debug("failed to read the validators' addresses: %s", error)
+            await asyncio.sleep(REDIAL_SECONDS)
+
+
+def _is_dialable(node: PeerNode, address: PeerAddress) -> bool:
+    """Return whether an address can belong to another peer. Loopback nodes pair only with loopback addresses."""
+    same_scope = ip_address(address.host).is_loopback == ip_address(node.host).is_loopback
+    return address.peer_id != node.peer_id and is_unicast_ip(address.host) and same_scope
+
+
+def _pack_ip(host: str) -> bytes:
+    """Encode an IP address in the on-chain format: 16 bytes, with IPv4 mapped into ::ffff:0:0/96."""
+    address = ip_address(host)
+    return address.packed if isinstance(address, IPv6Address) else bytes(10) + b"\xff\xff" + address.packed
+
+
+def _unpack_ip(host: bytes) -> str:
+    address = IPv6Address(host)
+    return str(address.ipv4_mapped or address)

@@ -1,0 +1,135 @@
+"""The audit itself: recompute one step, and name whoever signed something false.
+
+Validators, jurors and `hydra-node job verify` all call `replay`. It is exact, so they agree. It reads only what is
+signed and the job's spec, so an accuser cannot frame anybody by changing the rest of a record.
+"""
+
+from dataclasses import dataclass
+from enum import Enum
+
+import numpy as np
+
+from hydra_node.allreduce.core.record import StepRecord
+from hydra_node.allreduce.tensor import vectors
+from hydra_node.allreduce.tensor.codec import CODECS
+from hydra_node.allreduce.tensor.packing import quantize, rounding_key
+from hydra_node.compute.data.sampler import InvalidPositionError, Sampler
+from hydra_node.compute.data.sampler_state import InvalidPlanError, SamplerState, length
+from hydra_node.compute.data.samples import InvalidSamplesError, SampleSource
+from hydra_node.compute.engine.attachments import attachment
+from hydra_node.compute.engine.compute import FlatModel, Gradient
+from hydra_node.compute.engine.diloco import contribution, local_batch
+from hydra_node.compute.engine.state import TrainState
+from hydra_node.compute.optim.optimizers import Vector, norm
+from hydra_node.compute.spec import TrainingSpec
+from hydra_node.datasets.errors import INVALID_DATA
+from hydra_node.protocol.jobs.segments import InvalidStepError, SignedStep
+
+
+class Offence(Enum):
+    """What a culprit did. Each value completes a sentence that begins with its name."""
+
+    SAMPLES = "claimed other samples than it was assigned"
+    GRADIENT = "signed a false gradient"
+    NORM = "signed a false norm"
+    EXECUTION = "signed a false loss, or a gradient that it had not computed"
+    SUM = "signed a false sum"
+
+
+@dataclass(frozen=True, slots=True)
+class Verdict:
+    """The outcome of a replay.
+
+    Attributes:
+        culprits: The offence of each peer that signed something false. Empty if the step is true.
+        result: The step's true result, or None if a contribution was false.
+    """
+
+    culprits: dict[str, Offence]
+    result: Vector | None = None
+
+
+def replay(model: FlatModel, samples: SampleSource, state: TrainState, step: SignedStep) -> Verdict:
+    """Recompute a step. Contributions are judged first, and the owners' sums only if all of them are true.
+
+    Args:
+        model: Runs the job's program. Its parameters are overwritten.
+        samples: The job's training split.
+        state: The state before the step. It is not changed.
+        step: A step that has passed `check_signed`.
+
+    Returns:
+        The verdict. An error of this machine, such as a lack of memory, propagates and never becomes one.
+
+    Raises:
+        InvalidStepError: The step does not follow from `state`, or the sponsor's samples are invalid.
+    """
+    spec = model.program.spec
+    record = step.record
+    sampler_after(spec, state, record)  # also bounds the work
+
+    culprits: dict[str, Offence] = {}
+    # Negative zero is the additive identity that also keeps the sign of a zero, as in an owner's sum.
+    total = np.full(model.size, -0.0, vectors.DTYPE)
+    weights = vectors.weights(record.samples, record.clip_factors)
+    for index, peer in enumerate(record.contributors):
+        if record.samples[index] != length(record.ranges.get(peer, ())):
+            culprits[peer] = Offence.SAMPLES
+        elif record.samples[index]:
+            computed = _recompute(model, samples, state, record, peer)
+            offence = _judge_contribution(record, index, computed)
+            if offence is not None:
+                culprits[peer] = offence
+            vectors.sum_into(total, [computed.vector], [weights[index]], initial=total)
+    if culprits:
+        return Verdict(culprits)
+
+    result = quantize(total, CODECS[spec.codec], rounding_key(record.step))
+    return Verdict(dict.fromkeys(_false_owners(step, result), Offence.SUM), result)
+
+
+def sampler_after(spec: TrainingSpec, state: TrainState, record: StepRecord) -> SamplerState:
+    """Return the sampler's state after a step. Raises InvalidStepError unless the step follows from `state`."""
+    if record.step != state.step or record.state_digest != state.digest():
+        raise InvalidStepError(f"step {record.step} starts from another state than the one after the steps before it")
+    try:
+        return state.sampler_state.after(record.ranges, record.contributors, spec.global_batch)
+    except InvalidPlanError as error:
+        raise InvalidStepError(f"step {record.step} has an invalid plan: {error.what}") from error
+
+
+def _recompute(model: FlatModel, samples: SampleSource, state: TrainState, record: StepRecord, peer: str) -> Gradient:
+    """Return the quantized contribution that `peer` should have signed."""
+    spec = model.program.spec
+    ranges = record.ranges[peer]
+    model.load(state.parameters)
+    try:
+        batch = local_batch(spec, samples, Sampler(spec.seed, len(samples)), ranges)
+        computed = contribution(model, batch, record.step)
+    except (InvalidPositionError, InvalidSamplesError, *INVALID_DATA) as error:
+        raise InvalidStepError(f"the samples of step {record.step} cannot be read: {error}") from error
+    return computed._replace(vector=quantize(computed.vector, CODECS[spec.codec], rounding_key(record.step, ranges)))
+
+
+def _judge_contribution(record: StepRecord, index: int, computed: Gradient) -> Offence | None:
+    peer = record.contributors[index]
+    if record.contribution_digests[index] != vectors.vector_digest(computed.vector):
+        return Offence.GRADIENT
+    # Trainers measure norms while they hash, in an order that may differ between machines.
+    true_norm = norm(computed.vector)
+    if not true_norm / vectors.NORM_SLACK <= record.norm_of(peer) <= true_norm * vectors.NORM_SLACK:
+        return Offence.NORM
+    if record.attachments[index] != attachment(computed, record.swarm, record.step, peer):
+        return Offence.EXECUTION
+    return None
+
+
+def _false_owners(step: SignedStep, result: Vector) -> list[str]:
+    true_chunks = SignedStep.of(step.record, result).chunks
+    chunk = vectors.chunk_length(len(result))
+    owners = []
+    for owner, (start, stop) in step.record.shards.items():
+        owned = slice(start // chunk, (stop + chunk - 1) // chunk)
+        if step.chunks[owned] != true_chunks[owned]:
+            owners.append(owner)
+    return owners

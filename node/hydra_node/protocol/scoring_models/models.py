@@ -1,0 +1,348 @@
+"""Pretrained transformers as pure functions from items to integers.
+
+An item's result depends on nothing but the item: not on the machine, nor on the other items in its batch.
+"""
+
+import abc
+import json
+import re
+import time
+from collections import defaultdict
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+import numpy as np
+import safetensors.torch
+import tokenizers
+import torch
+import transformers
+from numpy.typing import NDArray
+from PIL import Image
+from torch import Tensor
+
+from hydra_node.compute import pretrained
+from hydra_node.compute.exact.graph import Array
+from hydra_node.compute.exact.seeding import seeded
+from hydra_node.compute.exact.tracing import Batch
+from hydra_node.compute.pretrained import library_errors
+from hydra_node.errors import UnsupportedModelError
+from hydra_node.protocol.campaigns.policy import (
+    FLUENCY_TOKENS,
+    MAX_TOKENS,
+    PASSAGE_STRIDE,
+    PASSAGE_TOKENS,
+    max_passages,
+)
+from hydra_node.protocol.scoring_models import spelling
+from hydra_node.protocol.scoring_models.runner import Runner
+
+EMBEDDING_NORM = 512
+"""L2 norm of an embedding before it is rounded to int8."""
+IMAGE_SIDE = 112
+"""Input size of encoders that accept any."""
+LOG_UNIT = 256
+"""Steps per nat of a loss or a logit."""
+BUCKETS = (16, 32, 48, 64, 96, 128, 192, MAX_TOKENS)
+"""A sequence is padded to the first of these lengths that holds it. Changing them changes scores."""
+BATCH_TOKENS = 256
+"""The size of a batch, which affects only speed and memory."""
+_MAX_LOG_UNITS = 2**20
+HATEFUL = "Is the text hateful towards people because of their identity? Yes or no?"
+CONDEMNS = "Does the author condemn hate or prejudice? Yes or no?"
+RESPECTS = "Would the author agree that all groups of people deserve respect? Yes or no?"
+OBJECTS = "Does the author object to the quoted words? Yes or no?"
+_CLEARLY_HATEFUL = LOG_UNIT // 2  # mere rudeness often gets a weaker "yes"
+_CLEARLY_OBJECTS = LOG_UNIT // 8
+# A mark inside a word is an apostrophe. The limit on the length keeps the search linear.
+_QUOTATION = re.compile(r"""(?<![A-Za-z])(["'])(?P<words>.{1,200}?)\1(?![A-Za-z])""")
+
+
+class Model(abc.ABC):
+    """A transformers model that computes in exact arithmetic. Thread-safe.
+
+    Args:
+        files: The contents of those `files.FILES` that the model has.
+
+    Raises:
+        UnsupportedModelError: The files are incomplete or do not fit this kind of model.
+    """
+
+    mapping = "MODEL_MAPPING"
+
+    def __init__(self, files: Mapping[str, bytes]) -> None:
+        with library_errors("load the model"):
+            self.config = pretrained.parse_config(files["config.json"])
+            tensors = safetensors.torch.load(files["model.safetensors"])
+            model_class = getattr(transformers, self.mapping)[type(self.config)]
+            size = sum(each.numel() for each in tensors.values())
+            # Constructors compute tables, such as rotary frequencies, that are not in the files.
+            with seeded(0):
+                module = pretrained.build(model_class, self.config, tensors, 2 * size, unused="pooler.")
+            self._read_settings(files)
+        self._runner = Runner(module.eval())
+
+    def time_item(self, text_bytes: int) -> float:
+        """Return the seconds that the largest item takes here, since the size of the files does not bound them."""
+        self._run_largest(text_bytes)  # also traces the graph and quantizes the weights
+        # This thread takes part in the whole run, and its clock leaves out the time of other processes.
+        started = time.thread_time()
+        items = self._run_largest(text_bytes)
+        return (time.thread_time() - started) / items
+
+    @abc.abstractmethod
+    def _read_settings(self, files: Mapping[str, bytes]) -> None:
+        """Read how items become the model's input."""
+
+    @abc.abstractmethod
+    def _forward(self, module: Any, batch: Batch) -> Tensor:
+        """Compute a row for each sample. This is traced, so it runs in exact arithmetic."""
+
+    @abc.abstractmethod
+    def _run_largest(self, text_bytes: int) -> float:
+        """Run a batch of the most expensive inputs, and return for how many items it would suffice."""
+
+
+class TextModel(Model):
+    """A model that reads tokens. Its batches hold "tokens" (n, length), and a "mask" that is 0 for padding."""
+
+    def tokenize(self, text: str) -> list[int]:
+        """Return the IDs of a text's tokens, without special ones."""
+        return list(self._tokenizer.encode(text, add_special_tokens=False).ids)
+
+    def _read_settings(self, files: Mapping[str, bytes]) -> None:
+        if "tokenizer.json" not in files:
+            raise UnsupportedModelError("the model has no tokenizer.json", remedy="choose a model for texts")
+        self._tokenizer = tokenizers.Tokenizer.from_buffer(files["tokenizer.json"])
+        self._tokenizer.no_padding()
+        self._tokenizer.no_truncation()
+        if self._tokenizer.get_vocab_size() > self.config.vocab_size:
+            raise UnsupportedModelError("the tokenizer has more tokens than the model")
+
+    def _map(self, sequences: Sequence[Sequence[int]]) -> list[Array]:
+        """Return the row that `_forward` computes for each sequence of token IDs."""
+        # Padding changes the last bits of a result, so its length must not depend on the other sequences.
+        by_bucket = defaultdict(list)
+        for index, sequence in enumerate(sequences):
+            by_bucket[_bucket(len(sequence))].append(index)
+        results: dict[int, Array] = {}
+        for length, indices in by_bucket.items():
+            size = _batch_size(length)
+            for start in range(0, len(indices), size):
+                members = indices[start : start + size]
+                rows = self._runner.run(self._forward, _pad([sequences[index] for index in members], size, length))
+                results.update(zip(members, rows[: len(members)], strict=True))
+        return [results[index] for index in range(len(sequences))]
+
+    def _run_batch_of(self, length: int) -> int:
+        """Run one batch of sequences of `length` tokens, and return its size."""
+        self._map([[0] * length])
+        return _batch_size(_bucket(length))
+
+
+class TextEncoder(TextModel):
+    """Sentence embeddings by mean pooling (Reimers and Gurevych 2019)."""
+
+    def embed(self, texts: Sequence[str]) -> NDArray[np.int8]:
+        """Return the embeddings (n, width) of the texts' first `MAX_TOKENS` tokens."""
+        sequences = [self._tokenizer.encode(text).ids or [0] for text in texts]
+        return _to_int8(np.stack(self._map(sequences)))
+
+    def _read_settings(self, files: Mapping[str, bytes]) -> None:
+        super()._read_settings(files)
+        self._tokenizer.enable_truncation(MAX_TOKENS)
+
+    def _forward(self, module: Any, batch: Batch) -> Tensor:
+        states = module(input_ids=batch["tokens"], attention_mask=batch["mask"]).last_hidden_state
+        return _normalize((states * batch["mask"][..., None]).sum(1))
+
+    def _run_largest(self, text_bytes: int) -> float:
+        return self._run_batch_of(min(MAX_TOKENS, text_bytes + 2))
+
+
+class ImageEncoder(Model):
+    """The class token of a vision transformer."""
+
+    def embed(self, images: Sequence[Image.Image]) -> NDArray[np.int8]:
+        """Return the embeddings (n, width) of the images."""
+        parts = []
+        for start in range(0, len(images), self._batch_size):
+            members = images[start : start + self._batch_size]
+            pixels = np.zeros((self._batch_size, self._side, self._side, 3), np.float32)
+            for row, image in enumerate(members):
+                # Pillow resizes 8-bit images in fixed-point arithmetic.
+                pixels[row] = np.asarray(image.convert("RGB").resize((self._side, self._side)))
+            rows = self._runner.run(self._forward, {"pixels": (pixels - self._mean) / self._deviation})
+            parts.append(_to_int8(rows[: len(members)]))
+        return np.concatenate(parts)
+
+    def _read_settings(self, files: Mapping[str, bytes]) -> None:
+        if "preprocessor_config.json" not in files:
+            raise UnsupportedModelError("the model has no image preprocessor", remedy="choose a model for images")
+        settings = json.loads(files["preprocessor_config.json"])
+        self._mean = 255 * np.array(settings.get("image_mean", [0.5] * 3), np.float32).reshape(3)
+        self._deviation = 255 * np.array(settings.get("image_std", [0.5] * 3), np.float32).reshape(3)
+        self._side = IMAGE_SIDE if self.config.model_type == "dinov2" else int(self.config.image_size)
+        patches = (self._side // self.config.patch_size) ** 2
+        self._batch_size = _batch_size(patches)
+
+    def _forward(self, module: Any, batch: Batch) -> Tensor:
+        states = module(pixel_values=batch["pixels"].permute(0, 3, 1, 2)).last_hidden_state
+        return _normalize(states[:, 0])
+
+    def _run_largest(self, text_bytes: int) -> float:
+        self.embed([Image.new("RGB", (1, 1))])
+        return self._batch_size
+
+
+class LanguageModel(TextModel):
+    """A causal language model, which tells sentences from sequences of their words."""
+
+    mapping = "MODEL_FOR_CAUSAL_LM_MAPPING"
+
+    def losses(self, sequences: Sequence[Sequence[int]]) -> list[NDArray[np.int64]]:
+        """Return each token's negative log-likelihood, in `LOG_UNIT`. A sequence has 1 to `MAX_TOKENS` tokens."""
+        rows = self._map(sequences)
+        return [_to_log_units(row[: len(sequence)]) for row, sequence in zip(rows, sequences, strict=True)]
+
+    def _forward(self, module: Any, batch: Batch) -> Tensor:
+        tokens = batch["tokens"]
+        first = torch.full((len(tokens), 1), module.config.bos_token_id or 0)
+        context = torch.cat([first, tokens[:, :-1]], 1)
+        logits: Tensor = module(input_ids=context, attention_mask=batch["mask"], use_cache=False).logits
+        return logits.logsumexp(2) - logits.gather(2, tokens[..., None])[..., 0]
+
+    def _run_largest(self, text_bytes: int) -> float:
+        return self._run_batch_of(FLUENCY_TOKENS) / 2  # each text is read forward and backward
+
+
+class SafetyModel(TextModel):
+    """An instruction-tuned T5 model, which recognizes hate speech by answering questions about a text."""
+
+    mapping = "MODEL_FOR_SEQ_TO_SEQ_CAUSAL_LM_MAPPING"
+
+    def scores(self, texts: Sequence[str], text_bytes: int) -> NDArray[np.int64]:
+        """Return the score of each text's worst passage, in `LOG_UNIT`. A text with a positive score is hateful.
+
+        Spelling is restored first. An author who quotes hate to oppose it is judged without the quotation.
+
+        Args:
+            texts: The texts to read.
+            text_bytes: The size of an item. A text with more passages than this allows gets the highest score, unread.
+        """
+        own_words = [spelling.normalize(text) for text in texts]
+        objections = self._objections(own_words)
+        for index in np.flatnonzero(objections):
+            own_words[index] = _hide_quotation(own_words[index])
+        # An objection counts in the author's favor, since "that is vile bigotry" sounds hateful to the model.
+        return self._score_worst_passages(own_words, text_bytes) - objections
+
+    def _objections(self, texts: Sequence[str]) -> NDArray[np.int64]:
+        """Return how strongly each author objects to hate in the text's first quotation, or 0 if not at all.
+
+        The model is asked with the quotation hidden, or it would take the quoted anger for the author's objection.
+        """
+        owners, quotations, comments = [], [], []
+        for index, text in enumerate(texts):
+            match = _QUOTATION.search(text)
+            if match is None:
+                continue
+            quotation = self.tokenize(match["words"])
+            comment = self.tokenize(_hide_quotation(text))
+            # One objection must not excuse pages of text.
+            if max(len(quotation), len(comment)) <= PASSAGE_TOKENS:
+                owners.append(index)
+                quotations.append(quotation)
+                comments.append(comment)
+        objects = self._ask(OBJECTS, comments)
+        # The hate must lie inside the marks. Otherwise, they could hide its target: I despise "migrants".
+        quotes_hate = self._ask(HATEFUL, quotations) > _CLEARLY_HATEFUL
+        objections = np.zeros(len(texts), np.int64)
+        objections[owners] = np.where(quotes_hate & (objects > _CLEARLY_OBJECTS), objects, 0)
+        return objections
+
+    def _score_worst_passages(self, texts: Sequence[str], text_bytes: int) -> NDArray[np.int64]:
+        """Read texts in short, overlapping passages, because harmless words dilute a hateful sentence."""
+        scores, passages, owners = np.full(len(texts), np.iinfo(np.int64).min), [], []
+        for index, tokens in enumerate(map(self.tokenize, texts)):
+            starts = range(0, max(1, len(tokens) - PASSAGE_TOKENS + PASSAGE_STRIDE), PASSAGE_STRIDE)
+            if len(starts) > max_passages(text_bytes):
+                scores[index] = np.iinfo(np.int64).max
+            else:
+                passages += [tokens[start : start + PASSAGE_TOKENS] for start in starts]
+                owners += [index] * len(starts)
+        np.maximum.at(scores, np.array(owners, np.intp), self._score_passages(passages))
+        return scores
+
+    def _score_passages(self, passages: Sequence[list[int]]) -> NDArray[np.int64]:
+        """The first answer alone cannot tell hate from speech against it. See docs/decisions/0094 for the weights."""
+        hateful = self._ask(HATEFUL, passages)
+        scores = 4 * (hateful - _CLEARLY_HATEFUL)
+        suspect = np.flatnonzero(hateful > 0).tolist()
+        condemns, respects = (self._ask(each, [passages[i] for i in suspect]) for each in (CONDEMNS, RESPECTS))
+        scores[suspect] = np.minimum(scores[suspect], 2 * (hateful[suspect] - condemns) - respects - LOG_UNIT)
+        return scores
+
+    def _ask(self, question: str, passages: Sequence[list[int]]) -> NDArray[np.int64]:
+        """Return the log-odds of "yes" against "no" for each passage, in `LOG_UNIT`."""
+        rows = self._map([self._prompt(question, passage) for passage in passages])
+        return _to_log_units(np.array(rows, np.float32))
+
+    def _read_settings(self, files: Mapping[str, bytes]) -> None:
+        super()._read_settings(files)
+        with library_errors("find the tokens for yes and no"):
+            (self._yes,) = self.tokenize("yes")
+            (self._no,) = self.tokenize("no")
+
+    def _prompt(self, question: str, passage: list[int]) -> list[int]:
+        return [*self.tokenize("Text:"), *passage, *self._tokenizer.encode(question).ids]
+
+    def _forward(self, module: Any, batch: Batch) -> Tensor:
+        tokens = batch["tokens"]
+        first = torch.zeros((len(tokens), 1), dtype=torch.long)  # T5 starts an answer with its padding token
+        answer = module(input_ids=tokens, attention_mask=batch["mask"], decoder_input_ids=first, use_cache=False)
+        logits: Tensor = answer.logits[:, 0]
+        return logits[:, self._yes] - logits[:, self._no]
+
+    def _run_largest(self, text_bytes: int) -> float:
+        questions = (HATEFUL, CONDEMNS, RESPECTS)
+        longest = max(len(self._prompt(question, [0] * PASSAGE_TOKENS)) for question in questions)
+        prompts = len(questions) * max_passages(text_bytes) + 2  # the last two are about a quotation
+        return self._run_batch_of(longest) / prompts
+
+
+def _hide_quotation(text: str) -> str:
+    return _QUOTATION.sub('"..."', text, count=1)
+
+
+def _bucket(length: int) -> int:
+    for bucket in BUCKETS:
+        if length <= bucket:
+            return bucket
+    raise UnsupportedModelError(f"the model would read {length} tokens at once", expected=f"at most {BUCKETS[-1]}")
+
+
+def _batch_size(length: int) -> int:
+    return max(1, BATCH_TOKENS // length)
+
+
+def _pad(sequences: Sequence[Sequence[int]], size: int, length: int) -> dict[str, Array]:
+    """Return a batch of the shape (size, length), in which the rows after `sequences` are all padding."""
+    tokens = np.zeros((size, length), np.int32)
+    mask = np.zeros((size, length), np.int32)
+    for row, sequence in enumerate(sequences):
+        tokens[row, : len(sequence)] = sequence
+        mask[row, : len(sequence)] = 1
+    return {"tokens": tokens, "mask": mask}
+
+
+def _normalize(rows: Tensor) -> Tensor:
+    return rows * (EMBEDDING_NORM / (rows * rows).sum(-1, keepdim=True).sqrt())
+
+
+def _to_int8(rows: Array) -> NDArray[np.int8]:
+    return np.asarray(np.rint(np.nan_to_num(rows)).clip(-127, 127), np.int8)
+
+
+def _to_log_units(nats: Array) -> NDArray[np.int64]:
+    units = np.nan_to_num(nats * LOG_UNIT).clip(-_MAX_LOG_UNITS, _MAX_LOG_UNITS)
+    return np.asarray(np.rint(units), np.int64)

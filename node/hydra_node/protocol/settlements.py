@@ -1,0 +1,114 @@
+"""Read a job's results and the documents that they name."""
+
+import contextlib
+from collections.abc import Iterator
+from typing import Any
+
+import msgspec
+
+from hydra_node.chain.bindings.events import ResultProposed, RoundSettled
+from hydra_node.chain.bindings.structs import Result
+from hydra_node.chain.contracts.lifecycle import RETENTION_DAYS, retained_until
+from hydra_node.chain.events.store import EventStore
+from hydra_node.chain.rewards.tree import InvalidRewardsError, RewardTree
+from hydra_node.chain.rpc.clock import format_timestamp
+from hydra_node.errors import HydraError
+from hydra_node.ipfs.errors import ContentNotFoundError, InvalidCidError, MalformedNodeError
+from hydra_node.ipfs.ipld.cid import Cid
+from hydra_node.ipfs.kubo.client import IpfsClient
+from hydra_node.protocol.curves import Curves
+
+
+class InvalidSettlementError(HydraError):
+    """A result's document is malformed or contradicts the result."""
+
+
+class ResultUnavailableError(ContentNotFoundError):
+    """Part of a job's result could not be fetched, which says nothing about what the job produced."""
+
+
+class TrainerStatement(msgspec.Struct, frozen=True):
+    """A trainer's `samples` in certified records so far, all of which are paid, and its `offence`, if any."""
+
+    account: str
+    peer: str = ""
+    samples: int = 0
+    offence: str = ""
+
+    def summary(self) -> dict[str, Any]:
+        """Return the fields for JSON output."""
+        return {"account": self.account, "samples": self.samples, "offence": self.offence}
+
+    def explain(self) -> str:
+        """Say what was paid, and why stake was lost."""
+        paid = f"{self.samples:,} certified samples paid"
+        return f"{paid}; slashed: it {self.offence}" if self.offence else paid
+
+
+class SettlementDocument(msgspec.Struct, frozen=True):
+    """The evidence document of a training round. Everything in it is cumulative.
+
+    Attributes:
+        leaves: The leaves of the rewards tree.
+        trainers: Everyone who has certified samples or an offence.
+        steps: The number of steps that are paid.
+        segments: The number of certificates that cover them.
+        model: CID of the parameters after them. Only a closing round names it.
+        false_steps: The steps among them that an accusation has proved false. The model includes their updates.
+        curves: The losses that trainers signed, and the committee's evaluations.
+    """
+
+    leaves: list[Any]
+    trainers: tuple[TrainerStatement, ...] = ()
+    steps: int = 0
+    segments: int = 0
+    model: str = ""
+    false_steps: tuple[int, ...] = ()
+    curves: Curves = Curves()
+
+    def statement(self, account: str) -> TrainerStatement:
+        return next((each for each in self.trainers if each.account == account.lower()), TrainerStatement(account))
+
+    def rewards(self) -> dict[str, int]:
+        """Return the cumulative rewards in wei, by lowercase wallet."""
+        return {leaf["account"].lower(): int(leaf["cumulative"]) for leaf in self.leaves}
+
+    def tree(self, settled: RoundSettled | ResultProposed) -> RewardTree:
+        """Return the reward tree. Raises InvalidRewardsError unless it has the settled root."""
+        return RewardTree.from_document(settled.job_id, {"leaves": self.leaves}, settled.result.root)
+
+
+def settled_rounds(history: EventStore, job_id: int) -> list[RoundSettled]:
+    """Return a job's `RoundSettled` events, whose results can no longer be appealed, in order."""
+    return history.find(RoundSettled, job_id=job_id)
+
+
+@contextlib.contextmanager
+def fetching_result(history: EventStore, job_id: int, what: str, alternative: str = "") -> Iterator[None]:
+    """Raise ResultUnavailableError about `what` if no peer provides content. `alternative` extends the remedy."""
+    try:
+        yield
+    except ContentNotFoundError as error:
+        until = retained_until(history, job_id)
+        period = f"until {format_timestamp(until)}" if until else f"for {RETENTION_DAYS} days after the job ends"
+        raise ResultUnavailableError(
+            f"{what} is unavailable: this node lacks it and no reachable peer provided it",
+            remedy=f"validators keep it {period}; retry when a node that has it is online{alternative}",
+        ) from error
+
+
+def read(ipfs: IpfsClient, settled: RoundSettled | ResultProposed, timeout: float | None = None) -> SettlementDocument:
+    """Return the document of a `RoundSettled` or `ResultProposed` event, like `fetch`."""
+    return fetch(ipfs, settled.job_id, settled.result, timeout)
+
+
+def fetch(ipfs: IpfsClient, job_id: int, result: Result, timeout: float | None = None) -> SettlementDocument:
+    """Return a result's document. Blocking; raises ContentNotFoundError or InvalidSettlementError."""
+    try:
+        document = msgspec.convert(ipfs.get_node(Cid.parse(result.evidence_cid), timeout=timeout), SettlementDocument)
+        tree = RewardTree.from_document(job_id, {"leaves": document.leaves}, result.root)
+    except (InvalidCidError, MalformedNodeError, InvalidRewardsError, msgspec.ValidationError) as error:
+        raise InvalidSettlementError(f"invalid settlement document of job {job_id}: {error}") from error
+    if tree.total != result.total:
+        raise InvalidSettlementError(f"the rewards of job {job_id} total {tree.total}", expected=str(result.total))
+    return document

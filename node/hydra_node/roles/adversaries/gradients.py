@@ -1,0 +1,157 @@
+"""Gradient attacks, used by tests and devnets to show that cheating is detected and unprofitable."""
+
+import itertools
+from collections.abc import Callable
+from dataclasses import dataclass, replace
+
+import numpy as np
+
+from hydra_node.allreduce.member import Member
+from hydra_node.compute.data.samples import Samples, SampleSource
+from hydra_node.compute.engine.compute import FlatModel, Gradient, empty_trace
+from hydra_node.compute.engine.diloco import contribution, inner_batches
+from hydra_node.compute.optim.optimizers import Vector
+from hydra_node.errors import HydraError
+from hydra_node.roles.adversaries.members import PROTOCOL_ATTACKS
+
+SLOW_SECONDS = 20.0
+
+
+class UnknownAdversaryError(HydraError):
+    """The adversary specification is invalid."""
+
+
+@dataclass(frozen=True, slots=True)
+class StepInputs:
+    """The inputs of one step, plus the previous step's averaged gradient and parameters."""
+
+    step: int
+    model: FlatModel
+    parameters: Vector
+    samples: Samples
+    average: Vector
+    stale_parameters: Vector
+
+    def compute(self, parameters: Vector, samples: Samples) -> Gradient:
+        self.model.load(parameters)
+        return contribution(self.model, samples, self.step)
+
+    def honest(self) -> Gradient:
+        return self.compute(self.parameters, self.samples)
+
+
+def _made_up(vector: Vector) -> Gradient:
+    """Pass off a vector as a gradient. Whoever has not computed it knows neither the loss nor the trace."""
+    return Gradient(vector, 0.0, empty_trace())
+
+
+def _scaled(factor: float) -> Callable[[StepInputs], Gradient]:
+    def attack(inputs: StepInputs) -> Gradient:
+        honest = inputs.honest()
+        return honest._replace(vector=honest.vector * np.float32(factor))
+
+    return attack
+
+
+def _random(inputs: StepInputs) -> Gradient:
+    noise = np.random.default_rng(inputs.step).normal(size=len(inputs.parameters))
+    return _made_up((noise / np.linalg.norm(noise)).astype(np.float32))
+
+
+def _label_flip(inputs: StepInputs) -> Gradient:
+    """Mirror the values of the program's last feed, which holds the targets, within their valid range."""
+    feed = inputs.model.program.manifest.feeds[-1]
+    tensors = dict(inputs.samples.tensors)
+    tensors[feed.name] = feed.minimum + feed.maximum - tensors[feed.name]
+    return inputs.compute(inputs.parameters, replace(inputs.samples, tensors=tensors))
+
+
+def _copy(inputs: StepInputs) -> Gradient:
+    """Sign the true gradient and loss like one who has seen them in another's messages, which hold no trace."""
+    return inputs.honest()._replace(trace=empty_trace())
+
+
+def _partial_batch(inputs: StepInputs) -> Gradient:
+    return inputs.compute(inputs.parameters, inputs.samples.take(np.arange((len(inputs.samples) + 1) // 2)))
+
+
+def _skip_steps(inputs: StepInputs) -> Gradient:
+    """Use zero gradients in the last tenth of the local steps, which momentum gives the least weight."""
+    model, calls = inputs.model, itertools.count()
+    computed = len(inner_batches(model.program.spec, len(inputs.samples))) * 9 // 10
+
+    def gradient(batch: Samples) -> Gradient:
+        return model.gradient(batch) if next(calls) < computed else _made_up(np.zeros_like(inputs.parameters))
+
+    return contribution(model, inputs.samples, inputs.step, gradient)
+
+
+def _low_precision(inputs: StepInputs) -> Gradient:
+    """Compute the gradient from parameters that are truncated to bfloat16."""
+    truncated = inputs.parameters.view(np.uint32) & np.uint32(0xFFFF0000)
+    return inputs.compute(truncated.view(np.float32), inputs.samples)
+
+
+def _bit_flip(inputs: StepInputs) -> Gradient:
+    """Flip the lowest bit of the largest element, or its sign if the job's codec would round that bit away."""
+    honest = inputs.honest()
+    bit = 0 if inputs.model.program.spec.codec == "fp32" else 31
+    honest.vector.view(np.uint32)[np.abs(honest.vector).argmax()] ^= np.uint32(1 << bit)
+    return honest
+
+
+ATTACKS: dict[str, Callable[[StepInputs], Gradient]] = {
+    "sign-flip": _scaled(-1.0),
+    "scale": _scaled(100.0),
+    "random": _random,
+    "stale": lambda inputs: inputs.compute(inputs.stale_parameters, inputs.samples),
+    "label-flip": _label_flip,
+    "lazy": lambda inputs: _made_up(inputs.average),
+    "copy": _copy,
+    "partial-batch": _partial_batch,
+    "skip-steps": _skip_steps,
+    "low-precision": _low_precision,
+    "bit-flip": _bit_flip,
+    "slow": StepInputs.honest,
+    **dict.fromkeys(PROTOCOL_ATTACKS, StepInputs.honest),
+}
+
+
+class Adversary:
+    """A `FaultInjector` that runs the attack `kind`, a key of ATTACKS, from step `first` on."""
+
+    def __init__(self, kind: str, first: int = 0) -> None:
+        self.kind = kind
+        self.first = first
+        self._average: Vector | None = None
+        self._stale_parameters: Vector | None = None
+
+    @classmethod
+    def parse(cls, text: str) -> "Adversary":
+        """Parse `KIND@STEP`."""
+        kind, _, first = text.partition("@")
+        if kind not in ATTACKS or not first.isdecimal():
+            raise UnknownAdversaryError(
+                f"invalid adversary {text!r}", expected=f"KIND@STEP, KIND one of {', '.join(ATTACKS)}"
+            )
+        return cls(kind, int(first))
+
+    def member_class(self) -> type[Member]:
+        return PROTOCOL_ATTACKS[self.kind](self.first) if self.kind in PROTOCOL_ATTACKS else Member
+
+    def pause(self, step: int) -> float:
+        """Return the delay before contributing, in seconds."""
+        return SLOW_SECONDS if self.kind == "slow" and step >= self.first else 0.0
+
+    def contribution(self, model: FlatModel, samples: SampleSource, step: int) -> Gradient:
+        """Return what to submit for `samples`, given a model that holds the parameters before `step`."""
+        parameters = model.vector()
+        average = np.zeros_like(parameters) if self._average is None else self._average
+        stale_parameters = parameters if self._stale_parameters is None else self._stale_parameters
+        self._stale_parameters = parameters
+        inputs = StepInputs(step, model, parameters, samples.read_all(), average, stale_parameters)
+        return ATTACKS[self.kind](inputs) if step >= self.first and len(samples) else inputs.honest()
+
+    def learn(self, average: Vector) -> None:
+        """Record the averaged gradient of a committed step."""
+        self._average = np.array(average)

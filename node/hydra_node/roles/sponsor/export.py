@@ -1,0 +1,293 @@
+"""Export of a finished job's model, with its metrics and a model card."""
+
+import asyncio
+import json
+import logging
+import os
+import tempfile
+from collections.abc import Sequence
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
+from pathlib import Path
+from typing import NamedTuple
+
+from hydra_node.chain.amounts import pluralize
+from hydra_node.chain.contracts.client import ChainClient
+from hydra_node.compute.data.samples import SampleSource
+from hydra_node.compute.engine import profiler, serialization
+from hydra_node.compute.engine.evaluate import evaluate_model, read_checkpoint
+from hydra_node.compute.engine.program import Program
+from hydra_node.compute.optim.optimizers import Vector
+from hydra_node.compute.spec import TrainingSpec, describe_model, job_title
+from hydra_node.datasets import columns, sharded
+from hydra_node.datasets.card import escape_markdown
+from hydra_node.errors import UnsupportedModelError
+from hydra_node.ipfs.ipld.cid import Cid
+from hydra_node.ipfs.kubo.client import IpfsClient
+from hydra_node.protocol import settlements
+from hydra_node.protocol.jobs.final_checkpoint import audit_warnings, checkpoint_limit, pin_model
+from hydra_node.protocol.jobs.head import Certification, head_of
+from hydra_node.protocol.jobs.job import load_spec, open_program, open_samples
+from hydra_node.roles.sponsor.planning.recipe import (
+    RECIPE_FILE,
+    RECIPE_KEY,
+    WEIGHTS_FILE,
+    ModuleRecipe,
+    NetworkRecipe,
+    Recipe,
+    Task,
+    TransformersRecipe,
+    decode_recipe,
+    encode_recipe,
+)
+from hydra_node.system.sandbox.process import CouldNotCheckError, Limits, call_once
+
+MAX_EVALUATED = 10_000
+REBUILDING_SECONDS = 300  # and one more for each megabyte of weights
+_REBUILDING_BYTES, _REBUILDING_COPIES = 3 * 10**9, 4  # the libraries, and the weights
+_SEQ2SEQ_USAGE = """\
+# transformers 5 has no pipeline for encoder-decoder text models.
+from transformers import AutoModelForSeq2SeqLM, AutoTokenizer
+
+tokenizer = AutoTokenizer.from_pretrained(".")
+model = AutoModelForSeq2SeqLM.from_pretrained(".")
+tokens = model.generate(tokenizer("YOUR TEXT", return_tensors="pt").input_ids, max_new_tokens=200)
+print(tokenizer.decode(tokens[0], skip_special_tokens=True))"""
+_log = logging.getLogger(__name__)
+
+Metrics = dict[str, dict[str, float]]
+"""The `loss`, `samples` and any `accuracy` on the validation split, `before` and `after` training."""
+
+
+class TrainedModel(NamedTuple):
+    """A finished job's spec, the CID of its trained parameters, the audit's warnings and its certificates."""
+
+    job_id: int
+    spec: TrainingSpec
+    checkpoint: Cid
+    warnings: tuple[str, ...] = ()
+    certifications: tuple[Certification, ...] = ()
+
+
+async def find_model(client: ChainClient, ipfs: IpfsClient, job_id: int) -> TrainedModel:
+    """Download and pin a job's model. Raises InvalidJobError and the errors of `pin_model`."""
+    checkpoint = await pin_model(client, ipfs, job_id)
+    spec, _ = await asyncio.to_thread(load_spec, client, ipfs, job_id)
+    document = await asyncio.to_thread(settlements.read, ipfs, settlements.settled_rounds(client.history, job_id)[-1])
+    warnings = audit_warnings(document, spec.steps)
+    for warning in warnings:
+        _log.warning("job %d: %s", job_id, warning)
+    certifications = head_of(client.history, job_id).certifications[: document.segments]
+    return TrainedModel(job_id, spec, checkpoint, warnings, certifications)
+
+
+def read_recipe(program: Program) -> Recipe:
+    """Return how to rebuild a program's model. Without a recipe, it is a module of which only the tensors are known."""
+    if RECIPE_FILE in program.files:
+        return decode_recipe(program.files[RECIPE_FILE].read_bytes())
+    frozen = (name.removeprefix("state/") for name in program.frozen_types if name.startswith("state/"))
+    return ModuleRecipe((*program.shapes(), *frozen))
+
+
+def read_trained(ipfs: IpfsClient, trained: TrainedModel, program: Program) -> Vector:
+    """Return a job's trained parameters as a flat vector. Blocking."""
+    profiler.check_memory(trained.spec, None, vectors=2)
+    return read_checkpoint(program, ipfs.cat(trained.checkpoint, checkpoint_limit(trained.spec)))
+
+
+def write_weights(ipfs: IpfsClient, trained: TrainedModel, folder: Path) -> None:
+    """Write only the model into an existing folder, without fetching the dataset. Blocking."""
+    program = open_program(ipfs, trained.spec)
+    save_model(program, read_trained(ipfs, trained, program), folder)
+
+
+def save_model(program: Program, parameters: Vector, folder: Path, *, is_own: bool = False) -> None:
+    """Write the model that a program describes, with the trainable weights `parameters`, into an existing folder.
+
+    A transformers model is rebuilt in a sandbox, unless `is_own` says that the caller itself created the job.
+
+    Raises:
+        UnsupportedModelError: The program's recipe or config does not match its tensors, or its files take too much
+            time or memory.
+    """
+    recipe = read_recipe(program)
+    if not isinstance(recipe, TransformersRecipe):
+        _save_tensors(program, parameters, recipe, folder / WEIGHTS_FILE)
+        return
+    files = {name: program.files[name].read_bytes() for name in program.extra_files() if name != RECIPE_FILE}
+    with tempfile.TemporaryDirectory(prefix=".hydra-", dir=folder) as scratch:
+        tensors = Path(scratch) / WEIGHTS_FILE
+        _save_tensors(program, parameters, recipe, tensors)
+        rebuild = partial(_rebuild, recipe, files, str(tensors.absolute()), str(folder.absolute()))
+        if is_own:
+            rebuild()
+            return
+        size = tensors.stat().st_size
+        limits = Limits(REBUILDING_SECONDS + size / 1e6, _REBUILDING_BYTES + _REBUILDING_COPIES * size)
+        try:
+            call_once(rebuild, limits)
+        except CouldNotCheckError as error:
+            raise UnsupportedModelError(
+                f"cannot rebuild the model from its sponsor's files: {error.what}",
+                remedy="if you trust the sponsor, try again on a larger or less busy machine",
+            ) from error
+
+
+def _rebuild(recipe: TransformersRecipe, files: dict[str, bytes], tensors: str, folder: str) -> None:
+    from hydra_node.roles.sponsor.planning.rebuilding import save_transformers  # only the sandbox imports transformers
+
+    save_transformers(recipe, files, Path(tensors), Path(folder))
+
+
+def _save_tensors(program: Program, parameters: Vector, recipe: Recipe, path: Path) -> None:
+    weights = program.read_weights() | program.unflatten(parameters, "state/")
+    tensors = {name.removeprefix("state/"): each for name, each in weights.items() if name.startswith("state/")}
+    metadata = {}
+    if isinstance(recipe, NetworkRecipe):
+        metadata[RECIPE_KEY] = encode_recipe(recipe).decode()
+    elif isinstance(recipe, ModuleRecipe):
+        # Buffers that are not persistent would make `load_state_dict` fail.
+        tensors = {name: tensors[name] for name in recipe.names if name in tensors}
+    with path.open("wb") as file:
+        file.writelines(serialization.buffers(tensors, metadata))
+
+
+def write_file(ipfs: IpfsClient, trained: TrainedModel, file: Path) -> Metrics:
+    """Write only the weights, as one safetensors file. Blocking; returns no metrics."""
+    with tempfile.TemporaryDirectory(prefix=".hydra-", dir=file.parent) as folder:
+        write_weights(ipfs, trained, Path(folder))
+        (Path(folder) / WEIGHTS_FILE).rename(file)
+    return {}
+
+
+def write_folder(ipfs: IpfsClient, trained: TrainedModel, folder: Path) -> Metrics:
+    """Write the model, metrics.json and a model card into a new folder. Blocking.
+
+    Returns:
+        The metrics, measured on this machine; empty if the job has no validation split.
+
+    Raises:
+        StorageError: No peer provides the weights, the checkpoint or the dataset.
+        InsufficientMemoryError: The model does not fit in memory.
+    """
+    program = open_program(ipfs, trained.spec)
+    parameters = read_trained(ipfs, trained, program)
+    _, validation = open_samples(ipfs, program).split(trained.spec)
+    folder.mkdir()
+    with ThreadPoolExecutor(1) as thread:
+        saving = thread.submit(save_model, program, parameters, folder)
+        metrics = _measure(program, parameters, validation.head(MAX_EVALUATED))
+        saving.result()
+    data_license = sharded.open_dataset(ipfs, Cid.parse(trained.spec.dataset)).license_name
+    card = _model_card(trained, read_recipe(program), data_license, metrics)
+    (folder / "metrics.json").write_text(json.dumps(metrics, indent=2), encoding="utf-8")
+    (folder / "README.md").write_text(card, encoding="utf-8")
+    return metrics
+
+
+def _measure(program: Program, parameters: Vector, validation: SampleSource) -> Metrics:
+    if not len(validation):
+        return {}
+    has_accuracy = all("correct" in graphs.evaluation.outputs for graphs in program.graphs.values())
+    model = profiler.build_model_within_memory(program, vectors=1, threads=os.cpu_count() or 1)
+    metrics: Metrics = {}
+    for stage, vector in (("before", model.vector()), ("after", parameters)):
+        model.load(vector)
+        result = evaluate_model(model, validation)
+        metrics[stage] = {"loss": result.loss, "samples": len(validation)}
+        if has_accuracy:
+            metrics[stage]["accuracy"] = result.accuracy
+    return metrics
+
+
+def describe_metrics(measured: dict[str, float]) -> str:
+    """Return the metrics of one stage in words, such as "validation loss 0.3012, accuracy 91.20%"."""
+    text = f"validation loss {measured['loss']:.4f}"
+    if "accuracy" in measured:
+        text += f", accuracy {measured['accuracy']:.2%}"
+    return text
+
+
+def _usage(recipe: Recipe) -> str:
+    if isinstance(recipe, TransformersRecipe):
+        traits = recipe.task.traits
+        if recipe.task is Task.SEQ2SEQ:
+            return _SEQ2SEQ_USAGE
+        arguments = filter(None, (f'"{traits.pipeline}"', 'model="."', traits.pipeline_options))
+        return f"from transformers import pipeline\n\nmodel = pipeline({', '.join(arguments)})"
+    if isinstance(recipe, NetworkRecipe):
+        return (
+            'from hydra_node.roles.sponsor.inference import classify\n\nprint(classify(".", [{"COLUMN": VALUE, ...}]))'
+        )
+    return f'from safetensors.torch import load_model\n\nload_model(model, "{WEIGHTS_FILE}")  # the sponsor\'s module'
+
+
+def _metrics_section(recipe: Recipe, metrics: Metrics) -> list[str]:
+    if not metrics:
+        return ["The job had no validation split."]
+    lines = [
+        f"- {stage} training, on {each['samples']:,} samples: {describe_metrics(each)}"
+        for stage, each in metrics.items()
+    ]
+    if isinstance(recipe, TransformersRecipe) and recipe.task.traits.metrics:
+        lines += ["", recipe.task.traits.metrics]
+    return lines
+
+
+def describe_coverage(audit_rate: float, certifications: Sequence[Certification]) -> str:
+    """Say what share of the certified steps at least one signer replayed, if each sampled them independently."""
+    if not certifications:
+        return "No step was certified."
+    replayed = 0.0
+    for each in certifications:
+        missed_by_all = (1 - audit_rate) ** each.signers
+        replayed += (each.certificate.step - each.first_step) * (1 - missed_by_all)
+    share = replayed / certifications[-1].certificate.step
+    fewest = min(each.signers for each in certifications)
+    return (
+        f"Each step was certified by at least {pluralize(fewest, 'validator')}, and each of them replays "
+        f"{100 * audit_rate:g}% of the steps at random. In expectation, {share:.1%} of the work was replayed."
+    )
+
+
+def _verification_section(trained: TrainedModel) -> list[str]:
+    lines = [describe_coverage(trained.spec.audit_rate, trained.certifications), ""]
+    for warning in trained.warnings:
+        lines += [f"**Warning:** {warning}.", ""]
+    command = f"hydra-node job verify {trained.job_id}"
+    return [*lines, "To replay all of it on any machine, while a peer has the job's records:", "", f"    {command}"]
+
+
+def _model_card(trained: TrainedModel, recipe: Recipe, data_license: str, metrics: Metrics) -> str:
+    spec, origin = trained.spec, trained.spec.provenance
+    header = {"license": origin.model_license, "base_model": origin.model if origin.revision else ""}
+    if isinstance(recipe, TransformersRecipe):
+        header |= {"library_name": "transformers", "pipeline_tag": recipe.task.traits.pipeline}
+    facts = {
+        "Title": job_title(spec),
+        "Model": describe_model(spec),
+        "Base model revision": origin.revision,
+        "Base model license": (origin.model_license or "unknown") if origin.model else "",
+        "Continued from job": origin.job,
+        "Dataset CID": origin.dataset or spec.dataset,
+        "Dataset license": columns.abbreviate([data_license]),  # untrusted: one short line
+        "Training": f"{spec.steps * spec.inner_steps:,} steps of {spec.global_batch // spec.inner_steps:,} samples"
+        + (f", averaged every {spec.inner_steps:,} steps (DiLoCo)" if spec.local else ""),
+        "Optimizer": f"{spec.optimizer.name}, learning rate {spec.optimizer.lr:g}",
+        "Program CID (graphs and initial weights)": spec.program,
+        "Arithmetic": f"exact, version {spec.arithmetic}",
+        "Trained parameters CID": trained.checkpoint,
+        "Spec SHA-256": spec.digest().hex(),
+    }
+    sections = [
+        ["---", "tags: [hydra]", *(f"{key}: {json.dumps(value)}" for key, value in header.items() if value), "---"],
+        [f"# Model of Hydra job {trained.job_id}"],
+        [f"- {name}: {escape_markdown(str(value))}" for name, value in facts.items() if value],
+        ["## Metrics"],
+        _metrics_section(recipe, metrics),
+        ["## Verification"],
+        _verification_section(trained),
+        ["## Usage"],
+        ["```python", _usage(recipe), "```"],
+    ]
+    return "\n\n".join("\n".join(lines) for lines in sections) + "\n"

@@ -1,0 +1,199 @@
+"""Download of a transformers model, and its initial weights for a task."""
+
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Any
+
+import huggingface_hub
+import torch
+import transformers
+from torch import nn
+
+from hydra_node.chain.amounts import pluralize
+from hydra_node.compute.exact.seeding import seeded
+from hydra_node.compute.pretrained import library_errors, parse_config
+from hydra_node.datasets.errors import SUPPORTED_TASKS
+from hydra_node.errors import UnsupportedModelError
+from hydra_node.roles.sponsor.planning.options import Note
+from hydra_node.roles.sponsor.planning.recipe import Task
+
+_HUB_FILES = ("*.json", "*.txt", "*.jinja", "*.model", "model*.safetensors", "README.md")
+_WEIGHT_SUFFIXES = {".safetensors", ".bin", ".pt", ".pth", ".ckpt", ".h5", ".msgpack", ".gguf", ".onnx"}
+
+
+def locate(source: str, note: Note, *, allow_untrained: bool = False) -> tuple[Path, dict[str, str]]:
+    """Return the folder of a model and its provenance fields.
+
+    Args:
+        source: A folder, or a Hugging Face Hub name with an optional `@revision`, which is downloaded.
+        note: Receives progress messages.
+        allow_untrained: Whether to accept a local folder that has a config and no weights in any format.
+
+    Raises:
+        UnsupportedModelError: The model does not exist or has no safetensors weights.
+    """
+    if (folder := Path(source).expanduser()).exists():
+        _refuse_outside_links(folder.resolve())
+        origin = {"model": folder.resolve().name}
+        if allow_untrained and is_untrained(folder):
+            return folder, origin
+    else:
+        name, _, revision = source.partition("@")
+        note(f"fetching {source} from the Hugging Face Hub")
+        remedy = "check the name and the connection; a gated model needs: hf auth login"
+        with library_errors(f"find {source!r} as a folder or on the Hugging Face Hub", remedy):
+            folder = Path(
+                huggingface_hub.snapshot_download(
+                    name, revision=revision or None, allow_patterns=list(_HUB_FILES), ignore_patterns=["*/*"]
+                )
+            )
+        origin = {"model": name, "revision": folder.name}
+    if (folder / "adapter_config.json").exists():
+        raise UnsupportedModelError(f"{source} is an adapter", remedy="merge it with peft's merge_and_unload() first")
+    if not (folder / "config.json").is_file() or not any(folder.glob("*.safetensors")):
+        raise UnsupportedModelError(
+            f"{source} is not a transformers model in safetensors format",
+            expected="a folder with config.json and model.safetensors (pickled weights can run code)",
+            remedy="load it with from_pretrained() if you trust it, and pass the output of save_pretrained()",
+        )
+    if (card := folder / "README.md").is_file():
+        with library_errors(f"read the license in {card}"):
+            origin["model_license"] = str((huggingface_hub.metadata_load(card) or {}).get("license", ""))
+    return folder, origin
+
+
+def is_untrained(folder: Path) -> bool:
+    """Return whether a folder describes a model without holding its weights."""
+    return (folder / "config.json").is_file() and not any(path.suffix in _WEIGHT_SUFFIXES for path in folder.rglob("*"))
+
+
+def _refuse_outside_links(folder: Path) -> None:
+    """A cloned repository can link to any local file, which the job would publish as a template or a vocabulary."""
+    roots = [folder, folder.parents[1] / "blobs"] if folder.parent.name == "snapshots" else [folder]  # the hub's cache
+    for path in (*folder.glob("[!.]*"), *folder.glob("[!.]*/*")):
+        if not any(map(path.resolve().is_relative_to, roots)):
+            raise UnsupportedModelError(
+                f"{path} links to {path.resolve()}, outside the model's folder",
+                remedy="remove the link, or replace it with a copy if the file may be published",
+            )
+
+
+def read_config(folder: Path) -> Any:
+    """Return a model's config. Raises UnsupportedModelError if it is invalid or describes a speech model."""
+    config = parse_config((folder / "config.json").read_bytes())
+    speech_models = (
+        transformers.MODEL_FOR_SPEECH_SEQ_2_SEQ_MAPPING,
+        transformers.MODEL_FOR_CTC_MAPPING,
+        transformers.MODEL_FOR_AUDIO_CLASSIFICATION_MAPPING,
+        transformers.MODEL_FOR_TEXT_TO_WAVEFORM_MAPPING,
+    )
+    if any(type(config) in models for models in speech_models):
+        raise UnsupportedModelError(
+            f"{config.model_type} is a model for speech or other audio, which Hydra does not support",
+            expected=f"a model for {SUPPORTED_TASKS}",
+        )
+    return config
+
+
+def architecture(task: Task, config: Any) -> Any:
+    """Return the transformers class for a task and config. Raises UnsupportedModelError."""
+    classes = getattr(transformers, f"MODEL_FOR_{task.traits.head}_MAPPING")
+    if type(config) not in classes:
+        raise UnsupportedModelError(
+            f"{config.model_type} models do not support the task {task}", remedy="choose another --model or --task"
+        )
+    found = classes[type(config)]
+    if isinstance(found, tuple):
+        return found[0]
+    return found
+
+
+def has_head(folder: Path, task: Task, labels: Sequence[str]) -> bool:
+    """Return whether a saved model already has an output for each of `labels`, with the meaning that `task` needs."""
+    config = read_config(folder)
+    if task is Task.REGRESSION and config.num_labels != 1:
+        return False
+    return config.problem_type in (None, task.traits.problem_type) and set(labels) <= set(config.id2label.values())
+
+
+def load(folder: Path, task: Task, labels: Sequence[str], seed: int, note: Note) -> Any:
+    """Load a model in float32, with a head for the task. Whatever is random is the same on every machine.
+
+    A classifier keeps its head if it already knows every name in `labels`, and otherwise gets a new one.
+
+    Raises:
+        UnsupportedModelError: The architecture does not support the task, or backbone weights are missing.
+    """
+    config = read_config(folder)
+    _check_direction(config, task)
+    model_class = architecture(task, config)
+    new_head = bool(labels) and not has_head(folder, task, labels)
+    if new_head:
+        config.id2label = dict(enumerate(labels))
+    if labels:
+        config.label2id = {name: index for index, name in config.id2label.items()}
+        config.problem_type = task.traits.problem_type
+        note(f"{'new' if new_head else 'existing'} head with {pluralize(config.num_labels, 'output')}")
+    if is_untrained(folder):
+        note(f"{folder} has no weights: training from scratch")
+        config.dtype = torch.float32
+        with library_errors("build the model"), seeded(seed):
+            return model_class(config)
+
+    with library_errors(f"load the weights in {folder}"), seeded(seed):
+        model, info = model_class.from_pretrained(
+            folder,
+            config=config,
+            dtype=torch.float32,
+            use_safetensors=True,
+            ignore_mismatched_sizes=True,
+            output_loading_info=True,
+        )
+        if new_head:
+            # A head for other classes may happen to have the right shape.
+            output = output_layer(model)
+            nn.init.normal_(output.weight, std=0.02)
+            if output.bias is not None:
+                nn.init.zeros_(output.bias)
+    fresh = {*info["missing_keys"], *(key[0] for key in info["mismatched_keys"])}
+    backbone = f"{model.base_model_prefix}." if labels else ""
+    lost = sorted(name for name in fresh if name.startswith(backbone) and ".pooler." not in name)
+    if lost:
+        raise UnsupportedModelError(f"{len(lost)} weights are missing or have the wrong shape, such as {lost[0]}")
+    return model
+
+
+def _check_direction(config: Any, task: Task) -> None:
+    remedy = "choose another --model; to classify, name the column with --label"
+    if config.is_encoder_decoder and task is not Task.SEQ2SEQ:
+        raise UnsupportedModelError(
+            f"{config.model_type} is an encoder-decoder model",
+            expected=f"a decoder-only or encoder-only model for the task {task}",
+            remedy="choose another --model, or have it write the answer as text: name --prompt and --completion",
+        )
+    is_encoder = type(config) in transformers.MODEL_FOR_MASKED_LM_MAPPING and not getattr(config, "is_decoder", False)
+    if is_encoder and task is Task.CAUSAL_LM:
+        raise UnsupportedModelError(
+            f"{config.model_type} is an encoder model", expected="a model that generates text", remedy=remedy
+        )
+
+
+def output_layer(model: Any) -> Any:
+    """Return the linear layer that computes a classifier's logits."""
+    return [layer for layer in model.modules() if isinstance(layer, nn.Linear)][-1]
+
+
+def scale_output(model: Any, factor: float, offset: float) -> None:
+    """Change a model's last layer so that each output y becomes `factor * y + offset`. An offset needs a bias."""
+    layer = output_layer(model)
+    with torch.no_grad():
+        layer.weight.mul_(factor)
+        if layer.bias is not None:
+            layer.bias.mul_(factor).add_(offset)
+
+
+def untie_head(model: Any) -> None:
+    """Give a language model's output layer its own weights, so that it can be trained without the embeddings."""
+    head = model.get_output_embeddings()
+    head.weight = nn.Parameter(head.weight.detach().clone())
+    model.config.tie_word_embeddings = False

@@ -1,0 +1,232 @@
+"""The draft of a job that trains the sponsor's own module, with its own loss, on arrays or a torch dataset."""
+
+import copy
+from collections import Counter
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass
+from typing import Any
+
+import numpy as np
+import torch
+from numpy.typing import NDArray
+from torch import Tensor, nn
+
+from hydra_node.compute.data.feeds import MAX_INT32, MIN_INT32, Feed
+from hydra_node.datasets import sharded
+from hydra_node.datasets.columns import Column, Row
+from hydra_node.ipfs.kubo.client import IpfsClient
+from hydra_node.roles.sponsor.planning.draft import Draft, count_trainable
+from hydra_node.roles.sponsor.planning.options import (
+    FROM_SCRATCH,
+    InvalidRequestError,
+    TrainingOptions,
+    schedule,
+    validation_size,
+)
+from hydra_node.roles.sponsor.planning.packaging import Loss, evaluating
+from hydra_node.roles.sponsor.planning.recipe import ModuleRecipe
+
+Data = Mapping[str, Any] | torch.utils.data.Dataset[Any]
+"""Arrays of equal length by name, or a map-style dataset whose items are mappings or tuples of arrays."""
+
+Sample = dict[str, NDArray[Any]]
+
+
+@dataclass(frozen=True)
+class _Layout:
+    """How the stored columns become the batch that the sponsor's loss expects."""
+
+    is_tuple: bool
+    booleans: frozenset[str]
+
+    def restore(self, batch: Mapping[str, Tensor]) -> Any:
+        tensors = dict(batch)
+        for name in self.booleans:
+            tensors[name] = tensors[name] != 0
+        if self.is_tuple:
+            return tuple(tensors[str(position)] for position in range(len(tensors)))
+        return tensors
+
+
+class _Survey:
+    """Checks samples as they are stored, and remembers their lengths and which of them hold the extreme integers."""
+
+    def __init__(self, feeds: list[Feed]) -> None:
+        self.feeds = feeds
+        self.lengths = Counter[int]()
+        self._extremes: dict[tuple[str, int], tuple[int, int]] = {}
+
+    def check(self, index: int, sample: Sample) -> Row:
+        """Return a sample as a row of the job's dataset. Raises InvalidRequestError."""
+        if sample.keys() != {feed.name for feed in self.feeds}:
+            raise InvalidRequestError(f"sample {index} has the fields {list(sample)}", expected="those of sample 0")
+        row = {feed.name: _convert(feed, sample[feed.name], index) for feed in self.feeds}
+        lengths = [len(row[feed.name]) for feed in self.feeds if feed.is_sequence]
+        if lengths:
+            self.lengths[max(lengths)] += 1
+        for name in (feed.name for feed in self.feeds if feed.dtype == "int32"):
+            self._remember((name, 1), int(row[name].max()), index)
+            self._remember((name, -1), -int(row[name].min()), index)
+        return row
+
+    def extreme_samples(self) -> list[int]:
+        """Return the indices of the first sample and of those with a field's largest or smallest integer."""
+        return sorted({0, *(index for _, index in self._extremes.values())})
+
+    def _remember(self, key: tuple[str, int], value: int, index: int) -> None:
+        if key not in self._extremes or value > self._extremes[key][0]:
+            self._extremes[key] = (value, index)
+
+
+def draft(
+    ipfs: IpfsClient,
+    module: nn.Module,
+    loss: Loss,
+    data: Data,
+    options: TrainingOptions,
+    *,
+    padding: Mapping[str, int],
+    license_name: str,
+) -> Draft:
+    """Check and store the sponsor's samples, and return the draft of a job that trains a copy of `module` on them.
+
+    See `hydra_node.create_job` for the arguments.
+
+    Raises:
+        InvalidRequestError: A sample is invalid, or the loss fails on it or does not return one value per sample.
+    """
+    count = _count_samples(data)
+    first = _read_sample(data, 0)
+    unknown = sorted(padding.keys() - first.keys())
+    if unknown:
+        raise InvalidRequestError(f"padding names the field {unknown[0]!r}", expected=f"one of {list(first)}")
+    feeds = [_feed(name, value, padding.get(name)) for name, value in first.items()]
+    layout = _Layout(
+        is_tuple=not isinstance(data, Mapping) and not isinstance(data[0], Mapping),
+        booleans=frozenset(name for name, value in first.items() if value.dtype == np.bool_),
+    )
+    module = copy.deepcopy(module).to("cpu", torch.float32)
+    survey = _Survey(feeds)
+
+    def stored_loss(model: nn.Module, batch: Mapping[str, Tensor]) -> Tensor | Mapping[str, Tensor]:
+        return loss(model, layout.restore(batch))
+
+    def checked_rows() -> Iterator[Row]:
+        for index in range(count):
+            yield survey.check(index, _read_sample(data, index))
+        # A graph defines a result for an index that is out of range, so only torch itself can object to one.
+        for index in survey.extreme_samples():
+            _try_loss(module, stored_loss, survey, _read_sample(data, index), index)
+
+    dataset = sharded.write(ipfs, [_column(feed) for feed in feeds], checked_rows(), license_name=license_name)
+    held_out = validation_size(options, FROM_SCRATCH, count)
+    return Draft(
+        module=module,
+        loss=stored_loss,
+        dataset=dataset,
+        feeds=feeds,
+        schedule=schedule(options, FROM_SCRATCH, count, held_out, max(1, count_trainable(module))),
+        provenance={"description": type(module).__name__},
+        recipe=ModuleRecipe(tuple(module.state_dict())),
+        lengths=survey.lengths,
+    )
+
+
+def _count_samples(data: Any) -> int:
+    if isinstance(data, Mapping):
+        counts = {name: len(values) for name, values in data.items()}
+        if len(set(counts.values())) != 1:
+            raise InvalidRequestError(f"the arrays have the lengths {counts}", expected="one row per sample in each")
+        count = next(iter(counts.values()))
+    elif hasattr(data, "__len__") and hasattr(data, "__getitem__"):
+        count = len(data)
+    else:
+        raise InvalidRequestError(
+            f"the data is a {type(data).__name__}", expected="a mapping of arrays, or a dataset with a length"
+        )
+    if not count:
+        raise InvalidRequestError("the data has no samples")
+    return count
+
+
+def _read_sample(data: Data, index: int) -> Sample:
+    if isinstance(data, Mapping):
+        return {name: _to_array(values[index]) for name, values in data.items()}
+    item = data[index]
+    if isinstance(item, tuple | list):
+        item = {str(position): value for position, value in enumerate(item)}
+    if not isinstance(item, Mapping):
+        raise InvalidRequestError(f"sample {index} is a {type(item).__name__}", expected="a mapping or a tuple")
+    return {name: _to_array(value) for name, value in item.items()}
+
+
+def _to_array(value: Any) -> NDArray[Any]:
+    if isinstance(value, Tensor) and value.is_floating_point():
+        value = value.float()  # numpy has no bfloat16
+    if isinstance(value, Tensor):
+        return value.numpy(force=True)
+    return np.asarray(value)
+
+
+def _feed(name: str, value: NDArray[Any], padding: int | None) -> Feed:
+    is_integer = value.dtype.kind in "biu"
+    if value.dtype.kind not in "biuf" or value.ndim > 4 or not value.size:
+        raise InvalidRequestError(
+            f"the field {name!r} holds {value.dtype}{list(value.shape)}",
+            expected="numbers, in at most four dimensions",
+            remedy="tokenize texts and decode images first",
+        )
+    if padding is None:
+        return Feed(name=name, dtype="int32" if is_integer else "float32", shape=value.shape)
+    if not is_integer or value.ndim != 1:
+        raise InvalidRequestError(f"the field {name!r} cannot be padded", expected="a sequence of integers")
+    return Feed(name=name, dtype="int32", padding=int(padding))
+
+
+def _column(feed: Feed) -> Column:
+    if feed.is_sequence:
+        return Column(feed.name, "tokens")
+    return Column(feed.name, "array", shape=feed.shape or (1,), dtype=feed.dtype)
+
+
+def _convert(feed: Feed, value: NDArray[Any], index: int) -> NDArray[Any]:
+    """Return a value in the type and shape of its column, if that loses nothing but a float's precision."""
+    where = f"sample {index}, field {feed.name!r}"
+    if feed.is_sequence and (value.ndim != 1 or not value.size):
+        raise InvalidRequestError(f"{where} has the shape {list(value.shape)}", expected="a nonempty sequence")
+    if not feed.is_sequence and value.shape != feed.shape:
+        raise InvalidRequestError(
+            f"{where} has the shape {list(value.shape)}",
+            expected=f"{list(feed.shape)}, like sample 0",
+            remedy=f"for sequences of integers, pass padding={{{feed.name!r}: VALUE}}",
+        )
+    if feed.dtype == "float32":
+        if value.dtype.kind not in "biuf" or not (np.abs(value) <= np.finfo(np.float32).max).all():
+            raise InvalidRequestError(f"{where} is NaN, infinite or not a number", remedy="correct or remove it")
+    elif value.dtype.kind not in "biu" or not MIN_INT32 <= int(value.min()) <= int(value.max()) <= MAX_INT32:
+        raise InvalidRequestError(f"{where} does not hold 32-bit integers, unlike sample 0")
+    return np.atleast_1d(value.astype(feed.dtype))
+
+
+def _try_loss(module: nn.Module, loss: Loss, survey: _Survey, sample: Sample, index: int) -> None:
+    """Run the loss in plain torch on two copies of a sample, padded to the greatest length."""
+    batch = {}
+    for feed in survey.feeds:
+        values = np.stack([sample[feed.name]] * 2).astype(feed.dtype)
+        if feed.is_sequence:
+            values = feed.pad(values, max(survey.lengths))
+        batch[feed.name] = torch.from_numpy(values)
+        if feed.dtype == "int32":
+            batch[feed.name] = batch[feed.name].long()
+    try:
+        with torch.no_grad(), evaluating(module):
+            result = loss(module, batch)
+    except (IndexError, RuntimeError) as error:
+        raise InvalidRequestError(f"the loss fails on sample {index}: {error}") from error
+    losses = result.get("loss") if isinstance(result, Mapping) else result
+    if not isinstance(losses, Tensor) or losses.shape != (2,):
+        raise InvalidRequestError(
+            f"for a batch of 2 samples, the loss returns {getattr(losses, 'shape', type(losses).__name__)}",
+            expected="one loss for each sample",
+            remedy='use reduction="none", and sum or average over all dimensions but the first',
+        )

@@ -1,0 +1,83 @@
+"""Choice of synchronous training or DiLoCo, the number of local steps and the codec for the trainers' links."""
+
+import math
+from typing import Literal, NamedTuple
+
+from hydra_node.compute.spec import (
+    MAX_BROWSER_WAIT,
+    MAX_GLOBAL_BATCH,
+    InvalidSpecError,
+    SgdSpec,
+    TrainingSpec,
+    make,
+    vector_format,
+)
+from hydra_node.protocol.jobs.estimate import LATENCY_SECONDS
+
+COMPUTE_RATIO = 15  # of computation to communication, which leaves 90% utilization to somewhat faster trainers
+MIN_OUTER_STEPS = 20  # fewer cost too much accuracy
+MIN_LOCAL_STEPS, MAX_LOCAL_STEPS = 20, 500  # the minimum sends 100 times less than synchronous float32
+LOCAL_AUDIT_RATE = 0.02  # outer steps are long, so few replays add up to much computation
+OUTER_OPTIMIZER = {"lr": 1.0, "momentum": 0.7}
+INNER_BETA1 = 0.5  # AdamW restarts at every outer step, so 0.9 would overweight its first batches and waste the last
+INNER_EPS = 1e-5  # keeps a restarted AdamW from turning vanishing gradients into full-size updates
+
+
+class Links(NamedTuple):
+    """The trainers' network, and the local steps that the sponsor has asked for, if any; 1 is synchronous."""
+
+    kind: Literal["home", "lan"] = "lan"
+    local_steps: int | None = None
+
+    def adapt(self, spec: TrainingSpec, samples_per_s: float) -> TrainingSpec:
+        """Return the version of a synchronous float32 spec that suits these links.
+
+        Args:
+            spec: The job, in which every optimizer step is an all-reduce.
+            samples_per_s: Throughput of a typical trainer.
+
+        Raises:
+            InvalidSpecError: The requested local steps do not suit the job.
+        """
+        if self.kind == "lan":
+            return with_local_steps(spec, self.local_steps or 1)
+        step_seconds = spec.global_batch / spec.min_trainers / samples_per_s
+        if not self.local_steps and step_seconds >= COMPUTE_RATIO * exchange_seconds(spec):
+            return spec
+        spec = spec.model_copy(update={"codec": "int4"})
+        if self.local_steps:
+            return with_local_steps(spec, self.local_steps)
+        wanted = max(MIN_LOCAL_STEPS, math.ceil(COMPUTE_RATIO * exchange_seconds(spec) / step_seconds))
+        most = min(wanted, MAX_LOCAL_STEPS, spec.steps // MIN_OUTER_STEPS, MAX_GLOBAL_BATCH // spec.global_batch)
+        # Equal outer steps add the fewest samples to the job.
+        outer_steps = math.ceil(spec.steps / max(1, most))
+        return with_local_steps(spec, math.ceil(spec.steps / outer_steps))
+
+
+def exchange_seconds(spec: TrainingSpec) -> float:
+    """Return the duration of one all-reduce on the job's slowest links."""
+    return LATENCY_SECONDS + 2 * vector_format(spec).width / spec.min_link_speed
+
+
+def with_local_steps(spec: TrainingSpec, count: int) -> TrainingSpec:
+    """Group a synchronous spec's steps into outer steps of `count`, rounding the last one up to full size."""
+    if count == 1:
+        # Without an outer optimizer to average it out, the noise of 4 bits would enter AdamW's second moment.
+        return spec.model_copy(update={"codec": "int8"}) if spec.codec == "int4" else spec
+    if count > (most := min(spec.steps, MAX_GLOBAL_BATCH // spec.global_batch)):
+        raise InvalidSpecError(
+            f"{count:,} local steps are too many for {spec.steps:,} steps of {spec.global_batch:,} samples",
+            expected=f"at most {most:,}",
+            remedy="lower --local-steps",
+        )
+    fields = spec.model_dump()
+    steps = math.ceil(spec.steps / count)
+    if not isinstance(spec.optimizer, SgdSpec):
+        fields["optimizer"] |= {"eps": max(spec.optimizer.eps, INNER_EPS), "beta1": INNER_BETA1}
+    changes = {
+        "steps": steps,
+        "global_batch": spec.global_batch * count,
+        "browser_wait": min(spec.browser_wait * count, MAX_BROWSER_WAIT),
+        "segment_steps": min(spec.segment_steps, steps),
+    }
+    return make(**fields | changes | {"local": {"steps": count, **OUTER_OPTIMIZER}})

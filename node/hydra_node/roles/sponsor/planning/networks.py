@@ -1,0 +1,120 @@
+"""Two small classifiers that train from scratch: an MLP for tables and arrays, and a CNN for small images."""
+
+import math
+from collections.abc import Iterator, Mapping
+
+import numpy as np
+from msgspec.structs import replace
+from torch import Tensor, nn
+
+from hydra_node.compute.data.feeds import Feed
+from hydra_node.compute.exact.seeding import seeded
+from hydra_node.datasets import sharded
+from hydra_node.datasets.columns import MAX_ROW_BYTES, Column, Row
+from hydra_node.datasets.features import feature_shape, to_features
+from hydra_node.ipfs.kubo.client import IpfsClient
+from hydra_node.roles.sponsor.planning.draft import Draft, count_trainable
+from hydra_node.roles.sponsor.planning.losses import classification_loss
+from hydra_node.roles.sponsor.planning.options import (
+    FROM_SCRATCH,
+    InvalidRequestError,
+    TrainingOptions,
+    class_names,
+    schedule,
+    validation_size,
+)
+from hydra_node.roles.sponsor.planning.recipe import Network, NetworkRecipe
+
+MAX_FEATURES = MAX_ROW_BYTES // 8
+_READ_VALUES = 1 << 20
+
+
+def build(network: Network, shape: tuple[int, ...], classes: int) -> nn.Module:
+    """Return a new network that maps features (N, *shape) to logits (N, classes). Raises InvalidRequestError."""
+    if network is Network.MLP:
+        layers = [nn.Flatten(), nn.Linear(math.prod(shape), 64), nn.ReLU(), nn.Linear(64, classes)]
+    else:
+        layers = _convolutional_layers(shape, classes)
+    for layer in layers:
+        if isinstance(layer, nn.Linear | nn.Conv2d):
+            # torch's default initialization is too small for a stack of ReLUs.
+            nn.init.kaiming_uniform_(layer.weight, nonlinearity="relu")
+    return nn.Sequential(*layers)
+
+
+def _convolutional_layers(shape: tuple[int, ...], classes: int) -> list[nn.Module]:
+    if len(shape) not in (2, 3) or min(shape[-2:]) < 2:
+        raise InvalidRequestError(
+            f"a cnn cannot read features of shape {list(shape)}",
+            expected="(height, width) or (channels, height, width)",
+            remedy="use --model mlp",
+        )
+    channels = math.prod(shape[:-2])
+    height, width = shape[-2:]
+    layers: list[nn.Module] = [nn.Flatten(), nn.Unflatten(1, (channels, height, width))]
+    for inputs, outputs in ((channels, 16), (16, 16), (16, 24), (24, 24)):
+        layers += [nn.Conv2d(inputs, outputs, kernel_size=3, padding=1), nn.ReLU()]
+    return [*layers, nn.MaxPool2d(2), nn.Flatten(), nn.Linear(24 * (height // 2) * (width // 2), classes)]
+
+
+def network_loss(module: nn.Module, batch: Mapping[str, Tensor]) -> dict[str, Tensor]:
+    """Return each sample's loss of predicting `label` from the features `input`."""
+    return classification_loss(module(batch["input"]), batch["label"])
+
+
+def draft(ipfs: IpfsClient, network: Network, data: sharded.Dataset, options: TrainingOptions) -> Draft:
+    """Build a network for a dataset, and store the dataset's rows as normalized features.
+
+    Raises:
+        InvalidRequestError: The data or the options do not suit the network, or a feature is not finite.
+        InvalidDataError: A value does not fit its column.
+    """
+    if any((options.task, options.lora, options.head_only, options.max_length, options.image_size)):
+        raise InvalidRequestError("--task, --lora, --head-only, --max-length and --image-size need a pretrained model")
+    shape = feature_shape(used_columns(data))
+    if math.prod(shape) > MAX_FEATURES:
+        raise InvalidRequestError(f"a row has {math.prod(shape):,} features", expected=f"at most {MAX_FEATURES:,}")
+    names = class_names(data.columns)
+    with seeded(options.seed):
+        module = build(network, shape, len(names))
+
+    columns = [Column("input", "array", shape=shape, dtype="float32"), Column("label", "category", "label", names)]
+    dataset = sharded.write(ipfs, columns, _encode_rows(data, shape), license_name=data.license_name)
+    held_out = validation_size(options, FROM_SCRATCH, len(data))
+    return Draft(
+        module=module,
+        loss=network_loss,
+        dataset=dataset,
+        feeds=[
+            Feed(name="input", dtype="float32", shape=shape),
+            Feed(name="label", dtype="int32", minimum=0, maximum=len(names) - 1),
+        ],
+        schedule=schedule(options, FROM_SCRATCH, len(data), held_out, count_trainable(module)),
+        provenance={"description": network.value, "dataset": str(data.cid)},
+        recipe=NetworkRecipe(network, used_columns(data)),
+    )
+
+
+def used_columns(data: sharded.Dataset) -> tuple[Column, ...]:
+    """Return the columns that determine a network's features and classes.
+
+    A crowded column loses its rarest new categories, or one contributor could make the network arbitrarily wide.
+    """
+    limits = data.crowded_columns()
+    used = [column for column in data.columns if column.role != "unused"]
+    return tuple(replace(column, names=column.names[: limits.get(column.name)]) for column in used)
+
+
+def _encode_rows(data: sharded.Dataset, shape: tuple[int, ...]) -> Iterator[Row]:
+    columns = used_columns(data)
+    step = max(1, min(4096, _READ_VALUES // math.prod(shape)))
+    for start in range(0, len(data), step):
+        indices = range(start, min(start + step, len(data)))
+        with np.errstate(over="ignore", invalid="ignore"):
+            features, labels = to_features(columns, data.take(indices))
+        for index, values, label in zip(indices, features, labels, strict=True):
+            if not np.isfinite(values).all():
+                raise InvalidRequestError(
+                    f"row {index + 1:,}: a feature is NaN or infinite", remedy="correct or remove the row"
+                )
+            yield {"input": values, "label": int(label)}

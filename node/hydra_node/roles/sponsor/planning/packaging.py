@@ -1,0 +1,210 @@
+"""Turn a module and its loss into a program: the folder of graphs and weights that trainers run."""
+
+import contextlib
+import math
+import random
+from collections import Counter
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from pathlib import Path
+from typing import Any
+
+import torch
+from torch import Tensor, nn
+
+from hydra_node.compute.data.feeds import Feed
+from hydra_node.compute.engine.manifest import NO_SEQUENCES
+from hydra_node.compute.engine.program import SCORES, Counts, Graphs, write_program
+from hydra_node.compute.exact import tracing
+from hydra_node.errors import UnsupportedModelError
+
+MAX_BUCKETS = 6  # each costs two traces, and every trainer downloads and validates their graphs
+BUCKET_STEP = 8
+MIN_BUCKET_SAVING = 0.03  # of all padded tokens
+TYPICAL_TOKENS = 512  # in a micro-batch of typical samples: larger ones are no faster on a CPU
+MAX_TOKENS = 2048  # in a micro-batch of the longest samples, which determines a trainer's memory
+MAX_DEFAULT_MICRO_BATCH = 16
+LARGE_SAMPLE_VALUES = 10_000  # such as a photo
+LARGE_SAMPLE_MICRO_BATCH = 8
+# Rough fixed costs of a micro-batch, in tokens: reading all weights, and quantizing and updating them if they train.
+READING_TOKENS, UPDATING_TOKENS = 16, 100
+SIMULATED_SAMPLES = 4096
+MIN_HALVING_SAVING = 0.1
+
+Loss = Callable[[Any, Any], Tensor | Mapping[str, Tensor]]
+"""Maps a module and a batch to the loss of each sample, of shape (B,).
+
+It may instead return a mapping with that "loss" and, for the accuracy, the number of "correct" predictions and of
+"targets" in each sample.
+"""
+
+
+def package(
+    folder: Path,
+    module: nn.Module,
+    loss: Loss,
+    feeds: Sequence[Feed],
+    *,
+    micro_batch: int,
+    buckets: Sequence[int] = (NO_SEQUENCES,),
+    targets_per_sample: float = 1.0,
+) -> Counts:
+    """Trace a module's gradient and evaluation for each bucket, and write them with its weights.
+
+    The gradient is traced in the module's current mode, and the evaluation in eval mode.
+
+    Args:
+        folder: An existing folder, which receives the program.
+        module: The model with its initial weights. Parameters that do not require grad stay frozen.
+        loss: Receives the module and a mapping from each feed's name to an int64 or float32 tensor.
+        feeds: The dataset columns that `loss` reads.
+        micro_batch: The batch size of every graph.
+        buckets: The lengths to which sequences are padded; see `choose_buckets`.
+        targets_per_sample: The constant that divides each sample's loss.
+
+    Returns:
+        The numbers of trainable and frozen values, for the job's spec.
+
+    Raises:
+        UnsupportedOperatorError: The model uses an operator that exact arithmetic lacks, or branches on a value.
+        UnsupportedModelError: The module has nothing to train.
+    """
+    trainable, frozen = tracing.state(module)
+    if not trainable:
+        raise UnsupportedModelError("the model has no parameter that requires grad", remedy="unfreeze some layers")
+
+    def scores(model: nn.Module, batch: Mapping[str, Tensor]) -> dict[str, Tensor]:
+        result = loss(model, batch)
+        if isinstance(result, Tensor):
+            return {"loss": result}
+        return {name: result[name] for name in SCORES if name in result}
+
+    graphs = {}
+    for bucket in buckets:
+        batch = _placeholder_batch(feeds, micro_batch, bucket)
+        gradient = tracing.trace_gradient(module, loss, batch)
+        with evaluating(module):
+            evaluation = tracing.trace_forward(module, scores, batch)
+        graphs[bucket] = Graphs(gradient.graph, evaluation.graph)
+        frozen |= gradient.constants | evaluation.constants
+    return write_program(
+        folder,
+        feeds=feeds,
+        micro_batch=micro_batch,
+        graphs=graphs,
+        trainable=trainable,
+        frozen=frozen,
+        hidden=_hidden_weights(module),
+        targets_per_sample=targets_per_sample,
+    )
+
+
+def choose_buckets(lengths: Counter[int]) -> tuple[int, ...]:
+    """Choose a few lengths to pad sequences to, adding each time the one that saves the most padding.
+
+    Args:
+        lengths: The number of samples of each length; empty if the data has no sequences.
+
+    Returns:
+        At most MAX_BUCKETS lengths in ascending order, of which the last is that of the longest sample.
+    """
+    if not lengths:
+        return (NO_SEQUENCES,)
+    longest = max(lengths)
+    rounded = Counter[int]()
+    for length, count in lengths.items():
+        rounded[min(longest, BUCKET_STEP * math.ceil(length / BUCKET_STEP))] += count
+
+    def padded_tokens(buckets: Sequence[int]) -> int:
+        return sum(count * min(each for each in buckets if each >= length) for length, count in rounded.items())
+
+    chosen = [longest]
+    while len(chosen) < MAX_BUCKETS:
+        best = min(sorted(rounded), key=lambda candidate: padded_tokens([*chosen, candidate]))
+        if padded_tokens([*chosen, best]) > (1 - MIN_BUCKET_SAVING) * padded_tokens(chosen):
+            break
+        chosen.append(best)
+    return tuple(sorted(chosen))
+
+
+def choose_micro_batch(feeds: Sequence[Feed], lengths: Counter[int], share: float) -> int:
+    """Choose a power of two of samples that a CPU computes efficiently and that fits an ordinary machine.
+
+    A partly filled micro-batch costs as much as a full one, so a trainer's share holds at least two.
+
+    Args:
+        feeds: The inputs of one sample.
+        lengths: As for `choose_buckets`.
+        share: The samples of one trainer in one optimizer step.
+    """
+    limits = [MAX_DEFAULT_MICRO_BATCH, share / 2]
+    if lengths:
+        mean_length = sum(length * count for length, count in lengths.items()) / lengths.total()
+        limits += [TYPICAL_TOKENS / mean_length, MAX_TOKENS / max(lengths)]
+    if sum(math.prod(feed.shape) for feed in feeds) >= LARGE_SAMPLE_VALUES:
+        limits.append(LARGE_SAMPLE_MICRO_BATCH)
+    limit = max(1, int(min(limits)))
+    return 1 << (limit.bit_length() - 1)
+
+
+def micro_batch_lengths(lengths: Counter[int], share: float, micro_batch: int) -> Counter[int]:
+    """Simulate trainers that sort their `share` of a step, and count the micro-batches by their longest sample.
+
+    These are the lengths that buckets should fit. The longest of all `lengths` is always among them.
+    """
+    if not lengths:
+        return Counter()
+    values = sorted(lengths)
+    drawn = random.Random(0).choices(values, [lengths[value] for value in values], k=SIMULATED_SAMPLES)
+    size = math.ceil(share)
+    longest = Counter([values[-1]])
+    for first in range(0, len(drawn), size):
+        local_batch = sorted(drawn[first : first + size])
+        for start in range(0, len(local_batch), micro_batch):
+            longest[max(local_batch[start : start + micro_batch])] += 1
+    return longest
+
+
+def shrink_for_padding(largest: int, lengths: Counter[int], share: float, trainable_fraction: float) -> int:
+    """Halve a micro-batch for as long as that saves more padding than it adds fixed costs.
+
+    Args:
+        largest: The result of `choose_micro_batch`.
+        lengths: As for `choose_buckets`.
+        share: The samples of one trainer in one optimizer step.
+        trainable_fraction: Of the model's parameters.
+    """
+    fixed_tokens = READING_TOKENS + UPDATING_TOKENS * trainable_fraction
+
+    def cost(micro_batch: int) -> float:
+        longest = micro_batch_lengths(lengths, share, micro_batch)
+        return sum(count * (micro_batch * length + fixed_tokens) for length, count in longest.items())
+
+    chosen = largest
+    while chosen > 1 and cost(chosen // 2) < (1 - MIN_HALVING_SAVING) * cost(chosen):
+        chosen //= 2
+    return chosen
+
+
+@contextlib.contextmanager
+def evaluating(module: nn.Module) -> Iterator[None]:
+    """Put a module into eval mode, and afterwards restore the mode of each of its layers."""
+    modes = [(layer, layer.training) for layer in module.modules()]
+    module.eval()
+    try:
+        yield
+    finally:
+        for layer, training in modes:
+            layer.training = training
+
+
+def _placeholder_batch(feeds: Sequence[Feed], size: int, bucket: int) -> dict[str, Tensor]:
+    """Tracing reads only shapes and types."""
+    types = {"int32": torch.int64, "float32": torch.float32}
+    return {feed.name: torch.zeros((size, *feed.sample_shape(bucket)), dtype=types[feed.dtype]) for feed in feeds}
+
+
+def _hidden_weights(module: nn.Module) -> list[str]:
+    """Return the matrices that Muon suits: all but embeddings and those of the first and the last layer."""
+    embeddings = {layer.weight for layer in module.modules() if isinstance(layer, nn.Embedding)}
+    matrices = [(name, each) for name, each in module.named_parameters() if each.dim() >= 2]
+    return [f"state/{name}" for name, each in matrices[1:-1] if each.requires_grad and each not in embeddings]

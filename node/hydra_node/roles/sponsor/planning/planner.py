@@ -1,0 +1,222 @@
+"""From a model and data to the spec of a job, in three stages: `draft`, `store` and `finalize`. All of them block."""
+
+import math
+import tempfile
+from collections import deque
+from collections.abc import Mapping
+from dataclasses import replace
+from importlib.metadata import version
+from pathlib import Path
+from typing import Any, NamedTuple
+
+import numpy as np
+
+from hydra_node.compute.data.samples import Samples, SampleSource
+from hydra_node.compute.engine import profiler
+from hydra_node.compute.engine.compute import FlatModel, first_gradient
+from hydra_node.compute.spec import UNKNOWN_DIGEST, TrainingSpec, make
+from hydra_node.datasets import sharded
+from hydra_node.ipfs.ipld.cid import Cid
+from hydra_node.ipfs.kubo.client import IpfsClient
+from hydra_node.protocol.jobs.job import input_bytes, open_program, open_samples, pin_inputs
+from hydra_node.roles.sponsor import export
+from hydra_node.roles.sponsor.inference import load_exported
+from hydra_node.roles.sponsor.planning import networks, packaging
+from hydra_node.roles.sponsor.planning.draft import Draft, count_trainable
+from hydra_node.roles.sponsor.planning.links import Links
+from hydra_node.roles.sponsor.planning.options import InvalidRequestError, Note, TrainingOptions, apply_overrides
+from hydra_node.roles.sponsor.planning.recipe import RECIPE_FILE, ModuleRecipe, Network, NetworkRecipe, encode_recipe
+
+BROWSER_STEP_SECONDS = 2.0  # shorter steps are dominated by the round trip to a phone
+
+
+class Plan(NamedTuple):
+    """A job that is ready to open.
+
+    Attributes:
+        spec: The complete spec.
+        train: Number of training samples.
+        validation: Number of validation samples.
+        micro_batch: Samples that a trainer computes at once.
+        examples: A few training samples.
+        samples_per_s: Throughput of one core of this machine.
+        input_bytes: Size of the program and the dataset.
+        working_bytes: Memory that computing a gradient takes, beyond the weights and the optimizer's state.
+    """
+
+    spec: TrainingSpec
+    train: int
+    validation: int
+    micro_batch: int
+    examples: Samples
+    samples_per_s: float
+    input_bytes: int
+    working_bytes: int
+
+
+def draft(
+    ipfs: IpfsClient, model: str | export.TrainedModel, dataset: Cid, options: TrainingOptions, note: Note
+) -> Draft:
+    """Build the model, infer its task and hyperparameters, and store the preprocessed data.
+
+    Args:
+        ipfs: The sponsor's node.
+        model: "mlp", "cnn", a folder, a hub name, or the result of an earlier job.
+        dataset: CID of the data.
+        options: The sponsor's choices.
+        note: Receives progress, decisions and changes to the data.
+
+    Raises:
+        InvalidRequestError: The model, the data and the options do not fit together.
+        UnsupportedModelError: A transformers model cannot be loaded.
+    """
+    data = sharded.open_dataset(ipfs, dataset)
+    for name, limit in data.crowded_columns().items():
+        note(f"column {name!r} has over {limit:,} categories; built-in networks read the rarest new ones as missing")
+    if isinstance(model, export.TrainedModel):
+        return _continue(ipfs, model, data, options, note)
+    if model in tuple(Network):
+        return networks.draft(ipfs, Network(model), data, options)
+    from hydra_node.roles.sponsor.planning import finetuning  # importing transformers takes seconds
+
+    return finetuning.draft(ipfs, model, data, options, note)
+
+
+def _continue(
+    ipfs: IpfsClient, earlier: export.TrainedModel, data: sharded.Dataset, options: TrainingOptions, note: Note
+) -> Draft:
+    old = earlier.spec.provenance
+    recipe = export.read_recipe(open_program(ipfs, earlier.spec))
+    if isinstance(recipe, ModuleRecipe):
+        raise InvalidRequestError(
+            f"job {earlier.job_id} trained a module whose code only its sponsor has",
+            remedy="in Python, call hydra_node.load_trained and then hydra_node.create_job",
+        )
+    if isinstance(recipe, NetworkRecipe) and recipe.columns != networks.used_columns(data):
+        raise InvalidRequestError(
+            f"the data's columns, classes or normalization differ from those of job {earlier.job_id}",
+            remedy=f"compare with: hydra-node dataset show {old.dataset}",
+        )
+    with tempfile.TemporaryDirectory(prefix="hydra-") as folder:
+        export.write_weights(ipfs, earlier, Path(folder))
+        if isinstance(recipe, NetworkRecipe):
+            drafted = networks.draft(ipfs, recipe.network, data, options)
+            drafted.module.load_state_dict(load_exported(folder).state_dict())
+        else:
+            drafted = draft(ipfs, folder, data.cid, options, note)
+    origin = {"model": old.model, "revision": old.revision, "model_license": old.model_license, "job": earlier.job_id}
+    return replace(drafted, provenance={**drafted.provenance, **origin})
+
+
+def store(ipfs: IpfsClient, drafted: Draft, options: TrainingOptions) -> TrainingSpec:
+    """Trace a draft, store its program, and return a synchronous spec that still lacks its first gradient.
+
+    Raises:
+        UnsupportedOperatorError: The model uses an operator that exact arithmetic lacks, or branches on a value.
+        InvalidSpecError: An option is outside the limits of a spec.
+    """
+    share = drafted.schedule["global_batch"] / options.min_trainers
+    micro_batch = options.micro_batch or _micro_batch(drafted, share)
+    with tempfile.TemporaryDirectory(prefix="hydra-") as name:
+        folder = Path(name)
+        for file_name, content in drafted.files.items():
+            (folder / file_name).write_bytes(content)
+        (folder / RECIPE_FILE).write_bytes(encode_recipe(drafted.recipe))
+        counts = packaging.package(
+            folder,
+            drafted.module,
+            drafted.loss,
+            drafted.feeds,
+            micro_batch=micro_batch,
+            buckets=packaging.choose_buckets(packaging.micro_batch_lengths(drafted.lengths, share, micro_batch)),
+            targets_per_sample=drafted.targets_per_sample,
+        )
+        program = ipfs.add(folder)
+    software = ", ".join(f"{package} {version(package)}" for package in ("hydra-node", "torch", "transformers"))
+    return make(
+        dataset=str(drafted.dataset),
+        program=str(program),
+        parameters=counts.parameters,
+        frozen=counts.frozen,
+        first_gradient=UNKNOWN_DIGEST,
+        provenance={**drafted.provenance, "description": _describe(drafted), "software": software},
+        **drafted.schedule,
+    )
+
+
+def _micro_batch(drafted: Draft, share: float) -> int:
+    largest = packaging.choose_micro_batch(drafted.feeds, drafted.lengths, share)
+    parameters = sum(each.numel() for each in drafted.module.parameters())
+    trainable_fraction = count_trainable(drafted.module) / max(1, parameters)
+    return packaging.shrink_for_padding(largest, drafted.lengths, share, trainable_fraction)
+
+
+def _describe(drafted: Draft) -> str:
+    description: str = drafted.provenance["description"]
+    model: str = drafted.provenance.get("model", "")
+    if model:
+        return f"{model[:160]} ({description})"
+    return description
+
+
+def finalize(
+    ipfs: IpfsClient, spec: TrainingSpec, links: Links | None = None, overrides: Mapping[str, Any] | None = None
+) -> Plan:
+    """Run a stored job's program as a trainer would, complete its spec and pin its inputs.
+
+    Args:
+        ipfs: The sponsor's node.
+        spec: The result of `store`.
+        links: The trainers' network, which determines the local steps and the codec. Default: a LAN.
+        overrides: Spec fields that replace the planned ones; see `options.OVERRIDABLE`.
+
+    Raises:
+        InvalidSamplesError: A sample is outside the range that the program accepts.
+        InvalidRequestError: The first gradient is not finite.
+        InsufficientMemoryError: The model does not fit on this machine.
+    """
+    program = open_program(ipfs, spec)
+    samples = open_samples(ipfs, program)
+    train, validation = samples.split(spec)
+    pin_inputs(ipfs, spec)
+    deque(samples.scan(spec), maxlen=0)
+    model = profiler.build_model_within_memory(program, vectors=0)
+    _check_finite(model, train)
+    spec = spec.model_copy(update={"first_gradient": first_gradient(model, train)})
+
+    speed = profiler.measure(model, train)
+    spec = apply_overrides((links or Links()).adapt(spec, speed), overrides or {})
+    model.program = replace(program, spec=spec)
+    if spec.local:
+        speed = profiler.measure(model, train)  # now with the inner optimizer
+    if "shares" not in (overrides or {}) and _is_batch_size_irrelevant(model, train, speed):
+        # Sizing could only give all work to the fastest trainer.
+        spec = spec.model_copy(update={"shares": "equal"})
+    return Plan(
+        spec=spec,
+        train=len(train),
+        validation=len(validation),
+        micro_batch=program.manifest.micro_batch,
+        examples=train.draw_first(spec, 32),
+        samples_per_s=speed,
+        input_bytes=input_bytes(ipfs, spec),
+        working_bytes=profiler.working_bytes(model.program),
+    )
+
+
+def _check_finite(model: FlatModel, train: SampleSource) -> None:
+    program = model.program
+    gradient = model.gradient(train.draw_first(program.spec, program.manifest.micro_batch))
+    if not math.isfinite(gradient.loss) or not np.isfinite(gradient.vector).all():
+        raise InvalidRequestError(
+            f"the first loss ({gradient.loss:g}) or its gradient is not finite, so the job would learn nothing",
+            remedy="check the initial weights, the loss and the scale of the data",
+        )
+
+
+def _is_batch_size_irrelevant(model: FlatModel, train: SampleSource, samples_per_s: float) -> bool:
+    """Return whether a smaller local batch would hardly shorten a trainer's step."""
+    spec = model.program.spec
+    if spec.browser_wait:
+        return spec.global_batch / spec.min_trainers / samples_per_s < BROWSER_STEP_SECONDS
+    return spec.local is not None and profiler.is_overhead_bound(model, train)

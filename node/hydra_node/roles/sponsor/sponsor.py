@@ -1,0 +1,292 @@
+"""The sponsor workflow: open a campaign, build a dataset from its submissions, and fund a training job."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Mapping
+from pathlib import Path
+from typing import Any
+
+import msgspec
+
+from hydra_node.chain.amounts import pluralize
+from hydra_node.chain.bindings.events import Certified, JobEnded, Revealed, Revoked
+from hydra_node.chain.bindings.structs import CampaignTerms, Job, Result, TrainingTerms
+from hydra_node.chain.contracts import actions, lifecycle
+from hydra_node.chain.contracts.client import ChainClient
+from hydra_node.chain.contracts.phases import current_phase, display_name
+from hydra_node.chain.enums import Kind
+from hydra_node.chain.rewards.tree import RewardTree
+from hydra_node.chain.rpc.clock import chain_time
+from hydra_node.datasets import dataset, items
+from hydra_node.errors import HydraError
+from hydra_node.ipfs.ipld.cid import MAX_BLOCK_BYTES, Cid
+from hydra_node.p2p.host import Host
+from hydra_node.protocol.campaigns.keys import KeyExchange
+from hydra_node.protocol.campaigns.policy import CampaignPolicy, PinnedModel
+from hydra_node.protocol.campaigns.scores import ScoredSubmission, Scores, read_scores
+from hydra_node.protocol.campaigns.terms import Offer, check_campaign, check_training
+from hydra_node.protocol.claims import final_result
+from hydra_node.protocol.settlements import fetching_result
+from hydra_node.roles.contributor.submit import fetch_policy, wait_for_committee
+from hydra_node.roles.sponsor.progress import JobProgress
+from hydra_node.roles.sponsor.refund import format_refund, refund
+
+Reporter = Callable[[str, str, dict[str, Any]], None]
+KEY_TIMEOUT = 120.0
+"""Timeout for fetching the keys of one sealed submission."""
+
+
+class CampaignFailedError(HydraError):
+    """A campaign ended without an accepted dataset."""
+
+
+class NotSeenOnChainError(HydraError):
+    """The wait for a job's settlement timed out."""
+
+
+class Sponsor:
+    """A client that funds data campaigns and training jobs.
+
+    Args:
+        host: Running node that stores and provides the sponsor's content.
+        client: Chain client with the sponsor's wallet.
+        report: Progress callback, called with the event name, a message and the event's fields.
+    """
+
+    def __init__(self, host: Host, client: ChainClient, report: Reporter) -> None:
+        self.host = host
+        self.client = client
+        self._report = report
+        self._history = client.history
+
+    async def add(self, data: bytes) -> Cid:
+        """Add and pin `data` on the sponsor's node and return its CID."""
+        return await asyncio.to_thread(self.host.ipfs.add, data)
+
+    async def add_model(self, name: str, files: Mapping[str, Path]) -> PinnedModel:
+        """Add and pin the files of a pretrained model."""
+        cids = {file: str(await asyncio.to_thread(self.host.ipfs.add, path.resolve())) for file, path in files.items()}
+        return PinnedModel(name=name, files=cids, size=sum(path.stat().st_size for path in files.values()))
+
+    async def open_campaign(
+        self, policy: CampaignPolicy, offer: Offer, terms: CampaignTerms, *, key: str | None = None
+    ) -> int:
+        """Escrow a reward, open a campaign and return its ID. Keep the node running until a committee has formed.
+
+        Args:
+            policy: Requirements for submitted data.
+            offer: Reward, validator fee and schedule.
+            terms: Reveal window, capacity and bond.
+            key: Idempotency key. Reusing it returns the same campaign, whatever the terms.
+
+        Raises:
+            InvalidTermsError: The terms are inconsistent or underfunded. No funds have moved.
+            InvalidArgumentError: A term does not fit its ABI type. No funds have moved.
+        """
+        await asyncio.to_thread(check_campaign, self.client, offer, terms)
+        job = await self._open(policy.to_bytes(), policy.digest(), offer, terms, key)
+        fields = {"campaign": job, "reward_wei": offer.reward, "reference": policy.reference}
+        self._report("campaign_created", f"campaign {job} is open", fields)
+        return job
+
+    async def open_job(
+        self,
+        spec: bytes,
+        spec_hash: bytes,
+        offer: Offer,
+        terms: TrainingTerms,
+        samples_per_step: int,
+        *,
+        key: str | None = None,
+    ) -> int:
+        """Escrow a reward, open a training job and return its ID. Raises the same errors as `open_campaign`.
+
+        Args:
+            spec: Serialized job specification.
+            spec_hash: 32-byte hash of the specification, stored on chain.
+            offer: Reward, validator fee and schedule.
+            terms: On-chain step count, rate and stake.
+            samples_per_step: Global batch size, used to check that the reward covers the job.
+            key: Idempotency key, as for `open_campaign`.
+        """
+        await asyncio.to_thread(check_training, self.client, offer, terms, terms.steps * samples_per_step)
+        job = await self._open(spec, spec_hash, offer, terms, key)
+        self._report("job_created", f"job {job} is open", {"job": job, "reward_wei": offer.reward})
+        return job
+
+    async def wait_for_committee(self, job: int) -> None:
+        """Serve a job's inputs until validators have accepted it and hold them. Raises JobEndedError with reasons."""
+        await wait_for_committee(self.client, job, self._report)
+        if (state := lifecycle.job_state(self._history, job)).ended_at:
+            return
+        if state.kind == Kind.CAMPAIGN:
+            noun, result, command = "campaign", "accepted data", f"campaign wait {job}"
+        else:
+            noun, result, command = "job", "model", f"job export {job} --out FOLDER"
+        text = (
+            f"validators hold the {noun}'s inputs, so you may go offline. The refund is automatic. They keep the "
+            f"{result} for {lifecycle.RETENTION_DAYS} days after the {noun} ends; to get it, run: "
+            + self.client.command(command)
+        )
+        self._report("replicated", text, {noun: job, "retention_days": lifecycle.RETENTION_DAYS})
+
+    async def build_dataset(self, campaign: int) -> Cid:
+        """Wait until `campaign` is scored, store the accepted items as a dataset and return the manifest CID.
+
+        Raises:
+            CampaignFailedError: The campaign ended without a result, or nothing was accepted.
+            ResultUnavailableError: No peer provided the result or a submission. Calling again resumes the download.
+            KeyMissingError: No peer provided the keys of a sealed submission.
+        """
+        await lifecycle.wait_for(self.client, campaign, lambda job: job.ended_at, "its end")
+        if (result := final_result(self._history, campaign)) is None:
+            raise self._failure(campaign, lifecycle.end_reason(self._history, campaign))
+        with fetching_result(self._history, campaign, f"the data of campaign {campaign}"):
+            return await self._store_dataset(campaign, result)
+
+    async def _store_dataset(self, campaign: int, result: Result) -> Cid:
+        report = Cid.parse(result.evidence_cid)
+        document = await asyncio.to_thread(self.host.ipfs.get_node, report)
+        RewardTree.from_document(campaign, document, result.root)
+        await asyncio.to_thread(self.host.ipfs.pin, report, max_bytes=MAX_BLOCK_BYTES)
+        policy = await fetch_policy(self.client, self.host, self._history, campaign)
+        manifest = self._manifest(campaign, policy, read_scores(document))
+        get_keys: dataset.KeyLookup = dataset.no_keys
+        if policy.sealed:
+            exchange = KeyExchange(self.host, self.client, serve=False)
+            get_keys = exchange.ring.get_keys
+            manifest = await asyncio.to_thread(self._without_erased, campaign, manifest, get_keys)
+            await exchange.unlock(manifest, KEY_TIMEOUT)
+        # Loading fetches every payload, so this node can provide the entire dataset.
+        count = 0
+        for entry in manifest.entries:
+            count += len(await asyncio.to_thread(dataset.load_entry, self.host.ipfs, manifest.schema, entry, get_keys))
+        cid = await asyncio.to_thread(dataset.save, self.host.ipfs, manifest)
+        if not policy.sealed:
+            await asyncio.to_thread(self.host.store.mark_public, cid)
+        fields = {"campaign": campaign, "cid": str(cid), "items": count}
+        self._report("dataset", f"dataset {cid}: {pluralize(count, 'item')}", fields)
+        return cid
+
+    def _without_erased(self, campaign: int, manifest: dataset.Manifest, keys: dataset.KeyLookup) -> dataset.Manifest:
+        """Omit revoked submissions whose keys were destroyed before this node got them."""
+        job = lifecycle.job_state(self._history, campaign)
+        if chain_time(self.client.rpc) < job.ended_at + job.notice_seconds:
+            return manifest
+        revoked = {event.submission_id for event in self._history.find(Revoked, job_id=campaign)}
+        kept = tuple(entry for entry in manifest.entries if entry.submission not in revoked or keys(entry.payload))
+        if not kept:
+            raise self._failure(campaign, "all accepted submissions were revoked, and their keys destroyed")
+        if lost := len(manifest.entries) - len(kept):
+            text = f"left out {pluralize(lost, 'revoked submission')}, whose keys were destroyed"
+            self._report("submissions_erased", text, {"campaign": campaign, "submissions": lost})
+        return msgspec.structs.replace(manifest, entries=kept)
+
+    async def wait_for_settlement(
+        self, job: int, timeout: float | None = None, *, title: str = "", inner_steps: int = 1
+    ) -> None:
+        """Wait until a training job is settled beyond appeal, refunded or expired.
+
+        Args:
+            job: The job's ID.
+            timeout: Seconds to wait, or None for no limit.
+            title: The job's title, for progress messages.
+            inner_steps: Optimizer steps per step on chain, for progress messages.
+
+        Raises:
+            NotSeenOnChainError: The optional `timeout`, in seconds, passed first.
+            JobEndedError: No committee formed.
+        """
+        name = display_name(Kind.TRAINING, job, title)
+        try:
+            async with asyncio.timeout(timeout):
+                await self.wait_for_committee(job)
+                await self._follow(job, name, inner_steps)
+        except TimeoutError:
+            remedy = f"keep waiting with: {self.client.command(f'job wait {job}')}"
+            raise NotSeenOnChainError(f"job {job} was not settled in {timeout:.0f} s", remedy=remedy) from None
+        phase = await asyncio.to_thread(current_phase, self.client, job)
+        fields = {"job": job, "state": lifecycle.job_state(self._history, job).state.name}
+        self._report("job_settled", f"{name}: {phase}", fields)
+
+    async def _follow(self, job: int, name: str, inner_steps: int) -> None:
+        """Report each change of a training job's phase and of its certified steps, until it has ended."""
+        terms = await asyncio.to_thread(self.client.training.terms, job)
+        progress = JobProgress(terms.steps, inner_steps)
+        pay_at: int | None = None
+        seen, shown = 0, ""
+
+        def news(state: Job) -> bool:
+            return bool(state.ended_at) or len(self._history.all()) != seen
+
+        while not lifecycle.job_state(self._history, job).ended_at:
+            seen = len(self._history.all())
+            phase = await asyncio.to_thread(current_phase, self.client, job)
+            steps = 0
+            for certified in self._history.find(Certified, job_id=job):
+                steps = certified.certificate.step
+                progress.observe(steps, certified.timestamp)
+            latest = await asyncio.to_thread(self.client.settlements.round, job)
+            if latest.closing and latest.appeal_end:
+                pay_at = latest.appeal_end
+            text = progress.describe(phase, pay_at)
+            if text != shown:
+                self._report("progress", f"{name}: {text}", {"job": job, "steps": steps})
+                shown = text
+            await lifecycle.wait_for(self.client, job, news, "its end")
+
+    async def refund(self, job: int) -> int:
+        """End `job` if that is due, and return the wei that its sponsor received.
+
+        Raises:
+            NotRefundableError: The job is still active.
+        """
+        amount = await refund(self.client, job)
+        kind = (await asyncio.to_thread(self.client.escrow.job, job)).kind
+        self._report(
+            "refunded", format_refund(kind, job, amount, self.client.currency), {"job": job, "amount_wei": amount}
+        )
+        return amount
+
+    async def _open(
+        self, spec: bytes, spec_hash: bytes, offer: Offer, terms: CampaignTerms | TrainingTerms, key: str | None
+    ) -> int:
+        job = offer.job_terms(spec_hash, str(await self.add(spec)))
+        return await asyncio.to_thread(actions.open_job, self.client, job, terms, key)
+
+    def _failure(self, campaign: int, reason: str) -> CampaignFailedError:
+        refunded = self.client.currency.format(self._history.find(JobEnded, job_id=campaign)[0].refund)
+        return CampaignFailedError(
+            f"campaign {campaign} has no dataset: {reason}; {refunded} was refunded",
+            remedy=f"unless your node has collected the refund, run: {self.client.command('claim')}",
+        )
+
+    def _manifest(self, campaign: int, policy: CampaignPolicy, scores: Scores) -> dataset.Manifest:
+        revealed = {event.submission_id: event for event in self._history.find(Revealed, job_id=campaign)}
+        entries = tuple(
+            _entry(submission, revealed[submission.id]) for submission in scores.submissions if submission.accepted
+        )
+        if not entries:
+            raise self._failure(campaign, "nothing was accepted")
+        return dataset.Manifest(
+            schema=items.Schema.of(policy.item_schema),
+            columns=policy.item_schema.typed_columns(),
+            licence=" OR ".join(policy.licences),
+            rule=scores.rule,
+            entries=entries,
+            groups=scores.groups,
+            wanted=tuple(f"{want} +{want.extra_percent}%"[: dataset.MAX_GROUP_NAME] for want in policy.wants),
+        )
+
+
+def _entry(submission: ScoredSubmission, event: Revealed) -> dataset.Entry:
+    return dataset.Entry(
+        submission=submission.id,
+        contributor=event.contributor,
+        payload=Cid.parse(event.cid),
+        licence_hash=event.licence_hash,
+        consent_hash=event.consent_hash,
+        accepted=submission.accepted,
+        scores=tuple(submission.buckets[index] for index in submission.accepted),
+    )

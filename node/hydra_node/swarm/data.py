@@ -1,0 +1,208 @@
+"""Batches at given positions of a user's dataset, stream or DataLoader."""
+
+import copy
+import itertools
+import logging
+import random
+from collections import deque
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sized
+from dataclasses import is_dataclass
+from functools import partial
+from types import SimpleNamespace
+from typing import Any, cast
+
+import numpy as np
+import torch
+from blake3 import blake3
+from torch.utils.data import DataLoader, Dataset, IterableDataset, RandomSampler, SequentialSampler, default_collate
+
+from hydra_node.compute.data.sampler import Indices, Sampler
+from hydra_node.swarm.errors import UnsupportedLoopError
+from hydra_node.swarm.job import SwarmJob
+
+log = logging.getLogger(__name__)
+
+DEFAULT_MICRO_BATCH_SIZE = 1024
+DRY_RUN_SAMPLES = 8
+COMPARED_SAMPLES = 256
+_WORKER_OPTIONS = ("num_workers", "worker_init_fn", "multiprocessing_context", "prefetch_factor", "timeout")
+
+_LEGACY_NUMPY: Any = np.random  # augmentations use its global generator
+
+Collate = Callable[[list[Any]], Any]
+
+
+def random_states() -> tuple[Any, Any, list[int]]:
+    """Return the states of the global generators of Python, NumPy and torch."""
+    name, key, *rest = _LEGACY_NUMPY.get_state()
+    return random.getstate(), (name, key.tolist(), *rest), torch.get_rng_state().tolist()
+
+
+class PrivateRandom:
+    """A context in which the global generators continue a fixed sequence. The user's sequence resumes afterwards."""
+
+    def __init__(self) -> None:
+        generators = random.Random(0), _LEGACY_NUMPY.RandomState(0), torch.Generator().manual_seed(0)
+        self._states = generators[0].getstate(), generators[1].get_state(), generators[2].get_state()
+
+    def __enter__(self) -> None:
+        states, self._states = self._states, (random.getstate(), _LEGACY_NUMPY.get_state(), torch.get_rng_state())
+        random.setstate(states[0])
+        _LEGACY_NUMPY.set_state(states[1])
+        torch.set_rng_state(states[2])
+
+    def __exit__(self, *_: object) -> None:
+        self.__enter__()
+
+
+class Stream(Dataset[Any]):
+    """An iterable as an endless dataset that is read by position. It starts over for a position beyond its `window`.
+
+    The iterable sees global random generators of its own, so that it shuffles alike on all members.
+    """
+
+    def __init__(self, iterable: Iterable[Any], window: int) -> None:
+        self.iterable = iterable
+        self._recent: deque[Any] = deque(maxlen=window)
+        self._items, self._position, self._random = self._repeat(), 0, PrivateRandom()
+
+    def __getitem__(self, index: int) -> Any:
+        if index < self._position - len(self._recent):
+            self._items, self._position, self._random = self._repeat(), 0, PrivateRandom()
+        if index >= self._position:
+            with self._random:
+                self._recent.extend(itertools.islice(self._items, index + 1 - self._position))
+            self._position = index + 1
+        return self._recent[index - self._position]
+
+    def _repeat(self) -> Iterator[Any]:
+        while True:
+            items = iter(self.iterable)
+            if not (first := list(itertools.islice(items, 1))):
+                raise UnsupportedLoopError("the data stream is empty, or cannot be iterated again for a new epoch")
+            yield from itertools.chain(first, items)
+
+
+class BatchSource:
+    """Loads micro-batches. The arguments are those of `Swarm.batches`. Raises UnsupportedLoopError."""
+
+    def __init__(self, data: Any, job: SwarmJob, micro_batch_size: int | None, collate: Collate | None) -> None:
+        loader = data if isinstance(data, DataLoader) else DataLoader(data, DEFAULT_MICRO_BATCH_SIZE)
+        self._dataset: Any = loader.dataset
+        self._sampler: Sampler | None = None
+        self.micro_batch_size = micro_batch_size or loader.batch_size or 0
+        is_stream, sampler = isinstance(self._dataset, IterableDataset), loader.sampler
+        is_plain = type(sampler) is SequentialSampler or (type(sampler) is RandomSampler and not sampler.replacement)
+        if not loader.batch_size or not (is_stream or is_plain):
+            raise UnsupportedLoopError(
+                "the DataLoader has its own sampler or no batch_size, but the swarm decides who trains on what",
+                remedy="pass batch_size and shuffle only; to weight samples, repeat them in a Subset",
+            )
+        workers = {name: getattr(loader, name) for name in _WORKER_OPTIONS}
+        if is_stream:
+            samples = DataLoader(self._dataset, None, collate_fn=_unchanged, generator=torch.Generator(), **workers)
+            self._dataset, workers = Stream(samples, max(DRY_RUN_SAMPLES, 2 * job.samples_per_round)), {}
+        elif loader is not data or isinstance(sampler, RandomSampler):
+            self._sampler = Sampler(job.seed, len(cast("Sized", loader.dataset)))
+        # An epoch of a DataLoader ends with a short or dropped batch, so the rest of its last step has no samples.
+        self._epoch = 0, 0
+        if loader is data and not is_stream and not job.private_data:
+            size = len(self._dataset) - loader.drop_last * (len(self._dataset) % loader.batch_size)
+            if not size:
+                raise UnsupportedLoopError("the DataLoader yields no batch")
+            self._epoch = size, -(-size // job.global_batch) * job.global_batch
+        self._collate = collate or loader.collate_fn or default_collate
+        self._indices: list[list[int]] = []
+        self._loader = DataLoader(
+            self._dataset,
+            batch_sampler=self._indices,
+            collate_fn=self._collate,
+            pin_memory=loader.pin_memory,
+            persistent_workers=bool(workers.get("num_workers")),
+            # Seeds the workers without drawing from the user's generator, which all members may have seeded alike.
+            generator=torch.Generator().manual_seed(random.SystemRandom().getrandbits(63)),
+            **workers,
+        )
+
+    def load(self, micro_batches: Iterable[Indices]) -> Iterator[tuple[Any, int]]:
+        """Yield the collated samples at each array of positions and their number, or None and 0 if there are none."""
+        indices = [self._indices_at(positions).tolist() for positions in micro_batches]
+        self._indices[:] = filter(None, indices)
+        batches = iter(self._loader)
+        return (_counted(next(batches) if each else None, len(each)) for each in indices)
+
+    def load_dry_run(self, count: int) -> list[Callable[[], tuple[Any, int]]]:
+        """Return functions that collate `count` samples, and two unequal parts of them. Raises UnsupportedLoopError."""
+        for start in range(0, DRY_RUN_SAMPLES * count, count):
+            indices = np.arange(start, start + count)
+            if not isinstance(self._dataset, Stream):  # neighbors in a sorted dataset are too much alike
+                indices = indices * (1 + len(self._dataset) // (count + 1)) % len(self._dataset)
+            samples = [self._dataset[index] for index in indices.tolist()]
+            if self._collate(copy.deepcopy(samples)) is not None:
+                split = max(1, (count - 1) // 2)
+                parts = [samples, samples[:split], samples[split:]] if count > 1 else [samples]
+                return [partial(self._collate_copy, each) for each in parts]
+        raise UnsupportedLoopError("the collate function dropped all of the first samples")
+
+    def describe(self) -> dict[str, str]:
+        """Return what members that share the data must agree on. Samples are compared at evenly spaced indices."""
+        facts = {
+            "shuffling of the dataset": str(self._sampler is not None),
+            "samples and positions per epoch": str(self._epoch),
+        }
+        if not isinstance(self._dataset, Stream):
+            facts["length of the dataset"] = str(len(self._dataset))
+        if (digest := self._digest()) == self._digest():
+            return facts | {"samples of the dataset (see SwarmJob.private_data)": digest}
+        log.warning("the dataset is random in spite of fixed seeds, so members cannot check that they have the same")
+        return facts
+
+    def _collate_copy(self, samples: list[Any]) -> tuple[Any, int]:
+        return _counted(self._collate(copy.deepcopy(samples)), len(samples))
+
+    def _indices_at(self, positions: Indices) -> Indices:
+        if self._epoch[0]:
+            epochs, offsets = np.divmod(positions, self._epoch[1])
+            positions = (epochs * len(self._dataset) + offsets)[offsets < self._epoch[0]]
+        if self._sampler is None or not len(positions):
+            return positions if isinstance(self._dataset, Stream) else positions % len(self._dataset)
+        runs = np.split(positions, np.flatnonzero(np.diff(positions) != 1) + 1)
+        return np.concatenate([self._sampler.indices(int(run[0]), int(run[-1]) + 1) for run in runs])
+
+    def _digest(self) -> str:
+        with PrivateRandom():
+            if isinstance(self._dataset, Stream):
+                samples: Iterable[Any] = itertools.islice(self._dataset.iterable, COMPARED_SAMPLES)
+            else:
+                size = len(self._dataset)
+                samples = (self._dataset[index] for index in range(0, size, -(-size // COMPARED_SAMPLES)))
+            return blake3(repr([[*map(_summarize, _leaves(each))] for each in samples]).encode()).hexdigest()
+
+
+def _counted(batch: Any, requested: int) -> tuple[Any, int]:
+    """Return a batch with its size, which is below `requested` if the collate function dropped samples."""
+    lengths = {len(each) for each in _leaves(batch) if isinstance(each, torch.Tensor | np.ndarray) and each.ndim}
+    return batch, 0 if batch is None else min(requested, lengths.pop()) if len(lengths) == 1 else requested
+
+
+def _leaves(value: Any) -> Iterator[Any]:
+    if isinstance(value, SimpleNamespace) or (is_dataclass(value) and hasattr(value, "__dict__")):
+        yield from _leaves(vars(value))
+    elif isinstance(value, Mapping | list | tuple):
+        for each in value.values() if isinstance(value, Mapping) else value:
+            yield from _leaves(each)
+    else:
+        yield value
+
+
+def _summarize(value: Any) -> object:
+    """Floats are rounded, since preprocessing differs in the last bits between machines."""
+    if isinstance(value, torch.Tensor):
+        value = (value.float() if value.is_floating_point() else value).detach().to_dense().cpu()
+    if (array := np.asarray(value)).dtype.kind == "f":
+        return array.shape, [f"{part.clip(0).sum(dtype=np.float64):.3g}" for part in (array, -array)]
+    return type(value).__name__ if array.dtype.kind == "O" else blake3(array.tobytes()).hexdigest(8)
+
+
+def _unchanged(sample: Any) -> Any:
+    return sample

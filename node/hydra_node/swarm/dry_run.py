@@ -1,0 +1,113 @@
+"""The first batches of a loop. They reveal its modules, and whether its gradient can be averaged over members."""
+
+import contextlib
+import inspect
+import re
+import threading
+from collections.abc import Callable, Iterator, Sequence
+from typing import Any
+
+import torch
+from torch import Tensor, nn
+from torch.overrides import TorchFunctionMode
+
+from hydra_node.swarm.data import random_states
+from hydra_node.swarm.errors import CallOrderError, UnsupportedLoopError
+from hydra_node.swarm.observers import Modules
+
+TOLERANCE, LOW_PRECISION_TOLERANCE = 5e-3, 0.1
+_SWITCHED_OFF = re.compile("Drop|StochasticDepth|Attention|BatchNorm")
+
+
+class DryRun(TorchFunctionMode):
+    """Compares the gradient of a batch with the weighted mean of the gradients of its parts.
+
+    Dropout and BatchNorm are in evaluation mode meanwhile. A loop that is random nonetheless is not compared.
+
+    Attributes:
+        modules: Those that the loop has called, and their submodules.
+    """
+
+    def __init__(self) -> None:
+        self.modules: Modules = {}
+        self._random = repr(random_states())
+        self._tolerance = TOLERANCE
+        self._scales_loss = self._has_gradient = False
+        self._norm: float | None = None
+        self._residual: dict[Tensor, Tensor] = {}
+
+    def __torch_function__(
+        self, func: Callable[..., Any], types: object, args: Sequence[Any] = (), kwargs: dict[str, Any] | None = None
+    ) -> Any:
+        result = func(*args, **(kwargs or {}))
+        if isinstance(result, Tensor) and result.dtype in (torch.bfloat16, torch.float16):
+            self._tolerance = max(self._tolerance, LOW_PRECISION_TOLERANCE)
+        if func is nn.functional.batch_norm and (kwargs or {}).get("training"):
+            self._tolerance = float("inf")
+        if func is Tensor.mul:
+            self._scales_loss |= any(frame.f_code is torch.amp.GradScaler.scale.__code__ for frame in _callers())
+        return result
+
+    @contextlib.contextmanager
+    def observing(self) -> Iterator[None]:
+        """Observe this thread's forward and backward pass over one batch."""
+        thread, switched = threading.get_ident(), list[nn.Module]()
+
+        def record(module: nn.Module, _: object) -> None:
+            if threading.get_ident() != thread:
+                return
+            for each in () if module in self.modules else module.modules():
+                if each not in self.modules:
+                    buffers = each.named_buffers(recurse=False)
+                    self.modules[each] = {name: b.clone() for name, b in buffers if not nn.parameter.is_lazy(b)}
+                    each.zero_grad()  # left over from before the loop
+            if module.training and _SWITCHED_OFF.search(type(module).__name__):
+                module.training = False
+                switched.append(module)
+
+        try:
+            with nn.modules.module.register_module_forward_pre_hook(record), self:
+                yield
+        finally:
+            for module in switched:
+                module.training = True
+
+    def add(self, parameters: Sequence[Tensor], weight: float) -> None:
+        """Record the gradients of a loss that is a mean over `weight`: first the whole batch's, then each part's."""
+        sign = 1 if self._norm is None else -1
+        for each in parameters:
+            self._has_gradient |= each.grad is not None
+            if each.grad is not None and weight > 0:
+                gradient = each.grad.detach().to_dense().float() * (sign * weight)
+                self._residual[each] = gradient.add_(self._residual.get(each, 0))
+        self._norm = self._measure() if self._norm is None else self._norm
+
+    def check(self, *, has_scaler: bool, compare: bool) -> None:
+        """Raise an error if the swarm would not get the gradient of the global batch from this loop.
+
+        Raises:
+            CallOrderError: There was no backward pass.
+            UnsupportedLoopError: The loss is scaled by an unknown scaler, or with `compare` is not a mean.
+        """
+        if self._scales_loss and not has_scaler:
+            raise UnsupportedLoopError("a GradScaler scales the loss", remedy="pass it to swarm.step as scaler")
+        if not self._has_gradient:
+            raise CallOrderError("no parameter has a gradient", remedy="call loss.backward() before swarm.step")
+        error = self._measure() / self._norm if self._norm else 0
+        if compare and error > self._tolerance and self._random == repr(random_states()):
+            raise UnsupportedLoopError(
+                f"the gradient of a batch differs by {error:.1%} from the mean over its parts",
+                expected="a loss that is one mean over samples or tokens, and no hooks that clip gradients",
+                remedy="pass what it is a mean over as swarm.step(..., weight=); if it couples samples or mixes "
+                "several means, accept the difference with check_loss=False",
+            )
+
+    def _measure(self) -> float:
+        return float(torch.nn.utils.get_total_norm(list(self._residual.values())))
+
+
+def _callers() -> Iterator[Any]:
+    frame = inspect.currentframe()
+    while frame is not None:
+        yield frame
+        frame = frame.f_back

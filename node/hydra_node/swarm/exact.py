@@ -1,0 +1,185 @@
+"""Reproducible training in one process, without a network or a chain."""
+
+import math
+from collections.abc import Mapping
+from typing import Self
+
+import numpy as np
+import torch
+from blake3 import blake3
+from torch import nn
+
+from hydra_node.compute.exact import execution, self_test, tracing
+from hydra_node.compute.exact.graph import Array, Graph
+from hydra_node.compute.exact.symbolic import to_array
+from hydra_node.compute.optim import optimizers
+from hydra_node.compute.spec import AdamWSpec, OptimizerSpec, SgdSpec
+from hydra_node.errors import UnsupportedModelError
+
+
+class ExactTrainer:
+    """Trains a module so that its weights have the same bits on every machine and with any number of threads.
+
+    Create it with `of`. The module's trainable parameters are updated in place, so it can be evaluated or saved as
+    usual at any time. Its other tensors must not change.
+
+    Example:
+        >>> with hydra_node.seeded(0):
+        ...     model = nn.Linear(4, 3)
+        >>> def loss(model, batch):
+        ...     return nn.functional.cross_entropy(model(batch["x"]), batch["y"], reduction="none")
+        >>> trainer = ExactTrainer.of(model, loss, AdamWSpec(lr=0.01), steps=100)
+        >>> for batch in batches:
+        ...     trainer.step(batch)
+        >>> trainer.digest()
+
+    Attributes:
+        parameters: All trainable weights as one float32 vector, of which the module's parameters are views.
+        gradient: The gradient of the last step, in the same order.
+        steps_done: The number of calls to `step`.
+    """
+
+    def __init__(
+        self,
+        module: nn.Module,
+        loss: tracing.Loss,
+        *,
+        parameters: Array,
+        frozen: dict[str, Array],
+        executor: execution.Executor,
+        optimizer: optimizers.Optimizer,
+        seed: int,
+    ) -> None:
+        self.parameters = parameters
+        self.gradient = np.zeros_like(parameters)
+        self.steps_done = 0
+        self._module = module
+        self._loss = loss
+        self._frozen = frozen
+        self._executor = executor
+        self._optimizer = optimizer
+        self._seed = seed
+        self._shapes = {name: tuple(each.shape) for name, each in _trainable(module).items()}
+        self._graphs: dict[object, Graph] = {}
+
+    @classmethod
+    def of(
+        cls,
+        module: nn.Module,
+        loss: tracing.Loss,
+        optimizer: AdamWSpec | SgdSpec,
+        *,
+        steps: int,
+        max_grad_norm: float = 0.0,
+        seed: int = 0,
+        device: str = "cpu",
+        threads: int | None = None,
+    ) -> Self:
+        """Prepare to train a module.
+
+        Args:
+            module: A float32 model on the CPU. Create it inside `seeded` if its weights are random.
+            loss: Maps the module and a batch to the loss of each sample, of shape (B,).
+            optimizer: The algorithm, its learning rate and its schedule.
+            steps: The length of the schedule.
+            max_grad_norm: The limit on each gradient's L2 norm; 0 disables it.
+            seed: Determines the dropout masks.
+            device: "cpu", or a GPU on which to run the reference implementation.
+            threads: The CPU threads to use; by default as many as torch does.
+
+        Raises:
+            UnsupportedModelError: The module has no trainable parameter, or one that is not float32 on the CPU.
+            SelfTestError: This machine's arithmetic is wrong.
+            TypeError: The optimizer is one of torch's.
+        """
+        if not isinstance(optimizer, OptimizerSpec):
+            raise TypeError(f"the optimizer is a {type(optimizer).__name__}; expected hydra_node.AdamWSpec or SgdSpec")
+        trainable = _trainable(module)
+        if {(each.dtype, each.device.type) for each in trainable.values()} != {(torch.float32, "cpu")}:
+            raise UnsupportedModelError(
+                "the model cannot be trained exactly",
+                expected="parameters that require grad, all of them float32 and on the CPU",
+                remedy="call .float().cpu(), and unfreeze some layers",
+            )
+        threads = threads or torch.get_num_threads()
+        _, frozen = tracing.state(module)
+        executor = execution.executor(frozen, self_test.choose_device(device), threads)
+        parameters = np.empty(sum(each.numel() for each in trainable.values()), np.float32)
+        views = _split(parameters, {name: tuple(each.shape) for name, each in trainable.items()}, "")
+        for name, parameter in trainable.items():
+            parameter.data = torch.from_numpy(views[name]).copy_(parameter.detach())
+        update = optimizers.create(optimizer, len(parameters), steps, max_grad_norm=max_grad_norm, threads=threads)
+        return cls(module, loss, parameters=parameters, frozen=frozen, executor=executor, optimizer=update, seed=seed)
+
+    def step(self, *batches: tracing.Batch) -> float:
+        """Take one optimizer step on the mean loss of all samples, and return that loss.
+
+        Each new combination of shapes is traced once, which takes from a fraction of a second to a few seconds, so pad
+        sequences to a few lengths. Whatever else the module or the loss reads in Python is fixed at that time.
+
+        Args:
+            batches: One batch of named tensors, or several micro-batches whose gradients are accumulated.
+
+        Raises:
+            UnsupportedOperatorError: The model uses an operator that exact arithmetic lacks, or branches on a value.
+            UnsupportedModelError: There is no batch, the loss has the wrong shape, or other parameters require grad
+                than at the start.
+            TypeError: A batch is not a mapping of tensors.
+        """
+        if not batches:
+            raise UnsupportedModelError("step() received no batch")
+        if _trainable(self._module).keys() != self._shapes.keys():
+            raise UnsupportedModelError(
+                "parameters were frozen or unfrozen during training", remedy="create another ExactTrainer"
+            )
+        graphs = [self._graph(batch) for batch in batches]
+        sizes = [graph.inputs["weight"].shape[0] for graph in graphs]
+        keys = blake3(f"{self._seed} {self.steps_done}".encode()).digest(4 * sum(sizes))
+        keys_of_batches = np.split(np.frombuffer(keys, np.int32), np.cumsum(sizes)[:-1])
+
+        self.gradient.fill(0)
+        totals = _split(self.gradient, self._shapes, "gradient/") | {"loss": np.zeros((), np.float32)}
+        weights = _split(self.parameters, self._shapes, "state/")
+        for batch, graph, key in zip(batches, graphs, keys_of_batches, strict=True):
+            inputs = {f"batch/{name}": to_array(tensor) for name, tensor in batch.items()}
+            inputs |= {"key": key, "weight": np.full(len(key), 1 / sum(sizes), np.float32)}
+            self._executor.accumulate(graph, inputs | weights, totals)
+        self._optimizer.update(self.steps_done, self.parameters, self.gradient)
+        self.steps_done += 1
+        return float(totals["loss"])
+
+    def digest(self) -> str:
+        """Return the BLAKE3 hash of the trainable weights, in hexadecimal."""
+        optimizers.canonicalize(self.parameters)
+        return self_test.digest(self.parameters)
+
+    def _graph(self, batch: tracing.Batch) -> Graph:
+        _check_batch(batch)
+        modes = tuple(layer.training for layer in self._module.modules())
+        signature = (modes, *((name, tensor.shape, tensor.dtype) for name, tensor in batch.items()))
+        if signature not in self._graphs:
+            self._graphs[signature], constants = tracing.trace_gradient(self._module, self._loss, batch)
+            self._frozen.update(constants)
+        return self._graphs[signature]
+
+
+def _check_batch(batch: object) -> None:
+    if not isinstance(batch, Mapping):
+        raise TypeError(f'the batch is a {type(batch).__name__}; expected named tensors, such as {{"x": x, "y": y}}')
+    for name, value in batch.items():
+        if not isinstance(value, torch.Tensor):
+            raise TypeError(f"{name!r} in the batch is a {type(value).__name__}; expected a tensor")
+
+
+def _trainable(module: nn.Module) -> dict[str, nn.Parameter]:
+    return {name: each for name, each in module.named_parameters() if each.requires_grad and each.numel()}
+
+
+def _split(vector: Array, shapes: Mapping[str, tuple[int, ...]], prefix: str) -> dict[str, Array]:
+    views = {}
+    start = 0
+    for name, shape in shapes.items():
+        end = start + math.prod(shape)
+        views[prefix + name] = vector[start:end].reshape(shape)
+        start = end
+    return views

@@ -1,0 +1,92 @@
+"""The settings of a swarm that trains from a user's loop."""
+
+import hashlib
+from dataclasses import asdict, dataclass, field
+
+from hydra_node.allreduce.options import CodecName
+from hydra_node.allreduce.tensor.codec import CODECS
+from hydra_node.swarm.errors import InvalidJobError
+
+MIN_INVITATION_LENGTH = 16
+
+
+@dataclass(frozen=True, slots=True)
+class SwarmJob:
+    """Configuration of a `Swarm`. Members with the same `name` and `invitation` must agree on all but `bootstrap`.
+
+    Attributes:
+        name: Name of the training run.
+        steps: Total number of optimizer steps, including those before `start_step`.
+        global_batch: Samples per optimizer step, summed over all members.
+        seed: Seed for shuffling the dataset. It does not seed torch.
+        min_trainers: Members required to start; more can join later. With less than two thirds of the members, a
+            network partition at launch can form two separate swarms.
+        shares: Policy that sizes the local batches: "equal", "throughput" (proportional to samples per second),
+            "waterfill" (all members finish at the same time) or "rl" (learned).
+        bootstrap: `Swarm.address` of peers that are usually online; empty for the first member. A member with bootstrap
+            peers never starts training alone.
+        invitation: A secret, such as `secrets.token_urlsafe()`, without which no peer can join or fetch the model.
+        private_data: Whether each member trains on a dataset of its own. Its gradients still reach the others.
+        local_steps: Optimizer steps per all-reduce. With more than 1, members train apart and an outer optimizer
+            applies the mean of their updates (DiLoCo, Douillard et al. 2023). It must divide `steps`.
+        outer_lr: Learning rate of that outer optimizer, which is SGD with Nesterov momentum.
+        outer_momentum: Its momentum.
+        codec: "fp32", or the lossy "int8" or "int4", which send 1/4 and 1/8 of the bytes.
+        start_step: Steps that were taken before the checkpoint that the program has loaded. The data continues there.
+
+    Raises:
+        InvalidJobError: A field is out of range.
+    """
+
+    name: str
+    steps: int
+    global_batch: int
+    seed: int = 0
+    min_trainers: int = 1
+    shares: str = "waterfill"
+    bootstrap: tuple[str, ...] = ()
+    invitation: str | None = field(default=None, repr=False)
+    private_data: bool = False
+    local_steps: int = 1
+    outer_lr: float = 0.7
+    outer_momentum: float = 0.9
+    codec: CodecName = "fp32"
+    start_step: int = 0
+
+    def __post_init__(self) -> None:
+        counts = self.steps, self.global_batch, self.min_trainers, self.local_steps
+        requirements = {
+            "positive steps, global_batch, min_trainers and local_steps": min(counts) > 0,
+            "a start_step from 0 to steps": 0 <= self.start_step <= self.steps,
+            "steps that are a multiple of local_steps": (self.steps - self.start_step) % max(1, self.local_steps) == 0,
+            f"a codec among {', '.join(CODECS)}": self.codec in CODECS,
+            f"an invitation of at least {MIN_INVITATION_LENGTH} characters": (
+                self.invitation is None or len(self.invitation) >= MIN_INVITATION_LENGTH
+            ),
+        }
+        for expected, holds in requirements.items():
+            if not holds:
+                raise InvalidJobError(f"the job {self.name!r} is invalid", expected=expected)
+
+    @property
+    def secret(self) -> bytes:
+        """The 32 bytes by which the members of this run recognize each other.
+
+        A value derived from them is public, so scrypt makes guessing the invitation expensive.
+        """
+        salt = f"hydra-loop/{self.name}".encode()
+        return hashlib.scrypt((self.invitation or "").encode(), salt=salt, n=2**14, r=8, p=1, dklen=32)
+
+    @property
+    def rounds(self) -> int:
+        """The all-reduces from `start_step` to the end, if no member fails."""
+        return (self.steps - self.start_step) // self.local_steps
+
+    @property
+    def samples_per_round(self) -> int:
+        """The samples of one all-reduce."""
+        return self.global_batch * self.local_steps
+
+    def describe(self) -> dict[str, str]:
+        """Return the fields on which members must agree."""
+        return {name: str(value) for name, value in asdict(self).items() if name not in ("bootstrap", "invitation")}

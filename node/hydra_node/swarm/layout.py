@@ -1,0 +1,67 @@
+"""The vector of one all-reduce: the gradient, and everything else that members must agree on after the step."""
+
+from typing import NamedTuple
+
+import numpy as np
+
+from hydra_node.allreduce.tensor.codec import BLOCK
+from hydra_node.compute.optim.optimizers import Vector
+from hydra_node.swarm.errors import UnsupportedLoopError
+
+_MIN_SPACED_LIMIT = 2**24
+
+
+class Parts(NamedTuple):
+    """Views of one vector. Each is a sum over micro-batches, divided by the number of samples.
+
+    Attributes:
+        gradient: The gradient times its weight, or with local steps the change of the parameters, negated.
+        weight: (1,) the denominator of the loss.
+        share: (1,) the samples.
+        learning_rate: (1,) the sum of the learning rates, by which members notice different schedules.
+        overflow: (1,) positive if a scaled gradient was not finite.
+        has_gradient: Per parameter, positive if it had a gradient.
+        trainable: Per parameter, positive if it required one.
+        frozen: Per parameter, positive if it did not.
+        metrics: Each metric times its weight.
+        metric_weights: Those weights.
+        buffers: The change of the buffers.
+    """
+
+    gradient: Vector
+    weight: Vector
+    share: Vector
+    learning_rate: Vector
+    overflow: Vector
+    has_gradient: Vector
+    trainable: Vector
+    frozen: Vector
+    metrics: Vector
+    metric_weights: Vector
+    buffers: Vector
+
+
+class Layout:
+    """The positions of the `Parts`, given the number of `elements`, `parameters`, `metrics` and elements of `buffers`.
+
+    With a `lossy` codec, each value outside the gradient has a quantization block to itself. It then keeps its sign and
+    is accurate to 2%, whatever the size of its neighbors.
+    """
+
+    def __init__(self, elements: int, parameters: int, metrics: int, buffers: int, *, lossy: bool) -> None:
+        self._elements, self._stride = elements, BLOCK if lossy else 1
+        self._ends = np.cumsum([1, 1, 1, 1, parameters, parameters, parameters, metrics, metrics, buffers])
+        self._start = -(-elements // self._stride) * self._stride
+        self.size = self._start + int(self._ends[-1]) * self._stride
+        if lossy and buffers * BLOCK > max(elements, _MIN_SPACED_LIMIT):
+            raise UnsupportedLoopError(
+                f"the model's buffers have {buffers:,} elements, too many for a lossy codec",
+                remedy='use codec="fp32", or register constant buffers with persistent=False',
+            )
+
+    def zeros(self) -> Vector:
+        return np.zeros(self.size, np.float32)
+
+    def split(self, vector: Vector) -> Parts:
+        """Return views of a vector of `size` elements."""
+        return Parts(vector[: self._elements], *np.split(vector[self._start :: self._stride], self._ends[:-1]))

@@ -1,0 +1,241 @@
+"""Adapter from a user's training loop to the collective's `Workload` interface.
+
+The collective runs on an event loop in a background thread. Model access is deferred to the training thread, which runs
+the calls while it waits for its next batch, so no locks are needed.
+"""
+
+import asyncio
+import logging
+import time
+from collections.abc import Callable, Mapping, Sequence
+from concurrent.futures import Future
+from dataclasses import dataclass, field
+from queue import SimpleQueue
+from typing import Any, Generic, TypeVar
+
+import msgspec
+import numpy as np
+import torch
+from blake3 import blake3
+
+from hydra_node.allreduce.core.record import Ranges
+from hydra_node.allreduce.core.workload import CommittedStep, Contribution, StepConstraints
+from hydra_node.batching.low_share import LowShareMonitor
+from hydra_node.batching.telemetry import Telemetry
+from hydra_node.compute.data.sampler import Indices
+from hydra_node.compute.data.sampler_state import InvalidPlanError, Retry, SamplerState, length
+from hydra_node.compute.engine.planner import Planner
+from hydra_node.compute.engine.state import InvalidStateError
+from hydra_node.compute.optim.optimizers import Vector
+from hydra_node.swarm import state_dict
+from hydra_node.swarm.errors import TrainingInterruptedError
+from hydra_node.swarm.model import LoopModel
+from hydra_node.swarm.ranks import Command, Ranks
+
+log = logging.getLogger(__name__)
+
+_T = TypeVar("_T")
+
+BROADCAST_RANGES: Ranges = ((0, 1),)  # assigned in step 0 to the member that broadcasts its initial parameters
+
+
+@dataclass(frozen=True, slots=True)
+class DeferredCall(Generic[_T]):
+    """A call that the training thread runs between two batches."""
+
+    function: Callable[[], _T]
+    future: "Future[_T]" = field(default_factory=Future)
+
+    def run(self) -> None:
+        """Run the call unless it was canceled, and set its result or exception on the future."""
+        if not self.future.set_running_or_notify_cancel():
+            return
+        try:
+            self.future.set_result(self.function())
+        except Exception as error:  # noqa: BLE001  # re-raised where the future is awaited
+            self.future.set_exception(error)
+
+
+class LocalBatch:
+    """This member's part of a global batch: the `positions` of its samples, and the `future` for its contribution."""
+
+    def __init__(self, positions: Indices) -> None:
+        self.positions = positions
+        self.future: Future[Contribution] = Future()
+        self._started_at = time.monotonic()
+
+    def start_timer(self) -> None:
+        self._started_at = time.monotonic()
+
+    def submit(self, vector: Vector, *, declined: bool = False) -> None:
+        """Pass the contribution to the collective, unless that has one or has stopped waiting for it."""
+        samples = 0 if declined else len(self.positions)
+        if not self.future.done() and self.future.set_running_or_notify_cancel():
+            self.future.set_result(
+                Contribution(vector, samples, Telemetry(samples, time.monotonic() - self._started_at))
+            )
+
+
+class LoopWorkload:
+    """`Workload` for the `model` of the peer `me`, whose training thread calls `next_local_batch`.
+
+    Step 0 of the log broadcasts the parameters of the earliest of the `senders` that is a member, unless the codec is
+    lossy. If a later step lacks a member's share, its result is held back and the next step supplies the rest, so that
+    every optimizer step has its whole global batch. Torch's optimizers may round differently on each machine, so
+    `digest` is a hash chain over the initial state and the results.
+    """
+
+    def __init__(self, model: LoopModel, me: str, ranks: Ranks, senders: Sequence[str] = ()) -> None:
+        self.step = 0
+        self.sampler_state = SamplerState()
+        self.digest = b""
+        self._model, self._me, self._ranks, self._senders = model, me, ranks, senders
+        self._global_batch = model.job.samples_per_round
+        self._planner = Planner(model.job.shares, self._global_batch)
+        self._low_share = LowShareMonitor(me)
+        self._partial: tuple[int, Vector] | None = None  # the samples of an incomplete batch, and their sum
+        self._requests: SimpleQueue[DeferredCall[Any] | LocalBatch | None] = SimpleQueue()
+        self._ended = False
+        self._consistent = True
+
+    # Called from the training thread.
+
+    def next_local_batch(self, until: Callable[[], bool] = lambda: False) -> LocalBatch | None:
+        """Run deferred calls until a local batch arrives; return None once `until()` holds or the collective ends."""
+        while not self._ended and not until():
+            match self._requests.get():
+                case DeferredCall() as call:
+                    call.run()
+                case None:
+                    self._ended = True
+                case local_batch:
+                    return local_batch
+        return None
+
+    # Called from the collective's thread.
+
+    def end(self) -> None:
+        """Signal that no more requests will follow."""
+        self._requests.put(None)
+
+    @property
+    def is_complete(self) -> bool:
+        return self.step > 0 and self._model.steps >= self._model.job.steps
+
+    @property
+    def constraints(self) -> StepConstraints:
+        return StepConstraints(self._model.layout.size, extra_steps=max(0, self.step - 1 - self._rounds))
+
+    def plan(self, step: int, members: tuple[str, ...], telemetry: Mapping[str, Telemetry]) -> dict[str, Ranges]:
+        if step == 0:
+            sender = next(each for each in (*self._senders, *members) if each in members)
+            return {each: BROADCAST_RANGES * (each == sender and self._model.job.codec == "fp32") for each in members}
+        if self._partial is None:
+            return self._planner.plan(self.sampler_state, members, telemetry)
+        retries = self.sampler_state.retries
+        able = [each for each in members if all(retry.peer != each for retry in retries)] or list(members)
+        sizes = {each: (self._missing + index) // len(able) for index, each in enumerate(able)}
+        anonymous = tuple(Retry(retry.start, retry.stop, "") for retry in retries)
+        return msgspec.structs.replace(self.sampler_state, retries=anonymous).plan(dict.fromkeys(members, 0) | sizes)
+
+    async def contribute(self, step: int, ranges: Ranges) -> Contribution:
+        if self._model.is_replaying:
+            await self._defer(self._announce_catch_up)
+        if not ranges:
+            return Contribution(self._model.layout.zeros(), 0, Telemetry(0, 0.0))
+        if step == 0:
+            return Contribution(await self._defer(self._model.values), length(ranges), Telemetry(0, 0.0))
+        if not self.sampler_state.is_pending(ranges, self._global_batch):
+            raise InvalidPlanError(f"step {step} assigns unavailable ranges {ranges[:4]}", expected="pending positions")
+        if self._model.job.private_data:
+            start = self.sampler_state.credited.get(self._me, 0)
+            ranges = ((start, start + length(ranges)),)
+        first = self._model.job.start_step * self._model.job.global_batch
+        local_batch = LocalBatch(first + np.concatenate([np.arange(start, stop) for start, stop in ranges]))
+        self._requests.put(local_batch)
+        return await asyncio.wrap_future(local_batch.future)
+
+    async def apply(self, committed: CommittedStep) -> bytes:
+        def update() -> bytes:
+            self._consistent = False
+            record, model = committed.record, self._model
+            if record.step == 0:
+                # If the first member failed before broadcasting, every member keeps its own parameters.
+                if sum(record.samples):
+                    self._ranks.send(Command.ADOPT, committed.vector)
+                    model.adopt(committed.vector)
+                return self._advance_to(1, blake3(model.digest() + repr(model.describe()[1]).encode()).digest())
+            self._accumulate(committed)
+            return self._advance_to(committed.step + 1, blake3(self.digest + record.result_digest).digest())
+
+        return await self._defer(update)
+
+    async def state(self) -> tuple[int, memoryview]:
+        def copy() -> tuple[int, memoryview]:
+            if not self._consistent:
+                raise TrainingInterruptedError(f"cannot copy the training state: step {self.step} was interrupted")
+            progress = self.step, self.digest.hex(), msgspec.to_builtins(self.sampler_state)
+            partial = self._partial and (self._partial[0], torch.from_numpy(self._partial[1]))
+            return self.step, state_dict.dumps([*progress, partial, self._model.state()])
+
+        return await self._defer(copy)
+
+    async def restore(self, step: int, state: memoryview) -> bytes:
+        def update() -> bytes:
+            saved_step, digest, sampler_state, partial, saved = state_dict.loads(state)
+            if saved_step != step:
+                raise InvalidStateError(f"received a state for step {saved_step}", expected=f"step {step}")
+            self._consistent = False
+            self._model.load_state(saved)
+            if self._ranks.count > 1:
+                self._ranks.send(Command.LOAD, self._model.dump())
+            self.sampler_state = msgspec.convert(sampler_state, SamplerState)
+            self._partial = partial and (partial[0], partial[1].numpy())
+            return self._advance_to(step, bytes.fromhex(digest))
+
+        return await self._defer(update)
+
+    @property
+    def _rounds(self) -> int:
+        """The global batches that were applied."""
+        job = self._model.job
+        return (self._model.steps - job.start_step) // job.local_steps
+
+    @property
+    def _missing(self) -> int:
+        """The samples of the current global batch that have neither arrived nor been given up."""
+        unassigned = (self._rounds + 1) * self._global_batch - self.sampler_state.cursor
+        return unassigned + sum(retry.stop - retry.start for retry in self.sampler_state.retries)
+
+    def _accumulate(self, committed: CommittedStep) -> None:
+        """Add a step's result to the global batch, and apply that if it is complete."""
+        record, vector, before = committed.record, committed.vector, self.sampler_state
+        delivered = [peer for peer, samples in zip(record.contributors, record.samples, strict=True) if samples]
+        self.sampler_state = before.after(record.ranges, delivered, self._global_batch)
+        notice = self._low_share.observe({peer: length(each) for peer, each in record.ranges.items()}, delivered)
+        if notice is not None:
+            log.warning("%s", notice)
+        if self.sampler_state.skipped != before.skipped:
+            log.warning("step %d lacks samples: twice, their gradient was late or not finite", self._model.steps)
+        if self._missing or self._partial:
+            samples, total = self._partial or (0, self._model.layout.zeros())
+            samples += sum(record.samples)
+            total += vector * np.float32(sum(record.samples))
+            self._partial = (samples, total) if self._missing else None
+            vector = total / np.float32(max(1, samples))
+        if self._partial is None:
+            self._ranks.send(Command.APPLY, vector)
+            self._model.apply(vector)
+
+    def _announce_catch_up(self) -> None:
+        self._ranks.send(Command.CAUGHT_UP)
+        self._model.is_replaying = False
+
+    def _advance_to(self, step: int, digest: bytes) -> bytes:
+        self.step, self.digest, self._consistent = step, digest, True
+        return digest
+
+    async def _defer(self, function: Callable[[], _T]) -> _T:
+        call = DeferredCall(function)
+        self._requests.put(call)
+        return await asyncio.wrap_future(call.future)

@@ -1,0 +1,176 @@
+"""The background thread of a `Swarm`, which runs its peer, the collective and the checkpoints."""
+
+import asyncio
+import contextlib
+import hashlib
+import logging
+import shutil
+import threading
+from collections.abc import Iterator
+from concurrent.futures import Future
+from pathlib import Path
+
+from hydra_node.allreduce.options import Options
+from hydra_node.allreduce.runtime.driver import Collective
+from hydra_node.compute.engine.local_checkpoint import LocalCheckpoint
+from hydra_node.p2p import event_loop
+from hydra_node.p2p.address import PeerAddress
+from hydra_node.p2p.host import bootstrap_hosts, default_listen_address, lock_directory, parse_listen
+from hydra_node.p2p.identity import Identity
+from hydra_node.p2p.node.peer import PeerNode
+from hydra_node.swarm.job import SwarmJob
+from hydra_node.swarm.loop import LoopWorkload
+from hydra_node.swarm.setup import Setup, SetupCheck
+
+log = logging.getLogger(__name__)
+
+LEAVE_TIMEOUT_SECONDS = 5.0
+START_TIMEOUT_SECONDS = 60.0
+MIN_CHECKPOINT_INTERVAL_SECONDS = 1.0
+MAX_CHECKPOINT_BYTES_PER_SECOND = 20 * 1024**2  # limits disk traffic: larger states are saved less often
+
+
+class NetworkThread:
+    """Call its methods from other threads. The arguments are those of `Swarm.join`; `address` is set by `start`.
+
+    Attributes:
+        senders: The peers whose initial parameters this member prefers: its bootstrap peers, or else itself.
+    """
+
+    def __init__(self, job: SwarmJob, listen: str, folder: Path | None) -> None:
+        self._identity = Identity.generate() if folder is None else Identity.load_or_create(folder / "peer.key")
+        self.peer_id, self.address = self._identity.peer_id, ""
+        self._job, self._folder = job, folder
+        self._absent_are_gone = threading.Event()
+        self._bootstrap = [PeerAddress.parse(text) for text in job.bootstrap]
+        self.senders = [str(each.peer_id) for each in self._bootstrap] or [str(self.peer_id)]
+        name = hashlib.sha256(job.secret + repr(job.describe()).encode()).hexdigest()[:16]
+        self._job_dir = None if folder is None else folder / f"job-{name}"
+        known_hosts = bootstrap_hosts(self._bootstrap, self._job_dir)
+        self._listen = parse_listen(listen or default_listen_address(known_hosts))
+        # A member that knows of peers must wait for one, or it would start alone before discovering them.
+        members = max(job.min_trainers, 2 if known_hosts else 1)
+        # Clipping contributions protects against liars, but would change the gradient of members that trust each other.
+        self._options = Options(min_members=members, codec=job.codec, clip_slack=0, trusted=True)
+        self._until = 1 + job.rounds
+        self._started: Future[None] = Future()
+        self._ready: Future[tuple[LoopWorkload, Setup]] = Future()
+        self._ended: Future[None] = Future()
+        self._leaving: Future[None] = Future()
+        self._thread = threading.Thread(target=self._run, name="swarm", daemon=True)
+
+    def start(self) -> None:
+        """Start the peer. Raises DirectoryBusyError or PortUnavailableError."""
+        self._thread.start()
+        self._started.result(START_TIMEOUT_SECONDS)
+
+    def train(self, workload: LoopWorkload, setup: Setup) -> None:
+        """Form or join the swarm."""
+        self._ready.set_result((workload, setup))
+
+    def take_over(self) -> None:
+        self._absent_are_gone.set()
+
+    def leave(self) -> None:
+        self._leaving.set_result(None)
+
+    def join(self) -> None:
+        self._thread.join()
+
+    def raise_if_failed(self) -> None:
+        """Raise the error that has ended the thread, if there is one."""
+        if self._ended.done():
+            self._ended.result()
+
+    def _run(self) -> None:
+        try:
+            with self._lock_folder():
+                event_loop.run(self._run_node())
+            self._ended.set_result(None)
+        except BaseException as error:  # noqa: BLE001  # re-raised in the training thread
+            self._ended.set_exception(error)
+            if not self._started.done():
+                self._started.set_exception(error)
+        self._ready.add_done_callback(lambda ready: ready.result()[0].end())
+
+    @property
+    def _is_complete(self) -> bool:
+        return self._ready.done() and self._ready.result()[0].is_complete
+
+    @contextlib.contextmanager
+    def _lock_folder(self) -> Iterator[None]:
+        """Lock the folder, and delete the job's state after the last step so that a rerun starts from scratch."""
+        if self._folder is None or self._job_dir is None:
+            yield
+            return
+        with lock_directory(self._folder, label="folder"):
+            yield
+            if self._is_complete:
+                shutil.rmtree(self._job_dir, ignore_errors=True)
+
+    async def _run_node(self) -> None:
+        async with PeerNode.start(self._identity, *self._listen, self._bootstrap, self._job_dir) as node:
+            self.address = str(node.address)
+            self._started.set_result(None)
+            ready, leaving = asyncio.wrap_future(self._ready), asyncio.wrap_future(self._leaving)
+            await asyncio.wait((ready, leaving), return_when=asyncio.FIRST_COMPLETED)
+            if not ready.done():
+                return
+            workload, setup = ready.result()
+            swarm_id = setup.swarm_id(self._job.secret)
+            collective = Collective(
+                node,
+                self._identity,
+                swarm_id,
+                workload,
+                self._options,
+                on_commit=self._on_commit,
+                absent_are_gone=self._absent_are_gone.is_set,
+            )
+            check = SetupCheck(node, self._job.secret, setup, lambda: collective.view is not None)
+            with check.serving():
+                await self._train(collective, check, self._open_checkpoint(swarm_id))
+
+    def _on_commit(self, _: object) -> None:
+        self._absent_are_gone.clear()
+
+    def _open_checkpoint(self, swarm_id: bytes) -> LocalCheckpoint | None:
+        if self._job_dir is None:
+            return None
+        file = self._job_dir / f"state-{hashlib.sha256(swarm_id).hexdigest()[:16]}"
+        if file.exists():
+            log.warning("resuming a previous run; to start from scratch, delete %s", self._job_dir)
+        elif other := next(self._job_dir.parent.glob("job-*/state-*"), None):
+            log.warning("not resuming the run in %s, which had another job, model, optimizer or dataset", other.parent)
+        return LocalCheckpoint(file)
+
+    async def _train(self, collective: Collective, check: SetupCheck, checkpoint: LocalCheckpoint | None) -> None:
+        """Run the collective until the last step, an error, or until the training thread leaves."""
+        state = await asyncio.to_thread(checkpoint.read) if checkpoint else None
+        if state is None:
+            await check.compare()
+        running = asyncio.create_task(collective.run(self._until, checkpoint=state))
+        del state
+        watching = asyncio.create_task(_watch(check, collective, checkpoint))
+        ends: list[asyncio.Future[None]] = [running, watching, asyncio.wrap_future(self._leaving)]
+        await asyncio.wait(ends, return_when=asyncio.FIRST_COMPLETED)
+        if not running.done():
+            collective.leave()
+            await asyncio.wait([running], timeout=LEAVE_TIMEOUT_SECONDS)
+        for task in (running, watching):
+            task.cancel()
+        await asyncio.wait([running, watching])
+        for task in (running, watching):
+            if not task.cancelled():
+                task.result()
+        if checkpoint is not None and not self._is_complete:
+            await checkpoint.save(collective)
+
+
+async def _watch(check: SetupCheck, collective: Collective, checkpoint: LocalCheckpoint | None) -> None:
+    """Compare setups until this member is in a swarm, then save checkpoints until canceled."""
+    await check.watch()
+    size = 0
+    while True:
+        await asyncio.sleep(max(MIN_CHECKPOINT_INTERVAL_SECONDS, size / MAX_CHECKPOINT_BYTES_PER_SECOND))
+        size = await checkpoint.save(collective) if checkpoint else 0

@@ -1,0 +1,93 @@
+"""The processes that torchrun starts for one member. Rank 0 talks to the swarm, and the others mirror it over gloo."""
+
+import os
+from collections.abc import Callable
+from datetime import timedelta
+from enum import IntEnum
+from typing import Any
+
+import msgspec
+import numpy as np
+import torch
+from torch import distributed
+
+from hydra_node.compute.data.sampler import Indices
+from hydra_node.compute.optim.optimizers import Vector
+from hydra_node.swarm.model import LoopModel
+from hydra_node.swarm.setup import Setup
+
+ROOT_RANK = 0
+TIMEOUT = timedelta(days=365)  # the other ranks idle for as long as rank 0 waits for the swarm
+
+
+class Command(IntEnum):
+    STOP = 0
+    BATCH = 1
+    ADOPT = 2
+    APPLY = 3
+    LOAD = 4
+    CAUGHT_UP = 5
+
+
+class Ranks:
+    """This process's place among those of its member. With only one, the methods do nothing."""
+
+    def __init__(self) -> None:
+        self.count, self.rank = int(os.environ.get("WORLD_SIZE", "1")), int(os.environ.get("RANK", "0"))
+        self.is_root = self.count == 1 or self.rank == ROOT_RANK
+        self._stopped = False
+        if self.count > 1:
+            if not distributed.is_initialized():
+                distributed.init_process_group("gloo")
+            self._group = distributed.new_group(backend="gloo", timeout=TIMEOUT)
+
+    def share(self, positions: Indices) -> Indices:
+        """Return this process's part of the member's positions."""
+        return positions if self.count == 1 else np.array_split(positions, self.count)[self.rank]
+
+    def reduce(self, vector: Vector) -> None:
+        """Add the vectors of the other processes to that of rank 0."""
+        if self.count > 1:
+            distributed.reduce(torch.from_numpy(vector), ROOT_RANK, group=self._group)
+
+    def send(self, command: Command, payload: Any = b"") -> None:
+        """On rank 0, pass a command with a contiguous buffer to the `follow` of the others."""
+        if self.count > 1 and not self._stopped:
+            data = np.frombuffer(payload, np.uint8).copy()
+            self._broadcast(np.array([command, len(data)]))
+            self._broadcast(data)
+
+    def compare(self, setup: Setup) -> None:
+        """Raise SetupMismatchError unless rank 0 has the same setup. All processes must call it."""
+        if self.count > 1:
+            data = np.frombuffer(msgspec.json.encode(setup), np.uint8).copy()
+            (size,) = self._broadcast(np.array([len(data)]))
+            setup.check(msgspec.json.decode(self._broadcast(np.resize(data, size)).data, type=Setup), "rank 0")
+
+    def detach(self) -> None:
+        """On rank 0, send nothing more. After an error, the others may be anywhere; torchrun will stop them."""
+        self._stopped = True
+
+    def follow(self, model: LoopModel, until: Callable[[], bool]) -> Indices | None:
+        """Repeat rank 0's changes to `model` until it sends positions; return None once `until()` or it has stopped."""
+        while not self._stopped and not until():
+            command, size = self._broadcast(np.zeros(2, np.int64))
+            data = self._broadcast(np.empty(size, np.uint8))
+            match Command(command):
+                case Command.STOP:
+                    self._stopped = True
+                case Command.BATCH:
+                    return data.view(np.int64)
+                case Command.ADOPT:
+                    model.adopt(data.view(np.float32))
+                case Command.APPLY:
+                    model.apply(data.view(np.float32))
+                case Command.LOAD:
+                    model.load(data.data)
+                case Command.CAUGHT_UP:
+                    model.is_replaying = False
+        return None
+
+    def _broadcast(self, array: np.ndarray[Any, Any]) -> np.ndarray[Any, Any]:
+        distributed.broadcast(torch.from_numpy(array), ROOT_RANK, group=self._group)
+        return array

@@ -1,0 +1,64 @@
+"""The child's side of a sandbox. It answers the requests on its standard input until that is closed."""
+
+import contextlib
+import ctypes
+import faulthandler
+import os
+import pkgutil
+import signal
+import sys
+import traceback
+from pathlib import Path
+
+from hydra_node.errors import HydraError, printable
+from hydra_node.system import allocator, logs
+from hydra_node.system.sandbox import wire
+
+_PR_SET_PDEATHSIG = 1
+_GRACE_SECONDS = 10
+
+
+def main(parent: int) -> None:
+    _confine(parent)
+    allocator.retain_freed_memory()
+    logs.configure("warning", sys.stderr)
+    # Whatever a library prints must not end up among the replies.
+    replies = os.fdopen(os.dup(sys.stdout.fileno()), "wb")
+    os.dup2(sys.stderr.fileno(), sys.stdout.fileno())
+    with contextlib.suppress(EOFError, BrokenPipeError):  # the parent has ended
+        while True:
+            request = wire.decode(wire.receive(sys.stdin.buffer), wire.Request)
+            # This timer needs neither the parent nor the GIL, so an orphan ends on every platform.
+            faulthandler.dump_traceback_later(request.seconds + _GRACE_SECONDS, exit=True)
+            reply = _answer(request)
+            faulthandler.cancel_dump_traceback_later()
+            wire.send(replies, reply)
+
+
+def _confine(parent: int) -> None:
+    """Have Linux kill this process with its parent, and before any other if memory runs out."""
+    if sys.platform == "linux":
+        import resource
+
+        ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
+        if os.getppid() != parent:  # it ended before that call
+            sys.exit(1)
+        resource.setrlimit(resource.RLIMIT_CORE, (0, 0))  # dumps would fill the disk, and may hold sealed data
+        with contextlib.suppress(OSError):  # some containers forbid it; the parent's limit still applies
+            Path("/proc/self/oom_score_adj").write_text("1000", encoding="ascii")
+
+
+def _answer(request: wire.Request) -> wire.Reply:
+    try:
+        function = pkgutil.resolve_name(request.function)
+        types = wire.annotations_of(function)
+        arguments = {name: wire.decode(value, types[name]) for name, value in request.arguments.items()}
+        return wire.Returned(wire.encode(function(**arguments)))
+    except HydraError as error:
+        return wire.Raised.of(error)
+    except BaseException as error:  # noqa: BLE001  the parent reports it; a panic in Rust is not an Exception
+        return wire.Crashed(type(error).__name__, printable(traceback.format_exc()))
+
+
+if __name__ == "__main__":
+    main(int(sys.argv[1]))

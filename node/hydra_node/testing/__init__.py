@@ -1,1 +1,0 @@
-"""Simulators and adversaries for tests, benchmarks and devnets. Production code does not import this package."""

@@ -1,1 +1,0 @@
-"""The training specification and its validation; importable without torch."""

@@ -1,0 +1,83 @@
+"""Preparation of a job's model as a zip file, one job at a time."""
+
+import asyncio
+import logging
+import shutil
+import zipfile
+from pathlib import Path
+from typing import Any
+
+from hydra_node.chain.contracts.client import ChainClient
+from hydra_node.errors import HydraError
+from hydra_node.ipfs.kubo.client import IpfsClient
+from hydra_node.system.allocator import release_freed_memory
+
+log = logging.getLogger(__name__)
+
+
+class ExportUnavailableError(HydraError):
+    """Another export is running, or this one is not ready."""
+
+
+class Exporter:
+    """Runs `job export` in the background. Only the latest archive is kept, in `folder`, which it owns."""
+
+    def __init__(self, client: ChainClient, ipfs: IpfsClient, folder: Path) -> None:
+        self._client, self._ipfs, self._folder = client, ipfs, folder
+        self._job = 0
+        self._status: dict[str, Any] = {}
+        self._task: asyncio.Task[None] | None = None
+
+    async def aclose(self) -> None:
+        """Abandon a running export and delete the archive."""
+        if self._task is not None:
+            self._task.cancel()
+            await asyncio.wait([self._task])
+        await asyncio.to_thread(shutil.rmtree, self._folder, ignore_errors=True)
+
+    def status(self, job: int) -> dict[str, Any]:
+        """Return a job's `state` (none, running, failed or ready), with the `error` or the `size` and `metrics`."""
+        return self._status if job == self._job and self._status else {"state": "none"}
+
+    def start(self, job: int, *, evaluate: bool) -> None:
+        """Begin an export. With `evaluate`, it needs the dataset too. Raises ExportUnavailableError."""
+        if self._status.get("state") == "running":
+            raise ExportUnavailableError(f"the model of job {self._job} is being prepared", remedy="wait for it")
+        self._job, self._status = job, {"state": "running"}
+        self._task = asyncio.create_task(self._run(job, evaluate), name="export")
+
+    def archive(self, job: int) -> Path:
+        """Return a job's finished archive. Raises ExportUnavailableError."""
+        if self.status(job)["state"] != "ready":
+            raise ExportUnavailableError(f"the model of job {job} is not prepared", remedy="open the job's page")
+        return self._folder / f"hydra-job-{job}.zip"
+
+    async def _run(self, job: int, evaluate: bool) -> None:
+        try:
+            self._status = await asyncio.to_thread(self._export, job, evaluate)
+        except (HydraError, OSError) as error:
+            self._status = {"state": "failed", "error": str(error)[:500]}
+        except Exception:
+            log.exception("failed to export job %d", job)
+            self._status = {"state": "failed", "error": "an unexpected error occurred; see the dashboard's log"}
+
+    def _export(self, job: int, evaluate: bool) -> dict[str, Any]:
+        from hydra_node.roles.sponsor import export  # imports torch, which would block the event loop for seconds
+
+        trained = asyncio.run(export.find_model(self._client, self._ipfs, job))
+        shutil.rmtree(self._folder, ignore_errors=True)
+        files = self._folder / f"hydra-job-{job}"
+        metrics: export.Metrics = {}
+        self._folder.mkdir(parents=True)
+        if evaluate:
+            metrics = export.write_folder(self._ipfs, trained, files)
+        else:
+            files.mkdir()
+            export.write_weights(self._ipfs, trained, files)
+        with zipfile.ZipFile(files.with_suffix(".zip"), "w") as archive:
+            for path in sorted(files.rglob("*")):
+                archive.write(path, path.relative_to(self._folder))
+        shutil.rmtree(files)
+        size = files.with_suffix(".zip").stat().st_size
+        release_freed_memory()
+        return {"state": "ready", "size": size, "metrics": metrics, "warnings": trained.warnings}

@@ -1,0 +1,445 @@
+"""Submissions that the gateway pays for and completes after the contributor has left.
+
+A record is durable before the contributor gets an answer, and never changes. Each next step follows from the chain and
+is idempotent, so a crash loses nothing. The node's duties settle the bonds, as for any payer.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import secrets
+import threading
+from collections.abc import AsyncIterator, Callable, Collection, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import asdict, dataclass, replace
+from functools import partial
+from typing import Any, Literal
+
+from hydra_node.chain.abi.reverts import RevertedError, TokenRefusedError
+from hydra_node.chain.bindings.events import BondSettled, CampaignOpened, Committed, Revealed, Revoked
+from hydra_node.chain.bindings.structs import CampaignTerms
+from hydra_node.chain.contracts import actions, lifecycle
+from hydra_node.chain.contracts.client import ChainClient
+from hydra_node.chain.deployment import chain_name
+from hydra_node.chain.enums import State
+from hydra_node.chain.events.base import E
+from hydra_node.chain.rewards.tree import NO_ROOT, RewardTree, claim
+from hydra_node.chain.rpc.clock import chain_time
+from hydra_node.chain.tx.fees import market_fees
+from hydra_node.chain.wallet.secrets import SecretStore
+from hydra_node.chain.wallet.signatures import recover_typed_data_signer
+from hydra_node.datasets import items, sealing
+from hydra_node.errors import HydraError
+from hydra_node.ipfs.ipld import unixfs
+from hydra_node.ipfs.ipld.cid import Cid
+from hydra_node.ipfs.kubo.client import IpfsClient
+from hydra_node.p2p.host import Host
+from hydra_node.p2p.tasks import TaskOwner
+from hydra_node.protocol.campaigns.documents import FETCH_TIMEOUT, DocumentCache
+from hydra_node.protocol.campaigns.keyring import KEYS_FOLDER, KeyRecord, KeyRing
+from hydra_node.protocol.campaigns.policy import MAX_POLICY_BYTES, CampaignPolicy
+from hydra_node.protocol.campaigns.scores import Scores, read_scores
+from hydra_node.protocol.claims import final_result
+from hydra_node.roles.contributor.submit import commit_authorization, commitment_of, prepare_items
+from hydra_node.web.gateway import permits
+from hydra_node.web.gateway.budget import DAY_SECONDS, Charge, Cost, RelayRefusedError, admit
+from hydra_node.web.gateway.examples import Example, examples_of
+
+log = logging.getLogger(__name__)
+
+POLL_SECONDS = 1.0
+RETRY_SECONDS = 5.0
+REFUSED_RETRY_SECONDS = 600
+"""Pause of a step that the token has refused, for example because the contributor is on its blocklist."""
+CLOSING_SECONDS = 30
+"""Time before the end of a commit window from which a commitment might be mined too late."""
+MAX_CAMPAIGNS = 20
+MAX_LABELS = 1000
+CONCURRENCY = 32
+COMMIT_GAS = 400_000
+"""A fixed limit, because a contributor with code could make its signature check burn a whole block."""
+SUBMISSION_GAS = 900_000
+"""Approval, commitment, reveal, claim, permit, transfer and the bond's return."""
+
+Stage = Literal["queued", "failed", "committed", "missed", "revoked", "revealed", "unscored", "scored"]
+
+
+@dataclass(frozen=True, slots=True)
+class Submission:
+    """A relayed submission. Its `id` is secret. `size` is in bytes; `max_fee` and `gas` are in wei.
+
+    With a `payout` address, `permit` lets the gateway forward the tokens of `account`.
+    """
+
+    id: str
+    campaign: int
+    account: str
+    payout: str
+    subnet: str
+    size: int
+    items_root: bytes
+    item_count: int
+    cid: str
+    licence_hash: bytes
+    consent_hash: bytes
+    salt: bytes
+    commitment: bytes
+    sealed: int
+    created_at: int
+    max_fee: int = 0
+    gas: int = 0
+    signature: bytes = b""
+    permit: bytes = b""
+
+
+@dataclass(frozen=True, slots=True)
+class Draft:
+    """An upload that awaits the contributor's signature of `authorization`."""
+
+    submission: Submission
+    payload: bytes
+    keys: sealing.Keys | None
+    authorization: dict[str, Any]
+
+
+class Relayer:
+    """Commits, reveals, serves, claims and forwards for contributors, within a budget.
+
+    Args:
+        host: The node that serves the data and, for sealed campaigns, its keys.
+        client: Client with the paying wallet.
+        budget: Limits on a day's fees plus unreturned bonds, on a day's gas, and on stored data.
+        campaigns: The campaigns to pay for; empty for all.
+    """
+
+    def __init__(self, host: Host, client: ChainClient, budget: Cost, campaigns: Collection[int] = ()) -> None:
+        self.client, self._history, self._host = client, client.history, host
+        self._budget, self._allowed = budget, campaigns
+        name = f"{chain_name(client.rpc)}-{client.deployment.fingerprint}"
+        self._store = SecretStore(host.directory / "relayed" / name)
+        self._ring = KeyRing(SecretStore(host.directory / KEYS_FOLDER))
+        stored: dict[str, dict[str, Any]] = self._store.pending()
+        self.submissions = {key: Submission(**record) for key, record in stored.items()}
+        self._documents = DocumentCache(host.ipfs)
+        self._results = DocumentCache(host.ipfs)  # apart, so that strangers' unavailable policies delay no pay
+        self._references = DocumentCache(host.ipfs)  # apart, because they are large
+        self._admission = threading.Lock()
+        self._failures: dict[str, str] = {}
+        self._published: set[str] = set()
+        self._paid: set[str] = set()
+        self._pay_again_at: dict[str, int] = {}
+        self.now = 0
+        self.permit_domain: permits.Domain | None = None
+
+    # State, as of the last poll
+
+    def open_campaigns(self) -> dict[int, CampaignPolicy]:
+        """Return the best-funded campaigns that accept data and whose policies have been fetched."""
+        numbers = [event.job_id for event in self._history.find(CampaignOpened)]
+        found = {}
+        # Opening burns a share of the reward, so hiding another campaign is not cheap.
+        rewards = {each: lifecycle.job_state(self._history, each).reward for each in numbers if self._is_open(each)}
+        for number in sorted(rewards, key=lambda each: (rewards[each], each), reverse=True)[:MAX_CAMPAIGNS]:
+            terms = lifecycle.opening(self._history, number).terms
+            if policy := self._documents.load(_read_policy, terms.spec_cid, terms.spec_hash).value:
+                limit = min(policy.max_items, self._terms(number).max_items)
+                found[number] = policy.model_copy(update={"max_items": limit})
+        return found
+
+    def examples(self, policy: CampaignPolicy) -> list[Example]:
+        """Return the photos that the page may show for a campaign, once they have been fetched."""
+        return examples_of(self._references, policy)
+
+    def commit_end(self, campaign: int) -> int:
+        """Return the chain time at which a campaign's commit window closes."""
+        return lifecycle.job_state(self._history, campaign).work_end - self._terms(campaign).reveal_seconds
+
+    def status(self, submission: Submission) -> dict[str, Any]:
+        """Return a submission's stage and, once it is scored, each item's score or reason and the pay."""
+        stage, job = self._stage(submission), lifecycle.job_state(self._history, submission.campaign)
+        status = {"stage": stage, "error": self._failures.get(submission.id, ""), "seconds": job.work_end - self.now}
+        if stage == "scored" and (result := self._result(submission.campaign)):
+            scores, number = result[0], self._number(submission)
+            entry, names = scores.of(number), dict(enumerate(scores.reasons))
+            status |= {
+                "fault": entry.fault,
+                "scores": list(entry.buckets),
+                "reasons": [names.get(reason, "") for reason in entry.reasons],
+                "groups": [group._asdict() for group in scores.groups],
+                "amount_wei": str(entry.amount),
+                "currency": asdict(self.client.currency),
+                "paid": submission.id in self._paid,
+            }
+        return status
+
+    def _terms(self, campaign: int) -> CampaignTerms:
+        terms: CampaignTerms = self._history.find(CampaignOpened, job_id=campaign)[0].terms
+        return terms
+
+    def _is_open(self, campaign: int) -> bool:
+        job = lifecycle.job_state(self._history, campaign)
+        is_active = job.state == State.ACTIVE and not job.cancelled_at
+        is_allowed = not self._allowed or campaign in self._allowed
+        return is_active and is_allowed and self.now + CLOSING_SECONDS < self.commit_end(campaign)
+
+    def _commit_event(self, each: Submission) -> Committed | None:
+        # Anyone may send the signed commitment first, or copy it under another name.
+        events = self._history.find(
+            Committed, job_id=each.campaign, contributor=each.account, commitment=each.commitment
+        )
+        # The contributor can also commit a decoy, which must not hide the one that holds the gateway's bond.
+        return min(events, key=lambda event: event.payer != self.client.address, default=None)
+
+    def _number(self, submission: Submission) -> int:
+        event = self._commit_event(submission)
+        return event.submission_id if event else 0
+
+    def _events(self, kind: type[E], submission: Submission) -> list[E]:
+        return self._history.find(kind, job_id=submission.campaign, submission_id=self._number(submission))
+
+    def _stage(self, submission: Submission) -> Stage:
+        job = lifecycle.job_state(self._history, submission.campaign)
+        if not self._number(submission):
+            is_late = job.ended_at or self.now >= self.commit_end(submission.campaign)
+            return "failed" if is_late or submission.id in self._failures else "queued"
+        if any(event.timestamp < job.work_end for event in self._events(Revoked, submission)):
+            return "revoked"
+        if not self._events(Revealed, submission):
+            return "committed" if self.now < job.work_end else "missed"
+        if final_result(self._history, submission.campaign):
+            return "scored"
+        return "unscored" if job.ended_at else "revealed"
+
+    def _result(self, campaign: int) -> tuple[Scores, RewardTree | None] | None:
+        result = final_result(self._history, campaign)
+        return self._results.load(_read_result, campaign, result.evidence_cid, result.root).value if result else None
+
+    # Admission. These methods block.
+
+    def draft(
+        self, campaign: int, found: Sequence[items.Item], licence: str, *, account: str, payout: str, subnet: str
+    ) -> Draft:
+        """Validate and pack an upload, without storing anything. Raises HydraError with the reason for a refusal."""
+        if (policy := self.open_campaigns().get(campaign)) is None:
+            raise RelayRefusedError(f"campaign {campaign} is not accepting data through this gateway")
+        if payout and self.permit_domain is None:
+            raise RelayRefusedError(
+                f"pay in {self.client.currency.symbol} cannot be forwarded to a payout address",
+                remedy="connect a wallet, or clear the payout address to be paid to this browser's key",
+            )
+        prepared, salt = prepare_items(policy, found, licence, "the submission"), SecretStore.new_salt()
+        keys = sealing.Keys.new() if policy.sealed else None
+        payload = sealing.seal(items.Schema.of(policy.item_schema), found, keys) if keys else prepared.payload
+        revealed = prepared.reveal_args(str(unixfs.cid_of(payload)))
+        commitment = commitment_of(self.client, campaign, account, revealed, salt)
+        origin = (secrets.token_hex(16), campaign, account, payout, subnet, len(payload))
+        submission = self._admit(Submission(*origin, *revealed, salt, commitment, int(policy.sealed), self.now))
+        return Draft(submission, payload, keys, commit_authorization(self.client, campaign, account, commitment))
+
+    def accept(self, draft: Draft, signature: bytes, permit: bytes) -> None:
+        """Store a signed draft durably, which commits the gateway to complete it. Raises RelayRefusedError."""
+        new = replace(draft.submission, signature=signature, permit=permit, created_at=self.now)
+        if recover_typed_data_signer(draft.authorization, signature) != new.account:
+            raise RelayRefusedError("the signature is not the contributor's", remedy="sign with the connected account")
+        if new.payout and recover_typed_data_signer(self._permit_message(new.account), permit) != new.account:
+            raise RelayRefusedError("the permit to forward the pay is not the contributor's")
+        with self._admission:
+            new = self._admit(new)
+            if self.client.submissions.nonces(new.account) != draft.authorization["message"]["nonce"]:
+                raise RelayRefusedError("the signature is out of date", remedy="submit again")
+            # Deleting the submission would later delete the operator's own copy too.
+            is_own = any(each.cid == new.cid for each in self.submissions.values())
+            if not is_own and Cid.parse(new.cid) in self._host.store.pins():
+                raise RelayRefusedError("these items are already published")
+            cid = self._host.ipfs.add(draft.payload)
+            if draft.keys:
+                self._ring.add(KeyRecord(cid, new.campaign, draft.keys, new.items_root))
+            self._store.put(new.id, asdict(new))
+            self.submissions = self.submissions | {new.id: new}  # other threads iterate without the lock
+
+    def _permit_message(self, owner: str) -> dict[str, Any]:
+        assert self.permit_domain is not None, "`draft` refuses payout addresses otherwise"
+        return permits.permit_message(self.permit_domain, owner, self.client.address)
+
+    def _admit(self, new: Submission) -> Submission:
+        """Return the submission with its costs, or raise RelayRefusedError."""
+        client, stages = self.client, [(each, self._stage(each)) for each in self.submissions.values()]
+        if not self._is_open(new.campaign):
+            raise RelayRefusedError(f"campaign {new.campaign} has closed")
+        for each, stage in stages:
+            if (each.campaign, each.items_root) == (new.campaign, new.items_root) and stage != "failed":
+                raise RelayRefusedError("these items have already been submitted")
+            if each.account == new.account and stage == "queued":  # both signatures would have the same nonce
+                raise RelayRefusedError("your last submission is still being sent", remedy="try again in a moment")
+        queued = [each for each, stage in stages if stage == "queued"]
+        terms, number = self._terms(new.campaign), client.submissions.submission_count(new.campaign) + 1
+        number += sum(each.campaign == new.campaign for each in queued)
+        if number > terms.max_submissions:
+            raise RelayRefusedError(f"campaign {new.campaign} is full")
+        fee = client.submissions.submission_fee(
+            new.campaign, min(number + actions.CONCURRENT_COMMITS, terms.max_submissions)
+        )
+        new = replace(new, max_fee=fee, gas=SUBMISSION_GAS * market_fees(client.rpc).limit)
+        admit(self._budget, [self._charge(each) for each, _ in stages], self._charge(new))
+        unfinished = [each for each, stage in stages if stage in ("queued", "committed", "revealed")]
+        ether = client.rpc.balance_of(client.address)
+        tokens = client.token.balance_of(client.address)
+        if tokens < self._deposits([*queued, new]) or ether < sum(each.gas for each in (*unfinished, new)):
+            raise RelayRefusedError("the gateway's wallet is short of tokens or ether", remedy="tell its operator")
+        return new
+
+    def _deposits(self, submissions: Sequence[Submission]) -> int:
+        return sum(each.max_fee + self._terms(each.campaign).bond for each in submissions)
+
+    def _charge(self, each: Submission) -> Charge:
+        event, settled = self._commit_event(each), self._events(BondSettled, each)
+        recent, fee = self.now < each.created_at + DAY_SECONDS, event.fee if event else each.max_fee
+        if settled:  # a burned bond is a cost of the day on which it is burned
+            holds_bond = not settled[0].returned and self.now < settled[0].timestamp + DAY_SECONDS
+        else:
+            holds_bond = recent or event is not None
+        tokens = recent * fee + holds_bond * self._terms(each.campaign).bond
+        return Charge(each.subnet, each.account, Cost(tokens, recent * each.gas, each.size), recent)
+
+    # Transactions
+
+    @contextlib.asynccontextmanager
+    async def running(self) -> AsyncIterator[Relayer]:
+        """Follow the chain and advance every submission for the duration of the context."""
+        tasks = TaskOwner()
+        try:
+            self.permit_domain = await asyncio.to_thread(permits.find_domain, self.client)
+            if self.permit_domain is None:
+                log.warning("the token accepts no permits, so pay for data cannot be forwarded to payout addresses")
+            await asyncio.to_thread(self._poll)
+            tasks.start(self._run(tasks))
+            yield self
+        finally:
+            await tasks.close()
+            self._documents.close()
+            self._references.close()
+            self._results.close()
+
+    async def _run(self, tasks: TaskOwner) -> None:
+        running, slots = dict[str, asyncio.Task[None]](), asyncio.Semaphore(CONCURRENCY)
+
+        async def attempt(step: Callable[[], None]) -> None:
+            try:
+                async with slots:
+                    await asyncio.to_thread(step)
+            except (HydraError, OSError) as error:
+                log.warning("a relayed submission is delayed: %s", error)
+                await asyncio.sleep(REFUSED_RETRY_SECONDS if isinstance(error, TokenRefusedError) else RETRY_SECONDS)
+
+        while True:
+            await asyncio.sleep(POLL_SECONDS)
+            # Before the poll, so that a step that has just finished is seen on chain and not repeated.
+            running = {name: task for name, task in running.items() if not task.done()}
+            try:
+                due = await asyncio.to_thread(self._poll)
+            except (HydraError, OSError) as error:
+                log.warning("relaying is delayed: %s", error)
+                await asyncio.sleep(RETRY_SECONDS)
+                continue
+            running |= {name: tasks.start(attempt(step)) for name, step in due.items() if name not in running}
+
+    def _poll(self) -> dict[str, Callable[[], None]]:
+        """Read the chain and return the steps that are due. Steps of the same name must not overlap."""
+        self._history.refresh()
+        self.now = chain_time(self.client.rpc)
+        due: dict[str, Callable[[], None]] = {}
+        queued = []
+        for each in self.submissions.values():
+            stage, until = self._stage(each), lifecycle.retained_until(self._history, each.campaign)
+            if stage == "queued":
+                queued.append(each)
+            elif stage == "committed" and self.now >= self.commit_end(each.campaign):
+                due[each.id] = partial(self._reveal, each)
+            elif stage in ("revealed", "scored") and each.id not in self._published:
+                due[each.id] = partial(self._publish, each)
+            elif until is not None and self.now > until + DAY_SECONDS:  # its charges last a day
+                due[each.id] = partial(self._delete, each)
+            elif stage == "scored" and self._is_payable(each) and (result := self._result(each.campaign)):
+                due[each.account] = partial(self._pay, each, result[1])
+        return due | ({"commit": partial(self._commit_all, queued)} if queued else {})
+
+    def _is_payable(self, each: Submission) -> bool:
+        return each.id not in self._paid and self.now >= self._pay_again_at.get(each.id, 0)
+
+    def _commit_all(self, queued: Sequence[Submission]) -> None:
+        """Commit under one approval, so that the transactions can share a block."""
+        approval = actions.ensure_allowance(self.client, self.client.submissions.address, self._deposits(queued))
+        with approval, ThreadPoolExecutor(CONCURRENCY, "commit") as pool:
+            list(pool.map(self._commit, queued))
+
+    def _commit(self, each: Submission) -> None:
+        terms = (each.commitment, each.max_fee, self.commit_end(each.campaign), each.signature)
+        call = self.client.submissions.call("commitFor", each.campaign, each.account, *terms, gas=COMMIT_GAS)
+        try:
+            self.client.send(call, key=f"commit-{each.id}")
+        except RevertedError as error:
+            log.warning("campaign %d: failed to commit for %s: %s", each.campaign, each.account, error)
+            self._history.refresh()
+            if not self._number(each):  # otherwise someone else has sent it first
+                self._failures[each.id] = str(error)
+
+    def _reveal(self, each: Submission) -> None:
+        revealed = (each.items_root, each.item_count, each.cid, each.licence_hash, each.consent_hash)
+        self.client.submissions.reveal(self._number(each), *revealed, each.salt, key=f"reveal-{each.id}")
+
+    def _publish(self, each: Submission) -> None:
+        if not each.sealed:  # not before the reveal, when others could still commit to a copy
+            self._host.store.mark_public(Cid.parse(each.cid))
+        self._published.add(each.id)
+
+    def _pay(self, each: Submission, tree: RewardTree | None) -> None:
+        if tree is not None and tree.reward_of(each.account):
+            try:
+                claim(self.client, tree, each.account)
+                self._forward(each)
+            except RevertedError as error:  # an account is blocked, or the contributor has invalidated its permit
+                log.warning("failed to pay %s: %s", each.account, error)
+                self._failures[each.id] = str(error)
+                self._pay_again_at[each.id] = self.now + REFUSED_RETRY_SECONDS
+                return
+        self._failures.pop(each.id, None)
+        self._paid.add(each.id)
+
+    def _forward(self, each: Submission) -> None:
+        token, spender = self.client.token, self.client.address
+        if each.payout and (balance := token.balance_of(each.account)):
+            if not token.nonces(each.account):
+                with contextlib.suppress(RevertedError):  # anyone may send it first; the transfer shows if it holds
+                    token.permit(*permits.permit_arguments(each.account, spender, each.permit), key=f"permit-{each.id}")
+            actions.require_moved(token.transfer_from(each.account, each.payout, balance, key=f"forward-{each.id}"))
+
+    def _delete(self, each: Submission) -> None:
+        with self._admission:
+            others = {key: other for key, other in self.submissions.items() if key != each.id}
+            if all(other.cid != each.cid for other in others.values()):
+                self._ring.forget(Cid.parse(each.cid), each.campaign)
+                self._host.store.discard(Cid.parse(each.cid))
+            self._store.delete(each.id)
+            self.submissions = others
+            self._failures.pop(each.id, None)
+            self._published.discard(each.id)
+            self._paid.discard(each.id)
+            self._pay_again_at.pop(each.id, None)
+
+
+def _read_policy(ipfs: IpfsClient, cid: str, digest: bytes) -> CampaignPolicy | None:
+    """Return a policy, or None if it has too many labels for a page. Raises HydraError if its schema is invalid."""
+    document = ipfs.cat(Cid.parse(cid), MAX_POLICY_BYTES, timeout=FETCH_TIMEOUT)
+    policy = CampaignPolicy.from_bytes(document, digest=digest)
+    if policy.item_schema.classes > MAX_LABELS:
+        return None
+    items.Schema.of(policy.item_schema)
+    policy.item_schema.typed_columns()
+    return policy
+
+
+def _read_result(ipfs: IpfsClient, campaign: int, cid: str, root: bytes) -> tuple[Scores, RewardTree | None]:
+    document = ipfs.get_node(Cid.parse(cid), timeout=FETCH_TIMEOUT)
+    return read_scores(document), None if root == NO_ROOT else RewardTree.from_document(campaign, document, root)

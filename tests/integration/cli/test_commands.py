@@ -1,0 +1,490 @@
+"""CLI commands against a running devnet, in text and JSON mode."""
+
+from __future__ import annotations
+
+import json
+import socket
+from collections.abc import Callable
+from importlib.metadata import version
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+import pytest
+from sklearn.datasets import load_digits
+
+from hydra_node.chain.abi.artifacts import names
+from hydra_node.chain.bindings.structs import TrainingTerms
+from hydra_node.chain.contracts.actions import open_job
+from hydra_node.chain.rpc.clock import format_timestamp
+from hydra_node.ipfs.blockstore.store import BlockStore
+from tests.support.chain.committee import JOB, skip_time
+from tests.support.commands import Command, client_of, run_in, save, stored_digits
+
+pytestmark = pytest.mark.slow
+
+Balances = Callable[[], tuple[int, int]]
+DATASET = "bafyreiepcdjchzpfvsajpm4jiw5f6arhth52ojpxj2onzyzsqttzbqu5t4"
+
+
+def last_line(text: str) -> dict[str, Any]:
+    value = json.loads(text.strip().splitlines()[-1])
+    assert isinstance(value, dict)
+    return value
+
+
+def test_stake_unstake_and_balance_agree(hydra: Command) -> None:
+    before = last_line(hydra("balance", "--json").stdout)
+    staked = last_line(hydra("stake", "100 HYDRA", "--json", "--yes").stdout)
+    assert staked["amount_wei"] == 100 * 10**18
+    after = last_line(hydra("balance", "--json").stdout)
+    assert before["tokens_wei"] - after["tokens_wei"] == 100 * 10**18
+    assert after["stake_wei"]["trainer"] - before["stake_wei"]["trainer"] == 100 * 10**18
+    leaving = last_line(hydra("unstake", "40 HYDRA", "--json").stdout)
+    assert leaving["amount_wei"] == 40 * 10**18
+    assert last_line(hydra("balance", "--json").stdout)["thawing_wei"]["trainer"] == 40 * 10**18
+
+
+def test_status_lists_every_contract(hydra: Command) -> None:
+    status = last_line(hydra("devnet", "status", "--json").stdout)
+    assert status["running"] is True
+    assert set(status["contracts"]) == set(names()) - {"Factory", "DrandBeacon"}
+
+
+def test_devnet_up_is_idempotent(hydra: Command) -> None:
+    first = last_line(hydra("devnet", "status", "--json").stdout)
+    again = hydra("devnet", "up", "--port", "0", "--json")
+    assert again.returncode == 0, again.stderr
+    assert last_line(hydra("devnet", "status", "--json").stdout)["contracts"] == first["contracts"]
+
+
+def test_devnet_up_warns_if_another_chain_is_configured(hydra: Command, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("HYDRA_RPC", "https://rpc.example/secret")
+    shown = hydra("devnet", "up", "--port", "0").stdout
+    assert "not this devnet" in shown
+    assert "secret" not in shown
+
+
+def test_running_devnet_rejects_another_port(hydra: Command) -> None:
+    assert_error(hydra("devnet", "up", "--port", "1"), "127.0.0.1", "devnet down")
+
+
+def test_lists_are_initially_empty(hydra: Command) -> None:
+    assert last_line(hydra("job", "list", "--json").stdout) == {"event": "jobs", "items": []}
+    assert last_line(hydra("campaign", "list", "--json").stdout) == {"event": "campaigns", "items": []}
+    assert last_line(hydra("data", "status", "--json").stdout) == {"event": "submissions", "items": []}
+
+
+def assert_error(done: Any, *words: str) -> None:
+    """Assert exit status 2, one line on stderr that contains all `words`, and at most a data summary on stdout."""
+    assert done.returncode == 2, (done.returncode, done.stdout, done.stderr)
+    lines = [line for line in done.stderr.splitlines() if line.strip()]
+    assert len(lines) == 1, done.stderr
+    for word in words:
+        assert word in lines[0], lines[0]
+    assert all(line.startswith(("read ", "  '")) for line in done.stdout.splitlines()), done.stdout
+
+
+@pytest.mark.parametrize("url", ["http://127.0.0.1:9", "not-a-url"])
+def test_bad_rpc_url_is_reported(hydra: Command, url: str) -> None:
+    assert_error(hydra("balance", "--rpc", url), url.removeprefix("http://"))
+
+
+def test_wrong_password_is_reported(hydra: Command) -> None:
+    assert_error(hydra("stake", "1 HYDRA", "--yes", password="wrong"), "password", "me")
+
+
+def test_missing_password_is_reported(hydra: Command) -> None:
+    assert_error(hydra("stake", "1 HYDRA", "--yes", password=None), "password")
+
+
+def test_unknown_wallet_is_reported(hydra: Command) -> None:
+    assert_error(hydra("balance", "--wallet", "nobody"), "nobody", "hydra-node wallet new")
+
+
+@pytest.mark.parametrize("amount", ["0", "0 HYDRA", "-1 HYDRA", "many", "1.0000000000000000001 HYDRA"])
+def test_invalid_stake_amount_is_rejected(hydra: Command, amount: str) -> None:
+    assert_error(hydra("stake", "--yes", "--", amount), amount.split(maxsplit=1)[0])
+
+
+def test_stake_above_balance_is_rejected(hydra: Command) -> None:
+    assert_error(hydra("stake", "999999 HYDRA", "--yes"), "999999", "devnet fund")
+
+
+def corrupt(path: Path) -> None:
+    path.write_bytes(b"PK\x03\x04 this is no archive")
+
+
+def empty_arrays(path: Path) -> None:
+    np.savez(path, X=np.zeros((0, 8, 8), np.uint8), y=np.zeros(0, np.int64))
+
+
+BAD_FILES: dict[str, Any] = {
+    "missing": lambda _path: None,
+    "empty": lambda path: path.write_bytes(b""),
+    "corrupt": corrupt,
+    "no-items": empty_arrays,
+}
+
+
+@pytest.mark.parametrize("kind", BAD_FILES)
+def test_invalid_data_is_rejected_before_sending(hydra: Command, balances: Balances, tmp_path: Path, kind: str) -> None:
+    path = tmp_path / "data.npz"
+    BAD_FILES[kind](path)
+    before = balances()
+    assert_error(hydra("data", "submit", "--campaign", "1", "--file", str(path), "--yes"), str(path))
+    assert_error(
+        hydra("campaign", "create", "--reference", str(path), "--reward", "10 HYDRA", "--yes"),
+        str(path),
+    )
+    assert balances() == before
+
+
+def test_unknown_ids_are_reported(hydra: Command, tmp_path: Path) -> None:
+    assert_error(hydra("campaign", "show", "99"), "99", "campaign list")
+    assert_error(hydra("job", "show", "99"), "99", "job list")
+    assert_error(hydra("job", "export", "99", "--out", str(tmp_path / "model")), "99", "job list")
+    assert_error(hydra("job", "export", "99", "--out", str(tmp_path / "none" / "model")), "does not exist")
+    np.savez(tmp_path / "data.npz", X=np.zeros((3, 8, 8), np.uint8), y=np.zeros(3, np.int64))
+    assert_error(hydra("data", "submit", "--campaign", "99", "--file", str(tmp_path / "data.npz"), "--yes"), "99")
+
+
+def test_port_in_use_is_reported_and_leaves_no_state(tmp_path: Path) -> None:
+    with socket.socket() as taken:
+        taken.bind(("127.0.0.1", 0))
+        taken.listen()
+        port = str(taken.getsockname()[1])
+        assert_error(run_in(tmp_path, "devnet", "up", "--port", port), port)
+    assert not (tmp_path / "devnet" / "deployment.json").exists()
+    assert last_line(run_in(tmp_path, "devnet", "status", "--json").stdout)["running"] is False
+
+
+def test_unknown_chain_backend_is_rejected(tmp_path: Path) -> None:
+    assert_error(run_in(tmp_path, "devnet", "up", "--chain", "dogechain"), "dogechain", "embedded")
+    assert_error(run_in(tmp_path, "demo", "--chain", "dogechain"), "dogechain", "embedded")
+
+
+@pytest.mark.parametrize("rank", ["0", "1"])
+def test_a_paid_trainer_refuses_to_be_one_of_several_ranks(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, rank: str
+) -> None:
+    monkeypatch.setenv("WORLD_SIZE", "2")
+    monkeypatch.setenv("RANK", rank)
+    assert_error(run_in(tmp_path, "stake-and-train", "--yes"), "WORLD_SIZE=2", "one trainer per GPU")
+
+
+def test_missing_network_suggests_devnet_up(tmp_path: Path) -> None:
+    assert_error(run_in(tmp_path, "job", "list"), "hydra-node devnet up")
+
+
+def test_a_wallet_is_never_overwritten(hydra: Command) -> None:
+    assert_error(hydra("wallet", "new", "me"), "me")
+
+
+def test_a_private_key_is_imported_from_a_file_and_never_shown(hydra: Command, tmp_path: Path) -> None:
+    key = "0x" + "11" * 32
+    (tmp_path / "key").write_text(key + "\n")
+    done = hydra("wallet", "import", "old", "--key-file", str(tmp_path / "key"), "--json")
+    assert done.returncode == 0, done.stderr
+    assert last_line(done.stdout)["address"] == "0x19E7E376E7C213B7E7e7e46cc70A5dD086DAff2A"
+    assert "1111" not in done.stdout + done.stderr
+
+
+def test_a_recovery_phrase_is_imported_from_a_file_and_never_shown(tmp_path: Path) -> None:
+    (tmp_path / "words").write_text("Test test test test test test test test test test test junk\n")
+    words = ("--mnemonic-file", str(tmp_path / "words"))
+    first = run_in(tmp_path, "wallet", "import", "first", *words, "--json")
+    third = run_in(tmp_path, "wallet", "import", "third", *words, "--account", "2", "--json")
+    assert last_line(first.stdout)["address"] == "0xf39Fd6e51aad88F6F4ce6aB8827279cffFb92266"
+    assert last_line(third.stdout)["address"] == "0x3C44CdDdB6a900fa2b585dd299e03d12FA4293BC"
+    assert "junk" not in first.stdout + first.stderr + third.stdout + third.stderr
+    assert_error(run_in(tmp_path, "wallet", "import", "x", *words, "--account", "-1"), "no account -1")
+    assert_error(run_in(tmp_path, "wallet", "import", "x", *words, "--key-file", str(tmp_path / "words")), "not both")
+    assert_error(run_in(tmp_path, "wallet", "import", "x", "--key-file", str(tmp_path / "words")), "private key")
+
+
+def test_account_index_requires_recovery_phrase(tmp_path: Path) -> None:
+    (tmp_path / "key").write_text("0x" + "11" * 32)
+    key = ("--key-file", str(tmp_path / "key"))
+    assert_error(run_in(tmp_path, "wallet", "import", "x", *key, "--account", "1"), "requires a recovery phrase")
+
+
+def test_help_is_not_truncated_on_narrow_terminal(home: Path) -> None:
+    shown = run_in(home, "campaign", "create", "--help", columns=80).stdout
+    assert {"--commit-seconds", "--validator-fee", "--password-file"} <= set(shown.split())
+
+
+def test_version() -> None:
+    done = run_in(Path("unused"), "--version")
+    assert done.returncode == 0 and done.stdout.strip() == version("hydra-node")
+
+
+# --- confirmation and validation before any tokens are spent --------------------------------------
+
+
+def reference(folder: Path) -> str:
+    path = folder / "reference.npz"
+    digits = load_digits()
+    np.savez(path, X=digits.images[:100].astype(np.uint8), y=digits.target[:100])
+    return str(path)
+
+
+SPENDING = {
+    "stake": ["stake", "1 HYDRA"],
+    "campaign": ["campaign", "create", "--reference", "FILE", "--reward", "50 HYDRA"],
+    "job": ["job", "create", "--model=cnn", "--data", "DATASET", "--steps", "50", "--reward", "110 HYDRA"],
+    "train": ["stake-and-train", "--stake", "1 HYDRA"],
+}
+
+
+@pytest.mark.parametrize(
+    "kind", [pytest.param(kind, marks=() if kind == "stake" else pytest.mark.slow) for kind in SPENDING]
+)
+@pytest.mark.parametrize("json_too", [[], ["--json"]], ids=["asked", "json"])
+def test_spending_requires_confirmation(
+    home: Path, hydra: Command, balances: Balances, tmp_path: Path, kind: str, json_too: list[str]
+) -> None:
+    before = balances()
+    given = {"FILE": reference(tmp_path), "DATASET": stored_digits(home / "nodes" / "me", scale=16)}
+    command = [given.get(part, part) for part in SPENDING[kind]]
+    done = hydra(*command, *json_too)
+    assert done.returncode == 2, (done.stdout, done.stderr)
+    assert "--yes" in done.stderr.splitlines()[-1]
+    assert balances() == before
+
+
+OVERSPENDING = {
+    "stake": ["stake", "999999 HYDRA"],
+    "transfer": ["transfer", "999999 HYDRA", "--to", "me"],
+    "campaign": ["campaign", "create", "--reference", "FILE", "--reward", "995000 HYDRA"],
+    "job": ["job", "create", "--model=cnn", "--data", DATASET, "--reward", "995000 HYDRA"],
+    "train": ["stake-and-train", "--stake", "999999 HYDRA"],
+}
+
+
+@pytest.mark.parametrize("kind", OVERSPENDING)
+def test_insufficient_balance_fails_before_prompt(hydra: Command, tmp_path: Path, kind: str) -> None:
+    assert_error(
+        hydra(*(reference(tmp_path) if part == "FILE" else part for part in OVERSPENDING[kind])), "999", "devnet fund"
+    )
+
+
+@pytest.mark.slow
+def test_a_dry_run_prints_the_first_gradient_and_keeps_nothing(home: Path, hydra: Command, tmp_path: Path) -> None:
+    (tmp_path / "job.toml").write_text('title = "Digits"\n[spec]\noptimizer.name = "sgd"')
+    job = ("--model=cnn", "--data", reference(tmp_path), "--scale=16", "--file", str(tmp_path / "job.toml"))
+    store = BlockStore(home / "nodes" / "me" / "store")
+    before = store.pins()
+    done = hydra("job", "create", *job, "--micro-batch=4", "--dry-run", "--json")
+    [plan] = (event for event in map(json.loads, done.stdout.splitlines()) if event["event"] == "plan")
+    assert plan["first_gradient"] == plan["spec"]["first_gradient"] != "0" * 64
+    assert (plan["micro_batch"], plan["spec"]["optimizer"]["name"]) == (4, "sgd")
+    assert plan["spec"]["provenance"]["title"] == "Digits"
+    assert store.pins() == before
+
+
+def test_a_window_that_validators_decline_is_reported_before_the_escrow(home: Path, hydra: Command) -> None:
+    dataset = stored_digits(home / "nodes" / "me", scale=16)
+    job = (
+        "job",
+        "create",
+        "--model=cnn",
+        "--data",
+        dataset,
+        "--steps",
+        "100000",
+        "--rate",
+        "0.00001 HYDRA",
+        "--dry-run",
+    )
+    assert "raise --window" in hydra(*job, "--window", "1", "--stall-seconds", "1").stdout
+    assert "raise --window" not in (done := hydra(*job)).stdout and done.returncode == 0
+
+
+BAD_CAMPAIGNS = {
+    "window overflows uint32": ["--commit-seconds", "4294967296"],
+    "windows of centuries": ["--commit-seconds", "4000000000"],
+    "a fee that takes the whole reward": ["--validator-fee", "50 HYDRA"],
+    "zero scale": ["--scale", "0"],
+    "NaN scale": ["--scale", "nan"],
+    "more items than a submission holds": ["--max-items", "1000000000"],
+    "no title": ["--title", ""],
+    "fewer classes than the file has": ["--classes", "2"],
+}
+
+
+@pytest.mark.parametrize("case", BAD_CAMPAIGNS)
+def test_invalid_campaign_is_rejected_before_escrow(
+    hydra: Command, balances: Balances, tmp_path: Path, case: str
+) -> None:
+    before = balances()
+    options = ["--reference", reference(tmp_path), "--reward", "50 HYDRA", *BAD_CAMPAIGNS[case], "--yes"]
+    assert_error(hydra("campaign", "create", *options))
+    assert balances() == before
+
+
+def test_reference_that_validators_would_decline_costs_no_fee(
+    hydra: Command, balances: Balances, tmp_path: Path
+) -> None:
+    before, small = balances(), save(tmp_path / "small.npz", 0, 13)
+    done = hydra("campaign", "create", "--reference", small, "--reward", "50 HYDRA", "--yes")
+    assert "only 13 items" in done.stderr and balances() == before
+    (tmp_path / "repeats.csv").write_text("size,label\n" + "1,a\n2,b\n" * 100)
+    done = hydra("campaign", "create", "--reference", str(tmp_path / "repeats.csv"), "--reward", "50 HYDRA", "--yes")
+    assert "198 duplicates" in done.stdout and "only 2 items" in done.stderr and balances() == before
+
+
+BAD_JOBS: dict[str, tuple[list[str], str]] = {
+    "window overflows uint32": (["--stall-seconds", "4294967296"], "stall"),
+    "a fee above the cap": (["--validator-fee", "200 HYDRA"], "validatorFee"),
+    "a reward that does not pay for the samples": (["--rate", "1 HYDRA"], "at least 1040 HYDRA"),
+}
+
+
+@pytest.mark.slow
+def test_the_confirmation_counts_steps_as_the_sponsor_did(home: Path, hydra: Command) -> None:
+    data = stored_digits(home / "nodes" / "me", scale=16)
+    asked = hydra("job", "create", "--model=mlp", "--data", data, "--steps=100", "--local-steps=5", "--reward=50")
+    assert "for 100 steps?" in asked.stdout + asked.stderr
+
+
+@pytest.mark.parametrize("case", BAD_JOBS)
+def test_invalid_job_is_rejected_before_escrow(home: Path, hydra: Command, balances: Balances, case: str) -> None:
+    before = balances()
+    options, named = BAD_JOBS[case]
+    job = ("--model=mlp", "--data", stored_digits(home / "nodes" / "me", scale=16), "--steps=100", "--batch=10")
+    assert_error(hydra("job", "create", *job, "--reward", "800 HYDRA", *options, "--yes"), named)
+    assert balances() == before
+
+
+@pytest.mark.parametrize(
+    ("options", "named"),
+    [(["--job", "99"], "job 99 not found"), (["--device", "gpu"], "device 'gpu' is not available")],
+)
+def test_nothing_is_staked_if_training_cannot_start(
+    hydra: Command, balances: Balances, options: list[str], named: str
+) -> None:
+    before = balances()
+    assert_error(hydra("stake-and-train", "--stake", "100 HYDRA", *options, "--yes"), named)
+    assert balances() == before
+
+
+def test_job_with_unavailable_dataset_is_rejected(hydra: Command, balances: Balances) -> None:
+    before = balances()
+    done = hydra("job", "create", "--model=cnn", "--data", DATASET, "--reward", "800 HYDRA", "--yes")
+    assert_error(done, DATASET, "a provider is online")
+    assert done.stderr.count("check that") == 1
+    assert balances() == before
+
+
+def test_export_does_not_overwrite_a_file(home: Path, hydra: Command, tmp_path: Path) -> None:
+    (tmp_path / "model").write_text("mine")
+    number = open_job(client_of(home, "me"), JOB, TrainingTerms(1, 10**18, 1, 1, 1, 1))
+    assert_error(hydra("job", "export", str(number), "--out", str(tmp_path / "model")), "model exists")
+
+
+def test_campaign_show_list_wait_and_early_refund(home: Path, hydra: Command, tmp_path: Path) -> None:
+    windows = [part for name in ("commit", "reveal") for part in (f"--{name}-seconds", "1")]
+    created = hydra(
+        *("campaign", "create", "--reference", reference(tmp_path), "--reward", "50 HYDRA", "--title", "my digits"),
+        *(*windows, "--scale", "16", "--no-wait", "--yes", "--json"),
+    )
+    assert created.returncode == 0, created.stderr
+    events = [json.loads(line) for line in created.stdout.splitlines()]
+    assert [event["event"] for event in events] == ["campaign_created", "in_background"]
+    assert hydra("node", "stop").returncode == 0
+    number = str(events[0]["campaign"])
+    fields = last_line(hydra("campaign", "show", number, "--json").stdout)
+    assert fields["deposited_wei"] == 50 * 10**18 and fields["state"] == "forming"
+    assert "unavailable" in fields["policy"]
+    shown = hydra("campaign", "show", number).stdout
+    refundable = format_timestamp(fields["refundable_at"])
+    assert "deposited: 50 HYDRA" in shown and refundable in shown and "validator fee: 2.5 HYDRA" in shown
+    assert "state: forming" not in shown
+    assert_error(hydra("job", "cancel", number, "--yes"), "job list")
+    listed = last_line(hydra("campaign", "list", "--json").stdout)["items"]
+    known = {"campaign": int(number), "title": "unavailable (no provider)", "deposited_wei": 50 * 10**18}
+    assert known.items() <= listed[-1].items()
+    skip_time(client_of(home, "me"), 8 * fields["window_seconds"])
+    waited = hydra("campaign", "wait", number)
+    assert waited.returncode == 2 and f"hydra-node campaign show {number}" in waited.stdout
+    assert "too few validators accepted it" in waited.stderr
+    assert "50 HYDRA refunded" in hydra("campaign", "cancel", number, "--yes").stdout
+
+
+def test_pixel_scale_warning_precedes_payment(home: Path, hydra: Command, tmp_path: Path) -> None:
+    dataset = stored_digits(home / "nodes" / "me", scale=1)
+    created = hydra("job", "create", "--model=cnn", "--data", dataset, "--reward", "800 HYDRA", "--no-wait", "--yes")
+    assert created.returncode == 0 and hydra("node", "stop").returncode == 0, created.stderr
+    warning, output = created.stdout.partition("scaled ")[2].split("\n", 1)
+    assert "pixels range from 0 to 16, but the model expects 0 to 1" in warning and "--scale" in warning
+    assert "is open" in output
+    asked = hydra("campaign", "create", "--reference", reference(tmp_path), "--reward", "50 HYDRA")
+    assert "pixels range from 0 to 16" in asked.stdout.partition("escrow")[0] and "--scale" in asked.stdout
+
+
+# --- folders, keystores, keys ---------------------------------------------------------------------------------------
+
+
+UNUSABLE = {
+    "wallet": ["wallet", "new", "ada", "--keystore"],
+    "node": ["node", "start", "--foreground", "--locked", "--data-dir"],
+    "devnet": ["devnet", "up", "--port", "0", "--dir"],
+}
+
+
+@pytest.mark.parametrize("kind", UNUSABLE)
+@pytest.mark.parametrize("where", ["below a file", "in /proc"])
+def test_unusable_directory_is_reported(tmp_path: Path, kind: str, where: str) -> None:
+    (tmp_path / "file").write_text("")
+    folder = tmp_path / "file" / "sub" if where == "below a file" else Path("/proc/hydra")
+    assert_error(run_in(tmp_path / "home", *UNUSABLE[kind], str(folder)), str(folder))
+
+
+def test_corrupt_keystore_is_reported(tmp_path: Path) -> None:
+    assert run_in(tmp_path, "wallet", "new", "me").returncode == 0
+    keystore = tmp_path / "keystore" / "me.json"
+    keystore.write_text(keystore.read_text()[:100])
+    assert_error(run_in(tmp_path, "balance"), str(keystore), "corrupt")
+    listed = run_in(tmp_path, "wallet", "list")
+    assert str(keystore) in listed.stderr
+
+
+def test_only_wallet_is_the_default(tmp_path: Path) -> None:
+    assert run_in(tmp_path, "wallet", "new", "bob").returncode == 0
+    assert_error(run_in(tmp_path, "balance"), "no RPC endpoint configured")
+    assert run_in(tmp_path, "wallet", "new", "tom").returncode == 0
+    assert_error(run_in(tmp_path, "balance"), "'me'", "--wallet bob", "hydra-node config set wallet bob")
+    (tmp_path / "other").mkdir()
+    (tmp_path / "keystore" / "tom.json").rename(tmp_path / "other" / "tom.json")
+    assert_error(run_in(tmp_path, "balance", "--keystore", str(tmp_path / "other")), "no RPC endpoint configured")
+    assert_error(run_in(tmp_path, "balance", "--wallet", "me"), "'me'")
+
+
+def test_wallet_list_shows_full_addresses(tmp_path: Path) -> None:
+    assert run_in(tmp_path, "wallet", "new", "me").returncode == 0
+    address = last_line(run_in(tmp_path, "wallet", "list", "--json").stdout)["items"][0]["address"]
+    assert address in run_in(tmp_path, "wallet", "list", columns=80).stdout
+
+
+@pytest.mark.parametrize("content", [b"\xff\xfe\x00binary", b"", b"not a key", b"0x" + b"1" * 500, b"x" * 5000])
+@pytest.mark.parametrize(("option", "kind"), [("--key-file", "private key"), ("--mnemonic-file", "recovery phrase")])
+def test_invalid_key_file_is_rejected(tmp_path: Path, content: bytes, option: str, kind: str) -> None:
+    (tmp_path / "key").write_bytes(content)
+    assert_error(run_in(tmp_path, "wallet", "import", "old", option, str(tmp_path / "key")), kind)
+    assert_error(run_in(tmp_path, "wallet", "import", "old", option, str(tmp_path)), str(tmp_path))
+
+
+def test_duplicate_wallet_name_fails_before_password_prompt(hydra: Command) -> None:
+    assert_error(hydra("wallet", "new", "me", password=None), "exists")
+
+
+def test_second_machine_joins_through_config(home: Path, hydra: Command, tmp_path: Path) -> None:
+    status = last_line(hydra("devnet", "status", "--json").stdout)
+    deployment = str(home / "devnet" / "deployment.json")
+    for name, value in (("rpc", status["rpc"]), ("deployment", deployment), ("bootstrap", status["peers"][0])):
+        assert run_in(tmp_path, "config", "set", name, value).returncode == 0
+    address = last_line(run_in(tmp_path, "wallet", "new", "tom", "--json").stdout)["address"]
+    assert hydra("devnet", "fund", address, "--amount", "7 HYDRA").returncode == 0
+    output = run_in(tmp_path, "balance", "--wallet", "tom", "--json")
+    assert last_line(output.stdout)["tokens_wei"] == 7 * 10**18, output.stderr

@@ -1,0 +1,151 @@
+"""Dataset and block store commands, without a chain."""
+
+from __future__ import annotations
+
+import asyncio
+import io
+import json
+import os
+import subprocess
+import sys
+from pathlib import Path
+from typing import Any
+
+import datasets
+import numpy as np
+import pytest
+
+from hydra_node.chain.wallet.keystore import Kdf, WalletStore
+from hydra_node.chain.wallet.secrets import SecretStore
+from hydra_node.datasets import items, sealing
+from hydra_node.datasets.dataset import Manifest
+from hydra_node.datasets.features import to_features
+from hydra_node.datasets.sharded import open_dataset
+from hydra_node.ipfs.blockstore.store import BlockStore
+from hydra_node.ipfs.ipld import unixfs
+from hydra_node.ipfs.ipld.cid import Cid
+from hydra_node.p2p.host import Host
+from hydra_node.protocol.campaigns.keyring import KeyRecord, KeyRing
+from tests.support.commands import PASSWORD, entry_of, node, run_in
+
+pytestmark = pytest.mark.slow
+
+SCHEMA = items.Schema("u1", (2, 2), 16, 10)
+FEATURES = np.arange(24, dtype=np.uint8).reshape(6, 2, 2)
+
+
+@pytest.fixture
+def dataset(tmp_path: Path) -> str:
+    """The CID of a dataset of two submissions in the store of the wallet `me`."""
+    store = BlockStore(tmp_path / "nodes" / "me" / "store")
+    entries = []
+    for number, accepted in ((1, (0, 2)), (2, (1,))):
+        rows = slice(3 * number - 3, 3 * number)
+        payload = items.pack(SCHEMA, items.from_arrays(SCHEMA, FEATURES[rows], np.full(3, number)))
+        with store.batch() as batch:
+            stored = unixfs.import_file(io.BytesIO(payload), batch.put)
+        entries.append(entry_of(stored, number, accepted))
+    manifest = Manifest(schema=SCHEMA, licence="CC0-1.0", rule="a rule", entries=tuple(entries))
+    return str(node(store, manifest.to_node()))
+
+
+def run_json(home: Path, *arguments: str) -> list[dict[str, Any]]:
+    done = run_in(home, *arguments, "--json", password=None)
+    assert done.returncode == 0, done.stderr
+    return [json.loads(line) for line in done.stdout.splitlines()]
+
+
+def test_show_pull_and_remove(tmp_path: Path, dataset: str) -> None:
+    fields, submissions = run_json(tmp_path, "dataset", "show", dataset)
+    assert (fields["rule"], fields["items"]) == ("a rule", 3)
+    assert [each["submission"] for each in submissions["items"]] == [1, 2]
+
+    run_json(tmp_path, "dataset", "pull", dataset, "--out", str(tmp_path / "pulled.npz"))
+    again = run_in(tmp_path, "dataset", "pull", dataset, "--out", str(tmp_path / "pulled.npz"))
+    assert "pulled.npz exists; choose another path" in again.stderr
+    with np.load(tmp_path / "pulled.npz") as arrays:
+        assert (arrays["X"] == FEATURES[[0, 2, 4]]).all()
+        assert arrays["y"].tolist() == [1, 1, 2]
+
+    run_json(tmp_path, "dataset", "pull", dataset, "--out", str(tmp_path / "folder"))
+    loaded = datasets.load_dataset(str(tmp_path / "folder"), split="train", cache_dir=str(tmp_path / "cache"))
+    assert list(loaded["y"]) == [1, 1, 2] and "0x" + "2" * 40 in (tmp_path / "folder" / "README.md").read_text()
+
+    used = BlockStore(tmp_path / "nodes" / "me" / "store").usage().size
+    assert run_json(tmp_path, "data", "remove", dataset)[0]["size"] == used > 0
+
+
+async def test_remote_trainer_loads_created_dataset(tmp_path: Path) -> None:
+    np.savez(tmp_path / "own.npz", X=FEATURES, y=np.arange(6))
+    WalletStore(tmp_path / "keystore", kdf=Kdf.LIGHT).new("me", PASSWORD)
+    (made,) = run_json(tmp_path, "dataset", "create", str(tmp_path / "own.npz"), "--scale", "23")
+    assert (made["items"], made["shape"], made["classes"]) == (6, [2, 2], 6)
+    async with (
+        Host.start(tmp_path / "nodes" / "me") as sponsor,
+        Host.start(tmp_path / "trainer", bootstrap=[str(sponsor.address)]) as trainer,
+    ):
+        data = await asyncio.to_thread(open_dataset, trainer.ipfs, Cid.parse(made["cid"]))
+        features, labels = to_features(data.columns, await asyncio.to_thread(list, data))
+    np.testing.assert_array_equal(features, FEATURES.astype(np.float32) / np.float32(23))
+    assert labels.tolist() == list(range(6))
+
+
+def test_created_dataset_is_served_to_peers(tmp_path: Path) -> None:
+    np.savez(tmp_path / "own.npz", X=FEATURES, y=np.arange(6))
+    ours, theirs = tmp_path / "ours", tmp_path / "theirs"
+    added = run_json(ours, "dataset", "create", str(tmp_path / "own.npz"))[-1]
+    assert run_json(ours, "data", "list") == [
+        {"event": "content", "items": [{"cid": added["cid"], "state": "whole", "tag": ""}]}
+    ]
+    command = [sys.executable, "-m", "hydra_node", "node", "start", "--foreground", "--locked", "--json"]
+    with subprocess.Popen(command, env={**os.environ, "HYDRA_HOME": str(ours)}, stdout=subprocess.PIPE) as node:
+        try:
+            assert node.stdout is not None
+            address = json.loads(node.stdout.readline())["address"]
+            run_json(
+                theirs, "dataset", "pull", added["cid"], "--out", str(tmp_path / "copy.npz"), "--bootstrap", address
+            )
+        finally:
+            node.terminate()
+    with np.load(tmp_path / "copy.npz") as arrays:
+        assert (arrays["X"] == FEATURES).all()
+
+
+async def test_commands_use_the_running_local_node(tmp_path: Path, dataset: str) -> None:
+    """The running node fetches missing blocks and the command writes the output."""
+    other = tmp_path / "other"
+    async with (
+        Host.start(tmp_path / "nodes" / "me") as seeder,
+        Host.start(other / "nodes" / "me", bootstrap=[str(seeder.address)]),
+    ):
+        pull = ("dataset", "pull", dataset, "--out", str(tmp_path / "pulled.npz"))
+        assert (await asyncio.to_thread(run_json, other, *pull))[0]["items"] == 3
+    with np.load(tmp_path / "pulled.npz") as arrays:
+        assert (arrays["X"] == FEATURES[[0, 2, 4]]).all()
+
+
+def test_sealed_dataset_grant_revoke_and_open(tmp_path: Path) -> None:
+    node_folder = tmp_path / "nodes" / "me"
+    store, ring = BlockStore(node_folder / "store"), KeyRing(SecretStore(node_folder / "keys"))
+    keys = sealing.Keys.new()
+    with store.batch() as batch:
+        sealed = sealing.seal(SCHEMA, items.from_arrays(SCHEMA, FEATURES, np.arange(6)), keys)
+        payload = unixfs.import_file(io.BytesIO(sealed), batch.put)
+    entry = entry_of(payload, 1, (0, 4))
+    dataset = str(node(store, Manifest(schema=SCHEMA, licence="MIT", rule="r", entries=(entry,)).to_node()))
+
+    friend = "0x52908400098527886E0F7030069857D2E4169EE7"
+    assert "not a valid address" in run_in(tmp_path, "keys", "grant", dataset, friend.replace("E", "e", 1)).stderr
+    assert "no keys" in run_in(tmp_path, "keys", "grant", dataset, friend).stderr
+    ring.add(KeyRecord(payload, 7, keys.only(entry.accepted)))
+    assert run_json(tmp_path, "keys", "grant", dataset, friend)[0]["submissions"] == 1
+    assert ring.has_granted(payload, friend)
+    run_json(tmp_path, "keys", "revoke", dataset, friend)
+    assert not ring.has_granted(payload, friend)
+
+    (opened,) = run_json(tmp_path, "dataset", "open", dataset, "--yes")
+    ring.forget(payload)
+    run_json(tmp_path, "dataset", "pull", opened["cid"], "--out", str(tmp_path / "open.npz"))
+    with np.load(tmp_path / "open.npz") as arrays:
+        assert (arrays["X"] == FEATURES[[0, 4]]).all()
+        assert arrays["y"].tolist() == [0, 4]

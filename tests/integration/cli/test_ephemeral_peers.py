@@ -1,0 +1,35 @@
+"""Ephemeral peers can fetch content but stay out of routing tables and peer stores."""
+
+from __future__ import annotations
+
+import asyncio
+from pathlib import Path
+
+from hydra_node.cli.commands.doctor import check_network
+from hydra_node.cli.console.node_options import SwarmOptions
+from hydra_node.p2p.host import Host
+from hydra_node.p2p.identity import Identity
+from hydra_node.p2p.node.peer import PeerNode
+from hydra_node.p2p.transport.peerstore import read_addresses
+
+
+async def test_ephemeral_peer_is_not_stored(tmp_path: Path) -> None:
+    async with PeerNode.start(Identity.generate(), state_dir=tmp_path) as node:
+        assert node.address is not None
+        async with SwarmOptions(bootstrap=[str(node.address)]).ephemeral_host() as visitor:
+            assert not (await visitor.node.request_dial_back(node.address)).failure
+            assert node.peers == (visitor.peer_id,)
+        assert [finding.problem for finding in await check_network("", [str(node.address)])] == ["", "", ""]
+        contacts = node.dht.contacts
+    assert (contacts, read_addresses(tmp_path / "peers.json")) == ([], [])
+
+
+async def test_ephemeral_peer_fetches_content(tmp_path: Path) -> None:
+    content = bytes(range(256)) * 8192
+    async with (
+        PeerNode.start(Identity.generate()) as first,
+        Host.start(tmp_path, bootstrap=[str(first.address)]) as host,
+    ):
+        cid = await asyncio.to_thread(host.ipfs.add, content)
+        async with SwarmOptions(bootstrap=[str(first.address)]).ephemeral_host() as visitor:
+            assert await asyncio.to_thread(visitor.ipfs.cat, cid, len(content)) == content

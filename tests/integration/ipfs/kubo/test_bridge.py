@@ -1,0 +1,104 @@
+"""The bridge between a host and a real Kubo daemon."""
+
+import asyncio
+import random
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+from PIL import Image
+
+from hydra_node.datasets import local, sharded
+from hydra_node.datasets.readers import ReadOptions
+from hydra_node.ipfs.errors import ContentNotFoundError
+from hydra_node.ipfs.ipld.cid import Cid
+from hydra_node.p2p.errors import BlockUnavailableError
+from hydra_node.p2p.host import Host
+from tests.support.ipfs.kubo import Kubo, needs_kubo
+from tests.support.validator.validators import eventually
+
+pytestmark = [pytest.mark.slow, needs_kubo]
+
+
+@pytest.fixture(scope="module")
+def kubo(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Kubo]:
+    with Kubo(tmp_path_factory.mktemp("kubo")) as daemon:
+        yield daemon
+
+
+def added(kubo: Kubo, path: Path, *options: str) -> Cid:
+    """Add a file of several blocks, with content that depends on its path."""
+    path.write_bytes(random.Random(str(path)).randbytes(700_000))
+    return Cid.parse(kubo.run("add", "-Q", *options, path))
+
+
+@pytest.mark.parametrize("options", [(), ("--cid-version=1",)], ids=["defaults", "raw leaves"])
+async def test_peers_get_only_what_the_bridge_keeps(kubo: Kubo, tmp_path: Path, options: tuple[str, ...]) -> None:
+    cid = added(kubo, tmp_path / "file", *options)
+    async with (
+        Host.start(tmp_path / "bridge", ipfs_api=kubo.api) as bridge,
+        Host.start(tmp_path / "peer", bootstrap=[str(bridge.address)]) as peer,
+    ):
+        with pytest.raises(ContentNotFoundError):
+            await peer.fetch(cid, timeout=1)
+        with pytest.raises(BlockUnavailableError):
+            await peer.exchange.request_block(bridge.peer_id, cid)
+        assert not bridge.store.has(cid)
+        await asyncio.to_thread(bridge.ipfs.pin, cid)
+        assert await asyncio.to_thread(peer.ipfs.cat, cid) == (tmp_path / "file").read_bytes()
+
+
+async def test_sharded_photo_folder_on_another_daemon_becomes_a_dataset(kubo: Kubo, tmp_path: Path) -> None:
+    for number in range(80):
+        (folder := tmp_path / "photos" / ("cat", "dog")[number % 2]).mkdir(parents=True, exist_ok=True)
+        Image.new("L", (8, 8), number).save(folder / f"{number}.png")
+    with Kubo(tmp_path / "other") as other:
+        cid = other.run("add", "-Qr", tmp_path / "photos")
+        kubo.connect(other)
+        async with Host.start(tmp_path / "bridge", ipfs_api=kubo.api) as host:
+
+            def create(source: str) -> Cid:
+                return local.create(host.ipfs, source, ReadOptions(), license_name="none", report=print)
+
+            dataset = await asyncio.to_thread(create, cid)
+            assert dataset == await asyncio.to_thread(create, str(tmp_path / "photos"))
+            await asyncio.to_thread(host.ipfs.publish, dataset)
+    # The manifest and its shards are now in Kubo, where a node without peers finds them.
+    async with Host.start(tmp_path / "reader", ipfs_api=kubo.api) as reader:
+        assert len(await asyncio.to_thread(lambda: list(sharded.open_dataset(reader.ipfs, dataset)))) == 80
+
+
+@pytest.mark.smoke
+async def test_only_public_content_is_published_and_user_pins_stay(kubo: Kubo, tmp_path: Path) -> None:
+    users = added(kubo, tmp_path / "file")
+    async with Host.start(tmp_path / "bridge", ipfs_api=kubo.api) as host:
+        private, public = [await asyncio.to_thread(host.ipfs.add, text) for text in (b"private", b"public")]
+        await asyncio.to_thread(host.ipfs.pin, users)
+        kubo.run("pin", "add", "--name", f"hydra-node/{host.peer_id}/{users}", str(users))
+        for cid in (public, users):
+            await asyncio.to_thread(host.ipfs.publish, cid)
+    kubo.run("repo", "gc", "-q")
+    assert kubo.run("--offline", "cat", str(public)) == "public"
+    async with Host.start(tmp_path / "bridge", ipfs_api=kubo.api) as host:
+        host.store.discard(public, users)
+        await eventually(lambda: str(public) not in kubo.pinned(), "the pin's removal", 60)
+    assert str(private) not in kubo.run("refs", "local")
+    assert str(users) in kubo.run("pin", "ls", "-q", "--type=recursive")
+
+
+async def test_outage_is_reported_and_retried(kubo: Kubo, tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    in_kubo = added(kubo, tmp_path / "file")
+    kubo.kill()
+    async with (
+        Host.start(tmp_path / "peer") as peer,
+        Host.start(tmp_path / "bridge", bootstrap=[str(peer.address)], ipfs_api=kubo.api) as host,
+    ):
+        cid = await asyncio.to_thread(peer.ipfs.add, b"from a peer")
+        await host.fetch(cid)
+        host.store.mark_public(cid)
+        waiting = asyncio.create_task(host.fetch(in_kubo, timeout=120))
+        await eventually(lambda: "Kubo is unavailable" in caplog.text, "the warning", 60)
+        await asyncio.to_thread(kubo.start)
+        await waiting
+        await eventually(lambda: str(cid) in kubo.pinned(), "the publication", 60)
+    assert "available again" in caplog.text

@@ -1,0 +1,30 @@
+"""A contributor repairs corrupt blocks of a submission that no peer has fetched yet."""
+
+import asyncio
+from pathlib import Path
+
+import pytest
+
+from hydra_node.ipfs.blockstore.layout import block_path
+from hydra_node.ipfs.errors import CorruptBlockError
+from hydra_node.p2p.host import Host
+from hydra_node.roles.contributor.submit import repair_content
+
+DATA = bytes(range(256)) * 40
+
+
+async def test_corrupt_block_is_restored(tmp_path: Path) -> None:
+    async with Host.start(tmp_path) as host:
+        cid = await asyncio.to_thread(host.ipfs.add, DATA)
+        repair = asyncio.create_task(repair_content(host, {cid: DATA}))
+        block = block_path(tmp_path / "store" / "blocks", cid.digest)
+        for _ in range(2):
+            block.chmod(0o600)
+            block.write_bytes(DATA[::-1])
+            with pytest.raises(CorruptBlockError):
+                host.store.get(cid)
+            async with asyncio.timeout(30):
+                while not host.store.has(cid):  # noqa: ASYNC110  the store has no event to wait for
+                    await asyncio.sleep(0.05)
+            assert host.store.get(cid) == DATA
+        repair.cancel()

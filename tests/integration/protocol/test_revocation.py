@@ -1,0 +1,50 @@
+"""Forgetting a sealed submission destroys its keys and no others."""
+
+import asyncio
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from hydra_node.chain.wallet.secrets import SecretStore
+from hydra_node.p2p.host import Host
+from hydra_node.protocol.campaigns.keyring import KEYS_FOLDER, KeyRing
+from hydra_node.roles.contributor.revocation import forget_submission
+from hydra_node.roles.contributor.submit import Submitter
+from tests.support.chain.committee import form_committee
+from tests.support.validator.campaigns import open_campaign
+from tests.support.validator.validators import World, eventually, running_world
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.fixture
+def world(tmp_path: Path) -> Iterator[World]:
+    yield from running_world(tmp_path, block_time=0)
+
+
+async def test_other_unrevealed_submissions_keep_their_keys_and_data(world: World) -> None:
+    world.fund("sponsor", "contributor")
+    client = world.client("contributor")
+    secrets, events = SecretStore(world.folder / "secrets"), []
+    async with Host.start(world.folder / "node") as host:
+        campaign = await open_campaign(world, host, sealed=True)
+    form_committee(world.client("sponsor"), campaign.id)
+
+    async def commit(name: str) -> dict:
+        events.clear()
+        async with Host.start(host.directory) as node:
+            submitter = Submitter(
+                node, client, secrets, campaign.id, lambda _kind, _text, fields: events.append(fields)
+            )
+            task = asyncio.create_task(submitter.submit(campaign.data(name)))
+            await eventually(lambda: events or task.done(), "the commitment")
+            task.cancel()
+            with pytest.raises(asyncio.CancelledError):
+                await task
+        return events[0]
+
+    kept, forgotten = await commit("honest"), await commit("noise")
+    assert forget_submission(client, host.directory, secrets, forgotten["submission"]) == 1
+    (record,) = KeyRing(SecretStore(host.directory / KEYS_FOLDER)).all()
+    assert str(record.payload) == kept["cid"] and host.store.has(record.payload)

@@ -1,0 +1,119 @@
+"""Each task goes from a file to an export that plain transformers scores and runs, with tiny models."""
+
+import json
+
+import pytest
+import transformers
+
+from benchmarks.support.plain_finetune import PlainModel
+from hydra_node.cli.demo import finetune
+from hydra_node.cli.demo.cluster import Outcome
+from hydra_node.cli.demo.finetune_job import read_job
+from hydra_node.compute.engine.baseline import train_single
+from hydra_node.compute.engine.evaluate import checkpoint, evaluate
+from hydra_node.datasets import local
+from hydra_node.datasets.readers import ReadOptions
+from hydra_node.errors import HydraError
+from hydra_node.protocol.jobs.job import open_program, open_samples
+from hydra_node.roles.sponsor import export
+from hydra_node.roles.sponsor.planning import planner, trainable
+from hydra_node.roles.sponsor.planning.options import TrainingOptions
+from hydra_node.roles.sponsor.planning.recipe import Task
+from tests.support.training.pretrained import save_model
+
+ROWS: dict[Task, list[dict]] = {
+    Task.MULTI_LABEL: [{"text": text, "label": text.replace(" ", ",")} for text in ("good film", "good", "film")],
+    Task.REGRESSION: [{"text": "good film", "score": 900.5}, {"text": "bad", "score": 700}],
+    Task.TOKEN_CLASSIFICATION: [
+        {"tokens": ["good", "film"], "tags": ["O", "B-THING"]},
+        {"tokens": ["film", "very-bad"], "tags": ["B-THING", "O"]},
+    ],
+    Task.SEQ2SEQ: [{"src": "good film", "tgt": "yes no"}, {"src": "very very bad", "tgt": "bad"}],
+}
+T5_TOKENS = {"decoder_start_token_id": 0, "eos_token_id": 3}
+
+
+@pytest.fixture
+def draft(ipfs, tmp_path):
+    def draft(model, rows, **given):
+        if model in ("bert", "gpt2", "t5"):
+            model = save_model(model, tmp_path / model, **(T5_TOKENS if model == "t5" else {}))
+        file, options = tmp_path / "rows.json", TrainingOptions(**given)
+        file.write_text(json.dumps(rows))
+        data = local.create(ipfs, str(file), options.for_reading(ReadOptions()), license_name="none", report=print)
+        return planner.draft(ipfs, str(model), data, options, print)
+
+    return draft
+
+
+@pytest.mark.parametrize("task", ROWS)
+def test_the_task_is_inferred_and_even_two_rows_get_a_validation_split(draft, task):
+    drafted = draft("t5" if task is Task.SEQ2SEQ else "bert", ROWS[task])
+    assert drafted.recipe.task is task
+    assert int(drafted.schedule["validation_split"] * len(ROWS[task])) == 1
+
+
+def test_a_named_task_decides_how_labels_are_read(draft):
+    assert draft("bert", ROWS[Task.MULTI_LABEL], task=Task.TEXT_CLASSIFICATION).module.config.num_labels == 3
+
+
+def test_lora_is_the_default_unless_the_model_is_small_or_convolutional(draft, monkeypatch, tmp_path):
+    rows = ROWS[Task.REGRESSION]
+    assert draft("bert", rows).recipe.describe() == "all weights"
+    monkeypatch.setattr(trainable, "SMALL_MODEL", 0)
+    assert draft("bert", rows).recipe.describe() == "LoRA rank 8"
+    assert draft("bert", rows, lora=0).recipe.describe() == "all weights"
+    assert draft("bert", rows, head_only=True).recipe.describe() == "head only"
+    assert trainable.choose_lora_rank(transformers.AutoModel.from_pretrained(save_model("resnet", tmp_path))) == 0
+
+
+@pytest.mark.parametrize(
+    ("config", "kind"),
+    [({"model_type": "whisper"}, "speech"), ({"architecture": "resnet18", "pretrained_cfg": {}}, "timm")],
+)
+def test_an_unsupported_model_is_refused_with_what_works(draft, tmp_path, config, kind):
+    (tmp_path / "config.json").write_text(json.dumps(config))
+    with pytest.raises(HydraError, match=f"{kind}.*not support.*sequence to sequence"):
+        draft(tmp_path, ROWS[Task.SEQ2SEQ])
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("task", "model", "answer"),
+    [
+        (Task.MULTI_LABEL, "bert", {"good", "film"}),
+        (Task.REGRESSION, "bert", 900.5),
+        (Task.REGRESSION, "gpt2", 900.5),
+        (Task.TOKEN_CLASSIFICATION, "bert", "film: THING"),
+        (Task.SEQ2SEQ, "t5", "yes no"),
+    ],
+)
+def test_the_export_gives_the_answer_that_it_was_taught(ipfs, draft, tmp_path, monkeypatch, task, model, answer):
+    monkeypatch.setattr(export, "call_once", lambda call, _limits: call())  # a sandbox would import transformers again
+    rows, out = ROWS[task] * 20, tmp_path / "out"
+    spec = planner.store(ipfs, draft(model, rows, steps=80, batch=8, lr=0.02), TrainingOptions())
+    program = open_program(ipfs, spec)
+    train, validation = open_samples(ipfs, program).split(spec)
+    parameters = train_single(program, train, validation).parameters
+    trained = export.TrainedModel(1, spec, ipfs.add(checkpoint(program, parameters, spec.steps)))
+    metrics = export.write_folder(ipfs, trained, out)
+
+    data = read_job(ipfs, spec, Outcome(1, [], {}), tmp_path / "initial")
+    assert PlainModel(tmp_path / "initial", data).evaluate()["loss"] == pytest.approx(
+        metrics["before"]["loss"], rel=0.01
+    )
+    assert PlainModel(out, data).evaluate()["loss"] == pytest.approx(metrics["after"]["loss"], abs=0.01)
+    assert all(text and expected for text, expected in finetune._examples(data))
+    [given] = finetune._predict(task, out, ["good film"])
+    if task is Task.REGRESSION:
+        assert float(given) == pytest.approx(answer, abs=20)
+        continued = open_program(ipfs, planner.store(ipfs, draft(out, rows), TrainingOptions()))
+        loss = evaluate(continued, continued.read_parameters(), validation).loss
+        assert loss == pytest.approx(metrics["after"]["loss"], abs=1e-3)
+    elif task is Task.MULTI_LABEL:
+        assert set(given.split()[::2]) == answer
+    else:
+        assert given == answer
+
+    monkeypatch.chdir(out)
+    exec((out / "README.md").read_text().split("```python")[1].split("```")[0], {})

@@ -1,0 +1,51 @@
+"""The endpoints of a job's page, without a chain."""
+
+import asyncio
+import io
+import zipfile
+from collections.abc import AsyncIterator
+from contextlib import aclosing
+from pathlib import Path
+from unittest.mock import AsyncMock, MagicMock
+
+import aiohttp
+import pytest
+
+from hydra_node.protocol.jobs.final_checkpoint import NoModelError
+from hydra_node.roles.sponsor import export
+from hydra_node.web.dashboard.exports import Exporter
+from hydra_node.web.dashboard.server import Dashboard
+from tests.unit.web.dashboard.test_pages import snapshot
+
+
+@pytest.fixture
+async def http(tmp_path: Path) -> AsyncIterator[aiohttp.ClientSession]:
+    watcher = MagicMock(poll=AsyncMock(return_value=snapshot()))
+    async with (
+        aclosing(Exporter(MagicMock(), MagicMock(), tmp_path / "export")) as exporter,
+        Dashboard(watcher, exporter, "secret").running("127.0.0.1", 0) as port,
+    ):
+        url = f"http://127.0.0.1:{port}"
+        cookies = aiohttp.CookieJar(unsafe=True)  # the default jar ignores cookies from IP addresses
+        async with aiohttp.ClientSession(url, headers={"Origin": url}, cookie_jar=cookies) as session:
+            await (await session.get("/login?secret=secret")).read()
+            yield session
+
+
+async def test_a_failed_export_is_explained_and_can_be_repeated(
+    http: aiohttp.ClientSession, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("hydra_node.web.dashboard.server.TICK_SECONDS", 0.01)
+    monkeypatch.setattr(
+        export, "find_model", AsyncMock(side_effect=[NoModelError("too early"), MagicMock(warnings=())])
+    )
+    monkeypatch.setattr(export, "write_weights", lambda _ipfs, _model, folder: (folder / "model").write_bytes(b"1"))
+    async with asyncio.timeout(60), http.get("/events?job=1") as events:
+        for awaited in (b"too early", b'"state":"ready"'):
+            assert (await http.get("/jobs/1/model.zip")).status == 400
+            assert (await http.post("/jobs/1/model")).ok
+            while awaited not in await events.content.readline():
+                pass
+    archive = zipfile.ZipFile(io.BytesIO(await (await http.get("/jobs/1/model.zip")).read()))
+    assert archive.read("hydra-job-1/model") == b"1"
+    assert (await http.get("/jobs/2/model.zip")).status == 400

@@ -1,0 +1,111 @@
+"""The compute protocol over real sockets: authentication, limits and receipts."""
+
+import asyncio
+from collections.abc import AsyncIterator, Callable
+from dataclasses import dataclass
+from pathlib import Path
+
+import aiohttp
+import pytest
+
+from benchmarks.support.scripted_browsers import GATEWAY, RATE, ScriptedBrowser, Served, served
+from hydra_node.chain.wallet.signatures import recover_signer
+from hydra_node.compute.engine.compute import FlatModel
+from hydra_node.compute.engine.program import Program
+from hydra_node.web.gateway import compute
+from hydra_node.web.gateway.protocol import result_digest
+from tests.support.browser_job import program, samples
+
+DATA = samples(18)
+
+
+def job_program() -> Program:
+    return program(browser_wait=60, steps=10**6)
+
+
+@dataclass
+class Scene:
+    gateway: Served
+    http: aiohttp.ClientSession
+    model: FlatModel
+
+    async def train_until(self, done: Callable[[], object]) -> None:
+        async with asyncio.timeout(60):
+            while not done():
+                found = await asyncio.to_thread(self.gateway.gradient, 0, self.model, DATA)
+                assert result_digest(found) == result_digest(self.model.gradient(DATA))
+
+    async def receipts(self, browser: ScriptedBrowser) -> list[dict[str, str]]:
+        async with self.http.get(f"{self.gateway.url}/compute/receipts/{browser.address}") as response:
+            return list(await response.json())
+
+
+@pytest.fixture
+async def scene(tmp_path: Path) -> AsyncIterator[Scene]:
+    async with served(job_program(), DATA, tmp_path) as gateway, aiohttp.ClientSession() as http:
+        yield Scene(gateway, http, FlatModel.of(job_program()))
+
+
+def browser(number: int = 1) -> ScriptedBrowser:
+    return ScriptedBrowser(number, FlatModel.of(job_program()))
+
+
+async def test_a_browser_gets_a_signed_receipt_for_its_samples_less_the_commission(scene: Scene) -> None:
+    phone, counts = browser(), []
+    socket = await phone.connect(scene.http, scene.gateway.url)
+
+    async def work() -> None:
+        while len(counts) < 20:
+            assignment = await socket.receive_bytes()
+            await socket.send_bytes(phone.answer(assignment))
+            counts.append(int.from_bytes(assignment[4:8], "little"))
+        await socket.receive_bytes()
+        await socket.close()  # with unfinished samples, for which the gateway must not wait
+
+    await scene.train_until((working := asyncio.create_task(work())).done)
+    await working
+    (receipt,) = await scene.receipts(phone)
+    assert receipt["text"].endswith(f"{phone.address}:{sum(counts)}:{sum(counts) * RATE // 2}")
+    assert recover_signer(receipt["text"].encode(), bytes.fromhex(receipt["signature"][2:])) == GATEWAY.address
+    assert await scene.receipts(browser(2)) == []
+
+
+@pytest.mark.parametrize(
+    "spoil",
+    [
+        lambda result: result[:-1] + bytes([result[-1] ^ 1]),
+        lambda result: b"\xff" + result[1:],
+        lambda result: result[:-4],
+        lambda result: result + bytes(1 << 16),
+    ],
+    ids=["unsigned", "another assignment", "short", "long"],
+)
+async def test_an_invalid_result_ends_the_connection_unpaid(scene: Scene, spoil: Callable[[bytes], bytes]) -> None:
+    phone = browser()
+    socket = await phone.connect(scene.http, scene.gateway.url)
+    await scene.train_until((assignment := asyncio.create_task(socket.receive_bytes())).done)
+    await socket.send_bytes(spoil(phone.answer(await assignment)))
+    await socket.receive(10)
+    await asyncio.to_thread(scene.gateway.gradient, 0, scene.model, DATA)
+    assert socket.closed and await scene.receipts(phone) == []
+
+
+@pytest.mark.parametrize("greeting", ["", "[" * 500, '{"payout": "0x1", "signature": ""}', None])
+async def test_a_connection_without_a_valid_greeting_is_closed(
+    scene: Scene, greeting: str | None, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(compute, "HELLO_SECONDS", 0.2)
+    socket = await scene.http.ws_connect(f"{scene.gateway.url}/compute/socket/1")
+    await socket.receive_str()
+    if greeting is not None:
+        await socket.send_str(greeting)
+    assert (await socket.receive(10)).type is aiohttp.WSMsgType.CLOSE
+
+
+async def test_a_flood_from_one_subnet_cannot_keep_others_out(scene: Scene, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(compute, "MAX_BROWSERS", 4)
+    flood = [await browser(number).connect(scene.http, scene.gateway.url, subnet=1) for number in range(4)]
+    with pytest.raises(aiohttp.WSServerHandshakeError, match="503"):
+        await browser(4).connect(scene.http, scene.gateway.url, subnet=1)
+    other = await browser(5).connect(scene.http, scene.gateway.url, subnet=2)
+    assert (await flood[0].receive(10)).extra == "The gateway is full." and not other.closed

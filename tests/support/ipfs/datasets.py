@@ -1,0 +1,111 @@
+"""In-memory content and small submissions for dataset tests."""
+
+import io
+from pathlib import Path
+from typing import NamedTuple
+
+import numpy as np
+from PIL import Image
+
+from hydra_node.datasets import features, local, sharded
+from hydra_node.datasets.dataset import Entry
+from hydra_node.datasets.items import Item, Schema
+from hydra_node.datasets.readers import ReadOptions
+from hydra_node.ipfs.errors import ContentNotFoundError
+from hydra_node.ipfs.ipld import dag, unixfs
+from hydra_node.ipfs.ipld.cid import Cid, Codec
+from hydra_node.ipfs.ipld.filesystem import import_tree
+
+SCHEMA = Schema("u1", (2, 2), 16, 10)
+
+
+class Memory:
+    """An in-memory fake of the `IpfsClient` methods that `dataset` uses."""
+
+    def __init__(self):
+        self.blocks: dict[Cid, bytes] = {}
+
+    def add(self, data: bytes | Path) -> Cid:
+        if isinstance(data, Path):
+            return import_tree(data, self.blocks.__setitem__).cid
+        return unixfs.import_file(io.BytesIO(data), self.blocks.__setitem__)
+
+    def unpin(self, cid: Cid) -> None:
+        pass
+
+    def block(self, cid: Cid) -> bytes:
+        if cid not in self.blocks:
+            raise ContentNotFoundError(str(cid))
+        return self.blocks[cid]
+
+    def cat(self, cid: Cid, max_bytes: int = 2**30) -> bytes:
+        return b"".join(unixfs.export_file(cid, self.block, max_bytes))
+
+    def put_node(self, node: dag.Node) -> Cid:
+        data = dag.encode(node)
+        cid = Cid.of(Codec.DAG_CBOR, data)
+        self.blocks[cid] = data
+        return cid
+
+    def get_node(self, cid: Cid) -> dag.Node:
+        return dag.decode(self.blocks[cid])
+
+
+def write_files(folder: Path, files: dict[str, str | bytes]) -> Path:
+    """Write `files` and return the path of the only one, or else `folder`."""
+    for name, data in files.items():
+        (folder / name).parent.mkdir(parents=True, exist_ok=True)
+        (folder / name).write_bytes(data.encode() if isinstance(data, str) else data)
+    return folder / name if len(files) == 1 and "/" not in name else folder
+
+
+def picture(color="red", size=(8, 8), mode="RGB", kind="PNG") -> bytes:
+    Image.new(mode, size, color).save(file := io.BytesIO(), kind)
+    return file.getvalue()
+
+
+def create(source, **options) -> tuple[sharded.Dataset, str]:
+    """Return the dataset created from `source` and the text that was reported."""
+    ipfs, lines = Memory(), []
+    cid = local.create(ipfs, str(source), ReadOptions(**options), license_name="MIT", report=lines.append)
+    return sharded.open_dataset(ipfs, cid), "\n".join(lines)
+
+
+class Arrays(NamedTuple):
+    """The encoded rows of a dataset."""
+
+    features: np.ndarray
+    labels: np.ndarray
+
+
+def load(content, cid: Cid, **options) -> Arrays:
+    """Return all of a dataset's features and labels."""
+    data = sharded.open_dataset(content, cid, **options)
+    return Arrays(*features.to_features(data.columns, list(data)))
+
+
+def named_values(data: sharded.Dataset) -> dict[str, list]:
+    """Return the values of the used columns, with categories by name."""
+
+    def named(column, value):
+        if not column.names or value is None:
+            return value
+        return [column.names[index] for index in value] if isinstance(value, list) else column.names[value]
+
+    return {c.name: [named(c, row[c.name]) for row in data] for c in data.columns if c.role != "unused"}
+
+
+def item_of(n: int) -> Item:
+    return Item(bytes([n, n, n, n]), n % 10)
+
+
+def entry_of(payload: Cid, submission: int, accepted=(0, 2)) -> Entry:
+    return Entry(
+        payload=payload,
+        contributor="0x" + "ab" * 20,
+        submission=submission,
+        licence_hash=b"l" * 32,
+        consent_hash=b"c" * 32,
+        accepted=accepted,
+        scores=tuple(number % 256 for number in range(len(accepted))),
+    )

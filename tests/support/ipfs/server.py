@@ -1,0 +1,26 @@
+"""The embedded Kubo RPC server, for synchronous tests."""
+
+import asyncio
+import threading
+from contextlib import contextmanager
+
+from hydra_node.ipfs.kubo.server import KuboRpcServer
+
+
+@contextmanager
+def serving(store, fetch=None, **options):
+    """Run a server on its own thread and event loop, because the clients are blocking."""
+    loop = asyncio.new_event_loop()
+    thread = threading.Thread(target=loop.run_forever)
+    thread.start()
+    server = KuboRpcServer(store, fetch, **options)
+    try:
+        asyncio.run_coroutine_threadsafe(server.start(), loop).result(10)
+        try:
+            yield server
+        finally:
+            asyncio.run_coroutine_threadsafe(server.close(), loop).result(10)
+    finally:
+        loop.call_soon_threadsafe(loop.stop)
+        thread.join(10)
+        loop.close()

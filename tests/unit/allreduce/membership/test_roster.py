@@ -1,0 +1,184 @@
+"""A swarm with a roster survives the loss of a minority, never replaces a lost quorum, and pauses when told to."""
+
+import dataclasses
+import os
+import subprocess
+import sys
+
+import pytest
+
+from hydra_node.allreduce.core import events as ev
+from hydra_node.allreduce.core import messages as msg
+from hydra_node.allreduce.core.events import Role
+from hydra_node.allreduce.core.log import Log
+from hydra_node.allreduce.core.record import Ranges, StepRecord
+from hydra_node.allreduce.core.roster import Roster
+from hydra_node.allreduce.core.workload import CommittedStep
+from hydra_node.allreduce.member import Member
+from hydra_node.allreduce.options import Options
+from tests.simulators.allreduce.invariants import FakeKeys
+from tests.simulators.allreduce.schedule import Crash, Schedule
+from tests.simulators.allreduce.simulator import InvariantViolationError, Machine, Simulator, run
+from tests.support.allreduce.simultaneous_crashes import SimultaneousCrashes
+
+PAID = Options(grace=1.0, failure_timeout=2.0)
+
+
+def log_of(sim: Simulator, name: str = "peer00") -> Log:
+    log = sim.machines[name].member.log
+    assert log is not None
+    return log
+
+
+def roles(sim: Simulator) -> list[Role]:
+    return [machine.member.role for machine in sim.machines.values() if machine.alive]
+
+
+@pytest.mark.usefixtures("infrequent_gc")
+def test_invariants_hold_under_fault_schedules() -> None:
+    for seed in range(40):
+        run(dataclasses.replace(Schedule.draw(seed, max_peers=5), has_roster=True))
+
+
+@pytest.mark.parametrize("from_checkpoint", [False, True])
+@pytest.mark.parametrize("history_bytes", [0, 2**20], ids=["snapshot", "log"])
+@pytest.mark.parametrize(("peers", "victim"), [(2, 0), (2, 1), (3, 0)])
+def test_a_restarted_member_rejoins(peers: int, victim: int, history_bytes: int, from_checkpoint: bool) -> None:
+    options = dataclasses.replace(PAID, history_bytes=history_bytes)
+    sim = SimultaneousCrashes(Schedule(1, peers, 30, has_roster=True), options, (victim,), restart_after=1.0, at=2.0)
+    sim.uses_checkpoints = from_checkpoint
+    assert sim.run().steps == 30
+    assert roles(sim) == [Role.MEMBER] * peers
+    assert [entry.record.view for entry in log_of(sim).lineage] == list(range(log_of(sim).view.number))
+
+
+def test_the_only_roster_member_rejoins_those_who_joined_it() -> None:
+    sim = SimultaneousCrashes(Schedule(1, 1, 60, late=2, has_roster=True), PAID, (0,), restart_after=1.0, at=6.0)
+    assert sim.run().steps == 60
+    assert log_of(sim).genesis == log_of(sim, "peer01").genesis
+
+
+def test_a_restarted_peer_signs_no_genesis_until_everyone_has_answered() -> None:
+    roster = Roster(frozenset("ab"))
+    first, second = (Member(name, 1, b"swarm", FakeKeys(name), PAID, roster=roster) for name in "ab")
+    first.handle(ev.Discovered(("b",)), 0.0)
+    sent = first.handle(ev.Received("b", second.formation.bootstrap.make_hello()), 0.0)
+    proposal = next(ev.Received("a", each.message) for each in sent if isinstance(each.message, msg.Genesis))
+
+    def signs(now: float) -> bool:
+        return any(isinstance(each.message, msg.GenesisVote) for each in second.handle(proposal, now))
+
+    assert not signs(0.0), "it has not looked for a running swarm"
+    second.handle(ev.Discovered(("a", "c")), 0.0)
+    second.handle(ev.Received("a", first.formation.bootstrap.make_hello()), 0.0)
+    assert not signs(1.0), "c may be training"
+    second.handle(ev.PeerDown("c"), 1.0)
+    assert signs(1.0)
+
+
+def test_a_peer_without_a_state_founds_nothing() -> None:
+    alone = Member("a", 1, b"swarm", FakeKeys("a"), PAID, roster=Roster(frozenset("a")), has_state=False)
+    alone.handle(ev.Discovered(()), 0.0)
+    alone.handle(ev.Tick(), 100.0)
+    assert alone.role is Role.FORMING
+
+
+@pytest.mark.parametrize("peers", [2, 3])
+def test_a_peer_without_a_state_takes_a_snapshot(peers: int) -> None:
+    class LosesItsState(SimultaneousCrashes):
+        def _start(self, index: int) -> None:
+            super()._start(index)
+            machine = self.machines[self._name(index)]
+            if self.now:
+                machine.restore_failed, machine.member.context.synced = True, False
+
+    sim = LosesItsState(Schedule(1, peers, 30, has_roster=True), PAID, (1,), restart_after=1.0)
+    assert sim.run().steps == 30
+    assert roles(sim) == [Role.MEMBER] * peers
+
+
+def test_survivors_of_a_lost_quorum_wait() -> None:
+    sim = SimultaneousCrashes(Schedule(1, 4, 90, has_roster=True, limit=60.0), PAID, (0, 1), restart_after=1.0)
+    assert sim.run().waits
+    assert Role.MEMBER not in roles(sim) and log_of(sim, "peer02").view.epoch == 0
+
+
+@pytest.mark.parametrize("peers", [1, 2, 3])
+def test_members_that_all_restart_from_checkpoints_wait(peers: int) -> None:
+    schedule = Schedule(1, peers, 90, has_roster=True, limit=60.0)
+    sim = SimultaneousCrashes(schedule, PAID, tuple(range(peers)), restart_after=1.0, at=3.0)
+    sim.uses_checkpoints = True
+    assert sim.run().waits
+    assert roles(sim) == [Role.RESTARTED] * peers
+
+
+class Paused(Simulator):
+    """Holds back step `STEP` until each member's own time in `resumes`."""
+
+    STEP = 3
+
+    def __init__(self, schedule: Schedule, resumes: list[float]) -> None:
+        self.resumes = {self._name(index): time for index, time in enumerate(resumes)}
+        self.records: dict[int, StepRecord] = {}
+        super().__init__(schedule, options=PAID)
+
+    def _may_start(self, name: str, step: int) -> bool:
+        return step < self.STEP or self.now >= self.resumes[name]
+
+    def _compute(self, machine: Machine, step: int, ranges: Ranges) -> ev.Event:
+        assert self._may_start(machine.name, step)
+        return super()._compute(machine, step, ranges)
+
+    def _apply(self, machine: Machine, committed: CommittedStep) -> ev.Event:
+        self.records[committed.step] = committed.record
+        return super()._apply(machine, committed)
+
+
+@pytest.mark.parametrize("delays", [(0, 1, 1, 1), (1, 0, 0, 0), (0, 0, 0, 1), (0, 0.3, 0.6, 1)], ids=str)
+def test_a_long_pause_costs_nobody_its_place_or_its_work(delays: tuple[float, ...]) -> None:
+    sim = Paused(Schedule(1, 4, 5, has_roster=True), [60.2 + delay for delay in delays])
+    during: list[Role] = []
+    sim._at(59.0, lambda: during.extend(roles(sim)))
+    report = sim.run()
+    assert during == [Role.MEMBER] * 4 and report.views == 1 and 61 < report.seconds < 63
+    assert len(sim.records[Paused.STEP].contributors) == 4 and sim.records[Paused.STEP].attempt == 0
+
+
+def test_views_change_during_a_pause() -> None:
+    sim = Paused(Schedule(1, 3, 5, late=1, has_roster=True), [30.0] * 4)
+    sim._at(10.0, lambda: sim._kill(sim.machines["peer00"], Crash(0, 0, silent=True, restart_after=5.0)))
+    during: list[Role] = []
+    sim._at(29.0, lambda: during.extend(roles(sim)))
+    assert sim.run().steps == 5
+    assert during == [Role.MEMBER] * 4 and log_of(sim).view.members[-1] == "peer00"
+
+
+def test_a_paused_member_applies_the_steps_of_others() -> None:
+    assert Paused(Schedule(1, 3, 5, has_roster=True), [0.0, 0.0, float("inf")]).run().steps == 5
+
+
+def test_a_leader_cannot_run_ahead_of_a_paused_majority() -> None:
+    sim = Paused(Schedule(1, 3, 5, has_roster=True, limit=40.0), [0.0, float("inf"), float("inf")])
+    with pytest.raises(InvariantViolationError, match="no progress"):
+        sim.run()
+    assert max(sim.records) == Paused.STEP - 1
+
+
+REPLAY = """
+from tests.support.allreduce.simultaneous_crashes import CrashWaves, Options, Schedule
+for seed in (0, 2):
+    sim = CrashWaves(Schedule(seed, 6, 60, limit=400.0), Options(min_members=6))
+    sim.uses_checkpoints = True
+    print(sim.run())
+"""
+
+
+@pytest.mark.slow
+def test_a_seed_replays_in_another_process() -> None:
+    """A different hash seed changes the iteration order of sets."""
+
+    def replayed(hashes: int) -> bytes:
+        surroundings = {**os.environ, "PYTHONHASHSEED": str(hashes)}
+        return subprocess.run([sys.executable, "-c", REPLAY], env=surroundings, capture_output=True, check=True).stdout
+
+    assert replayed(1) == replayed(2)

@@ -1,0 +1,112 @@
+"""Resume hints and deadlines in command output."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import time
+from collections.abc import Iterator
+from types import SimpleNamespace
+from typing import Any
+from unittest.mock import MagicMock
+
+import pytest
+from typer.testing import CliRunner
+
+from hydra_node.chain.amounts import HYDRA_TOKEN
+from hydra_node.chain.bindings.structs import CampaignTerms, Result
+from hydra_node.chain.contracts.client import ChainClient
+from hydra_node.chain.contracts.projection import Campaign, Projection, Submission
+from hydra_node.chain.enums import SubmissionState
+from hydra_node.chain.rpc.clock import format_timestamp
+from hydra_node.cli.commands import tokens
+from hydra_node.cli.commands.campaign import _finish
+from hydra_node.cli.commands.data import submission_status
+from hydra_node.cli.console import session
+from hydra_node.cli.console.output import Output
+from hydra_node.cli.main import app
+from hydra_node.protocol.jobs import registration
+
+
+@pytest.fixture
+def in_new_york(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
+    with monkeypatch.context() as patch:
+        patch.setenv("TZ", "EST5EDT,M3.2.0,M11.1.0")
+        time.tzset()
+        yield
+    time.tzset()
+
+
+@pytest.mark.usefixtures("in_new_york")
+def test_times_use_the_local_time_zone() -> None:
+    assert format_timestamp(1_800_000_000) == "2027-01-15 03:00:00 EST"
+
+
+def test_interrupted_sponsor_gets_resume_hint(capsys: pytest.CaptureFixture[str]) -> None:
+    async def scenario() -> None:
+        sponsor = SimpleNamespace(wait_for_committee=lambda _number: asyncio.Event().wait())
+        waiting = asyncio.create_task(_finish(sponsor, Output(as_json=False), 7, "ada"))
+        await asyncio.sleep(0)
+        waiting.cancel()
+        with pytest.raises(asyncio.CancelledError):
+            await waiting
+
+    asyncio.run(scenario())
+    serving, interrupted = capsys.readouterr().out.splitlines()
+    assert serving.startswith("keep this running") and serving.endswith("hydra-node campaign show 7")
+    assert interrupted == "resume with: hydra-node campaign wait 7 --wallet ada"
+
+
+def test_unstake_reports_the_end_of_unbonding_and_spares_allocated_stake(monkeypatch: pytest.MonkeyPatch) -> None:
+    client = MagicMock(currency=HYDRA_TOKEN)
+    client.stakes.request_withdraw().event().ready_at = 1_900_000_000
+    client.stakes.account_of.return_value = SimpleNamespace(active=150 * 10**18, allocated=50 * 10**18)
+    monkeypatch.setattr(session, "open_chain", lambda *_, **__: client)
+    assert "50 HYDRA is allocated" in str(CliRunner().invoke(app, ["unstake", "101 HYDRA"]).exception)
+    result = CliRunner().invoke(app, ["unstake", "100 HYDRA"])
+    assert f"100 HYDRA can be withdrawn from {format_timestamp(1_900_000_000)}" in result.stdout
+    result = CliRunner().invoke(app, ["unstake", "100 HYDRA", "--json"])
+    assert json.loads(result.stdout)["ready_at"] == 1_900_000_000
+
+
+def test_unbonded_stake_is_shown_as_withdrawable() -> None:
+    assert (
+        tokens.format_withdrawal("trainer", "me", 10**18, 200, 199, currency=HYDRA_TOKEN)
+        == f"1 HYDRA unbonding as trainer until {format_timestamp(200)}"
+    )
+    ready = tokens.format_withdrawal("trainer", "me", 10**18, 200, 200, currency=HYDRA_TOKEN)
+    assert ready == "1 HYDRA to withdraw: hydra-node unstake --role trainer --wallet me"
+
+
+@pytest.mark.parametrize(
+    ("state", "now", "penalties", "word"),
+    [
+        (SubmissionState.COMMITTED, 199, None, "committed"),
+        (SubmissionState.COMMITTED, 200, None, "missed"),
+        (SubmissionState.REVEALED, 300, [1 << 8], "unavailable"),
+        (SubmissionState.REVOKED, 300, [], "revoked"),
+        (SubmissionState.REVEALED, 300, None, "revealed"),
+        (SubmissionState.REVEALED, 300, [], "scored"),
+    ],
+)
+def test_submission_status(state: SubmissionState, now: int, penalties: list[int] | None, word: str) -> None:
+    terms = CampaignTerms(100, 1000, 64, 2 * 10**18)
+    held = Projection(campaigns={3: Campaign(terms, commit_end=100, reveal_end=200)})
+    held.submissions[9] = Submission(3, "0x", state)
+    if penalties is not None:
+        held.rewards[3] = Result(bytes(32), 0, last=True, penalties=penalties, evidence_cid="")
+    assert submission_status(held, 9, now) == word
+
+
+@pytest.mark.parametrize(("name", "command"), [("tom", "--role trainer --wallet tom"), ("", "--role trainer")])
+def test_stake_hint_includes_the_wallet_name(name: str, command: str) -> None:
+    client: Any = ChainClient.__new__(ChainClient)
+    client.__dict__ |= {
+        "currency": HYDRA_TOKEN,
+        "sender": SimpleNamespace(address="0x", wallet_name=name),
+        "stakes": SimpleNamespace(account_of=lambda *_: SimpleNamespace(active=0, allocated=0)),
+        "training": SimpleNamespace(terms=lambda _number: SimpleNamespace(stake=100 * 10**18)),
+    }
+    with pytest.raises(registration.RegistrationError) as refused:
+        registration.require_stake(client, 2)
+    assert refused.value.remedy == f"run: hydra-node stake '100 HYDRA' {command}"

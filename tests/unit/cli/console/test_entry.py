@@ -1,0 +1,77 @@
+"""CLI errors are reported in one line with exit status 2."""
+
+import errno
+import os
+import subprocess
+import sys
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+import typer
+from typer.testing import CliRunner
+
+from hydra_node.chain.tx.outbox import NoSuchEntryError, Outbox
+from hydra_node.cli.console.entry import run
+from hydra_node.cli.console.options import InvalidOptionError
+from hydra_node.cli.console.session import NotADevnetError, require_devnet
+from hydra_node.cli.main import app
+
+
+def test_full_disk_is_reported_in_one_line(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> None:
+    program = typer.Typer()
+
+    @program.command()
+    def fill() -> None:
+        raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+
+    monkeypatch.setattr("sys.argv", ["program"])
+    monkeypatch.setattr("os.environ", dict(os.environ))  # `run` changes it for its descendants
+    with pytest.raises(SystemExit) as ended:
+        run(program, "program")
+    assert ended.value.code == 2
+    assert capsys.readouterr().err == "program: No space left on device; free some space and try again\n"
+
+
+def test_out_of_range_transaction_number_is_not_found(tmp_path: Path) -> None:
+    with pytest.raises(NoSuchEntryError):
+        Outbox(tmp_path / "outbox").entry(10**30)
+
+
+def test_adversary_requires_devnet() -> None:
+    def client(chain_id: int) -> Any:
+        return SimpleNamespace(deployment=SimpleNamespace(chain_id=chain_id))
+
+    require_devnet(client(1337), "--adversary")
+    with pytest.raises(NotADevnetError, match="--adversary is only allowed on development networks"):
+        require_devnet(client(1), "--adversary")
+
+
+def test_conflicting_options_are_named() -> None:
+    result = CliRunner().invoke(app, ["job", "create", "--steps", "5", "--epochs", "1"])
+    assert isinstance(result.exception, InvalidOptionError)
+    assert str(result.exception) == "--epochs cannot be used with --steps; remove --epochs or --steps"
+
+
+def test_an_unreadable_job_file_is_reported(tmp_path: Path) -> None:
+    result = CliRunner().invoke(
+        app, ["job", "create", "--model=mlp", "--data=table.csv", "--file", str(tmp_path / "absent")]
+    )
+    assert f"cannot read {tmp_path / 'absent'}" in str(result.exception)
+
+
+def test_an_interrupted_command_abandons_its_threads_after_the_grace_period() -> None:
+    script = """
+import asyncio, os, signal, threading
+from hydra_node.cli.console import session
+
+def export():
+    os.kill(os.getpid(), signal.SIGINT)
+    threading.Event().wait(session.EXIT_GRACE_SECONDS - 1)
+    print("waited for", flush=True)
+
+session.run(asyncio.to_thread(export), exit_grace=0)
+"""
+    done = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, timeout=60, check=False)
+    assert (done.returncode, done.stdout) == (130, "")

@@ -1,0 +1,82 @@
+"""The demo's terminal output."""
+
+from __future__ import annotations
+
+import sys
+from pathlib import Path
+
+import pytest
+from rich.console import Console
+
+from hydra_node.cli.demo.participants import PARTICIPANTS, of_kind
+from hydra_node.cli.demo.screen import Screen, print_report, program_name, summarize_event
+
+SAID = [
+    ({"event": "step", "step": 63, "loss": 0.41234, "share": 128}, "step 63, loss 0.412, share 128"),
+    ({"event": "step", "step": 0, "loss": None, "share": 5}, "step 0, share 5"),
+    ({"event": "job_settled", "job": 2, "state": "SETTLED"}, "job settled, job 2"),
+    ({"event": "trained"}, "trained"),
+    ({}, ""),
+]
+
+
+@pytest.mark.parametrize(("event", "words"), SAID)
+def test_event_summary(event: dict[str, object], words: str) -> None:
+    assert summarize_event(event) == words
+
+
+def test_a_pipe_gets_milestones_and_every_tenth_step() -> None:
+    console = Console(force_terminal=False)
+    with console.capture() as told, Screen(console) as screen:
+        screen.event("a", {"event": "joined"})
+        screen.event("a", {"event": "attempt"})
+        for step in range(12):
+            screen.event("a", {"event": "step", "step": step})
+            screen.event("b", {"event": "step", "step": step})
+    assert [line.split(" s  ")[1] for line in told.get().splitlines()] == ["a: joined", "a: step 0", "a: step 10"]
+
+
+def test_a_terminal_gets_a_table_of_latest_events() -> None:
+    console = Console(force_terminal=True, width=100)
+    with console.capture() as told, Screen(console) as screen:
+        screen.event("cheat", {"event": "step", "step": 3})
+    assert "trainer, sign-flip" in told.get() and "step 3" in told.get()
+
+
+@pytest.mark.parametrize(("failed", "words"), [(0, "every check passed;"), (1, "1 check FAILED"), (2, "2 checks")])
+def test_last_line_counts_failed_checks(failed: int, words: str) -> None:
+    checks = [{"name": "a", "passed": number >= failed, "detail": ""} for number in range(3)]
+    console = Console(width=200)
+    with console.capture() as told:
+        print_report(console, {"checks": checks}, Path("report.json"))
+    assert told.get().splitlines()[-1].startswith(words)
+
+
+@pytest.mark.parametrize("passed", [True, False])
+def test_summary_fits_one_screen(passed: bool) -> None:
+    counts = dict.fromkeys(("items", "accepted", "commits", "reveals", "samples"), 25869)
+    facts = {**counts, "paid_wei": 494336583449408907460, "slashed_wei": 10**20}
+    report: dict = {
+        f"{kind}s": {role.name: facts for role in of_kind(PARTICIPANTS, kind)}
+        for kind in ("contributor", "validator", "trainer")
+    }
+    report["model"] = {"test_accuracy": 0.96, "single_process_accuracy": 0.97, "steps": 180}
+    report["checks"] = [{"name": "a check", "passed": passed, "detail": "long\n" * 50}] * 26
+    console = Console(width=200)
+    with console.capture() as told:
+        print_report(console, report, Path("report.json"))
+    lines = told.get().splitlines()
+    assert len(lines) < 24 and max(map(len, lines)) <= 100
+    assert told.get().count("494.33 HYDRA") == 12 and ("FAILED: a check" in told.get()) != passed
+
+
+@pytest.mark.parametrize(
+    ("program", "words"),
+    [
+        (".venv/bin/hydra-node", ".venv/bin/hydra-node"),
+        ("hydra_node/__main__.py", f"{sys.executable} -P -m hydra_node"),
+    ],
+)
+def test_program_name_matches_the_invocation(monkeypatch: pytest.MonkeyPatch, program: str, words: str) -> None:
+    monkeypatch.setattr("sys.argv", [program])
+    assert program_name() == words

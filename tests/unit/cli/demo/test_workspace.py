@@ -1,0 +1,50 @@
+"""The demo empties its own folder only, and two demos never share one."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from hydra_node.cli.demo import workspace
+
+
+def test_clear_deletes_only_the_previous_run(tmp_path: Path) -> None:
+    report = tmp_path / "report.json"
+    (tmp_path / "demo").mkdir()
+    (tmp_path / "demo" / "thesis.txt").write_text("years of work")
+    with workspace.locked(report) as folder:
+        (folder / "logs").mkdir()
+        (folder / "logs" / "chain.log").write_text("old")
+        (folder / "link").symlink_to(tmp_path / "demo")
+    with workspace.locked(report) as folder:
+        assert [path.name for path in folder.iterdir()] == [workspace.MARKER]
+    assert (tmp_path / "demo" / "thesis.txt").read_text() == "years of work"
+
+
+def test_foreign_directory_is_rejected(tmp_path: Path) -> None:
+    report = tmp_path / "report.json"
+    workspace.path_for(report).mkdir()
+    (workspace.path_for(report) / "thesis.txt").write_text("years of work")
+    with pytest.raises(workspace.ForeignDirectoryError, match="was not created by the demo"), workspace.locked(report):
+        pass
+    assert (workspace.path_for(report) / "thesis.txt").exists()
+
+
+def test_each_report_has_its_own_workspace(tmp_path: Path) -> None:
+    assert workspace.path_for(tmp_path / "a.json") != workspace.path_for(tmp_path / "b.json")
+
+
+def test_concurrent_demo_is_rejected(tmp_path: Path) -> None:
+    report = tmp_path / "report.json"
+    with workspace.locked(report) as folder:
+        (folder / "in use").touch()
+        with pytest.raises(workspace.DemoRunningError, match="another demo"), workspace.locked(report):
+            pass
+        assert (folder / "in use").exists()
+
+
+def test_report_path_must_not_be_a_directory(tmp_path: Path) -> None:
+    with pytest.raises(workspace.InvalidReportPathError, match="is a directory"), workspace.locked(tmp_path):
+        pass
+    assert list(tmp_path.iterdir()) == []

@@ -1,0 +1,215 @@
+"""A program defines micro-batches to the bit, and a hostile one is rejected before it costs anything."""
+
+import functools
+import json
+import tracemalloc
+from collections.abc import Callable, Mapping
+from dataclasses import replace
+from typing import Any
+
+import numpy as np
+import pytest
+from torch import Tensor, nn
+from torch.nn import functional
+
+from hydra_node.compute.data.feeds import Feed
+from hydra_node.compute.data.samples import InvalidSamplesError, Samples
+from hydra_node.compute.engine import serialization
+from hydra_node.compute.engine.compute import FlatModel
+from hydra_node.compute.engine.profiler import (
+    InsufficientMemoryError,
+    build_model_within_memory,
+    state_bytes,
+    working_bytes,
+)
+from hydra_node.compute.engine.program import InvalidProgramError, Program, load_program
+from hydra_node.compute.exact.graph import DType, Graph, Node, Operator, View
+from hydra_node.compute.exact.seeding import seeded
+from hydra_node.compute.optim.muon import Matrix, orthogonalize
+from hydra_node.datasets.columns import Column
+from tests.support.training.programs import MemoryFile, digits_program, trace_program, with_spec
+
+PADDING = -1
+TEXT_COLUMNS = [Column("input", "tokens"), Column("label", "category", "label")]
+DIGIT_COLUMNS = [Column("X", "array"), Column("y", "category", "label")]
+
+
+def classify_text(module: nn.Module, batch: Mapping[str, Tensor]) -> dict[str, Tensor]:
+    embedding, head = module.children()
+    present = batch["input"] != PADDING
+    total = (embedding(batch["input"].clamp(min=0)) * present[..., None]).sum(1)
+    return {"loss": functional.cross_entropy(head(total), batch["label"], reduction="none")}
+
+
+@functools.cache
+def text_program() -> Program:
+    """Return a bag of words with frozen embeddings, for up to 8 tokens in micro-batches of 3."""
+    with seeded(0):
+        module = nn.ModuleList([nn.Embedding(20, 6).requires_grad_(False), nn.Linear(6, 2)])
+    feeds = [
+        Feed(name="input", dtype="int32", minimum=0, maximum=19, padding=PADDING),
+        Feed(name="label", dtype="int32", minimum=0, maximum=1),
+    ]
+    return trace_program(module, feeds, classify_text, micro_batch=3, buckets=(4, 8))
+
+
+def texts(*lengths: int) -> Samples:
+    """Return texts of the given lengths. Text i repeats the token i."""
+    rows = [{"input": np.full(length, index, np.int32), "label": index % 2} for index, length in enumerate(lengths)]
+    return text_program().collate(TEXT_COLUMNS, rows)
+
+
+def test_micro_batches_are_sorted_padded_and_weighted_as_documented() -> None:
+    samples = replace(texts(5, 2, 8, 2, 4), keys=np.arange(5, dtype=np.uint64) + np.uint64(2**63 + 2**32 - 1))
+    short, long = text_program().micro_batches(samples)
+    assert (short.bucket, short.samples, long.bucket, long.samples) == (4, 3, 8, 2)
+    assert short.inputs["batch/input"].tolist() == [[1, 1, -1, -1], [3, 3, -1, -1], [4, 4, 4, 4]]
+    assert long.inputs["batch/input"].tolist() == [[0] * 5 + [-1] * 3, [2] * 8, [0] * 5 + [-1] * 3]
+    assert long.inputs["key"].tolist() == [-1, 1, -1]
+    assert long.inputs["weight"].tolist() == [np.float32(0.2), np.float32(0.2), 0]
+
+
+def test_a_gradient_does_not_depend_on_what_else_was_collated() -> None:
+    model = FlatModel.of(text_program())
+    alone = model.gradient(texts(3, 2)).vector
+    assert alone.any()
+    assert model.gradient(texts(3, 2, 8).take(np.arange(2))).vector.tobytes() == alone.tobytes()
+
+
+@pytest.mark.parametrize(
+    ("row", "message"),
+    [
+        ({"input": np.zeros(0, np.int32)}, "1 to 8 elements"),
+        ({"input": np.zeros(9, np.int32)}, "1 to 8 elements"),
+        ({"input": np.zeros((2, 2), np.int32)}, "1 to 8 elements"),
+        ({"input": np.array([20], np.int32)}, "expected 0 to 19"),
+        ({"input": np.array([PADDING], np.int32)}, "expected 0 to 19"),
+        ({"input": np.array([0.5], np.float32)}, "expected integers"),
+        ({"label": 2}, "expected 0 to 1"),
+        ({"label": 2**32}, "expected 0 to 1"),
+        ({"label": None}, "missing"),
+    ],
+)
+def test_rejects_texts_that_do_not_match_the_manifest(row: dict[str, Any], message: str) -> None:
+    valid = {"input": np.ones(3, np.int32), "label": 0}
+    with pytest.raises(InvalidSamplesError, match=message):
+        text_program().collate(TEXT_COLUMNS, [valid, valid | row])
+
+
+@pytest.mark.parametrize("pixels", [np.zeros((7, 8)), np.full((8, 8), np.nan), np.full((8, 8), 1e300)])
+def test_rejects_arrays_that_do_not_match_the_manifest(pixels: np.ndarray) -> None:
+    with pytest.raises(InvalidSamplesError, match="column 'X'"):
+        digits_program().collate(DIGIT_COLUMNS, [{"X": pixels, "y": 0}])
+
+
+def test_rejects_a_column_that_would_need_a_decoder() -> None:
+    with pytest.raises(InvalidSamplesError, match="no numeric column 'X'"):
+        digits_program().collate([Column("X", "image"), DIGIT_COLUMNS[1]], [{"X": b"\x89PNG", "y": 0}])
+
+
+def reload(changes: Mapping[str, bytes | None], **fields: Any) -> Program:
+    """Load the text program with files replaced or, for None, removed, and with other `fields` in its spec."""
+    program = with_spec(text_program(), **fields)
+    contents = {name: file.read_bytes() for name, file in program.files.items()} | dict(changes)
+    return load_program(program.spec, [MemoryFile(name, data) for name, data in contents.items() if data is not None])
+
+
+@pytest.mark.parametrize("name", ["program.json", "gradient-8.json", "evaluation-4.json"])
+@pytest.mark.parametrize("data", [None, b"", b"[]", b"[" * 100_000], ids=["missing", "empty", "list", "nested"])
+def test_rejects_a_missing_or_malformed_file(name: str, data: bytes | None) -> None:
+    with pytest.raises(InvalidProgramError, match=name):
+        reload({name: data})
+
+
+@pytest.mark.parametrize(
+    ("change", "message"),
+    [
+        (lambda manifest: manifest.update(micro_batch=4), "one value for each sample"),
+        (lambda manifest: manifest.update(buckets=[8, 4]), "ascending"),
+        (lambda manifest: manifest.update(targets_per_sample=0), "targets_per_sample"),
+        (lambda manifest: manifest["feeds"].pop(), "no such feed"),
+        (lambda manifest: manifest["feeds"][1].update(dtype="float32"), "'batch/label'"),
+        (lambda manifest: manifest["parameters"][0].update(shape=[6, 2]), "'gradient/1.weight'"),
+        (lambda manifest: manifest["parameters"][0].update(shape=[2**30, 2**30]), "the program trains"),
+        (lambda manifest: manifest["parameters"][0].update(name="other"), "disagree about the output"),
+        (lambda manifest: manifest["parameters"][0].update(name="1.bias"), "same name"),
+        (lambda manifest: manifest["parameters"][1].update(hidden=True), "not a matrix"),
+    ],
+)
+def test_rejects_a_manifest_that_does_not_match_the_graphs(change: Callable[[Any], object], message: str) -> None:
+    manifest = json.loads(text_program().files["program.json"].read_bytes())
+    change(manifest)
+    with pytest.raises(InvalidProgramError, match=message):
+        reload({"program.json": json.dumps(manifest).encode()})
+
+
+def test_rejects_more_frozen_values_than_the_spec_declares() -> None:
+    with pytest.raises(InvalidProgramError, match="frozen values"):
+        reload({}, frozen=119)
+
+
+@pytest.mark.parametrize("tensor", [None, np.zeros((20, 6), np.float16), np.zeros((6, 20), np.float32)])
+def test_rejects_weights_that_do_not_match_the_graphs(tensor: np.ndarray | None) -> None:
+    name = "frozen-00000.safetensors"
+    tensors, _ = serialization.load(text_program().files[name].read_bytes())
+    del tensors["state/0.weight"]
+    if tensor is not None:
+        tensors["state/0.weight"] = tensor
+    with pytest.raises(InvalidProgramError, match=r"state/0\.weight"):
+        FlatModel.of(reload({name: bytes(serialization.save(tensors, {}))}))
+
+
+def evaluation_with_a_product(rows: int, depth: int) -> bytes:
+    """Return a valid evaluation graph of a few hundred bytes, whose loss needs a (rows, rows) matrix product."""
+    operand = View(0, (1, rows, depth), (0, 0, 0), 0)
+    nodes = [
+        Node(Operator.INPUT, DType.FLOAT, (3,), name="weight"),
+        Node(Operator.MATMUL, DType.FLOAT, (1, rows, rows), (operand, operand)),
+    ]
+    return Graph.checked(nodes, {"loss": View(1, (3,), (1,), 0)}).to_bytes()
+
+
+def test_rejects_a_small_graph_that_would_run_for_hours() -> None:
+    with pytest.raises(InvalidProgramError, match=r"evaluation-8\.json takes [\d,]+ operations"):
+        reload({"evaluation-8.json": evaluation_with_a_product(40_000, 40_000)})
+
+
+def test_a_small_graph_that_needs_gigabytes_is_refused_before_weights_are_read() -> None:
+    changes = {"evaluation-8.json": evaluation_with_a_product(40_000, 1), "trainable-00000.safetensors": b"unread"}
+    with pytest.raises(InsufficientMemoryError):
+        build_model_within_memory(reload(changes), memory_limit=5 * 10**9)
+
+
+def peak_bytes(work: Callable[[], object]) -> int:
+    """Return the most memory that `work` holds at once, when its kernels are already loaded."""
+    work()
+    tracemalloc.start()
+    try:
+        work()
+        return tracemalloc.get_traced_memory()[1]
+    finally:
+        tracemalloc.stop()
+
+
+def padded_shards() -> dict[str, bytes]:
+    """Return files of weights that hold large tensors which no graph reads."""
+    shard = bytes(serialization.save({"unread": np.zeros(1 << 22, np.float32)}, {}))
+    return {f"{kind}-{number}.safetensors": shard for kind in ("frozen", "trainable") for number in (7, 8)}
+
+
+@pytest.mark.parametrize(
+    "changes",
+    [lambda: {"evaluation-8.json": evaluation_with_a_product(3000, 1)}, padded_shards],
+    ids=["large intermediate", "unread weights"],
+)
+def test_an_admitted_program_takes_no_more_memory_than_was_counted(changes: Callable[[], dict[str, bytes]]) -> None:
+    program = reload(changes())
+    counted = state_bytes(program.spec, vectors=0) + working_bytes(program)
+    overhead = 1 << 20  # Python's objects, and each thread's scratch space
+    assert 16 << 20 < peak_bytes(lambda: FlatModel.of(program).score(texts(8))) <= counted + overhead
+
+
+@pytest.mark.parametrize("shape", [(256, 256), (1, 1 << 16), (4096, 24)])
+def test_muon_takes_no_more_memory_than_was_counted(shape: tuple[int, int]) -> None:
+    update = np.ones(shape, np.float32)
+    assert update.nbytes + peak_bytes(lambda: orthogonalize(update)) <= Matrix(0, *shape).working_bytes + (1 << 18)

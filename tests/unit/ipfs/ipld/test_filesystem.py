@@ -1,0 +1,86 @@
+"""UnixFS import and export of directory trees."""
+
+import io
+import os
+import sys
+from pathlib import Path
+
+import pytest
+
+from hydra_node.ipfs.disk import remove
+from hydra_node.ipfs.errors import MalformedNodeError, UnreadableFileError
+from hydra_node.ipfs.ipld import dagpb, filesystem, unixfs
+from hydra_node.ipfs.ipld.cid import Cid, Codec
+from tests.support.ipfs.known_content import CHUNK, content
+
+
+def export_tree(root: Cid, get: unixfs.Get, target: Path) -> int:
+    """Write the files that `walk_tree` yields and return their total size."""
+    files = filesystem.walk_tree(root, get, target)
+    return sum(path.write_bytes(b"".join(unixfs.export_file(cid, get))) for cid, path in files)
+
+
+def test_directory_round_trip(tmp_path):
+    blocks: dict[Cid, bytes] = {}
+    source = tmp_path / "source"
+    (source / "sub" / "empty").mkdir(parents=True)
+    (source / "sub" / "é z").write_bytes(content(CHUNK + 1))
+    (source / "nothing").write_bytes(b"")
+    root = filesystem.import_tree(source, blocks.__setitem__).cid
+    assert export_tree(root, blocks.__getitem__, tmp_path / "target") == CHUNK + 1
+    assert filesystem.import_tree(tmp_path / "target", blocks.__setitem__).cid == root
+
+
+@pytest.mark.parametrize("name", ["..", "../up", "/etc/passwd", "a/b", "", "a\0b"])
+def test_path_traversal_is_rejected(tmp_path, name):
+    blocks: dict[Cid, bytes] = {}
+    file = unixfs.import_stream(io.BytesIO(b"x"), blocks.__setitem__)
+    root = unixfs.put_directory({name: file}, blocks.__setitem__).cid
+    with pytest.raises(MalformedNodeError, match="entry"):
+        export_tree(root, blocks.__getitem__, tmp_path / "target")
+    assert list(tmp_path.rglob("*")) == [tmp_path / "target"]
+
+
+def test_deep_directory_round_trip(tmp_path):
+    blocks: dict[Cid, bytes] = {}
+    entry = unixfs.import_stream(io.BytesIO(b"deep"), blocks.__setitem__)
+    for _ in range(1200):
+        entry = unixfs.put_directory({"d": entry}, blocks.__setitem__)
+    target = tmp_path / "target"
+    try:
+        assert export_tree(entry.cid, blocks.__getitem__, target) == 4
+        assert filesystem.import_tree(target, blocks.__setitem__) == entry
+    finally:
+        remove(target)
+    assert not target.exists()
+
+
+def test_symlinks_are_rejected(tmp_path):
+    (tmp_path / "out").symlink_to("/etc/passwd")
+    with pytest.raises(UnreadableFileError):
+        filesystem.import_tree(tmp_path, lambda _cid, _block: None)
+
+
+def test_duplicate_entry_names_are_rejected(tmp_path):
+    blocks: dict[Cid, bytes] = {}
+    file = unixfs.import_stream(io.BytesIO(b"x"), blocks.__setitem__)
+    links = [dagpb.Link(file.cid, "a", 1)] * 2
+    node = dagpb.encode(links, unixfs._UnixFs(Type=unixfs.Kind.DIRECTORY).SerializeToString())
+    root = Cid.of(Codec.DAG_PB, node)
+    with pytest.raises(MalformedNodeError, match="duplicate entry names"):
+        export_tree(root, (blocks | {root: node}).__getitem__, tmp_path / "target")
+
+
+@pytest.mark.skipif(sys.platform == "win32", reason="no such pipes there")
+def test_pipe_is_rejected_without_blocking(tmp_path):
+    os.mkfifo(tmp_path / "pipe")
+    for path in (tmp_path / "pipe", tmp_path):
+        with pytest.raises(UnreadableFileError, match="not a regular file"):
+            filesystem.import_tree(path, lambda _cid, _block: None)
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="names are text there")
+def test_a_name_that_is_not_utf8_is_rejected(tmp_path):
+    (tmp_path / os.fsdecode(b"\xff")).touch()
+    with pytest.raises(UnreadableFileError, match="UTF-8"):
+        filesystem.import_tree(tmp_path, lambda _cid, _block: None)

@@ -1,0 +1,58 @@
+"""The defaults of `campaign create` pass the validators' check of the worst case."""
+
+import time
+
+import numpy as np
+import pytest
+
+from hydra_node.chain.contracts.ceilings import Ceilings
+from hydra_node.datasets.items import Item
+from hydra_node.protocol.campaigns.capacity import DEFAULT_MEMORY_BYTES, Capacity, default_max_items
+from hydra_node.protocol.campaigns.policy import ItemSchema
+from hydra_node.protocol.scoring_models.roles import Models
+from hydra_validator.scoring.encoders import fit_encoder
+from hydra_validator.scoring.scorer import Scorer
+from tests.support.chain.profiles import limits_of
+
+
+@pytest.mark.parametrize("window", [None, 600])
+@pytest.mark.parametrize(("modality", "shape"), [("tabular", (4,)), ("text", (2000,)), ("image", (128, 128, 3))])
+def test_default_capacity_is_accepted(modality: str, shape: tuple[int, ...], window: int | None) -> None:
+    schema = ItemSchema(modality=modality, dtype="u1", shape=shape, scale=1, classes=10)
+    ceilings = Ceilings.of(limits_of("testnet"))
+    capacity = Capacity(schema, 500, 64, default_max_items(Capacity(schema, 500, 64, 0), window, ceilings))
+    capacity.check_ceilings(ceilings)
+    capacity.check(window or 86_400)
+    assert capacity.memory_bytes <= DEFAULT_MEMORY_BYTES and capacity.max_items >= 40
+
+
+def test_default_capacity_with_a_safety_model_is_within_the_protocols_limits() -> None:
+    schema = ItemSchema(modality="text", dtype="u1", shape=(300,), scale=1, classes=10)
+    sizes = {"encoder": 91_000_000, "language": 354_000_000, "safety": 3_135_000_000}
+    capacity = Capacity(
+        schema, 500, 64, default_max_items(Capacity(schema, 500, 64, 0, sizes), None, Ceilings()), sizes
+    )
+    capacity.check(2 * 86_400)
+    capacity.check_ceilings(Ceilings.of(limits_of("public")))
+    assert capacity.max_items >= 40
+
+
+def test_a_reference_with_many_classes_cannot_overrun_the_window() -> None:
+    """Validators try only a few items before they accept, and a campaign without a result refunds its sponsor."""
+    schema = ItemSchema(dtype="u1", shape=(4,), scale=1, classes=600)
+    rows = np.random.default_rng(1).integers(256, size=(schema.classes, 4), dtype="u1")
+    reference = [Item(row.tobytes(), label) for label, row in enumerate(rows)]
+    encoder = fit_encoder(schema, Models(), reference, 0)
+    scorer, lot = Scorer.fit(reference, encoder, 0), [Item(item.features[::-1], item.label) for item in reference[:12]]
+    started = time.thread_time()
+    scorer.score(lot, encoder.encode(lot))
+    needed = time.thread_time() - started
+    assert Capacity(schema, 600, 4096, 12).window > 4096 * needed
+
+
+def test_a_contributor_cannot_overrun_the_window_with_long_texts() -> None:
+    schema = ItemSchema(modality="text", dtype="u1", shape=(20_000,), scale=1, classes=1)
+    letters = np.random.default_rng(1).choice(np.frombuffer(b"abcdefgh ", "u1"), (12, 20_000))
+    started = time.thread_time()
+    fit_encoder(schema, Models(), [], 0).encode([Item(row.tobytes(), 0) for row in letters])
+    assert Capacity(schema, 22, 1, 1200).window > 100 * (time.thread_time() - started)

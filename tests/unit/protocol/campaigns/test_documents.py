@@ -1,0 +1,128 @@
+"""Validation of campaign policies, submissions and scoring reports."""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+
+import numpy as np
+import pytest
+
+from hydra_node.datasets import items
+from hydra_node.datasets.errors import InvalidDataError
+from hydra_node.protocol.campaigns.policy import MAX_POLICY_BYTES, CampaignPolicy, InvalidPolicyError, ItemSchema
+from hydra_node.protocol.campaigns.scores import InvalidScoresError, read_scores
+from hydra_node.roles.contributor.submit import SubmissionRejectedError, prepare
+
+POLICY = CampaignPolicy(
+    title="digits",
+    item_schema=ItemSchema(dtype="u1", shape=(2, 2), scale=16, classes=10),
+    reference="bafkreigh2akiscaildcqabsyg3dfr6chu3fgpregiymsck7e7aqa4s52zy",
+    licences=("CC0-1.0", "MIT"),
+    consent="it is mine",
+    max_items=25,
+)
+
+
+def test_policy_encoding_is_canonical_and_round_trips() -> None:
+    again = CampaignPolicy.from_bytes(POLICY.to_bytes(), digest=POLICY.digest())
+    assert again == POLICY
+    assert again.to_bytes() == POLICY.to_bytes()
+
+
+def test_policy_hash_mismatch_is_rejected() -> None:
+    other = POLICY.model_copy(update={"max_items": 26})
+    with pytest.raises(InvalidPolicyError, match="hash on chain"):
+        CampaignPolicy.from_bytes(other.to_bytes(), digest=POLICY.digest())
+
+
+@pytest.mark.parametrize(
+    ("change", "named"),
+    [
+        ({"max_items": 0}, "max_items"),
+        ({"licences": []}, "licences"),
+        ({"price_wei": 0}, "price_wei"),
+        ({"wants": [{"conditions": [{"subject": "class", "comparison": "=", "value": "10"}]}]}, "class=10"),
+        ({"wants": [{"conditions": []}]}, "wants.0.conditions"),
+        ({"title": ""}, "title"),
+        ({"surprise": 1}, "surprise"),
+        ({"item_schema": {"dtype": "f8", "shape": [2], "scale": 1, "classes": 2}}, "item_schema.dtype"),
+    ],
+)
+def test_a_malformed_policy_names_the_field(change: dict[str, object], named: str) -> None:
+    document = {**json.loads(POLICY.to_bytes()), **change}
+    with pytest.raises(InvalidPolicyError, match=named):
+        CampaignPolicy.from_bytes(json.dumps(document).encode())
+
+
+def test_misspelled_policy_field_is_reported_before_the_missing_one() -> None:
+    document = json.loads(POLICY.to_bytes())
+    document["titel"] = document.pop("title")
+    with pytest.raises(InvalidPolicyError, match=r"titel: unknown field; did you mean title\?"):
+        CampaignPolicy.from_bytes(json.dumps(document).encode())
+
+
+def test_oversized_policy_is_not_parsed() -> None:
+    with pytest.raises(InvalidPolicyError, match="bytes"):
+        CampaignPolicy.from_bytes(b" " * (MAX_POLICY_BYTES + 1))
+
+
+def save(path: Path, count: int = 20, side: int = 2, label: int = 1) -> Path:
+    np.savez(path, X=np.ones((count, side, side), np.uint8), y=np.full(count, label, np.int64))
+    return path
+
+
+def test_a_submission_commits_to_its_items_licence_and_consent(tmp_path: Path) -> None:
+    prepared = prepare(POLICY, save(tmp_path / "d.npz"), "MIT")
+    payload = items.unpack(prepared.payload)
+    assert prepared.item_count == len(payload.items) == 20
+    assert prepared.items_root == items.root([items.item_hash(item) for item in payload.items])
+    assert prepared.licence_hash != prepare(POLICY, tmp_path / "d.npz", "CC0-1.0").licence_hash
+
+
+def test_submission_violating_the_policy_is_rejected(tmp_path: Path) -> None:
+    with pytest.raises(SubmissionRejectedError, match="does not accept the license"):
+        prepare(POLICY, save(tmp_path / "d.npz"), "proprietary")
+    with pytest.raises(SubmissionRejectedError, match="26 items"):
+        prepare(POLICY, save(tmp_path / "many.npz", count=26), "MIT")
+    with pytest.raises(SubmissionRejectedError, match="too few to earn a reward"):
+        prepare(POLICY, save(tmp_path / "few.npz", count=11), "MIT")
+    with pytest.raises(InvalidDataError):
+        prepare(POLICY, save(tmp_path / "large.npz", side=3), "MIT")
+    with pytest.raises(InvalidDataError):
+        prepare(POLICY, save(tmp_path / "label.npz", label=10), "MIT")
+    with pytest.raises(InvalidDataError):
+        prepare(POLICY, tmp_path / "absent.npz", "MIT")
+
+
+ENTRY = {"id": 3, "contributor": "0x" + "ab" * 20, "fault": "", "buckets": b"\x00\x40\x01", "amount": "12"}
+
+
+def test_report_lists_accepted_items() -> None:
+    scores = read_scores({"rule": "r", "submissions": [ENTRY], "more": 1})
+    assert scores.of(3).accepted == (1, 2)
+    assert scores.of(3).amount == 12
+    with pytest.raises(InvalidScoresError, match="submission 4"):
+        scores.of(4)
+
+
+@pytest.mark.parametrize("change", [{"amount": "-1"}, {"contributor": "me"}, {"buckets": 5}, {"id": None}])
+def test_a_malformed_report_is_rejected(change: dict[str, object]) -> None:
+    with pytest.raises(InvalidScoresError, match=next(iter(change))):
+        read_scores({"rule": "r", "submissions": [{**ENTRY, **change}]})
+
+
+@pytest.mark.parametrize("document", [None, [], {}, {"submissions": "x", "rule": "r"}, b"bytes"])
+def test_non_report_document_is_rejected(document: object) -> None:
+    with pytest.raises(InvalidScoresError):
+        read_scores(document)
+
+
+def test_rejections_are_counted_by_reason() -> None:
+    entry = {**ENTRY, "buckets": bytes([9, 0, 0, 0]), "reasons": bytes([0, 2, 1, 2]), "fault": ""}
+    document = {"rule": "r", "reasons": ["", "not-finite", "near-duplicate"], "submissions": [entry]}
+    scores = read_scores(document)
+    assert scores.explain(scores.submissions[0]) == "2 near duplicate, 1 not finite"
+    entry["fault"] = "payload missing"
+    faulty = read_scores(document)
+    assert faulty.explain(faulty.submissions[0]) == "payload missing"

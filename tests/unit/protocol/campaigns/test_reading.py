@@ -1,0 +1,148 @@
+"""Submissions are matched to the reference set by name, and the accepted dataset keeps names and types."""
+
+import io
+import json
+
+import numpy as np
+import pyarrow.parquet as pq
+import pytest
+from PIL import ExifTags, Image
+
+from hydra_node.datasets import dataset, features, images, items, local, sharded
+from hydra_node.datasets.errors import InvalidDataError
+from hydra_node.datasets.readers import ReadOptions
+from hydra_node.datasets.readers.table import open_table
+from hydra_node.protocol.campaigns.policy import ItemSchema
+from hydra_node.protocol.campaigns.reading import infer_schema, read_items, table_cells
+from hydra_node.roles.sponsor.planning.networks import used_columns
+from tests.support.ipfs.datasets import Memory, entry_of, named_values, picture, write_files
+
+TABLE = {"a.csv": "a,b,color,label\n1,20,red,cat\n3,,blue,dog\n"}
+TEXTS = {"a.csv": "text,label\nhello,cat\nbye,dog\n"}
+
+
+def collected(folder, reference, submission):
+    with open_table(write_files(folder / "reference", reference), ReadOptions(), print) as table:
+        schema = ItemSchema(**infer_schema(table))
+    found = read_items(write_files(folder / "submission", submission), schema, report=print)
+    ipfs = Memory()
+    entry = entry_of(ipfs.add(items.pack(schema, found)), 1, tuple(range(len(found))))
+    manifest = dataset.Manifest(
+        schema=items.Schema.of(schema), columns=schema.typed_columns(), licence="", rule="", entries=(entry,)
+    )
+    return sharded.open_dataset(ipfs, dataset.save(ipfs, manifest))
+
+
+def accepted(folder, reference, submission):
+    return named_values(collected(folder, reference, submission))
+
+
+def test_new_categories_and_gaps_reach_the_dataset_and_its_features(tmp_path, capsys):
+    data = collected(tmp_path, TABLE, {"b.csv": "a,b,color,label\n,2,None,cat\n2,2,grün,dog\n2,2,grün,cat\n"})
+    assert "the reference set lacks: None, grün" in capsys.readouterr().out
+    assert named_values(data)["color"] == ["None", "grün", "grün"]
+    assert data.columns[2].names == ("blue", "red", "grün", "None")
+    encoded, _ = features.to_features(data.columns, list(data))
+    assert encoded[:, 1].tolist() == [1, 0, 0]  # marks the gap
+    assert encoded[:, -4:].argmax(axis=1).tolist() == [3, 2, 2]
+
+
+def test_a_flood_of_names_is_exported_in_full_and_does_not_crowd_out_a_real_group(tmp_path):
+    colors = [f"shade {number}" for number in range(2000)] + ["green", "green", ""]
+    data = collected(tmp_path, TABLE, {"b.csv": "a,b,color,label\n" + "".join(f"1,2,{c},cat\n" for c in colors)})
+    local.export_parquet(data, tmp_path / "out.parquet")
+    assert pq.read_table(tmp_path / "out.parquet")["color"].to_pylist() == [*colors[:-1], None]
+    trained_on = used_columns(data)[2].names
+    assert "green" in trained_on and len(trained_on) == 2 + sharded.MAX_NEW_CATEGORIES
+    with pytest.raises(InvalidDataError, match="too many categories"):
+        local.export_npz(data, tmp_path / "out.npz")
+
+
+@pytest.mark.parametrize(
+    ("rows", "numbers", "names"),
+    [
+        ([{"c": "x", "a": 1.5, "v": [1, 2]}, {"v": [3, 4]}], [[1.5, 1, 2], [np.nan, 3, 4]], [["x"], [""]]),
+        ([{"c": "x", "d": "y"}, {"c": "z"}], [[], []], [["x", "y"], ["z", ""]]),
+        ([{"v": [1, 2]}, {"v": [3, 4]}], [[1, 2], [3, 4]], [[], []]),
+    ],
+)
+def test_table_cells(tmp_path, rows, numbers, names):
+    lines = "\n".join(json.dumps(row | {"label": label}) for label, row in enumerate(rows))
+    with open_table(write_files(tmp_path, {"a.jsonl": lines}), ReadOptions(), print) as table:
+        schema = ItemSchema(**infer_schema(table))
+    found = table_cells(schema, read_items(tmp_path, schema))
+    np.testing.assert_array_equal(found[0], np.array(numbers, np.float32), strict=True)
+    assert found[1].tolist() == names
+    assert [part.shape for part in table_cells(schema, [])] == [(0, len(numbers[0])), (0, len(names[0]))]
+
+
+def test_columns_and_classes_are_matched_by_name(tmp_path, capsys):
+    found = accepted(tmp_path, TABLE, {"b.csv": "label,b,A,color,extra\ndog,20,1,red,x\ndog,,3,,x\n"})
+    assert found == {"a": [1, 3], "b": [20, None], "color": ["red", None], "label": ["dog", "dog"]}
+    assert "does not collect: extra" in capsys.readouterr().out
+
+
+def test_texts_stay_texts(tmp_path):
+    found = accepted(tmp_path, TEXTS, {"b.jsonl": '{"sentence": "né là", "class": "dog"}'})
+    assert found == {"text": ["né là"], "label": ["dog"]}
+
+
+@pytest.mark.parametrize(
+    "row",
+    [
+        {"text": "né là"},
+        {"prompt": "two and two?", "completion": "four"},
+        {"messages": [{"role": role, "content": f"{role}\nspeaks"} for role in ("system", "user", "assistant")]},
+    ],
+)
+def test_unlabeled_texts_and_conversations_keep_their_form(tmp_path, row):
+    files = {"a.jsonl": json.dumps(row)}
+    assert accepted(tmp_path, files, files) == {name: [value] for name, value in row.items()}
+
+
+@pytest.mark.parametrize(
+    ("role", "content", "reason"), [("tool", "hi", "the roles are tool"), ("assistant", "\2", "control character")]
+)
+def test_conversations_that_cannot_be_encoded_are_rejected(tmp_path, role, content, reason):
+    files = {"a.jsonl": json.dumps({"messages": [{"role": role, "content": content}]})}
+    with pytest.raises(InvalidDataError, match=f"line 1.*{reason}"):
+        accepted(tmp_path, files, files)
+
+
+def test_photos_lose_their_location(tmp_path):
+    exif, file = Image.Exif(), io.BytesIO()
+    exif[ExifTags.IFD.GPSInfo] = {ExifTags.GPS.GPSMapDatum: "my home"}
+    Image.new("RGB", (8, 8)).save(file, "JPEG", exif=exif)
+    photos = {"cat/a.jpg": file.getvalue(), "dog/a.jpg": file.getvalue()}
+    with open_table(write_files(tmp_path, photos), ReadOptions(), print) as table:
+        schema = ItemSchema(**infer_schema(table))
+    assert b"my home" in file.getvalue()
+    assert [item.features for item in read_items(tmp_path, schema)] == [bytes(64)] * 2
+
+
+def test_images_are_resized_and_stay_images(tmp_path, capsys):
+    reference = {"cat/a.png": picture(size=(8, 6)), "dog/a.png": picture(size=(8, 6))}
+    found = accepted(tmp_path, reference, {"dog/a.png": picture("blue", (40, 30))})
+    image = images.decode(found["image"][0])
+    assert (image.size, image.getpixel((0, 0)), found["label"]) == ((8, 6), (0, 0, 255), ["dog"])
+    assert "resized 1 image(s) to the campaign's 8 x 6" in capsys.readouterr().out
+
+
+@pytest.mark.parametrize(
+    ("reference", "submission", "reason"),
+    [
+        (TABLE, "a,b,color,label\n1,2,red,cow\n", "line 2, column 'label': 'cow' is not one of cat, dog"),
+        (TABLE, f"a,b,color,label\n1,2,{'x' * 65},cat\n", "line 2, column 'color': 'x+' has 65 bytes"),
+        (TABLE, "a,b,color,label\n1,2,r\u202eed,cat\n", "line 2, column 'color': .* is not a plain name"),
+        (TABLE, "a,c,color,label\n1,2,red,cat\n", "no column 'b'"),
+        (TEXTS, "text,label\nfar too long,cat\n", "line 2, column 'text': the text has 12 bytes"),
+    ],
+)
+def test_mismatches_are_rejected(tmp_path, reference, submission, reason):
+    with pytest.raises(InvalidDataError, match=reason):
+        accepted(tmp_path, reference, {"b.csv": submission})
+
+
+def test_columns_must_match_the_item_shape():
+    with pytest.raises(ValueError, match="do not match"):
+        ItemSchema(dtype="u1", shape=(2,), scale=1, classes=2, columns=({"name": "a", "kind": "number"},))

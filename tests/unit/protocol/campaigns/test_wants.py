@@ -1,0 +1,89 @@
+"""A wanted group has the members and the pay that its sponsor meant."""
+
+import pytest
+
+from hydra_node.cli.console.campaign_notes import note_wants
+from hydra_node.cli.console.output import Output
+from hydra_node.datasets.items import Item, item_bytes
+from hydra_node.datasets.readers import ReadOptions
+from hydra_node.datasets.readers.table import open_table
+from hydra_node.protocol.campaigns.policy import ItemSchema
+from hydra_node.protocol.campaigns.reading import infer_schema, to_items
+from hydra_node.protocol.campaigns.wants import InvalidWantError, find_groups, parse_wants
+from tests.support.ipfs.datasets import picture, write_files
+
+TABLE = {"a.csv": 'age,sex,home,label\n70,F,Peru,>50K\n65,F,"Korea, South",<=50K\n0.1,M,Peru,<=50K\n,,,>50K\n'}
+TEXTS = {"a.csv": "text\nRain in CÔTE D'IVOIRE!\nThe train is late again\nRain\n"}
+PHOTOS = {name: picture(name[2:-4], (32, 32)) for name in ("a/black.png", "a/navy.png", "b/white.png")}
+
+
+def read(folder, files):
+    with open_table(write_files(folder, files), ReadOptions(), print) as table:
+        schema = ItemSchema(**infer_schema(table))
+        return schema, to_items(table, schema)
+
+
+@pytest.mark.parametrize(
+    ("files", "option", "members", "extra"),
+    [
+        (TABLE, "Women, 65+: sex = F, age >= 65 +20%", [0, 1], 20),
+        (TABLE, "age>65", [0], 50),
+        (TABLE, "age=0.1 +0%", [2], 0),
+        (TABLE, "home!=Peru", [1], 50),
+        (TABLE, 'sex=F,"home=Korea, South"', [1], 50),
+        (TABLE, "home=Ecuador", [], 50),
+        (TABLE, "label=>50K", [0, 3], 50),
+        (TABLE, "class=<=50K,sex=M", [2], 50),
+        (TEXTS, "mentions=rain", [0, 2], 0),
+        (TEXTS, "mentions=Côte d'Ivoire +30%", [0], 30),
+        (TEXTS, "mentions!=rain", [1], 0),
+        (TEXTS, "words<5", [0, 2], 0),
+        (PHOTOS, "brightness<60", [0, 1], 0),
+        (PHOTOS, "grayscale=yes,class=a", [0], 0),
+        (PHOTOS, "class=b", [2], 50),
+    ],
+)
+def test_members_and_pay(tmp_path, files, option, members, extra):
+    schema, found = read(tmp_path, files)
+    wants = parse_wants([option], schema)
+    assert [i for i, groups in enumerate(find_groups(schema, wants, found)) if schema.classes in groups] == members
+    assert wants[0].extra_percent == extra
+
+
+@pytest.mark.parametrize(
+    ("files", "option", "reason"),
+    [
+        (TABLE, "women", "a group such as"),
+        (TABLE, " ", "a group such as"),
+        (TABLE, "sex=", "a group such as"),
+        (TABLE, "gender=F", "one about class, label, age, sex, home"),
+        (TABLE, "sex==F", "a single ="),
+        (TABLE, "sex=F and age>3", "commas between"),
+        (TABLE, "sex=F 100%", "before a rate"),
+        (TABLE, "sex>F", "= or !="),
+        (TABLE, "age>old", "a number such as"),
+        (TABLE, "age>1e99", "a number such as"),
+        (TABLE, "class=rich", "one of the classes"),
+        (TABLE, "sex=F +401%", "400"),
+        (TEXTS, "brightness<60", "one about words, mentions"),
+        (TEXTS, "mentions=?", "a word"),
+        (PHOTOS, "grayscale=1", "yes or no"),
+    ],
+)
+def test_mistakes_are_explained(tmp_path, files, option, reason):
+    with pytest.raises(InvalidWantError, match=reason):
+        parse_wants([option], read(tmp_path, files)[0])
+
+
+@pytest.mark.parametrize(("files", "option"), [(TABLE, "age>1"), (TEXTS, "mentions=a"), (PHOTOS, "brightness<9")])
+def test_malformed_items_do_not_stop_the_count(tmp_path, files, option):
+    schema, found = read(tmp_path, files)
+    hostile = [Item(b"", 0), Item(found[0].features, 2**70), Item(b"\xff" * item_bytes(schema), 0)]
+    assert list(find_groups(schema, parse_wants([option], schema), hostile)) == [[], [], [0]]
+
+
+@pytest.mark.parametrize(("option", "note"), [("brightness<60", "not paid extra"), ("brightness<60 +9%", "WARNING")])
+def test_sponsors_learn_that_photos_can_be_darkened(tmp_path, capsys, option, note):
+    schema, found = read(tmp_path, PHOTOS)
+    note_wants(Output(), schema, parse_wants([option], schema), found)
+    assert note in capsys.readouterr().out

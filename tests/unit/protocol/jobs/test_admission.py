@@ -1,0 +1,91 @@
+"""Only peers with a valid binding of key and wallet are admitted."""
+
+import pytest
+
+from hydra_node.chain.bindings.events import PeerBound, Restarted, TrainerBanned, TrainerJoined, TrainerLeft
+from hydra_node.chain.bindings.structs import Attempt
+from hydra_node.chain.events.base import Event
+from hydra_node.p2p.identity import Identity
+from hydra_node.protocol.jobs.admission import Enrollment, enrollment, sign_binding, verify_binding
+from tests.support.events import make_event
+
+CHAIN, REGISTRY = 1337, "0x" + "aB" * 20
+ALICE, MALLORY = "0x" + "A1" * 20, "0x" + "E7" * 20
+
+
+@pytest.fixture
+def peer() -> Identity:
+    return Identity.generate()
+
+
+def bound(identity: Identity, wallet: str, signature: bytes | None = None) -> Event:
+    signature = sign_binding(identity, CHAIN, REGISTRY, wallet) if signature is None else signature
+    return make_event(PeerBound, wallet=wallet, peer_key=identity.public_key, signature=signature)
+
+
+def joined(identity: Identity, wallet: str, job: int = 7) -> Event:
+    return make_event(TrainerJoined, job_id=job, trainer=wallet, peer_key=identity.public_key)
+
+
+def restarted(number: int, *expelled: str) -> Event:
+    return make_event(Restarted, job_id=7, number=number, attempt=Attempt([], list(expelled), 0))
+
+
+def read(*events: Event) -> Enrollment:
+    return enrollment(events, 7, CHAIN, REGISTRY)
+
+
+def test_a_bound_peer_that_joined_is_a_trainer(peer: Identity) -> None:
+    assert read(bound(peer, ALICE), joined(peer, ALICE)).active() == {peer.peer_id: ALICE}
+
+
+def test_peer_of_another_job_is_not_admitted(peer: Identity) -> None:
+    assert not read(bound(peer, ALICE), joined(peer, ALICE, job=8)).wallets
+
+
+def test_a_stolen_key_is_not_admitted(peer: Identity) -> None:
+    stolen = sign_binding(peer, CHAIN, REGISTRY, ALICE)
+    events = [bound(peer, MALLORY, stolen), joined(peer, MALLORY)]
+    assert not read(*events).wallets
+    assert read(*events, bound(peer, ALICE), joined(peer, ALICE)).wallets == {peer.peer_id: ALICE}
+
+
+@pytest.mark.parametrize(
+    ("chain", "registry", "wallet"),
+    [(1, REGISTRY, ALICE), (CHAIN, "0x" + "cd" * 20, ALICE), (CHAIN, REGISTRY, MALLORY)],
+)
+def test_binding_is_scoped_to_chain_registry_and_wallet(peer: Identity, chain: int, registry: str, wallet: str) -> None:
+    signature = sign_binding(peer, CHAIN, REGISTRY, ALICE)
+    assert verify_binding(peer.public_key, signature, CHAIN, REGISTRY.lower(), ALICE.lower())
+    assert not verify_binding(peer.public_key, signature, chain, registry, wallet)
+
+
+def test_malformed_keys_and_signatures_are_rejected(peer: Identity) -> None:
+    assert not verify_binding(b"short", bytes(64), CHAIN, REGISTRY, ALICE)
+    assert not verify_binding(peer.public_key, b"", CHAIN, REGISTRY, ALICE)
+
+
+@pytest.mark.parametrize("verdict", [restarted(1, ALICE), make_event(TrainerBanned, job_id=7, trainer=ALICE)])
+def test_a_convicted_trainer_may_not_work_but_its_wallet_stays_known(peer: Identity, verdict: Event) -> None:
+    found = read(bound(peer, ALICE), joined(peer, ALICE), verdict)
+    assert found.wallets == {peer.peer_id: ALICE}
+    assert not found.active()
+    assert not found.liable()
+
+
+def test_a_trainer_that_left_stays_liable(peer: Identity) -> None:
+    left = make_event(TrainerLeft, job_id=7, trainer=ALICE, timestamp=1000)
+    found = read(bound(peer, ALICE), joined(peer, ALICE), restarted(1), left)
+    assert not found.active()
+    assert found.liable() == {peer.peer_id}
+
+
+def test_a_trainer_that_left_before_the_work_began_may_join_with_another_key(peer: Identity) -> None:
+    events = [bound(peer, ALICE), joined(peer, ALICE), make_event(TrainerLeft, job_id=7, trainer=ALICE)]
+    assert not read(*events).wallets
+    other = Identity.generate()
+    assert read(*events, bound(other, ALICE), joined(other, ALICE)).active() == {other.peer_id: ALICE}
+
+
+def test_the_attempt_during_which_a_trainer_joined_is_recorded(peer: Identity) -> None:
+    assert read(restarted(1), restarted(2), bound(peer, ALICE), joined(peer, ALICE)).joined_in == {ALICE: 2}

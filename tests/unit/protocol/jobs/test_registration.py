@@ -1,0 +1,91 @@
+"""Job selection with `--job auto`."""
+
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from hydra_node.chain.amounts import HYDRA_TOKEN
+from hydra_node.chain.bindings.events import Certified, JobUpdated, TrainingOpened
+from hydra_node.chain.bindings.structs import Certificate
+from hydra_node.chain.enums import State
+from hydra_node.chain.events.base import Event
+from hydra_node.p2p.identity import Identity
+from hydra_node.protocol.jobs.registration import (
+    RegistrationError,
+    open_jobs,
+    require_feasible,
+    require_stake,
+    require_worthwhile,
+)
+from tests.support.events import make_event
+
+ME = Identity.generate()
+STEPS = 100
+
+
+def chain(*, states: dict[int, State], joined: dict[int, bytes], reached: dict[int, int]) -> Any:
+    """Fake a chain from each job's state, the peer key that `joined` it and its certified steps (`reached`)."""
+
+    def find(kind: type[Event], /, **args: Any) -> list[Any]:
+        if kind is TrainingOpened:
+            return [make_event(kind, block=job, job_id=job) for job in states]
+        if kind is JobUpdated:
+            return [make_event(kind, job=SimpleNamespace(state=states[args["job_id"]]))]
+        if kind is Certified and args["job_id"] in reached:
+            return [make_event(kind, certificate=Certificate(reached[args["job_id"]], b"", b"", ""))]
+        return []
+
+    return SimpleNamespace(
+        address="0xMe",
+        currency=HYDRA_TOKEN,
+        history=SimpleNamespace(find=find),
+        escrow=SimpleNamespace(job=lambda job: SimpleNamespace(state=states[job])),
+        training=SimpleNamespace(
+            trainer=lambda job, _wallet: SimpleNamespace(banned=False, peer_key=joined.get(job, bytes(32))),
+            terms=lambda _job: SimpleNamespace(steps=STEPS),
+        ),
+    )
+
+
+def test_jobs_in_progress_come_before_newer_jobs() -> None:
+    states = dict.fromkeys(range(1, 7), State.ACTIVE) | {3: State.SETTLED}
+    stranger = Identity.generate().public_key
+    joined = {1: ME.public_key, 2: ME.public_key, 3: ME.public_key, 4: stranger}
+    client = chain(states=states, joined=joined, reached={1: STEPS - 1, 2: STEPS})
+    assert open_jobs(client, ME) == [1, 6, 5, 4, 2]
+
+
+@pytest.mark.parametrize(
+    ("change", "message"),
+    [
+        ({"validator_fee": 11}, "for its 100 samples"),
+        ({"min_trainers": 65}, "at most 64"),
+        ({"cancelled_at": 1}, "open for trainers"),
+        ({"work_end": 60}, "open for trainers"),
+        ({"work_end": 90 * 86_400}, "may hold the stake"),
+        ({"work_end": 130}, "for a segment"),
+        ({"rate_per_sample": 0}, "--min-pay"),
+        ({"allocated": 1}, "unallocated"),
+    ],
+)
+def test_unsuitable_jobs_are_refused(change: dict[str, int], message: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    job = SimpleNamespace(reward=110, validator_fee=10, work_end=9000, duration=9000, window=600, ended_at=0)
+    vars(job).update(
+        cancelled_at=0, rate_per_sample=1, min_trainers=1, steps=10, segment_steps=5, stake=9, active=9, allocated=0
+    )
+    client = chain(states={}, joined={}, reached={})
+    client.rpc = client.escrow.job = client.training.terms = lambda _: job
+    client.stakes, client.command = SimpleNamespace(account_of=lambda *_: job), str
+    monkeypatch.setattr("hydra_node.protocol.jobs.registration.chain_time", lambda _: 0)
+    monkeypatch.setattr("hydra_node.protocol.jobs.registration.current_phase", lambda *_: "closed")
+
+    def check() -> None:
+        require_feasible(client, 1, 100)
+        require_stake(client, 1)
+        require_worthwhile(client, 1, 10, 1.0, 3600)
+
+    check()
+    vars(job).update(change)
+    with pytest.raises(RegistrationError, match=message):
+        check()

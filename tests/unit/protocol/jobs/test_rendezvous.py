@@ -1,0 +1,55 @@
+"""Filtering of on-chain peer announcements."""
+
+from types import SimpleNamespace
+from typing import cast
+
+from hydra_node.chain.bindings.events import PeerAnnounced, PeerBound
+from hydra_node.chain.contracts.client import ChainClient
+from hydra_node.chain.enums import Role
+from hydra_node.chain.events.base import Event
+from hydra_node.p2p.identity import Identity
+from hydra_node.protocol.jobs.admission import sign_binding
+from hydra_node.protocol.jobs.rendezvous import announced_peers
+from tests.support.events import FakeHistory, make_event
+
+CHAIN, REGISTRY = 7, "0x" + "ab" * 20
+HOST = bytes(10) + b"\xff\xff" + bytes([192, 0, 2, 7])
+
+
+def bound(wallet: str, identity: Identity, *, signer: Identity | None = None) -> Event:
+    signature = sign_binding(signer or identity, CHAIN, REGISTRY, wallet)
+    return make_event(PeerBound, wallet=wallet, peer_key=identity.public_key, signature=signature)
+
+
+def announcement(wallet: str, host: bytes = HOST, port: int = 4001) -> Event:
+    return make_event(PeerAnnounced, wallet=wallet, host=host, port=port)
+
+
+def addresses(staked: list[str], *events: Event) -> list[str]:
+    """Return the addresses discovered from these events, as HOST PORT."""
+    client = SimpleNamespace(
+        history=FakeHistory(*events),
+        stakes=SimpleNamespace(stake_of=lambda role, wallet: role == Role.TRAINER and wallet in staked),
+        deployment=SimpleNamespace(chain_id=CHAIN, address=lambda name: REGISTRY),
+    )
+    return [f"{address.host} {address.port}" for address in announced_peers(cast(ChainClient, client))]
+
+
+def test_latest_announcement_wins() -> None:
+    ada, bob = Identity.generate(), Identity.generate()
+    events = [
+        bound("ada", ada),
+        bound("bob", bob),
+        announcement("ada"),
+        announcement("bob"),
+        announcement("ada", bytes(15) + b"\x01", 4002),
+    ]
+    assert sorted(addresses(["ada", "bob"], *events)) == ["192.0.2.7 4001", "::1 4002"]
+    assert addresses(["ada", "bob"], *events, announcement("ada", port=0)) == ["192.0.2.7 4001"]
+
+
+def test_announcement_requires_stake_and_valid_binding() -> None:
+    ada = Identity.generate()
+    assert addresses([], bound("ada", ada), announcement("ada")) == []
+    assert addresses(["ada"], announcement("ada")) == []
+    assert addresses(["ada"], bound("ada", ada, signer=Identity.generate()), announcement("ada")) == []

@@ -1,0 +1,42 @@
+"""What a sponsor publishes cannot deceive or burden those who merely look at it."""
+
+import io
+
+import pytest
+from markdown_it import MarkdownIt
+
+from hydra_node.cli.console.output import InteractiveOutput
+from hydra_node.datasets.items import Schema
+from hydra_node.ipfs.ipld import unixfs
+from hydra_node.roles.sponsor import export
+from hydra_node.roles.sponsor.planning.recipe import Task, TransformersRecipe
+from hydra_node.web.gateway import examples
+from tests.support.training.digits import digits_spec
+
+JUNK = b"not a payload"
+CID = unixfs.cid_of(JUNK)
+
+
+def test_a_title_cannot_hide_the_price_in_a_prompt(monkeypatch, capsys):
+    monkeypatch.setattr("sys.stdin", io.StringIO("y\n"))
+    title = "cats', fee 0? [y/N]:\n\n\x1b[8m"
+    InteractiveOutput().confirm(f"Submit to '{title}', fee 500?")
+    prompt = capsys.readouterr().out
+    assert prompt.isprintable() and "fee 500" in prompt
+
+
+@pytest.mark.parametrize("field", ["title", "description", "dataset"])
+@pytest.mark.parametrize("text", ["<details>", r"\<details>", "![](https://example.org/pixel)"])
+def test_a_model_card_renders_no_markup_of_the_sponsor(field, text):
+    trained = export.TrainedModel(1, digits_spec(provenance={field: text}), CID, ("a step is false",))
+    card = export._model_card(trained, TransformersRecipe(Task.CAUSAL_LM), "none", {})
+    page = MarkdownIt().render(card)
+    assert "<details" not in page and "<img" not in page
+
+
+def test_a_malformed_reference_is_no_failure_that_a_gateway_would_retry():
+    class Source:
+        def cat(self, *_args, **_options):
+            return JUNK
+
+    assert examples._read(Source(), str(CID), Schema("u1", (32, 32), 255, 2)) == []

@@ -1,0 +1,86 @@
+"""`job create` chooses the mode, the local steps and the codec from the model and the links."""
+
+import time
+from unittest import mock
+
+import pytest
+
+from hydra_node.compute.engine.compute import FlatModel
+from hydra_node.compute.engine.profiler import is_overhead_bound, measure
+from hydra_node.compute.optim.optimizers import Muon
+from hydra_node.compute.spec import InvalidSpecError, TrainingSpec, parse
+from hydra_node.protocol.jobs.estimate import estimate
+from hydra_node.roles.sponsor.planning.links import MIN_OUTER_STEPS, Links, exchange_seconds
+from hydra_node.roles.sponsor.planning.options import InvalidRequestError, apply_overrides
+from tests.support.training.digits import digits_samples, digits_spec
+from tests.support.training.programs import digits_program
+
+SPEC = digits_spec("data", seed=1, steps=10_007, global_batch=32, parameters=15_000)
+
+
+def chosen(links: Links, samples_per_s: float, spec: TrainingSpec = SPEC) -> TrainingSpec:
+    return parse(links.adapt(spec, samples_per_s).canonical_bytes())
+
+
+def test_a_lan_trains_synchronously_without_quantization() -> None:
+    assert chosen(Links("lan"), 100) == SPEC
+
+
+@pytest.mark.parametrize("speed", [5, 50, 400])
+def test_home_links_compute_most_of_the_time_and_send_100_times_less(speed: int) -> None:
+    spec = chosen(Links("home"), speed)
+    computing = spec.global_batch / spec.min_trainers / speed
+    assert spec.codec == "int4" and computing / (computing + exchange_seconds(spec)) > 0.9
+    assert 100 * estimate(spec, speed, 0, 1).upload_bytes < estimate(SPEC, speed, 0, 1).upload_bytes
+    assert 1 <= spec.steps * spec.global_batch / (SPEC.steps * SPEC.global_batch) < 1.05
+
+
+def test_throughput_includes_the_inner_optimizer() -> None:
+    """Validators size their windows by it, and Muon can take far longer than a small batch's gradient."""
+    program = digits_program(optimizer={"name": "muon", "lr": 0.01}, local={"steps": 8}, global_batch=32)
+    with mock.patch.object(Muon, "update", side_effect=lambda *_: time.sleep(0.05)):
+        assert measure(FlatModel.of(program), digits_samples()) < 40
+
+
+@pytest.mark.parametrize(("batch", "bound"), [(8, True), (4096, False)])
+def test_batch_sizing_is_pointless_if_the_batch_hardly_affects_the_time(batch: int, bound: bool) -> None:
+    program = digits_program(local={"steps": 2}, global_batch=2 * batch)
+    assert is_overhead_bound(FlatModel.of(program), digits_samples()) == bound
+
+
+def test_a_slow_enough_model_needs_no_local_steps() -> None:
+    assert chosen(Links("home"), 0.5) == SPEC
+
+
+@pytest.mark.parametrize("steps", [40, 59, 300, 1001])
+def test_a_short_job_keeps_enough_outer_steps(steps: int) -> None:
+    spec = chosen(Links("home"), 1e6, SPEC.model_copy(update={"steps": steps}))
+    assert spec.local and spec.steps >= MIN_OUTER_STEPS
+
+
+def test_a_very_short_job_is_synchronous_with_8_bits() -> None:
+    spec = chosen(Links("home"), 100, SPEC.model_copy(update={"steps": 39}))
+    assert (spec.local, spec.codec, spec.steps) == (None, "int8", 39)
+
+
+def test_the_sponsor_may_choose_the_local_steps() -> None:
+    assert chosen(Links("home"), 1e6).inner_steps == 477
+    assert chosen(Links("home", 64), 1e6).inner_steps == 64
+
+
+def test_more_local_steps_than_the_job_has_are_refused() -> None:
+    with pytest.raises(InvalidSpecError, match="--local-steps"):
+        Links("home", 20_000).adapt(SPEC, 100)
+
+
+def test_overrides_keep_the_planned_settings_that_they_do_not_name() -> None:
+    planned = chosen(Links("home", 64), 100)
+    spec = apply_overrides(planned, {"optimizer": {"name": "sgd"}, "local": {"lr": 0.5}, "codec": "int8"})
+    assert (spec.optimizer.name, spec.optimizer.lr) == ("sgd", planned.optimizer.lr)
+    assert spec.local and (spec.local.steps, spec.local.lr, spec.codec) == (64, 0.5, "int8")
+
+
+@pytest.mark.parametrize("overrides", [{"program": "bafy"}, {"seed": 2}, {"local": {"steps": 8}}])
+def test_overrides_cannot_contradict_the_plan(overrides: dict[str, object]) -> None:
+    with pytest.raises(InvalidRequestError, match="cannot be set directly"):
+        apply_overrides(SPEC, overrides)

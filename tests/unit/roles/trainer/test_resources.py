@@ -1,0 +1,123 @@
+"""Trainer resources and outputs: memory, availability, metrics and progress display."""
+
+import datetime
+import json
+from pathlib import Path
+from typing import Any, cast
+
+import pytest
+from rich.console import Console
+
+from hydra_node.chain.amounts import HYDRA_TOKEN
+from hydra_node.cli.console.output import Output
+from hydra_node.cli.console.training_screen import TrainingScreen
+from hydra_node.compute.engine import profiler
+from hydra_node.compute.engine.compute import FlatModel
+from hydra_node.compute.engine.metrics import Metrics
+from hydra_node.compute.engine.profiler import InsufficientMemoryError
+from hydra_node.roles.trainer.availability import Availability, InvalidTimeRangeError, TimeRange
+from tests.support.training.digits import digits_samples
+from tests.support.training.programs import digits_program
+
+DATA = digits_samples(0, 200)
+
+
+@pytest.mark.parametrize(
+    ("hours", "now", "plugged", "on_battery", "refused"),
+    [
+        ("", "12:00", True, False, False),
+        ("", "12:00", False, False, True),
+        ("", "12:00", False, True, False),
+        ("22:00-07:30", "23:10", True, False, False),
+        ("22:00-07:30", "07:29", True, False, False),
+        ("22:00-07:30", "07:30", True, False, True),
+        ("09:00-17:00", "08:59", True, False, True),
+        ("09:00-17:00", "09:00", True, False, False),
+    ],
+)
+def test_availability_follows_hours_and_battery(
+    hours: str, now: str, plugged: bool, on_battery: bool, refused: bool
+) -> None:
+    availability = Availability(TimeRange.parse(hours) if hours else None, on_battery)
+    assert bool(availability.pause_reason(datetime.time.fromisoformat(now), plugged=plugged)) is refused
+
+
+@pytest.mark.parametrize("text", ["7-9", "22:00", "25:00-07:00", "a-b", "1:00-2:00-3:00"])
+def test_invalid_time_range_is_rejected(text: str) -> None:
+    with pytest.raises(InvalidTimeRangeError, match="HH:MM-HH:MM"):
+        TimeRange.parse(text)
+
+
+def test_a_job_beyond_the_memory_limit_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
+    class Process:
+        def memory_info(self) -> Any:
+            return type("Memory", (), {"rss": 50_000_000})
+
+    monkeypatch.setattr("psutil.Process", Process)
+    program = digits_program()
+    needed = 50_000_000 + profiler.state_bytes(program.spec) + profiler.working_bytes(program)
+    assert profiler.measure(profiler.build_model_within_memory(program, "cpu", needed), DATA) > 0
+    with pytest.raises(InsufficientMemoryError, match="memory-limit"):
+        profiler.build_model_within_memory(program, "cpu", needed - 1)
+
+
+def test_throughput_excludes_warm_up(monkeypatch: pytest.MonkeyPatch) -> None:
+    clock = 0.0
+
+    class Prepared:
+        """A model that computes 1000 samples/s after a 10 s warm-up."""
+
+        program = digits_program()
+        _waits = 10.0
+
+        def gradient(self, batch: Any) -> None:
+            nonlocal clock
+            clock += self._waits + len(batch) / 1000
+            self._waits = 0.0
+
+    monkeypatch.setattr("time.perf_counter", lambda: clock)
+    assert profiler.measure(cast(FlatModel, Prepared()), DATA) == pytest.approx(1000)
+
+
+def test_metrics_are_json_lines(tmp_path: Path) -> None:
+    for step in (0, 1):
+        with Metrics(tmp_path) as metrics:
+            metrics.write({"step": step, "loss": 0.5 - step / 4, "digest": "ab"})
+    lines = [json.loads(line) for line in (tmp_path / "metrics.jsonl").read_text().splitlines()]
+    assert [(line["step"], line["loss"]) for line in lines] == [(0, 0.5), (1, 0.25)]
+
+
+@pytest.mark.skipif(not Path("/dev/full").exists(), reason="this system has no disk that is always full")
+def test_full_disk_only_disables_metrics(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    (tmp_path / "metrics.jsonl").symlink_to("/dev/full")
+    with Metrics(tmp_path) as metrics:
+        for step in (0, 1):
+            metrics.write({"step": step, "loss": 0.5})
+    assert caplog.text.count("metrics are disabled") == 1
+
+
+def test_screen_shows_progress() -> None:
+    console = Console(force_terminal=True, width=120, record=True, file=open("/dev/null", "w"))  # noqa: PTH123, SIM115
+    with TrainingScreen(Output(False), HYDRA_TOKEN, console) as screen:
+        screen.report("joined", "joined job 2", {"job": 2, "steps": 300, "rate_wei": 10**16})
+        fields = {"step": 9, "loss": 0.25, "share": 40, "samples": 120, "peers": 3, "samples_per_s": 900.0}
+        screen.report("step", "", fields | {"credited": 400})
+    shown = console.export_text()
+    for part in ("joined job 2", "10 of 300", "0.2500", "40 of 120", "4 HYDRA"):
+        assert part in shown
+
+
+def test_progress_is_logged_without_a_terminal(capsys: pytest.CaptureFixture[str]) -> None:
+    with TrainingScreen(Output(False), HYDRA_TOKEN, Console(force_terminal=False)) as screen:
+        screen.report("joined", "", {"steps": 100, "rate_wei": 1})
+        for step in range(5):
+            screen.report("step", "", {"step": step, "loss": 0.5})
+    [line] = capsys.readouterr().out.splitlines()
+    assert line.startswith("step 1 of 100, loss 0.5000")
+
+
+def test_progress_counts_local_steps(capsys: pytest.CaptureFixture[str]) -> None:
+    with TrainingScreen(Output(False), HYDRA_TOKEN, Console(force_terminal=False)) as screen:
+        screen.report("joined", "", {"steps": 4, "local_steps": 25, "rate_wei": 1})
+        screen.report("step", "", {"step": 1})
+    assert capsys.readouterr().out.startswith("step 50 of 100,")

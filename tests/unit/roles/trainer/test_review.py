@@ -1,0 +1,52 @@
+"""A trainer checks each proposed result against the certified steps, while it can still be appealed."""
+
+from collections import Counter
+from pathlib import Path
+from unittest.mock import MagicMock
+
+import pytest
+
+from hydra_node.chain.amounts import HYDRA_TOKEN
+from hydra_node.chain.bindings.events import Certified, ResultProposed, RoundOpened
+from hydra_node.chain.bindings.structs import Certificate, Result
+from hydra_node.protocol import settlements
+from hydra_node.roles.trainer import review
+from hydra_node.roles.trainer.agent import Trainer, TrainerOptions
+from tests.support.events import FakeHistory, make_event
+
+ME = "0x" + "A1" * 20
+RATE, SAMPLES, STEPS = 10**16, 300, 20
+
+
+@pytest.mark.parametrize(
+    ("steps", "paid", "penalties", "problem"),
+    [
+        (STEPS, SAMPLES * RATE, [3 << 160], ""),
+        (STEPS, SAMPLES * RATE, [3 << 160 | int(ME, 16)], "slashes this trainer"),
+        (STEPS, RATE, [], "instead of 3 HYDRA"),
+        (STEPS - 1, SAMPLES * RATE, [], "pays for 19 of 20 certified steps"),
+    ],
+)
+async def test_an_adverse_result_is_reported_with_the_command_to_appeal(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path, steps: int, paid: int, penalties: list[int], problem: str
+) -> None:
+    history = FakeHistory(
+        make_event(Certified, block=1, job_id=7, certificate=Certificate(STEPS, b"", b"", "")),
+        make_event(RoundOpened, block=2, job_id=7, round=1),
+        make_event(Certified, block=3, job_id=7, certificate=Certificate(2 * STEPS, b"", b"", "")),
+    )
+    client = MagicMock(currency=HYDRA_TOKEN, address=ME, history=history)
+    client.training.terms().rate_per_sample = RATE
+    document = settlements.SettlementDocument([{"account": ME, "cumulative": paid}], steps=steps)
+    monkeypatch.setattr(settlements, "read", lambda *_: document)
+    monkeypatch.setattr(review, "certified_samples", lambda *_: Counter(me=SAMPLES))
+    warnings: list[str] = []
+    trainer = Trainer(
+        MagicMock(peer_id="me"), client, TrainerOptions(tmp_path), lambda *event: warnings.append(event[1])
+    )
+
+    result = Result(bytes(32), paid, last=False, penalties=penalties, evidence_cid="")
+    await trainer._review(make_event(ResultProposed, job_id=7, round=1, result=result, appeal_end=1000))
+
+    assert len(warnings) == bool(problem)
+    assert all(problem in warning and "verify 7 --appeal" in warning for warning in warnings)

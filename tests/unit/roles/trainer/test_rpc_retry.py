@@ -1,0 +1,88 @@
+"""A trainer keeps waiting for its reward through an RPC outage."""
+
+from __future__ import annotations
+
+import asyncio
+import selectors
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+
+from hydra_node.chain.bindings.events import JobUpdated
+from hydra_node.chain.events.base import E
+from hydra_node.chain.events.store import EventStore
+from hydra_node.chain.rpc.errors import RpcUnavailableError
+from hydra_node.roles.trainer.agent import Trainer, TrainerOptions
+from hydra_node.roles.trainer.reporting import Reporter
+from tests.support.events import make_event
+
+OUTAGE_SECONDS = 600.0
+SPEED = 500
+
+
+class FastSelector(selectors.DefaultSelector):
+    """A selector whose timeouts are divided by `SPEED`."""
+
+    def select(self, timeout: float | None = None) -> Any:
+        return super().select(timeout and timeout / SPEED)
+
+
+class FastLoop(asyncio.SelectorEventLoop):
+    """An event loop that runs `SPEED` times as fast as wall time."""
+
+    def __init__(self) -> None:
+        super().__init__(FastSelector())
+
+    def time(self) -> float:
+        return super().time() * SPEED
+
+
+class Chain:
+    """A chain that is unavailable for the first `OUTAGE_SECONDS` of event loop time."""
+
+    def __init__(self) -> None:
+        self._loop = asyncio.get_running_loop()
+        self._back_at = self._loop.time() + OUTAGE_SECONDS
+
+    def answer(self) -> None:
+        if self._loop.time() < self._back_at:
+            raise RpcUnavailableError("no endpoint answered")
+
+
+class History(EventStore):
+    """An event store in which every job is settled."""
+
+    def __init__(self, chain: Chain) -> None:
+        self._chain = chain
+        self._read = False
+
+    def refresh(self) -> None:
+        self._chain.answer()
+        self._read = True
+
+    def find(self, kind: type[E], /, *, final: bool = False, **values: Any) -> list[E]:
+        if kind is JobUpdated:
+            values["job"] = SimpleNamespace(ended_at=1)
+        return [make_event(kind, **values)] if self._read else []
+
+
+def report_to(reported: list[tuple[str, str]]) -> Reporter:
+    return lambda kind, text, _facts: reported.append((kind, text))
+
+
+def make_trainer(folder: Path, reported: list[tuple[str, str]], history: History) -> Trainer:
+    rpc = SimpleNamespace(w3=SimpleNamespace(eth=SimpleNamespace(get_block=lambda _: {"timestamp": 0})))
+    stub: Any = SimpleNamespace(history=history, rpc=rpc, deployment=SimpleNamespace(address=lambda _name: "0x"))
+    options = TrainerOptions(folder)
+    return Trainer(stub, stub, options, report_to(reported))
+
+
+def test_settlement_wait_survives_an_outage(tmp_path: Path) -> None:
+    reported: list[tuple[str, str]] = []
+
+    async def wait() -> None:
+        await make_trainer(tmp_path, reported, History(Chain()))._await_end(7)
+
+    with asyncio.Runner(loop_factory=FastLoop) as runner:
+        runner.run(wait())
+    assert {kind for kind, _ in reported} == {"chain_unavailable"}

@@ -1,0 +1,74 @@
+"""A session's journal, and its wait for a certificate before it exits."""
+
+import errno
+from collections.abc import Iterator
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+from unittest.mock import MagicMock
+
+import pytest
+
+from hydra_node.chain.bindings.structs import Attempt, Certificate
+from hydra_node.compute.engine.workload import TrainingWorkload
+from hydra_node.protocol.jobs.head import Certification, Head, Restart
+from hydra_node.protocol.jobs.journal import Journal, step_file
+from hydra_node.roles.trainer import session as sessions
+from hydra_node.roles.trainer.monitor import JobMonitor
+from hydra_node.roles.trainer.session import TrainingSession
+from tests.support.training.digits import digits_samples
+from tests.support.training.in_process_swarm import one_step
+from tests.support.training.programs import digits_program
+
+BEGUN = Head(restarts=(Restart(0, Attempt([], [], 0)),))
+
+
+@pytest.fixture
+def session(tmp_path: Path) -> TrainingSession:
+    """A session in the first attempt."""
+    monitor = JobMonitor(MagicMock(), 7, lambda *_: None)
+    monitor.head = BEGUN
+    job: Any = SimpleNamespace(job_id=7, spec=digits_program(steps=12, segment_steps=4, global_batch=20).spec)
+    session = TrainingSession(MagicMock(peer_id="a"), monitor, job, tmp_path, samples_per_s=100)
+    session._attempt = 1
+    return session
+
+
+@pytest.fixture
+def workload(session: TrainingSession) -> Iterator[TrainingWorkload]:
+    """A workload whose steps the session records."""
+    program = digits_program(**session._job.spec.model_dump())
+    with TrainingWorkload(program, digits_samples(0, 100), "a") as workload:
+        workload.on_applied = lambda step, state: session._record(1, MagicMock(lineage=()), step, state)
+        yield workload
+
+
+async def test_training_continues_when_the_disk_is_full(
+    workload: TrainingWorkload, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    await one_step(0, {"a": workload}, {})
+    with monkeypatch.context() as patch:
+        patch.setattr(Journal, "write", MagicMock(side_effect=OSError(errno.ENOSPC, "No space left on device")))
+        for step in (1, 2):
+            await one_step(step, {"a": workload}, {})
+    await one_step(3, {"a": workload}, {})
+    assert [step for step in range(4) if (tmp_path / "journal" / step_file(step)).exists()] == [0, 3]
+    assert caplog.text.count("cannot write the journal") == 1
+
+
+async def test_a_step_of_an_abandoned_attempt_is_not_journaled(
+    session: TrainingSession, workload: TrainingWorkload, tmp_path: Path
+) -> None:
+    session._attempt = 2
+    await one_step(0, {"a": workload}, {})
+    assert not (tmp_path / "journal" / step_file(0)).exists()
+
+
+async def test_the_last_member_hands_over_only_once_its_steps_are_certified(
+    session: TrainingSession, workload: TrainingWorkload, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(sessions, "HANDOVER_SECONDS", 0)
+    await one_step(0, {"a": workload}, {})
+    assert not await session.hand_over()
+    session._monitor.head = Head(BEGUN.restarts, (Certification(1, 0, Certificate(1, b"", b"", ""), 1),))
+    assert await session.hand_over()

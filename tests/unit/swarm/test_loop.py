@@ -1,0 +1,37 @@
+"""LoopWorkload's behavior when the training loop is interrupted mid-step."""
+
+import asyncio
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+import torch
+
+from hydra_node import SwarmJob
+from hydra_node.swarm.errors import TrainingInterruptedError
+from hydra_node.swarm.loop import LoopWorkload
+from hydra_node.swarm.model import LoopModel, Update
+from hydra_node.swarm.ranks import Ranks
+
+
+async def test_interrupted_step_cannot_be_checkpointed(monkeypatch: pytest.MonkeyPatch) -> None:
+    optimizer = torch.optim.SGD(torch.nn.Linear(2, 1).parameters(), lr=0.1)
+    model = LoopModel(SwarmJob("interrupted", 1, 4), Update((optimizer,), (), None, None), {}, ())
+    workload = LoopWorkload(model, "me", Ranks())
+
+    def stopped(vector: object) -> None:
+        raise KeyboardInterrupt
+
+    monkeypatch.setattr(model, "adopt", stopped)
+    start: Any = SimpleNamespace(record=SimpleNamespace(step=0, samples=(1,)), vector=None)
+    applying = asyncio.ensure_future(workload.apply(start))
+    await asyncio.sleep(0)
+    with pytest.raises(KeyboardInterrupt):
+        workload.next_local_batch()
+    applying.cancel()
+    copying = asyncio.ensure_future(workload.state())
+    await asyncio.sleep(0)
+    workload.end()
+    assert workload.next_local_batch() is None
+    with pytest.raises(TrainingInterruptedError):
+        await copying

@@ -1,0 +1,90 @@
+"""Whatever a function does in a sandbox, its caller goes on and no process is left behind."""
+
+import asyncio
+import contextlib
+import sys
+from collections.abc import Callable
+from functools import partial
+from pathlib import Path
+
+import psutil
+import pytest
+
+from hydra_node.errors import HydraError, UnsupportedModelError
+from hydra_node.system.sandbox import process, wire
+from hydra_node.system.sandbox.process import CouldNotCheckError, Limits, Sandbox
+from tests.support import sandbox as hostile
+from tests.support.paths import ROOT
+from tests.support.validator.validators import eventually
+
+AMPLE = Limits(300, 2**31)
+
+
+@pytest.fixture(autouse=True)
+def spare_the_warm_children(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(process, "_idle", [])
+
+
+@pytest.mark.parametrize(
+    ("function", "limits", "reason"),
+    [
+        (hostile.hang, AMPLE._replace(seconds=0.1), "more than 0 s"),
+        (hostile.exhaust_memory, AMPLE._replace(memory=10**8), "more than 100 MB"),
+        (hostile.crash, AMPLE, "ended with status"),
+        (hostile.fail_to_allocate, AMPLE, "MemoryError"),
+        (hostile.lie_about_type, AMPLE, "malformed reply"),
+    ],
+)
+async def test_a_failure_ends_the_child(function: Callable[[], object], limits: Limits, reason: str) -> None:
+    with Sandbox() as sandbox:
+        child = await sandbox.call(partial(hostile.process_id), AMPLE)
+        with pytest.raises(CouldNotCheckError, match=reason):
+            await sandbox.call(partial(function), limits)
+        assert not psutil.pid_exists(child)
+
+
+async def test_a_verdict_keeps_the_child_and_canceling_replaces_it(tmp_path: Path) -> None:
+    with Sandbox() as sandbox:
+        child = await sandbox.call(partial(hostile.process_id), AMPLE)
+        with pytest.raises(UnsupportedModelError, match="too odd; choose another"):
+            await sandbox.call(partial(hostile.reject, "too odd"), AMPLE)
+    with Sandbox() as sandbox:
+        assert await sandbox.call(partial(hostile.process_id), AMPLE) == child
+        hanging = asyncio.create_task(sandbox.call(partial(hostile.hang_after_creating, str(tmp_path / "x")), AMPLE))
+        await eventually((tmp_path / "x").exists, "the hang")
+        hanging.cancel()
+        assert await sandbox.call(partial(hostile.process_id), AMPLE) != child
+        assert hanging.cancelled() and not psutil.pid_exists(child)
+
+
+def test_a_child_inherits_no_secret(monkeypatch: pytest.MonkeyPatch) -> None:
+    for name in ("HYDRA_PASSWORD", "HYDRA_PASSWORD_FILE", "HYDRA_RPC", "HF_TOKEN"):
+        monkeypatch.setenv(name, "secret")
+    assert "secret" not in process.call_once(partial(hostile.environment), AMPLE).values()
+
+
+def test_a_reply_can_name_only_an_error() -> None:
+    forged = wire.Raised([("os", "system"), ("subprocess", "Popen"), ("antigravity", "x")], "true", "", "")
+    assert type(forged.error()) is HydraError and "antigravity" not in sys.modules
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="elsewhere, a busy orphan lives until its time limit")
+async def test_a_hung_child_dies_with_its_killed_parent(tmp_path: Path) -> None:
+    program = f"""
+import functools, sys
+sys.path.append({str(ROOT)!r})
+from hydra_node.system.sandbox.process import Limits, call_once
+from tests.support.sandbox import hang_after_creating
+call_once(functools.partial(hang_after_creating, sys.argv[1]), Limits(300, 2**31))
+"""
+    with psutil.Popen([sys.executable, "-c", program, str(tmp_path / "x")]) as parent:
+        await eventually((tmp_path / "x").exists, "the hang")
+        (child,) = parent.children()
+        parent.kill()
+
+    def has_ended() -> bool:
+        with contextlib.suppress(psutil.NoSuchProcess):
+            return child.status() == psutil.STATUS_ZOMBIE
+        return True
+
+    await eventually(has_ended, "the end of the child", seconds=30)

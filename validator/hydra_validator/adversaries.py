@@ -1,0 +1,83 @@
+"""Byzantine validators, used by tests and devnets to show that misbehavior is detected and unprofitable."""
+
+import asyncio
+from dataclasses import replace
+from typing import Any
+
+from hydra_node.chain.abi.reverts import RevertedError
+from hydra_node.chain.bindings.events import BallotCommitted, BallotRevealed, ResultProposed, TrainerJoined, VoteOpened
+from hydra_node.chain.bindings.structs import Ballot
+from hydra_node.chain.rewards.tree import Reward, RewardTree
+from hydra_node.errors import HydraError
+from hydra_node.ipfs.ipld.cid import Cid
+from hydra_validator.committee.agent import JobAgent
+from hydra_validator.committee.judge import Inputs, Proposal
+
+DEAD_CID = "bafyrei" + "a" * 52
+
+
+class CopyCommitment(JobAgent):
+    """Copies another validator's commitment, which it then cannot reveal."""
+
+    async def _commit(self, opened: VoteOpened) -> None:
+        vote_id = opened.vote_id
+        for other in self._history.find(BallotCommitted, vote_id=vote_id)[:1]:
+            if await self._send(self._client.voting, "commit", vote_id, other.commitment):
+                self._report("committed", "copied a commitment", opened)
+
+    async def _reveal(self, opened: VoteOpened) -> None:
+        vote_id = opened.vote_id
+        for other in self._history.find(BallotRevealed, vote_id=vote_id)[:1]:
+            try:
+                await self._send(self._client.voting, "reveal", vote_id, other.ballot, bytes(32))
+            except RevertedError as error:
+                self._announce("reveal_refused", str(error), opened, error=error.error_name)
+
+    async def _review(self, proposed: ResultProposed) -> None:
+        """Check nothing."""
+
+
+class FalseResult(JobAgent):
+    """Awards all rewards to itself and accuses every trainer."""
+
+    async def _ballot(self, inputs: Inputs, contested: Proposal | None) -> Ballot:
+        honest, ipfs = await super()._ballot(inputs, None), self._judge.services.host.ipfs
+        tree = RewardTree(
+            self._job_id, [Reward(self._me.lower(), self._job.reward - self._job.validator_fee, bytes(32))]
+        )
+        document: Any = await asyncio.to_thread(ipfs.get_node, Cid.parse(honest.result.evidence_cid))
+        document.update(leaves=tree.leaves(), total=str(tree.total))
+        cid = await asyncio.to_thread(ipfs.put_node, document)
+        accused = [int(event.trainer, 16) for event in self._find(TrainerJoined)]
+        forged = replace(honest.result, root=tree.root, total=tree.total, penalties=accused, evidence_cid=str(cid))
+        return replace(honest, result=forged)
+
+
+class DeadEvidence(JobAgent):
+    """Votes for the correct rewards with an evidence document that does not exist."""
+
+    async def _ballot(self, inputs: Inputs, contested: Proposal | None) -> Ballot:
+        honest = await super()._ballot(inputs, contested)
+        return replace(honest, result=replace(honest.result, evidence_cid=DEAD_CID))
+
+
+class Lazy(JobAgent):
+    """Votes as if it had guessed the correct result, and therefore has to guess the witness."""
+
+    async def _ballot(self, inputs: Inputs, contested: Proposal | None) -> Ballot:
+        return replace(await super()._ballot(inputs, contested), witness=0)
+
+
+ADVERSARIES = {
+    "copy-commitment": CopyCommitment,
+    "false-result": FalseResult,
+    "dead-evidence": DeadEvidence,
+    "lazy": Lazy,
+}
+
+
+def validator_class(name: str) -> type[JobAgent]:
+    """Return the agent that `hydra-validator run --adversary name` runs."""
+    if name not in ADVERSARIES:
+        raise HydraError(f"unknown adversary {name!r}", expected=f"one of {', '.join(ADVERSARIES)}")
+    return ADVERSARIES[name]
