@@ -36,8 +36,8 @@ from hydra_node.compute.engine.workload import StepReport, TrainingWorkload, Wor
 from hydra_node.compute.exact.seeding import seeded
 from hydra_node.compute.spec import UNKNOWN_DIGEST, TrainingSpec, make
 from hydra_node.p2p.host import Host
-from hydra_node.roles.sponsor.planning import networks, packaging
-from hydra_node.roles.sponsor.planning.recipe import Network
+from hydra_node.roles.sponsor import networks, packaging
+from hydra_node.roles.sponsor.recipe import Network
 from hydra_node.system import allocator
 
 TRAINERS = 4

@@ -22,7 +22,7 @@ from sklearn.metrics import roc_auc_score
 from benchmarks.support import hate_speech, result
 from hydra_node.protocol.scoring_models import files
 from hydra_node.protocol.scoring_models.models import SafetyModel
-from hydra_node.roles.sponsor.planning.base_model import locate
+from hydra_node.roles.sponsor.base_model import locate
 from hydra_node.system import allocator
 from hydra_validator.scoring.encoders import decode_text
 

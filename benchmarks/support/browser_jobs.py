@@ -12,10 +12,10 @@ from hydra_node.compute.data.samples import Samples
 from hydra_node.compute.engine.program import Program, load_program
 from hydra_node.compute.exact.seeding import seeded
 from hydra_node.compute.spec import UNKNOWN_DIGEST, make
-from hydra_node.roles.sponsor.planning import base_model, networks, trainable
-from hydra_node.roles.sponsor.planning.losses import IGNORE_INDEX
-from hydra_node.roles.sponsor.planning.packaging import Loss, package
-from hydra_node.roles.sponsor.planning.recipe import Network, Task, TransformersRecipe
+from hydra_node.roles.sponsor import base_model, networks
+from hydra_node.roles.sponsor.losses import IGNORE_INDEX
+from hydra_node.roles.sponsor.packaging import Loss, package
+from hydra_node.roles.sponsor.recipe import Network, Task, TransformersRecipe
 from hydra_node.roles.sponsor.tasks.causal_lm import language_modeling_loss
 from hydra_node.roles.sponsor.tasks.image_classification import ImageClassificationLoss
 from hydra_node.roles.sponsor.tasks.text import PADDING
@@ -56,7 +56,7 @@ def pretrained_program(folder: Path, pretrained: Pretrained) -> Program:
     labels = [] if recipe.task is Task.CAUSAL_LM else [f"class {number}" for number in range(CLASSES)]
     model = base_model.load(weights, recipe.task, labels, 1, lambda _note: None)
     with seeded(1):
-        module = trainable.select_trainable(model, recipe).eval()
+        module = base_model.select_trainable(model, recipe).eval()
 
     if recipe.task is Task.IMAGE_CLASSIFICATION:
         pixels = Feed(name="input", dtype="float32", shape=(3, length, length))

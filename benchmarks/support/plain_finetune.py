@@ -17,7 +17,7 @@ from hydra_node.cli.demo.finetune_job import JobData
 from hydra_node.compute.spec import AdamWSpec
 from hydra_node.datasets import images
 from hydra_node.datasets.columns import Row, with_role
-from hydra_node.roles.sponsor.planning.recipe import Task
+from hydra_node.roles.sponsor.recipe import Task
 
 IGNORE = -100
 MICRO_BATCH = 32

@@ -25,11 +25,10 @@ from hydra_node.errors import UnsupportedModelError
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.p2p import event_loop
 from hydra_node.protocol.jobs.job import load_spec, open_program
-from hydra_node.roles.sponsor import export
-from hydra_node.roles.sponsor.planning import custom
-from hydra_node.roles.sponsor.planning.draft import Draft
-from hydra_node.roles.sponsor.planning.options import TrainingOptions
-from hydra_node.roles.sponsor.planning.packaging import Loss
+from hydra_node.roles.sponsor import custom, export
+from hydra_node.roles.sponsor.draft import Draft
+from hydra_node.roles.sponsor.options import TrainingOptions
+from hydra_node.roles.sponsor.packaging import Loss
 
 T = TypeVar("T")
 

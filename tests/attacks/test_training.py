@@ -21,7 +21,7 @@ from hydra_node.protocol.jobs.final_checkpoint import audit_warnings
 from hydra_node.protocol.jobs.registration import stake_up_to
 from hydra_node.protocol.jobs.segments import encode_segment
 from hydra_node.roles.adversaries.gradients import Adversary
-from hydra_node.roles.sponsor.planning.options import AUDIT_RATE
+from hydra_node.roles.sponsor.options import AUDIT_RATE
 from hydra_validator.adversaries import DeadEvidence, FalseResult, Lazy
 from tests.attacks.accounts import close_accounts, first_false_step
 from tests.support.chain.committee import form_committee, make_move

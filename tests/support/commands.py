@@ -18,7 +18,7 @@ from sklearn.datasets import load_digits
 from hydra_node.chain.contracts.client import ChainClient, connect
 from hydra_node.chain.wallet.keystore import WalletStore
 from hydra_node.datasets import items
-from hydra_node.datasets.dataset import Entry, Manifest
+from hydra_node.datasets.campaign_manifest import Entry, Manifest
 from hydra_node.devnet import network_file
 from hydra_node.ipfs.blockstore.store import BlockStore
 from hydra_node.ipfs.ipld import dag, unixfs

@@ -22,9 +22,9 @@ import numpy as np
 from cachetools import LRUCache, cached
 from numpy.typing import NDArray
 
-from hydra_node.datasets import dataset, features, items, records
+from hydra_node.datasets import campaign_manifest, features, items, records
+from hydra_node.datasets.campaign_manifest import ContentSource, KeyLookup, no_keys
 from hydra_node.datasets.columns import MAX_ROW_BYTES, Column, Row, check_columns, to_node, with_role
-from hydra_node.datasets.dataset import ContentSource, KeyLookup, no_keys
 from hydra_node.datasets.errors import InvalidDataError, MalformedManifestError
 from hydra_node.ipfs.ipld import dag, unixfs
 from hydra_node.ipfs.ipld.cid import Cid
@@ -136,10 +136,10 @@ def open_dataset(ipfs: ContentSource, cid: Cid, *, get_keys: KeyLookup = no_keys
     Raises:
         MalformedManifestError: `cid` is not a valid dataset.
     """
-    node = dataset.fetch_node(ipfs, cid)
+    node = campaign_manifest.fetch_node(ipfs, cid)
     if isinstance(node, dict) and node.get("format") == _FORMAT:
         return _ParquetDataset(ipfs, cid, node)
-    return CampaignDataset(ipfs, cid, dataset.Manifest.from_node(node), get_keys)
+    return CampaignDataset(ipfs, cid, campaign_manifest.Manifest.from_node(node), get_keys)
 
 
 def write(ipfs: IpfsClient, columns: Sequence[Column], rows: Iterable[Row], *, license_name: str) -> Cid:
@@ -239,7 +239,9 @@ class _ParquetDataset(Dataset):
 class CampaignDataset(Dataset):
     """A campaign's accepted items. Each submission is verified once and spooled to an anonymous temporary file."""
 
-    def __init__(self, content: ContentSource, cid: Cid, manifest: dataset.Manifest, get_keys: KeyLookup) -> None:
+    def __init__(
+        self, content: ContentSource, cid: Cid, manifest: campaign_manifest.Manifest, get_keys: KeyLookup
+    ) -> None:
         self.cid, self.manifest, self.license_name = cid, manifest, manifest.licence
         self.declared_columns = items.columns_of(manifest.schema, manifest.columns)
         self._width = items.item_bytes(manifest.schema)
@@ -284,7 +286,9 @@ class CampaignDataset(Dataset):
 
     def _fetch(self, entry: int) -> list[int]:
         """Spool a submission's features and return its labels."""
-        found = dataset.load_entry(self._content, self.manifest.schema, self.manifest.entries[entry], self._get_keys)
+        found = campaign_manifest.load_entry(
+            self._content, self.manifest.schema, self.manifest.entries[entry], self._get_keys
+        )
         with self._lock:
             self._spool.seek(self._starts[entry] * self._width)
             self._spool.writelines(item.features for item in found)

@@ -18,9 +18,9 @@ from hydra_node.chain.contracts import actions
 from hydra_node.compute.spec import TrainingSpec
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.p2p.host import Host
-from hydra_node.roles.sponsor.inference import load_exported
-from hydra_node.roles.sponsor.planning import planner
-from hydra_node.roles.sponsor.planning.options import TrainingOptions
+from hydra_node.roles.sponsor import planner
+from hydra_node.roles.sponsor.networks import load_exported
+from hydra_node.roles.sponsor.options import TrainingOptions
 from tests.browser.dashboard.test_dashboard import TIMEOUT_MS
 from tests.support.browser import (
     AXE,

@@ -18,7 +18,7 @@ import pytest
 from hydra_node.chain.wallet.keystore import Kdf, WalletStore
 from hydra_node.chain.wallet.secrets import SecretStore
 from hydra_node.datasets import items, sealing
-from hydra_node.datasets.dataset import Manifest
+from hydra_node.datasets.campaign_manifest import Manifest
 from hydra_node.datasets.features import to_features
 from hydra_node.datasets.sharded import open_dataset
 from hydra_node.ipfs.blockstore.store import BlockStore

@@ -7,11 +7,11 @@ import pytest
 
 from hydra_node.cli.console.dataset_source import offline_ipfs
 from hydra_node.cli.console.node_options import StoreOptions
-from hydra_node.datasets import local
+from hydra_node.datasets import importing
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.protocol.jobs.job import open_program, open_samples
-from hydra_node.roles.sponsor.planning import planner
-from hydra_node.roles.sponsor.planning.options import TrainingOptions
+from hydra_node.roles.sponsor import planner
+from hydra_node.roles.sponsor.options import TrainingOptions
 
 TURNS = [{"role": "user", "content": "hi"}, {"role": "assistant", "content": "hello"}]
 ROWS = {
@@ -39,7 +39,7 @@ def test_the_baseline_matches_the_job(tmp_path: Path, kind: str) -> None:
     file.write_text("\n".join(map(json.dumps, ROWS[kind])))
     options = TrainingOptions(lora=2, steps=1, batch=2, max_length=64, validation_split=0.1)
     with offline_ipfs(StoreOptions(data_dir=tmp_path)) as ipfs:
-        source = local.create(ipfs, str(file), ReadOptions(), license_name="none", report=print)
+        source = importing.create(ipfs, str(file), ReadOptions(), license_name="none", report=print)
         spec = planner.store(ipfs, planner.draft(ipfs, str(base), source, options, print), options)
         data = read_job(ipfs, spec, Outcome(1, [], {}), initial)
         _, held_out = open_samples(ipfs, open_program(ipfs, spec)).split(spec)

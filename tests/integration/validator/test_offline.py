@@ -16,7 +16,7 @@ from safetensors.numpy import load_file
 from hydra_node.chain.bindings.events import JobEnded
 from hydra_node.chain.contracts import lifecycle
 from hydra_node.chain.wallet.secrets import SecretStore
-from hydra_node.datasets import dataset
+from hydra_node.datasets import campaign_manifest
 from hydra_node.ipfs.blockstore import tags
 from hydra_node.ipfs.blockstore.store import BlockStore
 from hydra_node.ipfs.kubo.client import IpfsClient
@@ -28,7 +28,7 @@ from hydra_node.protocol.jobs.final_checkpoint import pin_model
 from hydra_node.protocol.jobs.job import load
 from hydra_node.protocol.settlements import ResultUnavailableError
 from hydra_node.roles.contributor.submit import prepare
-from hydra_node.roles.sponsor.sponsor import Sponsor
+from hydra_node.roles.sponsor.funding import Sponsor
 from tests.support.chain.committee import skip_time
 from tests.support.commands import save
 from tests.support.ipfs.server import serving
@@ -120,7 +120,7 @@ async def test_a_sealed_campaign_completes_without_its_sponsor_and_contributors(
     await eventually(lambda: len(ring.all()) == 1, "the destruction of the revoked keys", 60)
     async with online(world, "host") as host:
         cid = await Sponsor(host, client, quiet).build_dataset(campaign.id)
-        (entry,) = (await asyncio.to_thread(dataset.load_manifest, host.ipfs, cid)).entries
+        (entry,) = (await asyncio.to_thread(campaign_manifest.load_manifest, host.ipfs, cid)).entries
     assert entry.submission == honest and len(entry.accepted) > 40
 
     skip_time(client, (lifecycle.RETENTION_DAYS + 1) * 86_400)

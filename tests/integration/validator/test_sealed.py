@@ -17,7 +17,7 @@ import pytest
 
 from hydra_node.chain.wallet.secrets import SecretStore
 from hydra_node.cli.console.node_options import NodeOptions
-from hydra_node.datasets import dataset, sealing
+from hydra_node.datasets import campaign_manifest, sealing
 from hydra_node.datasets.errors import KeyMissingError
 from hydra_node.datasets.items import pack
 from hydra_node.p2p.host import Host
@@ -27,7 +27,7 @@ from hydra_node.protocol.campaigns.policy import CampaignPolicy, ItemSchema
 from hydra_node.protocol.campaigns.reading import read_items
 from hydra_node.roles.contributor.revocation import forget_submission
 from hydra_node.roles.contributor.submit import Submitter, prepare
-from hydra_node.roles.sponsor.sponsor import Sponsor
+from hydra_node.roles.sponsor.funding import Sponsor
 from tests.support.chain.committee import skip_time
 from tests.support.ipfs.datasets import load
 from tests.support.validator.validators import OFFER, TERMS, World, digits_files, eventually, quiet, running_world
@@ -71,7 +71,7 @@ async def test_validators_decrypt_all_items_and_the_sponsor_only_accepted_ones(w
         assert await asyncio.to_thread(forget_submission, contributor, own.directory, secrets, submission) == 1
         cid = await sponsor.build_dataset(campaign)
 
-        manifest = await asyncio.to_thread(dataset.load_manifest, host.ipfs, cid)
+        manifest = await asyncio.to_thread(campaign_manifest.load_manifest, host.ipfs, cid)
         (entry,) = manifest.entries
         payload = await asyncio.to_thread(host.ipfs.cat, entry.payload)
         assert sealing.is_sealed(payload)

@@ -7,8 +7,8 @@ from typing import NamedTuple
 import numpy as np
 from PIL import Image
 
-from hydra_node.datasets import features, local, sharded
-from hydra_node.datasets.dataset import Entry
+from hydra_node.datasets import features, importing, sharded
+from hydra_node.datasets.campaign_manifest import Entry
 from hydra_node.datasets.items import Item, Schema
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.ipfs.errors import ContentNotFoundError
@@ -67,7 +67,7 @@ def picture(color="red", size=(8, 8), mode="RGB", kind="PNG") -> bytes:
 def create(source, **options) -> tuple[sharded.Dataset, str]:
     """Return the dataset created from `source` and the text that was reported."""
     ipfs, lines = Memory(), []
-    cid = local.create(ipfs, str(source), ReadOptions(**options), license_name="MIT", report=lines.append)
+    cid = importing.create(ipfs, str(source), ReadOptions(**options), license_name="MIT", report=lines.append)
     return sharded.open_dataset(ipfs, cid), "\n".join(lines)
 
 

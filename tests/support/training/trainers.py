@@ -23,7 +23,7 @@ from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.tx.sender import Sender
 from hydra_node.chain.wallet.keystore import Wallet
 from hydra_node.compute.spec import TrainingSpec
-from hydra_node.datasets import dataset, items
+from hydra_node.datasets import campaign_manifest, items
 from hydra_node.devnet import chains
 from hydra_node.devnet.embedded.accounts import dev_accounts
 from hydra_node.ipfs.blockstore.store import BlockStore
@@ -167,7 +167,7 @@ class World:
         count = len(images)
         schema = items.Schema("u1", images.shape[1:], scale, 10)
         payload = items.pack(schema, items.from_arrays(schema, images, labels))
-        entry = dataset.Entry(
+        entry = campaign_manifest.Entry(
             payload=self.host.ipfs.add(payload),
             contributor=wallet(7).address,
             submission=1,
@@ -176,7 +176,7 @@ class World:
             accepted=tuple(range(count)),
             scores=(64,) * count,
         )
-        manifest = dataset.Manifest(schema=schema, licence="CC0-1.0", rule="all", entries=(entry,))
+        manifest = campaign_manifest.Manifest(schema=schema, licence="CC0-1.0", rule="all", entries=(entry,))
         return str(self.host.ipfs.put_node(manifest.to_node()))
 
     def open_job(

@@ -20,7 +20,7 @@ from hydra_node.chain.rpc.clock import chain_time
 from hydra_node.chain.wallet.secrets import SecretStore
 from hydra_node.compute.engine.state import TrainState
 from hydra_node.compute.engine.workload import FaultInjector, Observer, WorkerOptions
-from hydra_node.datasets import dataset, items
+from hydra_node.datasets import campaign_manifest, items
 from hydra_node.p2p.host import Host
 from hydra_node.p2p.tasks import TaskOwner
 from hydra_node.protocol import settlements
@@ -61,12 +61,14 @@ def publish_dataset(host: Host, file: Path) -> str:
     with np.load(file) as arrays:
         found = items.from_arrays(SCHEMA, arrays["X"], arrays["y"])
     payload = host.ipfs.add(items.pack(SCHEMA, found))
-    entry = dataset.Entry(
+    entry = campaign_manifest.Entry(
         payload=payload, contributor="0x" + "00" * 20, submission=1, licence_hash=bytes(32), consent_hash=bytes(32),
         accepted=tuple(range(len(found))), scores=(1,) * len(found),
     )  # fmt: skip
     return str(
-        dataset.save(host.ipfs, dataset.Manifest(schema=SCHEMA, licence="CC0-1.0", rule="test", entries=(entry,)))
+        campaign_manifest.save(
+            host.ipfs, campaign_manifest.Manifest(schema=SCHEMA, licence="CC0-1.0", rule="test", entries=(entry,))
+        )
     )
 
 

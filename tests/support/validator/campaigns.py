@@ -17,7 +17,7 @@ from hydra_node.p2p.host import Host
 from hydra_node.protocol.campaigns.policy import CampaignPolicy
 from hydra_node.protocol.campaigns.reading import read_items
 from hydra_node.roles.contributor.submit import PreparedSubmission, RevealArgs, Submitter, commitment_of, prepare
-from hydra_node.roles.sponsor.sponsor import Sponsor
+from hydra_node.roles.sponsor.funding import Sponsor
 from tests.support.validator.digits_campaign import SCHEMA
 from tests.support.validator.validators import HUNG_SECONDS, OFFER, TERMS, World, digits_files, quiet
 

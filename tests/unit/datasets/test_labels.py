@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from hydra_node.datasets import local
+from hydra_node.datasets import exporting
 from hydra_node.datasets.errors import InvalidDataError
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.datasets.readers.table import open_table
@@ -63,7 +63,7 @@ def test_labels_are_read_and_survive_an_export(read, tmp_path, rows, options, ki
     assert (label.role, label.kind, named_values(data)[label.name]) == ("label", kind, expected)
     if kind == "tags":
         assert named_values(data)[data.columns[0].name] == [WORDS]
-    local.export_parquet(data, tmp_path / "out.parquet")
+    exporting.export_parquet(data, tmp_path / "out.parquet")
     assert named_values(create(tmp_path / "out.parquet", **options)[0]) == named_values(data)
 
 

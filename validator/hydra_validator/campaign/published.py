@@ -43,7 +43,7 @@ async def fetch_models(host: Host, policy: CampaignPolicy, note: Callable[[str],
     def load() -> Models:
         known: dict[str, bytes] = {}
         for name in DEFAULTS.keys() & {model.name for model in policy.models.values()}:
-            from hydra_node.roles.sponsor.planning.base_model import locate
+            from hydra_node.roles.sponsor.base_model import locate
 
             try:
                 contents = [path.read_bytes() for path in in_folder(locate(name, note)[0]).values()]

@@ -50,7 +50,7 @@ if TYPE_CHECKING:
     from hydra_node.protocol.campaigns.coverage import Group
     from hydra_node.protocol.campaigns.policy import CampaignPolicy
     from hydra_node.protocol.campaigns.wants import Want
-    from hydra_node.roles.sponsor.sponsor import Sponsor
+    from hydra_node.roles.sponsor.funding import Sponsor
 
 app = Commands(no_args_is_help=True, help="Create and manage data campaigns.")
 
@@ -224,7 +224,7 @@ async def _serve(
     wait: bool,
 ) -> None:
     """Start the node, open a campaign unless `opening` is already its ID, and serve it."""
-    from hydra_node.roles.sponsor.sponsor import Sponsor
+    from hydra_node.roles.sponsor.funding import Sponsor
 
     async with node.shared(client) as host:
         sponsor = Sponsor(host, client, output.reporter())

@@ -57,14 +57,16 @@ def create(
     """
     from hydra_node.cli.console import pixel_scale
     from hydra_node.cli.console.dataset_source import offline_ipfs
-    from hydra_node.datasets import features, local, sharded
+    from hydra_node.datasets import features, importing, sharded
 
-    root = local.file_cid(source)
+    root = importing.file_cid(source)
     if root:
         _ensure_local(node, root)
     options = columns.read_options(classes=classes)
     with offline_ipfs(node) as ipfs:
-        data = sharded.open_dataset(ipfs, local.create(ipfs, source, options, license_name=licence, report=output.note))
+        data = sharded.open_dataset(
+            ipfs, importing.create(ipfs, source, options, license_name=licence, report=output.note)
+        )
         if data.columns[0].kind == "array":
             sample = data.take(range(min(len(data), pixel_scale.SAMPLE_ROWS)))
             pixel_scale.warn(output, features.to_features(data.columns, sample)[0])
@@ -154,12 +156,12 @@ def pull(
     Example: hydra-node dataset pull bafyrei... --out digits.npz
     """
     from hydra_node.cli.console.dataset_source import key_ring
-    from hydra_node.datasets import card, local, sharded
+    from hydra_node.datasets import exporting, sharded
     from hydra_node.datasets.errors import InvalidDataError
     from hydra_node.ipfs.ipld.cid import Cid
 
     cid = Cid.parse(dataset)
-    export = {"": local.export_parquet, ".parquet": local.export_parquet, ".npz": local.export_npz}.get(
+    export = {"": exporting.export_parquet, ".parquet": exporting.export_parquet, ".npz": exporting.export_npz}.get(
         out.suffix.lower()
     )
     if export is None:
@@ -169,14 +171,14 @@ def pull(
     ring = key_ring(node)
 
     async def main() -> None:
-        with atomic_create(out if out.suffix else out / card.DATA_FILE) as temp_path:
+        with atomic_create(out if out.suffix else out / exporting.DATA_FILE) as temp_path:
             await _download(node, cid, ring)
             async with node.guest() as host:
                 data = await asyncio.to_thread(sharded.open_dataset, host.ipfs, cid, get_keys=ring.get_keys)
                 await asyncio.to_thread(export, data, temp_path)
         if not out.suffix:
             with atomic_create(out / "README.md") as temp_path:
-                temp_path.write_text(card.describe(data), encoding="utf-8")
+                temp_path.write_text(exporting.describe(data), encoding="utf-8")
         count = len(data)
         output.event("pulled", f"{pluralize(count, 'item')} written to {out}", cid=dataset, items=count, path=str(out))
 
@@ -186,7 +188,7 @@ def pull(
 async def _download(node: PullOptions, dataset: Cid, ring: KeyRing) -> None:
     """Pin a dataset in the local block store and fetch the keys of its sealed entries."""
     from hydra_node.cli.console.dataset_source import fetch_dataset
-    from hydra_node.datasets.dataset import locked_entries
+    from hydra_node.datasets.campaign_manifest import locked_entries
     from hydra_node.datasets.sharded import CampaignDataset
 
     async with node.guest() as host:
@@ -211,7 +213,7 @@ def renew(dataset: DatasetArgument, chain: ChainOptions, node: GuestOptions, out
     Example: hydra-node dataset renew bafyrei...
     """
     from hydra_node.cli.console.dataset_source import fetch_manifest
-    from hydra_node.datasets.dataset import save
+    from hydra_node.datasets.campaign_manifest import save
 
     client = chain.reader()
 
@@ -240,7 +242,7 @@ def open_dataset(dataset: DatasetArgument, node: GuestOptions, output: Interacti
     Example: hydra-node dataset open bafyrei...
     """
     from hydra_node.cli.console.dataset_source import fetch_manifest, key_ring
-    from hydra_node.datasets.dataset import save, unseal
+    from hydra_node.datasets.campaign_manifest import save, unseal
 
     ring = key_ring(node)
     output.confirm("Make the dataset public permanently? Its contributors accepted the campaign's terms.")

@@ -52,7 +52,7 @@ def wait(number: NumberArgument, timeout: SettledTimeout = None, *, node: NodeOp
 
     Example: hydra-node job wait 2
     """
-    from hydra_node.roles.sponsor.sponsor import Sponsor
+    from hydra_node.roles.sponsor.funding import Sponsor
 
     client = node.client()
     require_job(client, number, Kind.TRAINING)

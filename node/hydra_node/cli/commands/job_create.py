@@ -23,15 +23,15 @@ from hydra_node.cli.console.node_options import NodeOptions
 from hydra_node.cli.console.options import InvalidOptionError, reject_conflicts
 from hydra_node.cli.console.output import InteractiveOutput, Output
 from hydra_node.cli.console.request import RequestIdOption, request_key
-from hydra_node.roles.sponsor.planning.recipe import MAX_LORA_RANK, Network, Task
+from hydra_node.roles.sponsor.recipe import MAX_LORA_RANK, Network, Task
 
 if TYPE_CHECKING:
     from hydra_node.cli.console.job_creation import JobCreation
     from hydra_node.ipfs.ipld.cid import Cid
     from hydra_node.ipfs.kubo.client import IpfsClient
-    from hydra_node.roles.sponsor.planning.draft import Draft
-    from hydra_node.roles.sponsor.planning.options import TrainingOptions
-    from hydra_node.roles.sponsor.planning.planner import Plan
+    from hydra_node.roles.sponsor.draft import Draft
+    from hydra_node.roles.sponsor.options import TrainingOptions
+    from hydra_node.roles.sponsor.planner import Plan
 
 _READ_OPTIONS = tuple(field.name for field in fields(ImportOptions))
 
@@ -159,7 +159,7 @@ def create(
     client = node.client()
     # These import torch, which takes seconds.
     from hydra_node.cli.console.job_creation import JobCreation
-    from hydra_node.roles.sponsor.planning.options import TrainingOptions
+    from hydra_node.roles.sponsor.options import TrainingOptions
 
     creation = JobCreation(node, client, payment, output, title)
     key = None
@@ -209,7 +209,7 @@ def job_key(context: typer.Context) -> str:
 
 async def _campaign_dataset(creation: JobCreation, number: int) -> Cid:
     """Fetch the data that a campaign accepted, once it has ended, and return the dataset's CID."""
-    from hydra_node.roles.sponsor.sponsor import Sponsor
+    from hydra_node.roles.sponsor.funding import Sponsor
 
     campaign = await asyncio.to_thread(require_job, creation.client, number, Kind.CAMPAIGN)
     if not campaign["ended_at"]:
@@ -222,10 +222,10 @@ async def _draft(
     context: typer.Context, creation: JobCreation, ipfs: IpfsClient, columns: ImportOptions, options: TrainingOptions
 ) -> Draft:
     """Resolve `--model` and `--data`, importing the data if it is not a dataset yet, and draft the job."""
-    from hydra_node.datasets import local
+    from hydra_node.datasets import importing
     from hydra_node.ipfs.ipld.cid import Cid
+    from hydra_node.roles.sponsor import planner
     from hydra_node.roles.sponsor.export import find_model
-    from hydra_node.roles.sponsor.planning import planner
 
     def note(text: str) -> None:
         creation.output.event("note", text, message=text)
@@ -240,12 +240,14 @@ async def _draft(
     if campaign:
         reject_conflicts(context, "a campaign's data", *_READ_OPTIONS, "license_name")
         cid = await _campaign_dataset(creation, int(campaign[1]))
-    elif re.fullmatch(r"baf[a-z2-7]{40,}", data) and not local.file_cid(data):
+    elif re.fullmatch(r"baf[a-z2-7]{40,}", data) and not importing.file_cid(data):
         reject_conflicts(context, "a dataset CID", *_READ_OPTIONS, "license_name")
         cid = Cid.parse(data)
     else:
         read = options.for_reading(columns.read_options(keep_unused=False))
-        cid = await asyncio.to_thread(local.create, ipfs, data, read, license_name=given["license_name"], report=note)
+        cid = await asyncio.to_thread(
+            importing.create, ipfs, data, read, license_name=given["license_name"], report=note
+        )
         creation.provisional.add(str(cid))
     return await asyncio.to_thread(planner.draft, ipfs, model, cid, options, note)
 

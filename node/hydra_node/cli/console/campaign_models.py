@@ -66,7 +66,7 @@ def locate_models(
         note("WARNING: the default --language-model knows English; in other languages it lets most word salad pass")
     found = {}
     for role, source in chosen.items():
-        from hydra_node.roles.sponsor.planning.base_model import locate
+        from hydra_node.roles.sponsor.base_model import locate
 
         folder, origin = locate(source, note)
         found[role] = origin["model"], files.in_folder(folder)

@@ -11,7 +11,7 @@ from concurrent.futures import ThreadPoolExecutor
 from hydra_node.chain.wallet.secrets import SecretStore
 from hydra_node.cli.console.node_options import StoreOptions
 from hydra_node.cli.console.progress import waiting_for
-from hydra_node.datasets.dataset import ContentSource, Manifest, load_manifest
+from hydra_node.datasets.campaign_manifest import ContentSource, Manifest, load_manifest
 from hydra_node.datasets.errors import KeyMissingError
 from hydra_node.datasets.sharded import Dataset, open_dataset
 from hydra_node.ipfs.ipld import dag

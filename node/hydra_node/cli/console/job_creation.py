@@ -27,12 +27,12 @@ from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.protocol.jobs.deterrence import describe_guarantee
 from hydra_node.protocol.jobs.estimate import audit_window, check_ceilings
 from hydra_node.protocol.jobs.job import publish_inputs
-from hydra_node.roles.sponsor.planning import planner
-from hydra_node.roles.sponsor.planning.draft import Draft
-from hydra_node.roles.sponsor.planning.links import Links
-from hydra_node.roles.sponsor.planning.options import TrainingOptions, check_overrides
-from hydra_node.roles.sponsor.planning.planner import Plan
-from hydra_node.roles.sponsor.sponsor import Sponsor
+from hydra_node.roles.sponsor import planner
+from hydra_node.roles.sponsor.draft import Draft
+from hydra_node.roles.sponsor.funding import Sponsor
+from hydra_node.roles.sponsor.links import Links
+from hydra_node.roles.sponsor.options import TrainingOptions, check_overrides
+from hydra_node.roles.sponsor.planner import Plan
 from hydra_node.system.allocator import release_freed_memory
 
 

@@ -179,7 +179,7 @@ def _default_stake(client: ChainClient, spec: TrainingSpec, payment: PaymentOpti
 
 def _default_audit_rate(spec: TrainingSpec, rate: int, stake: int) -> float:
     from hydra_node.protocol.jobs.deterrence import lowest_audit_rate
-    from hydra_node.roles.sponsor.planning.links import LOCAL_AUDIT_RATE
+    from hydra_node.roles.sponsor.links import LOCAL_AUDIT_RATE
 
     usual = LOCAL_AUDIT_RATE if spec.local else spec.audit_rate
     return max(usual, lowest_audit_rate(rate * spec.global_batch, stake))

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from hydra_node.chain.contracts.client import ChainClient
     from hydra_node.compute.spec import TrainingSpec
     from hydra_node.ipfs.kubo.client import IpfsClient
-    from hydra_node.roles.sponsor.sponsor import Sponsor
+    from hydra_node.roles.sponsor.funding import Sponsor
 
 FETCH_TIMEOUT = 8.0
 """Timeout for fetching a document that a command can do without."""
@@ -157,7 +157,7 @@ def cancel_job(client: ChainClient, number: int, kind: Kind, output: Interactive
     """End a job that is overdue, or else cancel it as its sponsor. Raises NoSuchJobError, RevertedError."""
     from hydra_node.chain.contracts.actions import collect
     from hydra_node.chain.contracts.lifecycle import advance
-    from hydra_node.roles.sponsor.refund import format_refund
+    from hydra_node.roles.sponsor.funding import format_refund
 
     require_job(client, number, kind)
     output.confirm(f"Cancel {NOUN[kind.name]} {number}? Work that has begun is still paid.")

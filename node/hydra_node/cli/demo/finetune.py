@@ -18,7 +18,7 @@ from hydra_node.cli.demo.finetune_job import JobData
 from hydra_node.cli.demo.screen import Screen
 from hydra_node.datasets import images
 from hydra_node.datasets.columns import Column, Row, with_role
-from hydra_node.roles.sponsor.planning.recipe import Task
+from hydra_node.roles.sponsor.recipe import Task
 
 TRAINING_SECONDS = 30
 REQUESTS = Path(__file__).with_name("requests.csv")

@@ -26,10 +26,10 @@ from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.p2p.host import Host
 from hydra_node.protocol.jobs.estimate import PARAMETERS_PER_SECOND
 from hydra_node.protocol.jobs.job import open_program
+from hydra_node.roles.sponsor.base_model import locate
 from hydra_node.roles.sponsor.export import read_recipe, save_model
-from hydra_node.roles.sponsor.planning.base_model import locate
-from hydra_node.roles.sponsor.planning.options import MAX_DEFAULT_BATCH, Note
-from hydra_node.roles.sponsor.planning.recipe import TransformersRecipe
+from hydra_node.roles.sponsor.options import MAX_DEFAULT_BATCH, Note
+from hydra_node.roles.sponsor.recipe import TransformersRecipe
 
 ModelKind = Literal["encoder", "decoder", "vision"]
 

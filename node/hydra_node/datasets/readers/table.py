@@ -13,7 +13,7 @@ from typing import Any
 
 from hydra_node.datasets.columns import MAX_COLUMNS, Column, Kind, Role, Row
 from hydra_node.datasets.errors import InvalidDataError
-from hydra_node.datasets.readers import ReadOptions, Report, labels, roles, values
+from hydra_node.datasets.readers import ReadOptions, Report, column_roles, labels, values
 from hydra_node.datasets.readers.formats import MAX_CLASSES, Records
 from hydra_node.datasets.readers.profile import Profile
 from hydra_node.datasets.readers.sources import Source
@@ -57,7 +57,7 @@ class Table:
         self._scan()
         if not self.count:
             raise InvalidDataError(f"{self.name} has no rows")
-        roles.require_columns(options.drop, self.profiles)
+        column_roles.require_columns(options.drop, self.profiles)
         self.profiles = {name: each for name, each in self.profiles.items() if name not in options.drop}
         numbers = [each for each in self.profiles.values() if each.kind == "number"]
         self.gap_spellings = {""}.union(*(each.placeholders for each in numbers))
@@ -67,7 +67,7 @@ class Table:
     def infer_columns(self, *, keep_unused: bool) -> dict[str, Column]:
         """Return the typed columns by name, and report them."""
         try:
-            assigned = roles.assign(self.profiles, self.options, self._source.context.names)
+            assigned = column_roles.assign(self.profiles, self.options, self._source.context.names)
         except InvalidDataError as error:
             raise InvalidDataError(f"{self.name}: {error.what}", expected=error.expected, remedy=error.remedy) from None
         tabular = any(kind in ("number", "category") and role == "input" for kind, role in assigned.values())
@@ -164,7 +164,7 @@ class Table:
         return tuple(sorted(found.names(), key=_natural_order))
 
     def _scan(self) -> None:
-        label_names = {self.options.label.lower(), *chain(*roles.LABELS, *roles.POSSIBLE_LABELS)}
+        label_names = {self.options.label.lower(), *chain(*column_roles.LABELS, *column_roles.POSSIBLE_LABELS)}
         for where, record in self._records("scanned"):
             for name, value in record.items():
                 if name not in self.profiles:

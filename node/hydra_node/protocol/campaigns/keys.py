@@ -21,7 +21,7 @@ from hydra_node.chain.rpc.clock import chain_time
 from hydra_node.chain.wallet.secrets import SecretStore
 from hydra_node.chain.wallet.signatures import recover_signer
 from hydra_node.datasets import items, sealing
-from hydra_node.datasets.dataset import Entry, Manifest, locked_entries
+from hydra_node.datasets.campaign_manifest import Entry, Manifest, locked_entries
 from hydra_node.datasets.errors import KeyMissingError
 from hydra_node.datasets.sealing import Keys
 from hydra_node.errors import HydraError

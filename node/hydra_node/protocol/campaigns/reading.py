@@ -14,7 +14,7 @@ from numpy.typing import NDArray
 from hydra_node.datasets import features, items, records
 from hydra_node.datasets.columns import Column, Row, abbreviate, to_node, with_role
 from hydra_node.datasets.errors import InvalidDataError
-from hydra_node.datasets.readers import ReadOptions, Report, roles
+from hydra_node.datasets.readers import ReadOptions, Report, column_roles
 from hydra_node.datasets.readers.table import Table, open_table
 from hydra_node.datasets.readers.values import MISSING
 from hydra_node.protocol.campaigns.policy import ItemSchema
@@ -181,10 +181,10 @@ def _source_name(table: Table, column: Column, *, alone: bool) -> str:
     if similar := [name for name in table.profiles if name.casefold() == column.name.casefold()]:
         return similar[0]
     if column.role == "label":
-        return roles.find_label(table.profiles, options)
+        return column_roles.find_label(table.profiles, options)
     if not alone or column.kind in ("number", "category"):
         return ""
     kinds = ("image", "array") if column.kind in ("image", "array") else (column.kind,)
-    assigned = roles.assign(table.profiles, options, declared=table.profiles).items()  # by the campaign
+    assigned = column_roles.assign(table.profiles, options, declared=table.profiles).items()  # by the campaign
     found = [name for name, (kind, role) in assigned if kind in kinds and role == column.role]
     return found[0] if len(found) == 1 else ""

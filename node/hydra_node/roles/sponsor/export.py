@@ -20,7 +20,7 @@ from hydra_node.compute.engine.program import Program
 from hydra_node.compute.optim.optimizers import Vector
 from hydra_node.compute.spec import TrainingSpec, describe_model, job_title
 from hydra_node.datasets import columns, sharded
-from hydra_node.datasets.card import escape_markdown
+from hydra_node.datasets.exporting import escape_markdown
 from hydra_node.errors import UnsupportedModelError
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
@@ -28,7 +28,7 @@ from hydra_node.protocol import settlements
 from hydra_node.protocol.jobs.final_checkpoint import audit_warnings, checkpoint_limit, pin_model
 from hydra_node.protocol.jobs.head import Certification, head_of
 from hydra_node.protocol.jobs.job import load_spec, open_program, open_samples
-from hydra_node.roles.sponsor.planning.recipe import (
+from hydra_node.roles.sponsor.recipe import (
     RECIPE_FILE,
     RECIPE_KEY,
     WEIGHTS_FILE,
@@ -134,7 +134,7 @@ def save_model(program: Program, parameters: Vector, folder: Path, *, is_own: bo
 
 
 def _rebuild(recipe: TransformersRecipe, files: dict[str, bytes], tensors: str, folder: str) -> None:
-    from hydra_node.roles.sponsor.planning.rebuilding import save_transformers  # only the sandbox imports transformers
+    from hydra_node.roles.sponsor.rebuilding import save_transformers  # only the sandbox imports transformers
 
     save_transformers(recipe, files, Path(tensors), Path(folder))
 
@@ -217,7 +217,7 @@ def _usage(recipe: Recipe) -> str:
         return f"from transformers import pipeline\n\nmodel = pipeline({', '.join(arguments)})"
     if isinstance(recipe, NetworkRecipe):
         return (
-            'from hydra_node.roles.sponsor.inference import classify\n\nprint(classify(".", [{"COLUMN": VALUE, ...}]))'
+            'from hydra_node.roles.sponsor.networks import classify\n\nprint(classify(".", [{"COLUMN": VALUE, ...}]))'
         )
     return f'from safetensors.torch import load_model\n\nload_model(model, "{WEIGHTS_FILE}")  # the sponsor\'s module'
 

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 from PIL import Image
 
-from hydra_node.datasets import local, sharded
+from hydra_node.datasets import importing, sharded
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.ipfs.errors import ContentNotFoundError
 from hydra_node.ipfs.ipld.cid import Cid
@@ -58,7 +58,7 @@ async def test_sharded_photo_folder_on_another_daemon_becomes_a_dataset(kubo: Ku
         async with Host.start(tmp_path / "bridge", ipfs_api=kubo.api) as host:
 
             def create(source: str) -> Cid:
-                return local.create(host.ipfs, source, ReadOptions(), license_name="none", report=print)
+                return importing.create(host.ipfs, source, ReadOptions(), license_name="none", report=print)
 
             dataset = await asyncio.to_thread(create, cid)
             assert dataset == await asyncio.to_thread(create, str(tmp_path / "photos"))

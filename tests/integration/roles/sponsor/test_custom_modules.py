@@ -14,9 +14,8 @@ from hydra_node.compute.engine.evaluate import checkpoint
 from hydra_node.compute.exact.seeding import seeded
 from hydra_node.errors import HydraError
 from hydra_node.protocol.jobs.job import open_program, open_samples
-from hydra_node.roles.sponsor import export
-from hydra_node.roles.sponsor.planning import custom, planner
-from hydra_node.roles.sponsor.planning.options import TrainingOptions
+from hydra_node.roles.sponsor import custom, export, planner
+from hydra_node.roles.sponsor.options import TrainingOptions
 
 RANDOM = np.random.default_rng(0)
 X = RANDOM.normal(size=(40, 3))

@@ -18,16 +18,15 @@ from hydra_node.compute.engine.baseline import train_single
 from hydra_node.compute.engine.compute import FlatModel
 from hydra_node.compute.engine.evaluate import checkpoint, evaluate
 from hydra_node.datasets import images, items, records, sharded
+from hydra_node.datasets.campaign_manifest import Manifest, save
 from hydra_node.datasets.columns import Column
-from hydra_node.datasets.dataset import Manifest, save
 from hydra_node.errors import HydraError
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.protocol.jobs import estimate
 from hydra_node.protocol.jobs.job import open_program, open_samples
-from hydra_node.roles.sponsor import export
-from hydra_node.roles.sponsor.inference import classify
-from hydra_node.roles.sponsor.planning import planner
-from hydra_node.roles.sponsor.planning.options import TrainingOptions
+from hydra_node.roles.sponsor import export, planner
+from hydra_node.roles.sponsor.networks import classify
+from hydra_node.roles.sponsor.options import TrainingOptions
 from tests.support.ipfs.datasets import entry_of
 from tests.support.sandbox import CONFIG_BOMB
 from tests.support.training.pretrained import CHAT_TEMPLATE, save_model
@@ -199,8 +198,8 @@ def test_short_job_publishes_only_the_rows_that_it_needs(ipfs, draft):
 
 FIRST_GRADIENTS = """
 import json, sys
-from hydra_node.roles.sponsor.planning import planner
-from hydra_node.roles.sponsor.planning.options import TrainingOptions
+from hydra_node.roles.sponsor import planner
+from hydra_node.roles.sponsor.options import TrainingOptions
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
 with IpfsClient(sys.argv[1]) as ipfs:

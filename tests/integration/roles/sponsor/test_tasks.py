@@ -11,14 +11,13 @@ from hydra_node.cli.demo.cluster import Outcome
 from hydra_node.cli.demo.finetune_job import read_job
 from hydra_node.compute.engine.baseline import train_single
 from hydra_node.compute.engine.evaluate import checkpoint, evaluate
-from hydra_node.datasets import local
+from hydra_node.datasets import importing
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.errors import HydraError
 from hydra_node.protocol.jobs.job import open_program, open_samples
-from hydra_node.roles.sponsor import export
-from hydra_node.roles.sponsor.planning import planner, trainable
-from hydra_node.roles.sponsor.planning.options import TrainingOptions
-from hydra_node.roles.sponsor.planning.recipe import Task
+from hydra_node.roles.sponsor import base_model, export, planner
+from hydra_node.roles.sponsor.options import TrainingOptions
+from hydra_node.roles.sponsor.recipe import Task
 from tests.support.training.pretrained import save_model
 
 ROWS: dict[Task, list[dict]] = {
@@ -40,7 +39,7 @@ def draft(ipfs, tmp_path):
             model = save_model(model, tmp_path / model, **(T5_TOKENS if model == "t5" else {}))
         file, options = tmp_path / "rows.json", TrainingOptions(**given)
         file.write_text(json.dumps(rows))
-        data = local.create(ipfs, str(file), options.for_reading(ReadOptions()), license_name="none", report=print)
+        data = importing.create(ipfs, str(file), options.for_reading(ReadOptions()), license_name="none", report=print)
         return planner.draft(ipfs, str(model), data, options, print)
 
     return draft
@@ -60,11 +59,11 @@ def test_a_named_task_decides_how_labels_are_read(draft):
 def test_lora_is_the_default_unless_the_model_is_small_or_convolutional(draft, monkeypatch, tmp_path):
     rows = ROWS[Task.REGRESSION]
     assert draft("bert", rows).recipe.describe() == "all weights"
-    monkeypatch.setattr(trainable, "SMALL_MODEL", 0)
+    monkeypatch.setattr(base_model, "SMALL_MODEL", 0)
     assert draft("bert", rows).recipe.describe() == "LoRA rank 8"
     assert draft("bert", rows, lora=0).recipe.describe() == "all weights"
     assert draft("bert", rows, head_only=True).recipe.describe() == "head only"
-    assert trainable.choose_lora_rank(transformers.AutoModel.from_pretrained(save_model("resnet", tmp_path))) == 0
+    assert base_model.choose_lora_rank(transformers.AutoModel.from_pretrained(save_model("resnet", tmp_path))) == 0
 
 
 @pytest.mark.parametrize(

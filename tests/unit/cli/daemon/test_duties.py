@@ -17,7 +17,7 @@ from hydra_node.cli.daemon import duties as module
 from hydra_node.cli.daemon.duties import Duties
 from hydra_node.ipfs.errors import StorageError
 from hydra_node.p2p.tasks import TaskOwner
-from hydra_node.roles.sponsor.sponsor import CampaignFailedError, Sponsor
+from hydra_node.roles.sponsor.funding import CampaignFailedError, Sponsor
 from tests.support.events import make_event
 from tests.unit.cli.daemon.test_sharing import eventually
 

@@ -8,13 +8,13 @@ import pyarrow.parquet as pq
 import pytest
 from PIL import ExifTags, Image
 
-from hydra_node.datasets import dataset, features, images, items, local, sharded
+from hydra_node.datasets import campaign_manifest, exporting, features, images, items, sharded
 from hydra_node.datasets.errors import InvalidDataError
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.datasets.readers.table import open_table
 from hydra_node.protocol.campaigns.policy import ItemSchema
 from hydra_node.protocol.campaigns.reading import infer_schema, read_items, table_cells
-from hydra_node.roles.sponsor.planning.networks import used_columns
+from hydra_node.roles.sponsor.networks import used_columns
 from tests.support.ipfs.datasets import Memory, entry_of, named_values, picture, write_files
 
 TABLE = {"a.csv": "a,b,color,label\n1,20,red,cat\n3,,blue,dog\n"}
@@ -27,10 +27,10 @@ def collected(folder, reference, submission):
     found = read_items(write_files(folder / "submission", submission), schema, report=print)
     ipfs = Memory()
     entry = entry_of(ipfs.add(items.pack(schema, found)), 1, tuple(range(len(found))))
-    manifest = dataset.Manifest(
+    manifest = campaign_manifest.Manifest(
         schema=items.Schema.of(schema), columns=schema.typed_columns(), licence="", rule="", entries=(entry,)
     )
-    return sharded.open_dataset(ipfs, dataset.save(ipfs, manifest))
+    return sharded.open_dataset(ipfs, campaign_manifest.save(ipfs, manifest))
 
 
 def accepted(folder, reference, submission):
@@ -50,12 +50,12 @@ def test_new_categories_and_gaps_reach_the_dataset_and_its_features(tmp_path, ca
 def test_a_flood_of_names_is_exported_in_full_and_does_not_crowd_out_a_real_group(tmp_path):
     colors = [f"shade {number}" for number in range(2000)] + ["green", "green", ""]
     data = collected(tmp_path, TABLE, {"b.csv": "a,b,color,label\n" + "".join(f"1,2,{c},cat\n" for c in colors)})
-    local.export_parquet(data, tmp_path / "out.parquet")
+    exporting.export_parquet(data, tmp_path / "out.parquet")
     assert pq.read_table(tmp_path / "out.parquet")["color"].to_pylist() == [*colors[:-1], None]
     trained_on = used_columns(data)[2].names
     assert "green" in trained_on and len(trained_on) == 2 + sharded.MAX_NEW_CATEGORIES
     with pytest.raises(InvalidDataError, match="too many categories"):
-        local.export_npz(data, tmp_path / "out.npz")
+        exporting.export_npz(data, tmp_path / "out.npz")
 
 
 @pytest.mark.parametrize(

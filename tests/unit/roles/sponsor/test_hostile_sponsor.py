@@ -9,7 +9,7 @@ from hydra_node.cli.console.output import InteractiveOutput
 from hydra_node.datasets.items import Schema
 from hydra_node.ipfs.ipld import unixfs
 from hydra_node.roles.sponsor import export
-from hydra_node.roles.sponsor.planning.recipe import Task, TransformersRecipe
+from hydra_node.roles.sponsor.recipe import Task, TransformersRecipe
 from hydra_node.web.gateway import examples
 from tests.support.training.digits import digits_spec
 

@@ -10,8 +10,8 @@ from hydra_node.compute.engine.profiler import is_overhead_bound, measure
 from hydra_node.compute.optim.optimizers import Muon
 from hydra_node.compute.spec import InvalidSpecError, TrainingSpec, parse
 from hydra_node.protocol.jobs.estimate import estimate
-from hydra_node.roles.sponsor.planning.links import MIN_OUTER_STEPS, Links, exchange_seconds
-from hydra_node.roles.sponsor.planning.options import InvalidRequestError, apply_overrides
+from hydra_node.roles.sponsor.links import MIN_OUTER_STEPS, Links, exchange_seconds
+from hydra_node.roles.sponsor.options import InvalidRequestError, apply_overrides
 from tests.support.training.digits import digits_samples, digits_spec
 from tests.support.training.programs import digits_program
 

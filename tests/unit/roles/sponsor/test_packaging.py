@@ -6,7 +6,7 @@ import numpy as np
 import pytest
 
 from hydra_node.compute.data.feeds import Feed
-from hydra_node.roles.sponsor.planning.packaging import (
+from hydra_node.roles.sponsor.packaging import (
     MAX_BUCKETS,
     MAX_TOKENS,
     choose_buckets,

@@ -13,7 +13,7 @@ import pytest
 from hydra_node.compute.engine.compute import FlatModel, Gradient, cancellation_check
 from hydra_node.compute.engine.diloco import contribution
 from hydra_node.compute.spec import MAX_BROWSER_WAIT
-from hydra_node.roles.sponsor.planning.links import with_local_steps
+from hydra_node.roles.sponsor.links import with_local_steps
 from hydra_node.web.gateway.ledger import PROBATION, BrowserAccount, BrowserId, Ledger, LedgerState
 from hydra_node.web.gateway.pool import Assignment, Browser, BrowserPool
 from hydra_node.web.gateway.protocol import result_digest

@@ -7,8 +7,8 @@ example), and list that here.
 from collections.abc import Sequence
 
 from hydra_node.datasets.columns import Column, with_role
-from hydra_node.roles.sponsor.planning.options import class_names, label_column
-from hydra_node.roles.sponsor.planning.recipe import Task
+from hydra_node.roles.sponsor.options import class_names, label_column
+from hydra_node.roles.sponsor.recipe import Task
 from hydra_node.roles.sponsor.tasks.base import Preprocessor
 from hydra_node.roles.sponsor.tasks.causal_lm import LanguageModeling
 from hydra_node.roles.sponsor.tasks.image_classification import ImageClassification

@@ -13,8 +13,8 @@ from typing import Any
 
 from hydra_node.compute.data.feeds import Feed
 from hydra_node.datasets.columns import Column, Row, abbreviate, with_role
-from hydra_node.roles.sponsor.planning.options import InvalidRequestError, Note, TrainingOptions
-from hydra_node.roles.sponsor.planning.packaging import Loss
+from hydra_node.roles.sponsor.options import InvalidRequestError, Note, TrainingOptions
+from hydra_node.roles.sponsor.packaging import Loss
 
 
 class Preprocessor(ABC):

@@ -11,8 +11,8 @@ from torch.nn import functional
 
 from hydra_node.compute.data.feeds import Feed
 from hydra_node.datasets.columns import Column, Row, with_role
-from hydra_node.roles.sponsor.planning.losses import IGNORE_INDEX, token_loss
-from hydra_node.roles.sponsor.planning.options import TrainingOptions
+from hydra_node.roles.sponsor.losses import IGNORE_INDEX, token_loss
+from hydra_node.roles.sponsor.options import TrainingOptions
 from hydra_node.roles.sponsor.tasks.text import TextPreprocessor, text_inputs
 
 PLAIN_CHAT_TEMPLATE = (

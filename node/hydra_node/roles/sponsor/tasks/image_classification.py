@@ -14,8 +14,8 @@ from torch import Tensor
 from hydra_node.compute.data.feeds import Feed
 from hydra_node.datasets import images
 from hydra_node.datasets.columns import Column, Row
-from hydra_node.roles.sponsor.planning.losses import classification_loss
-from hydra_node.roles.sponsor.planning.options import TrainingOptions
+from hydra_node.roles.sponsor.losses import classification_loss
+from hydra_node.roles.sponsor.options import TrainingOptions
 from hydra_node.roles.sponsor.tasks.base import Preprocessor, required
 
 

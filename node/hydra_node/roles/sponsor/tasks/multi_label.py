@@ -11,8 +11,8 @@ from torch.nn import functional
 
 from hydra_node.compute.data.feeds import Feed
 from hydra_node.datasets.columns import Column, Row
-from hydra_node.roles.sponsor.planning import base_model
-from hydra_node.roles.sponsor.planning.options import TrainingOptions
+from hydra_node.roles.sponsor import base_model
+from hydra_node.roles.sponsor.options import TrainingOptions
 from hydra_node.roles.sponsor.tasks.text import text_inputs
 from hydra_node.roles.sponsor.tasks.text_classification import TextClassification
 

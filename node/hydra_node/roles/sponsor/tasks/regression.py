@@ -9,9 +9,9 @@ from torch import Tensor
 
 from hydra_node.compute.data.feeds import Feed
 from hydra_node.datasets.columns import Column, Row, with_role
-from hydra_node.roles.sponsor.planning import base_model
-from hydra_node.roles.sponsor.planning.options import TrainingOptions
-from hydra_node.roles.sponsor.planning.recipe import Task
+from hydra_node.roles.sponsor import base_model
+from hydra_node.roles.sponsor.options import TrainingOptions
+from hydra_node.roles.sponsor.recipe import Task
 from hydra_node.roles.sponsor.tasks.base import required
 from hydra_node.roles.sponsor.tasks.text import text_inputs
 from hydra_node.roles.sponsor.tasks.text_classification import TextClassification

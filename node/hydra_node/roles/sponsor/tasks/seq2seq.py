@@ -9,8 +9,8 @@ from torch import Tensor
 
 from hydra_node.compute.data.feeds import Feed
 from hydra_node.datasets.columns import Column, Row, with_role
-from hydra_node.roles.sponsor.planning.losses import token_loss
-from hydra_node.roles.sponsor.planning.options import InvalidRequestError, TrainingOptions
+from hydra_node.roles.sponsor.losses import token_loss
+from hydra_node.roles.sponsor.options import InvalidRequestError, TrainingOptions
 from hydra_node.roles.sponsor.tasks.text import TextPreprocessor, text_inputs
 
 

@@ -12,9 +12,9 @@ import transformers
 from torch import Tensor
 
 from hydra_node.compute.data.feeds import Feed
-from hydra_node.roles.sponsor.planning import base_model
-from hydra_node.roles.sponsor.planning.losses import IGNORE_INDEX
-from hydra_node.roles.sponsor.planning.options import InvalidRequestError, TrainingOptions
+from hydra_node.roles.sponsor import base_model
+from hydra_node.roles.sponsor.losses import IGNORE_INDEX
+from hydra_node.roles.sponsor.options import InvalidRequestError, TrainingOptions
 from hydra_node.roles.sponsor.tasks.base import Preprocessor
 
 DEFAULT_MAX_LENGTH = 1024

@@ -9,8 +9,8 @@ from torch import Tensor
 
 from hydra_node.compute.data.feeds import Feed
 from hydra_node.datasets.columns import Column, Row
-from hydra_node.roles.sponsor.planning.losses import classification_loss
-from hydra_node.roles.sponsor.planning.options import InvalidRequestError, TrainingOptions
+from hydra_node.roles.sponsor.losses import classification_loss
+from hydra_node.roles.sponsor.options import InvalidRequestError, TrainingOptions
 from hydra_node.roles.sponsor.tasks.text import TextPreprocessor, text_inputs
 
 

@@ -9,8 +9,8 @@ from torch import Tensor
 
 from hydra_node.compute.data.feeds import Feed
 from hydra_node.datasets.columns import Column, Row
-from hydra_node.roles.sponsor.planning.losses import IGNORE_INDEX, token_loss
-from hydra_node.roles.sponsor.planning.options import TrainingOptions
+from hydra_node.roles.sponsor.losses import IGNORE_INDEX, token_loss
+from hydra_node.roles.sponsor.options import TrainingOptions
 from hydra_node.roles.sponsor.tasks.base import required
 from hydra_node.roles.sponsor.tasks.text import TextPreprocessor, text_inputs
 

@@ -8,8 +8,8 @@ import torch
 
 from hydra_node.compute import pretrained
 from hydra_node.errors import UnsupportedModelError
-from hydra_node.roles.sponsor.planning import base_model, processor_files, trainable
-from hydra_node.roles.sponsor.planning.recipe import TransformersRecipe
+from hydra_node.roles.sponsor import base_model, processor_files
+from hydra_node.roles.sponsor.recipe import TransformersRecipe
 
 
 def save_transformers(recipe: TransformersRecipe, files: dict[str, bytes], tensors: Path, folder: Path) -> None:
@@ -45,8 +45,8 @@ def _build(recipe: TransformersRecipe, config: Any, weights: dict[str, torch.Ten
     size = sum(weight.numel() for weight in weights.values())
     if not recipe.lora:
         return pretrained.build(model_class, config, weights, size)
-    base = {trainable.name_without_adapters(name): weight for name, weight in weights.items() if ".lora_" not in name}
-    adapted = trainable.select_trainable(pretrained.build(model_class, config, base, size), recipe)
+    base = {base_model.name_without_adapters(name): weight for name, weight in weights.items() if ".lora_" not in name}
+    adapted = base_model.select_trainable(pretrained.build(model_class, config, base, size), recipe)
     adapters = {name: each for name, each in adapted.named_parameters() if ".lora_" in name}
     with pretrained.library_errors("merge the adapters"), torch.no_grad():
         for name, adapter in adapters.items():

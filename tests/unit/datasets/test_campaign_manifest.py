@@ -2,8 +2,8 @@ import msgspec
 import numpy as np
 import pytest
 
-from hydra_node.datasets import dataset, items
-from hydra_node.datasets.dataset import Manifest
+from hydra_node.datasets import campaign_manifest, items
+from hydra_node.datasets.campaign_manifest import Manifest
 from hydra_node.datasets.errors import MalformedManifestError, MalformedSubmissionError
 from hydra_node.datasets.items import Schema
 from hydra_node.ipfs.errors import ContentNotFoundError
@@ -25,7 +25,7 @@ def manifest(memory):
 
 
 def test_samples_come_in_manifest_order(memory, manifest):
-    loaded = load(memory, dataset.save(memory, manifest))
+    loaded = load(memory, campaign_manifest.save(memory, manifest))
     expected = [5, 7, 1, 3]
     np.testing.assert_array_equal(
         loaded.features, np.array([np.full((2, 2), n / 16, dtype=np.float32) for n in expected])
@@ -37,14 +37,14 @@ def test_samples_come_in_manifest_order(memory, manifest):
 
 def test_manifest_links_only_the_payloads_that_it_lists(memory, manifest):
     smaller = manifest.without({manifest.entries[1].submission})
-    node = memory.get_node(dataset.save(memory, smaller))
+    node = memory.get_node(campaign_manifest.save(memory, smaller))
     assert set(dag.links(node)) == {manifest.entries[0].payload}
     assert Manifest.from_node(node) == smaller
 
 
 def test_an_empty_dataset_loads(memory, manifest):
     empty = msgspec.structs.replace(manifest, entries=())
-    loaded = load(memory, dataset.save(memory, empty))
+    loaded = load(memory, campaign_manifest.save(memory, empty))
     assert loaded.features.shape == (0, 2, 2)
 
 
@@ -98,19 +98,19 @@ def test_duplicate_submission_is_rejected(manifest):
 def test_an_accepted_item_that_does_not_exist_is_rejected(memory, manifest):
     beyond = entry_of(manifest.entries[1].payload, 4, (0, 3))
     with pytest.raises(MalformedManifestError, match="no item 3"):
-        load(memory, dataset.save(memory, msgspec.structs.replace(manifest, entries=(beyond,))))
+        load(memory, campaign_manifest.save(memory, msgspec.structs.replace(manifest, entries=(beyond,))))
 
 
 def test_a_payload_of_another_schema_is_rejected(memory, manifest):
     other = memory.add(items.pack(Schema("u1", (4,), 16, 10), [item_of(1), item_of(2), item_of(3)]))
     with pytest.raises(MalformedSubmissionError):
-        load(memory, dataset.save(memory, msgspec.structs.replace(manifest, entries=(entry_of(other, 1),))))
+        load(memory, campaign_manifest.save(memory, msgspec.structs.replace(manifest, entries=(entry_of(other, 1),))))
 
 
 def test_missing_payload_raises(memory, manifest):
     del memory.blocks[manifest.entries[0].payload]
     with pytest.raises(ContentNotFoundError, match=str(manifest.entries[0].payload)):
-        load(memory, dataset.save(memory, manifest))
+        load(memory, campaign_manifest.save(memory, manifest))
 
 
 def test_non_manifest_node_is_rejected(memory):
@@ -121,4 +121,4 @@ def test_non_manifest_node_is_rejected(memory):
 
 def test_file_cid_is_rejected(memory):
     with pytest.raises(MalformedManifestError, match="not a dataset"):
-        dataset.load_manifest(memory, memory.add(b"some text"))
+        campaign_manifest.load_manifest(memory, memory.add(b"some text"))

@@ -5,7 +5,7 @@ import pytest
 
 from hydra_node.cli.console.dataset_source import offline_ipfs
 from hydra_node.cli.console.node_options import StoreOptions
-from hydra_node.datasets import local, sharded
+from hydra_node.datasets import exporting, importing, sharded
 from hydra_node.datasets.errors import InvalidDataError
 from hydra_node.datasets.features import to_features
 from hydra_node.datasets.readers import ReadOptions
@@ -18,7 +18,7 @@ def test_arrays_round_trip(tmp_path, x):
     np.savez(tmp_path / "own.npz", X=x, y=[2, 0])
     data, _ = create(tmp_path / "own.npz", scale=2)
     np.testing.assert_equal(to_features(data.columns, list(data)), (np.divide(x, 2), [2, 0]))
-    for name, export in (("pulled.npz", local.export_npz), ("pulled.parquet", local.export_parquet)):
+    for name, export in (("pulled.npz", exporting.export_npz), ("pulled.parquet", exporting.export_parquet)):
         export(data, tmp_path / name)
         assert create(tmp_path / name, scale=2)[0].cid == data.cid
 
@@ -33,7 +33,7 @@ def test_arrays_round_trip(tmp_path, x):
 )
 def test_parquet_export_round_trips(tmp_path, files):
     data, _ = create(write_files(tmp_path, files))
-    local.export_parquet(data, tmp_path / "pulled.parquet")
+    exporting.export_parquet(data, tmp_path / "pulled.parquet")
     assert create(tmp_path / "pulled.parquet")[0].cid == data.cid
 
 
@@ -42,9 +42,9 @@ def test_only_complete_datasets_stay_pinned(tmp_path, monkeypatch):
     monkeypatch.setattr(sharded, "PARTITION_SHARDS", 1)
     write_files(tmp_path, {"good.csv": "a,label\n" + "1,x\n" * 600, "bad.csv": "a,label\n" + "2,x\n" * 600 + "3,\n"})
     with offline_ipfs(StoreOptions(data_dir=tmp_path)) as ipfs:
-        cid = local.create(ipfs, str(tmp_path / "good.csv"), ReadOptions(), license_name="", report=print)
+        cid = importing.create(ipfs, str(tmp_path / "good.csv"), ReadOptions(), license_name="", report=print)
         with pytest.raises(InvalidDataError, match="line 602"):
-            local.create(ipfs, str(tmp_path / "bad.csv"), ReadOptions(), license_name="", report=print)
+            importing.create(ipfs, str(tmp_path / "bad.csv"), ReadOptions(), license_name="", report=print)
         assert BlockStore(tmp_path / "store").pins() == {cid}
         BlockStore(tmp_path / "store").gc()
         assert list(sharded.open_dataset(ipfs, cid)) == [{"a": 1, "label": 0}] * 600

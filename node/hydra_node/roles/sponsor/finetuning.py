@@ -18,10 +18,9 @@ from hydra_node.datasets import sharded
 from hydra_node.datasets.columns import Column, Row
 from hydra_node.errors import HydraError
 from hydra_node.ipfs.kubo.client import IpfsClient
-from hydra_node.roles.sponsor import tasks
-from hydra_node.roles.sponsor.planning import base_model, trainable
-from hydra_node.roles.sponsor.planning.draft import Draft, count_trainable
-from hydra_node.roles.sponsor.planning.options import (
+from hydra_node.roles.sponsor import base_model, tasks
+from hydra_node.roles.sponsor.draft import Draft, count_trainable
+from hydra_node.roles.sponsor.options import (
     InvalidRequestError,
     Note,
     TrainingOptions,
@@ -31,7 +30,7 @@ from hydra_node.roles.sponsor.planning.options import (
     schedule,
     validation_size,
 )
-from hydra_node.roles.sponsor.planning.recipe import Task, TransformersRecipe
+from hydra_node.roles.sponsor.recipe import Task, TransformersRecipe
 from hydra_node.roles.sponsor.tasks.base import Preprocessor
 
 PROGRESS_SECONDS = 10.0
@@ -64,7 +63,7 @@ def draft(ipfs: IpfsClient, source: str, data: sharded.Dataset, options: Trainin
     if options.head_only and task is Task.CAUSAL_LM:
         base_model.untie_head(model)
     if options.lora is None and not options.head_only and not from_scratch:
-        options = replace(options, lora=trainable.choose_lora_rank(model))
+        options = replace(options, lora=base_model.choose_lora_rank(model))
         if options.lora:
             note(f"training LoRA adapters of rank {options.lora}, to save traffic (--lora 0 trains all weights)")
     preprocessor = tasks.PREPROCESSORS[task](model, data.columns, note)
@@ -87,7 +86,7 @@ def draft(ipfs: IpfsClient, source: str, data: sharded.Dataset, options: Trainin
     files = _export_files(model, preprocessor)
     recipe = TransformersRecipe(task, options.lora or 0, options.head_only, preprocessor.output_scaling)
     with seeded(options.seed):
-        module = trainable.select_trainable(model, recipe).eval()
+        module = base_model.select_trainable(model, recipe).eval()
     method = "from scratch" if from_scratch else recipe.describe()
     return Draft(
         module=module,

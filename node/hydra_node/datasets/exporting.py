@@ -1,11 +1,7 @@
-"""Import and export of datasets, without a campaign."""
+"""Write a dataset to files that other tools read, with a card in the format of the Hugging Face Hub."""
 
 import json
-import re
-import shutil
-import tempfile
-from collections.abc import Iterator
-from contextlib import contextmanager
+from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -13,17 +9,14 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.parquet as pq
 
-from hydra_node.datasets import features, sharded
-from hydra_node.datasets.columns import Column, Row, abbreviate
+from hydra_node.datasets import features
+from hydra_node.datasets.campaign_manifest import MAX_GROUP_NAME
+from hydra_node.datasets.columns import Column, Row, abbreviate, with_role
 from hydra_node.datasets.errors import InvalidDataError
-from hydra_node.datasets.readers import ReadOptions, Report
-from hydra_node.datasets.readers.sniffing import guess_suffix
-from hydra_node.datasets.readers.table import open_table
-from hydra_node.ipfs.ipld.cid import Cid
-from hydra_node.ipfs.kubo.client import IpfsClient
+from hydra_node.datasets.sharded import CampaignDataset, Dataset
 
+DATA_FILE = "train.parquet"
 _BATCH_BYTES = 4 * 1024 * 1024
-_UNIXFS_CID = re.compile(r"(?:/ipfs/|ipfs://)?(Qm[1-9A-HJ-NP-Za-km-z]{44}|baf(?:yb|kr)ei[a-z2-7]{52})/?")
 _EXPORT_TYPES = {
     "text": pa.string(),
     "messages": pa.list_(pa.struct({"role": pa.string(), "content": pa.string()})),
@@ -37,49 +30,7 @@ _EXPORT_TYPES = {
 }
 
 
-def file_cid(source: str) -> Cid | None:
-    """Return the CID if `source` names a file or directory in IPFS, as opposed to a path or a dataset manifest."""
-    return Cid.parse(match[1]) if (match := _UNIXFS_CID.fullmatch(source)) else None
-
-
-@contextmanager
-def _local_copy(ipfs: IpfsClient, source: str, report: Report) -> Iterator[str]:
-    """Yield a temporary download of `source` if it is a CID, and otherwise `source`."""
-    if (cid := file_cid(source)) is None:
-        yield source
-        return
-    with tempfile.TemporaryDirectory(prefix="hydra-") as folder:
-        path = Path(folder) / str(cid)
-        report(f"fetching {cid}")
-        # The blocks, this copy and the dataset may share one disk.
-        ipfs.get(cid, path, shutil.disk_usage(folder).free // 3)
-        if path.is_file():
-            suffix = guess_suffix(path)
-            report(f"reading it as {suffix}; if that is wrong, keep the file's name with: ipfs add -w FILE")
-            path = path.rename(path.with_name(path.name + suffix))
-        yield str(path)
-
-
-def create(ipfs: IpfsClient, source: str, options: ReadOptions, *, license_name: str, report: Report) -> Cid:
-    """Stream a file, folder, archive or hub dataset into a pinned dataset and return its CID.
-
-    Args:
-        ipfs: The node that stores the dataset.
-        source: A path, the CID of a file or directory, or `OWNER/NAME[:CONFIG]` on the Hugging Face Hub.
-        options: Overrides for what is otherwise inferred.
-        license_name: License of the data.
-        report: Receives progress and a description of what was read or left out.
-
-    Raises:
-        InvalidDataError: The source is unreadable or ambiguous. The message names the file, row and column.
-    """
-    with _local_copy(ipfs, source, report) as path, open_table(path, options, report) as table:
-        columns = table.infer_columns(keep_unused=options.keep_unused)
-        rows = (row for _, row in table.rows(columns))
-        return sharded.write(ipfs, tuple(columns.values()), rows, license_name=license_name)
-
-
-def export_npz(data: sharded.Dataset, path: Path) -> None:
+def export_npz(data: Dataset, path: Path) -> None:
     """Write unscaled features `X` and class indices `y`, which must fit in memory. Raises InvalidDataError."""
     crowded = list(data.crowded_columns())
     if crowded:
@@ -92,7 +43,7 @@ def export_npz(data: sharded.Dataset, path: Path) -> None:
         np.savez(file, X=x.astype(features.raw_dtype(data.columns), copy=False), y=y)
 
 
-def export_parquet(data: sharded.Dataset, path: Path) -> None:
+def export_parquet(data: Dataset, path: Path) -> None:
     """Stream a dataset to one Parquet file, with images and class names in the Hugging Face layout."""
     # Readers limit the size of the metadata, so very many names go into the rows instead.
     crowded = data.crowded_columns()
@@ -110,7 +61,7 @@ def export_parquet(data: sharded.Dataset, path: Path) -> None:
             writer.write_table(pa.table(cells, schema=schema))
 
 
-def _batches(data: sharded.Dataset) -> Iterator[list[Row]]:
+def _batches(data: Dataset) -> Iterator[list[Row]]:
     size = min(10_000, 1 + _BATCH_BYTES * len(data) // (1 + data.nbytes))
     for start in range(0, max(1, len(data)), size):
         yield data.take(range(len(data))[start : start + size])
@@ -136,3 +87,46 @@ def _export_value(value: Any) -> Any:
     if isinstance(value, bytes):
         return {"bytes": value}
     return value.tolist() if isinstance(value, np.ndarray) else value
+
+
+def describe(data: Dataset) -> str:
+    """Return the README.md of a folder that holds `data` as `DATA_FILE`."""
+    header = ["---", "tags: [hydra]", f"configs: [{{config_name: default, data_files: {DATA_FILE}}}]", "---"]
+    facts = {"Rows": f"{len(data):,}", "License": _cell(data.license_name) or "unknown", "CID": data.cid}
+    sections = [header, ["# Hydra dataset"], [f"- {name}: {value}" for name, value in facts.items()]]
+    if isinstance(data, CampaignDataset):
+        manifest = data.manifest
+        sections += [
+            ["## Provenance"],
+            [f"Accepted under the rule {_cell(manifest.rule)}. Rows are in this order."],
+            _table(
+                ("Submission", "Contributor", "Rows", "SHA-256 of the license", "Payload"),
+                (
+                    (e.submission, e.contributor, len(e.accepted), e.licence_hash.hex(), e.payload)
+                    for e in manifest.entries
+                ),
+            ),
+        ]
+        classes = next((column.names for column in with_role(data.declared_columns, "label")), ["all"])
+        names = dict(enumerate([*classes, *manifest.wanted]))
+        rows = [
+            (_cell(names.get(number, "?")), known, given, taken, f"{taken / given:.1%}" if given else "")
+            for number, known, given, taken in manifest.groups
+        ]
+        columns = ("Class or wanted group", "In the reference", "Submitted", "Accepted", "Acceptance")
+        sections += [["## Coverage and acceptance when the campaign was scored"], _table(columns, rows)]
+    return "\n\n".join("\n".join(lines) for lines in sections) + "\n"
+
+
+def escape_markdown(line: str) -> str:
+    """Escape a stranger's line of text, so that it can add no HTML, image or table cell to a card."""
+    return "".join(f"\\{each}" if each in "\\|<>[]`" else each for each in line)
+
+
+def _cell(untrusted: str) -> str:
+    shown = (each if each.isprintable() else repr(each)[1:-1] for each in untrusted[:MAX_GROUP_NAME])
+    return escape_markdown("".join(shown))
+
+
+def _table(columns: Sequence[str], rows: Iterable[Sequence[object]]) -> list[str]:
+    return [f"| {' | '.join(map(str, row))} |" for row in (columns, ["---"] * len(columns), *rows)]

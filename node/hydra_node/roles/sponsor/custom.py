@@ -15,16 +15,16 @@ from hydra_node.compute.data.feeds import MAX_INT32, MIN_INT32, Feed
 from hydra_node.datasets import sharded
 from hydra_node.datasets.columns import Column, Row
 from hydra_node.ipfs.kubo.client import IpfsClient
-from hydra_node.roles.sponsor.planning.draft import Draft, count_trainable
-from hydra_node.roles.sponsor.planning.options import (
+from hydra_node.roles.sponsor.draft import Draft, count_trainable
+from hydra_node.roles.sponsor.options import (
     FROM_SCRATCH,
     InvalidRequestError,
     TrainingOptions,
     schedule,
     validation_size,
 )
-from hydra_node.roles.sponsor.planning.packaging import Loss, evaluating
-from hydra_node.roles.sponsor.planning.recipe import ModuleRecipe
+from hydra_node.roles.sponsor.packaging import Loss, evaluating
+from hydra_node.roles.sponsor.recipe import ModuleRecipe
 
 Data = Mapping[str, Any] | torch.utils.data.Dataset[Any]
 """Arrays of equal length by name, or a map-style dataset whose items are mappings or tuples of arrays."""

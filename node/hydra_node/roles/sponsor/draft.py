@@ -9,8 +9,8 @@ from torch import nn
 
 from hydra_node.compute.data.feeds import Feed
 from hydra_node.ipfs.ipld.cid import Cid
-from hydra_node.roles.sponsor.planning.packaging import Loss
-from hydra_node.roles.sponsor.planning.recipe import Recipe
+from hydra_node.roles.sponsor.packaging import Loss
+from hydra_node.roles.sponsor.recipe import Recipe
 
 
 @dataclass(frozen=True, kw_only=True)

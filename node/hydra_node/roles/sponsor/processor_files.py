@@ -9,7 +9,7 @@ from typing import Any
 import tokenizers
 
 from hydra_node.datasets.columns import abbreviate
-from hydra_node.roles.sponsor.planning import chat_format
+from hydra_node.roles.sponsor import chat_format
 
 _VOCABULARIES = (
     *("tokenizer.json", "added_tokens.json", "vocab.json", "vocab.txt", "merges.txt"),

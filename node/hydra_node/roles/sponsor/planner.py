@@ -19,13 +19,12 @@ from hydra_node.datasets import sharded
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.protocol.jobs.job import input_bytes, open_program, open_samples, pin_inputs
-from hydra_node.roles.sponsor import export
-from hydra_node.roles.sponsor.inference import load_exported
-from hydra_node.roles.sponsor.planning import networks, packaging
-from hydra_node.roles.sponsor.planning.draft import Draft, count_trainable
-from hydra_node.roles.sponsor.planning.links import Links
-from hydra_node.roles.sponsor.planning.options import InvalidRequestError, Note, TrainingOptions, apply_overrides
-from hydra_node.roles.sponsor.planning.recipe import RECIPE_FILE, ModuleRecipe, Network, NetworkRecipe, encode_recipe
+from hydra_node.roles.sponsor import export, networks, packaging
+from hydra_node.roles.sponsor.draft import Draft, count_trainable
+from hydra_node.roles.sponsor.links import Links
+from hydra_node.roles.sponsor.networks import load_exported
+from hydra_node.roles.sponsor.options import InvalidRequestError, Note, TrainingOptions, apply_overrides
+from hydra_node.roles.sponsor.recipe import RECIPE_FILE, ModuleRecipe, Network, NetworkRecipe, encode_recipe
 
 BROWSER_STEP_SECONDS = 2.0  # shorter steps are dominated by the round trip to a phone
 
@@ -77,7 +76,7 @@ def draft(
         return _continue(ipfs, model, data, options, note)
     if model in tuple(Network):
         return networks.draft(ipfs, Network(model), data, options)
-    from hydra_node.roles.sponsor.planning import finetuning  # importing transformers takes seconds
+    from hydra_node.roles.sponsor import finetuning  # importing transformers takes seconds
 
     return finetuning.draft(ipfs, model, data, options, note)
 

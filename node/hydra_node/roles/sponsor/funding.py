@@ -1,7 +1,5 @@
 """The sponsor workflow: open a campaign, build a dataset from its submissions, and fund a training job."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Mapping
 from pathlib import Path
@@ -9,7 +7,7 @@ from typing import Any
 
 import msgspec
 
-from hydra_node.chain.amounts import pluralize
+from hydra_node.chain.amounts import Currency, pluralize
 from hydra_node.chain.bindings.events import Certified, JobEnded, Revealed, Revoked
 from hydra_node.chain.bindings.structs import CampaignTerms, Job, Result, TrainingTerms
 from hydra_node.chain.contracts import actions, lifecycle
@@ -17,8 +15,8 @@ from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.phases import current_phase, display_name
 from hydra_node.chain.enums import Kind
 from hydra_node.chain.rewards.tree import RewardTree
-from hydra_node.chain.rpc.clock import chain_time
-from hydra_node.datasets import dataset, items
+from hydra_node.chain.rpc.clock import chain_time, format_timestamp
+from hydra_node.datasets import campaign_manifest, items
 from hydra_node.errors import HydraError
 from hydra_node.ipfs.ipld.cid import MAX_BLOCK_BYTES, Cid
 from hydra_node.p2p.host import Host
@@ -30,7 +28,6 @@ from hydra_node.protocol.claims import final_result
 from hydra_node.protocol.settlements import fetching_result
 from hydra_node.roles.contributor.submit import fetch_policy, wait_for_committee
 from hydra_node.roles.sponsor.progress import JobProgress
-from hydra_node.roles.sponsor.refund import format_refund, refund
 
 Reporter = Callable[[str, str, dict[str, Any]], None]
 KEY_TIMEOUT = 120.0
@@ -152,7 +149,7 @@ class Sponsor:
         await asyncio.to_thread(self.host.ipfs.pin, report, max_bytes=MAX_BLOCK_BYTES)
         policy = await fetch_policy(self.client, self.host, self._history, campaign)
         manifest = self._manifest(campaign, policy, read_scores(document))
-        get_keys: dataset.KeyLookup = dataset.no_keys
+        get_keys: campaign_manifest.KeyLookup = campaign_manifest.no_keys
         if policy.sealed:
             exchange = KeyExchange(self.host, self.client, serve=False)
             get_keys = exchange.ring.get_keys
@@ -161,15 +158,19 @@ class Sponsor:
         # Loading fetches every payload, so this node can provide the entire dataset.
         count = 0
         for entry in manifest.entries:
-            count += len(await asyncio.to_thread(dataset.load_entry, self.host.ipfs, manifest.schema, entry, get_keys))
-        cid = await asyncio.to_thread(dataset.save, self.host.ipfs, manifest)
+            count += len(
+                await asyncio.to_thread(campaign_manifest.load_entry, self.host.ipfs, manifest.schema, entry, get_keys)
+            )
+        cid = await asyncio.to_thread(campaign_manifest.save, self.host.ipfs, manifest)
         if not policy.sealed:
             await asyncio.to_thread(self.host.store.mark_public, cid)
         fields = {"campaign": campaign, "cid": str(cid), "items": count}
         self._report("dataset", f"dataset {cid}: {pluralize(count, 'item')}", fields)
         return cid
 
-    def _without_erased(self, campaign: int, manifest: dataset.Manifest, keys: dataset.KeyLookup) -> dataset.Manifest:
+    def _without_erased(
+        self, campaign: int, manifest: campaign_manifest.Manifest, keys: campaign_manifest.KeyLookup
+    ) -> campaign_manifest.Manifest:
         """Omit revoked submissions whose keys were destroyed before this node got them."""
         job = lifecycle.job_state(self._history, campaign)
         if chain_time(self.client.rpc) < job.ended_at + job.notice_seconds:
@@ -262,26 +263,26 @@ class Sponsor:
             remedy=f"unless your node has collected the refund, run: {self.client.command('claim')}",
         )
 
-    def _manifest(self, campaign: int, policy: CampaignPolicy, scores: Scores) -> dataset.Manifest:
+    def _manifest(self, campaign: int, policy: CampaignPolicy, scores: Scores) -> campaign_manifest.Manifest:
         revealed = {event.submission_id: event for event in self._history.find(Revealed, job_id=campaign)}
         entries = tuple(
             _entry(submission, revealed[submission.id]) for submission in scores.submissions if submission.accepted
         )
         if not entries:
             raise self._failure(campaign, "nothing was accepted")
-        return dataset.Manifest(
+        return campaign_manifest.Manifest(
             schema=items.Schema.of(policy.item_schema),
             columns=policy.item_schema.typed_columns(),
             licence=" OR ".join(policy.licences),
             rule=scores.rule,
             entries=entries,
             groups=scores.groups,
-            wanted=tuple(f"{want} +{want.extra_percent}%"[: dataset.MAX_GROUP_NAME] for want in policy.wants),
+            wanted=tuple(f"{want} +{want.extra_percent}%"[: campaign_manifest.MAX_GROUP_NAME] for want in policy.wants),
         )
 
 
-def _entry(submission: ScoredSubmission, event: Revealed) -> dataset.Entry:
-    return dataset.Entry(
+def _entry(submission: ScoredSubmission, event: Revealed) -> campaign_manifest.Entry:
+    return campaign_manifest.Entry(
         submission=submission.id,
         contributor=event.contributor,
         payload=Cid.parse(event.cid),
@@ -289,4 +290,28 @@ def _entry(submission: ScoredSubmission, event: Revealed) -> dataset.Entry:
         consent_hash=event.consent_hash,
         accepted=submission.accepted,
         scores=tuple(submission.buckets[index] for index in submission.accepted),
+    )
+
+
+class NotRefundableError(HydraError):
+    """The job is still active, so its funds are locked in escrow."""
+
+
+async def refund(client: ChainClient, job: int) -> int:
+    """End a job if that is due, and return the wei that its sponsor received. Raises NotRefundableError."""
+    await asyncio.to_thread(lifecycle.advance, client, job)
+    found = await asyncio.to_thread(client.escrow.job, job)
+    if not found.ended_at:
+        raise NotRefundableError(
+            f"{display_name(found.kind, job)} has not ended yet",
+            remedy=f"retry when it has, at the latest after {format_timestamp(found.expiry)}",
+        )
+    if client.sender is not None:
+        await asyncio.to_thread(actions.collect, client, found.sponsor)
+    return (await asyncio.to_thread(client.escrow.ledger, job)).refunded
+
+
+def format_refund(kind: Kind, job: int, amount: int, currency: Currency) -> str:
+    return f"{display_name(kind, job)}: " + (
+        f"{currency.format(amount)} refunded" if amount else "nothing is left to refund"
     )

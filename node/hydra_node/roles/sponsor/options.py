@@ -10,7 +10,7 @@ from hydra_node.datasets.columns import Column, LabelKind, with_role
 from hydra_node.datasets.errors import SUPPORTED_TASKS
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.errors import HydraError
-from hydra_node.roles.sponsor.planning.recipe import Task
+from hydra_node.roles.sponsor.recipe import Task
 
 TRAFFIC_TARGET = 8e9
 """Bytes of gradients per trainer above which the default batch size grows, to take fewer steps."""
