@@ -19,7 +19,7 @@ import psutil
 from benchmarks.support import result
 from benchmarks.support.browser_engine import BrowserEngine, browser_engine
 from benchmarks.support.browser_jobs import MODELS, cnn_program, pretrained_program, random_samples
-from hydra_node.compute.engine.compute import FlatModel
+from hydra_node.compute.engine.model import FlatModel
 from hydra_node.compute.engine.program import Program
 from hydra_node.web.gateway.download import prepare_download
 from hydra_node.web.gateway.protocol import result_digest

@@ -39,8 +39,8 @@ from torch.nn import functional
 
 from benchmarks.support import result
 from hydra_node.compute.exact.seeding import seeded
+from hydra_node.compute.exact_trainer import ExactTrainer
 from hydra_node.compute.spec import AdamWSpec
-from hydra_node.swarm.exact import ExactTrainer
 
 SCRATCH = "gpt"
 UNITS = {"seconds": "s", "memory": "MB", "loss": "nats", "accuracy": ""}

@@ -5,8 +5,8 @@ import os
 
 from hydra_node.compute.data.sampler import Sampler
 from hydra_node.compute.data.samples import SampleSource
-from hydra_node.compute.engine.compute import gradient
 from hydra_node.compute.engine.evaluate import EvalResult
+from hydra_node.compute.engine.model import gradient
 from hydra_node.compute.engine.profiler import build_model_within_memory
 from hydra_node.compute.engine.program import Program
 from hydra_node.compute.optim import optimizers

@@ -10,12 +10,12 @@ from typing import TYPE_CHECKING, Any
 if TYPE_CHECKING:
     from hydra_node.cli.console.job_payment import PaymentOptions
     from hydra_node.compute.exact.seeding import seeded
+    from hydra_node.compute.exact_trainer import ExactTrainer
     from hydra_node.compute.spec import AdamWSpec, SgdSpec
     from hydra_node.sponsoring import create_job, load_trained
-    from hydra_node.swarm.exact import ExactTrainer
     from hydra_node.swarm.huggingface import train
     from hydra_node.swarm.job import SwarmJob
-    from hydra_node.swarm.swarm import Swarm
+    from hydra_node.swarm.member import Swarm
 
 __all__ = [
     "AdamWSpec",
@@ -31,10 +31,10 @@ __all__ = [
 ]
 _MODULES = {
     "AdamWSpec": "compute.spec",
-    "ExactTrainer": "swarm.exact",
+    "ExactTrainer": "compute.exact_trainer",
     "PaymentOptions": "cli.console.job_payment",
     "SgdSpec": "compute.spec",
-    "Swarm": "swarm.swarm",
+    "Swarm": "swarm.member",
     "SwarmJob": "swarm.job",
     "create_job": "sponsoring",
     "load_trained": "sponsoring",

@@ -8,7 +8,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 
 from hydra_node.chain.bindings.events import Accepted, JobEnded, JobOpened, JobUpdated, Slashed
-from hydra_node.compute.engine.compute import FlatModel
+from hydra_node.compute.engine.model import FlatModel
 from hydra_node.compute.engine.state import TrainState
 from hydra_node.protocol import settlements
 from hydra_node.protocol.jobs import verification

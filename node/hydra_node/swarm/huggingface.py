@@ -11,7 +11,7 @@ from torch.utils.data import DataLoader
 
 from hydra_node.swarm.errors import UnsupportedLoopError
 from hydra_node.swarm.job import SwarmJob
-from hydra_node.swarm.swarm import Swarm
+from hydra_node.swarm.member import Swarm
 
 _REPLACED_METHODS = ("_run_epoch", "training_step", "get_batch_samples", "get_train_dataloader", "_get_train_sampler")
 

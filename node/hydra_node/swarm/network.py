@@ -12,15 +12,15 @@ from pathlib import Path
 
 from hydra_node.allreduce.options import Options
 from hydra_node.allreduce.runtime.driver import Collective
-from hydra_node.compute.engine.local_checkpoint import LocalCheckpoint
 from hydra_node.p2p import event_loop
 from hydra_node.p2p.address import PeerAddress
 from hydra_node.p2p.host import bootstrap_hosts, default_listen_address, lock_directory, parse_listen
 from hydra_node.p2p.identity import Identity
 from hydra_node.p2p.node.peer import PeerNode
+from hydra_node.swarm.checkpoint import LocalCheckpoint
 from hydra_node.swarm.job import SwarmJob
-from hydra_node.swarm.loop import LoopWorkload
 from hydra_node.swarm.setup import Setup, SetupCheck
+from hydra_node.swarm.workload import LoopWorkload
 
 log = logging.getLogger(__name__)
 

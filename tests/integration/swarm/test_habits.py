@@ -19,12 +19,12 @@ from torch.utils.data import DataLoader, IterableDataset, TensorDataset, Weighte
 from hydra_node import Swarm
 from hydra_node.allreduce.runtime.driver import Collective
 from hydra_node.compute.data.sampler import Sampler
-from hydra_node.compute.engine.local_checkpoint import LocalCheckpoint
-from hydra_node.compute.engine.planner import Planner
+from hydra_node.compute.engine.shares import Planner
 from hydra_node.swarm import network
+from hydra_node.swarm.checkpoint import LocalCheckpoint
 from hydra_node.swarm.data import BatchSource
 from hydra_node.swarm.errors import CallOrderError, SetupMismatchError, UnsupportedLoopError
-from hydra_node.swarm.loop import LocalBatch
+from hydra_node.swarm.workload import LocalBatch
 from tests.support.training import loops
 from tests.support.training.loops import BATCH, IMAGES, JOB, LABELS, STEPS, Loop, distance, make_model, train_together
 

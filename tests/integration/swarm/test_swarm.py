@@ -17,7 +17,7 @@ from hydra_node.allreduce.core import record as records
 from hydra_node.allreduce.tensor.vectors import weighted_mean
 from hydra_node.compute.data.sampler import Sampler
 from hydra_node.compute.data.samples import Samples
-from hydra_node.compute.engine.compute import FlatModel, gradient
+from hydra_node.compute.engine.model import FlatModel, gradient
 from hydra_node.compute.engine.state import TrainState
 from hydra_node.compute.optim.optimizers import Vector
 from hydra_node.compute.spec import TrainingSpec

@@ -16,8 +16,8 @@ from torch import nn
 from torch.nn import functional
 
 from hydra_node.compute.exact.seeding import seeded
+from hydra_node.compute.exact_trainer import ExactTrainer
 from hydra_node.compute.spec import AdamWSpec
-from hydra_node.swarm.exact import ExactTrainer
 
 SAMPLES = 3
 CLASSES = 4

@@ -14,7 +14,7 @@ from torch.nn import functional
 
 from hydra_node.compute.data.feeds import Feed
 from hydra_node.compute.data.samples import SampleSource
-from hydra_node.compute.engine.compute import FlatModel, first_gradient
+from hydra_node.compute.engine.model import FlatModel, first_gradient
 from hydra_node.compute.engine.program import Graphs, Program, load_program, write_program
 from hydra_node.compute.exact import seeding, tracing
 from hydra_node.compute.spec import TrainingSpec

@@ -12,8 +12,8 @@ from hydra_node.allreduce.tensor.packing import quantize, rounding_key
 from hydra_node.allreduce.tensor.vectors import weighted_mean
 from hydra_node.compute.data.sampler import Sampler
 from hydra_node.compute.data.samples import Samples
-from hydra_node.compute.engine.compute import FlatModel
-from hydra_node.compute.engine.diloco import contribution, local_batch
+from hydra_node.compute.engine.contribution import contribution, local_batch
+from hydra_node.compute.engine.model import FlatModel
 from hydra_node.compute.engine.program import Program, load_program
 from hydra_node.compute.engine.state import TrainState
 from hydra_node.compute.optim import optimizers

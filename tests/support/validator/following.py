@@ -5,7 +5,7 @@ from collections.abc import Iterable
 from hydra_node.allreduce.core.roster import Roster
 from hydra_node.chain.bindings.structs import TrainingTerms
 from hydra_node.compute.data.samples import SampleSource
-from hydra_node.compute.engine.compute import FlatModel
+from hydra_node.compute.engine.model import FlatModel
 from hydra_node.compute.engine.program import Program
 from hydra_node.compute.engine.state import TrainState
 from hydra_node.protocol.jobs.job import Job

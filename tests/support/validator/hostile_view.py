@@ -22,7 +22,7 @@ from hydra_node.allreduce.tensor import vectors
 from hydra_node.allreduce.tensor.codec import CODECS
 from hydra_node.allreduce.tensor.piece import measure
 from hydra_node.allreduce.tensor.vectors import Vector
-from hydra_node.compute.engine.compute import FlatModel
+from hydra_node.compute.engine.model import FlatModel
 from hydra_node.compute.engine.state import InvalidStateError, TrainState
 from hydra_node.compute.engine.workload import TrainingWorkload
 from hydra_node.protocol.jobs.replay import Verdict, replay

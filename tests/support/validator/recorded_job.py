@@ -11,7 +11,7 @@ from hydra_node.chain.bindings import events
 from hydra_node.chain.bindings.structs import Attempt, Certificate, Result, TrainingTerms
 from hydra_node.chain.enums import Review
 from hydra_node.chain.events.base import E, Event
-from hydra_node.compute.engine.compute import FlatModel
+from hydra_node.compute.engine.model import FlatModel
 from hydra_node.compute.engine.state import TrainState
 from hydra_node.datasets import sharded
 from hydra_node.datasets.columns import Column

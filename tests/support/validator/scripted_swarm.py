@@ -24,8 +24,8 @@ from hydra_node.allreduce.tensor.vectors import Vector
 from hydra_node.compute.data.sampler import Sampler
 from hydra_node.compute.data.samples import Samples, SampleSource
 from hydra_node.compute.engine.attachments import attachment
-from hydra_node.compute.engine.compute import FlatModel
-from hydra_node.compute.engine.diloco import contribution, local_batch
+from hydra_node.compute.engine.contribution import contribution, local_batch
+from hydra_node.compute.engine.model import FlatModel
 from hydra_node.compute.engine.program import Program
 from hydra_node.compute.engine.state import TrainState
 from hydra_node.compute.spec import TrainingSpec

@@ -13,8 +13,8 @@ from hydra_node.allreduce.errors import CollectiveError
 from hydra_node.allreduce.tensor.vectors import from_bytes
 from hydra_node.compute.data.sampler_state import SamplerState
 from hydra_node.compute.data.samples import SampleSource
-from hydra_node.compute.engine.compute import FlatModel
 from hydra_node.compute.engine.evaluate import EvalResult
+from hydra_node.compute.engine.model import FlatModel
 from hydra_node.compute.engine.state import TrainState
 from hydra_node.protocol.curves import Evaluation
 from hydra_node.protocol.jobs.job import Job

@@ -17,8 +17,8 @@ from hydra_node.allreduce.core.roster import Roster
 from hydra_node.chain.bindings.structs import TrainingTerms
 from hydra_node.compute.data.sampler import Sampler
 from hydra_node.compute.engine import profiler
-from hydra_node.compute.engine.compute import FlatModel, check_first_gradient
 from hydra_node.compute.engine.evaluate import checkpoint_buffers
+from hydra_node.compute.engine.model import FlatModel, check_first_gradient
 from hydra_node.compute.spec import TrainingSpec
 from hydra_node.errors import HydraError
 from hydra_node.ipfs.blockstore import tags

@@ -13,7 +13,7 @@ from hydra_node.cli.console.node_options import NodeOptions
 from hydra_node.cli.console.options import InvalidOptionError
 from hydra_node.cli.console.output import Output
 from hydra_node.cli.console.progress import waiting_for
-from hydra_node.compute.engine.compute import check_first_gradient
+from hydra_node.compute.engine.model import check_first_gradient
 from hydra_node.compute.engine.profiler import build_model_within_memory
 from hydra_node.compute.engine.state import TrainState
 from hydra_node.errors import HydraError

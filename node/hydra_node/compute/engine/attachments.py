@@ -9,7 +9,7 @@ import numpy as np
 from blake3 import blake3
 
 from hydra_node.allreduce.tensor.vectors import DTYPE, from_bytes, raw
-from hydra_node.compute.engine.compute import Gradient
+from hydra_node.compute.engine.model import Gradient
 from hydra_node.compute.optim.optimizers import canonicalize
 
 

@@ -4,8 +4,8 @@ from typing import NamedTuple
 
 from hydra_node.compute.data.sampler import Sampler
 from hydra_node.compute.data.samples import SampleSource
-from hydra_node.compute.engine.compute import FlatModel, gradient
 from hydra_node.compute.engine.evaluate import accuracy
+from hydra_node.compute.engine.model import FlatModel, gradient
 from hydra_node.compute.engine.program import Program
 from hydra_node.compute.optim import optimizers
 from hydra_node.compute.optim.optimizers import Vector

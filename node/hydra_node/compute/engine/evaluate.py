@@ -8,7 +8,7 @@ import numpy as np
 
 from hydra_node.compute.data.samples import SampleSource
 from hydra_node.compute.engine import serialization
-from hydra_node.compute.engine.compute import FlatModel, Score
+from hydra_node.compute.engine.model import FlatModel, Score
 from hydra_node.compute.engine.profiler import build_model_within_memory
 from hydra_node.compute.engine.program import Program
 from hydra_node.compute.engine.state import InvalidStateError

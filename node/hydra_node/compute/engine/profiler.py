@@ -10,8 +10,8 @@ import psutil
 
 from hydra_node.compute.data.sampler import Sampler
 from hydra_node.compute.data.samples import SampleSource
-from hydra_node.compute.engine.compute import FlatModel
-from hydra_node.compute.engine.diloco import build_inner, typical_share
+from hydra_node.compute.engine.contribution import build_inner, typical_share
+from hydra_node.compute.engine.model import FlatModel
 from hydra_node.compute.engine.program import Program
 from hydra_node.compute.exact.execution import memory_bytes
 from hydra_node.compute.spec import MuonSpec, TrainingSpec, total_parameter_count

@@ -21,11 +21,11 @@ from hydra_node.compute.data.sampler import Sampler
 from hydra_node.compute.data.sampler_state import InvalidPlanError, length
 from hydra_node.compute.data.samples import Samples, SampleSource
 from hydra_node.compute.engine.attachments import attachment
-from hydra_node.compute.engine.compute import FlatModel, Gradient, cancellation_check
-from hydra_node.compute.engine.diloco import contribution, inner_batches, local_batch
-from hydra_node.compute.engine.planner import Planner, SamplerPlanValidator
+from hydra_node.compute.engine.contribution import contribution, inner_batches, local_batch
+from hydra_node.compute.engine.model import FlatModel, Gradient, cancellation_check
 from hydra_node.compute.engine.profiler import build_model_within_memory
 from hydra_node.compute.engine.program import Program
+from hydra_node.compute.engine.shares import Planner, SamplerPlanValidator
 from hydra_node.compute.engine.state import InvalidStateError, TrainState
 from hydra_node.compute.optim.optimizers import Vector
 from hydra_node.compute.spec import vector_format

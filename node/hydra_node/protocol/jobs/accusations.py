@@ -10,7 +10,7 @@ from hydra_node.allreduce.core import record as records
 from hydra_node.chain.bindings.events import Accused
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.enums import Role
-from hydra_node.compute.engine.compute import FlatModel
+from hydra_node.compute.engine.model import FlatModel
 from hydra_node.compute.engine.state import InvalidStateError, TrainState, max_state_bytes
 from hydra_node.compute.spec import TrainingSpec
 from hydra_node.ipfs.blockstore import tags

@@ -17,8 +17,8 @@ from hydra_node.compute.data.sampler import InvalidPositionError, Sampler
 from hydra_node.compute.data.sampler_state import InvalidPlanError, SamplerState, length
 from hydra_node.compute.data.samples import InvalidSamplesError, SampleSource
 from hydra_node.compute.engine.attachments import attachment
-from hydra_node.compute.engine.compute import FlatModel, Gradient
-from hydra_node.compute.engine.diloco import contribution, local_batch
+from hydra_node.compute.engine.contribution import contribution, local_batch
+from hydra_node.compute.engine.model import FlatModel, Gradient
 from hydra_node.compute.engine.state import TrainState
 from hydra_node.compute.optim.optimizers import Vector, norm
 from hydra_node.compute.spec import TrainingSpec

@@ -18,8 +18,8 @@ import numpy as np
 
 from hydra_node.allreduce.tensor.vectors import raw
 from hydra_node.chain.contracts.client import ChainClient
-from hydra_node.compute.engine.compute import FlatModel
 from hydra_node.compute.engine.evaluate import read_checkpoint
+from hydra_node.compute.engine.model import FlatModel
 from hydra_node.compute.engine.state import InvalidStateError, TrainState
 from hydra_node.ipfs.disk import atomic_write
 from hydra_node.ipfs.kubo.client import IpfsClient

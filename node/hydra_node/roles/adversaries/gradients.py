@@ -8,8 +8,8 @@ import numpy as np
 
 from hydra_node.allreduce.member import Member
 from hydra_node.compute.data.samples import Samples, SampleSource
-from hydra_node.compute.engine.compute import FlatModel, Gradient, empty_trace
-from hydra_node.compute.engine.diloco import contribution, inner_batches
+from hydra_node.compute.engine.contribution import contribution, inner_batches
+from hydra_node.compute.engine.model import FlatModel, Gradient, empty_trace
 from hydra_node.compute.optim.optimizers import Vector
 from hydra_node.errors import HydraError
 from hydra_node.roles.adversaries.members import PROTOCOL_ATTACKS

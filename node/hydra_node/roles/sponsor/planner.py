@@ -13,7 +13,7 @@ import numpy as np
 
 from hydra_node.compute.data.samples import Samples, SampleSource
 from hydra_node.compute.engine import profiler
-from hydra_node.compute.engine.compute import FlatModel, first_gradient
+from hydra_node.compute.engine.model import FlatModel, first_gradient
 from hydra_node.compute.spec import UNKNOWN_DIGEST, TrainingSpec, make
 from hydra_node.datasets import sharded
 from hydra_node.ipfs.ipld.cid import Cid

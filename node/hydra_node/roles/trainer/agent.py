@@ -25,7 +25,7 @@ from hydra_node.chain.rewards.tree import RewardTree, claim
 from hydra_node.chain.rpc.clock import format_timestamp
 from hydra_node.compute.data.samples import InvalidSamplesError
 from hydra_node.compute.engine import profiler
-from hydra_node.compute.engine.compute import check_first_gradient
+from hydra_node.compute.engine.model import check_first_gradient
 from hydra_node.compute.engine.workload import RemoteGradient, StepReport, WorkerOptions
 from hydra_node.compute.spec import TrainingSpec, describe_model, job_title
 from hydra_node.datasets.errors import INVALID_DATA

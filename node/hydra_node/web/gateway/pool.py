@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from hydra_node.compute.data.samples import Samples
-from hydra_node.compute.engine.compute import FlatModel, Gradient, add_gradients, cancellation_check
+from hydra_node.compute.engine.model import FlatModel, Gradient, add_gradients, cancellation_check
 from hydra_node.compute.engine.program import MicroBatch
 from hydra_node.compute.optim.optimizers import Vector
 from hydra_node.compute.spec import TrainingSpec

@@ -9,8 +9,8 @@ from torch.nn import functional
 from torch.utils.data import TensorDataset
 
 from hydra_node.compute.engine.baseline import train_single
-from hydra_node.compute.engine.compute import FlatModel
 from hydra_node.compute.engine.evaluate import checkpoint
+from hydra_node.compute.engine.model import FlatModel
 from hydra_node.compute.exact.seeding import seeded
 from hydra_node.errors import HydraError
 from hydra_node.protocol.jobs.job import open_program, open_samples

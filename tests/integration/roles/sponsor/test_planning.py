@@ -15,8 +15,8 @@ import transformers
 
 from hydra_node.compute.engine import profiler
 from hydra_node.compute.engine.baseline import train_single
-from hydra_node.compute.engine.compute import FlatModel
 from hydra_node.compute.engine.evaluate import checkpoint, evaluate
+from hydra_node.compute.engine.model import FlatModel
 from hydra_node.datasets import images, items, records, sharded
 from hydra_node.datasets.campaign_manifest import Manifest, save
 from hydra_node.datasets.columns import Column

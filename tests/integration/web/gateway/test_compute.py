@@ -10,7 +10,7 @@ import pytest
 
 from benchmarks.support.scripted_browsers import GATEWAY, RATE, ScriptedBrowser, Served, served
 from hydra_node.chain.wallet.signatures import recover_signer
-from hydra_node.compute.engine.compute import FlatModel
+from hydra_node.compute.engine.model import FlatModel
 from hydra_node.compute.engine.program import Program
 from hydra_node.web.gateway import compute
 from hydra_node.web.gateway.protocol import result_digest

@@ -5,8 +5,8 @@ import pytest
 import torch
 from torch import nn
 
-from hydra_node.compute.engine.compute import FlatModel, Gradient
-from hydra_node.compute.engine.diloco import contribution
+from hydra_node.compute.engine.contribution import contribution
+from hydra_node.compute.engine.model import FlatModel, Gradient
 from hydra_node.compute.engine.program import InvalidProgramError, load_program
 from hydra_node.compute.exact import seeding, tracing
 from hydra_node.compute.exact.execution import executor

@@ -15,7 +15,7 @@ from torch.nn import functional
 from hydra_node.compute.data.feeds import Feed
 from hydra_node.compute.data.samples import InvalidSamplesError, Samples
 from hydra_node.compute.engine import serialization
-from hydra_node.compute.engine.compute import FlatModel
+from hydra_node.compute.engine.model import FlatModel
 from hydra_node.compute.engine.profiler import (
     InsufficientMemoryError,
     build_model_within_memory,

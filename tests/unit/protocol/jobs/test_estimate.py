@@ -2,7 +2,7 @@
 
 import pytest
 
-from hydra_node.compute.engine.compute import FlatModel
+from hydra_node.compute.engine.model import FlatModel
 from hydra_node.compute.engine.state import TrainState
 from hydra_node.compute.spec import TrainingSpec, max_segment_steps
 from hydra_node.protocol.jobs import estimate

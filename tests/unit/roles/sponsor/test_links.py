@@ -5,7 +5,7 @@ from unittest import mock
 
 import pytest
 
-from hydra_node.compute.engine.compute import FlatModel
+from hydra_node.compute.engine.model import FlatModel
 from hydra_node.compute.engine.profiler import is_overhead_bound, measure
 from hydra_node.compute.optim.optimizers import Muon
 from hydra_node.compute.spec import InvalidSpecError, TrainingSpec, parse

@@ -12,8 +12,8 @@ from hydra_node.chain.amounts import HYDRA_TOKEN
 from hydra_node.cli.console.output import Output
 from hydra_node.cli.console.training_screen import TrainingScreen
 from hydra_node.compute.engine import profiler
-from hydra_node.compute.engine.compute import FlatModel
 from hydra_node.compute.engine.metrics import Metrics
+from hydra_node.compute.engine.model import FlatModel
 from hydra_node.compute.engine.profiler import InsufficientMemoryError
 from hydra_node.roles.trainer.availability import Availability, InvalidTimeRangeError, TimeRange
 from tests.support.training.digits import digits_samples

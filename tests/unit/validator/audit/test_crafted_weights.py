@@ -12,7 +12,7 @@ import pytest
 import torch
 from torch import nn
 
-from hydra_node.compute.engine.compute import FlatModel
+from hydra_node.compute.engine.model import FlatModel
 from hydra_node.compute.engine.program import Program
 from hydra_node.compute.exact import seeding
 from tests.support.training.programs import classifier_feeds, trace_program, with_spec

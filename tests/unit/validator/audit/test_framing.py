@@ -10,7 +10,7 @@ from msgspec.structs import replace as forge
 from hydra_node.allreduce.core import events as ev
 from hydra_node.allreduce.core import messages as msg
 from hydra_node.allreduce.tensor import vectors
-from hydra_node.compute.engine.compute import FlatModel
+from hydra_node.compute.engine.model import FlatModel
 from hydra_node.protocol.jobs.replay import replay
 from tests.support.validator.hostile_view import HostileView
 from tests.support.validator.scripted_swarm import DATA, identities, program

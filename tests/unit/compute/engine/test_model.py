@@ -11,7 +11,8 @@ from torch.nn import functional
 
 from hydra_node.compute.data.sampler import Sampler
 from hydra_node.compute.data.samples import Samples
-from hydra_node.compute.engine.compute import (
+from hydra_node.compute.engine.evaluate import checkpoint, evaluate, read_checkpoint
+from hydra_node.compute.engine.model import (
     FlatModel,
     Gradient,
     GradientMismatchError,
@@ -19,7 +20,6 @@ from hydra_node.compute.engine.compute import (
     add_gradients,
     check_first_gradient,
 )
-from hydra_node.compute.engine.evaluate import checkpoint, evaluate, read_checkpoint
 from hydra_node.compute.engine.serialization import save
 from hydra_node.compute.engine.state import InvalidStateError, TrainState
 from hydra_node.compute.exact.execution import executor

@@ -24,7 +24,7 @@ from hydra_node.batching.low_share import LowShareMonitor
 from hydra_node.batching.telemetry import Telemetry
 from hydra_node.compute.data.sampler import Indices
 from hydra_node.compute.data.sampler_state import InvalidPlanError, Retry, SamplerState, length
-from hydra_node.compute.engine.planner import Planner
+from hydra_node.compute.engine.shares import Planner
 from hydra_node.compute.engine.state import InvalidStateError
 from hydra_node.compute.optim.optimizers import Vector
 from hydra_node.swarm import state_dict

@@ -3,7 +3,7 @@
 from pathlib import Path
 from typing import Any
 
-from hydra_node.compute.engine.local_checkpoint import LocalCheckpoint
+from hydra_node.swarm.checkpoint import LocalCheckpoint
 
 
 class Collective:

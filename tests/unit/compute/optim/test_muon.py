@@ -5,7 +5,7 @@ import pytest
 import torch
 
 from hydra_node.compute.engine.baseline import train_single
-from hydra_node.compute.engine.compute import FlatModel
+from hydra_node.compute.engine.model import FlatModel
 from hydra_node.compute.optim import optimizers
 from hydra_node.compute.optim.muon import orthogonalize
 from hydra_node.compute.spec import AdamWSpec, MuonSpec

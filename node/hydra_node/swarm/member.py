@@ -16,12 +16,12 @@ from hydra_node.swarm.data import DRY_RUN_SAMPLES, BatchSource, Collate
 from hydra_node.swarm.dry_run import DryRun
 from hydra_node.swarm.errors import CallOrderError
 from hydra_node.swarm.job import SwarmJob
-from hydra_node.swarm.loop import LocalBatch, LoopWorkload
 from hydra_node.swarm.model import MONITOR, LoopModel, Stateful, Update
 from hydra_node.swarm.network import NetworkThread
 from hydra_node.swarm.observers import LossObserver
 from hydra_node.swarm.ranks import Command, Ranks
 from hydra_node.swarm.setup import Setup
+from hydra_node.swarm.workload import LocalBatch, LoopWorkload
 from hydra_node.system import allocator
 
 _T = TypeVar("_T")

@@ -7,9 +7,9 @@ import pytest
 
 from hydra_node.batching.telemetry import Telemetry
 from hydra_node.compute.data.sampler import Sampler
-from hydra_node.compute.engine.compute import FlatModel, gradient
-from hydra_node.compute.engine.diloco import contribution
+from hydra_node.compute.engine.contribution import contribution
 from hydra_node.compute.engine.evaluate import accuracy
+from hydra_node.compute.engine.model import FlatModel, gradient
 from hydra_node.compute.engine.program import Program
 from hydra_node.compute.engine.workload import TrainingWorkload
 from hydra_node.compute.optim import optimizers

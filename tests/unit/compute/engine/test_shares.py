@@ -3,7 +3,7 @@
 import pytest
 
 from hydra_node.compute.data.sampler_state import InvalidPlanError
-from hydra_node.compute.engine.planner import SamplerPlanValidator
+from hydra_node.compute.engine.shares import SamplerPlanValidator
 
 QUEUE = SamplerPlanValidator(size=10, lookahead=8)
 

@@ -12,7 +12,7 @@ import numpy as np
 
 from hydra_node.compute.data.sampler import Indices, Sampler
 from hydra_node.compute.data.samples import Samples, SampleSource
-from hydra_node.compute.engine.compute import FlatModel, Gradient, empty_trace
+from hydra_node.compute.engine.model import FlatModel, Gradient, empty_trace
 from hydra_node.compute.optim import optimizers
 from hydra_node.compute.optim.optimizers import Optimizer, canonicalize, norm
 from hydra_node.compute.spec import TrainingSpec

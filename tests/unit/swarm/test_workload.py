@@ -9,9 +9,9 @@ import torch
 
 from hydra_node import SwarmJob
 from hydra_node.swarm.errors import TrainingInterruptedError
-from hydra_node.swarm.loop import LoopWorkload
 from hydra_node.swarm.model import LoopModel, Update
 from hydra_node.swarm.ranks import Ranks
+from hydra_node.swarm.workload import LoopWorkload
 
 
 async def test_interrupted_step_cannot_be_checkpointed(monkeypatch: pytest.MonkeyPatch) -> None:
