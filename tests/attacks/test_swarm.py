@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
+from unittest import mock
 
 import numpy as np
 import pytest
@@ -14,12 +15,11 @@ from hydra_node.allreduce.core.keys import Keys
 from hydra_node.allreduce.member import Member
 from hydra_node.allreduce.options import Options
 from hydra_node.chain.bindings.events import JobEnded, Restarted, Slashed
-from hydra_node.compute.engine.workload import StepReport
 from hydra_node.p2p.identity import Identity
 from hydra_node.protocol.jobs.admission import committee_peers
 from hydra_node.roles.adversaries.gradients import Adversary
 from hydra_node.roles.adversaries.members import censor
-from hydra_node.roles.trainer.session import OMITTED_FRACTION
+from hydra_node.roles.trainer.session import OMITTED_FRACTION, TrainingSession
 from tests.attacks.accounts import close_accounts
 from tests.support.validator.audited_job import RATE, STAKE, Seat, audited_job
 from tests.support.validator.coalition import coalition
@@ -118,10 +118,11 @@ async def test_a_censoring_majority_is_paid_only_for_its_own_work(world: World, 
         for name, file in zip(TRAINERS, ranked, strict=True):
             (world.folder / name / "data").mkdir()
             file.rename(world.folder / name / "data" / "peer.key")
-        steps = list[StepReport]()
         censors = (job.train(name, LoyalCensor(victim)) for name in ("eve", "sybil"))
-        await asyncio.gather(*censors, job.train("ann", on_step=steps.append))
-        accounts = await close_accounts(job, "eve", "sybil")
+        with mock.patch.object(TrainingSession, "_observe", autospec=True, side_effect=TrainingSession._observe) as spy:
+            await asyncio.gather(*censors, job.train("ann"))
+            accounts = await close_accounts(job, "eve", "sybil")
+    steps = [call.args[-1] for call in spy.call_args_list if call.args[-1].me == victim]
     omitted = sum(step.shares[step.me] for step in steps if step.timing and step.me not in step.contributors)
     outcome(f"a majority censors a trainer, which stops after {omitted} unpaid samples", **accounts.row())
     # She notices at her next poll of the chain, by when the swarm may be two segments further. She tries again in

@@ -2,13 +2,14 @@
 
 import contextlib
 from collections.abc import Iterator
-from typing import Any
+from typing import Any, NamedTuple, Self
 
 import msgspec
 
-from hydra_node.chain.bindings.events import ResultProposed, RoundSettled
+from hydra_node.chain.bindings.events import AppealDecided, ResultProposed, RoundFailed, RoundSettled, VoteOpened
 from hydra_node.chain.bindings.structs import Result
 from hydra_node.chain.contracts.lifecycle import RETENTION_DAYS, retained_until
+from hydra_node.chain.events.base import Event
 from hydra_node.chain.events.store import EventStore
 from hydra_node.chain.rewards.tree import InvalidRewardsError, RewardTree
 from hydra_node.chain.rpc.clock import format_timestamp
@@ -25,6 +26,22 @@ class InvalidSettlementError(HydraError):
 
 class ResultUnavailableError(ContentNotFoundError):
     """Part of a job's result could not be fetched, which says nothing about what the job produced."""
+
+
+class Penalty(NamedTuple):
+    """An entry of a training result: slash the `culprit` of an accusation or, without one, burn the accuser's bond."""
+
+    accusation: int
+    culprit: str = "0x" + "00" * 20
+
+    def encode(self) -> int:
+        """Return the word that `TrainingRegistry` reads."""
+        return self.accusation << 160 | int(self.culprit, 16)
+
+    @classmethod
+    def decode(cls, word: int) -> Self:
+        accusation, culprit = divmod(word, 2**160)
+        return cls(accusation, f"0x{culprit:040x}")
 
 
 class TrainerStatement(msgspec.Struct, frozen=True):
@@ -81,6 +98,18 @@ class SettlementDocument(msgspec.Struct, frozen=True):
 def settled_rounds(history: EventStore, job_id: int) -> list[RoundSettled]:
     """Return a job's `RoundSettled` events, whose results can no longer be appealed, in order."""
     return history.find(RoundSettled, job_id=job_id)
+
+
+def round_stage(history: EventStore, job_id: int) -> VoteOpened | ResultProposed | None:
+    """Return a job's running vote, or its result that can be appealed, or None between rounds."""
+    kinds = (VoteOpened, ResultProposed, RoundSettled, RoundFailed)
+    stages = [event for kind in kinds for event in history.find(kind, job_id=job_id)]
+    latest = max(stages, key=Event.position, default=None)
+    if not isinstance(latest, VoteOpened | ResultProposed):
+        return None
+    if history.find(AppealDecided, job_id=job_id, vote_id=latest.vote_id):  # the jury has let the result stand
+        return history.find(ResultProposed, job_id=job_id)[-1]
+    return latest
 
 
 @contextlib.contextmanager

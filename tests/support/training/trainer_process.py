@@ -17,8 +17,10 @@ from hydra_node.errors import HydraError
 from hydra_node.p2p.host import Host
 from hydra_node.roles.adversaries.gradients import Adversary
 from hydra_node.roles.trainer import agent
-from hydra_node.roles.trainer.agent import Trainer, TrainerOptions
+from hydra_node.roles.trainer.agent import Trainer
 from hydra_node.roles.trainer.availability import Availability
+from hydra_node.roles.trainer.options import TrainerOptions
+from hydra_node.roles.trainer.selection import JobFinder
 
 
 @dataclass(frozen=True)
@@ -48,14 +50,13 @@ async def main(options: dict[str, Any]) -> None:
         stake=options["stake"],
         worker=WorkerOptions(options.get("cpu_limit", 1.0), adversary),
         availability=FakeAvailability(folder=folder),
-        job_timeout=600,
         follow="patience" in options,
     )
     if trainer.follow:
         agent.FORMATION_SECONDS, agent.STALL_SECONDS = options["patience"]
     async with Host.start(folder, bootstrap=options["bootstrap"]) as host:
-        outcome = await Trainer(host, client, trainer, report).run()
-    report("done", "", {"steps": outcome.steps, "claimed": outcome.claimed, "samples": outcome.samples})
+        chosen = await JobFinder(host, client, trainer, report).next_job()
+        await Trainer(host, client, trainer, report, chosen).run()
 
 
 if __name__ == "__main__":

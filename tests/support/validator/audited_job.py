@@ -19,7 +19,7 @@ from hydra_node.chain.events.base import E
 from hydra_node.chain.rpc.clock import chain_time
 from hydra_node.chain.wallet.secrets import SecretStore
 from hydra_node.compute.engine.state import TrainState
-from hydra_node.compute.engine.workload import FaultInjector, Observer, WorkerOptions
+from hydra_node.compute.engine.workload import FaultInjector, WorkerOptions
 from hydra_node.datasets import campaign_manifest, items
 from hydra_node.p2p.host import Host
 from hydra_node.p2p.tasks import TaskOwner
@@ -29,7 +29,9 @@ from hydra_node.protocol.jobs import accusations, registration
 from hydra_node.protocol.jobs.head import Head, head_of
 from hydra_node.protocol.jobs.job import Job, load
 from hydra_node.protocol.jobs.segments import SignedStep
-from hydra_node.roles.trainer.agent import BannedError, Trainer, TrainerOptions
+from hydra_node.roles.trainer.options import TrainerOptions
+from hydra_node.roles.trainer.pay import BannedError
+from hydra_node.roles.trainer.scheduler import train
 from hydra_validator.committee.agent import JobAgent
 from hydra_validator.committee.judge import Services
 from hydra_validator.validator import Validator
@@ -104,14 +106,14 @@ class AuditedJob:
         agent.start(self.host, work)
         return agent
 
-    async def train(self, name: str, adversary: FaultInjector | None = None, on_step: Observer | None = None) -> Agent:
+    async def train(self, name: str, adversary: FaultInjector | None = None) -> Agent:
         """Start a trainer, and wait until it has joined."""
         agent, client = self._agent(name), self.client(name)
         options = TrainerOptions(agent.folder, self.job.job_id, STAKE, worker=WorkerOptions(adversary=adversary))
 
         async def work(host: Host) -> None:
             with contextlib.suppress(BannedError):
-                await Trainer(host, client, options, agent.report, on_step).run()
+                await train(host, client, options, agent.report)
 
         agent.start(self.host, work)
         await self.until(lambda: agent.reported("joined"), f"the joining of {name}")

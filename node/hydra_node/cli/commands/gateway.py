@@ -69,7 +69,7 @@ def gateway(
     from hydra_node.cli.daemon.registry import Registration
     from hydra_node.p2p.host import Host, parse_listen
     from hydra_node.p2p.tasks import race
-    from hydra_node.roles.trainer.agent import TrainerOptions
+    from hydra_node.roles.trainer.options import TrainerOptions
     from hydra_node.roles.trainer.scheduler import train
     from hydra_node.web.gateway.budget import Cost
     from hydra_node.web.gateway.compute import ComputeOptions, ComputeService

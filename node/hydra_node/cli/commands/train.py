@@ -56,16 +56,14 @@ def stake_and_train(
     """Stake, join a training job and earn rewards.
 
     Trains with the job's other trainers and claims the rewards for certified work. On Ctrl-C or SIGTERM, finishes the
-    current step and leaves gracefully. Rerun the same command to resume. If this wallet already
-    trains, the job is queued for that process.
+    current step and leaves gracefully. Rerun the same command to resume.
 
     Example: hydra-node stake-and-train --job auto --stake 100
     """
     _require_one_process()
     from hydra_node.cli.console.training_screen import TrainingScreen
-    from hydra_node.cli.daemon.registry import Registration, processes
+    from hydra_node.cli.daemon.registry import Registration
     from hydra_node.protocol.jobs.registration import require_open
-    from hydra_node.roles.trainer.requests import add_request
 
     if job != "auto" and not (job.isdecimal() and int(job) > 0):
         raise InvalidOptionError(f"invalid job {job!r}", expected="a job ID or auto", remedy="see: hydra-node job list")
@@ -82,16 +80,11 @@ def stake_and_train(
     wei = confirm_stake(client, Role.TRAINER, stake, output)
     _warn_if_unfunded(client, wei, output)
     folder = node.folder / "training"
-    if not follow and (running := [each.pid for each in processes(node.folder).values() if each.trains]):
-        add_request(folder, 0 if job == "auto" else int(job), wei)
-        text = f"queued for this wallet's trainer (process {running[0]}), which uses its own limits"
-        output.event("queued", text, pid=running[0])
-        return
     # Loading the kernels takes seconds, so wallet and chain errors are reported first.
     from hydra_node.compute.engine.workload import WorkerOptions
     from hydra_node.compute.exact.self_test import choose_device
-    from hydra_node.roles.trainer.agent import TrainerOptions
     from hydra_node.roles.trainer.availability import Availability, TimeRange
+    from hydra_node.roles.trainer.options import TrainerOptions
     from hydra_node.roles.trainer.scheduler import train
 
     options = TrainerOptions(
@@ -112,7 +105,7 @@ def stake_and_train(
     registrations: list[Registration] = []
 
     def attend(jobs: set[int]) -> None:
-        registrations[0].update(trains=True, attending=tuple(jobs))
+        registrations[0].update(attending=tuple(jobs))
 
     async def main() -> None:
         async with node.host(client, registrations.append) as host:

@@ -37,7 +37,6 @@ class Record(msgspec.Struct):
         unlocked: Whether it can sign for the wallet.
         address: The node's multiaddr, while this process runs the node.
         attending: The jobs that it handles itself, and which the node therefore leaves alone.
-        trains: Whether it takes requests to train.
         until_idle: Whether it exits when no duty is left.
     """
 
@@ -46,7 +45,6 @@ class Record(msgspec.Struct):
     unlocked: bool = False
     address: str = ""
     attending: tuple[int, ...] = ()
-    trains: bool = False
     until_idle: bool = False
 
 

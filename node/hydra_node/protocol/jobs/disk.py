@@ -6,13 +6,17 @@ import shutil
 from collections.abc import Callable
 from pathlib import Path
 
+from hydra_node.errors import HydraError
 from hydra_node.ipfs.blockstore import tags
 from hydra_node.ipfs.blockstore.store import BlockStore
 from hydra_node.ipfs.errors import NotPinnedError
-from hydra_node.protocol.jobs.estimate import InsufficientDiskError
 
 GRACE_SECONDS = 600.0  # for blocks that another download has not pinned yet
 _INPUT_TAG = re.compile("training/([0-9]+)/")
+
+
+class InsufficientDiskError(HydraError):
+    """The disk cannot hold a job's inputs, checkpoints and results."""
 
 
 def usage(store: BlockStore) -> int:
@@ -27,29 +31,32 @@ def usage(store: BlockStore) -> int:
 def unpin_inputs(store: BlockStore, unused: Callable[[int], bool]) -> None:
     """Leave the weights and data of `unused` jobs to garbage collection. Blocking."""
     for pin in store.pins():
-        if (found := _INPUT_TAG.match(tags.read(store, pin)[0])) and unused(int(found[1])):
+        found = _INPUT_TAG.match(tags.read(store, pin)[0])
+        if found and unused(int(found[1])):
             with contextlib.suppress(NotPinnedError):  # removed concurrently
                 store.unpin(pin)
 
 
-def require_quota(store: BlockStore, needed: int) -> None:
-    """Raise InsufficientDiskError unless `needed` more bytes fit within the quota, without cached blocks. Blocking."""
-    if (quota := store.quota) is None or usage(store) + needed <= quota:
+def require_room(store: BlockStore, needed: int) -> None:
+    """Raise InsufficientDiskError unless `needed` more bytes fit on the disk and within the quota. Blocking."""
+    free = shutil.disk_usage(store.directory).free
+    if needed > free:
+        raise InsufficientDiskError(
+            f"{store.directory.parent} has {free / 1e9:,.1f} GB free",
+            expected=f"{needed / 1e9:,.1f} GB for the job's model, data and checkpoints",
+            remedy="free up space, choose another --data-dir, or choose a smaller job",
+        )
+    quota = store.quota
+    if quota is None or usage(store) + needed <= quota:
         return
     store.gc(grace_seconds=GRACE_SECONDS)
-    if (used := usage(store)) + needed > quota:
+    used = usage(store)
+    if used + needed > quota:
         raise InsufficientDiskError(
             f"{used / 1e6:,.1f} MB of the disk quota of {quota / 1e6:,.1f} MB are in use",
             expected=f"room for the job's {needed / 1e6:,.1f} MB",
             remedy="raise it with: hydra-node data limit",
         )
-
-
-def discard_journal(training: Path, job_id: int) -> None:
-    """Delete the journal of a job that has ended. Blocking."""
-    journal = training / f"job-{job_id}" / "journal"
-    if journal.exists():
-        shutil.rmtree(journal)
 
 
 def discard_job(store: BlockStore, training: Path, job_id: int) -> None:

@@ -1,14 +1,11 @@
 """Estimates of a job's time, traffic and disk use, and the defaults that follow from them."""
 
 import math
-import shutil
-from pathlib import Path
 from typing import NamedTuple
 
 from hydra_node.chain.contracts.ceilings import Ceilings
 from hydra_node.chain.finality import LOCAL_CHAINS
 from hydra_node.compute.spec import SgdSpec, TrainingSpec, max_segment_steps, vector_format
-from hydra_node.errors import HydraError
 from hydra_node.protocol.jobs import deterrence
 
 LATENCY_SECONDS = 1.0  # of one step's message rounds between homes
@@ -25,10 +22,6 @@ _EVALUATED_SHARE = 1 / 8  # held-out samples that a validator evaluates for each
 _ACCUSATIONS = 4  # that a validator is expected to hold, or to judge in one round
 _RECORD_BYTES_PER_TRAINER = 1024  # its part of a step's record, and its vote
 _LARGE_SWARM = 64
-
-
-class InsufficientDiskError(HydraError):
-    """The disk cannot hold a job's inputs, checkpoints and results."""
 
 
 class Estimate(NamedTuple):
@@ -140,11 +133,6 @@ def with_margin(seconds: int, limit: int) -> int:
     return max(seconds, min(TIME_MARGIN * seconds, limit))
 
 
-def check_disk(spec: TrainingSpec, input_bytes: int, folder: Path) -> None:
-    """Raise InsufficientDiskError unless `folder` has room for a trainer's files."""
-    require_space(folder, trainer_disk_bytes(spec, input_bytes))
-
-
 def check_ceilings(ceilings: Ceilings, spec: TrainingSpec, input_bytes: int = 0, working_bytes: int = 0) -> None:
     """Raise JobTooLargeError if auditing a job exceeds the ceilings.
 
@@ -159,17 +147,6 @@ def check_ceilings(ceilings: Ceilings, spec: TrainingSpec, input_bytes: int = 0,
     memory = state_bytes(spec) + working_bytes
     disk = validator_disk_bytes(spec, 2 * input_bytes)  # a campaign's dataset also links to rejected items
     ceilings.check("choose a smaller model, --lora, shorter samples or fewer steps", memory=memory, disk=disk)
-
-
-def require_space(folder: Path, needed: int) -> None:
-    """Raise InsufficientDiskError unless `folder` has `needed` bytes free."""
-    free = shutil.disk_usage(folder).free
-    if needed > free:
-        raise InsufficientDiskError(
-            f"{folder} has {free / 1e9:,.1f} GB free",
-            expected=f"{needed / 1e9:,.1f} GB for the job's model, data and checkpoints",
-            remedy="free up space, choose another --data-dir, or choose a smaller job",
-        )
 
 
 def sample_rate(spec: TrainingSpec, budget: int) -> int:

@@ -277,25 +277,14 @@ class Sources:
         return memoryview(data)
 
     async def download_state(
-        self,
-        program: Program,
-        step: int,
-        digest: bytes,
-        journal: Journal,
-        threads: int = 1,
-        *,
-        is_wanted: Callable[[], bool] = lambda: True,
+        self, program: Program, step: int, digest: bytes, journal: Journal, threads: int = 1
     ) -> TrainState | None:
-        """Ask the peers for the state after `step` steps, and save it in `journal`.
-
-        Returns:
-            The state, which has the given `digest`, or None if no peer has delivered it while it `is_wanted`.
-        """
+        """Fetch the state with `digest` after `step` steps, and save it in `journal`. None if no peer delivers it."""
 
         async def rebuild(_peer: str, copy: Journal) -> TrainState | None:
             return await asyncio.to_thread(copy.rebuild, program, step, digest, threads)
 
-        state = await self.download_journal(step, journal, rebuild, is_wanted)
+        state = await self.download_journal(step, journal, rebuild, is_wanted=lambda: True)
         if state is not None:
             await asyncio.to_thread(journal.add_state, state)
         return state

@@ -1,6 +1,5 @@
 """Time-of-day and battery restrictions on when a machine trains."""
 
-import asyncio
 import datetime
 from dataclasses import dataclass
 from typing import Self
@@ -8,8 +7,6 @@ from typing import Self
 import psutil
 
 from hydra_node.errors import HydraError
-
-POLL_SECONDS = 5.0
 
 
 class InvalidTimeRangeError(HydraError):
@@ -56,9 +53,3 @@ class Availability:
         battery = psutil.sensors_battery() if hasattr(psutil, "sensors_battery") else None
         plugged = battery is None or battery.power_plugged is not False
         return self.pause_reason(datetime.datetime.now().time(), plugged=plugged)
-
-    async def until(self, *, allowed: bool) -> str:
-        """Wait until training is allowed or disallowed, as requested; return the pause reason, if any."""
-        while bool(reason := self.current_pause_reason()) is allowed:  # noqa: ASYNC110  clock and battery are polled
-            await asyncio.sleep(POLL_SECONDS)
-        return reason

@@ -1,22 +1,29 @@
-"""A trainer's cached view of its job on chain."""
+"""A trainer's view of its job on chain, which outlasts outages of the RPC endpoint."""
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
+from typing import Any, TypeVar
 
-from hydra_node.chain.bindings.events import ResultProposed, RoundFailed, RoundSettled
+from hydra_node.chain.contracts import lifecycle
 from hydra_node.chain.contracts.client import ChainClient
-from hydra_node.chain.contracts.lifecycle import job_state
-from hydra_node.chain.events.base import Event
 from hydra_node.chain.rpc.clock import chain_time
+from hydra_node.chain.rpc.errors import RpcError, RpcUnavailableError
+from hydra_node.p2p.tasks import race
 from hydra_node.protocol.jobs.admission import Enrollment, committee_peers, enrollment_of
 from hydra_node.protocol.jobs.head import Head, head_of
 from hydra_node.protocol.jobs.registration import seconds_left
-from hydra_node.roles.trainer.reporting import Reporter
-from hydra_node.roles.trainer.rpc_retry import POLL_SECONDS, retry_rpc
+
+POLL_SECONDS = 1.0
+RETRY_SECONDS = 20.0  # after a job or its result has failed to load
+CHAIN_OUTAGES = (RpcUnavailableError, RpcError)
+
+T = TypeVar("T")
+Reporter = Callable[[str, str, dict[str, Any]], None]
+"""Receives an event's name, a message that may be empty, and fields for JSON output."""
 
 
 class JobMonitor:
-    """Polls the chain for all of a trainer's tasks. During an RPC outage, it keeps the last state.
+    """Polls the chain for all of a trainer's tasks. During an outage, it keeps the last state.
 
     Attributes:
         head: The committee's moves.
@@ -24,50 +31,61 @@ class JobMonitor:
         active: The wallets of the trainers that may work, by peer.
         admitted: The peers among them that the current attempt takes in.
         validators: The peers of the committee.
-        proposed: The `ResultProposed` event of a result that is not final yet.
-        closed: Whether training must stop, because the job has ended, was canceled or is about to reach its deadline.
+        is_closed: Whether training must stop, because the job has ended, was canceled or nears its deadline.
     """
 
     def __init__(self, client: ChainClient, job_id: int, report: Reporter) -> None:
-        self.client, self.job_id, self.report = client, job_id, report
+        self.client = client
+        self.job_id = job_id
         self.head = Head()
         self.enrollment = Enrollment()
         self.active: dict[str, str] = {}
         self.admitted: frozenset[str] = frozenset()
         self.validators: frozenset[str] = frozenset()
-        self.proposed: ResultProposed | None = None
-        self.closed = False
-        self._polled = asyncio.Condition()
+        self.is_closed = False
+        self._report = report
+        self._polled = asyncio.Event()
+
+    def report(self, kind: str, text: str, /, **fields: Any) -> None:
+        """Tell the operator about this job."""
+        self._report(kind, text, {"job": self.job_id, **fields})
 
     async def run(self) -> None:
         """Poll until canceled."""
         while True:
-            await retry_rpc(self._poll, self.report)
-            async with self._polled:
-                self._polled.notify_all()
+            await self.retry(self._poll)
+            self._polled.set()
+            self._polled.clear()
             await asyncio.sleep(POLL_SECONDS)
 
-    async def wait(self) -> None:
-        """Wait for the next poll."""
-        async with self._polled:
-            await self._polled.wait()
+    async def next_poll(self) -> None:
+        await self._polled.wait()
 
     async def until(self, condition: Callable[[], object]) -> None:
-        """Return as soon as `condition` holds, which may be now."""
-        async with self._polled:
-            await self._polled.wait_for(condition)
+        """Return as soon as `condition` holds. It may concern the clock or the battery, so no outage delays it."""
+        while not condition():
+            await race(self.next_poll(), asyncio.sleep(2 * POLL_SECONDS))
+
+    async def until_ended(self) -> None:
+        """Wait for the job's end, and advance the job if no validator does."""
+        await self.retry(lambda: lifecycle.wait_for(self.client, self.job_id, lambda job: job.ended_at, "its end"))
+
+    async def retry(self, call: Callable[[], Awaitable[T]]) -> T:
+        """Repeat `call` until the chain responds, so that the trainer stays available to its peers."""
+        while True:
+            try:
+                return await call()
+            except CHAIN_OUTAGES as error:
+                self.report("chain_unavailable", f"chain unavailable: {error}")
+            await asyncio.sleep(POLL_SECONDS)
 
     async def _poll(self) -> None:
-        client, job_id, history = self.client, self.job_id, self.client.history
-        now = await asyncio.to_thread(chain_time, client.rpc)
+        history = self.client.history
+        now = await asyncio.to_thread(chain_time, self.client.rpc)
         await asyncio.to_thread(history.refresh)
-        self.head = head_of(history, job_id)
-        self.enrollment = enrollment_of(client, job_id)
+        self.head = head_of(history, self.job_id)
+        self.enrollment = enrollment_of(self.client, self.job_id)
         self.active = self.enrollment.active()
         self.admitted = frozenset(peer for peer, wallet in self.active.items() if self.head.is_open_to(wallet))
-        self.validators = frozenset(committee_peers(client, job_id).values())
-        kinds = (ResultProposed, RoundSettled, RoundFailed)
-        results = [event for kind in kinds for event in history.find(kind, job_id=job_id)]
-        latest = max(results, key=Event.position, default=None)
-        self.proposed = latest if isinstance(latest, ResultProposed) else None
-        self.closed = not seconds_left(job_state(history, job_id), now)
+        self.validators = frozenset(committee_peers(self.client, self.job_id).values())
+        self.is_closed = not seconds_left(lifecycle.job_state(history, self.job_id), now)

@@ -1,80 +1,68 @@
-"""Train several jobs in one process: one at a time, while earlier ones await their settlement."""
+"""Train one job, or job after job: one at a time, while earlier ones await their settlement."""
 
 import asyncio
 from collections.abc import Callable
-from dataclasses import replace
 
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.errors import HydraError
 from hydra_node.p2p.host import Host
-from hydra_node.protocol.jobs import disk
-from hydra_node.roles.trainer.agent import JOB_RETRY_SECONDS, BannedError, SharedState, Trainer, TrainerOptions
-from hydra_node.roles.trainer.reporting import Reporter
-from hydra_node.roles.trainer.requests import clear_requests, take_request
-from hydra_node.roles.trainer.rpc_retry import POLL_SECONDS
+from hydra_node.p2p.tasks import race
+from hydra_node.roles.trainer.agent import Trainer
+from hydra_node.roles.trainer.monitor import RETRY_SECONDS, Reporter
+from hydra_node.roles.trainer.options import TrainerOptions
+from hydra_node.roles.trainer.pay import BannedError
+from hydra_node.roles.trainer.selection import ChosenJob, JobFinder
 
 
 async def train(
-    host: Host, client: ChainClient, options: TrainerOptions, report: Reporter, attend: Callable[[set[int]], None]
+    host: Host,
+    client: ChainClient,
+    options: TrainerOptions,
+    report: Reporter,
+    attend: Callable[[set[int]], None] = lambda _: None,
 ) -> None:
-    """Train the job of `options` and those that other commands request; with `options.follow`, every suitable job.
+    """Earn by training the job that `options` selects or, with `options.follow`, every suitable job.
 
-    `attend` is called with the jobs in progress, at first and on every change. Each job ends with a `done` event.
+    Args:
+        host: The running peer and its block store.
+        client: A chain client with the trainer's wallet.
+        options: The job, the stake and the resource limits.
+        report: Called with `(name, message, fields)` for every event. A job ends with `done`, which has its totals.
+        attend: Called with the jobs in progress whenever they change.
 
     Raises:
-        HydraError: The first error of `Trainer.run`, once all other jobs have ended. With `options.follow`, a job's
-            failure is only reported, except for a ban.
+        BannedError: The trainer failed an audit. It takes no further job, but first finishes those in progress.
+        HydraError: The job is invalid, or unsuitable for this machine or wallet. A follower only reports that.
     """
-    shared, errors = SharedState(attend), list[HydraError]()
-    running: dict[asyncio.Task[None], Trainer] = {}
+    finder = JobFinder(host, client, options, report, attend)
+    if not options.follow:
+        await Trainer(host, client, options, report, await finder.next_job()).run()
+        return
+    bans = asyncio.Queue[BannedError]()
 
-    async def run(trainer: Trainer, chosen: TrainerOptions) -> None:
+    async def finish(trainer: Trainer) -> None:
+        job_id = trainer.job.job_id
         try:
-            result = await trainer.run()
-            if options.follow:
-                await asyncio.to_thread(disk.discard_job, host.store, options.folder, result.job_id)
-            totals = {"steps": result.steps, "claimed_wei": result.claimed, "samples": result.samples}
-            report("done", "", {"job": result.job_id, **totals})
+            await trainer.run()
         except HydraError as error:
-            if options.follow or chosen is not options:
-                report("job_failed", f"job {trainer.job_id}: {error}", {"job": trainer.job_id})
-                shared.defer(trainer.job_id)
-            if isinstance(error, BannedError) or not options.follow:
-                errors.append(error)
-            elif not trainer.job_id:
-                await asyncio.sleep(JOB_RETRY_SECONDS)
-        if options.follow:
-            shared.release(trainer.job_id)
+            report("job_failed", f"job {job_id}: {error}", {"job": job_id})
+            finder.defer(job_id, RETRY_SECONDS)
+            if isinstance(error, BannedError):  # this machine may be faulty
+                bans.put_nowait(error)
+        finder.release(job_id)
+        trainer.idle.set()
 
-    def start(chosen: TrainerOptions) -> None:
-        trainer = Trainer(host, client, chosen, report, shared=shared)
-        running[asyncio.create_task(run(trainer, chosen))] = trainer
-
-    clear_requests(options.folder)
-    attend(shared.jobs)
-    start(options)
-    try:
-        while running:
-            done, _ = await asyncio.wait(running, timeout=POLL_SECONDS, return_when=asyncio.FIRST_COMPLETED)
-            for task in done:
-                del running[task]
-                if not task.cancelled():
-                    task.result()
-            banned = any(isinstance(error, BannedError) for error in errors)
-            for task in [task for task, each in running.items() if banned and not each.job_id]:
-                task.cancel()
-            if banned or not all(each.idle or (options.follow and not each.job_id) for each in running.values()):
-                continue
-            chosen = {each.job_id for each in running.values()} - {0}
-            # A job that is only being examined may still be skipped, so its request waits.
-            if request := take_request(options.folder, shared.jobs - chosen):
-                if request[0] not in chosen:
-                    start(replace(options, job_id=request[0] or None, stake=request[1], follow=False))
-            elif options.follow and all(each.job_id for each in running.values()):
-                start(options)
-    finally:
-        for task in running:
-            task.cancel()
-        await asyncio.gather(*running, return_exceptions=True)
-    if errors:
-        raise errors[0]
+    async with asyncio.TaskGroup() as group:
+        while True:
+            found: ChosenJob | BannedError = await race(finder.next_job(), bans.get())
+            if isinstance(found, BannedError):
+                break
+            trainer = Trainer(host, client, options, report, found)
+            working = group.create_task(finish(trainer))
+            try:
+                await trainer.idle.wait()
+            except asyncio.CancelledError:  # the group would not pass on a second Ctrl-C, which skips the handover
+                working.cancel()
+                await asyncio.wait([working])
+                raise
+    raise found

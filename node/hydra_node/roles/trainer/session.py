@@ -1,12 +1,14 @@
-"""A trainer's work on one job: wait for an attempt, return to the head, train with its swarm, and repeat."""
+"""A trainer's work with a swarm: wait for an attempt, return to the head, train, and journal each step."""
 
 import asyncio
 import contextlib
 import logging
 import math
-from collections.abc import Callable, Iterator
-from dataclasses import asdict
-from pathlib import Path
+from collections.abc import AsyncIterator
+from contextlib import AbstractContextManager
+from dataclasses import asdict, dataclass, field
+from enum import Enum, auto
+from functools import partial
 
 from hydra_node.allreduce.core import messages
 from hydra_node.allreduce.core import record as records
@@ -25,12 +27,14 @@ from hydra_node.compute.engine.state import TrainState
 from hydra_node.compute.engine.workload import StepReport, TrainingWorkload, WorkerOptions
 from hydra_node.compute.spec import TrainingSpec, vector_format
 from hydra_node.p2p.host import Host
-from hydra_node.p2p.tasks import race
+from hydra_node.p2p.tasks import in_background, race
 from hydra_node.protocol.jobs.head import LEAD_SEGMENTS, Head
-from hydra_node.protocol.jobs.job import Job, swarm_id
+from hydra_node.protocol.jobs.job import swarm_id
 from hydra_node.protocol.jobs.journal import Journal
 from hydra_node.protocol.jobs.journal_sync import Activity, Sources, Status, protocol_of, serve_journal
 from hydra_node.roles.trainer.monitor import JobMonitor
+from hydra_node.roles.trainer.options import TrainerOptions
+from hydra_node.roles.trainer.selection import ChosenJob
 
 LEAVE_SECONDS = 20.0  # to leave the swarm, in addition to the time needed to finish the current step
 HANDOVER_SECONDS = 60.0  # that the swarm's last member waits for a certificate, in addition to the transfer
@@ -50,241 +54,272 @@ def grace_seconds(spec: TrainingSpec, samples_per_s: float) -> float:
     return Options().straggler_factor * compute + upload + spec.browser_wait
 
 
-class TrainingSession:
-    """Trains a job for as long as it has work for this trainer. Its journal in `folder` outlasts the process.
+class GaveUp(Enum):
+    """Why a trainer has stopped working on an unfinished job."""
 
-    Args:
-        host: The running peer.
-        monitor: The job's state on chain; it must be running.
-        job: The job.
-        folder: The job's directory.
-        samples_per_s: This machine's measured throughput.
-        on_step: Called on the event loop after each committed step; must not block.
+    STALLED = auto()
+    INVALID_DATA = auto()
+
+
+@dataclass
+class _Participation:
+    """A trainer's time in the swarm of one attempt.
+
+    Attributes:
+        head: The head when it began.
+        steps: The number of steps that the journal reaches.
+        is_founding: Whether this trainer is among the swarm's first members, who must bring the state.
+        checkpoint: The state at the head with its place in the log, until the swarm takes it over.
+        state_digest: The digest of the workload's state, if that is the attempt's first.
+        records: The digest of each uncertified step.
     """
 
-    def __init__(
-        self,
-        host: Host,
-        monitor: JobMonitor,
-        job: Job,
-        folder: Path,
-        *,
-        samples_per_s: float,
-        on_step: Callable[[StepReport], None] = lambda _: None,
-    ) -> None:
+    head: Head
+    steps: int = 0
+    is_founding: bool = False
+    is_active: bool = False
+    checkpoint: bytearray | None = None
+    state_digest: bytes = b""
+    swarm: Collective | None = None
+    records: dict[int, bytes] = field(default_factory=dict)
+
+
+class TrainingSession:
+    """The stages of training that `Trainer.run` calls. The journal outlasts the process; `monitor` must be running.
+
+    Attributes:
+        credited: This trainer's samples in the steps so far, certified or not.
+        gave_up: Set this to end the training.
+    """
+
+    def __init__(self, host: Host, monitor: JobMonitor, chosen: ChosenJob, options: TrainerOptions) -> None:
+        self.credited = 0
+        self.gave_up: GaveUp | None = None
         self._host = host
-        self._me = host.peer_id
         self._monitor = monitor
-        self._job = job
-        self._folder = folder
-        self._journal = Journal(folder / "journal")
-        self._protocol = protocol_of(swarm_id(monitor.client, job.job_id, 0))
-        self._sources = Sources(host, self._protocol, job.spec)
-        self._grace = grace_seconds(job.spec, samples_per_s)
-        self._on_step = on_step
+        self._options = options
+        self._job = chosen.job
+        self._spec = chosen.job.spec
+        self._folder = options.folder / f"job-{monitor.job_id}"
+        self._journal = Journal(self._folder / "journal")
+        self._protocol = protocol_of(swarm_id(monitor.client, monitor.job_id, 0))
+        self._sources = Sources(host, self._protocol, self._spec)
+        self._grace = grace_seconds(self._spec, chosen.samples_per_s)
         self._low_share = LowShareMonitor(host.peer_id)
-        self._is_willing = self._is_training = self._is_founding = self._journal_failed = False
-        self._collective: Collective | None = None
-        self._attempt = self._steps = self._credited = 0
-        self._records: dict[int, bytes] = {}  # the digests of this attempt's uncertified steps
-        self._omitted_before = 0
+        self._loaded: TrainingWorkload | None = None
+        self._part = _Participation(Head())
+        self._journal_failed = False
         self._pause_seconds = PAUSE_SECONDS
 
-    @contextlib.contextmanager
-    def serving(self) -> Iterator[None]:
+    @property
+    def wants_work(self) -> bool:
+        """Whether the job has uncertified steps that this trainer would work on."""
+        return self._has_work() and self.gave_up is None
+
+    @property
+    def may_train(self) -> bool:
+        """Whether the machine's owner also allows that now."""
+        return self.wants_work and not self._options.availability.current_pause_reason()
+
+    def serving(self) -> AbstractContextManager[None]:
         """Serve the journal to the committee and the other trainers while the context is active."""
 
         def admits(peer: str) -> bool:
             return peer in self._monitor.validators or peer in self._monitor.active
 
-        with serve_journal(self._host, self._protocol, self._journal, self._status, admits):
-            yield
+        return serve_journal(self._host, self._protocol, self._journal, self._status, admits)
 
-    @property
-    def has_work(self) -> bool:
-        """Whether the job has uncertified steps that this trainer may work on."""
-        monitor = self._monitor
-        return not monitor.closed and self._me in monitor.active and monitor.head.step < self._job.spec.steps
-
-    async def run(self, worker: WorkerOptions) -> None:
-        """Train until `has_work` is false. When canceled, leave the swarm gracefully."""
-        job, monitor = self._job, self._monitor
+    @contextlib.asynccontextmanager
+    async def loaded(self, worker: WorkerOptions) -> AsyncIterator[None]:
+        """Build the model, and offer to take part in attempts while the context is active."""
+        job = self._job
         with metrics.Metrics(self._folder) as log:
-
-            def observe(step: StepReport) -> None:
-                self._observe(step, log)
-
-            workload = await asyncio.to_thread(
-                TrainingWorkload, job.program, job.samples, self._me, options=worker, observer=observe
+            observer = partial(self._observe, log)
+            self._loaded = await asyncio.to_thread(
+                TrainingWorkload, job.program, job.samples, self._host.peer_id, options=worker, observer=observer
             )
-            self._is_willing, self._omitted_before = True, 0
             try:
-                with workload:
-                    while self.has_work:
-                        await monitor.until(lambda: self._me in monitor.admitted or not self.has_work)
-                        if self.has_work:
-                            await self._take_part(monitor.head, workload, worker)
+                with self._loaded:
+                    yield
             finally:
-                self._is_willing = self._is_training = False
+                self._loaded = None
+                self._part.is_active = False
 
-    async def hand_over(self) -> bool:
-        """Wait a while until this trainer's steps are certified, if no other member holds them. Return if they are."""
-        spec, head = self._job.spec, self._monitor.head
-        view = self._collective.view if self._collective is not None else None
-        has_successors = view is not None and self._me not in view.members
-        if has_successors or head.attempt != self._attempt:
-            return True
-        transfer = LEAD_SEGMENTS * spec.segment_steps * vector_format(spec).width / spec.min_link_speed
-
-        def is_over() -> bool:
-            return self._monitor.head.step >= self._steps or self._monitor.head.attempt != self._attempt
-
-        with contextlib.suppress(TimeoutError):
-            # Before Python 3.11.3, `asyncio.timeout` raises CancelledError in a task that is being canceled.
-            await asyncio.wait_for(self._monitor.until(is_over), HANDOVER_SECONDS + transfer)
-        return self._monitor.head.step >= self._steps
-
-    async def _take_part(self, head: Head, workload: TrainingWorkload, worker: WorkerOptions) -> None:
-        """Train in the attempt of `head`, until it is superseded or leaves out too much of this trainer's work."""
+    async def wait_for_attempt(self) -> bool:
+        """Wait until the committee has begun an attempt that admits this trainer. Return False if it may not train."""
         monitor = self._monitor
-        if head.attempt != self._attempt:
-            text = f"job {self._job.job_id}: attempt {head.attempt} continues after {self._count(head.step)}"
-            fields = {"job": self._job.job_id, "attempt": head.attempt, "steps": head.step}
-            monitor.report("attempt", text if head.attempt > 1 else "", fields)
-        self._attempt, self._steps, self._records, self._collective = head.attempt, head.step, {}, None
-        self._is_founding = head.step == head.first_step and monitor.client.address in head.roster
+        await monitor.until(lambda: self._host.peer_id in monitor.admitted or not self.may_train)
+        if not self.may_train:
+            return False
+        head = monitor.head
+        if head.attempt != self._part.head.attempt:
+            text = f"job {monitor.job_id}: attempt {head.attempt} continues after {self._count(head.step)}"
+            monitor.report("attempt", text if head.attempt > 1 else "", attempt=head.attempt, steps=head.step)
+        is_founding = head.step == head.first_step and monitor.client.address in head.roster
+        self._part = _Participation(head, head.step, is_founding, is_active=True)
+        return True
 
-        def is_over() -> bool:
-            return self._is_superseded(head) or self._is_left_out(workload)
-
-        self._is_training = True
-        await race(self._train(head, workload, worker), monitor.until(is_over))
-        self._is_training = False
-        if self._is_left_out(workload):
-            await self._back_off(head, workload)
-        elif self._has_left_branch():
-            self._records = {}
-            await self._pause(head)  # or the same swarm could take this trainer in again, segment after segment
-
-    def _is_superseded(self, head: Head) -> bool:
-        return not self.has_work or self._monitor.head.restarts != head.restarts or self._has_left_branch()
-
-    def _has_left_branch(self) -> bool:
-        """Return whether the committee has certified other steps than those of this trainer's swarm."""
-        head = self._monitor.head
-        return head.attempt == self._attempt and self._records.get(head.step - 1, head.record) != head.record
-
-    def _is_left_out(self, workload: TrainingWorkload) -> bool:
-        spec = self._job.spec
-        tolerated = spec.segment_steps * spec.global_batch + OMITTED_FRACTION * self._credited
-        return workload.omitted - self._omitted_before > tolerated
-
-    async def _back_off(self, head: Head, workload: TrainingWorkload) -> None:
-        """Stop computing for a swarm that does not credit it."""
-        text = (
-            f"job {self._job.job_id}: the swarm left out {workload.omitted:,} samples that this trainer computed, so it"
-            f" pauses for up to {self._pause_seconds / 60:.0f} min; check its link"
-        )
-        self._monitor.report("work_omitted", text, {"job": self._job.job_id, "omitted": workload.omitted})
-        await self._pause(head)
-        self._omitted_before = workload.omitted
-
-    async def _pause(self, head: Head) -> None:
-        """Wait for the next attempt, or for a time that grows with each call."""
-        await race(self._monitor.until(lambda: self._is_superseded(head)), asyncio.sleep(self._pause_seconds))
-        self._pause_seconds *= 2
-
-    async def _train(self, head: Head, workload: TrainingWorkload, worker: WorkerOptions) -> None:
-        """Return to the head and run the swarm's protocol. Afterward, wait to be canceled."""
-        state = await self._state_at(head, worker.threads)
-        workload.swarm = swarm_id(self._monitor.client, self._job.job_id, head.attempt)
-        self._collective = collective = self._build_collective(head, workload, worker)
-        workload.on_applied = lambda committed, after: self._record(head.attempt, collective, committed, after)
-
+    async def fetch_checkpoint(self) -> None:
+        """Return to the state at the head. Only a founder downloads it; others can get a snapshot from the swarm."""
+        part = self._part
+        head = part.head
+        threads = self._options.worker.threads
+        state = await asyncio.to_thread(self._journal.rebuild, self._job.program, head.step, head.state, threads)
+        if state is None and part.is_founding:
+            state = await self._download_state(head, threads)
+        if state is None:
+            return
         # With the head's place in the log, this trainer catches up by steps. Without it, it needs a snapshot.
         proof = await asyncio.to_thread(self._journal.proof, head)
-        digest, checkpoint = b"", None
-        if state is not None and proof:
-            checkpoint = await asyncio.to_thread(_pack, proof, state)
-        if state is not None and head.step == head.first_step:
-            digest = await workload.resume(state)
-        running = asyncio.create_task(
-            collective.run(
-                self._job.spec.steps,
-                eject=lambda peer: peer not in self._monitor.admitted,
-                checkpoint=checkpoint,
-                state_digest=digest,
-                has_state=bool(digest),
+        if proof:
+            part.checkpoint = await asyncio.to_thread(_pack, proof, state)
+        if head.step == head.first_step:
+            part.state_digest = await self._workload.resume(state)
+
+    async def train(self) -> None:
+        """Run the all-reduce until this trainer should stop. If the swarm goes on without it, leave gracefully.
+
+        In each step, the all-reduce calls `TrainingWorkload.contribute` for a gradient, sums all members' gradients,
+        and calls `TrainingWorkload.apply` with the result.
+        """
+        part = self._part
+        if self._should_stop():
+            part.is_active = False
+            return
+        part.swarm = swarm = self._build_swarm(part.head)
+        self._workload.on_applied = partial(self._record, part, swarm)
+        async with in_background(self._run_swarm(part, swarm)) as (running,):
+            try:
+                await self._monitor.until(self._should_stop)
+            finally:
+                if not running.done() and not self._is_superseded():
+                    step_seconds = self._grace if swarm.role is Role.MEMBER else 0.0
+                    swarm.leave()
+                    await asyncio.wait([running], timeout=LEAVE_SECONDS + step_seconds)
+        part.is_active = False
+
+    async def back_off_if_unpaid(self) -> None:
+        """Pause if the swarm has wasted this trainer's work, or it could do so again, segment after segment."""
+        if self._is_left_out():
+            omitted = self._workload.omitted
+            text = (
+                f"job {self._job.job_id}: the swarm left out {omitted:,} samples that this trainer computed, so it"
+                f" pauses for up to {self._pause_seconds / 60:.0f} min; check its link"
             )
-        )
-        del state, checkpoint  # each is several times the model's size
-        try:
-            await asyncio.shield(running)
-        except EjectedError:
-            pass  # the monitor has seen the reason, and ends this attempt
-        except asyncio.CancelledError:
-            if not self._is_superseded(head):
-                step_seconds = self._grace if collective.role is Role.MEMBER else 0.0
-                collective.leave()
-                await asyncio.wait([running], timeout=LEAVE_SECONDS + step_seconds)
-            raise
-        finally:
-            running.cancel()
-            await asyncio.gather(running, return_exceptions=True)
-        self._is_training = False
-        await asyncio.Event().wait()
+            self._monitor.report("work_omitted", text, omitted=omitted)
+            self._workload.omitted = 0
+        elif not self._is_on_rival_branch():
+            return
+        next_attempt = self._monitor.until(lambda: self._has_restarted() or not self.may_train)
+        await race(next_attempt, asyncio.sleep(self._pause_seconds))
+        self._pause_seconds *= 2
 
-    async def _state_at(self, head: Head, threads: int) -> TrainState | None:
-        """Return the state at the head. Only a founder downloads it; others get a snapshot from the swarm."""
-        program, monitor = self._job.program, self._monitor
-        state = await asyncio.to_thread(self._journal.rebuild, program, head.step, head.state, threads)
-        if state is not None or not self._is_founding:
-            return state
-        text = f"job {self._job.job_id}: downloading the checkpoint after {self._count(head.step)}"
-        monitor.report("fetching_checkpoint", text, {"job": self._job.job_id, "steps": head.step})
-        sources = self._sources
+    async def hand_over(self) -> bool:
+        """Wait a while for a certificate, unless other members hold this trainer's steps. Return if they are safe."""
+        view = self._part.swarm.view if self._part.swarm is not None else None
+        has_successors = view is not None and self._host.peer_id not in view.members
+        if has_successors or self._has_restarted():
+            return True
 
-        def is_wanted() -> bool:
-            return monitor.head.step == head.step  # otherwise the swarm has formed without this trainer
+        def is_certified() -> bool:
+            return self._monitor.head.step >= self._part.steps
+
+        spec = self._spec
+        transfer = LEAD_SEGMENTS * spec.segment_steps * vector_format(spec).width / spec.min_link_speed
+        decided = self._monitor.until(lambda: is_certified() or self._has_restarted())
+        await race(decided, asyncio.sleep(HANDOVER_SECONDS + transfer))
+        return is_certified()
+
+    # When to stop
+
+    def _should_stop(self) -> bool:
+        return self._is_superseded() or self._is_left_out() or not self.may_train
+
+    def _is_superseded(self) -> bool:
+        return not self._has_work() or self._has_restarted() or self._is_on_rival_branch()
+
+    def _has_work(self) -> bool:
+        monitor = self._monitor
+        return not monitor.is_closed and self._host.peer_id in monitor.active and monitor.head.step < self._spec.steps
+
+    def _has_restarted(self) -> bool:
+        return self._monitor.head.restarts != self._part.head.restarts
+
+    def _is_on_rival_branch(self) -> bool:
+        """Return whether the committee has certified other steps than those of this trainer's swarm."""
+        head = self._monitor.head
+        return not self._has_restarted() and self._part.records.get(head.step - 1, head.record) != head.record
+
+    def _is_left_out(self) -> bool:
+        tolerated = self._spec.segment_steps * self._spec.global_batch + OMITTED_FRACTION * self.credited
+        return self._workload.omitted > tolerated
+
+    # The swarm
+
+    @property
+    def _workload(self) -> TrainingWorkload:
+        assert self._loaded is not None, "training needs the context `loaded`"
+        return self._loaded
+
+    async def _download_state(self, head: Head, threads: int) -> TrainState | None:
+        monitor = self._monitor
+        text = f"job {monitor.job_id}: downloading the checkpoint after {self._count(head.step)}"
+        monitor.report("fetching_checkpoint", text, steps=head.step)
 
         async def download() -> TrainState | None:
-            while is_wanted():
-                found = await sources.download_state(
-                    program, head.step, head.state, self._journal, threads, is_wanted=is_wanted
-                )
-                if found is not None:
-                    return found
-                await monitor.wait()
-            return None
+            while True:
+                program = self._job.program
+                state = await self._sources.download_state(program, head.step, head.state, self._journal, threads)
+                if state is not None:
+                    return state
+                await monitor.next_poll()
 
-        return await race(download(), sources.watch(lambda: monitor.validators.union(monitor.active)))
+        # If the head moves, the swarm has formed without this trainer.
+        unwanted = monitor.until(lambda: monitor.head.step != head.step or self._should_stop())
+        return await race(download(), unwanted, self._sources.watch(lambda: monitor.validators.union(monitor.active)))
 
-    def _build_collective(self, head: Head, workload: TrainingWorkload, worker: WorkerOptions) -> Collective:
-        spec, monitor = self._job.spec, self._monitor
+    def _build_swarm(self, head: Head) -> Collective:
+        spec = self._spec
+        monitor = self._monitor
+        adversary = self._options.worker.adversary
+        self._workload.swarm = swarm_id(monitor.client, monitor.job_id, head.attempt)
         return Collective(
             self._host.node,
             self._host.identity,
-            workload.swarm,
-            workload,
+            self._workload.swarm,
+            self._workload,
             Options(clip_slack=spec.clip, codec=spec.codec, grace=self._grace),
             roster=Roster(monitor.enrollment.peers(head.roster), head.first_step),
             may_start=lambda step: monitor.head.is_due(step, spec.segment_steps),
             uploads=self._host.exchange.uploads,
-            member_class=worker.adversary.member_class() if worker.adversary is not None else Member,
+            member_class=adversary.member_class() if adversary is not None else Member,
         )
 
-    def _record(self, attempt: int, collective: Collective, committed: CommittedStep, state: TrainState) -> None:
+    async def _run_swarm(self, part: _Participation, swarm: Collective) -> None:
+        running = swarm.run(
+            self._spec.steps,
+            eject=lambda peer: peer not in self._monitor.admitted,
+            checkpoint=part.checkpoint,
+            state_digest=part.state_digest,
+            has_state=bool(part.state_digest),
+        )
+        part.checkpoint = None  # it is several times the model's size
+        with contextlib.suppress(EjectedError):  # the monitor sees the reason too, and ends this attempt
+            await running
+        part.is_active = False
+
+    def _record(self, part: _Participation, swarm: Collective, committed: CommittedStep, state: TrainState) -> None:
         """Write a step to the journal. Runs in the worker thread; training continues if the disk is full."""
-        if attempt != self._attempt:
+        if part.head.attempt != self._part.head.attempt:
             return
         head = self._monitor.head
-        uncertified = {step: digest for step, digest in self._records.items() if step >= head.step - 1}
-        self._records = uncertified | {committed.step: records.digest(committed.record)}
+        uncertified = {step: digest for step, digest in part.records.items() if step >= head.step - 1}
+        part.records = uncertified | {committed.step: records.digest(committed.record)}
         try:
             entry = Entry(committed.record, committed.certificate, committed.result)
-            self._journal.add_step(attempt, collective.lineage, entry)
-            self._steps = state.step
-            self._journal.checkpoint(state, head.step, self._job.spec.segment_steps)
+            self._journal.add_step(part.head.attempt, swarm.lineage, entry)
+            part.steps = state.step
+            self._journal.checkpoint(state, head.step, self._spec.segment_steps)
         except OSError as error:
             if not self._journal_failed:
                 _log.warning("cannot write the journal (%s); validators now depend on the other trainers", error)
@@ -292,34 +327,37 @@ class TrainingSession:
         else:
             self._journal_failed = False
 
+    # Reporting
+
     def _status(self) -> Status:
-        role = self._collective.role if self._collective is not None else Role.FORMING
-        has_swarm = role is Role.MEMBER or (role is Role.FORMING and self._is_founding)
-        if not self._is_willing:
+        """Tell validators whether to wait for this trainer's swarm, or to put it on a new roster."""
+        part = self._part
+        role = part.swarm.role if part.swarm is not None else Role.FORMING
+        has_swarm = role is Role.MEMBER or (role is Role.FORMING and part.is_founding)
+        if self._loaded is None:
             activity = Activity.SERVING
-        elif self._is_training and has_swarm:
+        elif part.is_active and has_swarm:
             activity = Activity.TRAINING
         else:
             activity = Activity.WAITING
-        return Status(activity, self._attempt, self._steps)
+        return Status(activity, part.head.attempt, part.steps)
+
+    def _observe(self, log: metrics.Metrics, step: StepReport) -> None:
+        report = self._monitor.report
+        self.credited = step.credited
+        fields = metrics.step_metrics(step) | {"attempt": self._part.head.attempt}
+        log.write(fields)
+        report("step", "", **fields)
+        notice = self._low_share.observe(step.shares, step.contributors)
+        if notice is not None:
+            report("low_share", f"job {self._job.job_id}: {notice}", **asdict(notice))
+        if step.step + 1 == self._spec.steps:
+            text = f"job {self._job.job_id}: trained {self._count(self._spec.steps)}"
+            report("trained", text, steps=self._spec.steps, digest=step.digest.hex())
 
     def _count(self, steps: int) -> str:
         """Describe a number of all-reduces as the optimizer steps that the sponsor asked for."""
-        return pluralize(steps * self._job.spec.inner_steps, "step")
-
-    def _observe(self, step: StepReport, log: metrics.Metrics) -> None:
-        job_id, report = self._job.job_id, self._monitor.report
-        self._credited = step.credited
-        fields = metrics.step_metrics(step) | {"attempt": self._attempt}
-        log.write(fields)
-        report("step", "", fields)
-        notice = self._low_share.observe(step.shares, step.contributors)
-        if notice is not None:
-            report("low_share", f"job {job_id}: {notice}", {"job": job_id, **asdict(notice)})
-        if step.step + 1 == self._job.spec.steps:
-            done = {"job": job_id, "steps": step.step + 1, "digest": step.digest.hex()}
-            report("trained", f"job {job_id}: trained {self._count(step.step + 1)}", done)
-        self._on_step(step)
+        return pluralize(steps * self._spec.inner_steps, "step")
 
 
 def _pack(proof: list[Entry], state: TrainState) -> bytearray:

@@ -21,7 +21,7 @@ from hydra_node.errors import HydraError
 from hydra_node.p2p.tasks import TaskOwner, race
 from hydra_node.p2p.transport.rate_limit import subnet_to_evict
 from hydra_node.protocol.jobs.job import Job
-from hydra_node.roles.trainer.reporting import Reporter
+from hydra_node.roles.trainer.monitor import Reporter
 from hydra_node.web.gateway import protocol
 from hydra_node.web.gateway.download import Download, check_fits, prepare_download
 from hydra_node.web.gateway.ledger import BrowserId, Ledger, LedgerState, ledger_path, saved_jobs

@@ -24,7 +24,7 @@ from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.protocol import settlements
 from hydra_node.protocol.jobs.head import head_of
 from hydra_node.protocol.jobs.segments import fetch_segment
-from hydra_node.roles.trainer.reporting import Reporter
+from hydra_node.roles.trainer.monitor import Reporter
 from hydra_node.web.gateway.ledger import LedgerState, ledger_path, saved_jobs
 
 POLL_SECONDS = 3.0

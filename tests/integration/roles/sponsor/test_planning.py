@@ -21,8 +21,9 @@ from hydra_node.datasets import images, items, records, sharded
 from hydra_node.datasets.campaign_manifest import Manifest, save
 from hydra_node.datasets.columns import Column
 from hydra_node.errors import HydraError
+from hydra_node.ipfs.blockstore.store import BlockStore
 from hydra_node.ipfs.ipld.cid import Cid
-from hydra_node.protocol.jobs import estimate
+from hydra_node.protocol.jobs import disk, estimate
 from hydra_node.protocol.jobs.job import open_program, open_samples
 from hydra_node.roles.sponsor import export, planner
 from hydra_node.roles.sponsor.networks import classify
@@ -412,8 +413,8 @@ def test_job_too_large_for_the_machine_is_refused_from_its_spec(draft, tmp_path)
     spec = draft("bert", TEXTS, lora=2)
     with pytest.raises(profiler.InsufficientMemoryError):
         profiler.check_memory(spec.model_copy(update={"frozen": 10**13}), None)
-    with pytest.raises(estimate.InsufficientDiskError):
-        estimate.check_disk(spec, 10**18, tmp_path)
+    with pytest.raises(disk.InsufficientDiskError):
+        disk.require_room(BlockStore(tmp_path), estimate.trainer_disk_bytes(spec, 10**18))
 
 
 def test_default_rate_spends_almost_the_whole_budget(draft):

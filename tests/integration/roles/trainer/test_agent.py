@@ -68,7 +68,7 @@ async def test_trainers_agree_are_paid_and_match_single_process_training(tmp_pat
 
         for trainer in trainers:
             done = await trainer.wait_for(is_("done"))
-            assert (done["steps"], done["claimed"]) == (40, trainer.steps()[-1]["credited"] * rate_of(spec))
+            assert (done["steps"], done["claimed_wei"]) == (40, trainer.steps()[-1]["credited"] * rate_of(spec))
             assert await trainer.end() == 0
         assert unallocated_stake(world.client(A)) == STAKE
         assert not any(tags.read(world.store(A), pin)[0] for pin in world.store(A).pins()), "inputs are still pinned"
@@ -92,7 +92,7 @@ async def test_a_convicted_trainer_is_expelled_and_banned_and_training_continues
             done = await trainer.wait_for(is_("done"))
             last = trainer.steps()[-1]
             assert (last["step"], last["peers"], last["attempt"]) == (59, 2, 2)
-            assert done["claimed"] == last["credited"] * rate_of(spec)
+            assert done["claimed_wei"] == last["credited"] * rate_of(spec)
         assert (await cheat.wait_for(is_("failed")))["error"] == "BannedError"
         assert await cheat.end() == 2
         assert world.client(0).stakes.stake_of(Role.TRAINER, wallet(C).address) == 0
@@ -250,5 +250,5 @@ async def test_a_trainer_stops_in_time_for_its_last_steps_to_be_paid(tmp_path: P
         await asyncio.to_thread(skip_to, 0)
         done = await trainer.wait_for(is_("done"))
         assert done["samples"] >= last["credited"]
-        assert done["claimed"] == done["samples"] * sponsor.training.terms(job).rate_per_sample
+        assert done["claimed_wei"] == done["samples"] * sponsor.training.terms(job).rate_per_sample
         assert unallocated_stake(world.client(A)) == STAKE

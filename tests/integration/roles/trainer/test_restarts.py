@@ -148,7 +148,7 @@ async def test_whoever_returns_finishes_the_job_and_all_certified_work_is_paid(t
         for account, trainer in claiming.items():
             done, client = await trainer.wait_for(is_("done")), world.client(account)
             earned = samples[peer_id_of(client.training.peer_of(client.address))] * terms.rate_per_sample
-            assert done["claimed"] == earned > 0
+            assert done["claimed_wei"] == earned > 0
             assert client.token.balance_of(client.address) == 2_000 * HYDRA - STAKE + earned
             assert unallocated_stake(client) == STAKE
             called = await asyncio.to_thread(functions_called, world, account)

@@ -18,8 +18,7 @@ from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.p2p.errors import DirectoryBusyError
 from hydra_node.p2p.host import API_FILE, Host
 from hydra_node.protocol.jobs import disk
-from hydra_node.protocol.jobs.estimate import InsufficientDiskError
-from hydra_node.roles.trainer.requests import add_request, clear_requests, take_request
+from hydra_node.protocol.jobs.disk import InsufficientDiskError
 
 
 @pytest.fixture(autouse=True)
@@ -103,9 +102,9 @@ async def test_ended_job_frees_its_quota_and_spares_other_pins(tmp_path: Path) -
         (folder / "vectors").write_bytes(bytes(30_000))
         host.store.set_quota(50_000)
         with pytest.raises(InsufficientDiskError, match="data limit"):
-            disk.require_quota(host.store, 30_000)
+            disk.require_room(host.store, 30_000)
         disk.discard_job(host.store, tmp_path / "training", 7)
-        disk.require_quota(host.store, 40_000)
+        disk.require_room(host.store, 40_000)
         assert host.store.has(own) and not host.store.has(inputs)
 
 
@@ -118,16 +117,8 @@ async def test_inputs_of_a_job_that_was_never_joined_make_room(tmp_path: Path, m
         host.store.set_quota(20_000)
         disk.unpin_inputs(host.store, lambda job: job == 2)
         assert host.store.has(inputs[2]), "a retry would download it again"
-        disk.require_quota(host.store, 9000)
+        disk.require_room(host.store, 9000)
         assert [host.store.has(cid) for cid in inputs.values()] == [True, False]
-
-
-def test_a_request_waits_while_its_job_is_examined_and_does_not_outlive_the_trainer(tmp_path: Path) -> None:
-    for job in (1, 2):
-        add_request(tmp_path, job, 5)
-    assert (take_request(tmp_path, {1}), take_request(tmp_path, {1})) == ((2, 5), None)
-    clear_requests(tmp_path)
-    assert take_request(tmp_path, ()) is None
 
 
 async def test_making_room_spares_a_download_that_is_not_pinned_yet(tmp_path: Path) -> None:
@@ -135,5 +126,5 @@ async def test_making_room_spares_a_download_that_is_not_pinned_yet(tmp_path: Pa
         downloading = await asyncio.to_thread(host.ipfs.add, bytes(9000), pin=False)
         host.store.set_quota(15_000)
         with pytest.raises(InsufficientDiskError):
-            disk.require_quota(host.store, 9000)
+            disk.require_room(host.store, 9000)
         assert host.store.has(downloading)

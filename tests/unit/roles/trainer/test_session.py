@@ -2,6 +2,7 @@
 
 import errno
 from collections.abc import Iterator
+from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -15,6 +16,8 @@ from hydra_node.protocol.jobs.head import Certification, Head, Restart
 from hydra_node.protocol.jobs.journal import Journal, step_file
 from hydra_node.roles.trainer import session as sessions
 from hydra_node.roles.trainer.monitor import JobMonitor
+from hydra_node.roles.trainer.options import TrainerOptions
+from hydra_node.roles.trainer.selection import ChosenJob
 from hydra_node.roles.trainer.session import TrainingSession
 from tests.support.training.digits import digits_samples
 from tests.support.training.in_process_swarm import one_step
@@ -29,8 +32,8 @@ def session(tmp_path: Path) -> TrainingSession:
     monitor = JobMonitor(MagicMock(), 7, lambda *_: None)
     monitor.head = BEGUN
     job: Any = SimpleNamespace(job_id=7, spec=digits_program(steps=12, segment_steps=4, global_batch=20).spec)
-    session = TrainingSession(MagicMock(peer_id="a"), monitor, job, tmp_path, samples_per_s=100)
-    session._attempt = 1
+    session = TrainingSession(MagicMock(peer_id="a"), monitor, ChosenJob(job, 100), TrainerOptions(tmp_path))
+    session._part = sessions._Participation(BEGUN)
     return session
 
 
@@ -39,7 +42,7 @@ def workload(session: TrainingSession) -> Iterator[TrainingWorkload]:
     """A workload whose steps the session records."""
     program = digits_program(**session._job.spec.model_dump())
     with TrainingWorkload(program, digits_samples(0, 100), "a") as workload:
-        workload.on_applied = lambda step, state: session._record(1, MagicMock(lineage=()), step, state)
+        workload.on_applied = partial(session._record, session._part, MagicMock(lineage=()))
         yield workload
 
 
@@ -52,16 +55,16 @@ async def test_training_continues_when_the_disk_is_full(
         for step in (1, 2):
             await one_step(step, {"a": workload}, {})
     await one_step(3, {"a": workload}, {})
-    assert [step for step in range(4) if (tmp_path / "journal" / step_file(step)).exists()] == [0, 3]
+    assert [step for step in range(4) if (tmp_path / "job-7" / "journal" / step_file(step)).exists()] == [0, 3]
     assert caplog.text.count("cannot write the journal") == 1
 
 
 async def test_a_step_of_an_abandoned_attempt_is_not_journaled(
     session: TrainingSession, workload: TrainingWorkload, tmp_path: Path
 ) -> None:
-    session._attempt = 2
+    session._part = sessions._Participation(Head(2 * BEGUN.restarts))
     await one_step(0, {"a": workload}, {})
-    assert not (tmp_path / "journal" / step_file(0)).exists()
+    assert not (tmp_path / "job-7" / "journal" / step_file(0)).exists()
 
 
 async def test_the_last_member_hands_over_only_once_its_steps_are_certified(

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import selectors
-from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
@@ -12,8 +11,7 @@ from hydra_node.chain.bindings.events import JobUpdated
 from hydra_node.chain.events.base import E
 from hydra_node.chain.events.store import EventStore
 from hydra_node.chain.rpc.errors import RpcUnavailableError
-from hydra_node.roles.trainer.agent import Trainer, TrainerOptions
-from hydra_node.roles.trainer.reporting import Reporter
+from hydra_node.roles.trainer.monitor import JobMonitor, Reporter
 from tests.support.events import make_event
 
 OUTAGE_SECONDS = 600.0
@@ -70,18 +68,17 @@ def report_to(reported: list[tuple[str, str]]) -> Reporter:
     return lambda kind, text, _facts: reported.append((kind, text))
 
 
-def make_trainer(folder: Path, reported: list[tuple[str, str]], history: History) -> Trainer:
+def make_monitor(reported: list[tuple[str, str]], history: History) -> JobMonitor:
     rpc = SimpleNamespace(w3=SimpleNamespace(eth=SimpleNamespace(get_block=lambda _: {"timestamp": 0})))
     stub: Any = SimpleNamespace(history=history, rpc=rpc, deployment=SimpleNamespace(address=lambda _name: "0x"))
-    options = TrainerOptions(folder)
-    return Trainer(stub, stub, options, report_to(reported))
+    return JobMonitor(stub, 7, report_to(reported))
 
 
-def test_settlement_wait_survives_an_outage(tmp_path: Path) -> None:
+def test_settlement_wait_survives_an_outage() -> None:
     reported: list[tuple[str, str]] = []
 
     async def wait() -> None:
-        await make_trainer(tmp_path, reported, History(Chain()))._await_end(7)
+        await make_monitor(reported, History(Chain())).until_ended()
 
     with asyncio.Runner(loop_factory=FastLoop) as runner:
         runner.run(wait())

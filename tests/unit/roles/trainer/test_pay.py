@@ -1,7 +1,6 @@
 """A trainer checks each proposed result against the certified steps, while it can still be appealed."""
 
 from collections import Counter
-from pathlib import Path
 from unittest.mock import MagicMock
 
 import pytest
@@ -10,8 +9,8 @@ from hydra_node.chain.amounts import HYDRA_TOKEN
 from hydra_node.chain.bindings.events import Certified, ResultProposed, RoundOpened
 from hydra_node.chain.bindings.structs import Certificate, Result
 from hydra_node.protocol import settlements
-from hydra_node.roles.trainer import review
-from hydra_node.roles.trainer.agent import Trainer, TrainerOptions
+from hydra_node.roles.trainer import pay
+from hydra_node.roles.trainer.monitor import JobMonitor
 from tests.support.events import FakeHistory, make_event
 
 ME = "0x" + "A1" * 20
@@ -28,7 +27,7 @@ RATE, SAMPLES, STEPS = 10**16, 300, 20
     ],
 )
 async def test_an_adverse_result_is_reported_with_the_command_to_appeal(
-    monkeypatch: pytest.MonkeyPatch, tmp_path: Path, steps: int, paid: int, penalties: list[int], problem: str
+    monkeypatch: pytest.MonkeyPatch, steps: int, paid: int, penalties: list[int], problem: str
 ) -> None:
     history = FakeHistory(
         make_event(Certified, block=1, job_id=7, certificate=Certificate(STEPS, b"", b"", "")),
@@ -39,14 +38,12 @@ async def test_an_adverse_result_is_reported_with_the_command_to_appeal(
     client.training.terms().rate_per_sample = RATE
     document = settlements.SettlementDocument([{"account": ME, "cumulative": paid}], steps=steps)
     monkeypatch.setattr(settlements, "read", lambda *_: document)
-    monkeypatch.setattr(review, "certified_samples", lambda *_: Counter(me=SAMPLES))
+    monkeypatch.setattr(pay, "certified_samples", lambda *_: Counter(me=SAMPLES))
     warnings: list[str] = []
-    trainer = Trainer(
-        MagicMock(peer_id="me"), client, TrainerOptions(tmp_path), lambda *event: warnings.append(event[1])
-    )
+    earnings = pay.Earnings(MagicMock(peer_id="me"), JobMonitor(client, 7, lambda *event: warnings.append(event[1])))
 
     result = Result(bytes(32), paid, last=False, penalties=penalties, evidence_cid="")
-    await trainer._review(make_event(ResultProposed, job_id=7, round=1, result=result, appeal_end=1000))
+    await earnings.review(make_event(ResultProposed, job_id=7, round=1, result=result, appeal_end=1000))
 
     assert len(warnings) == bool(problem)
     assert all(problem in warning and "verify 7 --appeal" in warning for warning in warnings)

@@ -1,7 +1,9 @@
 """Job selection with `--job auto`."""
 
+from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import AsyncMock, MagicMock
 
 import pytest
 
@@ -11,11 +13,15 @@ from hydra_node.chain.bindings.structs import Certificate
 from hydra_node.chain.enums import State
 from hydra_node.chain.events.base import Event
 from hydra_node.p2p.identity import Identity
-from hydra_node.protocol.jobs.registration import (
-    RegistrationError,
+from hydra_node.protocol.jobs.registration import RegistrationError, require_stake
+from hydra_node.roles.trainer import selection
+from hydra_node.roles.trainer.monitor import RETRY_SECONDS
+from hydra_node.roles.trainer.options import TrainerOptions
+from hydra_node.roles.trainer.selection import (
+    MAX_RETRY_SECONDS,
+    JobFinder,
     open_jobs,
     require_feasible,
-    require_stake,
     require_worthwhile,
 )
 from tests.support.events import make_event
@@ -79,6 +85,7 @@ def test_unsuitable_jobs_are_refused(change: dict[str, int], message: str, monke
     client.stakes, client.command = SimpleNamespace(account_of=lambda *_: job), str
     monkeypatch.setattr("hydra_node.protocol.jobs.registration.chain_time", lambda _: 0)
     monkeypatch.setattr("hydra_node.protocol.jobs.registration.current_phase", lambda *_: "closed")
+    monkeypatch.setattr(selection, "chain_time", lambda _: 0)
 
     def check() -> None:
         require_feasible(client, 1, 100)
@@ -89,3 +96,31 @@ def test_unsuitable_jobs_are_refused(change: dict[str, int], message: str, monke
     vars(job).update(change)
     with pytest.raises(RegistrationError, match=message):
         check()
+
+
+def test_a_skipped_job_is_retried_ever_less_often(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(selection, "time", SimpleNamespace(monotonic=lambda: 0.0))
+    finder = JobFinder(MagicMock(), MagicMock(), MagicMock(), MagicMock())
+
+    def delay(job: int, spent: float) -> float:
+        finder.defer(job, spent)
+        return finder.retry_at[job]
+
+    assert [delay(1, 50) for _ in range(5)] == [500, 1000, 2000, MAX_RETRY_SECONDS, MAX_RETRY_SECONDS]
+    assert {delay(2, 0) for _ in range(2000)} == {RETRY_SECONDS}, "an offline sponsor may return at any moment"
+    assert delay(3, 1000) == 10_000, "a job must not take over a tenth of the trainer's time"
+
+
+async def test_no_job_is_taken_outside_the_hours_and_the_reason_is_shown(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    monkeypatch.setattr(selection, "POLL_SECONDS", 0)
+    monkeypatch.setattr(JobFinder, "_first_suitable", search := AsyncMock(side_effect=[None, job := MagicMock()]))
+    availability, reports = MagicMock(), list[tuple[str, int]]()
+    availability.current_pause_reason.side_effect = ["it is late", "it is late", "", ""]
+    options = TrainerOptions(tmp_path, availability=availability, follow=True)
+    finder = JobFinder(
+        MagicMock(), MagicMock(), options, lambda _, text, __: reports.append((text, search.await_count))
+    )
+    assert await finder.next_job() is job
+    assert reports == [("taking no job while it is late", 0), ("waiting for a training job", 1)]

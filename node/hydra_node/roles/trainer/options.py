@@ -1,0 +1,62 @@
+"""What the owner of a machine tells its trainer."""
+
+from contextlib import AbstractAsyncContextManager
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Protocol
+
+from hydra_node.chain.amounts import Currency
+from hydra_node.chain.contracts.client import ChainClient
+from hydra_node.chain.enums import Role
+from hydra_node.compute.engine.workload import RemoteGradient, WorkerOptions
+from hydra_node.compute.spec import TrainingSpec
+from hydra_node.protocol.jobs.job import Job
+from hydra_node.roles.trainer.availability import Availability
+
+
+class RemoteWorkers(Protocol):
+    """Other devices that compute for a trainer, such as a gateway's browsers."""
+
+    def admit(self, spec: TrainingSpec) -> None:
+        """Raise HydraError unless the job's terms allow them."""
+
+    async def prepare(self, job: Job) -> None:
+        """Raise HydraError unless they can compute the job's gradients."""
+
+    def serving(self, job: Job) -> AbstractAsyncContextManager[RemoteGradient]:
+        """Offer them the job while the context is active."""
+
+
+@dataclass(frozen=True, slots=True)
+class TrainerOptions:
+    """Which jobs a trainer takes, and what it may use for them.
+
+    Attributes:
+        folder: Directory for journals, checkpoints and metrics, with one subdirectory per job.
+        job_id: Job to train. None resumes an unfinished job, else takes the newest open one, else waits for one.
+        stake: Unallocated stake to reach before joining, in wei; 0 leaves the stake unchanged.
+        min_pay: Without a `job_id`, skip jobs that pay less per hour of computation, in wei. Default: 0.1 tokens.
+        worker: Device, threads, CPU limit and memory limit.
+        availability: When this machine may train.
+        follow: Take job after job, leave those that stall, and treat `stake` as the total for all of them.
+        remote: The devices to share the work with.
+    """
+
+    folder: Path
+    job_id: int | None = None
+    stake: int = 0
+    min_pay: int | None = None
+    worker: WorkerOptions = field(default_factory=WorkerOptions)
+    availability: Availability = field(default_factory=Availability)
+    follow: bool = False
+    remote: RemoteWorkers | None = None
+
+    def least_hourly_pay(self, currency: Currency) -> int:
+        """Return `min_pay` or its default, in wei."""
+        return currency.at_least("0.1") if self.min_pay is None else self.min_pay
+
+    def planned_stake(self, client: ChainClient) -> int:
+        """Return the unallocated stake to reach before joining the next job, in wei. Blocking."""
+        if not self.follow:
+            return self.stake
+        return max(0, self.stake - client.stakes.account_of(Role.TRAINER, client.address).allocated)

@@ -1,0 +1,267 @@
+"""Choose a job, and check it before staking, so that nothing is locked for a job that this machine cannot run."""
+
+import asyncio
+import logging
+import time
+from collections import Counter
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from typing import NamedTuple, NoReturn
+
+from rich.filesize import decimal
+
+from hydra_node.allreduce.options import MAX_FIRST_VIEW
+from hydra_node.chain.bindings.events import TrainingOpened
+from hydra_node.chain.contracts.client import ChainClient
+from hydra_node.chain.contracts.lifecycle import job_state
+from hydra_node.chain.enums import State
+from hydra_node.chain.rpc.clock import chain_time
+from hydra_node.compute.engine import profiler
+from hydra_node.compute.engine.model import check_first_gradient
+from hydra_node.compute.exact import self_test
+from hydra_node.compute.spec import TrainingSpec, describe_model
+from hydra_node.errors import HydraError
+from hydra_node.ipfs.errors import StorageError
+from hydra_node.ipfs.ipld.cid import Cid
+from hydra_node.p2p.host import Host
+from hydra_node.p2p.identity import Identity
+from hydra_node.p2p.tasks import race
+from hydra_node.protocol.jobs import disk, registration
+from hydra_node.protocol.jobs.estimate import trainer_disk_bytes
+from hydra_node.protocol.jobs.head import head_of
+from hydra_node.protocol.jobs.job import Job, input_bytes, load, load_spec, pin
+from hydra_node.protocol.jobs.registration import RegistrationError
+from hydra_node.roles.trainer.monitor import CHAIN_OUTAGES, POLL_SECONDS, RETRY_SECONDS, Reporter
+from hydra_node.roles.trainer.options import TrainerOptions
+from hydra_node.system.allocator import release_freed_memory
+
+MAX_RETRY_SECONDS = 3600.0
+MAX_UNATTENDED_DAYS = 14  # for which a job that a trainer chose by itself may hold its stake
+PREFETCH_BYTES = 10**9  # during one wait, since anybody can open jobs that nobody will accept
+_LINK_BYTES = 1 << 20
+
+_log = logging.getLogger(__name__)
+
+
+class ChosenJob(NamedTuple):
+    """A job whose first gradient this machine has reproduced, and the speed at which it computes."""
+
+    job: Job
+    samples_per_s: float
+
+
+@dataclass
+class JobFinder:
+    """Finds the jobs of one process. See `train` for the arguments.
+
+    Attributes:
+        retry_at: The monotonic time at which to try each skipped job again.
+    """
+
+    host: Host
+    client: ChainClient
+    options: TrainerOptions
+    report: Reporter
+    attend: Callable[[set[int]], None] = lambda _: None
+    retry_at: dict[int, float] = field(default_factory=dict, init=False)
+    _deferrals: Counter[int] = field(default_factory=Counter, init=False)
+    _taken: set[int] = field(default_factory=set, init=False)
+
+    async def next_job(self) -> ChosenJob:
+        """Wait for a suitable job. If the options name one, return that, or raise a HydraError that says why not."""
+        if self.options.job_id is not None:
+            return await self._take(self.options.job_id)
+        return await race(self._wait_for_job(), self._prefetch())
+
+    def release(self, job_id: int) -> None:
+        """Note that a job is no longer in progress."""
+        self._taken.discard(job_id)
+        self.attend(self._taken)
+
+    def defer(self, job_id: int, spent: float) -> None:
+        """Skip a job for ten times the seconds `spent` on it, and for twice as long with each repetition."""
+        doubled = min(10 * spent * 2 ** self._deferrals[job_id], MAX_RETRY_SECONDS)
+        self.retry_at[job_id] = time.monotonic() + max(RETRY_SECONDS, 10 * spent, doubled)
+        self._deferrals[job_id] = min(self._deferrals[job_id] + 1, 8)
+
+    async def _wait_for_job(self) -> ChosenJob:
+        reported = ""
+        while True:
+            reason = self.options.availability.current_pause_reason() if self.options.follow else ""
+            try:
+                chosen = None if reason else await self._first_suitable()
+            except CHAIN_OUTAGES as error:
+                self.report("chain_unavailable", f"chain unavailable: {error}", {})
+                chosen = None
+            if chosen is not None:
+                return chosen
+            text = f"taking no job while {reason}" if reason else "waiting for a training job"
+            if text != reported:
+                self.report("waiting", text, {})
+                reported = text
+            await asyncio.sleep(POLL_SECONDS)
+
+    async def _first_suitable(self) -> ChosenJob | None:
+        """Try the open jobs, the skipped ones last, so that a broken job cannot starve the others."""
+        await asyncio.to_thread(self.client.history.refresh)
+        jobs = await asyncio.to_thread(open_jobs, self.client, self.host.identity)
+        for job_id in sorted(jobs, key=lambda each: self.retry_at.get(each, 0)):
+            started = time.monotonic()
+            if job_id in self._taken or self.retry_at.get(job_id, 0) > started:
+                continue
+            try:
+                return await self._take(job_id)
+            except HydraError as error:
+                self.release(job_id)
+                if isinstance(error, CHAIN_OUTAGES):
+                    raise
+                # A sponsor that is offline may return at any moment.
+                self.defer(job_id, 0.0 if isinstance(error, StorageError) else time.monotonic() - started)
+                self.report("passed_over", f"skipping job {job_id}: {error}", {"job": job_id})
+        return None
+
+    async def _take(self, job_id: int) -> ChosenJob:
+        """Fetch a job, and check that this machine has the memory, stake, disk space and arithmetic for it."""
+        self._taken.add(job_id)
+        self.attend(self._taken)
+        spec, _ = await asyncio.to_thread(load_spec, self.client, self.host.ipfs, job_id)
+        profiler.check_memory(spec, self.options.worker.memory_limit)
+        remote = self.options.remote
+        if remote:
+            remote.admit(spec)
+        is_new = not await asyncio.to_thread(registration.has_joined, self.client, job_id)
+        if is_new:
+            size = await asyncio.to_thread(self._check_before_download, job_id, spec)
+            text = f"job {job_id}: fetching {decimal(size)} for {describe_model(spec)}"
+            self.report("fetching", text, {"job": job_id, "bytes": size})
+
+        job = await asyncio.to_thread(load, self.client, self.host.ipfs, job_id, tag=f"training/{job_id}")
+        speed = await asyncio.to_thread(self._check_and_measure, job)
+        release_freed_memory()
+        if is_new and self.options.job_id is None:
+            min_pay = self.options.least_hourly_pay(self.client.currency)
+            await asyncio.to_thread(require_worthwhile, self.client, job_id, spec.global_batch, speed, min_pay)
+        text = f"job {job_id}: reproduced the sponsor's first gradient; {speed:,.1f} samples/s"
+        self.report("benchmark", text, {"samples_per_s": round(speed, 1)})
+        if remote:
+            await remote.prepare(job)
+        return ChosenJob(job, speed)
+
+    def _check_before_download(self, job_id: int, spec: TrainingSpec) -> int:
+        """Check a job's terms, the stake and the disk, and return the size of the job's inputs."""
+        registration.release_ended(self.client)
+        require_feasible(self.client, job_id, spec.steps * spec.global_batch)
+        registration.require_stake(self.client, job_id, self.options.planned_stake(self.client))
+        size = input_bytes(self.host.ipfs, spec)
+        disk.require_room(self.host.store, trainer_disk_bytes(spec, size))
+        return size
+
+    def _check_and_measure(self, job: Job) -> float:
+        """Check that this machine computes the right bits, since one wrong bit is slashed. Return its samples/s."""
+        worker = self.options.worker
+        # Building the model runs the self-test of its device.
+        model = profiler.build_model_within_memory(
+            job.program, worker.device, worker.memory_limit, threads=worker.threads
+        )
+        check_first_gradient(model, job.samples)
+        return profiler.measure(model, job.samples)
+
+    async def _prefetch(self) -> NoReturn:
+        """Load the kernels and download jobs while their committees form, until canceled.
+
+        Graphs and samples are only stored, not parsed. The node's duties unpin those of a job that is never joined.
+        """
+        history = self.client.history
+        tried: set[int] = set()
+        allowance = PREFETCH_BYTES
+        while True:
+            await asyncio.sleep(POLL_SECONDS)
+            opened = {event.job_id for event in history.find(TrainingOpened)} - tried
+            forming = [job_id for job_id in opened if job_state(history, job_id).state is State.FORMING]
+            if not forming or self.options.availability.current_pause_reason():
+                continue
+            job_id = max(forming)
+            tried.add(job_id)
+            tag = f"training/{job_id}"
+            try:
+                await asyncio.to_thread(self_test.check, "cpu")
+                spec, _ = await asyncio.to_thread(load_spec, self.client, self.host.ipfs, job_id, tag=tag)
+                size = await asyncio.to_thread(input_bytes, self.host.ipfs, spec)
+                if size > allowance:
+                    continue
+                allowance -= size
+                # Twice the size, because the check before joining counts the download again.
+                await asyncio.to_thread(disk.require_room, self.host.store, trainer_disk_bytes(spec, 2 * size))
+                for name, cid in (("dataset", spec.dataset), ("program", spec.program)):
+                    await asyncio.to_thread(pin, self.host.ipfs, Cid.parse(cid), size + _LINK_BYTES, tag, name)
+                text = f"job {job_id}: downloaded; waiting for validators to accept it"
+                self.report("prefetched", text, {"job": job_id})
+            except HydraError as error:  # if it persists, it is reported when the job has started
+                _log.info("job %d: not fetched in advance: %s", job_id, error)
+
+
+def open_jobs(client: ChainClient, identity: Identity) -> list[int]:
+    """Return the active jobs that have work or pay for this wallet. Blocking.
+
+    Jobs that this peer has in progress come first, because their quorum may depend on it; then newest first.
+    """
+    in_progress = []
+    others = []
+    for opened in reversed(client.history.find(TrainingOpened)):
+        job_id = opened.job_id
+        if job_state(client.history, job_id).state != State.ACTIVE:
+            continue
+        entry = client.training.trainer(job_id, client.address)
+        if entry.banned:
+            continue
+        has_steps_left = head_of(client.history, job_id).step < client.training.terms(job_id).steps
+        if has_steps_left and entry.peer_key == identity.public_key:
+            in_progress.append(job_id)
+        elif has_steps_left or any(entry.peer_key):
+            others.append(job_id)
+    return in_progress + others
+
+
+def require_feasible(client: ChainClient, job_id: int, samples: int) -> None:
+    """Raise RegistrationError unless a job is open, can pay for `samples` and can form its first view."""
+    registration.require_open(client, job_id)
+    job = client.escrow.job(job_id)
+    terms = client.training.terms(job_id)
+    funds = job.reward - job.validator_fee
+    pay = samples * terms.rate_per_sample
+    if funds < pay:
+        raise RegistrationError(
+            f"job {job_id} has {client.currency.format(funds)} for trainers",
+            expected=f"{client.currency.format(pay, 'up')} for its {samples:,} samples",
+            remedy="join another job",
+        )
+    if terms.min_trainers > MAX_FIRST_VIEW:
+        raise RegistrationError(
+            f"job {job_id} needs {terms.min_trainers} trainers",
+            expected=f"at most {MAX_FIRST_VIEW}",
+            remedy="join another job",
+        )
+
+
+def require_worthwhile(client: ChainClient, job_id: int, batch: int, samples_per_s: float, min_pay: int) -> None:
+    """Raise RegistrationError unless this machine earns `min_pay` wei per hour and has time for a segment.
+
+    Stake stays allocated until a job ends, even if the job stalls. A long one therefore needs the operator's choice.
+    """
+    terms = client.training.terms(job_id)
+    remedy = f"to join it anyway, pass --job {job_id}"
+    pay = int(3600 * samples_per_s * terms.rate_per_sample)
+    if pay < min_pay:
+        raise RegistrationError(
+            f"it pays this machine {client.currency.format(pay)} per hour",
+            expected=f"at least {client.currency.format(min_pay, 'up')} (--min-pay)",
+            remedy=remedy,
+        )
+    needed = min(terms.steps, terms.segment_steps) * batch / terms.min_trainers / samples_per_s
+    left = registration.seconds_left(client.escrow.job(job_id), chain_time(client.rpc))
+    if left < needed:
+        raise RegistrationError(f"it ends in {left} s", expected=f"{needed:.0f} s for a segment", remedy=remedy)
+    if left > MAX_UNATTENDED_DAYS * 86_400:
+        raise RegistrationError(
+            f"it may hold the stake for {left // 86_400} days", expected=f"at most {MAX_UNATTENDED_DAYS}", remedy=remedy
+        )

@@ -1,0 +1,107 @@
+"""A trainer pauses while its machine is unavailable. If it is interrupted, it says how to resume."""
+
+import asyncio
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+from unittest.mock import AsyncMock, MagicMock
+
+import pytest
+
+from hydra_node.p2p.tasks import in_background
+from hydra_node.roles.trainer.agent import Trainer
+from hydra_node.roles.trainer.monitor import JobMonitor
+from hydra_node.roles.trainer.options import TrainerOptions
+from hydra_node.roles.trainer.selection import ChosenJob
+from hydra_node.roles.trainer.session import TrainingSession
+from tests.support.training.digits import digits_spec
+
+
+async def forever(*_: Any) -> None:
+    await asyncio.Event().wait()
+
+
+def make_trainer(
+    monkeypatch: pytest.MonkeyPatch, options: TrainerOptions, events: asyncio.Queue[tuple[str, str]], ended_at: int = 0
+) -> Trainer:
+    """Return a trainer of job 7 without a chain or a model. Its swarm adds "entered" and "left" to the `events`."""
+
+    def build_swarm(*_: Any) -> MagicMock:
+        leaving = asyncio.Event()
+
+        async def run(*_: Any, **__: Any) -> None:
+            events.put_nowait(("entered", ""))
+            await leaving.wait()
+            events.put_nowait(("left", ""))
+
+        return MagicMock(run=run, leave=leaving.set)
+
+    state = SimpleNamespace(has_work=True, ended_at=ended_at)
+    monkeypatch.setattr("hydra_node.roles.trainer.agent.lifecycle.job_state", lambda *_: state)
+    monkeypatch.setattr("hydra_node.roles.trainer.monitor.POLL_SECONDS", 0.001)
+    monkeypatch.setattr("hydra_node.roles.trainer.pay.Earnings.follow_rounds", forever)
+    monkeypatch.setattr("hydra_node.roles.trainer.session.TrainingWorkload", lambda *_, **__: MagicMock(omitted=0))
+    monkeypatch.setattr(TrainingSession, "_build_swarm", build_swarm)
+    monkeypatch.setattr(TrainingSession, "fetch_checkpoint", AsyncMock())
+    monkeypatch.setattr(JobMonitor, "_poll", AsyncMock())
+    monkeypatch.setattr(JobMonitor, "until_ended", forever)
+    monkeypatch.setattr(Trainer, "_join", AsyncMock())
+    chosen = ChosenJob(MagicMock(job_id=7, spec=digits_spec("x", seed=1, steps=9)), 100.0)
+    trainer = Trainer(
+        MagicMock(peer_id="me"), MagicMock(), options, lambda *event: events.put_nowait(event[:2]), chosen
+    )
+    trainer._monitor.active = {"me": "wallet"}
+    trainer._monitor.admitted = frozenset({"me"})
+    return trainer
+
+
+async def test_trainer_leaves_the_swarm_pauses_and_resumes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    reason = MagicMock(return_value="it is noon")
+    events = asyncio.Queue[tuple[str, str]]()
+    options = TrainerOptions(tmp_path, availability=MagicMock(current_pause_reason=reason))
+    trainer = make_trainer(monkeypatch, options, events)
+
+    async def expect(*kinds: str) -> None:
+        assert tuple([(await events.get())[0] for _ in kinds]) == kinds
+
+    async with asyncio.timeout(30), in_background(trainer.run()):
+        await expect("paused")
+        reason.return_value = ""
+        await expect("resumed", "entered")
+        reason.return_value = "it is noon"
+        await expect("left", "paused")
+        reason.return_value = ""
+        await expect("resumed", "entered")
+        trainer._monitor.is_closed = True
+        await expect("awaiting_settlement")
+
+
+async def interrupt(
+    monkeypatch: pytest.MonkeyPatch, options: TrainerOptions, *, is_certified: bool = True, ended_at: int = 0
+) -> dict[str, str]:
+    """Cancel a trainer while it works on job 7, and return its messages by event."""
+    monkeypatch.setattr(TrainingSession, "hand_over", AsyncMock(return_value=is_certified))
+    monkeypatch.setattr("hydra_node.roles.trainer.availability.Availability.current_pause_reason", lambda _: "")
+    events = asyncio.Queue[tuple[str, str]]()
+    async with in_background(make_trainer(monkeypatch, options, events, ended_at).run()) as (running,):
+        await events.get()
+    assert running.cancelled()
+    return dict(events.get_nowait() for _ in range(events.qsize()))
+
+
+@pytest.mark.parametrize(("follow", "hint"), [(False, "command with --job 7 before"), (True, "command before")])
+async def test_the_resume_hint_names_the_job(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path, follow: bool, hint: str
+) -> None:
+    """With `--job auto` a newer job could be taken instead. `--follow` refuses `--job`."""
+    reported = await interrupt(monkeypatch, TrainerOptions(tmp_path, follow=follow))
+    assert hint in reported["interrupted"]
+    assert "handover_failed" not in reported
+
+
+@pytest.mark.parametrize(("ended_at", "warns"), [(0, True), (1, False)])
+async def test_uncertified_steps_are_reported_while_they_can_still_be_paid(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path, ended_at: int, warns: bool
+) -> None:
+    reported = await interrupt(monkeypatch, TrainerOptions(tmp_path), is_certified=False, ended_at=ended_at)
+    assert ("handover_failed" in reported) == warns
