@@ -32,13 +32,13 @@ import torch
 from rich.console import Console
 
 from benchmarks.support import result
+from benchmarks.support.job_data import JobData, export
 from benchmarks.support.plain_finetune import PlainModel
 from benchmarks.support.stopwatch import Stopwatch
 from hydra_node.chain.amounts import HYDRA_TOKEN
 from hydra_node.cli.console import session
 from hydra_node.cli.demo import finetune_job, workspace
 from hydra_node.cli.demo.cluster import SPONSOR, Cluster, Node, Outcome
-from hydra_node.cli.demo.finetune_job import JobData
 from hydra_node.cli.demo.screen import Screen
 from hydra_node.devnet.supervisor import Event
 from hydra_node.errors import HydraError
@@ -107,7 +107,7 @@ async def run_job(folder: Path, options: Sequence[str], minutes: float, report: 
         outcome = await cluster.finish()
         report.details["peak_memory_bytes"] = cluster.peak_memory
         add_payments(outcome, cluster.peer(KILLED.name), killed_at, report)
-        return await finetune_job.export(cluster, outcome)
+        return await export(cluster, outcome)
 
 
 async def run_without_faults(folder: Path, options: Sequence[str], minutes: float, report: Report) -> JobData:
@@ -122,7 +122,7 @@ async def run_without_faults(folder: Path, options: Sequence[str], minutes: floa
         outcome = await cluster.finish()
         accounts = [outcome.accounts[node.name] for node in trainers]
         report.checks["honest work is paid in full"] = all(each.paid == each.owed > 0 for each in accounts)
-        return await finetune_job.export(cluster, outcome)
+        return await export(cluster, outcome)
 
 
 def check_speed(report: Report) -> None:

@@ -53,11 +53,11 @@ from benchmarks.allreduce import run
 from benchmarks.networks import Link, SlowLinks
 from benchmarks.support import result
 from benchmarks.support.data import PLAYS, SUPPORT_REQUESTS, VARIABLE, find
+from benchmarks.support.offline import offline_ipfs
 from benchmarks.support.processes import WORKERS, receive
 from benchmarks.support.synchronous import Baseline
 from benchmarks.support.utilisation import StepTime, Work, step_time, utilisation
 from hydra_node.cli.console import session
-from hydra_node.cli.console.dataset_source import offline_ipfs
 from hydra_node.cli.console.node_options import StoreOptions
 from hydra_node.cli.demo import workspace
 from hydra_node.cli.demo.cluster import SPONSOR, Cluster, Node, Outcome

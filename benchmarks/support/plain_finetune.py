@@ -13,7 +13,7 @@ import torch
 import transformers
 from transformers.pytorch_utils import Conv1D
 
-from hydra_node.cli.demo.finetune_job import JobData
+from benchmarks.support.job_data import JobData
 from hydra_node.compute.spec import AdamWSpec
 from hydra_node.datasets import images
 from hydra_node.datasets.columns import Row, with_role

@@ -2,6 +2,25 @@
 
 Use `create_job` to pay others to train a module, or `Swarm` to train from your own PyTorch loop with peers you trust.
 `ExactTrainer` trains in one process, with the same bits on every machine.
+
+Each package imports only from those below it:
+
+    cli        the `hydra-node` program, the background node and the demos
+    web        the dashboard, and the gateway through which browsers contribute
+    roles      what a sponsor, a contributor and a trainer do
+    swarm      training among peers who trust each other, without a chain
+    devnet     local chains for development
+    protocol   what roles and validators must agree on: jobs, campaigns and their results
+    compute    exact arithmetic, traced graphs and optimizers
+    allreduce  the fault-tolerant sum of the trainers' gradients
+    datasets   reading, storing and sealing data
+    batching   how a global batch is divided among unequal machines
+    p2p        encrypted connections, peer discovery and block exchange
+    ipfs       content-addressed storage and the bridge to Kubo
+    chain      wallets, transactions, events and the contracts' bindings
+    system     processes, memory and logging
+
+To follow a paid job, read `cli.console.job_creation`, then `roles.trainer`, then `hydra_validator.audit`.
 """
 
 import importlib

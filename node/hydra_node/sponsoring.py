@@ -6,7 +6,7 @@ import json
 from collections.abc import Coroutine, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import asdict, replace
-from typing import Any, Literal, NamedTuple, TypeVar
+from typing import Any, Literal, TypeVar
 
 import torch
 import typer.main
@@ -15,36 +15,22 @@ from torch import nn
 from hydra_node.chain.enums import Kind
 from hydra_node.cli.console import settings
 from hydra_node.cli.console.groups import Commands
-from hydra_node.cli.console.job_creation import JobCreation
+from hydra_node.cli.console.job_creation import CreatedJob, JobCreation, choose_links
 from hydra_node.cli.console.job_payment import PaymentOptions
-from hydra_node.cli.console.jobs import require_job, resume_opening
+from hydra_node.cli.console.jobs import require_job
 from hydra_node.cli.console.node_options import NodeOptions
 from hydra_node.cli.console.output import Output
 from hydra_node.compute.spec import TrainingSpec
 from hydra_node.errors import UnsupportedModelError
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.p2p import event_loop
-from hydra_node.protocol.jobs.job import load_spec, open_program
+from hydra_node.protocol.jobs.job import open_program
 from hydra_node.roles.sponsor import custom, export
 from hydra_node.roles.sponsor.draft import Draft
 from hydra_node.roles.sponsor.options import TrainingOptions
 from hydra_node.roles.sponsor.packaging import Loss
 
 T = TypeVar("T")
-
-
-class CreatedJob(NamedTuple):
-    """The result of `create_job`.
-
-    Attributes:
-        job_id: The job's number on chain, or None after a dry run.
-        spec: What is trained and how. `spec.first_gradient` is the same on every machine.
-        cost: What the job costs if it completes, in the token's smallest unit.
-    """
-
-    job_id: int | None
-    spec: TrainingSpec
-    cost: int
 
 
 def create_job(
@@ -132,33 +118,22 @@ def create_job(
         min_trainers=min_trainers,
     )
     node = _configured_node(wallet)
-    creation = JobCreation(node, node.client(), replace(payment or PaymentOptions(), reward=reward), Output(), title)
-    network = creation.links(links, local_steps)
+    client = node.client()
+    network = choose_links(client, links, local_steps)
+    terms = replace(payment or PaymentOptions(), reward=reward)
+    creation = JobCreation(node, client, Output(), title, options, network, spec or {}, terms)
 
     async def make_draft(ipfs: IpfsClient) -> Draft:
         return await asyncio.to_thread(
             custom.draft, ipfs, model, loss, data, options, padding=padding or {}, license_name=license_name
         )
 
-    async def create() -> CreatedJob:
-        plan, price = await creation.plan(make_draft, options, network, spec or {})
-        creation.show(plan, price, network)
-        if dry_run:
-            return CreatedJob(None, plan.spec, price.cost)
+    def key_of(planned: TrainingSpec) -> str:
         # The key leaves out whatever follows from this machine's measured speed.
-        request = [plan.spec.program, plan.spec.dataset, asdict(options), network, spec, asdict(creation.payment)]
-        key = hashlib.sha256(json.dumps([*request, title, request_id], sort_keys=True).encode()).hexdigest()
-        number = resume_opening(creation.client, key, creation.output)
-        if number is None:
-            creation.require_funds()
-            return CreatedJob(await creation.open(price, key, wait=wait), plan.spec, price.cost)
-        await creation.serve(number, wait=wait)
-        async with node.guest(creation.client) as host:
-            opened, _ = await asyncio.to_thread(load_spec, creation.client, host.ipfs, number)
-        return CreatedJob(number, opened, price.cost)
+        request = [planned.program, planned.dataset, asdict(options), network, spec, asdict(terms), title, request_id]
+        return hashlib.sha256(json.dumps(request, sort_keys=True).encode()).hexdigest()
 
-    with creation.discarding_unused():
-        return _run(create())
+    return _run(creation.run(make_draft, key_of, dry_run=dry_run, wait=wait))
 
 
 def load_trained(model: nn.Module, job_id: int | None, *, wallet: str | None = None) -> None:

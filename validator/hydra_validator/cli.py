@@ -1,34 +1,29 @@
 """The `hydra-validator` command line."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated
+from typing import Annotated
 
 import typer
 
 from hydra_node.chain.bindings.events import ResultProposed, RoundSettled
 from hydra_node.chain.enums import Role
-from hydra_node.cli.console import entry, session
+from hydra_node.cli.console import campaigns, entry, session
 from hydra_node.cli.console.account_options import ChainOptions, SignerOptions
-from hydra_node.cli.console.campaign_models import (
-    CivilOption,
-    EncoderOption,
-    LanguageModelOption,
-    WantOption,
-    load_located,
-    locate_models,
-)
+from hydra_node.cli.console.campaigns import ScoringOptions, load_located, locate_models
 from hydra_node.cli.console.data_options import FORMATS, SchemaOptions
 from hydra_node.cli.console.jobs import appeal_round, confirm_stake
 from hydra_node.cli.console.node_options import SwarmOptions, WorkerNodeOptions
 from hydra_node.cli.console.options import check_positive
-from hydra_node.cli.console.output import InteractiveOutput, Output
-from hydra_node.cli.console.progress import waiting_for
-
-if TYPE_CHECKING:
-    from hydra_validator.watch import Report
+from hydra_node.cli.console.output import InteractiveOutput, Output, waiting_for
+from hydra_node.protocol.campaigns.wants import parse_wants
+from hydra_validator import validator
+from hydra_validator.committee.agent import JobAgent
+from hydra_validator.committee.judge import Check, Services
+from hydra_validator.committee.policy import Policy
+from hydra_validator.scoring import pieces
+from hydra_validator.validator import Validator
+from hydra_validator.watch import Report
 
 DeviceOption = Annotated[str, typer.Option("--device", help="Device for audits: auto, cpu, cuda, cuda:N or mps.")]
 
@@ -43,27 +38,16 @@ def top(*, version: entry.VersionOption = False) -> None:
 @app.command()
 def run(
     *,
-    stake: Annotated[str, typer.Option("--stake", help="Top up the validator stake to this amount first.")] = "",
+    stake: Annotated[str, typer.Option(help="Top up the validator stake to this amount first.")] = "",
     appeal_budget: Annotated[
-        str,
-        typer.Option(
-            help="Most to lose on appeals in 30 days, from the wallet. Default: half the stake and one appeal."
-        ),
+        str, typer.Option(help="Most to lose on appeals in 30 days. Default: half the stake and one appeal.")
     ] = "",
-    hourly_fee: Annotated[
-        str, typer.Option(help="Decline jobs that pay less per hour of computation. Default: 0.1 tokens.")
-    ] = "",
-    storage_fee: Annotated[
-        str, typer.Option(help="Decline jobs that pay less per GB and 30 days. Default: 0.02 tokens.")
-    ] = "",
-    annual_return: Annotated[
-        float, typer.Option(min=0, max=1e6, help="Decline jobs that pay less on allocated stake, in percent per year.")
-    ] = 5.0,
-    ray: Annotated[
-        str, typer.Option("--ray", metavar="ADDRESS", help='Score on this Ray cluster, such as "auto". Requires ray.')
-    ] = "",
+    hourly_fee: Annotated[str, typer.Option(help="Lowest pay per hour of computation. Default: 0.1 tokens.")] = "",
+    storage_fee: Annotated[str, typer.Option(help="Lowest pay per GB and 30 days. Default: 0.02 tokens.")] = "",
+    annual_return: Annotated[float, typer.Option(min=0, max=1e6, help="Lowest yearly return on stake, in %.")] = 5.0,
+    ray: Annotated[str, typer.Option(metavar="ADDRESS", help='Score on this Ray cluster, such as "auto".')] = "",
     device: DeviceOption = "cpu",
-    adversary: Annotated[str, typer.Option("--adversary", hidden=True, help="Attack to run (devnets only).")] = "",
+    adversary: Annotated[str, typer.Option(hidden=True, help="Attack to run (devnets only).")] = "",
     no_announce: Annotated[bool, typer.Option("--no-announce", help="Do not publish an address on chain.")] = False,
     node: WorkerNodeOptions,
     output: InteractiveOutput,
@@ -80,25 +64,15 @@ def run(
     hourly = client.currency.parse(hourly_fee) if hourly_fee else None
     storage = client.currency.parse(storage_fee) if storage_fee else None
     budget = client.currency.parse(appeal_budget) if appeal_budget else None
-    if adversary:
-        session.require_devnet(client, "--adversary")
+    agent_class = session.load_adversary(client, "validator", adversary) if adversary else JobAgent
     if ray:
-        from hydra_validator.scoring import pieces
-
         pieces.connect(ray)
     wei = confirm_stake(client, Role.VALIDATOR, stake, output)
-    # These take a second to import, so wallet and chain errors are reported first.
-    from hydra_validator.committee.agent import JobAgent
-    from hydra_validator.committee.judge import Services
-    from hydra_validator.committee.policy import Policy
-    from hydra_validator.validator import Validator
-
-    agent_class = session.load_adversary("validator", adversary) if adversary else JobAgent
     report = _reporter(output)
     policy = Policy(client.currency, hourly, annual_return, budget, storage)
 
     async def main() -> None:
-        async with node.host(client) as host:
+        async with node.exclusive(client) as (host, _):
             facts = {"address": client.address, "peer": str(host.peer_id), "listen": str(host.address)}
             report("validator_started", f"validator {client.address} at {host.address}", facts)
             services = Services.create(host, client, report, device, ray)
@@ -112,14 +86,9 @@ def run(
 def score(
     submissions: Annotated[list[Path] | None, typer.Argument(help="Data to score, in the order of commitment.")] = None,
     *,
-    reference: Annotated[Path | None, typer.Option("--reference", help=f"Clean reference set: {FORMATS}.")] = None,
-    campaign: Annotated[
-        int | None, typer.Option("--campaign", min=1, help="Fetch the reference, models and rules of this campaign.")
-    ] = None,
-    encoder: EncoderOption = "",
-    language_model: LanguageModelOption = "",
-    civil: CivilOption = False,
-    want: WantOption = None,
+    reference: Annotated[Path | None, typer.Option(help=f"Clean reference set: {FORMATS}.")] = None,
+    campaign: Annotated[int | None, typer.Option(min=1, help="Use this campaign's reference and rules.")] = None,
+    scoring: ScoringOptions,
     show_items: Annotated[bool, typer.Option("--items", help="List every rejected item with its reason.")] = False,
     columns: SchemaOptions,
     chain: ChainOptions,
@@ -130,38 +99,38 @@ def score(
 
     Example: hydra-validator score --reference clean-photos my-photos
     """
-    from hydra_node.cli.console import campaign_notes
-    from hydra_node.protocol.campaigns.wants import parse_wants
     from hydra_validator.campaign.local import DryRun
 
     options = columns.read_options(drop=())  # --drop applies to the reference only
     if reference and not campaign:
         dry_run = DryRun.from_file(reference, columns.read_options(), output.note)
-        dry_run = replace(dry_run, wants=parse_wants(want or (), dry_run.schema))
-        campaign_notes.note_duplicates(output, dry_run.reference)
-        campaign_notes.note_wants(output, dry_run.schema, dry_run.wants, dry_run.reference)
+        dry_run = replace(dry_run, wants=parse_wants(scoring.want or (), dry_run.schema))
+        campaigns.note_duplicates(output, dry_run.reference)
+        campaigns.note_wants(output, dry_run.schema, dry_run.wants, dry_run.reference)
         lots = dry_run.read(submissions or (), options, output.note)
-        located = locate_models(dry_run.schema, encoder, language_model, output.note, civil=civil)
+        located = locate_models(
+            dry_run.schema, scoring.encoder, scoring.language_model, output.note, civil=scoring.civil
+        )
         dry_run = replace(dry_run, models=load_located(located, dry_run.schema))
-    elif campaign and not (reference or encoder or language_model or civil or want or columns.drop):
+    elif campaign and not (reference or columns.drop) and scoring == ScoringOptions():
         with waiting_for("the campaign's reference and models"):
             dry_run = session.run(DryRun.fetch(chain.reader(), swarm, campaign, output.note))
         lots = dry_run.read(submissions or (), options, output.note)
     else:
         raise typer.BadParameter("pass either --reference, or --campaign without options that its policy decides")
     output.note(f"scoring {len(dry_run.reference) + sum(len(lot.items) for lot in lots):,} items")
+    if not lots:
+        output.details("reference", dry_run.assess())
+        return
     with waiting_for("the scores"):
-        if lots:
-            results, coverage = dry_run.describe(lots)
-        else:
-            results = [dry_run.assess()]
+        results, coverage = dry_run.describe(lots)
     for result in results:
         rejected = result.pop("rejected_items", [])
-        output.details("submission" if lots else "reference", result)
-        if show_items and lots:
+        output.details("submission", result)
+        if show_items:
             output.table("rejected", ("item", "reason"), rejected, "no item was rejected")
-    if lots and dry_run.wants:
-        campaign_notes.show_coverage(output, coverage)
+    if dry_run.wants:
+        campaigns.show_coverage(output, coverage)
 
 
 @app.command()
@@ -179,9 +148,6 @@ def verify(
 
     Example: hydra-validator verify 2
     """
-    from hydra_validator import validator
-    from hydra_validator.committee.judge import Check, Services
-
     if force and not appeal:
         raise typer.BadParameter("--force requires --appeal")
     client = signer.client() if appeal else signer.reader()
@@ -194,7 +160,9 @@ def verify(
         appeal_round(client, job, client.settlements.round(job).number, output)
         return
     event, check = session.run(main())
-    number, result, holds = event.round, event.result, check is Check.HOLDS
+    number = event.round
+    result = event.result
+    holds = check is Check.HOLDS
     facts = {"holds": holds, "check": check.name.lower(), "root": result.root.hex(), "total_wei": result.total}
     hint = "; peers delete training evidence when appeals end" if check is Check.UNKNOWN else ""
     output.event("settlement", f"the result of round {number} {check.value}{hint}", job=job, round=number, **facts)

@@ -28,7 +28,7 @@ from hydra_node.chain.rpc.client import Rpc
 from hydra_node.cli.demo import cluster as clusters
 from hydra_node.cli.demo import digits
 from hydra_node.cli.demo.cluster import NODE, SPONSOR, Cluster, Node
-from hydra_node.cli.demo.participants import PARTICIPANTS, Role, of_kind
+from hydra_node.cli.demo.participants import PARTICIPANTS, Actor, of_kind
 from hydra_node.cli.demo.screen import Screen
 from hydra_node.devnet.supervisor import Participant
 from hydra_node.ipfs.blockstore.store import BlockStore
@@ -39,9 +39,9 @@ from tests.support.seeds import SEED
 MINUTES = float(os.environ.get("HYDRA_MINUTES", "0"))
 ROLES = (
     *(replace(role, fate="") for role in PARTICIPANTS),  # fault injection already kills participants
-    Role("honest-c", "contributor"),
-    Role("fifth", "trainer"),
-    Role("sixth", "trainer"),
+    Actor("honest-c", "contributor"),
+    Actor("fifth", "trainer"),
+    Actor("sixth", "trainer"),
 )
 FAULT_TARGETS = [role.name for role in ROLES if role.name != SPONSOR]
 MAX_SKEW_SECONDS = 300

@@ -429,7 +429,6 @@ def test_pixel_scale_warning_precedes_payment(home: Path, hydra: Command, tmp_pa
 UNUSABLE = {
     "wallet": ["wallet", "new", "ada", "--keystore"],
     "node": ["node", "start", "--foreground", "--locked", "--data-dir"],
-    "devnet": ["devnet", "up", "--port", "0", "--dir"],
 }
 
 

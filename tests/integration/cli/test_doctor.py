@@ -1,4 +1,4 @@
-"""`hydra-node doctor` and on-chain peer discovery and admission."""
+"""`hydra-node doctor` and on-chain peer discovery."""
 
 from __future__ import annotations
 
@@ -16,13 +16,10 @@ from hydra_node.chain.wallet.keystore import WalletStore
 from hydra_node.cli.console.node_options import WorkerNodeOptions
 from hydra_node.devnet import network_file
 from hydra_node.p2p.address import PeerAddress
-from hydra_node.p2p.errors import PeerUnreachableError
 from hydra_node.p2p.identity import Identity
-from hydra_node.p2p.node.peer import NodeOptions, PeerNode
-from hydra_node.p2p.transport.manager import TransportOptions
+from hydra_node.p2p.node.peer import PeerNode
 from hydra_node.protocol.jobs import rendezvous
-from hydra_node.protocol.jobs.registration import bind_peer, stake_up_to
-from hydra_node.protocol.jobs.stake_gate import StakeGate
+from hydra_node.protocol.jobs.registration import stake_up_to
 from tests.support.commands import PASSWORD, Command, run_in
 
 pytestmark = pytest.mark.slow
@@ -104,7 +101,7 @@ async def test_peer_discovery_through_the_chain(home: Path, tmp_path: Path, monk
         place = f"127.0.0.1:{free.getsockname()[1]}"
     trainer = WorkerNodeOptions(wallet="me", data_dir=tmp_path / "trainer", listen=place, announce="127.0.0.1")
     newcomer = WorkerNodeOptions(wallet="you", data_dir=tmp_path / "newcomer")
-    async with newcomer.host(connect(known.rpc, deployment)) as early, trainer.host(client) as host:
+    async with newcomer.exclusive(connect(known.rpc, deployment)) as (early, _), trainer.exclusive(client) as (host, _):
         assert host.address in await asyncio.to_thread(rendezvous.announced_peers, client)
         assert not await asyncio.to_thread(rendezvous.announce, client, host.identity, host.address)
         async with asyncio.timeout(30):
@@ -115,30 +112,3 @@ async def test_peer_discovery_through_the_chain(home: Path, tmp_path: Path, monk
         done = await asyncio.to_thread(run_in, tmp_path, *arguments)
         assert done.stdout, done.stderr
         assert {item["check"]: item["found"] for item in items(done.stdout)}["peers"] == "1 of 1 responded"
-
-
-async def test_peer_below_min_stake_is_rejected_at_handshake(home: Path, tmp_path: Path) -> None:
-    known = network_file.read(home / "devnet")
-    assert known is not None
-    wallet = WalletStore(home / "keystore").load("me", PASSWORD)
-    client = connect(known.rpc, home / "devnet" / "deployment.json", wallet, tmp_path)
-    trainer, stranger = Identity.generate(), Identity.generate()
-    await asyncio.to_thread(stake_up_to, client, HYDRA_TOKEN.parse("10 HYDRA"))
-    await asyncio.to_thread(bind_peer, client, trainer)
-    for minimum, admitted in (("10 HYDRA", True), ("1000000 HYDRA", False)):
-        gate = StakeGate(client, HYDRA_TOKEN.parse(minimum))
-        await asyncio.to_thread(gate.refresh)
-        options = NodeOptions(TransportOptions(admit=gate.admits))
-        async with PeerNode.start(Identity.generate(), options=options) as demanding:
-            assert demanding.address is not None
-            async with (
-                PeerNode.start(stranger, bootstrap=[demanding.address]) as refused,
-                PeerNode.start(trainer, bootstrap=[demanding.address]) as staked,
-            ):
-                with pytest.raises(PeerUnreachableError, match="not admitted"):
-                    await refused.request_dial_back(demanding.address)
-                if admitted:
-                    await staked.request_dial_back(demanding.address)
-                else:
-                    with pytest.raises(PeerUnreachableError, match="not admitted"):
-                        await staked.request_dial_back(demanding.address)

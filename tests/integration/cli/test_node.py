@@ -84,7 +84,7 @@ def test_one_trainer_serves_two_jobs_of_an_offline_sponsor(
     for job in (first, second):
         exported = hydra("job", "export", str(job), "--out", str(tmp_path / str(job)), "--json", timeout=200)
         assert exported.returncode == 0 and list((tmp_path / str(job)).glob("*.safetensors")), exported.stderr
-    assert PASSWORD not in hydra("node", "logs").stdout
+    assert PASSWORD not in Path(status["background_log"]).read_text()
 
 
 def test_killed_node_loses_and_doubles_nothing(home: Path, hydra: Command, create: tuple[str, ...]) -> None:

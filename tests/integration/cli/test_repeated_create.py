@@ -15,7 +15,8 @@ import pytest
 from hydra_node.chain.bindings.structs import TrainingTerms
 from hydra_node.chain.contracts import actions, lifecycle
 from hydra_node.chain.enums import Kind
-from hydra_node.cli.console.jobs import cancel_job, require_job
+from hydra_node.cli.console.following import cancel_job
+from hydra_node.cli.console.jobs import escrow_fields
 from hydra_node.cli.console.output import InteractiveOutput
 from hydra_node.ipfs.blockstore.store import BlockStore
 from hydra_node.ipfs.ipld.cid import Cid
@@ -86,7 +87,7 @@ def test_canceling_an_unused_job_refunds_it_at_once(world: World, kind: Kind, ac
     job = client.escrow.job(number)
     waiting_fee = JOB.validator_fee * (job.ended_at - job.started_at) // JOB.duration // 2 if accepted else 0
     assert client.token.balance_of(client.address) - before == JOB.reward - waiting_fee
-    shown = require_job(client, number, kind)
+    shown = escrow_fields(client, number, kind)
     assert (shown["refundable_at"], shown["canceled_at"], shown["ended_at"]) == (None, job.ended_at, job.ended_at)
 
 

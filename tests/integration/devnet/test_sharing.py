@@ -115,7 +115,7 @@ def test_join_funds_once_and_overwrites_nothing_unasked(link: JoinLink, tmp_path
     assert JoinLink.parse(run_in(tmp_path, "invite").stdout) == replace(link, rpc="")
     assert "--replace" in run_in(tmp_path, *join).stderr and config.read_text() == own
     assert json.loads(run_in(tmp_path, *join, "--replace").stdout) == first
-    assert "100 HYDRA now staked" in run_in(tmp_path, "stake", "100 HYDRA", "--role", "trainer", "--yes").stdout
+    assert "100 HYDRA staked" in run_in(tmp_path, "stake", "100 HYDRA", "--role", "trainer", "--yes").stdout
     for _ in range(faucet.MAX_PER_HOST - 1):
         Rpc(link.rpc).request(faucet.METHOD, Wallet.create().address)
     with pytest.raises(RpcError, match="for each machine"):

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from hydra_node.cli.console.dataset_source import offline_ipfs
+from benchmarks.support.offline import offline_ipfs
 from hydra_node.cli.console.node_options import StoreOptions
 from hydra_node.datasets import importing
 from hydra_node.datasets.readers import ReadOptions
@@ -27,9 +27,9 @@ def test_the_baseline_matches_the_job(tmp_path: Path, kind: str) -> None:
     import tokenizers
     import transformers
 
+    from benchmarks.support.job_data import read_job
     from benchmarks.support.plain_finetune import PlainModel
     from hydra_node.cli.demo.cluster import Outcome
-    from hydra_node.cli.demo.finetune_job import read_job
 
     base, initial, file = tmp_path / "base", tmp_path / "initial", tmp_path / "rows.jsonl"
     vocabulary = {token: n for n, token in enumerate(sorted(tokenizers.pre_tokenizers.ByteLevel.alphabet()))}

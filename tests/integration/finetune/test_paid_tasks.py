@@ -50,7 +50,8 @@ def tag_after_articles(words: list[str]) -> list[str]:
 @pytest.mark.parametrize("task", MODELS)
 async def test_a_paid_job_matches_plain_transformers(tmp_path: Path, task: Task) -> None:
     from benchmarks.finetune import Report, compare
-    from hydra_node.cli.demo import finetune, finetune_job
+    from benchmarks.support.job_data import export
+    from tests.support.pipelines import predict
 
     require_model(MODELS[task])
     with (tmp_path / "rows.csv").open("w", encoding="utf-8", newline="") as file:
@@ -61,15 +62,14 @@ async def test_a_paid_job_matches_plain_transformers(tmp_path: Path, task: Task)
     async with Cluster.start(tmp_path, [Node("trainer")], [Node("validator")], cleanup=True) as cluster:
         await cluster.open_job(*job, "--steps=30", "--batch=16", "--validation-split=0.25")
         outcome = await cluster.finish()
-        data = await finetune_job.export(cluster, outcome)
+        data = await export(cluster, outcome)
 
     account = outcome.accounts["trainer"]
     assert account.paid == account.owed > 0 == account.slashed
     assert (data.recipe.task, data.recipe.lora) == (task, 8)
     report = Report(tmp_path / "report.json")
     await asyncio.to_thread(compare, tmp_path, data, report)
-    inputs, expected = zip(*itertools.islice(finetune._examples(data), 4), strict=True)
-    answers = finetune._predict(task, tmp_path / "model", inputs)
-    print([(row["contender"], row["metric"], row["median"]) for row in report.rows], expected, answers)
+    answers = predict(task, tmp_path / "model", ["how is the traffic", "what is my tire pressure", "find a recipe"])
+    print([(row["contender"], row["metric"], row["median"]) for row in report.rows], answers)
     assert all(report.checks.values()), report.checks
     assert any(answers)

@@ -3,7 +3,7 @@
 import numpy as np
 import pytest
 
-from hydra_node.cli.console.dataset_source import offline_ipfs
+from benchmarks.support.offline import offline_ipfs
 from hydra_node.cli.console.node_options import StoreOptions
 from hydra_node.datasets import exporting, importing, sharded
 from hydra_node.datasets.errors import InvalidDataError

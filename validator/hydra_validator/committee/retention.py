@@ -1,4 +1,4 @@
-"""What a validator keeps of a job, and for how long (decision 0097).
+"""What a validator keeps of a job, and for how long.
 
 Anyone can open jobs, so none may occupy the disk for free. Everything is pinned by a tag that names its job.
 """

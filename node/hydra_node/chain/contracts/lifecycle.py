@@ -17,7 +17,7 @@ from hydra_node.errors import HydraError
 POLL_SECONDS = 0.4
 ADVANCE_SECONDS = 10.0  # validators normally advance a job first, and pay the gas
 RETENTION_DAYS = 30
-"""How long validators keep a job's inputs and its model or accepted data after it has ended (decision 0097)."""
+"""How long validators keep a job's inputs and its model or accepted data after it has ended."""
 T = TypeVar("T")
 
 

@@ -1,22 +1,51 @@
 """`hydra-node config`: manage default settings."""
 
-from __future__ import annotations
-
 import os
+import re
+from collections.abc import Callable, Mapping
+from pathlib import Path
 from typing import Annotated
 
 import typer
 
+from hydra_node.chain.amounts import parse_gas_price
+from hydra_node.chain.deployment import Deployment
 from hydra_node.cli.console import settings
-from hydra_node.cli.console.groups import Commands
 from hydra_node.cli.console.output import Output
-
-app = Commands(no_args_is_help=True, help="View and change default settings.")
+from hydra_node.cli.console.settings import InvalidConfigError
+from hydra_node.ipfs.kubo.client import check_api_address
+from hydra_node.p2p.address import PeerAddress
+from hydra_node.p2p.host import parse_listen
 
 NameArgument = Annotated[str, typer.Argument(help="Setting name, as listed by `config show`.")]
 
 
-@app.command()
+_PATHS = ("password_file", "keystore", "deployment", "data_dir")
+
+
+def _check_file(path: str) -> None:
+    if not Path(path).exists() or Path(path).is_dir():
+        raise InvalidConfigError(f"there is no file {path}", remedy="check the path")
+
+
+def _check_rate(value: str) -> None:
+    if not re.fullmatch(r"[0-9]*\.?[0-9]+", value) or not float(value):
+        raise InvalidConfigError(f"invalid rate limit {value!r}", expected="a positive number of MB/s, such as 2.5")
+
+
+_CHECKS: Mapping[str, Callable[[str], object]] = {
+    "password_file": _check_file,
+    "deployment": lambda path: Deployment.load(Path(path)),
+    "bootstrap": lambda peers: [PeerAddress.parse(each) for each in peers.split()],
+    "listen": parse_listen,
+    "upload_limit": _check_rate,
+    "ipfs_api": check_api_address,
+    "max_fee": parse_gas_price,
+    "web": parse_listen,
+    "log": settings.check_log_level,
+}
+
+
 def show(output: Output) -> None:
     """List all settings with their values and sources.
 
@@ -24,29 +53,37 @@ def show(output: Output) -> None:
     """
     saved = settings.load()
     rows = []
-    for name, setting in settings.SETTINGS.items():
-        value = os.environ.get(setting.variable)
-        source = "default" if value is None else "file" if saved.get(name) == value else setting.variable
-        rows.append((name, value or "", source, setting.description))
+    for name, meaning in settings.SETTINGS.items():
+        source = settings.variable_of(name)
+        value = os.environ.get(source)
+        if value is None:
+            source = "default"
+        elif value == saved.get(name):
+            source = "file"
+        rows.append((name, value or "", source, meaning))
     output.table("settings", ("setting", "value", "from", "meaning"), rows, "")
     output.event("file", f"configuration file: {settings.config_file()}", file=str(settings.config_file()))
 
 
-@app.command("set")
 def set_(name: NameArgument, value: Annotated[str, typer.Argument(help="New value.")], output: Output) -> None:
     """Save a setting to the configuration file.
 
     Example: hydra-node config set wallet ada
     """
-    saved = settings.save(name, value)
-    output.event("set", f"{name} set to {saved}", setting=name, value=saved)
+    variable = settings.variable_of(name)
+    if name in _PATHS:
+        value = str(Path(value).expanduser().absolute())  # later commands may run in any directory
+    if name in _CHECKS:
+        _CHECKS[name](value)
+    settings.update({name: value})
+    output.event("set", f"{name} set to {value}", setting=name, variable=variable, value=value)
 
 
-@app.command()
 def unset(name: NameArgument, output: Output) -> None:
     """Remove a setting from the configuration file.
 
     Example: hydra-node config unset wallet
     """
-    settings.save(name, None)
-    output.event("unset", f"{name} is no longer set", setting=name)
+    variable = settings.variable_of(name)
+    settings.update({name: None})
+    output.event("unset", f"{name} is no longer set", setting=name, variable=variable)

@@ -1,7 +1,5 @@
 """`hydra-node dashboard`: serve the web dashboard."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import ipaddress
@@ -19,7 +17,13 @@ from hydra_node.cli.console import session
 from hydra_node.cli.console.node_options import NodeOptions
 from hydra_node.cli.console.options import reject_conflicts
 from hydra_node.cli.console.output import Output
+from hydra_node.cli.daemon.election import RETRY_SECONDS
+from hydra_node.devnet import network_file
 from hydra_node.errors import HydraError
+from hydra_node.p2p.host import parse_listen
+from hydra_node.web.dashboard.exports import Exporter
+from hydra_node.web.dashboard.server import Dashboard
+from hydra_node.web.dashboard.watcher import Watcher
 
 MIN_PASSWORD_LENGTH = 12
 
@@ -37,17 +41,10 @@ class DashboardOptions(NodeOptions):
 
 def dashboard(
     context: typer.Context,
-    web: Annotated[
-        str, typer.Option("--web", envvar="HYDRA_WEB", help="HOST:PORT of the dashboard; port 0 picks a free port.")
-    ] = "127.0.0.1:8470",
-    web_password_file: Annotated[
-        Path | None,
-        typer.Option("--web-password-file", help="File with the dashboard password. Required unless on loopback."),
-    ] = None,
+    web: Annotated[str, typer.Option(envvar="HYDRA_WEB", help="HOST:PORT of the dashboard.")] = "127.0.0.1:8470",
+    web_password_file: Annotated[Path | None, typer.Option(help="Password file, required off loopback.")] = None,
     browser: Annotated[bool, typer.Option("--browser/--no-browser", help="Open the dashboard in a browser.")] = True,
-    demo: Annotated[
-        Path | None, typer.Option("--demo", help="Watch a running demo, given the directory that it prints.")
-    ] = None,
+    demo: Annotated[Path | None, typer.Option(help="Watch a running demo, given the directory that it prints.")] = None,
     *,
     node: DashboardOptions,
     output: Output,
@@ -59,13 +56,6 @@ def dashboard(
 
     Example: hydra-node dashboard
     """
-    from hydra_node.chain.rpc.client import RETRY_SECONDS
-    from hydra_node.devnet import network_file
-    from hydra_node.p2p.host import parse_listen
-    from hydra_node.web.dashboard.exports import Exporter
-    from hydra_node.web.dashboard.server import Dashboard
-    from hydra_node.web.dashboard.watcher import Watcher
-
     address, port = parse_listen(web)
     password = read_web_password(address, web_password_file)
     secret = password or secrets.token_urlsafe(24)
@@ -81,7 +71,7 @@ def dashboard(
 
     async def main() -> None:
         async with contextlib.AsyncExitStack() as stack:
-            host = await stack.enter_async_context(node.host(client))
+            host, _ = await stack.enter_async_context(node.exclusive(client))
             client.rpc.outages.patience = RETRY_SECONDS  # from now on, the page shows an outage and asks again
             watcher = Watcher(client, host.ipfs, keystores)
             stack.callback(watcher.close)

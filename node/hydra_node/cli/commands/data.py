@@ -1,44 +1,46 @@
 """`hydra-node data`: submit data to campaigns, track submissions and manage the block store."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated
+from typing import Annotated
 
 import typer
 
 from hydra_node.chain.amounts import pluralize
+from hydra_node.chain.contracts.actions import max_submission_fee
+from hydra_node.chain.contracts.client import ChainClient
+from hydra_node.chain.contracts.projection import Projection, project_events
 from hydra_node.chain.enums import SubmissionState
 from hydra_node.chain.rpc.clock import chain_time
 from hydra_node.cli.console import background, session
 from hydra_node.cli.console.account_options import AccountOptions, SignerOptions
 from hydra_node.cli.console.data_options import FORMATS, ColumnOptions, LicenseOption
-from hydra_node.cli.console.groups import Commands
 from hydra_node.cli.console.node_options import DataDirOption, NodeOptions, StoreOptions
 from hydra_node.cli.console.options import require_tokens
 from hydra_node.cli.console.output import InteractiveOutput, Output
-
-if TYPE_CHECKING:
-    from hydra_node.chain.contracts.projection import Projection
-
-app = Commands(no_args_is_help=True, help="Submit data and manage the local block store.")
+from hydra_node.datasets.readers.table import open_table
+from hydra_node.ipfs.blockstore import tags
+from hydra_node.ipfs.ipld.cid import Cid
+from hydra_node.protocol.campaigns.policy import CampaignPolicy
+from hydra_node.protocol.campaigns.scores import submission_bit
+from hydra_node.roles.contributor.revocation import forget_submission
+from hydra_node.roles.contributor.submit import Submitter, prepare_table
 
 CampaignOption = Annotated[int, typer.Option("--campaign", min=1, help="Campaign ID.")]
+_OFFLINE_HINT = (
+    "the bond and reward are lost unless validators can fetch your data; to serve it, run: hydra-node node start"
+)
 ContentArgument = Annotated[str, typer.Argument(help="CID of a dataset, a document or a file.")]
 
 
-@app.command()
 def submit(
     campaign: CampaignOption,
-    file: Annotated[Path, typer.Option("--file", help=f"Data to submit: {FORMATS}.")],
+    file: Annotated[Path, typer.Option(help=f"Data to submit: {FORMATS}.")],
     *,
     columns: ColumnOptions,
     licence: LicenseOption = "CC0-1.0",
-    wait: Annotated[
-        bool, typer.Option("--wait/--no-wait", help="Wait for the score, or leave that to a background node.")
-    ] = True,
+    wait: Annotated[bool, typer.Option(help="Wait for the score, or leave that to a background node.")] = True,
     node: NodeOptions,
     output: InteractiveOutput,
 ) -> None:
@@ -49,9 +51,6 @@ def submit(
 
     Example: hydra-node data submit --campaign 1 --file my-digits.npz --licence CC0-1.0
     """
-    from hydra_node.chain.contracts.actions import max_submission_fee
-    from hydra_node.datasets.readers.table import open_table
-    from hydra_node.roles.contributor.submit import Submitter, prepare_table
 
     async def main() -> None:
         async with node.shared(client, campaign) as host:
@@ -60,17 +59,7 @@ def submit(
             prepared = await asyncio.to_thread(prepare_table, policy, table, licence)
             extracted.close()
             if not await submitter.is_committed(prepared):
-                bond, most = client.submissions.terms(campaign).bond, max_submission_fee(client, campaign)
-                fee = client.submissions.submission_fee(campaign, client.submissions.submission_count(campaign) + 1)
-                sealed = ", sealed for the validators and (paid items only) the sponsor," if policy.sealed else ""
-                question = (
-                    f"Submit {pluralize(prepared.item_count, 'item')}{sealed} under {licence} to '{policy.title}', "
-                    f"bond {client.currency.format(bond, 'up')}, fee {client.currency.format(fee, 'up')} "
-                    f"(up to {client.currency.format(most, 'up')} if others commit first)? You agree: {policy.consent}"
-                )
-                require_tokens(client, bond + fee)
-                with session.default_signals():
-                    output.confirm(question)
+                session.confirm(output, _question(client, campaign, policy, prepared.item_count, licence))
             submission = await submitter.submit(prepared)
             if not wait:
                 await asyncio.to_thread(background.hand_over, node, output, submission=submission)
@@ -89,7 +78,20 @@ def submit(
         session.run(main())
 
 
-@app.command()
+def _question(client: ChainClient, campaign: int, policy: CampaignPolicy, items: int, licence: str) -> str:
+    """Return what a contributor must agree to. Raises InvalidOptionError if the wallet cannot pay for it."""
+    bond = client.submissions.terms(campaign).bond
+    fee = client.submissions.submission_fee(campaign, client.submissions.submission_count(campaign) + 1)
+    require_tokens(client, bond + fee)
+    most = client.currency.format(max_submission_fee(client, campaign), "up")
+    sealed = ", sealed for the validators and (paid items only) the sponsor," if policy.sealed else ""
+    return (
+        f"Submit {pluralize(items, 'item')}{sealed} under {licence} to '{policy.title}', "
+        f"bond {client.currency.format(bond, 'up')}, fee {client.currency.format(fee, 'up')} "
+        f"(up to {most} if others commit first)? You agree: {policy.consent}"
+    )
+
+
 def forget(
     submission: Annotated[int, typer.Argument(min=1, help="Submission ID, as listed by `data status`.")],
     *,
@@ -106,8 +108,6 @@ def forget(
 
     Example: hydra-node data forget 4294967299
     """
-    from hydra_node.roles.contributor.revocation import forget_submission
-
     client = signer.client()
     node = StoreOptions(wallet=signer.wallet, data_dir=data_dir)
     output.confirm(f"Revoke submission {submission} and permanently delete its keys?")
@@ -116,23 +116,16 @@ def forget(
     output.event("forgotten", text, submission=submission, keys=count)
 
 
-_OFFLINE_HINT = (
-    "the bond and reward are lost unless validators can fetch your data; to serve it, run: hydra-node node start"
-)
-
-
-@app.command()
 def status(account: AccountOptions, output: Output) -> None:
     """List your submissions and their reveal deadlines. No password is required.
 
     Example: hydra-node data status --wallet me
     """
-    from hydra_node.chain.contracts.projection import project_events
-
     address = account.address()
     client = account.reader()
     client.history.refresh()
-    projection, now = project_events(client.history.all()), chain_time(client.rpc)
+    projection = project_events(client.history.all())
+    now = chain_time(client.rpc)
     rows = []
     for number, each in projection.submissions.items():
         if each.contributor == address:
@@ -146,18 +139,16 @@ def status(account: AccountOptions, output: Output) -> None:
 
 def submission_status(projection: Projection, submission: int, now: int) -> str:
     """Return a submission's one-word status at chain time `now`."""
-    from hydra_node.protocol.campaigns.scores import submission_bit
-
     found = projection.submissions[submission]
     if found.state is SubmissionState.COMMITTED and now >= projection.campaigns[found.job_id].reveal_end:
         return "missed"
-    if found.state is SubmissionState.REVEALED and (result := projection.rewards.get(found.job_id)):
+    result = projection.rewards.get(found.job_id)
+    if found.state is SubmissionState.REVEALED and result:
         unavailable = sum(word << 256 * index for index, word in enumerate(result.penalties))
         return "unavailable" if unavailable & submission_bit(submission) else "scored"
     return found.state.name.lower()
 
 
-@app.command()
 def keep(
     content: ContentArgument,
     publish: Annotated[bool, typer.Option("--publish", help="Also copy it to your node's Kubo daemon.")] = False,
@@ -169,9 +160,8 @@ def keep(
 
     Example: hydra-node data keep bafyrei...
     """
-    from hydra_node.ipfs.ipld.cid import Cid
-
-    store, root = node.block_store(), Cid.parse(content)
+    store = node.block_store()
+    root = Cid.parse(content)
     store.want(root)
     if publish:
         store.mark_public(root)
@@ -179,38 +169,33 @@ def keep(
     output.event("wanted", text, cid=content)
 
 
-@app.command("list")
 def list_(node: StoreOptions, output: Output) -> None:
     """List pinned and queued content.
 
     Example: hydra-node data list
     """
-    from hydra_node.ipfs.blockstore import tags
-
     store = node.block_store()
-    incomplete, pins = set(store.incomplete_pins()), {pin: tags.read(store, pin) for pin in store.pins()}
+    incomplete = set(store.incomplete_pins())
+    pins = {pin: tags.read(store, pin) for pin in store.pins()}
     rows = [(str(cid), "incomplete" if pin in incomplete else "whole", tag) for pin, (tag, cid) in pins.items()]
     rows += [(str(cid), "wanted", "") for cid in set(store.wanted()) - pins.keys()]
     output.table("content", ("cid", "state", "tag"), sorted(rows), "no pinned or queued content")
 
 
-@app.command()
 def remove(content: ContentArgument, node: StoreOptions, output: Output) -> None:
     """Delete content and stop fetching it. Blocks shared with other content are kept.
 
     Example: hydra-node data remove bafybei...
     """
-    from hydra_node.ipfs.blockstore import tags
-    from hydra_node.ipfs.ipld.cid import Cid
-
-    store, root = node.block_store(), Cid.parse(content)
+    store = node.block_store()
+    root = Cid.parse(content)
     # A running job's evidence is not the user's to delete: its loss would cost pay or stake.
-    models = [pin for pin in store.pins() if (tag := tags.read(store, pin))[0].startswith("model/") and tag[1] == root]
+    pins = {pin: tags.read(store, pin) for pin in store.pins()}
+    models = [pin for pin, (tag, target) in pins.items() if tag.startswith("model/") and target == root]
     size = store.discard(root, *models)
     output.event("removed", f"{size} bytes removed", cid=content, size=size)
 
 
-@app.command()
 def limit(
     gigabytes: Annotated[float | None, typer.Argument(min=0, help="New quota in GB; 0 for unlimited.")] = None,
     *,
@@ -224,6 +209,7 @@ def limit(
     store = node.block_store()
     if gigabytes is not None:
         store.set_quota(int(gigabytes * 1e9) or None)
-    used, quota = store.usage().size, store.quota
+    used = store.usage().size
+    quota = store.quota
     text = f"{used / 1e9:.3f} GB used " + (f"of {quota / 1e9:g} GB" if quota else "(no limit)")
     output.event("limit", text, used=used, limit=quota)

@@ -1,32 +1,34 @@
 """`hydra-node dataset`: create, inspect and download datasets."""
 
-from __future__ import annotations
-
 import asyncio
+from collections.abc import Callable
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Any
+from typing import Annotated, Any, TypeVar
 
 import typer
 
 from hydra_node.chain.amounts import pluralize
 from hydra_node.chain.bindings.events import Revoked
+from hydra_node.chain.contracts.client import ChainClient
+from hydra_node.chain.wallet.secrets import SecretStore
 from hydra_node.cli.console import session
 from hydra_node.cli.console.account_options import ChainOptions, SignerOptions
 from hydra_node.cli.console.data_options import FORMATS, ClassesOption, ImportOptions, LicenseOption
-from hydra_node.cli.console.groups import Commands
 from hydra_node.cli.console.node_options import GuestOptions
-from hydra_node.cli.console.output import InteractiveOutput, Output
-from hydra_node.cli.console.progress import download_progress
+from hydra_node.cli.console.output import InteractiveOutput, Output, waiting_for
+from hydra_node.datasets import exporting, importing
+from hydra_node.datasets.campaign_manifest import Manifest, load_manifest, locked_entries, save, unseal
+from hydra_node.datasets.errors import InvalidDataError
+from hydra_node.datasets.sharded import CampaignDataset, Dataset, open_dataset
 from hydra_node.ipfs.disk import atomic_create
+from hydra_node.ipfs.ipld.cid import Cid
+from hydra_node.ipfs.kubo.client import IpfsClient
+from hydra_node.protocol.campaigns.keyring import KEYS_FOLDER, KeyRing
+from hydra_node.protocol.campaigns.keys import KeyExchange
 
-if TYPE_CHECKING:
-    from hydra_node.datasets.sharded import Dataset
-    from hydra_node.ipfs.ipld.cid import Cid
-    from hydra_node.protocol.campaigns.keyring import KeyRing
-
-app = Commands(no_args_is_help=True, help="Create, inspect and download datasets.")
-
+T = TypeVar("T")
 DatasetArgument = Annotated[str, typer.Argument(help="Dataset CID, from `dataset create` or `campaign create`.")]
 PULL_TIMEOUT = 3600.0
 KEY_TIMEOUT = 30.0
@@ -38,7 +40,20 @@ class PullOptions(GuestOptions, SignerOptions):
     """The options of a download, which uses the chain and the wallet only to request the keys of sealed data."""
 
 
-@app.command()
+def _with_peers(node: GuestOptions, work: Callable[[IpfsClient], T], client: ChainClient | None = None) -> T:
+    """Run blocking work on the node's block store, which fetches what it lacks from peers."""
+
+    async def main() -> T:
+        async with node.guest(client) as host:
+            return await asyncio.to_thread(work, host.ipfs)
+
+    return session.run(main())
+
+
+def _key_ring(node: GuestOptions) -> KeyRing:
+    return KeyRing(SecretStore(node.folder / KEYS_FOLDER))
+
+
 def create(
     source: Annotated[str, typer.Argument(help=f"Input: {FORMATS}, or the CID of a file or folder.")],
     *,
@@ -55,96 +70,42 @@ def create(
 
     Example: hydra-node dataset create reviews.csv --label stars
     """
-    from hydra_node.cli.console import pixel_scale
-    from hydra_node.cli.console.dataset_source import offline_ipfs
-    from hydra_node.datasets import features, importing, sharded
 
-    root = importing.file_cid(source)
-    if root:
-        _ensure_local(node, root)
-    options = columns.read_options(classes=classes)
-    with offline_ipfs(node) as ipfs:
-        data = sharded.open_dataset(
-            ipfs, importing.create(ipfs, source, options, license_name=licence, report=output.note)
-        )
-        if data.columns[0].kind == "array":
-            sample = data.take(range(min(len(data), pixel_scale.SAMPLE_ROWS)))
-            pixel_scale.warn(output, features.to_features(data.columns, sample)[0])
-    output.event(
-        "created", f"dataset {data.cid}: {pluralize(len(data), 'item')}, {data.nbytes:,} bytes", **_summary(data)
-    )
+    def store(ipfs: IpfsClient) -> Dataset:
+        root = importing.file_cid(source)
+        if root:
+            ipfs.pin(root, timeout=PULL_TIMEOUT)
+        options = columns.read_options(classes=classes)
+        return open_dataset(ipfs, importing.create(ipfs, source, options, license_name=licence, report=output.note))
 
-
-def _ensure_local(node: GuestOptions, root: Cid) -> None:
-    """Fetch the blocks of `root` that the local block store lacks."""
-    store = node.block_store()
-    if root in store.pins() and root not in store.incomplete_pins():
-        return
-
-    async def fetch() -> None:
-        async with node.guest() as host, download_progress(store):
-            await asyncio.to_thread(host.ipfs.pin, root, timeout=PULL_TIMEOUT)
-
-    hint = "" if session.bootstrap(node.bootstrap) else "; no bootstrap peers configured: see --bootstrap"
-    typer.echo(f"searching peers for {root}{hint}", err=True)
-    session.run(fetch())
+    data = _with_peers(node, store)
+    text = f"dataset {data.cid}: {pluralize(len(data), 'item')}, {data.nbytes:,} bytes"
+    output.event("created", text, **_summary(data))
 
 
 def _summary(data: Dataset) -> dict[str, Any]:
-    from hydra_node.datasets.columns import with_role
-    from hydra_node.datasets.features import feature_shape
-
-    labels, inputs = with_role(data.declared_columns, "label"), with_role(data.declared_columns, "input")
-    fixed = labels and all(column.shape or column.kind in ("number", "category") for column in inputs)
     return {
         "cid": str(data.cid),
         "items": len(data),
         "bytes": data.nbytes,
-        "shape": list(feature_shape(inputs, normalize=False)) if fixed else None,
-        "classes": len(labels[0].names) if labels else None,
         "columns": [f"{column.name!r}: {column.role}, {column.describe()}" for column in data.declared_columns],
         "licence": data.license_name,
     }
 
 
-@app.command()
 def show(dataset: DatasetArgument, node: GuestOptions, output: Output) -> None:
-    """Show a dataset's size, schema, license and contributors.
+    """Show a dataset's size, columns and license.
 
     Example: hydra-node dataset show bafyrei...
     """
-    from hydra_node.cli.console.dataset_source import fetch_dataset
-    from hydra_node.datasets.records import is_table
-    from hydra_node.datasets.sharded import CampaignDataset
-
-    async def fetch() -> Dataset:
-        async with node.guest() as host:
-            return await fetch_dataset(host.ipfs, dataset)
-
-    data = session.run(fetch())
-    if not isinstance(data, CampaignDataset):
-        output.details("dataset", _summary(data))
-        return
-    output.details("dataset", _summary(data) | {"rule": data.manifest.rule})
-    if is_table(data.declared_columns):
-        output.note("these are the reference set's categories; `dataset pull` also gets those that contributors added")
-    columns = ("submission", "contributor", "items", "lowest_score", "highest_score", "payload")
-    rows = [
-        (each.submission, each.contributor, len(each.accepted), min(each.scores), max(each.scores), each.payload)
-        for each in data.manifest.entries
-        if each.accepted
-    ]
-    output.table("submissions", columns, rows, "no items")
+    data = _with_peers(node, lambda ipfs: open_dataset(ipfs, Cid.parse(dataset)))
+    output.details("dataset", _summary(data))
 
 
-@app.command()
 def pull(
     dataset: DatasetArgument,
     out: Annotated[
-        Path,
-        typer.Option(
-            "--out", help="A .parquet file, an .npz file with X (unscaled) and y, or a folder for load_dataset."
-        ),
+        Path, typer.Option(help="A folder for load_dataset, a .parquet file, or .npz with unscaled X and y.")
     ],
     node: PullOptions,
     output: Output,
@@ -155,103 +116,74 @@ def pull(
 
     Example: hydra-node dataset pull bafyrei... --out digits.npz
     """
-    from hydra_node.cli.console.dataset_source import key_ring
-    from hydra_node.datasets import exporting, sharded
-    from hydra_node.datasets.errors import InvalidDataError
-    from hydra_node.ipfs.ipld.cid import Cid
-
-    cid = Cid.parse(dataset)
-    export = {"": exporting.export_parquet, ".parquet": exporting.export_parquet, ".npz": exporting.export_npz}.get(
-        out.suffix.lower()
-    )
-    if export is None:
+    if out.suffix.lower() not in ("", ".parquet", ".npz"):
         raise InvalidDataError(f"cannot write {out}", expected="a folder, or a name that ends in .parquet or .npz")
+    export = exporting.export_npz if out.suffix.lower() == ".npz" else exporting.export_parquet
+    cid = Cid.parse(dataset)
+    get_keys = _key_ring(node).get_keys
     if not out.suffix:
         out.mkdir(exist_ok=True)
-    ring = key_ring(node)
 
-    async def main() -> None:
-        with atomic_create(out if out.suffix else out / exporting.DATA_FILE) as temp_path:
-            await _download(node, cid, ring)
-            async with node.guest() as host:
-                data = await asyncio.to_thread(sharded.open_dataset, host.ipfs, cid, get_keys=ring.get_keys)
-                await asyncio.to_thread(export, data, temp_path)
-        if not out.suffix:
-            with atomic_create(out / "README.md") as temp_path:
-                temp_path.write_text(exporting.describe(data), encoding="utf-8")
-        count = len(data)
-        output.event("pulled", f"{pluralize(count, 'item')} written to {out}", cid=dataset, items=count, path=str(out))
+    def download(ipfs: IpfsClient) -> Manifest | None:
+        """Pin the dataset, and return its manifest if keys are missing."""
+        data = open_dataset(ipfs, cid)
+        with waiting_for("the download"):
+            ipfs.pin(cid, timeout=PULL_TIMEOUT)
+        if isinstance(data, CampaignDataset) and locked_entries(ipfs, data.manifest, get_keys):
+            return data.manifest
+        return None
 
-    session.run(main())
+    def write(path: Path, ipfs: IpfsClient) -> Dataset:
+        data = open_dataset(ipfs, cid, get_keys=get_keys)
+        export(data, path)
+        return data
 
-
-async def _download(node: PullOptions, dataset: Cid, ring: KeyRing) -> None:
-    """Pin a dataset in the local block store and fetch the keys of its sealed entries."""
-    from hydra_node.cli.console.dataset_source import fetch_dataset
-    from hydra_node.datasets.campaign_manifest import locked_entries
-    from hydra_node.datasets.sharded import CampaignDataset
-
-    async with node.guest() as host:
-        data = await fetch_dataset(host.ipfs, str(dataset))
-        async with download_progress(node.block_store()):
-            await asyncio.to_thread(host.ipfs.pin, dataset, timeout=PULL_TIMEOUT)
-        if not isinstance(data, CampaignDataset):
-            return
-        locked = await asyncio.to_thread(locked_entries, host.ipfs, data.manifest, ring.get_keys)
-    if locked:
-        from hydra_node.protocol.campaigns.keys import KeyExchange
-
-        client = node.client()
-        async with node.guest(client) as host:
-            await KeyExchange(host, client).unlock(data.manifest, KEY_TIMEOUT)
+    with atomic_create(out if out.suffix else out / exporting.DATA_FILE) as temporary:
+        locked = _with_peers(node, download)
+        if locked:
+            session.run(_request_keys(node, node.client(), locked))
+        data = _with_peers(node, partial(write, temporary))
+    if not out.suffix:
+        with atomic_create(out / "README.md") as temporary:
+            temporary.write_text(exporting.describe(data), encoding="utf-8")
+    output.event("pulled", f"{pluralize(len(data), 'item')} written to {out}", cid=dataset, items=len(data), path=out)
 
 
-@app.command()
+async def _request_keys(node: GuestOptions, client: ChainClient, manifest: Manifest) -> None:
+    async with node.guest(client) as host:
+        await KeyExchange(host, client).unlock(manifest, KEY_TIMEOUT)
+
+
 def renew(dataset: DatasetArgument, chain: ChainOptions, node: GuestOptions, output: Output) -> None:
     """Create a copy of a campaign's dataset without the submissions that were revoked.
 
     Example: hydra-node dataset renew bafyrei...
     """
-    from hydra_node.cli.console.dataset_source import fetch_manifest
-    from hydra_node.datasets.campaign_manifest import save
-
     client = chain.reader()
+    client.history.refresh()
+    revoked = {event.submission_id for event in client.history.find(Revoked)}
 
-    async def main() -> None:
-        await asyncio.to_thread(client.history.refresh)
-        revoked = {event.submission_id for event in client.history.find(Revoked)}
-        async with node.guest(client) as host:
-            manifest = await fetch_manifest(host.ipfs, dataset)
-            gone = revoked & {entry.submission for entry in manifest.entries}
-            if not gone:
-                output.event("unchanged", "dataset unchanged: no submissions were revoked", cid=dataset)
-                return
-            newer = manifest.without(gone)
-            cid = str(await asyncio.to_thread(save, host.ipfs, newer))
-        size, loss = pluralize(len(newer), "item"), pluralize(len(gone), "submission")
-        text = f"dataset {cid}: {size}, {loss} removed"
-        output.event("renewed", text, cid=cid, items=len(newer), removed=len(gone))
+    def copy(ipfs: IpfsClient) -> None:
+        manifest = load_manifest(ipfs, Cid.parse(dataset))
+        gone = revoked & {entry.submission for entry in manifest.entries}
+        newer = manifest.without(gone) if gone else manifest
+        cid = save(ipfs, newer)
+        text = f"dataset {cid}: {pluralize(len(newer), 'item')}, {pluralize(len(gone), 'submission')} removed"
+        output.event("renewed", text, cid=str(cid), items=len(newer), removed=len(gone))
 
-    session.run(main())
+    _with_peers(node, copy, client)
 
 
-@app.command("open")
-def open_dataset(dataset: DatasetArgument, node: GuestOptions, output: InteractiveOutput) -> None:
+def open_(dataset: DatasetArgument, node: GuestOptions, output: InteractiveOutput) -> None:
     """Publish a decrypted copy of a sealed dataset. Training jobs require this. It cannot be undone.
 
     Example: hydra-node dataset open bafyrei...
     """
-    from hydra_node.cli.console.dataset_source import fetch_manifest, key_ring
-    from hydra_node.datasets.campaign_manifest import save, unseal
-
-    ring = key_ring(node)
     output.confirm("Make the dataset public permanently? Its contributors accepted the campaign's terms.")
 
-    async def main() -> None:
-        async with node.guest() as host:
-            manifest = await fetch_manifest(host.ipfs, dataset)
-            newer = await asyncio.to_thread(unseal, host.ipfs, manifest, ring.get_keys)
-            cid = str(await asyncio.to_thread(save, host.ipfs, newer))
-        output.event("opened", f"dataset {cid}: {pluralize(len(newer), 'item')}", cid=cid, items=len(newer))
+    def decrypt(ipfs: IpfsClient) -> None:
+        public = unseal(ipfs, load_manifest(ipfs, Cid.parse(dataset)), _key_ring(node).get_keys)
+        cid = save(ipfs, public)
+        output.event("opened", f"dataset {cid}: {pluralize(len(public), 'item')}", cid=str(cid), items=len(public))
 
-    session.run(main())
+    _with_peers(node, decrypt)

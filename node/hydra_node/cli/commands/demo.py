@@ -1,30 +1,31 @@
 """`hydra-node demo` and `demo-finetune`: run the end-to-end demos locally."""
 
-from __future__ import annotations
-
 import json
 import sys
 from pathlib import Path
 from typing import Annotated
 
 import typer
+from rich.console import Console
 
 from hydra_node.chain.amounts import HYDRA_TOKEN
+from hydra_node.chain.files import private_directory
 from hydra_node.cli.console import session
 from hydra_node.cli.console.options import InvalidOptionError
 from hydra_node.cli.console.output import Output
+from hydra_node.cli.demo import digits, workspace
+from hydra_node.cli.demo.scenario import digits_scenario
+from hydra_node.cli.demo.screen import Screen, print_report
+from hydra_node.devnet import chains
 
+TYPER_SETTINGS = {"demo_finetune": {"context_settings": {"allow_extra_args": True, "ignore_unknown_options": True}}}
 DEFAULT_MODEL = "sentence-transformers/all-MiniLM-L6-v2"
 
 
 def demo(
-    chain: Annotated[
-        str, typer.Option("--chain", help="embedded, ganache, anvil, or the RPC URL of a chain with dev accounts.")
-    ] = "embedded",
-    seed: Annotated[int, typer.Option("--seed", min=0, help="Random seed for the data split.")] = 1,
-    out: Annotated[Path, typer.Option("--out", help="Report file. Logs are written to NAME.files next to it.")] = Path(
-        "build/demo-report.json"
-    ),
+    chain: Annotated[str, typer.Option(help="embedded, ganache, anvil, or a development chain's URL.")] = "embedded",
+    seed: Annotated[int, typer.Option(min=0, help="Random seed for the data split.")] = 1,
+    out: Annotated[Path, typer.Option(help="Report. Logs go to NAME.files.")] = Path("build/demo-report.json"),
     *,
     output: Output,
 ) -> None:
@@ -35,12 +36,6 @@ def demo(
 
     Example: hydra-node demo --seed 2
     """
-    from rich.console import Console
-
-    from hydra_node.cli.demo import digits, workspace
-    from hydra_node.cli.demo.screen import Screen, print_report
-    from hydra_node.devnet import chains
-
     if chains.parse_kind(chain) is None:
         chains.attach(chain)  # Fail on an unreachable chain before changing any files.
     with workspace.locked(out) as folder, Screen(Console(stderr=output.as_json)) as screen:
@@ -57,9 +52,9 @@ def demo(
 
 def demo_finetune(
     context: typer.Context,
-    model: Annotated[str, typer.Option("--model", help="Hub name or folder.")] = DEFAULT_MODEL,
-    data: Annotated[str, typer.Option("--data", help="As for job create. Default: bundled support requests.")] = "",
-    out: Annotated[Path, typer.Option("--out", help="The model and logs go to OUT.files.")] = Path("build/finetune"),
+    model: Annotated[str, typer.Option(help="Hub name or folder.")] = DEFAULT_MODEL,
+    data: Annotated[str, typer.Option(help="As for job create. Default: bundled support requests.")] = "",
+    out: Annotated[Path, typer.Option(help="The model and logs go to OUT.files.")] = Path("build/finetune"),
     *,
     output: Output,
 ) -> None:
@@ -70,10 +65,7 @@ def demo_finetune(
 
     Example: hydra-node demo-finetune --model facebook/dinov2-small --data photos/
     """
-    from rich.console import Console
-
-    from hydra_node.cli.demo import finetune, workspace
-    from hydra_node.cli.demo.screen import Screen
+    from hydra_node.cli.demo import finetune
     from hydra_node.roles.sponsor.export import describe_metrics
 
     folder = workspace.path_for(out)
@@ -91,3 +83,22 @@ def demo_finetune(
     output.event("model", f'load the model with from_pretrained("{folder / "model"}")', folder=folder / "model")
     if any(each.slashed or each.paid != each.owed for each in accounts.values()):
         raise typer.Exit(1)
+
+
+def sample_data(
+    folder: Annotated[Path, typer.Argument(help="Output directory, created if missing.")],
+    seed: Annotated[int, typer.Option(min=0, help="Random seed for the data split.")] = 1,
+    *,
+    output: Output,
+) -> None:
+    """Write sample data. The demo's handwritten digits are split into one .npz file per participant.
+
+    Example: hydra-node devnet data build/digits
+    """
+    scenario = digits_scenario(seed)
+    parts = {"reference": scenario.reference, "test": scenario.test, **scenario.contributors}
+    private_directory(folder)
+    for name, part in parts.items():
+        part.save(folder / f"{name}.npz")
+    files = [str(folder / f"{name}.npz") for name in parts]
+    output.event("data", "\n".join(files), files=files)

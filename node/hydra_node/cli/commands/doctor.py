@@ -1,8 +1,7 @@
 """`hydra-node doctor`: diagnose setup problems."""
 
-from __future__ import annotations
-
 import asyncio
+import contextlib
 import os
 import shutil
 import time
@@ -11,29 +10,37 @@ from dataclasses import dataclass
 from functools import partial
 from ipaddress import ip_address
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 import typer
 
 from hydra_node.chain.amounts import format_coin
+from hydra_node.chain.contracts import beacon, requirements
+from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.rpc.clock import chain_time
+from hydra_node.chain.tx.fees import market_fees
+from hydra_node.chain.tx.transactions import funding_remedy
+from hydra_node.chain.wallet.keystore import WalletStore
 from hydra_node.cli.console import session
-from hydra_node.cli.console.account_options import AccountOptions, ChainOptions
+from hydra_node.cli.console.account_options import AccountOptions
 from hydra_node.cli.console.node_options import DataDirOption, ListenOption, SwarmOptions
-from hydra_node.cli.console.options import home
 from hydra_node.cli.console.output import Output
+from hydra_node.cli.console.settings import home
+from hydra_node.compute.exact import graph, self_test
 from hydra_node.errors import HydraError
-
-if TYPE_CHECKING:
-    from hydra_node.chain.contracts.client import ChainClient
-    from hydra_node.p2p.address import PeerAddress
-    from hydra_node.p2p.node.peer import PeerNode
+from hydra_node.ipfs.kubo.client import IpfsClient
+from hydra_node.p2p.address import PeerAddress
+from hydra_node.p2p.errors import PeerError
+from hydra_node.p2p.host import default_listen_address, parse_listen
+from hydra_node.p2p.identity import Identity
+from hydra_node.p2p.node.peer import NodeOptions, PeerNode
+from hydra_node.p2p.node.reachability import DialBackResult
+from hydra_node.protocol.jobs import rendezvous
 
 MIN_FREE_BYTES = 2 * 10**9
 MAX_CLOCK_SKEW = 120
 CHECK_SECONDS = 10.0
 MIN_GAS = 1_000_000
-"""Gas for about ten transactions; see docs/reference/gas.md."""
+"""Gas for about ten transactions."""
 
 
 class UnhealthyError(HydraError):
@@ -67,11 +74,19 @@ def doctor(
         run_check("disk", lambda: check_disk(data_dir or home())),
         run_check("arithmetic", check_arithmetic),
         run_check("keys", lambda: check_keys(account.keystore_folder)),
-        *check_chain(account),
     ]
+    peers = session.bootstrap(swarm.bootstrap)
+    try:
+        client = account.reader()
+        client.rpc.outages.patience = CHECK_SECONDS
+    except HydraError as error:
+        findings.append(Finding("chain", "", str(error)))
+    else:
+        findings += check_chain(client, account)
+        with contextlib.suppress(HydraError):  # the checks of the chain have reported it
+            peers = peers or [str(address) for address in rendezvous.announced_peers(client)]
     if swarm.ipfs_api:
         findings.append(run_check("kubo", partial(check_kubo, swarm.ipfs_api)))
-    peers = session.bootstrap(swarm.bootstrap) or announced(account)
     findings += asyncio.run(check_network(listen, peers))
     rows = [[each.check, not each.problem, each.found, each.problem] for each in findings]
     output.table("doctor", ["check", "ok", "found", "problem"], rows, "")
@@ -90,10 +105,8 @@ def run_check(check: str, probe: Callable[[], str]) -> Finding:
 def check_disk(folder: Path) -> str:
     """Check that the data directory is writable and has enough free space."""
     existing = next(path for path in (folder, *folder.absolute().parents) if path.exists())
-    if not existing.is_dir():
-        raise UnhealthyError(f"{existing} is not a directory", remedy="change --data-dir or HYDRA_HOME")
-    if not os.access(existing, os.W_OK):
-        raise UnhealthyError(f"{existing} is not writable", remedy="change --data-dir or HYDRA_HOME")
+    if not existing.is_dir() or not os.access(existing, os.W_OK):
+        raise UnhealthyError(f"{existing} is not a directory that you can write to", remedy="change --data-dir")
     free = shutil.disk_usage(existing).free
     if free < MIN_FREE_BYTES:
         raise UnhealthyError(f"only {free / 1e9:.1f} GB free at {existing}", expected=f"{MIN_FREE_BYTES / 1e9:.0f} GB")
@@ -102,27 +115,22 @@ def check_disk(folder: Path) -> str:
 
 def check_arithmetic() -> str:
     """Check that the CPU reproduces the known results of the exact arithmetic, on which a trainer stakes."""
-    from hydra_node.compute.exact import graph, self_test
-
     self_test.check("cpu")
     return f"the CPU passes the self-test of version {graph.VERSION}"
 
 
 def check_kubo(api: str) -> str:
     """Check that the Kubo daemon responds."""
-    from hydra_node.ipfs.kubo.client import IpfsClient
-
     with IpfsClient(api, timeout=10) as kubo:
         return f"version {kubo.version()} at {api}"
 
 
 def check_keys(folder: Path) -> str:
     """Check that a wallet exists and that all keystore files are valid and private."""
-    from hydra_node.chain.wallet.keystore import WalletStore
-
     store = WalletStore(folder)
     names = [entry.name for entry in store.list()]
-    if damaged := store.list_corrupt():
+    damaged = store.list_corrupt()
+    if damaged:
         raise UnhealthyError(f"{damaged[0]} is not a valid keystore", remedy="restore it from a backup, or move it")
     if not names:
         raise UnhealthyError(f"no wallet in {folder}", remedy="run: hydra-node wallet new me")
@@ -132,15 +140,8 @@ def check_keys(folder: Path) -> str:
     return f"wallets: {', '.join(names)}"
 
 
-def check_chain(account: AccountOptions) -> list[Finding]:
-    """Check the RPC connection and deployment, what the endpoint offers, the clock skew and the wallet's balances."""
-    from hydra_node.chain.contracts import beacon, requirements
-
-    try:
-        client = account.reader()
-    except HydraError as error:
-        return [Finding("chain", "", str(error))]
-    client.rpc.outages.patience = CHECK_SECONDS
+def check_chain(client: ChainClient, account: AccountOptions) -> list[Finding]:
+    """Check what the endpoint offers, the clock skew and the wallet's balances."""
     found = f"connected to chain {client.deployment.chain_id} with {len(client.deployment.addresses)} contracts"
     return [
         Finding("chain", found),
@@ -155,9 +156,6 @@ def check_chain(account: AccountOptions) -> list[Finding]:
 
 def check_balance(client: ChainClient, wallet: str, address: str) -> str:
     """Check that the wallet can pay for gas and has tokens to stake or deposit."""
-    from hydra_node.chain.tx.fees import market_fees
-    from hydra_node.chain.tx.transactions import funding_remedy
-
     tokens = client.token.balance_of(address)
     coin = client.rpc.balance_of(address)
     enough = MIN_GAS * market_fees(client.rpc).limit
@@ -170,18 +168,6 @@ def check_balance(client: ChainClient, wallet: str, address: str) -> str:
             remedy=funding_remedy(client.deployment.chain_id, address, lacking),
         )
     return found
-
-
-def announced(chain: ChainOptions) -> list[str]:
-    """Return the peers announced on chain. Connection errors are left to the chain check."""
-    from hydra_node.protocol.jobs import rendezvous
-
-    try:
-        client = chain.reader()
-        client.rpc.outages.patience = CHECK_SECONDS
-        return [str(address) for address in rendezvous.announced_peers(client)]
-    except HydraError:
-        return []
 
 
 def check_clock(behind: float) -> str:
@@ -197,11 +183,6 @@ def check_clock(behind: float) -> str:
 
 async def check_network(listen: str, bootstrap: list[str]) -> list[Finding]:
     """Check that the listen port is available, then check connectivity."""
-    from hydra_node.p2p.address import PeerAddress
-    from hydra_node.p2p.host import default_listen_address, parse_listen
-    from hydra_node.p2p.identity import Identity
-    from hydra_node.p2p.node.peer import NodeOptions, PeerNode
-
     try:
         start = [PeerAddress.parse(text) for text in bootstrap]
         host, port = parse_listen(listen or default_listen_address(address.host for address in start))
@@ -215,9 +196,6 @@ async def check_network(listen: str, bootstrap: list[str]) -> list[Finding]:
 
 async def _check_peers(node: PeerNode, start: list[PeerAddress]) -> list[Finding]:
     """Check that the bootstrap peers respond and can dial this node back."""
-    from hydra_node.p2p.errors import PeerError
-    from hydra_node.p2p.node.reachability import DialBackResult
-
     if not start:
         return [Finding("peers", "no bootstrap peers configured or announced on chain: this node would be the first")]
     answers = await asyncio.gather(*(node.request_dial_back(address) for address in start), return_exceptions=True)
@@ -240,10 +218,6 @@ async def _check_peers(node: PeerNode, start: list[PeerAddress]) -> list[Finding
 
 async def _check_relays(node: PeerNode, relays: list[PeerAddress], direct_failure: str) -> Finding:
     """Check that a second node can connect to an undialable one through a relay."""
-    from hydra_node.p2p.errors import PeerError
-    from hydra_node.p2p.identity import Identity
-    from hydra_node.p2p.node.peer import NodeOptions, PeerNode
-
     assert node.address is not None
     remedy = f"forward port {node.address.port} (TCP and UDP) in your router and firewall, and keep it with --listen"
     failure = "no peer offers to relay"

@@ -1,12 +1,12 @@
 """`hydra-node gateway`: serve the public page through which browsers contribute."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
-from typing import Annotated, Any
+from typing import Annotated
 
+import segno
 import typer
+from aiohttp.web import AbstractRouteDef
 
 from hydra_node.chain.amounts import ETHER
 from hydra_node.chain.enums import Role
@@ -14,44 +14,37 @@ from hydra_node.cli.console import session
 from hydra_node.cli.console.jobs import confirm_stake
 from hydra_node.cli.console.node_options import WorkerNodeOptions
 from hydra_node.cli.console.options import positive_amount
-from hydra_node.cli.console.output import InteractiveOutput
+from hydra_node.cli.console.output import InteractiveOutput, TrainingLog
+from hydra_node.cli.daemon.registry import Registration
+from hydra_node.p2p.host import Host, parse_listen
+from hydra_node.p2p.tasks import race
+from hydra_node.roles.trainer.options import TrainerOptions
+from hydra_node.roles.trainer.scheduler import train
+from hydra_node.web.gateway.budget import Cost
+from hydra_node.web.gateway.compute import ComputeOptions, ComputeService
+from hydra_node.web.gateway.data import DataApi
+from hydra_node.web.gateway.payouts import Payouts, ledger_folder
+from hydra_node.web.gateway.relayer import Relayer
+from hydra_node.web.gateway.server import Gateway, link, load_certificate
 
 MIN_PAYOUT = "0.001"
 
 
-def _compute(name: str, text: str, **more: Any) -> Any:
-    return typer.Option(name, help=text, rich_help_panel="Computation", **more)
-
-
 def gateway(
-    web: Annotated[
-        str, typer.Option(help="HOST:PORT of the page. Use 0.0.0.0:8480 to let other devices connect.")
-    ] = "127.0.0.1:8480",
+    web: Annotated[str, typer.Option(help="HOST:PORT of the page; 0.0.0.0:8480 for other devices.")] = "127.0.0.1:8480",
     public_url: Annotated[str, typer.Option(help="URL that browsers use, if it has a DNS name or a proxy.")] = "",
-    behind_proxy: Annotated[
-        bool, typer.Option("--behind-proxy", help="Take client addresses from a reverse proxy's X-Forwarded-For.")
-    ] = False,
+    behind_proxy: Annotated[bool, typer.Option("--behind-proxy", help="Trust a proxy's X-Forwarded-For.")] = False,
     certificate: Annotated[Path | None, typer.Option(help="PEM certificate chain, to serve HTTPS.")] = None,
     key: Annotated[Path | None, typer.Option(help="PEM private key of the certificate.")] = None,
-    relay_budget: Annotated[
-        str, typer.Option(help="Limit on a day's fees plus the unreturned bonds, in tokens.")
-    ] = "100",
+    relay_budget: Annotated[str, typer.Option(help="Limit on a day's fees plus open bonds, in tokens.")] = "100",
     gas_budget: Annotated[float, typer.Option(min=0, max=1e6, help="Limit on a day's gas, in ether.")] = 0.1,
     disk_budget: Annotated[int, typer.Option(min=0, help="Limit on the stored submissions, in MiB.")] = 2048,
     campaign: Annotated[list[int], typer.Option(help="Pay only for this campaign. Repeatable. Default: all.")] = [],
-    stake: Annotated[
-        str, _compute("--stake", "Stake this much in total, and train the jobs that admit browsers with their help.")
-    ] = "",
-    job: Annotated[int, _compute("--job", "Train only this job.", min=0, show_default=False)] = 0,
-    commission: Annotated[
-        float, _compute("--commission", "Percentage of the pay for browsers' samples to keep.", min=0, max=100)
-    ] = 50.0,
-    check_rate: Annotated[
-        float, _compute("--check-rate", "Lowest fraction of the browsers' results to recompute.", min=0, max=1)
-    ] = 0.0,
-    min_payout: Annotated[
-        str, _compute("--min-payout", f"Smallest pay worth the gas of a transfer. Default: {MIN_PAYOUT} tokens.")
-    ] = "",
+    stake: Annotated[str, typer.Option(help="Stake this much in total, and train jobs with browsers' help.")] = "",
+    job: Annotated[int, typer.Option(help="Train only this job.", min=0, show_default=False)] = 0,
+    commission: Annotated[float, typer.Option(help="Percentage of browsers' pay to keep.", min=0, max=100)] = 50.0,
+    check_rate: Annotated[float, typer.Option(help="Lowest fraction of results to recompute.", min=0, max=1)] = 0.0,
+    min_payout: Annotated[str, typer.Option(help=f"Smallest pay to transfer. Default: {MIN_PAYOUT} tokens.")] = "",
     *,
     node: WorkerNodeOptions,
     output: InteractiveOutput,
@@ -62,51 +55,33 @@ def gateway(
 
     Example: hydra-node gateway --wallet alice --web 0.0.0.0:8480
     """
-    import segno
-    from aiohttp.web import AbstractRouteDef
-
-    from hydra_node.cli.console.training_screen import TrainingScreen
-    from hydra_node.cli.daemon.registry import Registration
-    from hydra_node.p2p.host import Host, parse_listen
-    from hydra_node.p2p.tasks import race
-    from hydra_node.roles.trainer.options import TrainerOptions
-    from hydra_node.roles.trainer.scheduler import train
-    from hydra_node.web.gateway.budget import Cost
-    from hydra_node.web.gateway.compute import ComputeOptions, ComputeService
-    from hydra_node.web.gateway.data import DataApi
-    from hydra_node.web.gateway.payouts import Payouts, ledger_folder
-    from hydra_node.web.gateway.relayer import Relayer
-    from hydra_node.web.gateway.server import Gateway, link, load_certificate
-
     if public_url and not public_url.startswith(("http://", "https://")):
         raise typer.BadParameter("expected a URL such as https://hydra.example.org", param_hint="--public-url")
     if ":" not in web:
         raise typer.BadParameter("expected HOST:PORT, such as 0.0.0.0:8480", param_hint="--web")
-    (address, port), tls = parse_listen(web), load_certificate(certificate, key)
+    address, port = parse_listen(web)
+    tls = load_certificate(certificate, key)
     client = node.client(daemon=True)
     budget = Cost(client.currency.parse(relay_budget), round(gas_budget * ETHER.unit), disk_budget * 2**20)
     least = positive_amount(min_payout, client.currency) if min_payout else client.currency.at_least(MIN_PAYOUT)
     wei = confirm_stake(client, Role.TRAINER, stake, output)
     terms = ComputeOptions(round(100 * commission), check_rate)
     ledgers = ledger_folder(client, node.folder)
-    screen = TrainingScreen(output, client.currency)
+    log = TrainingLog(output, client.currency)
 
     async def work(host: Host, compute: ComputeService, me: Registration) -> None:
         trainer = TrainerOptions(node.folder / "training", job or None, wei, follow=not job, remote=compute)
         if wei or job:
-            with screen:
-                await train(host, client, trainer, screen.report, lambda jobs: me.update(attending=tuple(jobs)))
+            await train(host, client, trainer, log.report, lambda jobs: me.update(attending=tuple(jobs)))
         await asyncio.Event().wait()
 
     async def main() -> None:
-        # With `on_register`, the node serves the keys of sealed data.
-        registrations: list[Registration] = []
         async with (
-            node.host(client, on_register=registrations.append) as host,
+            node.exclusive(client, keys=True) as (host, me),
             Relayer(host, client, budget, campaign).running() as relayer,
         ):
-            payouts = Payouts(client, host.ipfs, str(host.peer_id), ledgers, min_payout=least, report=screen.report)
-            compute = ComputeService(client, ledgers, terms, payouts.certified_samples, screen.report)
+            payouts = Payouts(client, host.ipfs, str(host.peer_id), ledgers, min_payout=least, report=log.report)
+            compute = ComputeService(client, ledgers, terms, payouts.certified_samples, log.report)
             routes: list[AbstractRouteDef] = [*DataApi(relayer).routes(), *compute.routes()]
             server = Gateway(routes, public_url=public_url, behind_proxy=behind_proxy)
             async with server.running(address, port, tls) as chosen:
@@ -117,6 +92,6 @@ def gateway(
                 if "://127." in url or "://[::1]" in url:
                     text += f"\nonly this computer can open it; for phones, pass --web 0.0.0.0:{chosen}"
                 output.event("gateway", text, url=url, port=chosen, peer=str(host.address))
-                await race(work(host, compute, *registrations), payouts.run())
+                await race(work(host, compute, me), payouts.run())
 
     session.run(main(), daemon=client)

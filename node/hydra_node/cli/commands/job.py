@@ -1,70 +1,40 @@
 """`hydra-node job`: create and manage training jobs."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Any
+from typing import Annotated, Any
 
 import typer
 
 from hydra_node.chain.bindings.events import Accused, RoundSettled, TrainerJoined
+from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.enums import Kind
-from hydra_node.cli.commands.job_create import CreateCommand, create
-from hydra_node.cli.commands.job_verify import verify
 from hydra_node.cli.console import session
 from hydra_node.cli.console.account_options import ChainOptions, SignerOptions
-from hydra_node.cli.console.groups import Commands
-from hydra_node.cli.console.jobs import (
-    ESCROW_COLUMNS,
-    FETCH_TIMEOUT,
-    UNAVAILABLE,
-    SettledTimeout,
-    cancel_job,
-    fetch_spec,
-    list_jobs,
-    require_job,
-    serve_until_settled,
-)
+from hydra_node.cli.console.following import cancel_job, fetch_spec, resume
+from hydra_node.cli.console.jobs import FETCH_TIMEOUT, UNAVAILABLE, NumberArgument, escrow_fields, require_job
 from hydra_node.cli.console.node_options import GuestOptions, NodeOptions, SwarmOptions
 from hydra_node.cli.console.options import InvalidOptionError
-from hydra_node.cli.console.output import InteractiveOutput, Output
-from hydra_node.cli.console.progress import waiting_for
+from hydra_node.cli.console.output import InteractiveOutput, Output, waiting_for
+from hydra_node.compute.spec import TrainingSpec, describe_model, job_title
 from hydra_node.errors import HydraError
 from hydra_node.ipfs.disk import atomic_create
-from hydra_node.system.allocator import without_garbage_collection
-
-if TYPE_CHECKING:
-    from hydra_node.chain.contracts.client import ChainClient
-    from hydra_node.ipfs.kubo.client import IpfsClient
-
-app = Commands(no_args_is_help=True, help="Create and manage training jobs.")
-
-NumberArgument = Annotated[int, typer.Argument(min=1, help="Job ID.")]
-
-app.command(cls=CreateCommand)(create)
-app.command()(verify)
+from hydra_node.ipfs.kubo.client import IpfsClient
+from hydra_node.protocol import settlements
+from hydra_node.protocol.jobs.accusation_outcome import outcome_of
+from hydra_node.protocol.jobs.head import head_of
 
 
-@app.command()
-def wait(number: NumberArgument, timeout: SettledTimeout = None, *, node: NodeOptions, output: Output) -> None:
+def wait(number: NumberArgument, node: NodeOptions, output: Output) -> None:
     """Follow a job until it is settled, and store its model on this node.
 
     Example: hydra-node job wait 2
     """
-    from hydra_node.roles.sponsor.funding import Sponsor
-
     client = node.client()
     require_job(client, number, Kind.TRAINING)
-
-    async def main() -> None:
-        async with node.shared(client, number) as host:
-            await serve_until_settled(Sponsor(host, client, output.reporter()), output, number, timeout)
-
-    session.run(main())
+    session.run(resume(node, client, output, number))
 
 
-@app.command()
 def cancel(number: NumberArgument, signer: SignerOptions, output: InteractiveOutput) -> None:
     """Cancel your job. It ends at once if training has not begun, and otherwise after a paid notice period.
 
@@ -75,7 +45,6 @@ def cancel(number: NumberArgument, signer: SignerOptions, output: InteractiveOut
     cancel_job(signer.client(), number, Kind.TRAINING, output)
 
 
-@app.command()
 def leave(number: NumberArgument, signer: SignerOptions, output: InteractiveOutput) -> None:
     """Leave a job as a trainer. Before training begins, this frees your stake.
 
@@ -83,43 +52,20 @@ def leave(number: NumberArgument, signer: SignerOptions, output: InteractiveOutp
     """
     client = signer.client()
     require_job(client, number, Kind.TRAINING)
-    question = f"Leave job {number}? If training has begun, you cannot rejoin."
-    output.confirm(question)
+    output.confirm(f"Leave job {number}? If training has begun, you cannot rejoin.")
     client.training.leave(number)
     allocated = client.training.trainer(number, client.address).allocation
     when = "once the job has ended" if allocated else "now"
     output.event("left", f"left job {number}; you can unstake {when}", job=number, allocated_wei=allocated)
 
 
-@app.command("list")
-@without_garbage_collection()
-def list_training(chain: ChainOptions, swarm: SwarmOptions, output: Output) -> None:
-    """List the training jobs on this chain.
-
-    Example: hydra-node job list
-    """
-    from hydra_node.cli.console.titles import find_titles
-
-    client = chain.reader()
-    found = list_jobs(client, Kind.TRAINING)
-    titles = find_titles(client, swarm, found)
-    rows = [(number, titles[number], *row) for number, row in found.items()]
-    empty = "no jobs yet; to create one, see: hydra-node job create --help"
-    output.table("jobs", ("job", "title", *ESCROW_COLUMNS), rows, empty, client.currency)
-
-
-@app.command()
 def show(number: NumberArgument, chain: ChainOptions, swarm: SwarmOptions, output: Output) -> None:
     """Show a job's model, dataset, escrow, terms, progress and trainers.
 
     Example: hydra-node job show 2
     """
-    from hydra_node.compute.spec import describe_model, job_title
-    from hydra_node.protocol.jobs.accusation_outcome import outcome_of
-    from hydra_node.protocol.jobs.head import head_of
-
     client = chain.reader()
-    fields: dict[str, Any] = {"title": None, **require_job(client, number, Kind.TRAINING)}
+    fields: dict[str, Any] = {"title": None, **escrow_fields(client, number, Kind.TRAINING)}
     terms = client.training.terms(number)
     joined = dict.fromkeys(event.trainer for event in client.history.find(TrainerJoined, job_id=number))
     head = head_of(client.history, number)
@@ -140,48 +86,40 @@ def show(number: NumberArgument, chain: ChainOptions, swarm: SwarmOptions, outpu
         "trainers": [account for account in joined if any(client.training.trainer(number, account).peer_key)],
     }
 
-    async def main() -> None:
+    async def fetch() -> tuple[TrainingSpec | None, list[dict[str, object]]]:
         async with swarm.ephemeral_host(client) as host:
             spec = await fetch_spec(client, host.ipfs, number)
-            if spec is None:
-                fields["spec"] = UNAVAILABLE
-            else:
-                fields.update(
-                    title=job_title(spec),
-                    dataset=spec.provenance.dataset or spec.dataset,
-                    model=describe_model(spec),
-                    optimizer=spec.optimizer.name,
-                    global_batch=spec.global_batch,
-                    local_steps=spec.inner_steps,
-                    codec=spec.codec,
-                    min_trainers=spec.min_trainers,
-                    audit_rate=spec.audit_rate,
-                )
-                if not output.as_json:
-                    _count_optimizer_steps(fields, spec.inner_steps)
-            pay = await asyncio.to_thread(_pay, client, host.ipfs, number, fields["trainers"])
-        if output.as_json:
-            fields["pay"] = pay
-        output.details("job", fields, client.currency)
-        if not output.as_json:
-            for each in pay:
-                output.event("pay", f"{each['account']}: {each['explanation']}")
+            return spec, await asyncio.to_thread(_pay, client, host.ipfs, number, fields["trainers"])
 
-    session.run(main())
+    spec, pay = session.run(fetch())
+    fields |= _spec_fields(spec) if spec else {"spec": UNAVAILABLE}
+    if output.as_json:
+        output.event("job", **fields, pay=pay)
+        return
+    if spec:  # people count optimizer steps, whereas the chain counts one step per all-reduce
+        for name in ("steps", "segment_steps", "certified_steps"):
+            fields[name] *= spec.inner_steps
+        fields["global_batch"] //= spec.inner_steps
+    output.details("job", fields, client.currency)
+    for each in pay:
+        output.note(f"{each['account']}: {each['explanation']}")
 
 
-def _count_optimizer_steps(fields: dict[str, Any], inner_steps: int) -> None:
-    """Restate a job's fields in the steps that its sponsor asked for. The chain counts one step per all-reduce."""
-    for name in ("steps", "segment_steps", "certified_steps"):
-        fields[name] *= inner_steps
-    fields["global_batch"] //= inner_steps
+def _spec_fields(spec: TrainingSpec) -> dict[str, Any]:
+    return {
+        "title": job_title(spec),
+        "dataset": spec.provenance.dataset or spec.dataset,
+        "model": describe_model(spec),
+        "optimizer": spec.optimizer.name,
+        "local_steps": spec.inner_steps,
+        **spec.model_dump(include={"global_batch", "codec", "min_trainers", "audit_rate"}),
+    }
 
 
 def _pay(client: ChainClient, ipfs: IpfsClient, number: int, trainers: list[str]) -> list[dict[str, object]]:
     """Return each trainer's pay in the latest settlement."""
-    from hydra_node.protocol import settlements
-
-    if not (rounds := settlements.settled_rounds(client.history, number)):
+    rounds = settlements.settled_rounds(client.history, number)
+    if not rounds:
         return []
     try:
         document = settlements.read(ipfs, rounds[-1], FETCH_TIMEOUT)
@@ -190,10 +128,9 @@ def _pay(client: ChainClient, ipfs: IpfsClient, number: int, trainers: list[str]
     return [each.summary() | {"explanation": each.explain()} for each in document.trainers]
 
 
-@app.command()
 def export(
     number: NumberArgument,
-    out: Annotated[Path, typer.Option("--out", help="Folder to create, or a .safetensors file for the weights alone.")],
+    out: Annotated[Path, typer.Option(help="Folder to create, or a .safetensors file for the weights alone.")],
     chain: ChainOptions,
     node: GuestOptions,
     output: Output,
@@ -205,24 +142,20 @@ def export(
 
     Example: hydra-node job export 2 --out my-model/
     """
+    from hydra_node.roles.sponsor.export import describe_metrics, find_model, write_file, write_folder
+
     if not out.absolute().parent.is_dir():
         raise InvalidOptionError(f"directory {out.parent} does not exist", remedy="create it, or change --out")
     client = chain.reader()
     require_job(client, number, Kind.TRAINING)
 
     async def main() -> None:
-        from hydra_node.protocol.settlements import fetching_result
-        from hydra_node.roles.sponsor.export import describe_metrics, find_model, write_file, write_folder
-
         write = write_file if out.suffix == ".safetensors" else write_folder
         with atomic_create(out) as temporary, waiting_for("the model's download and evaluation"):
             async with node.guest(client) as host:
                 trained = await find_model(client, host.ipfs, number)
-                what, alternative = (
-                    f"job {number}'s dataset, which the metrics need,",
-                    ", or use --out FILE.safetensors",
-                )
-                with fetching_result(client.history, number, what, alternative):
+                what = f"job {number}'s dataset, which the metrics need,"
+                with settlements.fetching_result(client.history, number, what, ", or use --out FILE.safetensors"):
                     metrics = await asyncio.to_thread(write, host.ipfs, trained, temporary)
         lines = [f"{out}: the model of job {number}, {trained.checkpoint}"]
         lines += [f"{stage} training: {describe_metrics(each)}" for stage, each in metrics.items()]

@@ -1,26 +1,41 @@
-"""`hydra-node invite` and `join`: pass a network's settings to another machine."""
-
-from __future__ import annotations
+"""`hydra-node deploy`, `invite` and `join`: start a network, and pass its settings to other machines."""
 
 import hashlib
 import os
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, Annotated
+from pathlib import Path
+from typing import Annotated, Literal
 
 import typer
 
 from hydra_node.chain.amounts import format_coin
+from hydra_node.chain.contracts.client import ChainClient, open_endpoint
+from hydra_node.chain.contracts.deploy import Parameters, check_parameters
+from hydra_node.chain.contracts.deploy import deploy as send
+from hydra_node.chain.contracts.erc20 import read_currency
+from hydra_node.chain.contracts.verification import trusted_parties, verify
 from hydra_node.chain.finality import LOCAL_CHAINS
+from hydra_node.chain.rpc.client import Rpc
+from hydra_node.chain.rpc.errors import RpcError
+from hydra_node.chain.tx.sender import Sender
 from hydra_node.chain.wallet.password import read_password
 from hydra_node.cli.console import session, settings
-from hydra_node.cli.console.account_options import ChainOptions, UnlockOptions
+from hydra_node.cli.console.account_options import ChainOptions, RpcOption, UnlockOptions
+from hydra_node.cli.console.join_link import JoinLink, shareable_url
 from hydra_node.cli.console.node_options import BootstrapOption
-from hydra_node.cli.console.options import InvalidOptionError, default_devnet, home
-from hydra_node.cli.console.output import InteractiveOutput, Output
+from hydra_node.cli.console.options import InvalidOptionError
+from hydra_node.cli.console.output import InteractiveOutput, Output, waiting_for
+from hydra_node.cli.console.settings import default_devnet, home
+from hydra_node.devnet import faucet, services
 from hydra_node.errors import HydraError
+from hydra_node.protocol.campaigns.terms import usual_stake
 
-if TYPE_CHECKING:
-    from hydra_node.chain.rpc.client import Rpc
+DEPLOY_TIMEOUT = 900.0
+"""Generous, because a public chain may spread the transactions over several blocks."""
+
+
+class AlreadyDeployedError(HydraError):
+    """The deployment file already exists."""
 
 
 class AlreadyConfiguredError(HydraError):
@@ -31,10 +46,58 @@ class NotFundedError(HydraError):
     """The settings are saved, but the devnet's faucet has not funded the wallet."""
 
 
+def deploy(
+    out: Annotated[Path, typer.Argument(help="Deployment file to write. Every participant needs a copy.")],
+    profile: Annotated[
+        Literal["public", "testnet", "devnet"] | None,
+        typer.Option(help="Delays of days, minutes or seconds. Default: public, but devnet on a local chain."),
+    ] = None,
+    overrides: Annotated[
+        list[str], typer.Option("--set", metavar="NAME=VALUE", help="Override a parameter, in seconds, bytes or wei.")
+    ] = [],
+    token: Annotated[str, typer.Option(help="Address of an existing ERC-20, such as USDC, for stakes and pay.")] = "",
+    *,
+    wallet: UnlockOptions,
+    rpc: RpcOption = "",
+    output: InteractiveOutput,
+) -> None:
+    """Deploy the Hydra contracts to a chain.
+
+    Without --token, your wallet receives all of a new token. The contracts are immutable, even for the deployer.
+
+    Example: hydra-node deploy sepolia.json --rpc https://... --profile testnet --set max_memory_bytes=16000000000
+    """
+    if out.exists():
+        raise AlreadyDeployedError(
+            f"{out} already exists", remedy="choose another path: this file may be the only record of a deployment"
+        )
+    signer = wallet.unlock()
+    chain = Rpc(session.endpoint(rpc))
+    local = chain.chain_id in LOCAL_CHAINS
+    profile = profile or ("devnet" if local else "public")
+    if profile != "devnet":
+        chain.treat_as_hosted()
+    changed = dict(each.partition("=")[::2] for each in overrides)
+    if token:
+        changed["token"] = token
+    parameters = Parameters(profile, **changed)
+    sender = Sender(chain, signer, session.accounts_dir(), max_fee=session.max_fee())
+    check_parameters(chain, signer.address, parameters)
+    if not local and not parameters.values(signer.address)["drand_key"]:
+        output.note("warning: without drand, this chain's block producers can choose committees")
+    money = "a new token, HYDRA"
+    if parameters.token:
+        money = f"{read_currency(chain, parameters.token).symbol} at {parameters.token}"
+    output.confirm(f"Deploy the {profile} profile on chain {chain.chain_id} from {signer.address}, paying in {money}?")
+    with waiting_for("the chain"):
+        deployment = send(chain, sender, out, parameters, timeout=DEPLOY_TIMEOUT)
+    text = f"deployed {len(deployment.addresses)} contracts to chain {chain.chain_id}, paying in {money}; "
+    text += f"to use them, run: hydra-node config set deployment {out}"
+    output.event("deployed", text, chain_id=chain.chain_id, contracts=deployment.addresses, path=str(out))
+
+
 def invite(
-    public_rpc: Annotated[
-        str, typer.Option("--public-rpc", help="JSON-RPC URL to put in the link, with any API key that it contains.")
-    ] = "",
+    public_rpc: Annotated[str, typer.Option(help="JSON-RPC URL to put in the link, even with an API key.")] = "",
     *,
     chain: ChainOptions,
     bootstrap: BootstrapOption = [],
@@ -47,9 +110,6 @@ def invite(
 
     Example: hydra-node invite
     """
-    from hydra_node.cli.console.join_link import JoinLink, shareable_url
-    from hydra_node.devnet import services
-
     client = chain.reader()
     url = public_rpc or (shareable_url(chain.rpc) if chain.rpc else services.gateway(default_devnet()).address())
     if url is None:
@@ -65,7 +125,7 @@ def invite(
 
 def join(
     link: Annotated[str, typer.Argument(help="The link that `hydra-node invite` printed.")],
-    rpc: Annotated[str, typer.Option("--rpc", help="Your own JSON-RPC URL, to use instead of the link's.")] = "",
+    rpc: Annotated[str, typer.Option(help="Your own JSON-RPC URL, to use instead of the link's.")] = "",
     replace: Annotated[bool, typer.Option("--replace", help="Replace the settings of another network.")] = False,
     *,
     account: UnlockOptions,
@@ -77,14 +137,12 @@ def join(
 
     Example: hydra-node join hydra://join/LINK
     """
-    from hydra_node.chain.contracts.client import ChainClient, open_endpoint
-    from hydra_node.chain.contracts.verification import trusted_parties, verify
-    from hydra_node.cli.console.join_link import JoinLink
-    from hydra_node.protocol.campaigns.terms import usual_stake
-
-    offered, wallet = JoinLink.parse(link), account.wallet
-    deployment, chain_id = offered.deployment, offered.deployment.chain_id
-    if not (url := rpc or offered.rpc):
+    offered = JoinLink.parse(link)
+    wallet = account.wallet
+    deployment = offered.deployment
+    chain_id = offered.deployment.chain_id
+    url = rpc or offered.rpc
+    if not url:
         raise InvalidOptionError("the link has no RPC endpoint", remedy=f"pass --rpc URL, for chain {chain_id}")
     # Named by its content, so that no link can overwrite the file of another network.
     file = home().absolute() / "networks" / f"{hashlib.sha256(deployment.model_dump_json().encode()).hexdigest()}.json"
@@ -105,10 +163,20 @@ def join(
     address = address or store.new(wallet, read_password(account.password_file, confirm=True)).address
     deployment.save(file)
     settings.update(wanted)
-    refusal = _request_funds(chain, address) if chain_id in LOCAL_CHAINS else ""
-    client = ChainClient(chain, deployment)
+    _fund_and_report(ChainClient(chain, deployment), wallet, address, output)
+
+
+def _fund_and_report(client: ChainClient, wallet: str, address: str, output: Output) -> None:
+    """Draw from a devnet's faucet, and tell the newcomer its balance. Raises NotFundedError."""
+    chain_id = client.deployment.chain_id
+    refusal = ""
+    if chain_id in LOCAL_CHAINS:
+        try:
+            client.rpc.request(faucet.METHOD, address)
+        except RpcError as error:
+            refusal = " ".join(error.message.split())[:300]
     tokens = client.token.balance_of(address)
-    gas = chain.balance_of(address)
+    gas = client.rpc.balance_of(address)
     if chain_id in LOCAL_CHAINS and not (gas and (tokens or not refusal)):
         raise NotFundedError(
             f"joined chain {chain_id}, but {wallet} has no funds ({refusal or 'the faucet tries once a day'})",
@@ -127,12 +195,13 @@ def _check_settings(wanted: Mapping[str, str | None], *, replace: bool) -> None:
     """Raise AlreadyConfiguredError if the settings would have no effect, or displace others without `replace`."""
     saved = settings.load()
     for name, value in wanted.items():
-        variable = settings.SETTINGS[name].variable
+        variable = settings.variable_of(name)
         if (os.environ.get(variable) or None) not in (None, value, saved.get(name)):
             raise AlreadyConfiguredError(f"{variable} would override the link", remedy="unset it")
     if replace:
         return
-    if differing := [name for name, value in wanted.items() if saved.get(name, value) != value]:
+    differing = [name for name, value in wanted.items() if saved.get(name, value) != value]
+    if differing:
         raise AlreadyConfiguredError(
             f"{settings.config_file()} has other settings for {', '.join(differing)}",
             remedy="pass --replace to overwrite them, or use another HYDRA_HOME",
@@ -141,15 +210,3 @@ def _check_settings(wanted: Mapping[str, str | None], *, replace: bool) -> None:
         raise AlreadyConfiguredError(
             "commands here use the local devnet", remedy="pass --replace to use the link's network instead"
         )
-
-
-def _request_funds(chain: Rpc, address: str) -> str:
-    """Ask the devnet's faucet for funds, and return the reason if it fails."""
-    from hydra_node.chain.rpc.errors import RpcError
-    from hydra_node.devnet import faucet
-
-    try:
-        chain.request(faucet.METHOD, address)
-    except RpcError as error:
-        return " ".join(error.message.split())[:300]
-    return ""

@@ -1,10 +1,7 @@
 """`hydra-node stake | unstake | claim | transfer | balance`: manage an account's tokens."""
 
-from __future__ import annotations
-
-import asyncio
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Annotated, Any, Literal
+from typing import Annotated, Any, Literal
 
 import typer
 
@@ -17,20 +14,20 @@ from hydra_node.chain.bindings.events import (
     Withdrawn,
     WithdrawRequested,
 )
+from hydra_node.chain.contracts import actions
+from hydra_node.chain.contracts.client import ChainClient
+from hydra_node.chain.contracts.lifecycle import advance
 from hydra_node.chain.enums import Role
 from hydra_node.chain.rpc.clock import chain_time, format_timestamp
 from hydra_node.cli.console import session
 from hydra_node.cli.console.account_options import AccountOptions, SignerOptions
 from hydra_node.cli.console.jobs import job_name
 from hydra_node.cli.console.node_options import SwarmOptions
-from hydra_node.cli.console.options import InvalidOptionError, check_positive, positive_amount, require_tokens
-from hydra_node.cli.console.output import InteractiveOutput, Output
-from hydra_node.cli.console.progress import waiting_for
+from hydra_node.cli.console.options import InvalidOptionError, positive_amount, require_tokens
+from hydra_node.cli.console.output import InteractiveOutput, Output, waiting_for
 from hydra_node.errors import HydraError
-from hydra_node.system.allocator import without_garbage_collection
-
-if TYPE_CHECKING:
-    from hydra_node.chain.contracts.client import ChainClient
+from hydra_node.protocol.claims import Rewards, claim_everything, claimable
+from hydra_node.protocol.jobs.registration import release_ended
 
 RoleOption = Annotated[Literal["trainer", "validator"], typer.Option(help="Staking role.")]
 AmountArgument = Annotated[str, typer.Argument(help="Amount, such as 100, with or without the token symbol.")]
@@ -40,10 +37,6 @@ class RewardsUnreadableError(HydraError):
     """Some reward documents are unavailable, so there may be more to claim."""
 
 
-class TotalUnknownError(HydraError):
-    """Staking succeeded, so the command must not be repeated, but the new total could not be read."""
-
-
 def stake(
     amount: AmountArgument, role: RoleOption = "trainer", *, signer: SignerOptions, output: InteractiveOutput
 ) -> None:
@@ -51,9 +44,6 @@ def stake(
 
     Example: hydra-node stake 100 --role trainer
     """
-    from hydra_node.chain.contracts import actions
-
-    check_positive(amount)
     chosen = Role[role.upper()]
     client = signer.client()
     wei = positive_amount(amount, client.currency)
@@ -61,16 +51,7 @@ def stake(
     output.confirm(f"Stake {client.currency.format(wei, 'exact')} as {role} from {client.address}?")
     with waiting_for("the chain"):
         actions.stake(client, chosen, wei)
-        try:
-            staked = client.stakes.stake_of(chosen, client.address)
-        except HydraError as error:
-            raise TotalUnknownError(
-                f"{client.currency.format(wei, 'exact')} was staked, but the total cannot be read ({error.what})",
-                remedy=f"do not stake again; see: {client.command('balance')}",
-            ) from error
-    output.event(
-        "staked", f"{client.currency.format(staked)} now staked as {role}", role=role, amount_wei=wei, stake_wei=staked
-    )
+    output.event("staked", f"{client.currency.format(wei, 'exact')} staked as {role}", role=role, amount_wei=wei)
 
 
 def unstake(
@@ -85,7 +66,6 @@ def unstake(
     Example: hydra-node unstake 100 ; later: hydra-node unstake
     """
     chosen = Role[role.upper()]
-    check_positive(amount)
     client = signer.client()
     wei = positive_amount(amount, client.currency) if amount else 0
     if wei:
@@ -105,9 +85,6 @@ def unstake(
 
 def _require_unallocated(client: ChainClient, role: Role, wei: int) -> None:
     """Release the stake and bonds that can be. Raises InvalidOptionError if less than `wei` is then free."""
-    from hydra_node.chain.contracts.lifecycle import advance
-    from hydra_node.protocol.jobs.registration import release_ended
-
     client.history.refresh()
     for job in {event.job_id for event in client.history.find(Allocated, role=role, operator=client.address)}:
         advance(client, job)
@@ -120,15 +97,13 @@ def _require_unallocated(client: ChainClient, role: Role, wei: int) -> None:
             f"of {client.currency.format(account.active)} staked, "
             f"{client.currency.format(account.allocated)} is allocated to running jobs",
             expected=f"at most {client.currency.format(free)} to unbond",
-            remedy="wait until they end, or before training begins, see: hydra-node job leave --help"
-            if account.allocated
-            else "",
+            remedy="a job frees its stake when it ends; before training begins, see: hydra-node job leave --help",
         )
 
 
 def transfer(
     amount: AmountArgument,
-    to: Annotated[str, typer.Option("--to", help="Recipient: a local wallet name or an address.")],
+    to: Annotated[str, typer.Option(help="Recipient: a local wallet name or an address.")],
     signer: SignerOptions,
     output: InteractiveOutput,
 ) -> None:
@@ -136,9 +111,6 @@ def transfer(
 
     Example: hydra-node transfer 5 --to friend
     """
-    from hydra_node.chain.contracts import actions
-
-    check_positive(amount)
     receiver = signer.address_of(to)
     client = signer.client()
     wei = positive_amount(amount, client.currency)
@@ -149,7 +121,6 @@ def transfer(
     output.event("sent", f"{client.currency.format(wei, 'exact')} sent to {receiver}", address=receiver, amount_wei=wei)
 
 
-@without_garbage_collection()
 def balance(account: AccountOptions, swarm: SwarmOptions, output: Output) -> None:
     """Show balances, stakes and claimable rewards. No password is required.
 
@@ -176,12 +147,12 @@ def balance(account: AccountOptions, swarm: SwarmOptions, output: Output) -> Non
     fields["pending"] = _pending_results(client, address)
     lines += [each["message"] for each in fields["pending"]]
     rewards, unreadable = _unclaimed_rewards(client, swarm, address)
-    claimable = rewards + client.escrow.owed(address)
-    if claimable:
-        lines.append(f"{client.currency.format(claimable)} to claim: hydra-node claim --wallet {account.wallet}")
+    unclaimed = rewards + client.escrow.owed(address)
+    if unclaimed:
+        lines.append(f"{client.currency.format(unclaimed)} to claim: hydra-node claim --wallet {account.wallet}")
     if unreadable:
         lines.append(f"{_fetch_failure(client, unreadable)}; try again in a minute")
-    output.event("balance", "\n".join(lines), **fields, claimable_wei=claimable, unreadable_jobs=unreadable)
+    output.event("balance", "\n".join(lines), **fields, claimable_wei=unclaimed, unreadable_jobs=unreadable)
 
 
 def _unclaimed_rewards(client: ChainClient, swarm: SwarmOptions, address: str) -> tuple[int, Sequence[int]]:
@@ -194,7 +165,6 @@ def _unclaimed_rewards(client: ChainClient, swarm: SwarmOptions, address: str) -
     jobs = [job for job, ledger in ledgers.items() if ledger.claimed < ledger.total]
     if not jobs:
         return 0, ()
-    from hydra_node.protocol.claims import Rewards, claimable
 
     async def fetch() -> Rewards:
         async with swarm.ephemeral_host(client) as host:
@@ -218,40 +188,34 @@ def claim(signer: SignerOptions, swarm: SwarmOptions, output: Output) -> None:
 
     Example: hydra-node claim --wallet me
     """
-    from hydra_node.chain.contracts import actions
-    from hydra_node.protocol.claims import claim_everything
-
     client = signer.client()
 
-    async def main() -> None:
-        # Use an ephemeral peer, because this wallet's own node may be running.
+    async def claim_rewards() -> Rewards:
         async with swarm.ephemeral_host(client) as host:
-            with waiting_for("the chain"):
-                paid = await claim_everything(client, host.ipfs)
-        for job, amount in paid.amounts.items():
-            text = f"{job_name(client, job)}: {client.currency.format(amount)}"
-            output.event("claimed", text, job=job, amount_wei=amount)
-        collected = await asyncio.to_thread(actions.collect, client)
-        if collected:
-            output.event(
-                "collected", f"{client.currency.format(collected)} in fees, refunds and bonds", amount_wei=collected
-            )
-        released = await asyncio.to_thread(_release_stake, client)
-        if released:
-            output.event("released", f"{client.currency.format(released)} of stake is free again", amount_wei=released)
-        for each in await asyncio.to_thread(_pending_results, client, client.address):
-            output.event("pending", each["message"], **each)
-        if paid.unreadable:
-            raise RewardsUnreadableError(_fetch_failure(client, paid.unreadable), remedy="claim again in a minute")
-        if not (paid.amounts or collected or released):
-            output.event("nothing_to_claim", await asyncio.to_thread(_explain_no_pay, client))
+            return await claim_everything(client, host.ipfs)
 
-    session.run(main())
+    with waiting_for("the chain"):
+        paid = session.run(claim_rewards())
+    amount = client.currency.format
+    for job, wei in paid.amounts.items():
+        output.event("claimed", f"{job_name(client, job)}: {amount(wei)}", job=job, amount_wei=wei)
+    collected = actions.collect(client)
+    if collected:
+        output.event("collected", f"{amount(collected)} in fees, refunds and bonds", amount_wei=collected)
+    released = _release_stake(client)
+    if released:
+        output.event("released", f"{amount(released)} of stake is free again", amount_wei=released)
+    pending = _pending_results(client, client.address)
+    for each in pending:
+        output.event("pending", each["message"], **each)
+    if paid.unreadable:
+        raise RewardsUnreadableError(_fetch_failure(client, paid.unreadable), remedy="claim again in a minute")
+    if not (paid.amounts or collected or released or pending):
+        output.event("nothing_to_claim", "nothing to claim yet: pay follows once validators have confirmed the work")
 
 
 def _release_stake(client: ChainClient) -> int:
     """Release the stake of finished jobs and the bonds of judged accusations, and return their sum in wei."""
-    from hydra_node.protocol.jobs.registration import release_ended
 
     def allocated() -> int:
         return sum(client.stakes.account_of(role, client.address).allocated for role in Role)
@@ -261,24 +225,13 @@ def _release_stake(client: ChainClient) -> int:
     return max(0, before - allocated())  # a running trainer may have joined another job meanwhile
 
 
-def _worked_on(client: ChainClient, address: str) -> list[int]:
-    work = client.history.find(TrainerJoined, trainer=address) + client.history.find(Committed, contributor=address)
-    return sorted({event.job_id for event in work})
-
-
-def _explain_no_pay(client: ChainClient) -> str:
-    unsettled = [job for job in _worked_on(client, client.address) if not client.escrow.job(job).ended_at]
-    if not unsettled:
-        return "nothing to claim"
-    names = ", ".join(job_name(client, job) for job in unsettled)
-    return f"pay for {names} becomes claimable once validators have confirmed the work"
-
-
 def _pending_results(client: ChainClient, address: str) -> list[dict[str, Any]]:
     """Describe the results that are not final yet, in the jobs that an account worked on."""
+    work = client.history.find(TrainerJoined, trainer=address) + client.history.find(Committed, contributor=address)
     pending = []
-    for job in _worked_on(client, address):
-        if end := client.settlements.round(job).appeal_end:
+    for job in sorted({event.job_id for event in work}):
+        end = client.settlements.round(job).appeal_end
+        if end:
             name = job_name(client, job)
             message = f"{name}: a result becomes claimable at {format_timestamp(end)}, or when its appeals end"
             pending.append({"job": job, "final_at": end, "message": message})

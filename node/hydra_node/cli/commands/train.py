@@ -1,22 +1,26 @@
 """`hydra-node stake-and-train`: join a training job as a trainer."""
 
-from __future__ import annotations
-
 import os
-from typing import TYPE_CHECKING, Annotated
+from typing import Annotated
 
 import typer
 
+from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.enums import Kind, Role
+from hydra_node.chain.tx.transactions import funding_remedy
 from hydra_node.cli.console import session
 from hydra_node.cli.console.jobs import confirm_stake, require_job
 from hydra_node.cli.console.node_options import WorkerNodeOptions
 from hydra_node.cli.console.options import InvalidOptionError, check_positive, positive_amount
-from hydra_node.cli.console.output import InteractiveOutput
+from hydra_node.cli.console.output import InteractiveOutput, TrainingLog
+from hydra_node.compute.engine.workload import WorkerOptions
+from hydra_node.compute.exact.self_test import choose_device
 from hydra_node.errors import HydraError
-
-if TYPE_CHECKING:
-    from hydra_node.chain.contracts.client import ChainClient
+from hydra_node.protocol.campaigns.terms import usual_stake
+from hydra_node.protocol.jobs.registration import require_open
+from hydra_node.roles.trainer.availability import Availability, TimeRange
+from hydra_node.roles.trainer.options import TrainerOptions
+from hydra_node.roles.trainer.scheduler import train
 
 
 class SeveralRanksError(HydraError):
@@ -24,31 +28,19 @@ class SeveralRanksError(HydraError):
 
 
 def stake_and_train(
-    job: Annotated[str, typer.Option("--job", help="Job ID, or auto for the next open job.")] = "auto",
-    follow: Annotated[
-        bool, typer.Option("--follow", help="Take job after job until stopped. --stake is then the total for all jobs.")
-    ] = False,
-    stake: Annotated[
-        str, typer.Option("--stake", help="Top up your unallocated stake to this amount before joining.")
-    ] = "",
-    min_pay: Annotated[
-        str, typer.Option("--min-pay", help="With --job auto, skip jobs that pay less per hour. Default: 0.1 tokens.")
-    ] = "",
-    threads: Annotated[int, typer.Option("--threads", min=1, max=1024, help="CPU threads that compute.")] = 1,
+    job: Annotated[str, typer.Option(help="Job ID, or auto for the next open job.")] = "auto",
+    follow: Annotated[bool, typer.Option("--follow", help="Take job after job, with --stake for all.")] = False,
+    stake: Annotated[str, typer.Option(help="Top up your unallocated stake to this amount before joining.")] = "",
+    min_pay: Annotated[str, typer.Option(help="Skip jobs that pay less per hour. Default: 0.1 tokens.")] = "",
+    threads: Annotated[int, typer.Option(min=1, max=1024, help="CPU threads that compute.")] = 1,
     cpu_limit: Annotated[
-        float, typer.Option("--cpu-limit", min=0.01, max=1.0, help="Maximum fraction of time spent computing.")
+        float, typer.Option(min=0.01, max=1.0, help="Maximum fraction of time spent computing.")
     ] = 1.0,
-    memory_limit: Annotated[
-        float | None, typer.Option("--memory-limit", min=1, help="Memory limit in MB. Default: unlimited.")
-    ] = None,
-    device: Annotated[str, typer.Option("--device", help="Compute device: auto, cpu, cuda, cuda:N or mps.")] = "cpu",
-    hours: Annotated[str, typer.Option("--hours", help="Train only during these hours, such as 22:00-07:30.")] = "",
-    on_battery: Annotated[
-        bool, typer.Option("--on-battery/--not-on-battery", help="Keep training on battery power.")
-    ] = False,
-    adversary: Annotated[
-        str, typer.Option("--adversary", hidden=True, help="Simulate an attack, such as sign-flip@75 (devnets only).")
-    ] = "",
+    memory_limit: Annotated[float | None, typer.Option(min=1, help="Memory limit in MB. Default: unlimited.")] = None,
+    device: Annotated[str, typer.Option(help="Compute device: auto, cpu, cuda, cuda:N or mps.")] = "cpu",
+    hours: Annotated[str, typer.Option(help="Train only during these hours, such as 22:00-07:30.")] = "",
+    on_battery: Annotated[bool, typer.Option("--on-battery/--not-on-battery", help="Train on battery power.")] = False,
+    adversary: Annotated[str, typer.Option(hidden=True, help="An attack, such as sign-flip@75 (devnets only).")] = "",
     *,
     node: WorkerNodeOptions,
     output: InteractiveOutput,
@@ -61,66 +53,48 @@ def stake_and_train(
     Example: hydra-node stake-and-train --job auto --stake 100
     """
     _require_one_process()
-    from hydra_node.cli.console.training_screen import TrainingScreen
-    from hydra_node.cli.daemon.registry import Registration
-    from hydra_node.protocol.jobs.registration import require_open
-
     if job != "auto" and not (job.isdecimal() and int(job) > 0):
         raise InvalidOptionError(f"invalid job {job!r}", expected="a job ID or auto", remedy="see: hydra-node job list")
-    if follow and job != "auto":
+    number = None if job == "auto" else int(job)
+    if follow and number:
         raise InvalidOptionError("--job cannot be used with --follow", remedy="remove one of them")
     check_positive(stake, min_pay)  # before asking for a password
     client = node.client(daemon=True)
-    if adversary:
-        session.require_devnet(client, "--adversary")
-    if job != "auto":
-        require_job(client, int(job), Kind.TRAINING)
-        require_open(client, int(job))
+    attack = session.load_adversary(client, "trainer", adversary) if adversary else None
+    if number:
+        require_job(client, number, Kind.TRAINING)
+        require_open(client, number)
     least_pay = positive_amount(min_pay, client.currency) if min_pay else None
     wei = confirm_stake(client, Role.TRAINER, stake, output)
     _warn_if_unfunded(client, wei, output)
     folder = node.folder / "training"
-    # Loading the kernels takes seconds, so wallet and chain errors are reported first.
-    from hydra_node.compute.engine.workload import WorkerOptions
-    from hydra_node.compute.exact.self_test import choose_device
-    from hydra_node.roles.trainer.availability import Availability, TimeRange
-    from hydra_node.roles.trainer.options import TrainerOptions
-    from hydra_node.roles.trainer.scheduler import train
-
     options = TrainerOptions(
         folder=folder,
-        job_id=None if job == "auto" else int(job),
+        job_id=number,
         stake=wei,
         min_pay=least_pay,
         worker=WorkerOptions(
             cpu_limit=cpu_limit,
             device=choose_device(device),
             memory_limit=None if memory_limit is None else int(memory_limit * 1e6),
-            adversary=session.load_adversary("trainer", adversary) if adversary else None,
+            adversary=attack,
             threads=threads,
         ),
         availability=Availability(TimeRange.parse(hours) if hours else None, on_battery),
         follow=follow,
     )
-    registrations: list[Registration] = []
-
-    def attend(jobs: set[int]) -> None:
-        registrations[0].update(attending=tuple(jobs))
+    log = TrainingLog(output, client.currency)
 
     async def main() -> None:
-        async with node.host(client, registrations.append) as host:
-            with TrainingScreen(output, client.currency) as screen:
-                screen.report("trainer_started", f"peer {host.peer_id} at {host.address}", {"peer": str(host.peer_id)})
-                await train(host, client, options, screen.report, attend)
+        async with node.exclusive(client, keys=True) as (host, me):
+            output.event("trainer_started", f"peer {host.peer_id} at {host.address}", peer=str(host.peer_id))
+            await train(host, client, options, log.report, lambda jobs: me.update(attending=tuple(jobs)))
 
     session.run(main(), daemon=client)
 
 
 def _warn_if_unfunded(client: ChainClient, planned_stake: int, output: InteractiveOutput) -> None:
     """Say at once what would keep this trainer out of every job. It keeps running, since funds may be on their way."""
-    from hydra_node.chain.tx.transactions import funding_remedy
-    from hydra_node.protocol.campaigns.terms import usual_stake
-
     if not client.rpc.balance_of(client.address):
         remedy = funding_remedy(client.deployment.chain_id, client.address, "ether")
         output.note(f"warning: this wallet has no ether for gas, so it cannot join a job; {remedy}")

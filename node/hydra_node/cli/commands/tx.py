@@ -1,42 +1,31 @@
 """`hydra-node tx`: list transactions and cancel a pending one."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Annotated
+from typing import Annotated
 
 import typer
 
+from hydra_node.chain.deployment import chain_name
+from hydra_node.chain.tx.outbox import Outbox
+from hydra_node.chain.tx.sender import outbox_path
+from hydra_node.chain.tx.tracking import Tracker
 from hydra_node.cli.console import session
 from hydra_node.cli.console.account_options import AccountOptions, SignerOptions
-from hydra_node.cli.console.groups import Commands
 from hydra_node.cli.console.output import InteractiveOutput, Output
 
-if TYPE_CHECKING:
-    from hydra_node.chain.tx.outbox import Outbox
 
-app = Commands(no_args_is_help=True, help="List transactions and cancel a pending one.")
-
-
-@app.command("list")
-def list_(
-    last: Annotated[int, typer.Option("--last", min=1, help="Number of recent transactions to show.")] = 20,
-    *,
-    account: AccountOptions,
-    output: Output,
-) -> None:
-    """List an account's transactions, oldest first. No password is required.
+def list_(account: AccountOptions, output: Output) -> None:
+    """List an account's last 20 transactions, oldest first. No password is required.
 
     Example: hydra-node tx list --wallet me
     """
     rows = []
-    for entry in _outbox(account).entries()[-last:]:
+    for entry in _outbox(account).entries()[-20:]:
         hashes = " ".join(f"0x{attempt.tx_hash.hex()}" for attempt in entry.attempts)
         rows.append((entry.number, entry.state, entry.call.title, int(entry.created), hashes, entry.reason or ""))
     columns = ("number", "state", "call", "created_at", "hashes", "reason")
     output.table("transactions", columns, rows, empty="no transactions sent from this machine")
 
 
-@app.command()
 def cancel(
     number: Annotated[int, typer.Argument(help="Transaction number, as listed by `tx list`.")],
     signer: SignerOptions,
@@ -61,11 +50,6 @@ def cancel(
 
 def _outbox(account: AccountOptions) -> Outbox:
     """Return the account's outbox, synchronized with the chain, without unlocking the wallet."""
-    from hydra_node.chain.deployment import chain_name
-    from hydra_node.chain.tx.outbox import Outbox
-    from hydra_node.chain.tx.sender import outbox_path
-    from hydra_node.chain.tx.tracking import Tracker
-
     address = account.address()
     client = account.reader()
     outbox = Outbox(outbox_path(chain_name(client.rpc), address, session.accounts_dir()))

@@ -1,24 +1,19 @@
 """`hydra-node wallet`: manage encrypted local wallets."""
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 from typing import Annotated
 
 import typer
 
+from hydra_node.chain.wallet.keystore import InvalidWalletError, read_secret
 from hydra_node.chain.wallet.password import read_password
 from hydra_node.cli.console.account_options import KeystoreOptions, PasswordFileOption
-from hydra_node.cli.console.groups import Commands
 from hydra_node.cli.console.output import Output
-
-app = Commands(no_args_is_help=True, help="Create, list and import wallets.")
 
 NameArgument = Annotated[str, typer.Argument(help="Wallet name (letters and digits).")]
 
 
-@app.command()
 def new(
     name: NameArgument, *, keystore: KeystoreOptions, password_file: PasswordFileOption = None, output: Output
 ) -> None:
@@ -32,8 +27,7 @@ def new(
     output.event("wallet", f"{name}: {wallet.address}", name=name, address=wallet.address)
 
 
-@app.command("list")
-def list_wallets(keystore: KeystoreOptions, output: Output) -> None:
+def list_(keystore: KeystoreOptions, output: Output) -> None:
     """List the wallets in the keystore.
 
     Example: hydra-node wallet list --json
@@ -47,16 +41,11 @@ def list_wallets(keystore: KeystoreOptions, output: Output) -> None:
         sys.stderr.write(f"{path} is not a valid keystore\n")
 
 
-@app.command("import")
-def import_wallet(
+def import_(
     name: NameArgument,
-    key_file: Annotated[
-        Path | None, typer.Option("--key-file", help="File with a hex private key or a JSON keystore. Default: prompt.")
-    ] = None,
-    mnemonic_file: Annotated[
-        Path | None, typer.Option("--mnemonic-file", help="File with a BIP-39 recovery phrase.")
-    ] = None,
-    account: Annotated[int, typer.Option("--account", help="Account index to derive from the recovery phrase.")] = 0,
+    key_file: Annotated[Path | None, typer.Option(help="Hex private key or JSON keystore. Default: prompt.")] = None,
+    mnemonic_file: Annotated[Path | None, typer.Option(help="File with a BIP-39 recovery phrase.")] = None,
+    account: Annotated[int, typer.Option(help="Account index to derive from the recovery phrase.")] = 0,
     *,
     keystore: KeystoreOptions,
     password_file: PasswordFileOption = None,
@@ -68,16 +57,12 @@ def import_wallet(
 
     Example: hydra-node wallet import old --key-file key.txt
     """
-    from hydra_node.chain.wallet.keystore import InvalidWalletError, read_secret
-
     if key_file and mnemonic_file:
         raise InvalidWalletError("conflicting options", expected="--key-file or --mnemonic-file, not both")
     store = keystore.wallets()
     store.check_free(name)
-    if file := key_file or mnemonic_file:
-        secret = read_secret(file)
-    else:
-        secret = typer.prompt("Private key (hex) or recovery phrase", hide_input=True)
+    file = key_file or mnemonic_file
+    secret = read_secret(file) if file else typer.prompt("Private key (hex) or recovery phrase", hide_input=True)
     is_phrase = mnemonic_file is not None or (key_file is None and len(secret.split()) > 1)
     if account and not is_phrase:
         raise InvalidWalletError("--account requires a recovery phrase", remedy="omit it to import a private key")

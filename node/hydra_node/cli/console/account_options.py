@@ -1,22 +1,19 @@
 """The option groups that choose a chain and a wallet. Their defaults match `hydra-node devnet up`."""
 
-from __future__ import annotations
-
 import os
 from dataclasses import dataclass
 from functools import cached_property
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated
+from typing import Annotated
 
 import typer
 
+from hydra_node.chain.addresses import parse_address
+from hydra_node.chain.contracts.client import ChainClient
+from hydra_node.chain.wallet.keystore import Wallet, WalletNotFoundError, WalletStore
 from hydra_node.chain.wallet.password import read_password
 from hydra_node.cli.console import session
-from hydra_node.cli.console.options import home
-
-if TYPE_CHECKING:
-    from hydra_node.chain.contracts.client import ChainClient
-    from hydra_node.chain.wallet.keystore import Wallet, WalletStore
+from hydra_node.cli.console.settings import home
 
 
 def _default_wallet(context: typer.Context, name: str) -> str:
@@ -24,31 +21,19 @@ def _default_wallet(context: typer.Context, name: str) -> str:
     source = context.get_parameter_source("wallet")
     if source is None or source.name != "DEFAULT":
         return name
-    given = context.params.get("keystore") or os.environ.get("HYDRA_KEYSTORE")
-    keystore = KeystoreOptions(keystore=Path(given) if given else None)
-    found = list(keystore.keystore_folder.glob("*.json"))
+    keystore = context.params.get("keystore") or os.environ.get("HYDRA_KEYSTORE") or home() / "keystore"
+    found = list(Path(keystore).glob("*.json"))
     return found[0].stem if len(found) == 1 else name
 
 
 WalletOption = Annotated[
     str,
-    typer.Option(
-        "--wallet",
-        "-w",
-        envvar="HYDRA_WALLET",
-        callback=_default_wallet,
-        help="Wallet name. Optional if the keystore has only one wallet.",
-    ),
+    typer.Option("--wallet", "-w", envvar="HYDRA_WALLET", callback=_default_wallet, help="Optional with one wallet."),
 ]
 PasswordFileOption = Annotated[
     Path | None, typer.Option(help="File with the wallet password. Default: HYDRA_PASSWORD_FILE, or prompt.")
 ]
-RpcOption = Annotated[
-    str,
-    typer.Option(
-        envvar="HYDRA_RPC", help="JSON-RPC endpoint URL, or a comma-separated list. Default: the local devnet."
-    ),
-]
+RpcOption = Annotated[str, typer.Option(envvar="HYDRA_RPC", help="Comma-separated JSON-RPC URLs. Default: the devnet.")]
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -80,15 +65,10 @@ class KeystoreOptions:
         return self.keystore or home() / "keystore"
 
     def wallets(self) -> WalletStore:
-        from hydra_node.chain.wallet.keystore import WalletStore
-
         return WalletStore(self.keystore_folder)
 
     def address_of(self, account: str) -> str:
         """Resolve an address or wallet name. Raises InvalidAccountError, WalletNotFoundError, InvalidWalletError."""
-        from hydra_node.chain.addresses import parse_address
-        from hydra_node.chain.wallet.keystore import WalletNotFoundError
-
         if account.startswith("0x"):
             return parse_address(account)
         try:
@@ -107,8 +87,6 @@ class WalletOptions(KeystoreOptions):
 
     def address(self) -> str:
         """Return the wallet's address without unlocking it. Raises WalletNotFoundError, InvalidWalletError."""
-        from hydra_node.chain.wallet.keystore import WalletNotFoundError
-
         try:
             return self.wallets().require(self.wallet).address
         except WalletNotFoundError as error:

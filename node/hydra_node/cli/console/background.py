@@ -1,22 +1,17 @@
 """Start a node that outlives the command that needs it."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys
 import time
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from hydra_node.chain.files import private_directory
+from hydra_node.cli.console.node_options import NodeOptions
+from hydra_node.cli.console.output import Output
+from hydra_node.cli.daemon.registry import Rank, Record, processes, request_stop
 from hydra_node.errors import HydraError
 from hydra_node.system.processes import python_command
-
-if TYPE_CHECKING:
-    from hydra_node.cli.console.node_options import NodeOptions
-    from hydra_node.cli.console.output import Output
-    from hydra_node.cli.daemon.registry import Record
 
 LOG_FILE = "node.log"
 MAX_LOG_BYTES = 10 << 20  # checked at each start
@@ -26,13 +21,11 @@ _DETACHED_ON_WINDOWS = 0x208  # DETACHED_PROCESS | CREATE_NEW_PROCESS_GROUP
 
 
 class NodeError(HydraError):
-    """The background node failed to start or to stop, or has never run."""
+    """The background node failed to start or to stop."""
 
 
 def running(folder: Path) -> Record | None:
     """Return the record of the `node start` process of a data directory, once its node serves peers."""
-    from hydra_node.cli.daemon.registry import Rank, processes
-
     live = processes(folder).values()
     if not any(each.address for each in live):
         return None
@@ -80,9 +73,8 @@ def start(options: NodeOptions, arguments: list[str], *, unlock: bool = True) ->
 
 def stop(folder: Path, timeout: float, *, only_on_demand: bool = False) -> int:
     """Stop the processes that share a node and return their number. Raises NodeError after `timeout` seconds."""
-    from hydra_node.cli.daemon.registry import processes, request_stop
-
-    asked, deadline = request_stop(folder, only_on_demand=only_on_demand), time.monotonic() + timeout
+    asked = request_stop(folder, only_on_demand=only_on_demand)
+    deadline = time.monotonic() + timeout
     while left := [each.pid for name, each in processes(folder).items() if name in asked]:
         if time.monotonic() > deadline:
             raise NodeError(f"process {left[0]} has not exited yet", remedy="wait, or kill it")

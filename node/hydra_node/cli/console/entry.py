@@ -1,8 +1,7 @@
 """CLI entry point: `--version`, error reporting and exit status."""
 
-from __future__ import annotations
-
 import errno
+import os
 import sys
 from importlib.metadata import version
 from typing import Annotated
@@ -46,17 +45,19 @@ def run(app: typer.Typer, name: str) -> None:
     password.withhold_from_descendants()
     try:
         settings.apply()
-        logs.configure(settings.log_level(), sys.stderr)
+        logs.configure(settings.check_log_level(os.environ.get("HYDRA_LOG") or "warning"), sys.stderr)
         app()
-    except HydraError as error:
-        sys.stderr.write(f"{name}: {error}\n")
-    except OSError as error:
-        if error.errno in _NO_SPACE:
-            sys.stderr.write(f"{name}: {error.strerror}; free some space and try again\n")
-            sys.exit(2)
-        if error.filename is None:
-            raise
-        sys.stderr.write(f"{name}: {error.filename}: {error.strerror}; check the path, permissions and disk\n")
-    else:
-        return
-    sys.exit(2)
+    except (HydraError, OSError) as error:
+        sys.stderr.write(f"{name}: {_explain(error)}\n")
+        sys.exit(2)
+
+
+def _explain(error: HydraError | OSError) -> str:
+    """Return an error's message with a remedy. One that the user cannot remedy is raised, to show its traceback."""
+    if isinstance(error, HydraError):
+        return str(error)
+    if error.errno in _NO_SPACE:
+        return f"{error.strerror}; free some space and try again"
+    if error.filename is None:
+        raise error
+    return f"{error.filename}: {error.strerror}; check the path, permissions and disk"

@@ -1,13 +1,12 @@
-"""Option groups, which let commands share options that are declared once (decision 0106).
+"""Option groups, which let commands share options that are declared once.
 
 An option group is a dataclass. Each field that is annotated with a `typer.Option` is a command-line option, and any
 other field keeps its default. A command offers all options of a group by taking a parameter of the group's type:
 
-    @app.command()
     def cancel(number: int, *, signer: SignerOptions, output: Output) -> None: ...
-"""
 
-from __future__ import annotations
+Groups extend each other, and a command takes the smallest that it needs, so it offers no option that it ignores.
+"""
 
 import dataclasses
 import functools

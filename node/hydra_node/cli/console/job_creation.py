@@ -1,32 +1,33 @@
-"""The stages of creating a training job, shared by `hydra-node job create` and `hydra_node.create_job`."""
+"""The sponsor's path from a model to a paid job, shared by `hydra-node job create` and `hydra_node.create_job`."""
 
 import asyncio
 import contextlib
 import math
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
 from datetime import timedelta
-from typing import Any, Literal
+from typing import Any, Literal, NamedTuple
 
 from rich.filesize import decimal
 
 from hydra_node.chain.amounts import Currency, pluralize
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.lifecycle import RETENTION_DAYS
+from hydra_node.chain.files import write_private
 from hydra_node.chain.finality import LOCAL_CHAINS
-from hydra_node.cli.console import titles
+from hydra_node.cli.console.data_options import warn_of_pixel_scale
+from hydra_node.cli.console.following import follow, resume_opening
 from hydra_node.cli.console.job_payment import PaymentOptions, Quote, count_auditors, quote
-from hydra_node.cli.console.jobs import serve_until_accepted, serve_until_settled
+from hydra_node.cli.console.jobs import title_file
 from hydra_node.cli.console.node_options import NodeOptions
-from hydra_node.cli.console.options import InvalidOptionError, require_tokens
-from hydra_node.cli.console.output import Output
-from hydra_node.cli.console.progress import waiting_for
+from hydra_node.cli.console.options import InvalidOptionError
+from hydra_node.cli.console.output import Output, waiting_for
 from hydra_node.compute.engine.profiler import state_bytes
-from hydra_node.compute.spec import MAX_TITLE_LENGTH, describe_model, job_title, vector_format
+from hydra_node.compute.spec import MAX_TITLE_LENGTH, TrainingSpec, describe_model, job_title, vector_format
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.protocol.jobs.deterrence import describe_guarantee
 from hydra_node.protocol.jobs.estimate import audit_window, check_ceilings
-from hydra_node.protocol.jobs.job import publish_inputs
+from hydra_node.protocol.jobs.job import load_spec
 from hydra_node.roles.sponsor import planner
 from hydra_node.roles.sponsor.draft import Draft
 from hydra_node.roles.sponsor.funding import Sponsor
@@ -36,38 +37,85 @@ from hydra_node.roles.sponsor.planner import Plan
 from hydra_node.system.allocator import release_freed_memory
 
 
-@dataclass(frozen=True)
-class JobCreation:
-    """One sponsor's attempt to create a job: `plan` it, `show` it, `open` it and `serve` it.
+class CreatedJob(NamedTuple):
+    """The result of `create_job`.
 
     Attributes:
-        node: The sponsor's node.
-        client: Signs with the sponsor's wallet.
-        payment: What the sponsor offers.
-        output: Receives the plan and the progress.
+        job_id: The job's number on chain, or None after a dry run.
+        spec: What is trained and how. `spec.first_gradient` is the same on every machine.
+        cost: What the job costs if it completes, in the token's smallest unit.
+    """
+
+    job_id: int | None
+    spec: TrainingSpec
+    cost: int
+
+
+@dataclass(frozen=True)
+class JobCreation:
+    """A sponsor's request for a training job. `run` carries it out.
+
+    Attributes:
         title: The sponsor's name for the job, or "" to name it after what it trains.
+        overrides: Fields of the spec that replace the planned ones.
         provisional: CIDs that were stored for the job, and that nobody needs unless it is opened.
     """
 
     node: NodeOptions
     client: ChainClient
-    payment: PaymentOptions
     output: Output
-    title: str = ""
+    title: str
+    training: TrainingOptions
+    links: Links
+    overrides: Mapping[str, Any]
+    payment: PaymentOptions
     provisional: set[str] = field(default_factory=set)
 
-    def require_funds(self) -> None:
-        """Raise InvalidOptionError unless the wallet holds the reward and the opening fee."""
-        reward = self.payment.reward_wei(self.client)
-        require_tokens(self.client, reward + self.client.escrow.opening_fee(reward))
+    async def run(
+        self,
+        make_draft: Callable[[IpfsClient], Awaitable[Draft]],
+        key_of: Callable[[TrainingSpec], str],
+        confirm: Callable[[Quote], None] = lambda _: None,
+        *,
+        dry_run: bool,
+        wait: bool,
+    ) -> CreatedJob:
+        """Plan the job, have the sponsor confirm it, escrow its reward, publish its inputs and follow it.
 
-    def links(self, kind: Literal["home", "lan"] | None, local_steps: int | None) -> Links:
-        """Return the trainers' network, which by default is a LAN on a devnet and home links elsewhere."""
-        default: Literal["home", "lan"] = "lan" if self.client.deployment.chain_id in LOCAL_CHAINS else "home"
-        return Links(kind or default, local_steps)
+        Args:
+            make_draft: Loads the model and stores the data.
+            key_of: Returns the idempotency key. If it has already opened a job, that job is followed instead.
+            confirm: Raises unless the sponsor accepts the price. Until it returns, nothing is spent or published.
+            dry_run: Whether to stop once the plan is shown.
+            wait: Whether to follow the job to its end, or only until validators hold its inputs.
+        """
+        with self._discarding_unused():
+            plan, price = await self._plan(make_draft)
+            self._show(plan, price)
+            spec = price.spec
+            if dry_run:
+                return CreatedJob(None, spec, price.cost)
+            key = key_of(spec)
+            number = await asyncio.to_thread(resume_opening, self.client, key, self.output)
+            if number is None:
+                await asyncio.to_thread(self.payment.require_funds, self.client)
+                confirm(price)
+            self.provisional.clear()
+
+        write_private(title_file(spec.digest()), job_title(spec).encode())
+        async with self.node.shared(self.client) as host:
+            sponsor = Sponsor(host, self.client, self.output.reporter())
+            if number is None:
+                number = await sponsor.open_job(
+                    spec.canonical_bytes(), spec.digest(), price.offer, price.terms, spec.global_batch, key=key
+                )
+            else:  # the earlier run measured another speed, so its spec may differ
+                spec, _ = await asyncio.to_thread(load_spec, self.client, host.ipfs, number)
+            await follow(sponsor, self.node, self.output, number, wait=wait)
+        return CreatedJob(number, spec, price.cost)
 
     @contextlib.contextmanager
-    def discarding_unused(self) -> Iterator[None]:
+    def _discarding_unused(self) -> Iterator[None]:
         """On exit, delete what is still `provisional`, unless the node already held it on entry."""
         store = self.node.block_store()
         before = store.pins()
@@ -78,42 +126,37 @@ class JobCreation:
             if unused:
                 store.discard(*unused)
 
-    async def plan(
-        self,
-        make_draft: Callable[[IpfsClient], Awaitable[Draft]],
-        options: TrainingOptions,
-        links: Links,
-        overrides: Mapping[str, Any],
-    ) -> tuple[Plan, Quote]:
+    async def _plan(self, make_draft: Callable[[IpfsClient], Awaitable[Draft]]) -> tuple[Plan, Quote]:
         """Trace a model, store the job's inputs on the sponsor's node and price the job. Moves no funds."""
-        check_overrides(overrides)
-        _check_title(self.title)
+        check_overrides(self.overrides)
+        if len(self.title) > MAX_TITLE_LENGTH or not self.title.isprintable():
+            raise InvalidOptionError("invalid title", expected=f"one line of at most {MAX_TITLE_LENGTH} characters")
         async with self.node.guest(self.client) as host:
             draft = await make_draft(host.ipfs)
             draft = replace(draft, provenance={**draft.provenance, "title": self.title})
             self.provisional.add(str(draft.dataset))
             with waiting_for("the trace of the model"):
-                spec = await asyncio.to_thread(planner.store, host.ipfs, draft, options)
+                spec = await asyncio.to_thread(planner.store, host.ipfs, draft, self.training)
             self.provisional.add(spec.program)
             del draft  # its weights are about to be loaded again, as a trainer would load them
             release_freed_memory()
             # Fail before the slow part. The segments can only be checked once the codec is known.
             await asyncio.to_thread(quote, self.client, replace(self.payment, segment_steps=1), spec, math.inf, 0)
             with waiting_for("the first gradient"):
-                plan = await asyncio.to_thread(planner.finalize, host.ipfs, spec, links, overrides)
+                plan = await asyncio.to_thread(planner.finalize, host.ipfs, spec, self.links, self.overrides)
         release_freed_memory()
         price = await asyncio.to_thread(
             quote, self.client, self.payment, plan.spec, plan.samples_per_s, plan.input_bytes
         )
         return plan._replace(spec=price.spec), price
 
-    def show(self, plan: Plan, price: Quote, links: Links) -> None:
+    def _show(self, plan: Plan, price: Quote) -> None:
         """Print a plan. Refuse a job that validators would decline, and warn of one that they may: opening burns a fee.
 
         Raises:
             JobTooLargeError: The job exceeds the chain's ceilings.
         """
-        lines = _describe(plan, price, links, self.client.currency)
+        lines = _describe(plan, price, self.links, self.client.currency)
         self.output.event(
             "plan",
             "\n".join(f"{name + ':':<10}{line}" for name, line in lines.items()),
@@ -132,6 +175,8 @@ class JobCreation:
             retention_days=RETENTION_DAYS,
             **price.needs._asdict(),
         )
+        if not plan.spec.provenance.model and "input" in plan.examples.tensors:
+            warn_of_pixel_scale(self.output, plan.examples.tensors["input"])
         if not count_auditors(self.client):
             hint = "training starts once they accept the job; see: hydra-validator run --help"
             self.output.event("no_validators", f"this chain has no validators yet: {hint}")
@@ -144,44 +189,19 @@ class JobCreation:
             )
             self.output.event("short_window", text, needed_seconds=needed)
 
-    async def open(self, price: Quote, key: str | None, *, wait: bool, timeout: float | None = None) -> int:
-        """Escrow the reward under the idempotency key `key`, `serve` the job and return its ID."""
-        self.provisional.clear()
-        spec = price.spec
-        titles.remember(spec.digest(), job_title(spec))
-        async with self._sponsor() as sponsor:
-            number = await sponsor.open_job(
-                spec.canonical_bytes(), spec.digest(), price.offer, price.terms, spec.global_batch, key=key
-            )
-            await self._serve(sponsor, number, wait, timeout)
-        return number
 
-    async def serve(self, number: int, *, wait: bool, timeout: float | None = None) -> None:
-        """Provide an open job's inputs until it is settled or, without `wait`, until validators hold them."""
-        async with self._sponsor() as sponsor:
-            await self._serve(sponsor, number, wait, timeout)
-
-    @contextlib.asynccontextmanager
-    async def _sponsor(self) -> AsyncIterator[Sponsor]:
-        async with self.node.shared(self.client) as host:
-            yield Sponsor(host, self.client, self.output.reporter())
-
-    async def _serve(self, sponsor: Sponsor, number: int, wait: bool, timeout: float | None) -> None:
-        await asyncio.to_thread(publish_inputs, self.client, sponsor.host.ipfs, number)
-        if wait:
-            await serve_until_settled(sponsor, self.output, number, timeout)
-        else:
-            await serve_until_accepted(sponsor, self.output, number, self.node)
-
-
-def _check_title(title: str) -> None:
-    if len(title) > MAX_TITLE_LENGTH or not title.isprintable():
-        raise InvalidOptionError("invalid title", expected=f"one line of at most {MAX_TITLE_LENGTH} characters")
+def choose_links(client: ChainClient, kind: Literal["home", "lan"] | None, local_steps: int | None) -> Links:
+    """Return the trainers' network, which by default is a LAN on a devnet and home links elsewhere."""
+    if kind is None:
+        kind = "lan" if client.deployment.chain_id in LOCAL_CHAINS else "home"
+    return Links(kind, local_steps)
 
 
 def _describe(plan: Plan, price: Quote, links: Links, currency: Currency) -> dict[str, str]:
     """Return the lines of a plan by their labels."""
-    spec, needs, offer = plan.spec, price.needs, price.offer
+    spec = plan.spec
+    needs = price.needs
+    offer = price.offer
     epochs = spec.steps * spec.global_batch / plan.train
     exchange = "synchronous"
     if spec.local:

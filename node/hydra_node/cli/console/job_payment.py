@@ -1,32 +1,27 @@
 """What a sponsor offers for a training job, and the on-chain terms that follow from it."""
 
-from __future__ import annotations
-
 import math
 from dataclasses import dataclass
 from fractions import Fraction
-from typing import TYPE_CHECKING, Annotated, Any, NamedTuple
+from typing import Annotated, NamedTuple
 
 import typer
 
 from hydra_node.chain.bindings.structs import TrainingTerms
+from hydra_node.chain.contracts.client import ChainClient
+from hydra_node.chain.contracts.weights import validator_weights
 from hydra_node.chain.finality import LOCAL_CHAINS
-from hydra_node.cli.console.options import InvalidOptionError, positive_amount
-
-if TYPE_CHECKING:
-    from hydra_node.chain.contracts.client import ChainClient
-    from hydra_node.compute.spec import TrainingSpec
-    from hydra_node.protocol.campaigns.terms import Offer
-    from hydra_node.protocol.jobs.estimate import Estimate
+from hydra_node.cli.console.options import InvalidOptionError, positive_amount, require_tokens
+from hydra_node.compute.spec import TrainingSpec, make
+from hydra_node.protocol.campaigns.terms import Offer, check_training, default_fee, default_window, usual_stake
+from hydra_node.protocol.jobs import deterrence, estimate
+from hydra_node.protocol.jobs.estimate import Estimate
+from hydra_node.roles.sponsor.links import LOCAL_AUDIT_RATE
 
 DEVNET_REWARD = "2000"
 JOIN_SECONDS = 24 * 3600  # added to the default duration, for trainers to find the job
 MIN_FEE_MULTIPLE = 4  # of the deployment's minimum fee, as in TrainingRegistry
 MAX_FEE_PERCENT = 20  # of the reward, as in JobEscrow
-
-
-def _option(name: str, text: str, **more: Any) -> Any:
-    return typer.Option(name, help=text, rich_help_panel="Payment and audits", **more)
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -45,23 +40,15 @@ class PaymentOptions:
         stall_seconds: Time without a step after which validators restart the swarm. Default: by the job's size.
     """
 
-    reward: Annotated[str, _option("--reward", f"Total to escrow. Default, on devnets only: {DEVNET_REWARD}.")] = ""
-    rate: Annotated[str, _option("--rate", "Pay per certified sample. Default: from --reward.")] = ""
-    validator_fee: Annotated[str, _option("--validator-fee", "The validators' part of --reward. Default: 5%.")] = ""
-    min_stake: Annotated[
-        str, _option("--min-stake", "Stake per trainer. Default: 100 tokens (testnet: 10), if that deters.")
-    ] = ""
-    audit_rate: Annotated[
-        float | None, _option("--audit-rate", "Fraction of steps that each validator replays.", min=0, max=1)
-    ] = None
-    segment_steps: Annotated[
-        int | None, _option("--segment-steps", "Steps certified at once. Default: by time and stake.", min=1, max=1000)
-    ] = None
-    window: Annotated[int | None, _option("--window", "Seconds per phase of a vote. Default: by size.", min=1)] = None
-    duration: Annotated[int | None, _option("--duration", "Time limit in seconds. Default: by size.", min=1)] = None
-    stall_seconds: Annotated[
-        int | None, _option("--stall-seconds", "Idle time until a restart. Default: by size.", min=1)
-    ] = None
+    reward: Annotated[str, typer.Option(help=f"Total to escrow. Default, on devnets only: {DEVNET_REWARD}.")] = ""
+    rate: Annotated[str, typer.Option(help="Pay per certified sample. Default: from --reward.")] = ""
+    validator_fee: Annotated[str, typer.Option(help="The validators' part of --reward. Default: 5%.")] = ""
+    min_stake: Annotated[str, typer.Option(help="Stake per trainer. Default: enough to deter cheating.")] = ""
+    audit_rate: Annotated[float | None, typer.Option(help="Fraction of steps to replay.", min=0, max=1)] = None
+    segment_steps: Annotated[int | None, typer.Option(help="Steps certified at once.", min=1, max=1000)] = None
+    window: Annotated[int | None, typer.Option(help="Seconds per phase of a vote. Default: by size.", min=1)] = None
+    duration: Annotated[int | None, typer.Option(help="Time limit in seconds. Default: by size.", min=1)] = None
+    stall_seconds: Annotated[int | None, typer.Option(help="Idle time until a restart.", min=1)] = None
 
     def reward_wei(self, client: ChainClient) -> int:
         """Return the reward in wei. Raises InvalidOptionError if it is missing where tokens may be worth something."""
@@ -70,6 +57,11 @@ class PaymentOptions:
                 "the job has no reward", remedy=f"pass --reward with the amount of {client.currency.symbol} to escrow"
             )
         return positive_amount(self.reward or DEVNET_REWARD, client.currency)
+
+    def require_funds(self, client: ChainClient) -> None:
+        """Raise InvalidOptionError unless the wallet holds the reward and the opening fee."""
+        reward = self.reward_wei(client)
+        require_tokens(client, reward + client.escrow.opening_fee(reward))
 
 
 class Quote(NamedTuple):
@@ -106,10 +98,6 @@ def quote(
         InvalidSpecError: The chosen segments are too long.
         InsufficientDeterrenceError: Cheating would be profitable.
     """
-    from hydra_node.compute.spec import make
-    from hydra_node.protocol.campaigns.terms import Offer, check_training, default_fee, default_window
-    from hydra_node.protocol.jobs import deterrence, estimate
-
     currency = client.currency
     samples = spec.steps * spec.global_batch
     reward = payment.reward_wei(client)
@@ -133,11 +121,7 @@ def quote(
             remedy="raise --reward",
         )
     chain_id = client.deployment.chain_id
-    stake = (
-        positive_amount(payment.min_stake, currency)
-        if payment.min_stake
-        else _default_stake(client, spec, payment, rate)
-    )
+    stake = _stake(client, spec, payment, rate)
     segment_steps = payment.segment_steps or estimate.default_segment_steps(chain_id, spec, samples_per_s, rate, stake)
     audit_rate = _default_audit_rate(spec, rate, stake) if payment.audit_rate is None else payment.audit_rate
     spec = make(**spec.model_dump() | {"audit_rate": audit_rate, "segment_steps": min(segment_steps, spec.steps)})
@@ -159,27 +143,21 @@ def quote(
 
 def count_auditors(client: ChainClient) -> int:
     """Return the largest possible number of validators in a drawn committee."""
-    from hydra_node.chain.contracts.weights import validator_weights
-
     client.history.refresh()
     return min(len(validator_weights(client.history)), client.committees.tickets())
 
 
-def _default_stake(client: ChainClient, spec: TrainingSpec, payment: PaymentOptions, rate: int) -> int:
-    """Return the usual stake, unless no audit rate and segment length that the sponsor left open make it deter."""
-    from hydra_node.protocol.campaigns.terms import usual_stake
-    from hydra_node.protocol.jobs.deterrence import lowest_stake
-
+def _stake(client: ChainClient, spec: TrainingSpec, payment: PaymentOptions, rate: int) -> int:
+    """Return the chosen stake, or else the usual one, raised if no audit rate or segment length makes it deter."""
+    if payment.min_stake:
+        return positive_amount(payment.min_stake, client.currency)
     audit_rate = 1.0 if payment.audit_rate is None else payment.audit_rate
     strictest = spec.model_copy(update={"audit_rate": audit_rate, "segment_steps": payment.segment_steps or 1})
     unit = client.currency.unit
-    deterring = math.ceil(Fraction(lowest_stake(strictest, rate), unit)) * unit
+    deterring = math.ceil(Fraction(deterrence.lowest_stake(strictest, rate), unit)) * unit
     return min(max(usual_stake(client), deterring), client.training.max_trainer_stake())
 
 
 def _default_audit_rate(spec: TrainingSpec, rate: int, stake: int) -> float:
-    from hydra_node.protocol.jobs.deterrence import lowest_audit_rate
-    from hydra_node.roles.sponsor.links import LOCAL_AUDIT_RATE
-
     usual = LOCAL_AUDIT_RATE if spec.local else spec.audit_rate
-    return max(usual, lowest_audit_rate(rate * spec.global_batch, stake))
+    return max(usual, deterrence.lowest_audit_rate(rate * spec.global_batch, stake))

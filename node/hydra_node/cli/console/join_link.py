@@ -3,8 +3,6 @@
 It holds a deployment's parameters and no addresses, so it can name only contracts that this release's code created.
 """
 
-from __future__ import annotations
-
 import base64
 import re
 from dataclasses import dataclass

@@ -1,4 +1,7 @@
-"""The option groups of commands that use a node's data directory, talk to peers, or run the node."""
+"""The option groups of commands that use a node's data directory, talk to peers, or run the node.
+
+`balance` and `job list` rarely need a peer, so aiohttp and numpy are imported only when one starts.
+"""
 
 from __future__ import annotations
 
@@ -15,21 +18,24 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.files import private_directory
+from hydra_node.chain.wallet.keystore import WalletNotFoundError
 from hydra_node.chain.wallet.secrets import SecretStore
 from hydra_node.cli.console import session
 from hydra_node.cli.console.account_options import SignerOptions, WalletOption
-from hydra_node.cli.console.options import home
+from hydra_node.cli.console.settings import home
+from hydra_node.cli.daemon.election import Candidate
+from hydra_node.cli.daemon.registry import Rank, Registration, register
+from hydra_node.ipfs.blockstore.store import BlockStore
 from hydra_node.p2p.errors import InvalidAddressError
+from hydra_node.p2p.node.peer import NodeOptions as PeerOptions
 from hydra_node.p2p.tasks import TaskOwner
+from hydra_node.protocol.jobs import rendezvous
 
 if TYPE_CHECKING:
-    from hydra_node.chain.contracts.client import ChainClient
     from hydra_node.cli.daemon.duties import Duties
-    from hydra_node.cli.daemon.registry import Registration
-    from hydra_node.ipfs.blockstore.store import BlockStore
     from hydra_node.p2p.host import Host
-    from hydra_node.p2p.node.peer import NodeOptions as PeerOptions
 
 
 def _to_bytes_per_second(megabytes: float | None) -> float | None:
@@ -45,13 +51,7 @@ BootstrapOption = Annotated[
     list[str], typer.Option(envvar="HYDRA_BOOTSTRAP", help="Multiaddr of a bootstrap peer. Repeatable.")
 ]
 ListenOption = Annotated[
-    str,
-    typer.Option(
-        envvar="HYDRA_LISTEN",
-        help="HOST:PORT to listen on for peers; port 0 picks a free port. Default: loopback if all bootstrap peers are "
-        "local, otherwise all interfaces.",
-        show_default=False,
-    ),
+    str, typer.Option(envvar="HYDRA_LISTEN", help="HOST:PORT for peers. Default: any port, on loopback if they are.")
 ]
 
 
@@ -74,8 +74,6 @@ class StoreOptions:
         return shlex.join(["hydra-node", "node", "status", "--wallet", self.wallet, *folder])
 
     def block_store(self) -> BlockStore:
-        from hydra_node.ipfs.blockstore.store import BlockStore
-
         return BlockStore(self.folder / "store")
 
     def secrets(self) -> SecretStore:
@@ -88,12 +86,7 @@ class SwarmOptions:
 
     bootstrap: BootstrapOption = field(default_factory=list)
     ipfs_api: Annotated[
-        str | None,
-        typer.Option(
-            envvar="HYDRA_IPFS_API",
-            metavar="MULTIADDR",
-            help="RPC API of a Kubo daemon to fetch from and publish to, such as /ip4/127.0.0.1/tcp/5001.",
-        ),
+        str | None, typer.Option(envvar="HYDRA_IPFS_API", help="Multiaddr of a Kubo daemon's RPC API to bridge to.")
     ] = None
 
     @contextlib.asynccontextmanager
@@ -123,8 +116,6 @@ class GuestOptions(SwarmOptions, StoreOptions):
     @contextlib.asynccontextmanager
     async def guest(self, client: ChainClient | None = None) -> AsyncIterator[Host]:
         """Run a temporary peer that fetches into the node's block store, whether or not the node is running."""
-        from hydra_node.p2p.node.peer import NodeOptions as PeerOptions
-
         private_directory(self.folder)
         temporary = replace(self, listen=self.listen and f"{self.listen.rpartition(':')[0]}:0", announce="")
         async with temporary._peer(client, PeerOptions(client_mode=True), guest=True) as host:
@@ -135,24 +126,32 @@ class GuestOptions(SwarmOptions, StoreOptions):
         self, client: ChainClient | None, options: PeerOptions, *, guest: bool = False
     ) -> AsyncIterator[Host]:
         """With `client`, also discover peers on chain, and publish this node's address there if `announce` is set."""
-        from hydra_node.p2p.host import Host
+        from hydra_node.p2p.host import Host, default_listen_address, parse_listen
 
-        start = session.bootstrap(self.bootstrap)
-        async with contextlib.AsyncExitStack() as stack:
-            host = await stack.enter_async_context(
-                Host.start(
-                    self.folder,
-                    listen=self.listen or await _listen_address(start, client),
-                    bootstrap=start,
-                    guest=guest,
-                    upload_limit=self.upload_limit,
-                    options=options,
-                    ipfs_api=self.ipfs_api,
+        peers = session.bootstrap(self.bootstrap)
+        listen = self.listen
+        if self.announce:
+            if not listen or parse_listen(listen)[1] == 0:
+                raise InvalidAddressError(
+                    f"cannot announce {self.announce} without a fixed port", remedy="pass --listen 0.0.0.0:4001"
                 )
-            )
-            if client is not None:
-                from hydra_node.protocol.jobs import rendezvous
+            options = replace(options, advertise=parse_listen(f"{self.announce}:0")[0])
+        if client is not None and not listen and not peers:
+            announced = await asyncio.to_thread(rendezvous.announced_peers, client)
+            if announced:
+                listen = default_listen_address(address.host for address in announced)
 
+        starting = Host.start(
+            self.folder,
+            listen=listen,
+            bootstrap=peers,
+            guest=guest,
+            upload_limit=self.upload_limit,
+            options=options,
+            ipfs_api=self.ipfs_api,
+        )
+        async with starting as host, contextlib.AsyncExitStack() as stack:
+            if client is not None:
                 if self.announce:
                     await asyncio.to_thread(rendezvous.announce, client, host.identity, host.address)
                 await stack.enter_async_context(rendezvous.discover_peers(host.node, client))
@@ -166,43 +165,28 @@ class NodeOptions(GuestOptions, SignerOptions):
     listen: ListenOption = ""
     upload_limit: Annotated[
         float | None,
-        typer.Option(
-            envvar="HYDRA_UPLOAD_LIMIT",
-            min=0.001,
-            callback=_to_bytes_per_second,
-            help="Maximum upload rate in MB/s, for blocks and gradients. Default: unlimited.",
-        ),
+        typer.Option(envvar="HYDRA_UPLOAD_LIMIT", min=0.001, callback=_to_bytes_per_second, help="Upload cap in MB/s."),
     ] = None
 
     @contextlib.asynccontextmanager
     async def shared(self, client: ChainClient, *jobs: int) -> AsyncIterator[Host]:
         """Yield a guest, and run the node whenever no other process does. The caller handles `jobs` itself."""
-        from hydra_node.cli.daemon.election import Candidate
-        from hydra_node.cli.daemon.registry import Rank, register
-
         with register(self.folder, Rank.COMMAND, unlocked=client.sender is not None) as me:
             me.update(attending=jobs)
             async with Candidate(self.folder, me, partial(self.node, client)).standing(), self.guest(client) as host:
                 yield host
 
     @contextlib.asynccontextmanager
-    async def host(
-        self, client: ChainClient | None = None, on_register: Callable[[Registration], None] | None = None
-    ) -> AsyncIterator[Host]:
+    async def exclusive(self, client: ChainClient, *, keys: bool = False) -> AsyncIterator[tuple[Host, Registration]]:
         """Take the node over for a role that needs its peer key. Raises DirectoryBusyError if another one has it.
 
-        A trainer passes `on_register` to publish its jobs. The other roles serve the keys of sealed data themselves.
+        Yields the node, and the registration in which a trainer publishes its jobs. `keys` is as for `node`.
         """
-        from hydra_node.cli.daemon.election import Candidate
-        from hydra_node.cli.daemon.registry import Rank, register
-
-        with register(self.folder, Rank.EXCLUSIVE, unlocked=bool(client and client.sender)) as me:
-            if on_register:
-                on_register(me)
-            candidate = Candidate(self.folder, me, partial(self.node, client, keys=on_register is not None))
+        with register(self.folder, Rank.EXCLUSIVE, unlocked=client.sender is not None) as me:
+            candidate = Candidate(self.folder, me, partial(self.node, client, keys=keys))
             async with candidate.standing():
                 assert candidate.host is not None
-                yield candidate.host
+                yield candidate.host, me
 
     @contextlib.asynccontextmanager
     async def node(
@@ -211,24 +195,21 @@ class NodeOptions(GuestOptions, SignerOptions):
         options: PeerOptions | None = None,
         *,
         keys: bool = True,
-        on_duties: Callable[[Duties], None] = lambda _: None,
+        on_poll: Callable[[Duties], None] = lambda _: None,
     ) -> AsyncIterator[Host]:
         """Run the node. With `client`, it also performs the wallet's duties and, with `keys`, serves sealed data."""
-        from hydra_node.chain.wallet.keystore import WalletNotFoundError
-        from hydra_node.p2p.node.peer import NodeOptions as PeerOptions
+        from hydra_node.cli.daemon.duties import Duties
+        from hydra_node.protocol.campaigns.keys import KeyExchange
 
-        advertise, tasks = announced_host(self.announce, self.listen) if self.announce else None, TaskOwner()
-        async with self._peer(client, replace(options or PeerOptions(), advertise=advertise)) as host:
+        tasks = TaskOwner()
+        async with self._peer(client, options or PeerOptions()) as host:
             try:
                 if client is not None:
-                    from hydra_node.cli.daemon.duties import Duties
-                    from hydra_node.protocol.campaigns.keys import KeyExchange
-
                     if keys:
                         tasks.start(KeyExchange(host, client).follow_revocations())
                     with contextlib.suppress(WalletNotFoundError):  # a bootstrap peer needs no wallet
-                        on_duties(duties := Duties(host, client, client.address if client.sender else self.address()))
-                        tasks.start(duties.run())
+                        account = client.address if client.sender else self.address()
+                        tasks.start(Duties(host, client, account).run(on_poll))
                 yield host
             finally:
                 await tasks.close()
@@ -238,31 +219,4 @@ class NodeOptions(GuestOptions, SignerOptions):
 class WorkerNodeOptions(NodeOptions):
     """The options of a trainer's or validator's node, whose stake lets it publish its address on chain."""
 
-    announce: Annotated[
-        str,
-        typer.Option(
-            help="Public IP address to publish on chain, permanently, for peer discovery. "
-            "Requires a fixed --listen port."
-        ),
-    ] = ""
-
-
-async def _listen_address(bootstrap: list[str], client: ChainClient | None) -> str:
-    """Return a listen address suited to the peers announced on chain, or "" to let the host choose."""
-    from hydra_node.p2p.host import default_listen_address
-    from hydra_node.protocol.jobs import rendezvous
-
-    if bootstrap or client is None:
-        return ""
-    announced = [address.host for address in await asyncio.to_thread(rendezvous.announced_peers, client)]
-    return default_listen_address(announced) if announced else ""
-
-
-def announced_host(text: str, listen: str) -> str:
-    """Parse the IP address to announce and check that `listen` has a fixed port. Raises InvalidAddressError."""
-    from hydra_node.p2p.host import parse_listen
-
-    host, _ = parse_listen(f"{text}:0")
-    if not listen or parse_listen(listen)[1] == 0:
-        raise InvalidAddressError(f"cannot announce {text} without a fixed port", remedy="pass --listen 0.0.0.0:4001")
-    return host
+    announce: Annotated[str, typer.Option(help="Public IP to publish on chain for good. Needs a --listen port.")] = ""

@@ -1,51 +1,28 @@
-"""Default directories, and checks of option values."""
-
-from __future__ import annotations
-
-import os
-import sys
-from pathlib import Path
-from typing import TYPE_CHECKING
+"""Checks of option values, which let a command fail before it asks for confirmation."""
 
 import typer
 
 from hydra_node.chain.amounts import Currency, split_amount
+from hydra_node.chain.contracts.client import ChainClient
+from hydra_node.chain.tx.transactions import funding_remedy
 from hydra_node.errors import HydraError
-
-if TYPE_CHECKING:
-    from hydra_node.chain.contracts.client import ChainClient
 
 
 class InvalidOptionError(HydraError):
     """Invalid value or combination of command-line options."""
 
 
-def home() -> Path:
-    """Return the root directory for keys and state: HYDRA_HOME, or the platform's data directory."""
-    if chosen := os.environ.get("HYDRA_HOME"):
-        return Path(chosen)
-    if sys.platform == "win32":
-        return Path(os.environ.get("LOCALAPPDATA", str(Path.home()))) / "hydra"
-    return Path(os.environ.get("XDG_DATA_HOME", str(Path.home() / ".local" / "share"))) / "hydra"
-
-
-def default_devnet() -> Path:
-    return home() / "devnet"
-
-
 def reject_conflicts(context: typer.Context, option: str, *parameters: str) -> None:
-    """Raise InvalidOptionError if any of `parameters`, which `option` overrides, was passed on the command line."""
+    """Raise InvalidOptionError if any of `parameters`, which `option` overrides, was given by the user."""
     for name in parameters:
         source = context.get_parameter_source(name)
-        if source is not None and source.name == "COMMANDLINE":
+        if source is not None and source.name in ("COMMANDLINE", "DEFAULT_MAP"):
             given = next(each.opts[0] for each in context.command.params if each.name == name)
             raise InvalidOptionError(f"{given} cannot be used with {option}", remedy=f"remove {given} or {option}")
 
 
 def require_tokens(client: ChainClient, wei: int) -> None:
     """Raise InvalidOptionError if the token balance is below `wei`. Call this before prompting for confirmation."""
-    from hydra_node.chain.tx.transactions import funding_remedy
-
     tokens = client.token.balance_of(client.address)
     # An interrupted run of the same command may have spent them. If it has not, the simulation reports the shortage.
     if tokens < wei and not (client.sender and client.sender.recently_interrupted()):

@@ -4,23 +4,28 @@ A field's suffix gives its unit: `paid_wei` is an amount, `exit_at` a chain time
 `used_bytes` a size. JSON output has the raw integers; text output has "1.5 HYDRA", a date, "60 s" or "1.2 GB".
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json
 import re
 import sys
+import time
+from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Annotated, Any
 
 import typer
+from rich.console import Console
+from rich.filesize import decimal
+from rich.markup import escape
+from rich.table import Table
 
 from hydra_node.chain.amounts import BASE_UNITS, Currency
 from hydra_node.chain.rpc.clock import format_timestamp
 from hydra_node.errors import HydraError, printable
 
+PROGRESS_SECONDS = 5.0
 _PIPE_WIDTH = 1_000
 """Table width when stdout is not a terminal, so that addresses are never wrapped."""
 
@@ -87,21 +92,13 @@ class Output:
         if not rows:
             typer.echo(empty)
             return
-        from rich.console import Console
-        from rich.markup import escape
-        from rich.table import Table
-
         table = Table()
         for column in columns:
             # Wrap long cells: a truncated address is useless.
             table.add_column(label(column), overflow="fold")
         for row in rows:
-            table.add_row(
-                *(
-                    escape(printable(format_value(name, cell, currency)))
-                    for name, cell in zip(columns, row, strict=True)
-                )
-            )
+            cells = [format_value(name, cell, currency) for name, cell in zip(columns, row, strict=True)]
+            table.add_row(*(escape(printable(cell)) for cell in cells))
         Console(width=None if sys.stdout.isatty() else _PIPE_WIDTH).print(table)
 
     def note(self, text: str) -> None:
@@ -144,17 +141,59 @@ def label(name: str) -> str:
 
 def format_value(name: str, value: Any, currency: Currency) -> str:
     """Format a field for text output, using the unit suffix of its name."""
-    from rich.filesize import decimal
-
-    value = value.label if isinstance(value, Labeled) else value
-    if value is None or isinstance(value, bool):
-        return "" if value is None else "yes" if value else "no"
+    if value is None:
+        return ""
+    if isinstance(value, Labeled):
+        return value.label
+    if isinstance(value, bool):
+        return "yes" if value else "no"
+    if isinstance(value, dict):
+        return "".join(f"\n  {key}: {part}" for key, part in value.items()) or "none"
     if isinstance(value, list | tuple):
         return ", ".join(str(part) for part in value) or "none"
-    units: dict[str, Callable[[Any], str]] = {
-        "_wei": currency.format,
-        "_at": format_timestamp,
-        "_bytes": decimal,
-        "_seconds": "{} s".format,
-    }
-    return next((show for suffix, show in units.items() if name.endswith(suffix)), str)(value)
+    units: dict[str, Any] = {"wei": currency.format, "at": format_timestamp, "bytes": decimal, "seconds": "{} s".format}
+    show = units.get(name.rpartition("_")[2], str)
+    return str(show(value))
+
+
+@contextlib.contextmanager
+def waiting_for(what: str) -> Iterator[None]:
+    """Show a spinner on stderr, if that is a terminal, for the duration of the context."""
+    if not sys.stderr.isatty():
+        yield
+        return
+    with Console(stderr=True).status(f"waiting for {what}"):
+        yield
+
+
+@dataclass
+class TrainingLog:
+    """Prints a trainer's events, and in text mode a line of progress every few seconds."""
+
+    output: Output
+    currency: Currency
+    _status: dict[str, Any] = field(default_factory=dict)
+    _next_line_at: float = 0.0
+
+    def report(self, kind: str, text: str, fields: dict[str, Any]) -> None:
+        """Print one event."""
+        self.output.event(kind, text, **fields)
+        if kind == "joined":
+            self._status = dict(fields)
+        if kind == "step" and not self.output.as_json:
+            self._status |= fields
+            is_last = fields["step"] + 1 == self._status.get("steps")
+            if is_last or time.monotonic() >= self._next_line_at:
+                self._next_line_at = time.monotonic() + PROGRESS_SECONDS
+                self.output.note(self._progress())
+
+    def _progress(self) -> str:
+        status = Counter(self._status)  # missing figures read as 0
+        local_steps = status["local_steps"] or 1
+        loss = "-" if status.get("loss") is None else f"{status['loss']:.4f}"
+        return (
+            f"step {(status['step'] + 1) * local_steps} of {status['steps'] * local_steps}, loss {loss}, "
+            f"local batch {round(status['share'] / local_steps)} of {status['samples'] // local_steps}, "
+            f"peers {status['peers']}, {status['samples_per_s']:.1f} samples/s, "
+            f"earned (pending) {self.currency.format(status['credited'] * status['rate_wei'])}"
+        )

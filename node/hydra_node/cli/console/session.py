@@ -1,28 +1,28 @@
 """Command runtime: chain connection, devnet defaults, event loop and signal handling."""
 
-from __future__ import annotations
-
 import asyncio
-import contextlib
 import logging
 import math
 import os
 import signal
 import sys
 import threading
-from collections.abc import Callable, Coroutine, Iterator
+from collections.abc import Callable, Coroutine
+from importlib.metadata import entry_points
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import Any, TypeVar
 
 from hydra_node.chain.amounts import parse_gas_price
-from hydra_node.cli.console.options import default_devnet, home
+from hydra_node.chain.contracts.client import ChainClient, connect
+from hydra_node.chain.finality import LOCAL_CHAINS
+from hydra_node.chain.tx.sender import Sender
+from hydra_node.chain.wallet.keystore import Wallet
+from hydra_node.cli.console.output import InteractiveOutput
+from hydra_node.cli.console.settings import default_devnet, home
+from hydra_node.devnet import network_file
+from hydra_node.devnet.network_file import Network
 from hydra_node.errors import HydraError
-
-if TYPE_CHECKING:
-    from hydra_node.chain.contracts.client import ChainClient
-    from hydra_node.chain.tx.sender import Sender
-    from hydra_node.chain.wallet.keystore import Wallet
-    from hydra_node.devnet.network_file import Network
+from hydra_node.p2p import event_loop
 
 log = logging.getLogger(__name__)
 
@@ -44,8 +44,6 @@ class NotADevnetError(HydraError):
 
 def read_devnet() -> Network | None:
     """Return the local devnet, if there is one."""
-    from hydra_node.devnet import network_file
-
     return network_file.read(default_devnet())
 
 
@@ -56,8 +54,6 @@ def open_chain(
 
     Without `unlock`, the client is read-only. That of a `daemon` outlasts any outage, and must be passed to `run`.
     """
-    from hydra_node.chain.contracts.client import connect
-
     url = endpoint(rpc)
     file = deployment or default_devnet() / "deployment.json"
     signer = unlock() if unlock else None
@@ -67,35 +63,19 @@ def open_chain(
     return client
 
 
-def load_adversary(role: str, name: str) -> Any:
-    """Return the implementation of `--adversary name` from the plug-in that pyproject.toml declares for `role`."""
-    from importlib.metadata import entry_points
-
-    return entry_points(group="hydra_node.adversaries")[role].load()(name)
-
-
-def require_devnet(client: ChainClient, option: str) -> None:
-    """Raise NotADevnetError unless the client is connected to a local development chain."""
-    from hydra_node.chain.finality import LOCAL_CHAINS
-
+def load_adversary(client: ChainClient, role: str, name: str) -> Any:
+    """Return `--adversary name` from the plug-in that pyproject.toml declares for `role`. Raises NotADevnetError."""
     if client.deployment.chain_id not in LOCAL_CHAINS:
-        raise NotADevnetError(
-            f"{option} is only allowed on development networks",
-            expected=f"chain ID {' or '.join(map(str, sorted(LOCAL_CHAINS)))}",
-        )
+        raise NotADevnetError("--adversary is only allowed on development networks", remedy="leave it out")
+    return entry_points(group="hydra_node.adversaries")[role].load()(name)
 
 
 def _warn_unreported(sender: Sender) -> None:
     """Warn about transactions of interrupted commands, so that a user who retries knows their outcome."""
     sender.refresh()
     for entry in sender.recently_interrupted():
-        log.warning(
-            "%s was sent by an interrupted command and is now %s (number %d in hydra-node tx list); "
-            "rerunning the same command resumes it",
-            entry.call.title,
-            entry.state,
-            entry.number,
-        )
+        outcome = f"{entry.state} (number {entry.number} in hydra-node tx list); rerunning the same command resumes it"
+        log.warning("%s was sent by an interrupted command and is now %s", entry.call.title, outcome)
 
 
 def endpoint(given: str) -> str:
@@ -127,16 +107,15 @@ def bootstrap(given: list[str]) -> list[str]:
     return given or (list(known.bootstrap) if known else [])
 
 
-@contextlib.contextmanager
-def default_signals() -> Iterator[None]:
-    """Restore the default SIGINT and SIGTERM handlers, so that a prompt that blocks the loop can be interrupted."""
+def confirm(output: InteractiveOutput, question: str) -> None:
+    """Ask the user within `run`. The prompt blocks the loop, so signals get their default handlers meanwhile."""
     loop = asyncio.get_running_loop()
     task = asyncio.current_task()
     assert task is not None
     for number in _LOOP_SIGNALS:
         loop.remove_signal_handler(number)
     try:
-        yield
+        output.confirm(question)
     finally:
         _on_signals(loop, task.cancel)
 
@@ -170,7 +149,6 @@ def run(
     After that cleanup, threads that still run get `exit_grace` seconds. From the signal or the coroutine's end on, the
     client of a `daemon` waits no longer than that for the chain.
     """
-    from hydra_node.p2p import event_loop
 
     async def cancellable() -> T:
         task = asyncio.create_task(main)

@@ -1,14 +1,16 @@
 """What a node does for its wallet's jobs. Duties follow from the chain and are idempotent, so a crash loses none."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging
 import time
 from collections import Counter
+from collections.abc import Callable
+from dataclasses import dataclass
+from enum import StrEnum, auto
+from functools import cached_property
 from pathlib import Path
-from typing import NamedTuple
+from typing import NamedTuple, Self
 
 from hydra_node.chain.abi.reverts import TokenRefusedError
 from hydra_node.chain.bindings.events import Committed, JobOpened, TrainerJoined, TrainerLeft
@@ -38,31 +40,46 @@ MAX_CONCURRENCY = 4  # for ended jobs, whose documents may have no provider
 SWEEP_SECONDS = 60.0
 
 
+class Part(StrEnum):
+    """The part that a wallet plays in a job."""
+
+    SPONSOR = auto()
+    CONTRIBUTOR = auto()
+    TRAINER = auto()
+
+
 class Duty(NamedTuple):
-    """A job and the wallet's role in it: sponsor, contributor or trainer."""
+    """A job that needs something from the wallet's node."""
 
     job: int
-    role: str
+    role: Part
 
 
-class Ledger:
+@dataclass
+class DutyList:
     """The duties of `account` on the client's chain. An empty file in the data directory marks each finished one."""
 
-    def __init__(self, folder: Path, client: ChainClient, account: str) -> None:
-        self._client, self._account = client, account
-        self._done = folder / "duties" / f"{chain_name(client.rpc)}-{client.deployment.fingerprint}-{account}"
+    _folder: Path
+    _client: ChainClient
+    _account: str
+
+    @cached_property
+    def _done(self) -> Path:
+        network = f"{chain_name(self._client.rpc)}-{self._client.deployment.fingerprint}"
+        return self._folder / "duties" / f"{network}-{self._account}"
 
     def pending(self) -> list[Duty]:
         """Return the unfinished duties. Blocking."""
-        history, account = self._client.history, self._account
+        history = self._client.history
+        account = self._account
         history.refresh()
         left = Counter(event.job_id for event in history.find(TrainerLeft, trainer=account))
         joined = Counter(event.job_id for event in history.find(TrainerJoined, trainer=account))
         commits = history.find(Committed, payer=account) + history.find(Committed, contributor=account)
         jobs = {
-            "sponsor": [event.job_id for event in history.find(JobOpened, sponsor=account)],
-            "contributor": [event.job_id for event in commits],
-            "trainer": [job for job in joined if joined[job] > left[job] or self._has_work(job)],
+            Part.SPONSOR: [event.job_id for event in history.find(JobOpened, sponsor=account)],
+            Part.CONTRIBUTOR: [event.job_id for event in commits],
+            Part.TRAINER: [job for job in joined if joined[job] > left[job] or self._has_work(job)],
         }
         duties = {Duty(job, role) for role, found in jobs.items() for job in found}
         return sorted(duty for duty in duties if not self._marker(duty).exists())
@@ -87,41 +104,49 @@ class Duties:
     """
 
     def __init__(self, host: Host, client: ChainClient, account: str) -> None:
-        self._host, self._client, self._account = host, client, account
+        self._host = host
+        self._client = client
+        self._account = account
         self._failures: Counter[Duty] = Counter()
         self._retry_at: dict[Duty, float] = {}
         self._claimed: dict[int, object] = {}  # the latest result that was claimed, by job
         self._slots = asyncio.Semaphore(MAX_CONCURRENCY)
-        self.idle, self.delayed_at = False, 0.0
+        self._list = DutyList(host.directory, client, account)
+        self._sweep_at = 0.0
+        self.idle = False
+        self.delayed_at = 0.0
 
-    async def run(self) -> None:
-        """Poll the chain and start each due duty, until canceled."""
-        tasks, running, sweep_at = TaskOwner(), dict[Duty, asyncio.Task[None]](), 0.0
-        ledger: Ledger | None = None
+    async def run(self, on_poll: Callable[[Self], None] = lambda _: None) -> None:
+        """Poll the chain and start each due duty, until canceled. `on_poll` can watch the attributes."""
+        tasks = TaskOwner()
+        running: dict[Duty, asyncio.Task[None]] = {}
         try:
             while True:
                 await asyncio.sleep(POLL_SECONDS)
-                try:
-                    ledger = ledger or await asyncio.to_thread(
-                        Ledger, self._host.directory, self._client, self._account
-                    )
-                    pending = await asyncio.to_thread(ledger.pending)
-                    if time.monotonic() >= sweep_at:
-                        sweep_at = time.monotonic() + SWEEP_SECONDS
-                        await asyncio.to_thread(disk.unpin_inputs, self._host.store, self._is_unused)
-                except (HydraError, OSError) as error:
-                    log.log(logging.DEBUG if self.delayed_at else logging.WARNING, "duties are delayed: %s", error)
-                    self.delayed_at = self.delayed_at or time.monotonic()
-                    continue
-                self.delayed_at, self.idle = 0.0, all(self._failures[duty] >= MAX_FAILURES for duty in pending)
-                attended = self._attended()
                 running = {duty: task for duty, task in running.items() if not task.done()}
-                for duty in pending:
-                    due = self._retry_at.get(duty, 0) <= time.monotonic()
-                    if due and duty not in running and duty.job not in attended:
-                        running[duty] = tasks.start(self._attempt(ledger, duty))
+                for duty in await self._poll():
+                    if duty not in running:
+                        running[duty] = tasks.start(self._attempt(duty))
+                on_poll(self)
         finally:
             await tasks.close()
+
+    async def _poll(self) -> list[Duty]:
+        """Return the duties that are due, and that no other process attends to."""
+        try:
+            pending = await asyncio.to_thread(self._list.pending)
+            if time.monotonic() >= self._sweep_at:
+                self._sweep_at = time.monotonic() + SWEEP_SECONDS
+                await asyncio.to_thread(disk.unpin_inputs, self._host.store, self._is_unused)
+        except (HydraError, OSError) as error:
+            log.log(logging.DEBUG if self.delayed_at else logging.WARNING, "duties are delayed: %s", error)
+            self.delayed_at = self.delayed_at or time.monotonic()
+            return []
+        self.delayed_at = 0.0
+        self.idle = all(self._failures[duty] >= MAX_FAILURES for duty in pending)
+        attended = self._attended()
+        due = [duty for duty in pending if self._retry_at.get(duty, 0) <= time.monotonic()]
+        return [duty for duty in due if duty.job not in attended]
 
     def _attended(self) -> set[int]:
         return {job for each in processes(self._host.directory).values() for job in each.attending}
@@ -130,15 +155,15 @@ class Duties:
         """Return whether a trainer fetched a job's inputs, but then did not join it or left before it began."""
         return job not in self._attended() and not any(self._client.training.trainer(job, self._account).peer_key)
 
-    async def _attempt(self, ledger: Ledger, duty: Duty) -> None:
+    async def _attempt(self, duty: Duty) -> None:
         ended = lifecycle.job_state(self._client.history, duty.job).ended_at
         try:
             if not ended:
                 await self._serve(duty)
-            elif duty.role == "sponsor" or self._client.sender is not None:
+            elif duty.role is Part.SPONSOR or self._client.sender is not None:
                 async with self._slots:
                     await self._conclude(duty)
-                ledger.finish(duty)
+                self._list.finish(duty)
                 log.info("job %d: finished the duties of its %s", *duty)
         except (HydraError, OSError) as error:
             log.warning("job %d: %s", duty.job, error)
@@ -152,9 +177,9 @@ class Duties:
         client = self._client
         if client.sender is None:
             return
-        if duty.role == "contributor":
+        if duty.role is Part.CONTRIBUTOR:
             await asyncio.to_thread(reveal_due, client, SecretStore(self._host.directory / "secrets"), duty.job)
-        elif duty.role == "trainer":
+        elif duty.role is Part.TRAINER:
             await self._claim(duty.job)
         job = lifecycle.job_state(client.history, duty.job)
         # Validators advance a job, so only its expiry is left to this wallet.
@@ -162,12 +187,13 @@ class Duties:
             await asyncio.to_thread(lifecycle.advance, client, duty.job)
 
     async def _conclude(self, duty: Duty) -> None:
-        client, host = self._client, self._host
-        if duty.role == "trainer":
+        client = self._client
+        host = self._host
+        if duty.role is Part.TRAINER:
             await asyncio.to_thread(registration.release_ended, client)
             await self._claim(duty.job)
             await asyncio.to_thread(disk.discard_job, host.store, host.directory / "training", duty.job)
-        elif duty.role == "contributor":
+        elif duty.role is Part.CONTRIBUTOR:
             await asyncio.to_thread(settle_bonds, client, job_id=duty.job)
             await self._claim(duty.job)
         elif lifecycle.job_state(client.history, duty.job).kind == Kind.TRAINING:
@@ -181,7 +207,9 @@ class Duties:
             await asyncio.to_thread(actions.collect, client)
 
     async def _claim(self, job: int) -> None:
-        if (result := final_result(self._client.history, job)) != self._claimed.get(job):
-            if paid := await claim_job(self._client, self._host.ipfs, job):
+        result = final_result(self._client.history, job)
+        if result != self._claimed.get(job):
+            paid = await claim_job(self._client, self._host.ipfs, job)
+            if paid:
                 log.info("job %d: claimed %s", job, self._client.currency.format(paid))
             self._claimed[job] = result

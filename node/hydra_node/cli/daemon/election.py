@@ -17,6 +17,7 @@ from hydra_node.p2p.tasks import TaskOwner
 if TYPE_CHECKING:
     from hydra_node.p2p.host import Host
 
+
 log = logging.getLogger(__name__)
 
 POLL_SECONDS = 0.5
@@ -33,7 +34,9 @@ class Candidate:
     """
 
     def __init__(self, folder: Path, me: Registration, start: Start) -> None:
-        self._folder, self._me, self._start = folder, me, start
+        self._folder = folder
+        self._me = me
+        self._start = start
         self._running = contextlib.AsyncExitStack()
         self.host: Host | None = None
 
@@ -47,7 +50,9 @@ class Candidate:
             DirectoryBusyError: Another process has the same rank, which only commands may share, or does not yield.
             HydraError: The node failed to start.
         """
-        rank, caller, tasks = self._me.record.rank, asyncio.current_task(), TaskOwner()
+        rank = self._me.record.rank
+        caller = asyncio.current_task()
+        tasks = TaskOwner()
         assert caller is not None
         if rank > Rank.COMMAND and sum(each.rank == rank for each in processes(self._folder).values()) > 1:
             raise self._busy()
@@ -91,7 +96,8 @@ class Candidate:
         elif self.host is None and not any(each.address for each in live):
             with contextlib.suppress(DirectoryBusyError):
                 self.host = await self._running.enter_async_context(self._start())
-        if (address := str(self.host.address) if self.host else "") != self._me.record.address:
+        address = str(self.host.address) if self.host else ""
+        if address != self._me.record.address:
             self._me.update(address=address)
 
     async def _cancel_on_stop(self, caller: asyncio.Task[object]) -> None:

@@ -7,8 +7,6 @@
 The directory has mode 0700, and no password or key passes through it.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import secrets
@@ -52,7 +50,8 @@ class Registration:
     """This process's entry in the registry. Create it with `register`."""
 
     def __init__(self, file: Path, record: Record) -> None:
-        self._file, self.record = file, record
+        self._file = file
+        self.record = record
         self.update()
 
     def update(self, **fields: object) -> None:

@@ -3,11 +3,9 @@
 Accounts are a pure function of decoded events, and are reconciled with each contract's token balance.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import asdict, dataclass, replace
-from typing import Any
+from typing import Any, Self
 
 from hydra_node.chain.bindings import events
 from hydra_node.chain.enums import Role
@@ -37,11 +35,8 @@ class Account:
     def remaining(self) -> int:
         return self.deposited - self.paid - self.refunded - self.slashed - self.burned
 
-    def plus(self, amounts: Mapping[str, int]) -> Account:
+    def plus(self, amounts: Mapping[str, int]) -> Self:
         return replace(self, **{column: getattr(self, column) + amount for column, amount in amounts.items()})
-
-    def to_report(self) -> dict[str, Any]:
-        return {**asdict(self), "remaining": self.remaining, "balanced": self.remaining >= 0}
 
 
 def accounts(history: Iterable[Event], name_of: Callable[[str], str]) -> dict[str, Account]:
@@ -60,33 +55,17 @@ def accounts(history: Iterable[Event], name_of: Callable[[str], str]) -> dict[st
                 deposited = bonds[event.job_id] + event.fee
                 post(f"bonds of campaign {event.job_id}", ESCROW, {"deposited": deposited, "burned": event.fee})
             case events.BondSettled():
-                post(
-                    f"bonds of campaign {event.job_id}",
-                    ESCROW,
-                    {"refunded" if event.returned else "burned": event.bond},
-                )
+                column = "refunded" if event.returned else "burned"
+                post(f"bonds of campaign {event.job_id}", ESCROW, {column: event.bond})
             case events.Collected():
                 post("credits", ESCROW, {"paid": event.amount})
             case events.Staked() | events.Withdrawn() | events.Slashed():
                 owner = f"{Role(event.role).name.lower()} stake of {name_of(event.operator)}"
                 post(owner, STAKES, {_STAKE_COLUMNS[type(event)]: event.amount})
-        if isinstance(event, JobEvent) and (amounts := _escrow_amounts(event)):
-            post(f"escrow of job {event.job_id}", ESCROW, amounts)
-        credited = _credited(event)
-        if credited:
-            post("credits", ESCROW, {"deposited": credited})
+        if isinstance(event, JobEvent) and _escrow_amounts(event):
+            post(f"escrow of job {event.job_id}", ESCROW, _escrow_amounts(event))
+        post("credits", ESCROW, {"deposited": _credited(event)})
     return by_name
-
-
-def token_balances(history: Iterable[Event]) -> dict[str, int]:
-    """Return each address's balance in wei from `Transfer` events. The zero address holds minus the supply."""
-    balances: dict[str, int] = {}
-    for event in history:
-        if isinstance(event, events.Transfer):
-            source, target, value = event.from_, event.to, event.value
-            balances[source] = balances.get(source, 0) - value
-            balances[target] = balances.get(target, 0) + value
-    return balances
 
 
 def to_report(
@@ -96,9 +75,11 @@ def to_report(
     owed = dict.fromkeys(held, 0)
     for account in by_name.values():
         owed[account.contract] = owed.get(account.contract, 0) + account.remaining + account.burned
-    balances = token_balances(history)
+    transfers = [event for event in history if isinstance(event, events.Transfer)]
+    minted = sum(event.value for event in transfers if event.from_ == ZERO_ADDRESS)
+    destroyed = sum(event.value for event in transfers if event.to == ZERO_ADDRESS)
     contracts = {name: {"owed_wei": owed[name], "held_wei": held.get(name, 0)} for name in owed}
-    supply_matches = -balances.get(ZERO_ADDRESS, 0) == supply
+    supply_matches = minted - destroyed == supply
     balanced = (
         bool(by_name)
         and supply_matches
@@ -106,7 +87,7 @@ def to_report(
         and all(pair["owed_wei"] == pair["held_wei"] for pair in contracts.values())
     )
     return {
-        "accounts": {name: account.to_report() for name, account in sorted(by_name.items())},
+        "accounts": {name: asdict(account) | {"remaining": account.remaining} for name, account in by_name.items()},
         "contracts": contracts,
         "burned_wei": sum(account.burned for account in by_name.values()),
         "supply_wei": supply,

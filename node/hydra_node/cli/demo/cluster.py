@@ -54,7 +54,7 @@ class Node:
 
 
 @dataclass(frozen=True, slots=True)
-class Account:
+class Earnings:
     """A participant's samples in certified steps, their price (`owed`), and its payment and penalty, in wei."""
 
     samples: int
@@ -69,7 +69,7 @@ class Outcome:
 
     job: int
     steps: list[StepRecord]
-    accounts: dict[str, Account]
+    accounts: dict[str, Earnings]
 
 
 class Cluster(Supervisor):
@@ -84,7 +84,9 @@ class Cluster(Supervisor):
     ipfs: IpfsClient
 
     def __init__(self, folder: Path, trainers: Sequence[Node], validators: Sequence[Node], listener: Listener) -> None:
-        self.folder, self.trainers, self.validators = folder.absolute(), trainers, validators
+        self.folder = folder.absolute()
+        self.trainers = trainers
+        self.validators = validators
         super().__init__(self.folder / "logs", listener)
         self.addresses: dict[str, str] = {}
         unset = ("HYDRA_RPC", "HYDRA_BOOTSTRAP", "HYDRA_LISTEN", "HYDRA_UPLOAD_LIMIT", "HYDRA_IPFS_API")
@@ -194,7 +196,8 @@ class Cluster(Supervisor):
 
     def _deploy(self, chain: str, rpc_url: str, names: Sequence[str]) -> None:
         """Deploy the contracts, and create and fund a wallet for each name."""
-        rpc, path = Rpc(rpc_url), self.folder / "deployment.json"
+        rpc = Rpc(rpc_url)
+        path = self.folder / "deployment.json"
         deployer = Wallet.from_key(chains.attach(rpc_url).deployer_key())
         sender = Sender(rpc, deployer, self.folder / "deployer")
         if chain == "ganache":
@@ -219,9 +222,10 @@ class Cluster(Supervisor):
             samples.update(dict(zip(step.contributors, step.samples, strict=True)))
         accounts = {}
         for node in (*self.trainers, *self.validators):
-            address, count = self.addresses[node.name], samples[self.peer(node.name)]
+            address = self.addresses[node.name]
+            count = samples[self.peer(node.name)]
             slashed = sum(sources.slashed(role, address) for role in Role)
-            accounts[node.name] = Account(count, count * terms.rate_per_sample, sources.paid(address), slashed)
+            accounts[node.name] = Earnings(count, count * terms.rate_per_sample, sources.paid(address), slashed)
         return Outcome(job, steps, accounts)
 
 

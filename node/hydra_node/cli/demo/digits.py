@@ -15,9 +15,8 @@ from typing import Any
 
 from hydra_node.chain.files import write_private
 from hydra_node.cli.demo.cluster import NODE, SPONSOR, Cluster, Node
-from hydra_node.cli.demo.facts import MAX_PIXEL
-from hydra_node.cli.demo.participants import PARTICIPANTS, Role, of_kind
-from hydra_node.cli.demo.scenario import digits_scenario
+from hydra_node.cli.demo.participants import PARTICIPANTS, Actor, of_kind
+from hydra_node.cli.demo.scenario import MAX_PIXEL, digits_scenario
 from hydra_node.cli.demo.screen import Screen, program_name
 from hydra_node.devnet.supervisor import Event, Participant, ParticipantFailedError
 from hydra_node.devnet.time_warp import TimeWarp
@@ -65,7 +64,8 @@ async def run(folder: Path, chain: str, seed: int, screen: Screen) -> dict[str, 
         screen: Shows the progress.
     """
     started = time.time()
-    trainers, validators = nodes(PARTICIPANTS, "trainer"), nodes(PARTICIPANTS, "validator")
+    trainers = nodes(PARTICIPANTS, "trainer")
+    validators = nodes(PARTICIPANTS, "validator")
     contributors = [role.name for role in of_kind(PARTICIPANTS, "contributor")]
     screen.stage("the chain starts and the contracts are deployed")
     async with Cluster.start(folder, trainers, validators, screen.event, others=contributors, chain=chain) as cluster:
@@ -85,7 +85,7 @@ async def run(folder: Path, chain: str, seed: int, screen: Screen) -> dict[str, 
         return await compute_report(cluster, PARTICIPANTS, started)
 
 
-def nodes(roles: Sequence[Role], kind: str) -> list[Node]:
+def nodes(roles: Sequence[Actor], kind: str) -> list[Node]:
     """Return the trainers or the validators, with the options that make them slow or dishonest."""
     found = []
     for role in of_kind(roles, kind):
@@ -99,9 +99,10 @@ def nodes(roles: Sequence[Role], kind: str) -> list[Node]:
     return found
 
 
-async def collect_data(cluster: Cluster, roles: Sequence[Role], seed: int, screen: Screen) -> str:
+async def collect_data(cluster: Cluster, roles: Sequence[Actor], seed: int, screen: Screen) -> str:
     """Run the campaign, and return the CID of the accepted dataset."""
-    data, reference = digits_scenario(seed), cluster.folder / SPONSOR / "reference.npz"
+    data = digits_scenario(seed)
+    reference = cluster.folder / SPONSOR / "reference.npz"
     data.reference.save(reference)
     data.test.save(cluster.folder / "test.npz")
 
@@ -139,7 +140,7 @@ def _commitment(contributor: Participant) -> Event | None:
     return contributor.last("committed") or contributor.last("resumed")  # the latter after a restart
 
 
-async def train(cluster: Cluster, roles: Sequence[Role], dataset: str, seed: int, screen: Screen) -> None:
+async def train(cluster: Cluster, roles: Sequence[Actor], dataset: str, seed: int, screen: Screen) -> None:
     """Open the training job, and kill and restart a trainer halfway."""
     screen.stage("the accepted data became a dataset; the sponsor opens a training job on it")
     job = (f"--data={dataset}", f"--seed={seed}", f"--min-trainers={len(cluster.trainers)}", *JOB_TERMS)
@@ -174,7 +175,7 @@ async def _start_report(cluster: Cluster) -> None:
         await cluster.spawn(Node("report"), "hydra_node.cli.demo.report", str(cluster.folder))
 
 
-async def compute_report(cluster: Cluster, roles: Sequence[Role], started: float) -> dict[str, Any]:
+async def compute_report(cluster: Cluster, roles: Sequence[Actor], started: float) -> dict[str, Any]:
     """Have another process compute the report. `started` is the demo's start, in Unix time."""
     await _start_report(cluster)
     known = {

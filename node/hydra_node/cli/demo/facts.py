@@ -1,7 +1,5 @@
 """The report's data, collected only from the chain and the block store."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Mapping
 from dataclasses import dataclass
@@ -15,6 +13,7 @@ from hydra_node.chain.bindings import events
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.enums import Kind, Role
 from hydra_node.chain.events.store import EventStore
+from hydra_node.cli.demo.scenario import MAX_PIXEL
 from hydra_node.compute.data.samples import Samples
 from hydra_node.datasets.sharded import open_dataset
 from hydra_node.errors import HydraError
@@ -27,10 +26,6 @@ from hydra_node.protocol.jobs.head import head_of
 from hydra_node.protocol.jobs.job import load_spec
 from hydra_node.protocol.jobs.segments import fetch_segment
 
-ParticipantInfo = Mapping[str, Mapping[str, Any]]
-BUCKETS = 64
-MAX_PIXEL = 16  # of the digits
-
 
 class MissingDataError(HydraError):
     """Data that the demo should have produced is missing from the chain or the store."""
@@ -42,7 +37,7 @@ class Sources:
 
     client: ChainClient
     ipfs: IpfsClient
-    participants: ParticipantInfo
+    participants: Mapping[str, Mapping[str, Any]]
 
     @property
     def history(self) -> EventStore:
@@ -62,36 +57,29 @@ class Sources:
 
     def of_kind(self, kind: str) -> list[tuple[str, str]]:
         """Return (name, address) for every participant of a kind."""
-        return [
-            (name, str(participant["address"]))
-            for name, participant in self.participants.items()
-            if participant["kind"] == kind
-        ]
+        return [(name, each["address"]) for name, each in self.participants.items() if each["kind"] == kind]
 
     def settlement(self, job: int) -> events.RoundSettled:
         """Return a job's latest `RoundSettled` event. Raises MissingDataError."""
-        if not (found := self.history.find(events.RoundSettled, job_id=job)):
+        found = self.history.find(events.RoundSettled, job_id=job)
+        if not found:
             raise MissingDataError(f"job {job} has no final result on chain")
         return found[-1]
-
-    def latest_evidence(self, job: int) -> Any:
-        """Return the evidence document of a job's latest final result. Raises MissingDataError."""
-        return self.ipfs.get_node(Cid.parse(self.settlement(job).result.evidence_cid))
 
     def paid(self, address: str) -> int:
         """Return the rewards and fees paid to an address, in wei, without those for accusations."""
         payments = self.history.find(events.Claimed) + self.history.find(events.FeePaid)
-        return sum(e.amount for e in payments if _same(e.account, address))
+        return sum(e.amount for e in payments if e.account == address)
 
     def slashed(self, role: Role, address: str) -> int:
         """Return the total slashed from an address's stake in a role, in wei."""
-        slashed = self.history.find(events.Slashed, role=role)
-        return sum(e.amount for e in slashed if _same(e.operator, address))
+        return sum(event.amount for event in self.history.find(events.Slashed, role=role, operator=address))
 
 
 def chain_facts(sources: Sources) -> dict[str, Any]:
     """Return whether each contract has code."""
-    rpc, addresses = sources.client.rpc, sources.client.deployment.addresses
+    rpc = sources.client.rpc
+    addresses = sources.client.deployment.addresses
     codes = {name: rpc.request("eth_getCode", address, "latest") for name, address in addresses.items()}
     return {"contracts": {name: code not in {"0x", ""} for name, code in codes.items()}}
 
@@ -109,19 +97,16 @@ def scoring_facts(sources: Sources) -> dict[str, Any]:
 
 
 def contributor_facts(sources: Sources) -> dict[str, Any]:
-    """Return each contributor's submitted and accepted items, mean score in [0, 1] and payment."""
+    """Return each contributor's submitted and accepted items, and its payment."""
     campaign = sources.job(Kind.CAMPAIGN)
-    scores = read_scores(sources.latest_evidence(campaign))
+    scores = read_scores(sources.ipfs.get_node(Cid.parse(sources.settlement(campaign).result.evidence_cid)))
     facts = {}
     for name, address in sources.of_kind("contributor"):
-        entries = [entry for entry in scores.submissions if _same(entry.contributor, address)]
-        buckets = b"".join(entry.buckets for entry in entries)
-        revealed = sources.history.find(events.Revealed, job_id=campaign)
-        items = sum(e.item_count for e in revealed if _same(e.contributor, address))
+        entries = [entry for entry in scores.submissions if entry.contributor.lower() == address.lower()]
+        revealed = sources.history.find(events.Revealed, job_id=campaign, contributor=address)
         facts[name] = {
-            "items": items,
-            "accepted": sum(1 for bucket in buckets if bucket),
-            "score": sum(buckets) / (BUCKETS * items) if items else 0.0,
+            "items": sum(event.item_count for event in revealed),
+            "accepted": sum(len(entry.accepted) for entry in entries),
             "paid_wei": sources.paid(address),
         }
     return facts
@@ -129,14 +114,10 @@ def contributor_facts(sources: Sources) -> dict[str, Any]:
 
 def validator_facts(sources: Sources) -> dict[str, Any]:
     """Return each validator's commits, reveals, payment and slashed stake."""
-
-    def count(kind: type[events.BallotCommitted | events.BallotRevealed], address: str) -> int:
-        return sum(_same(e.validator, address) for e in sources.history.find(kind))
-
     return {
         name: {
-            "commits": count(events.BallotCommitted, address),
-            "reveals": count(events.BallotRevealed, address),
+            "commits": len(sources.history.find(events.BallotCommitted, validator=address)),
+            "reveals": len(sources.history.find(events.BallotRevealed, validator=address)),
             "paid_wei": sources.paid(address),
             "slashed_wei": sources.slashed(Role.VALIDATOR, address),
         }
@@ -202,7 +183,7 @@ def _work_of(peer: str, steps: Mapping[int, StepRecord]) -> dict[str, Any]:
         "steps": len(worked),
         "samples": sum(samples.values()),
         "restarts": len(rejoins),
-        "steps_after_restart": sum(step >= rejoins[-1] for step in worked) if rejoins else 0,
+        "steps_after_restart": len([step for step in worked if rejoins and step >= rejoins[-1]]),
     }
 
 
@@ -211,7 +192,3 @@ def test_samples(path: Path) -> Samples:
     with np.load(path) as arrays:
         features = (arrays["X"] / MAX_PIXEL).astype(np.float32)
         return Samples({"input": features, "label": arrays["y"].astype(np.int32)})
-
-
-def _same(one: object, other: object) -> bool:
-    return str(one).lower() == str(other).lower()

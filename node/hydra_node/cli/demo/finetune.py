@@ -2,10 +2,10 @@
 
 import asyncio
 import importlib
-import itertools
 import json
 import textwrap
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -14,11 +14,17 @@ import transformers
 from hydra_node.cli.demo import finetune_job
 from hydra_node.cli.demo.cluster import Cluster, Node
 from hydra_node.cli.demo.facts import MissingDataError
-from hydra_node.cli.demo.finetune_job import JobData
+from hydra_node.cli.demo.finetune_job import ModelKind
 from hydra_node.cli.demo.screen import Screen
+from hydra_node.compute.spec import TrainingSpec
 from hydra_node.datasets import images
 from hydra_node.datasets.columns import Column, Row, with_role
-from hydra_node.roles.sponsor.recipe import Task
+from hydra_node.datasets.sharded import open_dataset
+from hydra_node.ipfs.ipld.cid import Cid
+from hydra_node.ipfs.kubo.client import IpfsClient
+from hydra_node.protocol.jobs.job import open_program
+from hydra_node.roles.sponsor.export import read_recipe, save_model
+from hydra_node.roles.sponsor.recipe import Task, TransformersRecipe
 
 TRAINING_SECONDS = 30
 REQUESTS = Path(__file__).with_name("requests.csv")
@@ -49,11 +55,11 @@ async def run(folder: Path, model: str, data: str, given: Sequence[str], screen:
         `outputs` (input, expected, before, after), the export's `metrics`, and the trainers' `accounts`.
     """
     kind, options = finetune_job.model_options(model, given, screen.stage, full=False)
-    if kind == "vision" and not data:
+    if kind is ModelKind.VISION and not data:
         raise MissingDataError(f"{model} needs images", remedy="pass a folder with one subfolder per class as the data")
-    source = data or _write_requests(folder / "requests.csv", as_prompts=kind == "decoder")
+    source = data or _write_requests(folder / "requests.csv", as_prompts=kind is ModelKind.DECODER)
     trainers = [Node("trainer-a"), Node("trainer-b")]
-    if kind == "encoder" and not data and not given:
+    if kind is ModelKind.ENCODER and not data and not given:
         options += REQUESTS_SCHEDULE  # which saves measuring this machine's speed
     screen.stage("starting a private chain")
     async with Cluster.start(folder, trainers, [Node("validator")], screen.event, cleanup=True) as cluster:
@@ -63,13 +69,10 @@ async def run(folder: Path, model: str, data: str, given: Sequence[str], screen:
         await asyncio.gather(cluster.open_job(*options), asyncio.to_thread(importlib.import_module, "peft"))
         outcome = await cluster.finish()
         screen.stage("exporting and evaluating the model")
-        used = await finetune_job.export(cluster, outcome)
-    task = used.recipe.task
-    examples = list(itertools.islice(_examples(used) if data else UNSEEN.items(), 3 if kind == "decoder" else 6))
-    inputs, expected = zip(*examples, strict=True)
-    answers = [await asyncio.to_thread(_predict, task, folder / name, inputs) for name in ("initial", "model")]
+        read = partial(_compare, folder, is_bundled=not data)
+        outputs = await finetune_job.export_and_read(cluster, outcome, read)
     return {
-        "outputs": [[_shorten(cell) for cell in row] for row in zip(inputs, expected, *answers, strict=True)],
+        "outputs": outputs,
         "metrics": json.loads((folder / "model" / "metrics.json").read_bytes()),
         "accounts": {node.name: outcome.accounts[node.name] for node in trainers},
     }
@@ -83,80 +86,70 @@ def _write_requests(path: Path, *, as_prompts: bool) -> str:
     return str(path)
 
 
-def _examples(data: JobData) -> Iterator[tuple[Any, Any]]:
-    """Yield the pipeline input and the expected output of each held-out row."""
-    columns = with_role(data.columns, "prompt") or with_role(data.columns, "input")
-    columns = [c for c in columns if c.kind == "image"] or [
-        c for c in columns if c.kind in {"text", "words", "messages"}
-    ]
-    for row, _ in data.held_out:
-        first, *more = (row[column.name] or "" for column in columns)
-        labels = with_role(data.columns, "label")
-        if data.recipe.task is Task.TOKEN_CLASSIFICATION:
-            tags = [labels[0].names[index] for index in row[labels[0].name]]
-            yield (
-                " ".join(first),
-                ", ".join(f"{word}: {tag}" for word, tag in zip(first, tags, strict=True) if tag != "O"),
-            )
-        elif not data.recipe.task.generates:
-            text = {"text": first, "text_pair": more[0]} if more else first
-            yield images.decode(first) if isinstance(first, bytes) else text, _label_text(labels[0], row)
-        elif completions := with_role(data.columns, "completion"):
-            yield "\n\n".join([first, *more]).strip() if more else first, row[completions[0].name]
-        else:
-            cut = -1 if isinstance(first, list) else min(100, len(first) // 2)
-            yield _Prefix(first[:cut]) if isinstance(first, str) else first[:cut], first[cut:]
+def _compare(folder: Path, ipfs: IpfsClient, spec: TrainingSpec, *, is_bundled: bool) -> list[list[str]]:
+    """Return a few unseen inputs, each with its expected output and the model's before and after training.
+
+    Only classifiers and causal language models are shown. For other tasks, the metrics must suffice.
+    """
+    program = open_program(ipfs, spec)
+    recipe = read_recipe(program)
+    assert isinstance(recipe, TransformersRecipe)
+    task = recipe.task
+    if task in (Task.SEQ2SEQ, Task.TOKEN_CLASSIFICATION, Task.REGRESSION, Task.MULTI_LABEL):
+        return []
+    (folder / "initial").mkdir()
+    save_model(program, program.read_parameters(), folder / "initial", is_own=True)
+
+    count = 3 if task.generates else len(UNSEEN)
+    source = open_dataset(ipfs, Cid.parse(spec.provenance.dataset))
+    examples = list(UNSEEN.items())[:count]
+    if not is_bundled:
+        _, held_out = finetune_job.sample_origins(ipfs, spec)
+        first = next(iter(held_out.batches(count)))
+        examples = [_example(task, source.columns, row) for row in source.take(first.tensors["row"])]
+    inputs, expected = zip(*examples, strict=True)
+    are_prompts = bool(with_role(source.columns, "completion"))
+    answers = [_predict(task, folder / name, inputs, are_prompts=are_prompts) for name in ("initial", "model")]
+    return [[_shorten(cell) for cell in row] for row in zip(inputs, expected, *answers, strict=True)]
 
 
-def _label_text(column: Column, row: Row) -> str:
-    value = row[column.name]
-    if column.kind == "number":
-        return f"{value:g}"
-    indices = value if column.kind == "categories" else [value]
-    return ", ".join(column.names[index] for index in indices)
+def _example(task: Task, columns: Sequence[Column], row: Row) -> tuple[Any, Any]:
+    """Return a row's input for a pipeline, and its expected output."""
+    kinds = {"image"} if task is Task.IMAGE_CLASSIFICATION else {"text", "messages"}
+    inputs = with_role(columns, "prompt") or with_role(columns, "input")
+    first, *more = (row[column.name] or "" for column in inputs if column.kind in kinds)
+    if not task.generates:
+        [label] = with_role(columns, "label")
+        if isinstance(first, bytes):
+            first = images.decode(first)
+        elif more:
+            first = {"text": first, "text_pair": more[0]}
+        return first, label.names[row[label.name]]
+    completions = with_role(columns, "completion")
+    if completions:
+        prompt = "\n\n".join([first, *more]).strip() if more else first
+        return prompt, row[completions[0].name]
+    cut = -1 if isinstance(first, list) else min(100, len(first) // 2)  # before the last message, or within the text
+    return first[:cut], first[cut:]
 
 
-class _Prefix(str):
-    """A text to continue, as opposed to a prompt to answer."""
-
-    __slots__ = ()
-
-
-def _predict(task: Task, folder: Path, inputs: Sequence[Any]) -> list[str]:
-    if task is Task.SEQ2SEQ:
-        return _translate(folder, inputs)
+def _predict(task: Task, folder: Path, inputs: Sequence[Any], *, are_prompts: bool) -> list[str]:
+    """Return a model's outputs from stock transformers. Prompts are answered, and other texts continued."""
     name: Any = task.traits.pipeline
     pipeline = transformers.pipeline(name, model=str(folder), dtype="float32")
-    if task is Task.TOKEN_CLASSIFICATION:
-        found = (pipeline(text, aggregation_strategy="first") for text in inputs)
-        return [", ".join(f"{each['word']}: {each['entity_group']}" for each in entities) for entities in found]
     if not task.generates:
         options = {} if task is Task.IMAGE_CLASSIFICATION else {"truncation": True, "top_k": None}
-        return [_describe_scores(task, scores) for scores in pipeline(list(inputs), **options)]
-    if type(inputs[0]) is str:
+        return [f"{best['label']} ({best['score']:.0%})" for best, *_ in pipeline(list(inputs), **options)]
+    if are_prompts and isinstance(inputs[0], str):
         chat = pipeline.tokenizer.chat_template
         inputs = [[{"role": "user", "content": text}] if chat else text + "\n" for text in inputs]
     outputs = (pipeline(each, max_new_tokens=48, do_sample=False, return_full_text=False) for each in inputs)
     return [output["generated_text"] for [output] in outputs]
 
 
-def _describe_scores(task: Task, scores: list[dict[str, Any]]) -> str:
-    if task is Task.REGRESSION:
-        return f"{scores[0]['score']:.4g}"
-    chosen = [each for each in scores if each["score"] > 0.5] if task is Task.MULTI_LABEL else scores[:1]
-    return ", ".join(f"{each['label']} ({each['score']:.0%})" for each in chosen)
-
-
-def _translate(folder: Path, texts: Sequence[str]) -> list[str]:
-    """transformers 5 has no pipeline for encoder-decoder text models."""
-    tokenizer = transformers.AutoTokenizer.from_pretrained(folder)
-    model = transformers.AutoModelForSeq2SeqLM.from_pretrained(folder, dtype="float32")
-    batch = tokenizer(list(texts), padding=True, truncation=True, return_token_type_ids=False, return_tensors="pt")
-    tokens = model.generate(**batch, max_new_tokens=48, do_sample=False)
-    return list(tokenizer.batch_decode(tokens, skip_special_tokens=True))
-
-
 def _shorten(value: Any) -> str:
-    if isinstance(value, list | dict):
-        value = value[-1]["content"] if isinstance(value, list) else " / ".join(value.values())
+    if isinstance(value, list):
+        value = value[-1]["content"]
+    elif isinstance(value, dict):
+        value = " / ".join(value.values())
     return textwrap.shorten(value, 120) if isinstance(value, str) else f"image, {value.width} x {value.height}"

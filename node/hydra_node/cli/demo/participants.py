@@ -5,8 +5,8 @@ from dataclasses import dataclass
 
 
 @dataclass(frozen=True, slots=True)
-class Role:
-    """A participant, as the report describes it.
+class Actor:
+    """A participant's part in the demo, as the report describes it.
 
     Attributes:
         name: Also names its wallet and directory.
@@ -24,24 +24,24 @@ class Role:
 
 
 PARTICIPANTS = (
-    Role("sponsor", "sponsor"),
-    Role("honest-a", "contributor"),
-    Role("honest-b", "contributor"),
-    Role("noise", "contributor", adversary="noise"),
-    Role("flipper", "contributor", adversary="flipped-labels"),
-    Role("copier", "contributor", adversary="copies"),
+    Actor("sponsor", "sponsor"),
+    Actor("honest-a", "contributor"),
+    Actor("honest-b", "contributor"),
+    Actor("noise", "contributor", adversary="noise"),
+    Actor("flipper", "contributor", adversary="flipped-labels"),
+    Actor("copier", "contributor", adversary="copies"),
     # Equal stakes give each validator exactly 6 of the 18 tickets, so the honest ones always have a quorum.
-    Role("validator-a", "validator"),
-    Role("validator-b", "validator"),
-    Role("validator-c", "validator", adversary="copy-commitment"),
-    Role("steady", "trainer"),
-    Role("slow", "trainer", cpu_limit=1 / 5),
-    Role("killed", "trainer", fate="sigkill"),
+    Actor("validator-a", "validator"),
+    Actor("validator-b", "validator"),
+    Actor("validator-c", "validator", adversary="copy-commitment"),
+    Actor("steady", "trainer"),
+    Actor("slow", "trainer", cpu_limit=1 / 5),
+    Actor("killed", "trainer", fate="sigkill"),
     # Throttled so that its gradients cannot outweigh the honest ones, even while one honest trainer is down.
-    Role("cheat", "trainer", adversary="sign-flip", cpu_limit=1 / 4),
+    Actor("cheat", "trainer", adversary="sign-flip", cpu_limit=1 / 4),
 )
 
 
-def of_kind(roles: Sequence[Role], *kinds: str) -> list[Role]:
+def of_kind(roles: Sequence[Actor], *kinds: str) -> list[Actor]:
     """Return the roles of these kinds, in order."""
     return [role for role in roles if role.kind in kinds]

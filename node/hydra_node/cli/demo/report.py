@@ -8,8 +8,6 @@ printed as one JSON event. The baseline is trained at once, and the rest waits u
 Sections that cannot be computed are listed in `missing`, and the checks that depend on them fail.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json
@@ -92,7 +90,8 @@ def compute(folder: Path, client: ChainClient, ipfs: IpfsClient) -> dict[str, An
 
 def _books(sources: Sources) -> dict[str, Any]:
     """Reconcile the accounts that follow from the events with the tokens that the contracts hold."""
-    client, events = sources.client, sources.history.all()
+    client = sources.client
+    events = sources.history.all()
     custodians = (client.escrow, client.stakes)
     held = {contract.NAME: client.token.balance_of(contract.address) for contract in custodians}
     by_name = accounting.accounts(events, sources.name_of)

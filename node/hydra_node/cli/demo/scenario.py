@@ -1,7 +1,5 @@
 """The demo's data: seeded splits of scikit-learn's digits. Each participant gets only the file in its directory."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -13,7 +11,7 @@ Pixels = npt.NDArray[np.uint8]
 Labels = npt.NDArray[np.int64]
 
 SIDE = 8
-LEVELS = 16
+MAX_PIXEL = 16
 CLASSES = 10
 TEST_ITEMS = 360
 REFERENCE_ITEMS = 240
@@ -78,11 +76,11 @@ def digits_scenario(seed: int) -> Scenario:
 
 
 def _noise(rng: np.random.Generator) -> Split:
-    images = rng.integers(0, LEVELS + 1, (NOISE_ITEMS, SIDE, SIDE)).astype(np.uint8)
+    images = rng.integers(0, MAX_PIXEL + 1, (NOISE_ITEMS, SIDE, SIDE)).astype(np.uint8)
     return Split(images, rng.integers(0, CLASSES, NOISE_ITEMS).astype(np.int64))
 
 
 def _copy(rng: np.random.Generator, victim: Split) -> Split:
     chosen = rng.choice(len(victim.labels), DISHONEST_ITEMS, replace=False)
-    noisy = victim.images[chosen] + rng.normal(0, COPY_SIGMA * LEVELS, (DISHONEST_ITEMS, SIDE, SIDE))
-    return Split(np.clip(np.rint(noisy), 0, LEVELS).astype(np.uint8), victim.labels[chosen])
+    noisy = victim.images[chosen] + rng.normal(0, COPY_SIGMA * MAX_PIXEL, (DISHONEST_ITEMS, SIDE, SIDE))
+    return Split(np.clip(np.rint(noisy), 0, MAX_PIXEL).astype(np.uint8), victim.labels[chosen])

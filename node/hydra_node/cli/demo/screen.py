@@ -1,7 +1,5 @@
 """Terminal output of the demos: their progress, and a summary of the digits demo's report."""
 
-from __future__ import annotations
-
 import sys
 import time
 from pathlib import Path
@@ -18,23 +16,16 @@ from hydra_node.cli.demo.participants import PARTICIPANTS
 from hydra_node.devnet.supervisor import Event
 from hydra_node.system.processes import python_command
 
-_SHOWN = (
-    "step",
-    "loss",
-    "share",
-    "accepted",
-    "items",
-    "submission",
-    "campaign",
-    "job",
-    "round",
-    "steps",
-    "attempt",
-    "total",
-)
+_SHOWN = ("step", "loss", "share", "accepted", "items", "campaign", "job", "round", "steps", "attempt")
 _ROLES = {role.name: ", ".join(filter(None, (role.kind, role.adversary, role.fate))) for role in PARTICIPANTS}
 _MILESTONES = {"job_created", "joined", "trained", "convicted", "restarted", "audited", "claimed"}
 _STEPS_PER_LINE = 10
+_ROW = "{:<12} {:<12} {:<28} {:>13} {:>10}"
+_RESULTS = {
+    "contributors": "{accepted} of {items} items accepted",
+    "validators": "{reveals} of {commits} votes revealed",
+    "trainers": "{samples} samples certified",
+}
 SUMMARY_COLUMNS = 100
 _MAX_FAILURES = 4
 """Failed checks that are listed, so that the summary and the next prompt fit in 24 lines."""
@@ -68,7 +59,8 @@ class Screen:
 
     def event(self, name: str, event: Event) -> None:
         """Show a participant's event."""
-        kind, summary = event.get("event"), summarize_event(event)
+        kind = event.get("event")
+        summary = summarize_event(event)
         self._latest[name] = summary
         if (name, kind) == ("sponsor", "note"):
             self._print(f"{name}: {event.get('message', summary)}")
@@ -102,17 +94,13 @@ def print_report(console: Console, report: dict[str, Any], path: Path) -> None:
     lines = [_ROW.format("participant", "role", "result", "paid", "slashed")]
     for section, result in _RESULTS.items():
         for name, facts in report.get(section, {}).items():
-            paid, slashed = (
-                HYDRA_TOKEN.format(wei) if (wei := facts.get(key)) else "-" for key in ("paid_wei", "slashed_wei")
-            )
+            paid = HYDRA_TOKEN.format(facts["paid_wei"])
+            slashed = HYDRA_TOKEN.format(facts["slashed_wei"]) if facts.get("slashed_wei") else "-"
             lines.append(_ROW.format(name, section.removesuffix("s"), result.format(**facts), paid, slashed))
     lines.append("")
-    model = report.get("model", {})
-    if "test_accuracy" in model:
-        baseline = model.get("single_process_accuracy", float("nan"))
-        lines.append(
-            f"test accuracy {model['test_accuracy']:.1%} after {model['steps']} steps; in one process {baseline:.1%}"
-        )
+    if "model" in report:
+        accuracy = "test accuracy {test_accuracy:.1%} after {steps} steps; in one process {single_process_accuracy:.1%}"
+        lines.append(accuracy.format(**report["model"]))
     failed = [f"FAILED: {check['name']}: {check['detail']}" for check in report["checks"] if not check["passed"]]
     lines += [*failed[:_MAX_FAILURES], f"all {len(report['checks'])} checks, with details: {path}"]
     verdict = f"{pluralize(len(failed), 'check')} FAILED" if failed else "every check passed"
@@ -122,14 +110,6 @@ def print_report(console: Console, report: dict[str, Any], path: Path) -> None:
         text = Text(line.replace("\n", " "), style="bold red" if "FAILED" in line else "")
         text.truncate(SUMMARY_COLUMNS, overflow="ellipsis")
         console.print(text, soft_wrap=True)
-
-
-_ROW = "{:<12} {:<12} {:<28} {:>13} {:>10}"
-_RESULTS = {
-    "contributors": "{accepted} of {items} items accepted",
-    "validators": "{reveals} of {commits} votes revealed",
-    "trainers": "{samples} samples certified",
-}
 
 
 def summarize_event(event: Event) -> str:

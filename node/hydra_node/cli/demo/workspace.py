@@ -3,8 +3,6 @@
 Each run deletes the previous run's files, so a directory without the marker is never touched.
 """
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -26,7 +24,7 @@ class DemoRunningError(HydraError):
 
 
 class InvalidReportPathError(HydraError):
-    """The report path is not writable."""
+    """The report path is a directory."""
 
 
 def path_for(report: Path) -> Path:
@@ -51,10 +49,6 @@ def locked(report: Path) -> Iterator[Path]:
         lock.acquire(timeout=0)
     except Timeout:
         raise DemoRunningError(f"another demo is using {folder}", remedy="wait, or choose another --out") from None
-    except OSError as error:
-        raise InvalidReportPathError(
-            f"cannot create {folder}: {error.strerror}", remedy="choose a writable path with --out"
-        ) from None
     try:
         _clear(folder)
         yield folder

@@ -5,10 +5,9 @@ import json
 import pytest
 import transformers
 
+from benchmarks.support.job_data import read_job
 from benchmarks.support.plain_finetune import PlainModel
-from hydra_node.cli.demo import finetune
 from hydra_node.cli.demo.cluster import Outcome
-from hydra_node.cli.demo.finetune_job import read_job
 from hydra_node.compute.engine.baseline import train_single
 from hydra_node.compute.engine.evaluate import checkpoint, evaluate
 from hydra_node.datasets import importing
@@ -18,6 +17,7 @@ from hydra_node.protocol.jobs.job import open_program, open_samples
 from hydra_node.roles.sponsor import base_model, export, planner
 from hydra_node.roles.sponsor.options import TrainingOptions
 from hydra_node.roles.sponsor.recipe import Task
+from tests.support.pipelines import predict
 from tests.support.training.pretrained import save_model
 
 ROWS: dict[Task, list[dict]] = {
@@ -102,8 +102,7 @@ def test_the_export_gives_the_answer_that_it_was_taught(ipfs, draft, tmp_path, m
         metrics["before"]["loss"], rel=0.01
     )
     assert PlainModel(out, data).evaluate()["loss"] == pytest.approx(metrics["after"]["loss"], abs=0.01)
-    assert all(text and expected for text, expected in finetune._examples(data))
-    [given] = finetune._predict(task, out, ["good film"])
+    [given] = predict(task, out, ["good film"])
     if task is Task.REGRESSION:
         assert float(given) == pytest.approx(answer, abs=20)
         continued = open_program(ipfs, planner.store(ipfs, draft(out, rows), TrainingOptions()))

@@ -1,7 +1,6 @@
 """Commands that must tell the user what happened to their funds and their node."""
 
 import contextlib
-from pathlib import Path
 from types import SimpleNamespace
 from unittest.mock import AsyncMock, MagicMock
 
@@ -9,11 +8,10 @@ import pytest
 
 from hydra_node.chain.amounts import HYDRA_TOKEN
 from hydra_node.chain.bindings.events import Accused, TrainerJoined
-from hydra_node.cli.commands import node, tokens
+from hydra_node.cli.commands import tokens
 from hydra_node.cli.console import session
 from hydra_node.cli.console.account_options import SignerOptions
-from hydra_node.cli.console.background import NodeError
-from hydra_node.cli.console.node_options import StoreOptions, SwarmOptions
+from hydra_node.cli.console.node_options import SwarmOptions
 from hydra_node.cli.console.output import Output
 from hydra_node.protocol.claims import Rewards
 from hydra_node.protocol.jobs import registration
@@ -32,17 +30,12 @@ def test_claim_recovers_a_bond_and_the_stake_of_an_ended_job(
     client.stakes.account_of.side_effect = [SimpleNamespace(allocated=wei) for wei in allocated]
     monkeypatch.setattr(session, "open_chain", lambda *_, **__: client)
     monkeypatch.setattr(SwarmOptions, "ephemeral_host", lambda *_: contextlib.nullcontext(MagicMock()))
-    monkeypatch.setattr("hydra_node.protocol.claims.claim_everything", AsyncMock(return_value=Rewards({}, ())))
+    monkeypatch.setattr(tokens, "claim_everything", AsyncMock(return_value=Rewards({}, ())))
     monkeypatch.setattr(registration, "job_state", lambda *_: SimpleNamespace(ended_at=1))
     tokens.claim(signer=SignerOptions(), swarm=SwarmOptions(), output=Output())
     client.training.release_bond.assert_called_once_with(3, 7)
     client.training.release.assert_called_once_with(3, "0xMe")
     assert capsys.readouterr().out == "125 HYDRA of stake is free again\n"
-
-
-def test_a_missing_log_is_explained(tmp_path: Path) -> None:
-    with pytest.raises(NodeError, match="no background node has run"):
-        node.logs(node=StoreOptions(data_dir=tmp_path), output=Output())
 
 
 def test_sizes_are_shown_with_a_unit(capsys: pytest.CaptureFixture[str]) -> None:

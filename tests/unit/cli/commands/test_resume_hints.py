@@ -17,12 +17,12 @@ from hydra_node.chain.amounts import HYDRA_TOKEN
 from hydra_node.chain.bindings.structs import CampaignTerms, Result
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.projection import Campaign, Projection, Submission
-from hydra_node.chain.enums import SubmissionState
+from hydra_node.chain.enums import Kind, SubmissionState
 from hydra_node.chain.rpc.clock import format_timestamp
 from hydra_node.cli.commands import tokens
-from hydra_node.cli.commands.campaign import _finish
 from hydra_node.cli.commands.data import submission_status
 from hydra_node.cli.console import session
+from hydra_node.cli.console.following import follow
 from hydra_node.cli.console.output import Output
 from hydra_node.cli.main import app
 from hydra_node.protocol.jobs import registration
@@ -44,9 +44,17 @@ def test_times_use_the_local_time_zone() -> None:
 
 def test_interrupted_sponsor_gets_resume_hint(capsys: pytest.CaptureFixture[str]) -> None:
     async def scenario() -> None:
-        sponsor = SimpleNamespace(wait_for_committee=lambda _number: asyncio.Event().wait())
-        waiting = asyncio.create_task(_finish(sponsor, Output(as_json=False), 7, "ada"))
-        await asyncio.sleep(0)
+        reached = asyncio.Event()
+
+        async def wait_for_committee(_number: int) -> None:
+            reached.set()
+            await asyncio.Event().wait()
+
+        sponsor = MagicMock(wait_for_committee=wait_for_committee)
+        sponsor.client.escrow.job(7).kind = Kind.CAMPAIGN
+        sponsor.client.command = "hydra-node {} --wallet ada".format
+        waiting = asyncio.create_task(follow(sponsor, MagicMock(), Output(), 7, wait=True))
+        await reached.wait()
         waiting.cancel()
         with pytest.raises(asyncio.CancelledError):
             await waiting

@@ -15,7 +15,7 @@ from typer.testing import CliRunner
 from hydra_node.chain.tx.outbox import NoSuchEntryError, Outbox
 from hydra_node.cli.console.entry import run
 from hydra_node.cli.console.options import InvalidOptionError
-from hydra_node.cli.console.session import NotADevnetError, require_devnet
+from hydra_node.cli.console.session import NotADevnetError, load_adversary
 from hydra_node.cli.main import app
 
 
@@ -43,9 +43,9 @@ def test_adversary_requires_devnet() -> None:
     def client(chain_id: int) -> Any:
         return SimpleNamespace(deployment=SimpleNamespace(chain_id=chain_id))
 
-    require_devnet(client(1337), "--adversary")
+    load_adversary(client(1337), "trainer", "sign-flip@1")
     with pytest.raises(NotADevnetError, match="--adversary is only allowed on development networks"):
-        require_devnet(client(1), "--adversary")
+        load_adversary(client(1), "trainer", "sign-flip@1")
 
 
 def test_conflicting_options_are_named() -> None:

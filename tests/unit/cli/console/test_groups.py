@@ -87,8 +87,21 @@ def test_an_option_cannot_be_declared_twice() -> None:
         Commands().command()(command)
 
 
-def test_the_command_lines_import_no_large_library() -> None:
-    large = {"torch", "web3", "numpy", "eth_account", "pydantic", "sklearn"}
-    script = "import sys, hydra_node.cli.main, hydra_validator.cli; print(*sys.modules)"
-    done = subprocess.run(python_command("-c", script), capture_output=True, text=True, timeout=60, check=True)
-    assert large.isdisjoint(done.stdout.split())
+SLOW_LIBRARIES = {"torch", "transformers", "sklearn", "web3"}
+
+
+@pytest.mark.parametrize(
+    ("command", "also_absent"),
+    [
+        ("", {"numpy", "eth_account"}),
+        ("job", {"numpy", "eth_account"}),
+        ("balance", {"numpy", "aiohttp"}),
+        ("job list", {"numpy", "aiohttp"}),
+        ("job create", {"numba", "pyarrow"}),
+        ("stake-and-train", set()),
+    ],
+)
+def test_a_command_imports_no_library_that_it_can_do_without(command: str, also_absent: set[str]) -> None:
+    script = "import sys; from hydra_node.cli.main import app; app(standalone_mode=False); print(*sys.modules)"
+    printed = subprocess.check_output(python_command("-c", script, *command.split(), "--help"), text=True, timeout=60)
+    assert not (SLOW_LIBRARIES | also_absent).intersection(printed.splitlines()[-1].split())

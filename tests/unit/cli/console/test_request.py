@@ -2,12 +2,10 @@
 
 from pathlib import Path
 
-import typer.main
-
-from hydra_node.cli.commands.job import app
 from hydra_node.cli.commands.job_create import job_key
+from tests.unit.cli.commands.test_help import COMMANDS
 
-CREATE = typer.main.get_group(app).commands["create"]
+CREATE = dict(COMMANDS)["hydra-node", "job", "create"]
 
 
 def key(data: Path, *options: str) -> str:

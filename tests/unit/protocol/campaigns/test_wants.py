@@ -2,7 +2,7 @@
 
 import pytest
 
-from hydra_node.cli.console.campaign_notes import note_wants
+from hydra_node.cli.console.campaigns import note_wants
 from hydra_node.cli.console.output import Output
 from hydra_node.datasets.items import Item, item_bytes
 from hydra_node.datasets.readers import ReadOptions

@@ -6,11 +6,7 @@ from pathlib import Path
 from typing import Any, cast
 
 import pytest
-from rich.console import Console
 
-from hydra_node.chain.amounts import HYDRA_TOKEN
-from hydra_node.cli.console.output import Output
-from hydra_node.cli.console.training_screen import TrainingScreen
 from hydra_node.compute.engine import profiler
 from hydra_node.compute.engine.metrics import Metrics
 from hydra_node.compute.engine.model import FlatModel
@@ -94,30 +90,3 @@ def test_full_disk_only_disables_metrics(tmp_path: Path, caplog: pytest.LogCaptu
         for step in (0, 1):
             metrics.write({"step": step, "loss": 0.5})
     assert caplog.text.count("metrics are disabled") == 1
-
-
-def test_screen_shows_progress() -> None:
-    console = Console(force_terminal=True, width=120, record=True, file=open("/dev/null", "w"))  # noqa: PTH123, SIM115
-    with TrainingScreen(Output(False), HYDRA_TOKEN, console) as screen:
-        screen.report("joined", "joined job 2", {"job": 2, "steps": 300, "rate_wei": 10**16})
-        fields = {"step": 9, "loss": 0.25, "share": 40, "samples": 120, "peers": 3, "samples_per_s": 900.0}
-        screen.report("step", "", fields | {"credited": 400})
-    shown = console.export_text()
-    for part in ("joined job 2", "10 of 300", "0.2500", "40 of 120", "4 HYDRA"):
-        assert part in shown
-
-
-def test_progress_is_logged_without_a_terminal(capsys: pytest.CaptureFixture[str]) -> None:
-    with TrainingScreen(Output(False), HYDRA_TOKEN, Console(force_terminal=False)) as screen:
-        screen.report("joined", "", {"steps": 100, "rate_wei": 1})
-        for step in range(5):
-            screen.report("step", "", {"step": step, "loss": 0.5})
-    [line] = capsys.readouterr().out.splitlines()
-    assert line.startswith("step 1 of 100, loss 0.5000")
-
-
-def test_progress_counts_local_steps(capsys: pytest.CaptureFixture[str]) -> None:
-    with TrainingScreen(Output(False), HYDRA_TOKEN, Console(force_terminal=False)) as screen:
-        screen.report("joined", "", {"steps": 4, "local_steps": 25, "rate_wei": 1})
-        screen.report("step", "", {"step": 1})
-    assert capsys.readouterr().out.startswith("step 50 of 100,")

@@ -1,15 +1,26 @@
-"""What `hydra-node campaign` and `hydra-validator score` tell a sponsor about its reference set and its groups."""
+"""What `hydra-node campaign` and `hydra-validator score` share: the choice of models, and advice for the sponsor."""
 
-from __future__ import annotations
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Annotated
 
-from collections.abc import Sequence
+import typer
 
 from hydra_node.chain.amounts import pluralize
 from hydra_node.cli.console.output import Output
 from hydra_node.datasets.items import Item
 from hydra_node.protocol.campaigns.coverage import Coverage, count_reference, distinct
-from hydra_node.protocol.campaigns.policy import ADVISED_REFERENCE, MIN_REFERENCE, InvalidPolicyError, ItemSchema
+from hydra_node.protocol.campaigns.policy import (
+    ADVISED_REFERENCE,
+    MIN_REFERENCE,
+    InvalidPolicyError,
+    ItemSchema,
+    check_roles,
+)
 from hydra_node.protocol.campaigns.wants import Want, is_editable
+from hydra_node.protocol.scoring_models import files
+from hydra_node.protocol.scoring_models.roles import Models
 
 _BLIND_SPOTS = {
     "tabular": (
@@ -21,6 +32,58 @@ _BLIND_SPOTS = {
     "text": ("whether a person or a language model wrote a text", "whether a text or a reply is true"),
     "image": ("whether a photo is the contributor's own, or was generated",),
 }
+_CIVIL = (
+    "Reject English hate speech with Flan-T5-large (3 GB, a second per sentence). It misses some hate, and rejects "
+    "some harmless texts, especially in dialect. A disclaimer defeats it."
+)
+_WANT = (
+    'Group to count and pay more for, such as "Older women: sex=Female,age>65 +50%". Conditions name a column, class, '
+    "brightness, grayscale, words or mentions. The title and the rate are optional. Repeatable."
+)
+
+
+@dataclass(frozen=True, kw_only=True)
+class ScoringOptions:
+    """The options that choose a campaign's pretrained models and wanted groups."""
+
+    encoder: Annotated[
+        str, typer.Option(help="Model that compares items, multilingual, or none. Default: DINOv2 or MiniLM.")
+    ] = ""
+    language_model: Annotated[str, typer.Option(help="Model that finds word salad, or none. Default: distilgpt2.")] = ""
+    civil: Annotated[bool, typer.Option("--civil", help=_CIVIL)] = False
+    want: Annotated[list[str] | None, typer.Option(metavar="GROUP", help=_WANT)] = None
+
+
+def locate_models(
+    schema: ItemSchema, encoder: str, language_model: str, note: Callable[[str], None], *, civil: bool = False
+) -> dict[str, tuple[str, dict[str, Path]]]:
+    """Download the chosen models if necessary, and return the name and the files of each, by role.
+
+    Raises:
+        InvalidPolicyError: The items have a form that no pretrained model reads.
+        UnsupportedModelError: A model does not exist.
+    """
+    chosen = files.choose("picture" if schema.is_picture else schema.modality, encoder, language_model, civil=civil)
+    check_roles(schema, chosen)
+    if encoder == files.MULTILINGUAL and not language_model:
+        note("WARNING: the default --language-model knows English; in other languages it lets most word salad pass")
+    found = {}
+    for role, source in chosen.items():
+        from hydra_node.roles.sponsor.base_model import locate
+
+        folder, origin = locate(source, note)
+        found[role] = origin["model"], files.in_folder(folder)
+    return found
+
+
+def read_located(located: Mapping[str, tuple[str, Mapping[str, Path]]]) -> dict[str, dict[str, bytes]]:
+    """Return the contents of the files that `locate_models` found, by role and name."""
+    return {role: {name: path.read_bytes() for name, path in paths.items()} for role, (_, paths) in located.items()}
+
+
+def load_located(located: Mapping[str, tuple[str, Mapping[str, Path]]], schema: ItemSchema) -> Models:
+    """Build the models that `locate_models` found. Raises UnsupportedModelError."""
+    return Models.load(read_located(located), schema.modality)
 
 
 def note_blind_spots(output: Output, schema: ItemSchema) -> None:

@@ -1,0 +1,24 @@
+"""A block store that is read and written without peers."""
+
+import asyncio
+import contextlib
+import secrets
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+
+from hydra_node.cli.console.node_options import StoreOptions
+from hydra_node.ipfs.kubo.client import IpfsClient
+from hydra_node.ipfs.kubo.server import KuboRpcServer
+
+
+@contextlib.contextmanager
+def offline_ipfs(options: StoreOptions) -> Iterator[IpfsClient]:
+    """Serve the local block store, without peers, from a thread. The caller can block, and Ctrl-C interrupts it."""
+    server = KuboRpcServer(options.block_store(), None, secret=secrets.token_hex(16))
+    with asyncio.Runner() as runner, contextlib.ExitStack() as stack:
+        runner.run(server.start())
+        stack.callback(lambda: runner.run(server.close()))
+        loop = runner.get_loop()
+        stack.enter_context(ThreadPoolExecutor(1)).submit(loop.run_forever)
+        stack.callback(loop.call_soon_threadsafe, loop.stop)
+        yield stack.enter_context(IpfsClient(server.api))
