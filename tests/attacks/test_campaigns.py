@@ -104,7 +104,7 @@ async def test_hidden_provider_records(world: World, outcome: Outcome, monkeypat
         await enter(world.time_warp(contributors=1))
         campaign = await open_campaign(world, sponsor, sealed=True)
         honest = campaign.submitter(host, "honest")
-        await honest.outcome(submission := await honest.submit(campaign.data()))
+        await honest.outcome(submission := await honest.contribute(campaign.data(), wait=False))
         await claim(world, host, "honest")
     outcome(
         "Sybils hide all DHT records", attacker_gain=profit(world, "sponsor"), honest_loss=unpaid(world, submission)
@@ -136,7 +136,9 @@ async def test_dead_cids_and_payloads_for_one_validator(
             campaign.commit(selective, [noise.reveal_args(str(cid)) for cid in cids]),
         )
         honest = campaign.submitter(host, "honest")
-        submission, _ = await asyncio.gather(honest.submit(campaign.data()), campaign.reveal(dead, ahead | partial))
+        submission, _ = await asyncio.gather(
+            honest.contribute(campaign.data(), wait=False), campaign.reveal(dead, ahead | partial)
+        )
         await honest.outcome(submission)
         await claim(world, host, "honest", "dead", "selective")
     for validator in validators:
@@ -165,7 +167,9 @@ async def test_dead_cid_does_not_protect_a_false_result(world: World, outcome: O
         await campaign.sponsor.wait_for_committee(campaign.id)
         (juror,) = await start(world, host, ["juror"], "--stake", "700 HYDRA")
         honest, ahead = campaign.submitter(host, "honest"), await campaign.commit(dead, campaign.dead(1))
-        submission, _ = await asyncio.gather(honest.submit(campaign.data()), campaign.reveal(dead, ahead))
+        submission, _ = await asyncio.gather(
+            honest.contribute(campaign.data(), wait=False), campaign.reveal(dead, ahead)
+        )
         await juror.wait_for("appealed")
         await honest.outcome(submission)
         await claim(world, host, "honest", "dead", "liar")
@@ -191,7 +195,7 @@ async def test_small_stake_gets_no_keys_even_as_a_juror(world: World, outcome: O
         await campaign.sponsor.wait_for_committee(campaign.id)
         await asyncio.to_thread(actions.stake, spy, Role.VALIDATOR, HYDRA)
         honest = campaign.submitter(host, "honest")
-        submission = await honest.submit(campaign.data())
+        submission = await honest.contribute(campaign.data(), wait=False)
         await wait_for_event(spy.history, lambda history: history.find(ResultProposed), "a result", 120)
         vote = (await asyncio.to_thread(actions.appeal, spy, campaign.id, 1)).event(VoteOpened).vote_id
         await asyncio.to_thread(spy.voting.send, "report", vote, b"")

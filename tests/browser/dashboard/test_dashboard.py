@@ -1,4 +1,4 @@
-"""Browser tests: a contributor's reward, a campaign's examples, and accessibility."""
+"""Browser tests: a scored campaign's page, and accessibility."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from playwright.sync_api import Browser, Page, expect, sync_playwright
 
 from hydra_node.chain.wallet.secrets import SecretStore
 from hydra_node.p2p.host import Host
-from hydra_node.roles.contributor.submit import Submitter, prepare
+from hydra_node.roles.contributor.submit import Submitter
 from tests.support.browser import (
     AXE,
     FLAGS,
@@ -23,11 +23,12 @@ from tests.support.browser import (
     require_browser,
     sponsored,
 )
+from tests.support.submissions import prepare
 from tests.support.validator.validators import HYDRA, World, quiet, running_world
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(400)]
 TIMEOUT_MS = 90_000
-PAGES = ("overview", "money")
+PAGES = ("overview",)
 
 
 @dataclass
@@ -73,28 +74,21 @@ async def contribute(scene: Scene) -> int:
     submitter = Submitter(scene.host, world.client("visitor"), secrets, scene.campaign, quiet)
     prepared = prepare(await submitter.policy(), world.folder / "honest.npz", "CC0-1.0")
     async with world.time_warp(contributors=1):
-        return (await submitter.outcome(await submitter.submit(prepared))).amount
+        return (await submitter.outcome(await submitter.contribute(prepared, wait=False))).amount
 
 
 @pytest.mark.smoke
-def test_see_a_reward_and_examples(scene: Scene) -> None:
+def test_see_a_scored_campaign(scene: Scene) -> None:
     assert scene.background.run(contribute(scene), 300) > 900 * HYDRA
     page = scene.open()
     page.on("dialog", lambda _: pytest.fail("a script in a name was run"))
-    page.get_by_role("link", name="Money", exact=True).click()
-    expect(page.locator("#accounts")).to_contain_text("hydra-node claim --wallet visitor", timeout=TIMEOUT_MS)
-
-    page.get_by_role("link", name="Overview", exact=True).click()
     page.locator("#campaigns").get_by_role("link", name=TITLE).click()
     expect(page.locator("#job-model tbody tr", has_text=" of ")).to_have_count(10, timeout=TIMEOUT_MS)  # the classes
-    page.get_by_role("link", name="Examples of").first.click()
-    expect(page.locator("#job-examples img")).to_have_count(24, timeout=TIMEOUT_MS)
-    expect(page.locator("#job-examples")).to_contain_text("of 64.")
-    page.evaluate("Promise.all([...document.images].map((image) => image.decode()))")
+    expect(page.locator("#job-audits tr", has_text="visitor")).to_contain_text("HYDRA")
     page.evaluate(AXE.read_text(encoding="utf-8"))
     for width in (360, 1200):
         page.set_viewport_size({"width": width, "height": 800})
-        page.screenshot(path=SCREENSHOTS / f"examples-{width}.png", full_page=True)
+        page.screenshot(path=SCREENSHOTS / f"campaign-{width}.png", full_page=True)
         assert accessibility_issues(page) == []
 
 
@@ -131,4 +125,4 @@ def test_keyboard_navigation(scene: Scene) -> None:
     for _ in range(3):
         page.keyboard.press("Tab")
     page.keyboard.press("Enter")
-    expect(page.get_by_role("heading", name="Money", exact=True)).to_be_visible()
+    expect(page.get_by_role("heading", name="Submissions", exact=True)).to_be_visible()

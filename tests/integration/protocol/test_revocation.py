@@ -9,8 +9,7 @@ import pytest
 from hydra_node.chain.wallet.secrets import SecretStore
 from hydra_node.p2p.host import Host
 from hydra_node.protocol.campaigns.keyring import KEYS_FOLDER, KeyRing
-from hydra_node.roles.contributor.revocation import forget_submission
-from hydra_node.roles.contributor.submit import Submitter
+from hydra_node.roles.contributor.submit import Submitter, forget_submission
 from tests.support.chain.committee import form_committee
 from tests.support.validator.campaigns import open_campaign
 from tests.support.validator.validators import World, eventually, running_world
@@ -37,7 +36,7 @@ async def test_other_unrevealed_submissions_keep_their_keys_and_data(world: Worl
             submitter = Submitter(
                 node, client, secrets, campaign.id, lambda _kind, _text, fields: events.append(fields)
             )
-            task = asyncio.create_task(submitter.submit(campaign.data(name)))
+            task = asyncio.create_task(submitter.contribute(campaign.data(name), wait=False))
             await eventually(lambda: events or task.done(), "the commitment")
             task.cancel()
             with pytest.raises(asyncio.CancelledError):

@@ -78,7 +78,7 @@ async def test_a_campaign_is_scored_and_paid(world: World) -> None:
         opened = await open_campaign(world, host)
         campaign, files = opened.id, opened.files
         submissions = await asyncio.gather(
-            *(opened.submitter(host, name).submit(opened.data(name)) for name in NAMES[1:3])
+            *(opened.submitter(host, name).contribute(opened.data(name), wait=False) for name in NAMES[1:3])
         )
 
         await honest[0].wait_for("committed")

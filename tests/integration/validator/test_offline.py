@@ -27,11 +27,11 @@ from hydra_node.protocol.jobs import rendezvous
 from hydra_node.protocol.jobs.final_checkpoint import pin_model
 from hydra_node.protocol.jobs.job import load
 from hydra_node.protocol.settlements import ResultUnavailableError
-from hydra_node.roles.contributor.submit import prepare
 from hydra_node.roles.sponsor.funding import Sponsor
 from tests.support.chain.committee import skip_time
 from tests.support.commands import save
 from tests.support.ipfs.server import serving
+from tests.support.submissions import prepare
 from tests.support.validator.audited_job import audited_job
 from tests.support.validator.campaigns import BUDGET, open_campaign
 from tests.support.validator.coalition import coalition
@@ -101,7 +101,7 @@ async def test_a_sealed_campaign_completes_without_its_sponsor_and_contributors(
         held, file = asyncio.Event(), Path(save(world.folder / f"{name}.npz", start, start + 60))
         async with online(world, f"{name}/node") as own:
             submitter = campaign.submitter(own, name, lambda kind, *_: held.set() if kind == "replicated" else None)
-            submission = await submitter.submit(prepare(await submitter.policy(), file, "CC0-1.0"))
+            submission = await submitter.contribute(prepare(await submitter.policy(), file, "CC0-1.0"), wait=False)
             tasks = asyncio.create_task(submitter.outcome(submission)), asyncio.create_task(held.wait())
             await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
             for task in tasks:

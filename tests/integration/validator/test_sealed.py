@@ -25,11 +25,11 @@ from hydra_node.protocol.campaigns.keyring import KeyRing
 from hydra_node.protocol.campaigns.keys import KeyExchange
 from hydra_node.protocol.campaigns.policy import CampaignPolicy, ItemSchema
 from hydra_node.protocol.campaigns.reading import read_items
-from hydra_node.roles.contributor.revocation import forget_submission
-from hydra_node.roles.contributor.submit import Submitter, prepare
+from hydra_node.roles.contributor.submit import Submitter, forget_submission
 from hydra_node.roles.sponsor.funding import Sponsor
 from tests.support.chain.committee import skip_time
 from tests.support.ipfs.datasets import load
+from tests.support.submissions import prepare
 from tests.support.validator.validators import OFFER, TERMS, World, digits_files, eventually, quiet, running_world
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(480)]
@@ -64,7 +64,7 @@ async def test_validators_decrypt_all_items_and_the_sponsor_only_accepted_ones(w
         async with Host.start(world.folder / "honest" / "node", bootstrap=bootstrap) as own:
             secrets = SecretStore(world.folder / "honest" / "secrets")
             submitter = Submitter(own, contributor, secrets, campaign, quiet)
-            submission = await submitter.submit(prepare(policy, files["honest"], "CC0-1.0"))
+            submission = await submitter.contribute(prepare(policy, files["honest"], "CC0-1.0"), wait=False)
             assert (await submitter.outcome(submission)).accepted >= 100
         # The contributor is offline, so the keys must come from the validators.
         # Revoking after the reveal window cannot withhold data that was paid for.

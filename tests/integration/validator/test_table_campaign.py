@@ -13,11 +13,11 @@ import pytest
 from hydra_node.chain.bindings.events import CampaignOpened
 from hydra_node.chain.wallet.secrets import SecretStore
 from hydra_node.p2p.host import Host
-from hydra_node.protocol.campaigns.documents import read_document
-from hydra_node.protocol.campaigns.scores import read_scores
+from hydra_node.protocol.campaigns.documents import download_scores
 from hydra_node.protocol.claims import latest_evidence
-from hydra_node.roles.contributor.submit import Submitter, fetch_policy, prepare
+from hydra_node.roles.contributor.submit import Submitter, fetch_policy
 from tests.support.commands import run_in
+from tests.support.submissions import prepare
 from tests.support.validator.validators import HYDRA, PASSWORD, World, eventually, quiet, running_world
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(480)]
@@ -66,17 +66,17 @@ async def test_a_wanted_category_reaches_the_dataset_and_its_card(world: World, 
         terms += ["--reference", reference, "--want", "Andes: country=Ecuador +100%"]
         creating = tasks.create_task(hydra("campaign", "create", *terms, "--wallet", "sponsor", "--yes"))
         await eventually(is_open, "the campaign to open")
-        policy = await fetch_policy(client, host, client.history, 1)
+        policy = await fetch_policy(client, host, 1)
         assert await wanted_group() == {"group": "Andes (country=Ecuador)", "extra_percent": 100, "reference": 0}
 
         submitter = Submitter(host, client, SecretStore(world.folder / "secrets"), 1, quiet)
-        outcome = await submitter.outcome(await submitter.submit(prepare(policy, rows, "CC0-1.0")))
+        outcome = await submitter.outcome(await submitter.contribute(prepare(policy, rows, "CC0-1.0"), wait=False))
         printed = await creating
         assert "whether a plausible row is true" in printed.partition("is open")[0]
         (cid,) = re.findall(r"dataset (baf\w+)", printed)
         await hydra("dataset", "pull", cid, "--out", out, "--wallet", "sponsor")
         group = await wanted_group()
-        scores = read_scores(await asyncio.to_thread(read_document, host.ipfs, latest_evidence(client.history)[1]))
+        scores = await asyncio.to_thread(download_scores, host.ipfs, latest_evidence(client.history)[1])
 
     table = pq.read_table(out / "train.parquet")
     names = json.loads(table.schema.metadata[b"huggingface"])["info"]["features"]["country"]["names"]

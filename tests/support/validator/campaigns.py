@@ -16,8 +16,10 @@ from hydra_node.ipfs.ipld.unixfs import cid_of
 from hydra_node.p2p.host import Host
 from hydra_node.protocol.campaigns.policy import CampaignPolicy
 from hydra_node.protocol.campaigns.reading import read_items
-from hydra_node.roles.contributor.submit import PreparedSubmission, RevealArgs, Submitter, commitment_of, prepare
+from hydra_node.roles.contributor.commitment import PreparedSubmission, RevealArgs, commitment_of
+from hydra_node.roles.contributor.submit import Submitter
 from hydra_node.roles.sponsor.funding import Sponsor
+from tests.support.submissions import prepare
 from tests.support.validator.digits_campaign import SCHEMA
 from tests.support.validator.validators import HUNG_SECONDS, OFFER, TERMS, World, digits_files, quiet
 
@@ -38,9 +40,9 @@ class Campaign:
     def data(self, name: str = "honest") -> PreparedSubmission:
         return prepare(self.policy, self.files[name], "CC0-1.0")
 
-    def submitter(self, host: Host, name: str, report: Any = quiet, **options: Any) -> Submitter:
+    def submitter(self, host: Host, name: str, report: Any = quiet) -> Submitter:
         secrets = SecretStore(self.world.folder / name / "secrets")
-        return Submitter(host, self.world.client(name), secrets, self.id, report, **options)
+        return Submitter(host, self.world.client(name), secrets, self.id, report)
 
     def dead(self, count: int) -> list[RevealArgs]:
         """Return reveals of CIDs that nobody serves."""

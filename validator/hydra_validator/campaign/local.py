@@ -51,7 +51,7 @@ class DryRun:
     async def fetch(cls, client: ChainClient, swarm: SwarmOptions, campaign: int, report: Report) -> Self:
         """Fetch a campaign's inputs from peers. Raises NoSuchCampaignError, StorageError or UnsupportedModelError."""
         async with swarm.ephemeral_host(client) as host:
-            policy = await fetch_policy(client, host, client.history, campaign)
+            policy = await fetch_policy(client, host, campaign)
             reference = await asyncio.to_thread(published.load_reference, host.ipfs, policy)
             models = await published.fetch_models(host, policy, report)
         return cls(policy.item_schema, reference, models, policy.wants, policy.max_items_each)

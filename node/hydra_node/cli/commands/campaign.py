@@ -37,10 +37,9 @@ from hydra_node.errors import HydraError
 from hydra_node.p2p.host import Host
 from hydra_node.protocol.campaigns.capacity import Capacity, default_max_items
 from hydra_node.protocol.campaigns.coverage import Group, campaign_coverage, count_reference
-from hydra_node.protocol.campaigns.documents import read_document
+from hydra_node.protocol.campaigns.documents import download_scores
 from hydra_node.protocol.campaigns.policy import CampaignPolicy
 from hydra_node.protocol.campaigns.reading import infer_schema, to_items
-from hydra_node.protocol.campaigns.scores import read_scores
 from hydra_node.protocol.campaigns.terms import Offer, check_campaign, default_bond, default_fee, default_window
 from hydra_node.protocol.campaigns.wants import parse_wants
 from hydra_node.protocol.claims import final_result
@@ -265,7 +264,7 @@ async def _fetch_groups(client: ChainClient, host: Host, number: int, output: Ou
     if result is None:
         return ()
     try:
-        return read_scores(await asyncio.to_thread(read_document, host.ipfs, result.evidence_cid)).groups
+        return (await asyncio.to_thread(download_scores, host.ipfs, result.evidence_cid)).groups
     except HydraError as error:
         output.note(f"acceptance by group is unavailable: {error.what}")
         return ()

@@ -23,7 +23,7 @@ from hydra_node.errors import HydraError
 from hydra_node.p2p.host import parse_listen
 from hydra_node.web.dashboard.exports import Exporter
 from hydra_node.web.dashboard.server import Dashboard
-from hydra_node.web.dashboard.watcher import Watcher
+from hydra_node.web.dashboard.view import Watcher
 
 MIN_PASSWORD_LENGTH = 12
 

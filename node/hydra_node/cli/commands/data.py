@@ -23,14 +23,12 @@ from hydra_node.datasets.readers.table import open_table
 from hydra_node.ipfs.blockstore import tags
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.protocol.campaigns.policy import CampaignPolicy
+from hydra_node.protocol.campaigns.reading import to_items
 from hydra_node.protocol.campaigns.scores import submission_bit
-from hydra_node.roles.contributor.revocation import forget_submission
-from hydra_node.roles.contributor.submit import Submitter, prepare_table
+from hydra_node.roles.contributor.commitment import prepare_items
+from hydra_node.roles.contributor.submit import Submitter, forget_submission
 
 CampaignOption = Annotated[int, typer.Option("--campaign", min=1, help="Campaign ID.")]
-_OFFLINE_HINT = (
-    "the bond and reward are lost unless validators can fetch your data; to serve it, run: hydra-node node start"
-)
 ContentArgument = Annotated[str, typer.Argument(help="CID of a dataset, a document or a file.")]
 
 
@@ -56,20 +54,15 @@ def submit(
         async with node.shared(client, campaign) as host:
             submitter = Submitter(host, client, node.secrets(), campaign, output.reporter())
             policy = await submitter.policy()
-            prepared = await asyncio.to_thread(prepare_table, policy, table, licence)
+            found = await asyncio.to_thread(to_items, table, policy.item_schema)
+            prepared = await asyncio.to_thread(prepare_items, policy, found, licence, table.name)
             extracted.close()
             if not await submitter.is_committed(prepared):
                 session.confirm(output, _question(client, campaign, policy, prepared.item_count, licence))
-            submission = await submitter.submit(prepared)
+            submission = await submitter.contribute(prepared, wait=wait)
             if not wait:
                 await asyncio.to_thread(background.hand_over, node, output, submission=submission)
                 return
-            with output.if_interrupted(_OFFLINE_HINT, submission=submission):
-                outcome = await submitter.outcome(submission)
-            if outcome.amount:
-                paid = await submitter.claim()
-                text = f"{client.currency.format(paid)} claimed" if paid else "already claimed"
-                output.event("claimed", text, job=campaign, amount_wei=paid)
             output.event("done", "", submission=submission)
 
     with contextlib.ExitStack() as extracted:

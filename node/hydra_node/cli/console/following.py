@@ -160,7 +160,7 @@ async def find_policy(client: ChainClient, host: Host, number: int) -> CampaignP
     """Return a campaign's policy for display, or None unless a peer provides a valid one within FETCH_TIMEOUT."""
     try:
         async with asyncio.timeout(FETCH_TIMEOUT):
-            return await fetch_policy(client, host, client.history, number)
+            return await fetch_policy(client, host, number)
     except (HydraError, TimeoutError):
         return None
 

@@ -1,88 +1,47 @@
-"""A cache of values that are read from the block store in the background."""
+"""Fetch the two documents that the chain names for a campaign: the sponsor's policy and the validators' scores."""
 
-from __future__ import annotations
-
-import logging
-import math
-import threading
-import time
-from collections.abc import Callable, Hashable
-from concurrent.futures import ThreadPoolExecutor
-from dataclasses import dataclass
-from typing import Any, Generic, TypeVar
-
-from cachetools import LRUCache
-
+from hydra_node.chain.bindings.events import CampaignOpened, JobOpened
+from hydra_node.chain.bindings.structs import CampaignTerms, JobTerms
+from hydra_node.chain.events.store import EventStore
 from hydra_node.errors import HydraError
-from hydra_node.ipfs.ipld.cid import Cid, Codec
-from hydra_node.ipfs.ipld.dag import Node
+from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
-from hydra_node.protocol.campaigns.policy import MAX_POLICY_BYTES
+from hydra_node.protocol.campaigns.policy import MAX_POLICY_BYTES, CampaignPolicy
+from hydra_node.protocol.campaigns.scores import Scores, read_scores
 
 FETCH_TIMEOUT = 10.0
-RETRY_DELAY = 15.0
-"""Delay before retrying a failed fetch."""
-MAX_ENTRIES = 256
-MAX_PENDING = 64
-WORKERS = 4
-T = TypeVar("T")
-log = logging.getLogger(__name__)
+"""Seconds without progress after which a reader that can try again gives up."""
 
 
-@dataclass(frozen=True, slots=True)
-class Loaded(Generic[T]):
-    """A value, or why it is missing. Both are empty during the first attempt."""
-
-    value: T | None = None
-    error: str = ""
+class NoSuchCampaignError(HydraError):
+    """The job ID does not identify a campaign on this chain."""
 
 
-class DocumentCache:
-    """A thread-safe, non-blocking LRU cache that fetches missing values in the background."""
-
-    def __init__(self, ipfs: IpfsClient, max_entries: int = MAX_ENTRIES) -> None:
-        self._ipfs = ipfs
-        self._workers = ThreadPoolExecutor(max_workers=WORKERS, thread_name_prefix="documents")
-        self._lock = threading.Lock()
-        self._cache: LRUCache[Hashable, tuple[Loaded[Any], float]] = LRUCache(max_entries)  # with the time to retry
-        self._pending: set[Hashable] = set()
-
-    def close(self) -> None:
-        """Cancel queued fetches."""
-        self._workers.shutdown(wait=False, cancel_futures=True)
-
-    def get(self, cid: str) -> Node | None:
-        """Return a DAG-CBOR node or a file's bytes. On a cache miss, start a fetch and return None."""
-        return self.load(read_document, cid).value
-
-    def load(self, read: Callable[..., T], *args: Hashable) -> Loaded[T]:
-        """Return the cached result of `read(ipfs, *args)`. On a cache miss, start that call."""
-        key = (read, args)
-        with self._lock:
-            known, retry_at = self._cache.get(key) or (Loaded(), 0.0)
-            # Retries get half of the workers, so that unavailable documents cannot starve new ones.
-            limit = WORKERS // 2 if known.error else MAX_PENDING
-            if retry_at <= time.monotonic() and key not in self._pending and len(self._pending) < limit:
-                self._pending.add(key)
-                self._workers.submit(self._fetch, read, args)
-        return known
-
-    def _fetch(self, read: Callable[..., T], args: tuple[Hashable, ...]) -> None:
-        try:
-            loaded = Loaded(read(self._ipfs, *args))
-        except HydraError as error:
-            loaded = Loaded(error=str(error)[:300])
-        except Exception:
-            log.exception("unexpected failure of %s", read.__name__)
-            loaded = Loaded(error="an unexpected error occurred; see the log")
-        with self._lock:
-            self._cache[read, args] = loaded, time.monotonic() + RETRY_DELAY if loaded.error else math.inf
-            self._pending.remove((read, args))
+def campaign_terms(history: EventStore, campaign: int) -> CampaignTerms:
+    """Return a campaign's limits and bond. Raises NoSuchCampaignError."""
+    opened = history.find(CampaignOpened, job_id=campaign)
+    if not opened:
+        raise NoSuchCampaignError(
+            f"there is no campaign {campaign} on this chain", remedy="see: hydra-node campaign list"
+        )
+    return opened[0].terms
 
 
-def read_document(ipfs: IpfsClient, cid: str) -> Node:
-    """Return a DAG-CBOR node or a file's bytes. Blocking; raises StorageError."""
-    parsed = Cid.parse(cid)
-    if parsed.codec is Codec.DAG_CBOR:
-        return ipfs.get_node(parsed, timeout=FETCH_TIMEOUT)
-    return ipfs.cat(parsed, MAX_POLICY_BYTES, timeout=FETCH_TIMEOUT)
+def policy_source(history: EventStore, campaign: int) -> tuple[CampaignTerms, JobTerms]:
+    """Return the arguments of `download_policy`, which can also key a cache. Raises NoSuchCampaignError."""
+    return campaign_terms(history, campaign), history.find(JobOpened, job_id=campaign)[0].terms
+
+
+def download_policy(
+    ipfs: IpfsClient, terms: CampaignTerms, job: JobTerms, timeout: float | None = FETCH_TIMEOUT
+) -> CampaignPolicy:
+    """Fetch a policy and verify its hash. Blocking; raises StorageError or InvalidPolicyError."""
+    data = ipfs.cat(Cid.parse(job.spec_cid), MAX_POLICY_BYTES, timeout=timeout)
+    policy = CampaignPolicy.from_bytes(data, digest=job.spec_hash)
+    # A submission above the limit on chain could be committed but not revealed, which burns its bond.
+    return policy.model_copy(update={"max_items": min(policy.max_items, terms.max_items)})
+
+
+def download_scores(ipfs: IpfsClient, evidence_cid: str, timeout: float | None = FETCH_TIMEOUT) -> Scores:
+    """Fetch the scores behind a result. Blocking; raises StorageError or InvalidScoresError."""
+    return read_scores(ipfs.get_node(Cid.parse(evidence_cid), timeout=timeout))

@@ -147,7 +147,7 @@ class Sponsor:
         document = await asyncio.to_thread(self.host.ipfs.get_node, report)
         RewardTree.from_document(campaign, document, result.root)
         await asyncio.to_thread(self.host.ipfs.pin, report, max_bytes=MAX_BLOCK_BYTES)
-        policy = await fetch_policy(self.client, self.host, self._history, campaign)
+        policy = await fetch_policy(self.client, self.host, campaign)
         manifest = self._manifest(campaign, policy, read_scores(document))
         get_keys: campaign_manifest.KeyLookup = campaign_manifest.no_keys
         if policy.sealed:

@@ -39,12 +39,12 @@ class Exporter:
         """Return a job's `state` (none, running, failed or ready), with the `error` or the `size` and `metrics`."""
         return self._status if job == self._job and self._status else {"state": "none"}
 
-    def start(self, job: int, *, evaluate: bool) -> None:
-        """Begin an export. With `evaluate`, it needs the dataset too. Raises ExportUnavailableError."""
+    def start(self, job: int) -> None:
+        """Begin an export. Raises ExportUnavailableError."""
         if self._status.get("state") == "running":
             raise ExportUnavailableError(f"the model of job {self._job} is being prepared", remedy="wait for it")
         self._job, self._status = job, {"state": "running"}
-        self._task = asyncio.create_task(self._run(job, evaluate), name="export")
+        self._task = asyncio.create_task(self._run(job), name="export")
 
     def archive(self, job: int) -> Path:
         """Return a job's finished archive. Raises ExportUnavailableError."""
@@ -52,28 +52,23 @@ class Exporter:
             raise ExportUnavailableError(f"the model of job {job} is not prepared", remedy="open the job's page")
         return self._folder / f"hydra-job-{job}.zip"
 
-    async def _run(self, job: int, evaluate: bool) -> None:
+    async def _run(self, job: int) -> None:
         try:
-            self._status = await asyncio.to_thread(self._export, job, evaluate)
+            self._status = await asyncio.to_thread(self._export, job)
         except (HydraError, OSError) as error:
             self._status = {"state": "failed", "error": str(error)[:500]}
         except Exception:
             log.exception("failed to export job %d", job)
             self._status = {"state": "failed", "error": "an unexpected error occurred; see the dashboard's log"}
 
-    def _export(self, job: int, evaluate: bool) -> dict[str, Any]:
+    def _export(self, job: int) -> dict[str, Any]:
         from hydra_node.roles.sponsor import export  # imports torch, which would block the event loop for seconds
 
         trained = asyncio.run(export.find_model(self._client, self._ipfs, job))
         shutil.rmtree(self._folder, ignore_errors=True)
         files = self._folder / f"hydra-job-{job}"
-        metrics: export.Metrics = {}
         self._folder.mkdir(parents=True)
-        if evaluate:
-            metrics = export.write_folder(self._ipfs, trained, files)
-        else:
-            files.mkdir()
-            export.write_weights(self._ipfs, trained, files)
+        metrics = export.write_folder(self._ipfs, trained, files)
         with zipfile.ZipFile(files.with_suffix(".zip"), "w") as archive:
             for path in sorted(files.rglob("*")):
                 archive.write(path, path.relative_to(self._folder))

@@ -1,186 +1,110 @@
-"""The dashboard's HTTP server: static files, server-sent events and downloads."""
+"""The dashboard's routes and its login.
 
-from __future__ import annotations
+The dashboard names local wallets and downloads models, so it needs a secret: a random token in the URL on loopback,
+and a password otherwise. Logging in starts a session that lasts until the process exits.
+"""
 
 import asyncio
-import contextlib
-import re
-from collections.abc import AsyncIterator, Mapping
-from dataclasses import replace
-from importlib.resources import files
+import hmac
+import secrets
+import time
 from pathlib import Path
-from typing import Any, Final
+from typing import Any
 
 import msgspec
 from aiohttp import hdrs, web
+from aiohttp.typedefs import Handler
 
-from hydra_node.errors import HydraError
-from hydra_node.ipfs.http_listener import listen
-from hydra_node.protocol.campaigns.documents import read_document
-from hydra_node.web.dashboard.access_control import AccessControl, add_headers
+from hydra_node.web.dashboard import pages
 from hydra_node.web.dashboard.exports import Exporter
-from hydra_node.web.dashboard.pages import examples, job, money, overview
-from hydra_node.web.dashboard.snapshot import Snapshot
-from hydra_node.web.dashboard.watcher import Watcher
+from hydra_node.web.dashboard.view import Watcher
+from hydra_node.web.server import WebServer
 
-TICK_SECONDS = 1.0
-MAX_STREAMS = 32
-MAX_FORM_BYTES = 4096
-_TYPES: Final = {".html": "text/html", ".css": "text/css", ".js": "text/javascript", ".svg": "image/svg+xml"}
+FAILED_LOGIN_DELAY = 1.0
+_STATIC = Path(__file__).parent / "static"
+_PUBLIC_PATHS = ("/login", "/static/")
+_HEADERS = {
+    "Content-Security-Policy": (
+        "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; "
+        "base-uri 'none'; form-action 'self'; frame-ancestors 'none'; require-trusted-types-for 'script'"
+    ),
+    "Cross-Origin-Opener-Policy": "same-origin",
+    "Cache-Control": "no-store",
+}
 
 
-class PageUnavailableError(HydraError):
-    """The dashboard cannot bind its listen address."""
-
-
-class Dashboard:
-    """The dashboard web application."""
+class Dashboard(WebServer):
+    """The dashboard's web application. Its page asks for the overview or for one job every second."""
 
     def __init__(self, watcher: Watcher, exporter: Exporter, secret: str) -> None:
-        self._exporter = exporter
         self._watcher = watcher
-        self._access = AccessControl(secret)
-        self._files = _static_files()
-        self._streams = 0
+        self._exporter = exporter
+        self._secret = secret.encode()
+        self._session = secrets.token_urlsafe(32)
+        self._next_attempt = 0.0
+        self._rendering = asyncio.Lock()
+        job = "/jobs/{job:[0-9]{1,18}}"
+        routes = [
+            web.get("/login", self._login),
+            web.post("/login", self._login),
+            web.get("/jobs", self._page),
+            web.get(job, self._page),
+            web.post(f"{job}/model", self._export),
+            web.get(f"{job}/model.zip", self._download),
+        ]
+        super().__init__(_STATIC, _HEADERS, routes, self._require_session)
 
-    @contextlib.asynccontextmanager
-    async def running(self, host: str, port: int) -> AsyncIterator[int]:
-        """Serve for the duration of the context and yield the bound port. Raises PageUnavailableError."""
-        runner = web.AppRunner(self._application(), access_log=None, shutdown_timeout=0.5, handler_cancellation=True)
-        await runner.setup()
-        try:
-            try:
-                listener = await listen(runner, host, port)
-            except OSError as error:
-                raise PageUnavailableError(
-                    f"cannot serve the dashboard at {host}:{port} ({error.strerror})", remedy="choose another --web"
-                ) from None
-            with contextlib.closing(listener):
-                yield listener.sockets[0].getsockname()[1]
-        finally:
-            await runner.cleanup()
+    async def _page(self, request: web.Request) -> web.StreamResponse:
+        async with self._rendering:
+            data = await asyncio.to_thread(self._render, request.match_info.get("job", ""))
+        return web.Response(body=msgspec.json.encode(data), content_type="application/json")
 
-    def _application(self) -> web.Application:
-        app = web.Application(client_max_size=MAX_FORM_BYTES, middlewares=[self._access.check, _handle_errors])
-        app.on_response_prepare.append(add_headers)
-        app.add_routes(
-            [
-                web.get("/", self._index),
-                web.get("/login", self._login_page),
-                web.post("/login", self._login),
-                web.get("/static/{name:.+}", self._static),
-                web.get("/events", self._events),
-                web.post("/jobs/{job:[0-9]{1,18}}/model", self._export),
-                web.get("/jobs/{job:[0-9]{1,18}}/model.zip", self._download),
-                web.get("/examples/{submission:[0-9]{1,30}}/{item:[0-9]{1,6}}.png", self._thumbnail),
-            ]
-        )
-        return app
-
-    # Static files and login
-
-    async def _index(self, _request: web.Request) -> web.StreamResponse:
-        return self._file("index.html")
-
-    async def _static(self, request: web.Request) -> web.StreamResponse:
-        return self._file(request.match_info["name"])
-
-    def _file(self, name: str) -> web.Response:
-        """Serve a preloaded file, so that request paths never reach the file system."""
-        if name not in self._files:
-            raise web.HTTPNotFound(text="Page not found.")
-        return web.Response(body=self._files[name], content_type=_TYPES[Path(name).suffix], charset="utf-8")
-
-    async def _login_page(self, request: web.Request) -> web.StreamResponse:
-        if secret := request.query.get("secret"):
-            await self._access.login(request, secret)
-        return self._file("login.html")
-
-    async def _login(self, request: web.Request) -> web.StreamResponse:
-        await self._access.login(request, str((await request.post()).get("password", "")))
-
-    # Live data
-
-    async def _events(self, request: web.Request) -> web.StreamResponse:
-        """Stream each page's data whenever it changes, as a server-sent event named after the page."""
-        number, submission = _number(request, "job"), _number(request, "submission")
-        if self._streams >= MAX_STREAMS:
-            raise web.HTTPServiceUnavailable(text="Too many pages are open.")
-        response = web.StreamResponse(headers={hdrs.CONTENT_TYPE: "text/event-stream"})
-        await response.prepare(request)
-        sent: dict[str, bytes] = {}
-        self._streams += 1
-        try:
-            while True:
-                shown = await self._render(number, submission)
-                for name, data in shown.items():
-                    if sent.get(name) != data:
-                        await response.write(b"event: %s\ndata: %s\n\n" % (name.encode(), data))
-                sent |= shown
-                # These two events share the status line, so each must be resent after the other.
-                sent.pop("chain" if "trouble" in shown else "trouble", None)
-                await asyncio.sleep(TICK_SECONDS)
-        except ConnectionResetError:
-            return response
-        finally:
-            self._streams -= 1
-
-    async def _render(self, number: int, submission: int) -> Mapping[str, bytes]:
-        try:
-            snapshot = await self._watcher.poll()
-            return await asyncio.to_thread(self._encode, snapshot, number, submission)
-        except HydraError as error:
-            return {"trouble": msgspec.json.encode({"text": str(error)})}
-
-    def _encode(self, snapshot: Snapshot, number: int, submission: int) -> dict[str, bytes]:
-        pages: dict[str, Any] = {"chain": {"id": snapshot.chain_id, "now": snapshot.now, "currency": snapshot.currency}}
-        if number:
-            load = snapshot.load  # the viewed job's own cache, which other jobs' documents do not delay
-            snapshot = replace(snapshot, document=lambda cid: load(read_document, cid).value)
-            pages["job"] = (found := job.page(snapshot, number)) and found | {"export": self._exporter.status(number)}
-            pages["examples"] = examples.page(snapshot, submission)
-        else:
-            pages["overview"] = overview.page(replace(snapshot, load=snapshot.load_listed))
-            pages["money"] = money.page(snapshot)
-        return {name: msgspec.json.encode(page) for name, page in pages.items()}
-
-    # Models and examples
+    def _render(self, job: str) -> dict[str, Any]:
+        view = self._watcher.poll(overview=not job)
+        chain = {"id": view.chain_id, "now": view.now, "currency": view.currency}
+        if not job:
+            return {"chain": chain, "page": pages.overview(view)}
+        page = pages.job_page(view, int(job))
+        if page is not None:
+            page["export"] = self._exporter.status(int(job))
+        return {"chain": chain, "page": page}
 
     async def _export(self, request: web.Request) -> web.StreamResponse:
-        self._exporter.start(int(request.match_info["job"]), evaluate="evaluate" in request.query)
+        self._exporter.start(int(request.match_info["job"]))
         return web.json_response({})
 
     async def _download(self, request: web.Request) -> web.StreamResponse:
         path = self._exporter.archive(int(request.match_info["job"]))
         return web.FileResponse(path, headers={hdrs.CONTENT_DISPOSITION: f'attachment; filename="{path.name}"'})
 
-    async def _thumbnail(self, request: web.Request) -> web.StreamResponse:
-        snapshot, item = await self._watcher.poll(), int(request.match_info["item"])
-        found = await asyncio.to_thread(examples.preview, snapshot, int(request.match_info["submission"]))
-        example = (found.examples.value or {}).get(item) if found else None
-        if example is None or not example.image:
-            raise web.HTTPNotFound(text="Image not found.")
-        return web.Response(body=example.image, content_type="image/png")
+    @web.middleware
+    async def _require_session(self, request: web.Request, handler: Handler) -> web.StreamResponse:
+        if request.method != hdrs.METH_GET and hdrs.ORIGIN not in request.headers:
+            raise web.HTTPForbidden(text="Cross-origin request rejected.")
+        cookie = request.cookies.get(_cookie_name(request), "")
+        if request.path.startswith(_PUBLIC_PATHS) or hmac.compare_digest(cookie.encode(), self._session.encode()):
+            return await handler(request)
+        if request.path == "/":
+            raise web.HTTPSeeOther("/login")
+        raise web.HTTPUnauthorized(text="Not logged in. Open the URL printed by hydra-node dashboard.")
+
+    async def _login(self, request: web.Request) -> web.StreamResponse:
+        """Show the form, or check a secret. After a wrong one, all attempts are refused for a moment."""
+        form = await request.post()
+        given = request.query.get("secret") or str(form.get("password", ""))
+        if not given:
+            return web.FileResponse(_STATIC / "login.html")
+        if time.monotonic() < self._next_attempt:
+            raise web.HTTPTooManyRequests(text="Too many failed logins. Try again.", headers={hdrs.RETRY_AFTER: "1"})
+        if not hmac.compare_digest(given.encode(), self._secret):
+            self._next_attempt = time.monotonic() + FAILED_LOGIN_DELAY
+            raise web.HTTPSeeOther("/login?wrong")
+        response = web.HTTPSeeOther("/")
+        response.set_cookie(_cookie_name(request), self._session, httponly=True, samesite="Lax", path="/")
+        raise response
 
 
-def _number(request: web.Request, name: str) -> int:
-    """Return a query parameter that is an ID, or 0."""
-    given = request.query.get(name, "")
-    return int(given) if re.fullmatch("[0-9]{1,30}", given) else 0
-
-
-@web.middleware
-async def _handle_errors(request: web.Request, handler: Any) -> web.StreamResponse:
-    """Convert a HydraError to a 400 response whose message the page can display."""
-    try:
-        response: web.StreamResponse = await handler(request)
-    except HydraError as error:
-        raise web.HTTPBadRequest(text=str(error)) from None
-    return response
-
-
-def _static_files() -> dict[str, bytes]:
-    folder = files("hydra_node.web.dashboard") / "static"
-    entries = {entry.name: entry for entry in folder.iterdir()}
-    entries |= {f"vendor/{entry.name}": entry for entry in (folder / "vendor").iterdir()}
-    return {name: entry.read_bytes() for name, entry in entries.items() if Path(name).suffix in _TYPES}
+def _cookie_name(request: web.Request) -> str:
+    """Return a per-port cookie name. Browsers share cookies across ports, so dashboards would log each other out."""
+    port = request.host.rpartition(":")[2]
+    return f"hydra-{port if port.isdecimal() else 80}"

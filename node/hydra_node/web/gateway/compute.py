@@ -27,7 +27,7 @@ from hydra_node.web.gateway.download import Download, check_fits, prepare_downlo
 from hydra_node.web.gateway.ledger import BrowserId, Ledger, LedgerState, ledger_path, saved_jobs
 from hydra_node.web.gateway.payouts import read_transfers
 from hydra_node.web.gateway.pool import Assignment, Browser, BrowserPool
-from hydra_node.web.gateway.server import client_subnet
+from hydra_node.web.server import client_subnet
 
 MAX_BROWSERS = 256
 MAX_PER_SUBNET = 64

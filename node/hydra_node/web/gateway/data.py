@@ -23,8 +23,8 @@ from hydra_node.datasets.features import encoded_columns
 from hydra_node.protocol.campaigns.coverage import campaign_coverage
 from hydra_node.protocol.campaigns.policy import MIN_ITEMS, CampaignPolicy
 from hydra_node.web.gateway.budget import SHARE, RelayRefusedError
-from hydra_node.web.gateway.relayer import Draft, Relayer
-from hydra_node.web.gateway.server import IDLE_SECONDS, client_subnet
+from hydra_node.web.gateway.relayer import Relayer, Upload
+from hydra_node.web.server import IDLE_SECONDS, client_subnet
 
 MAX_UPLOAD_BYTES = 8 * 2**20
 MAX_BUFFERED_BYTES = 128 * 2**20
@@ -57,7 +57,7 @@ class DataApi:
 
     def __init__(self, relayer: Relayer) -> None:
         self._relayer = relayer
-        self._drafts = TTLCache[str, Draft](MAX_BUFFERED_BYTES, DRAFT_SECONDS, getsizeof=_footprint)
+        self._drafts = TTLCache[str, Upload](MAX_BUFFERED_BYTES, DRAFT_SECONDS, getsizeof=_footprint)
         self._requests: Counter[str] = Counter()
         self._buffered: Counter[str] = Counter()
         self._workers = asyncio.Semaphore(MAX_WORKERS)
@@ -133,7 +133,7 @@ class DataApi:
         self._hold(draft)
         return web.json_response({"id": draft.submission.id, **draft.authorization["message"]})
 
-    def _hold(self, draft: Draft) -> None:
+    def _hold(self, draft: Upload) -> None:
         """Keep an upload until it is signed. It replaces its subnet's oldest, but never another subnet's."""
         subnet, used = draft.submission.subnet, Counter[str]()
         for key in [key for key, each in self._drafts.items() if each.submission.subnet == subnet][
@@ -207,7 +207,7 @@ def _fits(used: Counter[str], subnet: str, size: int) -> bool:
     return SHARE * (used[subnet] + size) <= MAX_BUFFERED_BYTES - (used.total() - used[subnet])
 
 
-def _footprint(draft: Draft) -> int:
+def _footprint(draft: Upload) -> int:
     """Estimate a draft's memory in bytes, including its fixed part."""
     return len(draft.payload) + 8192
 

@@ -17,10 +17,13 @@ from PIL import Image
 
 from hydra_node.datasets import items
 from hydra_node.datasets.errors import MalformedSubmissionError
+from hydra_node.ipfs.blockstore.store import BlockStore
+from hydra_node.ipfs.errors import StorageError
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
-from hydra_node.protocol.campaigns.documents import FETCH_TIMEOUT, DocumentCache
+from hydra_node.protocol.campaigns.documents import FETCH_TIMEOUT
 from hydra_node.protocol.campaigns.policy import CampaignPolicy
+from hydra_node.web.cache import DocumentCache
 
 MAX_EXAMPLES = 12
 MAX_REFERENCE_BYTES = 64 << 20
@@ -29,14 +32,14 @@ THUMBNAIL_SIDE = 192
 _log = logging.getLogger(__name__)
 
 
-class Example(NamedTuple):
+class Thumbnail(NamedTuple):
     """A small JPEG file and the index of its class."""
 
     label: int
     image: bytes
 
 
-def examples_of(cache: DocumentCache, policy: CampaignPolicy) -> list[Example]:
+def examples_of(cache: DocumentCache, store: BlockStore, policy: CampaignPolicy) -> list[Thumbnail]:
     """Return a campaign's example photos, which are fetched in the background. Until then there are none.
 
     A sealed campaign never has any: its reference is likely to be as sensitive as the data that it collects.
@@ -44,10 +47,26 @@ def examples_of(cache: DocumentCache, policy: CampaignPolicy) -> list[Example]:
     schema = policy.item_schema
     if policy.sealed or not schema.is_picture or schema.dtype != "u1":
         return []
-    return cache.load(_read, policy.reference, items.Schema.of(schema)).value or []
+    return cache.load(_read_and_discard, store, policy.reference, items.Schema.of(schema)).value or []
 
 
-def _read(ipfs: IpfsClient, reference: str, schema: items.Schema) -> list[Example]:
+def _read_and_discard(ipfs: IpfsClient, store: BlockStore, reference: str, schema: items.Schema) -> list[Thumbnail]:
+    """Leave no reference on disk, because anybody can open campaigns and no budget covers them."""
+    cid = Cid.parse(reference)
+    was_stored = store.has(cid)
+    try:
+        return _read(ipfs, reference, schema)
+    except StorageError as error:
+        if not store.has(cid):
+            raise  # nothing has arrived, so a retry is cheap
+        _log.warning("no examples from the reference %s: %s", reference, error)
+        return []
+    finally:
+        if not was_stored and store.has(cid) and cid not in store.pins():
+            store.discard(cid)
+
+
+def _read(ipfs: IpfsClient, reference: str, schema: items.Schema) -> list[Thumbnail]:
     data = ipfs.cat(Cid.parse(reference), MAX_REFERENCE_BYTES, timeout=FETCH_TIMEOUT)
     try:
         payload = items.unpack(data, schema=schema)
@@ -59,7 +78,7 @@ def _read(ipfs: IpfsClient, reference: str, schema: items.Schema) -> list[Exampl
         classes[item.label].append(item)
     in_turns = chain.from_iterable(zip_longest(*(each[:MAX_EXAMPLES] for each in classes.values())))
     chosen = [item for item in in_turns if item is not None][:MAX_EXAMPLES]
-    return [Example(item.label, _thumbnail(item, schema)) for item in chosen]
+    return [Thumbnail(item.label, _thumbnail(item, schema)) for item in chosen]
 
 
 def _thumbnail(item: items.Item, schema: items.Schema) -> bytes:

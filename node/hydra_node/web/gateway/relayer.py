@@ -11,15 +11,17 @@ import contextlib
 import logging
 import secrets
 import threading
+from collections import defaultdict
 from collections.abc import AsyncIterator, Callable, Collection, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import asdict, dataclass, replace
+from enum import StrEnum, auto
 from functools import partial
-from typing import Any, Literal
+from typing import Any, Self
 
 from hydra_node.chain.abi.reverts import RevertedError, TokenRefusedError
 from hydra_node.chain.bindings.events import BondSettled, CampaignOpened, Committed, Revealed, Revoked
-from hydra_node.chain.bindings.structs import CampaignTerms
+from hydra_node.chain.bindings.structs import CampaignTerms, JobTerms
 from hydra_node.chain.contracts import actions, lifecycle
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.deployment import chain_name
@@ -37,15 +39,21 @@ from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.p2p.host import Host
 from hydra_node.p2p.tasks import TaskOwner
-from hydra_node.protocol.campaigns.documents import FETCH_TIMEOUT, DocumentCache
+from hydra_node.protocol.campaigns.documents import FETCH_TIMEOUT, campaign_terms, download_policy, policy_source
 from hydra_node.protocol.campaigns.keyring import KEYS_FOLDER, KeyRecord, KeyRing
-from hydra_node.protocol.campaigns.policy import MAX_POLICY_BYTES, CampaignPolicy
+from hydra_node.protocol.campaigns.policy import CampaignPolicy
 from hydra_node.protocol.campaigns.scores import Scores, read_scores
 from hydra_node.protocol.claims import final_result
-from hydra_node.roles.contributor.submit import commit_authorization, commitment_of, prepare_items
+from hydra_node.roles.contributor.commitment import (
+    Opening,
+    commit_authorization,
+    new_opening,
+    prepare_items,
+)
+from hydra_node.web.cache import DocumentCache
 from hydra_node.web.gateway import permits
 from hydra_node.web.gateway.budget import DAY_SECONDS, Charge, Cost, RelayRefusedError, admit
-from hydra_node.web.gateway.examples import Example, examples_of
+from hydra_node.web.gateway.examples import Thumbnail, examples_of
 
 log = logging.getLogger(__name__)
 
@@ -63,11 +71,22 @@ COMMIT_GAS = 400_000
 SUBMISSION_GAS = 900_000
 """Approval, commitment, reveal, claim, permit, transfer and the bond's return."""
 
-Stage = Literal["queued", "failed", "committed", "missed", "revoked", "revealed", "unscored", "scored"]
+
+class RelayStage(StrEnum):
+    """How far a relayed submission has come. It normally passes through the first four stages."""
+
+    QUEUED = auto()
+    COMMITTED = auto()
+    REVEALED = auto()
+    SCORED = auto()
+    FAILED = auto()  # it was never committed
+    MISSED = auto()  # it was never revealed
+    REVOKED = auto()
+    UNSCORED = auto()  # the campaign ended without a result
 
 
 @dataclass(frozen=True, slots=True)
-class Submission:
+class Relayed(Opening):
     """A relayed submission. Its `id` is secret. `size` is in bytes; `max_fee` and `gas` are in wei.
 
     With a `payout` address, `permit` lets the gateway forward the tokens of `account`.
@@ -79,13 +98,6 @@ class Submission:
     payout: str
     subnet: str
     size: int
-    items_root: bytes
-    item_count: int
-    cid: str
-    licence_hash: bytes
-    consent_hash: bytes
-    salt: bytes
-    commitment: bytes
     sealed: int
     created_at: int
     max_fee: int = 0
@@ -95,13 +107,23 @@ class Submission:
 
 
 @dataclass(frozen=True, slots=True)
-class Draft:
+class Upload:
     """An upload that awaits the contributor's signature of `authorization`."""
 
-    submission: Submission
+    submission: Relayed
     payload: bytes
     keys: sealing.Keys | None
     authorization: dict[str, Any]
+
+
+@dataclass
+class _Progress:
+    """What this process has done for a submission. After a restart, these steps are harmlessly repeated."""
+
+    error: str = ""
+    published: bool = False
+    paid: bool = False
+    pay_again_at: int = 0
 
 
 class Relayer:
@@ -120,16 +142,13 @@ class Relayer:
         name = f"{chain_name(client.rpc)}-{client.deployment.fingerprint}"
         self._store = SecretStore(host.directory / "relayed" / name)
         self._ring = KeyRing(SecretStore(host.directory / KEYS_FOLDER))
-        stored: dict[str, dict[str, Any]] = self._store.pending()
-        self.submissions = {key: Submission(**record) for key, record in stored.items()}
-        self._documents = DocumentCache(host.ipfs)
+        self.submissions: dict[str, Relayed] = {}
+        self._policies = DocumentCache(host.ipfs)
         self._results = DocumentCache(host.ipfs)  # apart, so that strangers' unavailable policies delay no pay
         self._references = DocumentCache(host.ipfs)  # apart, because they are large
         self._admission = threading.Lock()
-        self._failures: dict[str, str] = {}
-        self._published: set[str] = set()
-        self._paid: set[str] = set()
-        self._pay_again_at: dict[str, int] = {}
+        self._progress = defaultdict[str, _Progress](_Progress)
+        self._terms = partial(campaign_terms, client.history)
         self.now = 0
         self.permit_domain: permits.Domain | None = None
 
@@ -142,27 +161,30 @@ class Relayer:
         # Opening burns a share of the reward, so hiding another campaign is not cheap.
         rewards = {each: lifecycle.job_state(self._history, each).reward for each in numbers if self._is_open(each)}
         for number in sorted(rewards, key=lambda each: (rewards[each], each), reverse=True)[:MAX_CAMPAIGNS]:
-            terms = lifecycle.opening(self._history, number).terms
-            if policy := self._documents.load(_read_policy, terms.spec_cid, terms.spec_hash).value:
-                limit = min(policy.max_items, self._terms(number).max_items)
-                found[number] = policy.model_copy(update={"max_items": limit})
+            policy = self._policies.load(_read_policy, *policy_source(self._history, number)).value
+            if policy:
+                found[number] = policy
         return found
 
-    def examples(self, policy: CampaignPolicy) -> list[Example]:
+    def examples(self, policy: CampaignPolicy) -> list[Thumbnail]:
         """Return the photos that the page may show for a campaign, once they have been fetched."""
-        return examples_of(self._references, policy)
+        return examples_of(self._references, self._host.store, policy)
 
     def commit_end(self, campaign: int) -> int:
         """Return the chain time at which a campaign's commit window closes."""
         return lifecycle.job_state(self._history, campaign).work_end - self._terms(campaign).reveal_seconds
 
-    def status(self, submission: Submission) -> dict[str, Any]:
+    def status(self, submission: Relayed) -> dict[str, Any]:
         """Return a submission's stage and, once it is scored, each item's score or reason and the pay."""
-        stage, job = self._stage(submission), lifecycle.job_state(self._history, submission.campaign)
-        status = {"stage": stage, "error": self._failures.get(submission.id, ""), "seconds": job.work_end - self.now}
-        if stage == "scored" and (result := self._result(submission.campaign)):
-            scores, number = result[0], self._number(submission)
-            entry, names = scores.of(number), dict(enumerate(scores.reasons))
+        stage = self._stage(submission)
+        progress = self._progress[submission.id]
+        seconds = lifecycle.job_state(self._history, submission.campaign).work_end - self.now
+        status = {"stage": stage, "error": progress.error, "seconds": seconds}
+        result = self._result(submission.campaign)
+        if stage is RelayStage.SCORED and result:
+            scores, _ = result
+            entry = scores.of(self._number(submission))
+            names = dict(enumerate(scores.reasons))
             status |= {
                 "fault": entry.fault,
                 "scores": list(entry.buckets),
@@ -170,13 +192,9 @@ class Relayer:
                 "groups": [group._asdict() for group in scores.groups],
                 "amount_wei": str(entry.amount),
                 "currency": asdict(self.client.currency),
-                "paid": submission.id in self._paid,
+                "paid": progress.paid,
             }
         return status
-
-    def _terms(self, campaign: int) -> CampaignTerms:
-        terms: CampaignTerms = self._history.find(CampaignOpened, job_id=campaign)[0].terms
-        return terms
 
     def _is_open(self, campaign: int) -> bool:
         job = lifecycle.job_state(self._history, campaign)
@@ -184,7 +202,7 @@ class Relayer:
         is_allowed = not self._allowed or campaign in self._allowed
         return is_active and is_allowed and self.now + CLOSING_SECONDS < self.commit_end(campaign)
 
-    def _commit_event(self, each: Submission) -> Committed | None:
+    def _commit_event(self, each: Relayed) -> Committed | None:
         # Anyone may send the signed commitment first, or copy it under another name.
         events = self._history.find(
             Committed, job_id=each.campaign, contributor=each.account, commitment=each.commitment
@@ -192,25 +210,25 @@ class Relayer:
         # The contributor can also commit a decoy, which must not hide the one that holds the gateway's bond.
         return min(events, key=lambda event: event.payer != self.client.address, default=None)
 
-    def _number(self, submission: Submission) -> int:
+    def _number(self, submission: Relayed) -> int:
         event = self._commit_event(submission)
         return event.submission_id if event else 0
 
-    def _events(self, kind: type[E], submission: Submission) -> list[E]:
+    def _events(self, kind: type[E], submission: Relayed) -> list[E]:
         return self._history.find(kind, job_id=submission.campaign, submission_id=self._number(submission))
 
-    def _stage(self, submission: Submission) -> Stage:
+    def _stage(self, submission: Relayed) -> RelayStage:
         job = lifecycle.job_state(self._history, submission.campaign)
         if not self._number(submission):
             is_late = job.ended_at or self.now >= self.commit_end(submission.campaign)
-            return "failed" if is_late or submission.id in self._failures else "queued"
+            return RelayStage.FAILED if is_late or self._progress[submission.id].error else RelayStage.QUEUED
         if any(event.timestamp < job.work_end for event in self._events(Revoked, submission)):
-            return "revoked"
+            return RelayStage.REVOKED
         if not self._events(Revealed, submission):
-            return "committed" if self.now < job.work_end else "missed"
+            return RelayStage.COMMITTED if self.now < job.work_end else RelayStage.MISSED
         if final_result(self._history, submission.campaign):
-            return "scored"
-        return "unscored" if job.ended_at else "revealed"
+            return RelayStage.SCORED
+        return RelayStage.UNSCORED if job.ended_at else RelayStage.REVEALED
 
     def _result(self, campaign: int) -> tuple[Scores, RewardTree | None] | None:
         result = final_result(self._history, campaign)
@@ -220,25 +238,35 @@ class Relayer:
 
     def draft(
         self, campaign: int, found: Sequence[items.Item], licence: str, *, account: str, payout: str, subnet: str
-    ) -> Draft:
+    ) -> Upload:
         """Validate and pack an upload, without storing anything. Raises HydraError with the reason for a refusal."""
-        if (policy := self.open_campaigns().get(campaign)) is None:
+        policy = self.open_campaigns().get(campaign)
+        if policy is None:
             raise RelayRefusedError(f"campaign {campaign} is not accepting data through this gateway")
         if payout and self.permit_domain is None:
             raise RelayRefusedError(
                 f"pay in {self.client.currency.symbol} cannot be forwarded to a payout address",
                 remedy="connect a wallet, or clear the payout address to be paid to this browser's key",
             )
-        prepared, salt = prepare_items(policy, found, licence, "the submission"), SecretStore.new_salt()
+        prepared = prepare_items(policy, found, licence, "the submission")
         keys = sealing.Keys.new() if policy.sealed else None
-        payload = sealing.seal(items.Schema.of(policy.item_schema), found, keys) if keys else prepared.payload
-        revealed = prepared.reveal_args(str(unixfs.cid_of(payload)))
-        commitment = commitment_of(self.client, campaign, account, revealed, salt)
-        origin = (secrets.token_hex(16), campaign, account, payout, subnet, len(payload))
-        submission = self._admit(Submission(*origin, *revealed, salt, commitment, int(policy.sealed), self.now))
-        return Draft(submission, payload, keys, commit_authorization(self.client, campaign, account, commitment))
+        payload = prepared.encrypt(keys) if keys else prepared.payload
+        opening = new_opening(self.client, campaign, account, prepared.reveal_args(str(unixfs.cid_of(payload))))
+        submission = Relayed(
+            **asdict(opening),
+            id=secrets.token_hex(16),
+            campaign=campaign,
+            account=account,
+            payout=payout,
+            subnet=subnet,
+            size=len(payload),
+            sealed=int(policy.sealed),
+            created_at=self.now,
+        )
+        authorization = commit_authorization(self.client, campaign, account, opening.commitment)
+        return Upload(self._admit(submission), payload, keys, authorization)
 
-    def accept(self, draft: Draft, signature: bytes, permit: bytes) -> None:
+    def accept(self, draft: Upload, signature: bytes, permit: bytes) -> None:
         """Store a signed draft durably, which commits the gateway to complete it. Raises RelayRefusedError."""
         new = replace(draft.submission, signature=signature, permit=permit, created_at=self.now)
         if recover_typed_data_signer(draft.authorization, signature) != new.account:
@@ -263,17 +291,17 @@ class Relayer:
         assert self.permit_domain is not None, "`draft` refuses payout addresses otherwise"
         return permits.permit_message(self.permit_domain, owner, self.client.address)
 
-    def _admit(self, new: Submission) -> Submission:
+    def _admit(self, new: Relayed) -> Relayed:
         """Return the submission with its costs, or raise RelayRefusedError."""
         client, stages = self.client, [(each, self._stage(each)) for each in self.submissions.values()]
         if not self._is_open(new.campaign):
             raise RelayRefusedError(f"campaign {new.campaign} has closed")
         for each, stage in stages:
-            if (each.campaign, each.items_root) == (new.campaign, new.items_root) and stage != "failed":
+            if (each.campaign, each.items_root) == (new.campaign, new.items_root) and stage is not RelayStage.FAILED:
                 raise RelayRefusedError("these items have already been submitted")
-            if each.account == new.account and stage == "queued":  # both signatures would have the same nonce
+            if each.account == new.account and stage is RelayStage.QUEUED:  # both signatures would have the same nonce
                 raise RelayRefusedError("your last submission is still being sent", remedy="try again in a moment")
-        queued = [each for each, stage in stages if stage == "queued"]
+        queued = [each for each, stage in stages if stage is RelayStage.QUEUED]
         terms, number = self._terms(new.campaign), client.submissions.submission_count(new.campaign) + 1
         number += sum(each.campaign == new.campaign for each in queued)
         if number > terms.max_submissions:
@@ -283,33 +311,39 @@ class Relayer:
         )
         new = replace(new, max_fee=fee, gas=SUBMISSION_GAS * market_fees(client.rpc).limit)
         admit(self._budget, [self._charge(each) for each, _ in stages], self._charge(new))
-        unfinished = [each for each, stage in stages if stage in ("queued", "committed", "revealed")]
+        needs_gas = (RelayStage.QUEUED, RelayStage.COMMITTED, RelayStage.REVEALED)
+        unfinished = [each for each, stage in stages if stage in needs_gas]
         ether = client.rpc.balance_of(client.address)
         tokens = client.token.balance_of(client.address)
         if tokens < self._deposits([*queued, new]) or ether < sum(each.gas for each in (*unfinished, new)):
             raise RelayRefusedError("the gateway's wallet is short of tokens or ether", remedy="tell its operator")
         return new
 
-    def _deposits(self, submissions: Sequence[Submission]) -> int:
+    def _deposits(self, submissions: Sequence[Relayed]) -> int:
         return sum(each.max_fee + self._terms(each.campaign).bond for each in submissions)
 
-    def _charge(self, each: Submission) -> Charge:
-        event, settled = self._commit_event(each), self._events(BondSettled, each)
-        recent, fee = self.now < each.created_at + DAY_SECONDS, event.fee if event else each.max_fee
+    def _charge(self, each: Relayed) -> Charge:
+        event = self._commit_event(each)
+        settled = self._events(BondSettled, each)
+        recent = self.now < each.created_at + DAY_SECONDS
         if settled:  # a burned bond is a cost of the day on which it is burned
             holds_bond = not settled[0].returned and self.now < settled[0].timestamp + DAY_SECONDS
         else:
             holds_bond = recent or event is not None
-        tokens = recent * fee + holds_bond * self._terms(each.campaign).bond
-        return Charge(each.subnet, each.account, Cost(tokens, recent * each.gas, each.size), recent)
+        bond = self._terms(each.campaign).bond if holds_bond else 0
+        fee = event.fee if event else each.max_fee
+        cost = Cost(fee + bond, each.gas, each.size) if recent else Cost(bond, 0, each.size)
+        return Charge(each.subnet, each.account, cost, recent)
 
     # Transactions
 
     @contextlib.asynccontextmanager
-    async def running(self) -> AsyncIterator[Relayer]:
+    async def running(self) -> AsyncIterator[Self]:
         """Follow the chain and advance every submission for the duration of the context."""
         tasks = TaskOwner()
         try:
+            stored: dict[str, dict[str, Any]] = await asyncio.to_thread(self._store.pending)
+            self.submissions = {key: Relayed(**record) for key, record in stored.items()}
             self.permit_domain = await asyncio.to_thread(permits.find_domain, self.client)
             if self.permit_domain is None:
                 log.warning("the token accepts no permits, so pay for data cannot be forwarded to payout addresses")
@@ -318,7 +352,7 @@ class Relayer:
             yield self
         finally:
             await tasks.close()
-            self._documents.close()
+            self._policies.close()
             self._references.close()
             self._results.close()
 
@@ -353,28 +387,30 @@ class Relayer:
         queued = []
         for each in self.submissions.values():
             stage, until = self._stage(each), lifecycle.retained_until(self._history, each.campaign)
-            if stage == "queued":
+            progress = self._progress[each.id]
+            if stage is RelayStage.QUEUED:
                 queued.append(each)
-            elif stage == "committed" and self.now >= self.commit_end(each.campaign):
-                due[each.id] = partial(self._reveal, each)
-            elif stage in ("revealed", "scored") and each.id not in self._published:
+            elif stage is RelayStage.COMMITTED and self.now >= self.commit_end(each.campaign):
+                due[each.id] = partial(each.reveal, self.client, self._number(each))
+            elif stage in (RelayStage.REVEALED, RelayStage.SCORED) and not progress.published:
                 due[each.id] = partial(self._publish, each)
             elif until is not None and self.now > until + DAY_SECONDS:  # its charges last a day
                 due[each.id] = partial(self._delete, each)
-            elif stage == "scored" and self._is_payable(each) and (result := self._result(each.campaign)):
-                due[each.account] = partial(self._pay, each, result[1])
-        return due | ({"commit": partial(self._commit_all, queued)} if queued else {})
+            elif stage is RelayStage.SCORED and not progress.paid and self.now >= progress.pay_again_at:
+                result = self._result(each.campaign)
+                if result:
+                    due[each.account] = partial(self._pay, each, result[1])
+        if queued:
+            due["commit"] = partial(self._commit_all, queued)
+        return due
 
-    def _is_payable(self, each: Submission) -> bool:
-        return each.id not in self._paid and self.now >= self._pay_again_at.get(each.id, 0)
-
-    def _commit_all(self, queued: Sequence[Submission]) -> None:
+    def _commit_all(self, queued: Sequence[Relayed]) -> None:
         """Commit under one approval, so that the transactions can share a block."""
         approval = actions.ensure_allowance(self.client, self.client.submissions.address, self._deposits(queued))
         with approval, ThreadPoolExecutor(CONCURRENCY, "commit") as pool:
             list(pool.map(self._commit, queued))
 
-    def _commit(self, each: Submission) -> None:
+    def _commit(self, each: Relayed) -> None:
         terms = (each.commitment, each.max_fee, self.commit_end(each.campaign), each.signature)
         call = self.client.submissions.call("commitFor", each.campaign, each.account, *terms, gas=COMMIT_GAS)
         try:
@@ -383,39 +419,35 @@ class Relayer:
             log.warning("campaign %d: failed to commit for %s: %s", each.campaign, each.account, error)
             self._history.refresh()
             if not self._number(each):  # otherwise someone else has sent it first
-                self._failures[each.id] = str(error)
+                self._progress[each.id].error = str(error)
 
-    def _reveal(self, each: Submission) -> None:
-        revealed = (each.items_root, each.item_count, each.cid, each.licence_hash, each.consent_hash)
-        self.client.submissions.reveal(self._number(each), *revealed, each.salt, key=f"reveal-{each.id}")
-
-    def _publish(self, each: Submission) -> None:
+    def _publish(self, each: Relayed) -> None:
         if not each.sealed:  # not before the reveal, when others could still commit to a copy
             self._host.store.mark_public(Cid.parse(each.cid))
-        self._published.add(each.id)
+        self._progress[each.id].published = True
 
-    def _pay(self, each: Submission, tree: RewardTree | None) -> None:
+    def _pay(self, each: Relayed, tree: RewardTree | None) -> None:
         if tree is not None and tree.reward_of(each.account):
             try:
                 claim(self.client, tree, each.account)
                 self._forward(each)
             except RevertedError as error:  # an account is blocked, or the contributor has invalidated its permit
                 log.warning("failed to pay %s: %s", each.account, error)
-                self._failures[each.id] = str(error)
-                self._pay_again_at[each.id] = self.now + REFUSED_RETRY_SECONDS
+                self._progress[each.id].error = str(error)
+                self._progress[each.id].pay_again_at = self.now + REFUSED_RETRY_SECONDS
                 return
-        self._failures.pop(each.id, None)
-        self._paid.add(each.id)
+        self._progress[each.id] = _Progress(published=True, paid=True)
 
-    def _forward(self, each: Submission) -> None:
+    def _forward(self, each: Relayed) -> None:
         token, spender = self.client.token, self.client.address
-        if each.payout and (balance := token.balance_of(each.account)):
+        balance = token.balance_of(each.account) if each.payout else 0
+        if balance:
             if not token.nonces(each.account):
                 with contextlib.suppress(RevertedError):  # anyone may send it first; the transfer shows if it holds
                     token.permit(*permits.permit_arguments(each.account, spender, each.permit), key=f"permit-{each.id}")
             actions.require_moved(token.transfer_from(each.account, each.payout, balance, key=f"forward-{each.id}"))
 
-    def _delete(self, each: Submission) -> None:
+    def _delete(self, each: Relayed) -> None:
         with self._admission:
             others = {key: other for key, other in self.submissions.items() if key != each.id}
             if all(other.cid != each.cid for other in others.values()):
@@ -423,20 +455,15 @@ class Relayer:
                 self._host.store.discard(Cid.parse(each.cid))
             self._store.delete(each.id)
             self.submissions = others
-            self._failures.pop(each.id, None)
-            self._published.discard(each.id)
-            self._paid.discard(each.id)
-            self._pay_again_at.pop(each.id, None)
+            self._progress.pop(each.id, None)
 
 
-def _read_policy(ipfs: IpfsClient, cid: str, digest: bytes) -> CampaignPolicy | None:
+def _read_policy(ipfs: IpfsClient, terms: CampaignTerms, job: JobTerms) -> CampaignPolicy | None:
     """Return a policy, or None if it has too many labels for a page. Raises HydraError if its schema is invalid."""
-    document = ipfs.cat(Cid.parse(cid), MAX_POLICY_BYTES, timeout=FETCH_TIMEOUT)
-    policy = CampaignPolicy.from_bytes(document, digest=digest)
+    policy = download_policy(ipfs, terms, job)
     if policy.item_schema.classes > MAX_LABELS:
         return None
     items.Schema.of(policy.item_schema)
-    policy.item_schema.typed_columns()
     return policy
 
 

@@ -39,7 +39,7 @@ async def test_campaign_publishes_only_unsealed_data(world: World, sealed: bool)
                     public_at[event] = bool(own.store.public())
 
                 submitter = campaign.submitter(own, "honest", report)
-                submission = await submitter.submit(campaign.data())
+                submission = await submitter.contribute(campaign.data(), wait=False)
                 (payload,) = own.store.pins()
                 assert not public_at["reveal_due"], "published before the reveal"
                 assert (await submitter.outcome(submission)).accepted >= 100

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from hydra_node.errors import HydraError
-from hydra_node.web.dashboard import access_control, server
+from hydra_node.web.dashboard import server
 
 SECRET = "the secret of a test"
 LOGIN = f"/login?secret={SECRET.replace(' ', '%20')}"
@@ -22,7 +22,7 @@ Fetch = Callable[..., Any]
 class NoChain:
     """A stub watcher that rejected requests must never reach."""
 
-    async def poll(self) -> None:
+    def poll(self, *, overview: bool) -> None:
         raise HydraError("the chain was asked")
 
 
@@ -40,7 +40,7 @@ def raw(port: int, method: str, path: str, headers: dict[str, str], body: Any = 
 @pytest.fixture
 async def fetch(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Fetch]:
     """A client for a running dashboard: (method, path, headers, body) -> (status, headers, text)."""
-    monkeypatch.setattr(access_control, "FAILED_LOGIN_DELAY", 0.01)
+    monkeypatch.setattr(server, "FAILED_LOGIN_DELAY", 0)
     dashboard = server.Dashboard(NoChain(), None, SECRET)  # type: ignore[arg-type]
     async with dashboard.running("127.0.0.1", 0) as port:
 
@@ -61,8 +61,8 @@ async def session(fetch: Fetch) -> dict[str, str]:
 
 async def test_login_requires_the_secret(fetch: Fetch) -> None:
     assert (await fetch("GET", "/"))[1]["Location"] == "/login"
-    assert (await fetch("GET", "/events"))[0] == 401
-    assert (await fetch("GET", "/events", {"Cookie": "hydra=1"}))[0] == 401
+    assert (await fetch("GET", "/jobs"))[0] == 401
+    assert (await fetch("GET", "/jobs", {"Cookie": "hydra=1"}))[0] == 401
     status, headers, _ = await fetch("GET", "/login?secret=a%20guess")
     assert (status, headers["Location"]) == (303, "/login?wrong") and "Set-Cookie" not in headers
     status, _, page = await fetch("GET", "/", await session(fetch))
@@ -70,7 +70,7 @@ async def test_login_requires_the_secret(fetch: Fetch) -> None:
 
 
 async def test_disconnecting_does_not_bypass_the_rate_limit(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(access_control, "FAILED_LOGIN_DELAY", 3600)
+    monkeypatch.setattr(server, "FAILED_LOGIN_DELAY", 3600)
     async with server.Dashboard(NoChain(), None, SECRET).running("127.0.0.1", 0) as port, asyncio.timeout(30):
         correct = partial(raw, port, "GET", LOGIN, {})
         reader, writer = await asyncio.open_connection("127.0.0.1", port)
@@ -97,14 +97,14 @@ async def test_neither_a_missing_origin_nor_a_public_prefix_opens_a_private_path
     async with server.Dashboard(NoChain(), None, SECRET).running("127.0.0.1", 0) as port:
         bearer = {"Authorization": f"Bearer {SECRET}"}
         assert (await asyncio.to_thread(raw, port, "POST", "/jobs/1/cancel?send", bearer))[0] == 403
-        for path in ("/static/../metrics", "/login/../metrics", "/static/%2e%2e/events"):
+        for path in ("/static/../metrics", "/login/../metrics", "/static/%2e%2e/jobs"):
             assert (await asyncio.to_thread(raw, port, "GET", path, {}))[0] in {401, 404}
         assert (await asyncio.to_thread(raw, port, "GET", "/login", {"Host": "evil.example:1@127.0.0.1"}))[0] == 403
 
 
 async def test_dns_rebinding_is_rejected(fetch: Fetch) -> None:
     cookie = await session(fetch)
-    for path in ("/", "/events", "/static/main.js"):
+    for path in ("/", "/jobs", "/static/main.js"):
         status, _, _ = await fetch("GET", path, cookie | {"Host": "evil.example"})
         assert status == 403, path
 

@@ -20,7 +20,7 @@ from tests.unit.web.dashboard.test_pages import snapshot
 
 @pytest.fixture
 async def http(tmp_path: Path) -> AsyncIterator[aiohttp.ClientSession]:
-    watcher = MagicMock(poll=AsyncMock(return_value=snapshot()))
+    watcher = MagicMock(poll=MagicMock(return_value=snapshot()))
     async with (
         aclosing(Exporter(MagicMock(), MagicMock(), tmp_path / "export")) as exporter,
         Dashboard(watcher, exporter, "secret").running("127.0.0.1", 0) as port,
@@ -32,19 +32,24 @@ async def http(tmp_path: Path) -> AsyncIterator[aiohttp.ClientSession]:
             yield session
 
 
+def write_folder(_ipfs: object, _model: object, folder: Path) -> dict[str, object]:
+    folder.mkdir()
+    (folder / "model").write_bytes(b"1")
+    return {}
+
+
 async def test_a_failed_export_is_explained_and_can_be_repeated(
     http: aiohttp.ClientSession, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("hydra_node.web.dashboard.server.TICK_SECONDS", 0.01)
     monkeypatch.setattr(
         export, "find_model", AsyncMock(side_effect=[NoModelError("too early"), MagicMock(warnings=())])
     )
-    monkeypatch.setattr(export, "write_weights", lambda _ipfs, _model, folder: (folder / "model").write_bytes(b"1"))
-    async with asyncio.timeout(60), http.get("/events?job=1") as events:
+    monkeypatch.setattr(export, "write_folder", write_folder)
+    async with asyncio.timeout(60):
         for awaited in (b"too early", b'"state":"ready"'):
             assert (await http.get("/jobs/1/model.zip")).status == 400
             assert (await http.post("/jobs/1/model")).ok
-            while awaited not in await events.content.readline():
+            while awaited not in await (await http.get("/jobs/1")).read():
                 pass
     archive = zipfile.ZipFile(io.BytesIO(await (await http.get("/jobs/1/model.zip")).read()))
     assert archive.read("hydra-job-1/model") == b"1"

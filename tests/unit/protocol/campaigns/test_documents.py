@@ -12,7 +12,8 @@ from hydra_node.datasets import items
 from hydra_node.datasets.errors import InvalidDataError
 from hydra_node.protocol.campaigns.policy import MAX_POLICY_BYTES, CampaignPolicy, InvalidPolicyError, ItemSchema
 from hydra_node.protocol.campaigns.scores import InvalidScoresError, read_scores
-from hydra_node.roles.contributor.submit import SubmissionRejectedError, prepare
+from hydra_node.roles.contributor.commitment import SubmissionRejectedError
+from tests.support.submissions import prepare
 
 POLICY = CampaignPolicy(
     title="digits",

@@ -7,8 +7,7 @@ from hydra_node.chain.bindings.events import PeerBound, TrainerJoined
 from hydra_node.chain.events.base import Event
 from hydra_node.p2p.identity import Identity
 from hydra_node.protocol.jobs.admission import sign_binding
-from hydra_node.web.dashboard.pages.segments import Segment, spans_of
-from hydra_node.web.dashboard.pages.timeline import timeline
+from hydra_node.web.dashboard.timeline import SegmentSummary, spans_of, timeline
 from tests.support.events import make_event
 from tests.unit.web.dashboard.test_pages import ADA, BOB, REGISTRY, snapshot
 
@@ -26,7 +25,7 @@ def plot(events: list[Event], steps: list[dict[str, int]], inner_steps: int = 1)
         SimpleNamespace(step=step, members=[*samples], contributors=[*samples], samples=[*samples.values()])
         for step, samples in enumerate(steps)
     ]
-    return timeline(snapshot(*events), 1, [Segment(len(steps), [], spans_of(records))], inner_steps)
+    return timeline(snapshot(*events), 1, [SegmentSummary(len(steps), [], spans_of(records))], inner_steps)
 
 
 def test_a_crashed_trainer_leaves_its_share_to_the_others() -> None:

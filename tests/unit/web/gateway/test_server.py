@@ -23,6 +23,7 @@ from hydra_node.errors import HydraError
 from hydra_node.ipfs.ipld.unixfs import cid_of
 from hydra_node.p2p import event_loop
 from hydra_node.protocol.campaigns.policy import CampaignPolicy
+from hydra_node.web import server as web_server
 from hydra_node.web.gateway import data, relayer, server
 
 SCHEMA = {"modality": "image", "dtype": "u1", "shape": (24, 24), "scale": 255, "classes": 2}
@@ -33,7 +34,7 @@ UPLOAD, FULL = f"/data/submissions?campaign=1&licence=CC0-1.0&account=0x{'1' * 4
 
 
 async def subnet(request: web.Request) -> web.Response:
-    return web.Response(text=server.client_subnet(request))
+    return web.Response(text=web_server.client_subnet(request))
 
 
 @contextlib.asynccontextmanager
@@ -96,7 +97,7 @@ async def test_only_static_files_are_served(tmp_path: Path, monkeypatch: pytest.
 
 @pytest.mark.parametrize("sent", [b"", b"GET / HTTP/1.1\r\n", b"GET /subnet HTTP/1.1\r\nHost: localhost\r\n\r\nGET /"])
 async def test_slow_clients_are_disconnected(sent: bytes, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(server, "IDLE_SECONDS", 0.1)
+    monkeypatch.setattr(web_server, "IDLE_SECONDS", 0.1)
     async with serving() as (_, port):
         reader, writer = await asyncio.open_connection("127.0.0.1", port)
         writer.write(sent)
@@ -105,7 +106,7 @@ async def test_slow_clients_are_disconnected(sent: bytes, monkeypatch: pytest.Mo
 
 
 def test_a_connection_flood_evicts_only_itself(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(server, "MAX_CONNECTIONS", 4)
+    monkeypatch.setattr(web_server, "MAX_CONNECTIONS", 4)
 
     async def flood() -> None:
         async with serving() as (http, port):
@@ -152,7 +153,8 @@ def test_a_policy_that_would_break_the_page_is_not_offered(changes: dict[str, An
     policy = POLICY.model_copy(update={"item_schema": POLICY.item_schema.model_copy(update=changes)})
     with contextlib.suppress(HydraError):
         ipfs = MagicMock(cat=lambda *_, **__: policy.to_bytes())
-        assert relayer._read_policy(ipfs, str(cid_of(b"")), policy.digest()) is None
+        job = MagicMock(spec_cid=str(cid_of(b"")), spec_hash=policy.digest())
+        assert relayer._read_policy(ipfs, MagicMock(max_items=12), job) is None
 
 
 async def test_stalled_uploads_block_only_their_subnet_until_they_time_out(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -187,5 +189,5 @@ def test_https(tmp_path: Path) -> None:
             return await status(http.get(f"https://localhost:{port}/", ssl=ssl.create_default_context(cafile=file)))
 
     assert event_loop.run(fetch()) == 200
-    with pytest.raises(server.GatewayUnavailableError, match="--certificate"):
+    with pytest.raises(server.CannotServeError, match="--certificate"):
         server.load_certificate(None, file)

@@ -2,7 +2,6 @@
 
 import { h } from "./dom.js";
 
-export const ETHER = { symbol: "ETH", decimals: 18 };
 let currency;
 
 /** Set the symbol and decimals of the network's token, which the server sends before any amount. */
@@ -19,7 +18,8 @@ function tokens(wei, decimals) {
 }
 
 /** Format wei as the command line does: rounded down, to two decimals or four digits. The tooltip is exact. */
-export function amount(wei, { symbol, decimals } = currency) {
+export function amount(wei) {
+  const { symbol, decimals } = currency;
   const exact = tokens(wei, decimals);
   const value = Number(exact);
   const digits = value < 10 ? { maximumSignificantDigits: 4 } : { maximumFractionDigits: 2, notation: value < 1e12 ? "standard" : "scientific" };

@@ -1,64 +1,62 @@
-// Single-page app: the URL fragment selects a view, and server-sent events update them.
+// Single-page app: the URL fragment selects the overview or a job, whose data is fetched every second.
 
 import { at } from "./dom.js";
 import { setCurrency, tick } from "./format.js";
-import { clear, examples, job } from "./job.js";
-import { money } from "./money.js";
+import { clear, job } from "./job.js";
 import { overview } from "./overview.js";
 
-const views = [...document.querySelectorAll(".page")];
-const status = at("status");
-let events;
-let viewed = { job: "", submission: "" };
+const POLL_MS = 1000;
+let following = new AbortController();
 
-const draw = {
-  chain: ({ id, now, currency }) => {
-    setCurrency(currency);
-    tick(now);
-    status.className = "live";
-    status.textContent = `Live from chain ${id}`;
-  },
-  trouble: ({ text }) => showError(text),
-  overview,
-  money,
-  job,
-  examples,
-};
-
-function showError(text) {
-  status.className = "trouble";
-  status.textContent = text;
+function showStatus(kind, text) {
+  const status = at("status");
+  status.className = kind;
+  if (status.textContent !== text) status.textContent = text; // a screen reader announces every change
 }
 
-function listen() {
-  events?.close();
-  events = new EventSource(`/events?${new URLSearchParams(viewed)}`);
-  for (const name of Object.keys(draw)) {
-    events.addEventListener(name, ({ data }) => draw[name](JSON.parse(data)));
+/** Return the server's data, or null after showing why there is none. */
+async function request(path, signal) {
+  try {
+    const response = await fetch(path, { signal });
+    if (response.ok) return await response.json();
+    showStatus("trouble", await response.text());
+  } catch {
+    if (!signal.aborted) showStatus("trouble", "Connection lost. Reconnecting …");
   }
-  events.onerror = () => {
-    const closed = events.readyState === EventSource.CLOSED;
-    showError(closed ? "The dashboard was restarted. Open the new URL that it printed." : "Connection lost. Reconnecting …");
-  };
+  return null;
+}
+
+async function follow(path, draw, signal) {
+  let drawn;
+  while (!signal.aborted) {
+    const data = await request(path, signal);
+    if (data && !signal.aborted) {
+      setCurrency(data.chain.currency);
+      tick(data.chain.now);
+      showStatus("live", `Live from chain ${data.chain.id}`);
+      const key = JSON.stringify(data.page);
+      if (key !== drawn) draw(data.page);
+      drawn = key;
+    }
+    await new Promise((resolve) => setTimeout(resolve, POLL_MS));
+  }
 }
 
 function navigate() {
-  const [wanted, number = "", submission = ""] = (location.hash.slice(1) || "overview").split("/");
-  const view = views.find((each) => each.id === wanted);
-  if (!view) return;
-  for (const each of views) each.hidden = each !== view;
-  for (const link of document.querySelectorAll("nav a")) {
-    if (link.hash === `#${wanted}`) link.setAttribute("aria-current", "page");
-    else link.removeAttribute("aria-current");
-  }
-  document.title = `${number ? `Job ${number}` : view.querySelector("h1").textContent} · Hydra`;
-  const before = viewed;
-  viewed = { job: number, submission };
-  if (number !== before.job) clear();
-  if (number !== before.job || submission !== before.submission) listen();
-  if (!submission) scrollTo(0, 0);
+  const number = /^#job\/(\d+)/.exec(location.hash)?.[1];
+  at("overview").hidden = Boolean(number);
+  at("job").hidden = !number;
+  document.querySelector("nav a").ariaCurrent = number ? null : "page";
+  document.title = `${number ? `Job ${number}` : "Overview"} · Hydra`;
+  clear();
+  scrollTo(0, 0);
+  following.abort();
+  following = new AbortController();
+  if (number) follow(`/jobs/${number}`, job, following.signal);
+  else follow("/jobs", overview, following.signal);
 }
 
-addEventListener("hashchange", navigate);
-listen();
+addEventListener("hashchange", () => {
+  if (location.hash !== "#content") navigate(); // that is the target of the skip link
+});
 navigate();

@@ -1,6 +1,6 @@
 // The Overview page: one row for each training job and campaign.
 
-import { facts, h, nothing, show, table } from "./dom.js";
+import { h, nothing, show, table } from "./dom.js";
 import { amount, count, named, phase, until } from "./format.js";
 import { sparkline } from "./plot.js";
 import { progressBar, validationMetric } from "./training.js";
@@ -29,7 +29,7 @@ function validation({ curves }) {
 }
 
 const JOB_COLUMNS = [
-  ["Job", (job) => title("training", job, `by ${job.sponsor}`)],
+  ["Job", (job) => title("training", job, `by ${job.sponsor.name}`)],
   ["Status", status],
   ["Progress", progress],
   ["Training loss", (job) => sparkline("Training loss", job.curves.loss, job.progress.steps)],
@@ -49,7 +49,6 @@ function listing(caption, columns, rows, command) {
 }
 
 export function overview(page) {
-  show("totals", facts(["trainers", count(page.trainers)], ["validators", count(page.validators)], ["paid out", amount(page.paid_wei)]));
   show("jobs", listing("Training jobs", JOB_COLUMNS, page.jobs, "job"));
   show("campaigns", listing("Data campaigns", CAMPAIGN_COLUMNS, page.campaigns, "campaign"));
 }

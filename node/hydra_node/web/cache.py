@@ -1,0 +1,72 @@
+"""A cache that reads documents in the background, so that no request of a page waits for a peer."""
+
+from __future__ import annotations
+
+import logging
+import math
+import threading
+import time
+from collections.abc import Callable, Hashable
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass
+from typing import Any, Generic, TypeVar
+
+from cachetools import LRUCache
+
+from hydra_node.errors import HydraError
+from hydra_node.ipfs.kubo.client import IpfsClient
+
+RETRY_DELAY = 15.0
+"""Delay before retrying a failed fetch."""
+MAX_ENTRIES = 256
+MAX_PENDING = 64
+WORKERS = 4
+T = TypeVar("T")
+log = logging.getLogger(__name__)
+
+
+@dataclass(frozen=True, slots=True)
+class Loaded(Generic[T]):
+    """A value, or why it is missing. Both are empty during the first attempt."""
+
+    value: T | None = None
+    error: str = ""
+
+
+class DocumentCache:
+    """A thread-safe, non-blocking LRU cache that fetches missing values in the background."""
+
+    def __init__(self, ipfs: IpfsClient, max_entries: int = MAX_ENTRIES) -> None:
+        self._ipfs = ipfs
+        self._workers = ThreadPoolExecutor(max_workers=WORKERS, thread_name_prefix="documents")
+        self._lock = threading.Lock()
+        self._cache: LRUCache[Hashable, tuple[Loaded[Any], float]] = LRUCache(max_entries)  # with the time to retry
+        self._pending: set[Hashable] = set()
+
+    def close(self) -> None:
+        """Cancel queued fetches."""
+        self._workers.shutdown(wait=False, cancel_futures=True)
+
+    def load(self, read: Callable[..., T], *args: Hashable) -> Loaded[T]:
+        """Return the cached result of `read(ipfs, *args)`. On a cache miss, start that call."""
+        key = (read, args)
+        with self._lock:
+            known, retry_at = self._cache.get(key) or (Loaded(), 0.0)
+            # Retries get half of the workers, so that unavailable documents cannot starve new ones.
+            limit = WORKERS // 2 if known.error else MAX_PENDING
+            if retry_at <= time.monotonic() and key not in self._pending and len(self._pending) < limit:
+                self._pending.add(key)
+                self._workers.submit(self._fetch, read, args)
+        return known
+
+    def _fetch(self, read: Callable[..., T], args: tuple[Hashable, ...]) -> None:
+        try:
+            loaded = Loaded(read(self._ipfs, *args))
+        except HydraError as error:
+            loaded = Loaded(error=str(error)[:300])
+        except Exception:
+            log.exception("unexpected failure of %s", read.__name__)
+            loaded = Loaded(error="an unexpected error occurred; see the log")
+        with self._lock:
+            self._cache[read, args] = loaded, time.monotonic() + RETRY_DELAY if loaded.error else math.inf
+            self._pending.remove((read, args))

@@ -1,0 +1,95 @@
+"""The JSON of the overview and of a job's page. Amounts end in `_wei`, and are strings: JavaScript would round them."""
+
+from typing import Any
+
+from hydra_node.chain.contracts.lifecycle import end_reason
+from hydra_node.chain.contracts.phases import phase_of
+from hydra_node.errors import printable
+from hydra_node.protocol.campaigns.coverage import campaign_coverage
+from hydra_node.protocol.campaigns.documents import download_policy, download_scores, policy_source
+from hydra_node.protocol.campaigns.policy import CampaignPolicy
+from hydra_node.protocol.campaigns.scores import Scores
+from hydra_node.web.dashboard import training
+from hydra_node.web.dashboard.view import ChainView
+
+MAX_JOBS = 50
+MAX_CAMPAIGNS = 20
+MAX_SUBMISSIONS = 200
+MAX_GROUPS = 100
+
+
+def overview(view: ChainView) -> dict[str, Any]:
+    """Return the latest jobs and campaigns, newest first, and also older jobs that local wallets sponsor."""
+    jobs = sorted(view.projection.trainings, reverse=True)
+    own = [number for number in jobs[MAX_JOBS:] if view.projection.jobs[number].sponsor in view.wallets]
+    campaigns = sorted(view.projection.campaigns, reverse=True)[:MAX_CAMPAIGNS]
+    return {
+        "jobs": [_status(view, number) | training.row(view, number) for number in jobs[:MAX_JOBS] + own[:MAX_JOBS]],
+        "campaigns": [_status(view, number) | _campaign_row(view, number) for number in campaigns],
+    }
+
+
+def job_page(view: ChainView, number: int) -> dict[str, Any] | None:
+    """Return the page of a training job or a campaign, or None if there is no such job."""
+    if number in view.projection.trainings:
+        return _status(view, number) | training.details(view, number)
+    if number in view.projection.campaigns:
+        return _status(view, number) | _campaign_row(view, number) | _campaign_details(view, number)
+    return None
+
+
+def _status(view: ChainView, number: int) -> dict[str, Any]:
+    job = view.projection.jobs[number]
+    phase = phase_of(view.projection, view.now, number)
+    return {
+        "number": number,
+        "kind": job.kind.name.lower(),
+        "phase": phase.label,
+        "until": phase.until,
+        "sponsor": {"name": view.name(job.sponsor), "account": job.sponsor},
+        "reward_wei": str(job.reward),
+        "ended": printable(end_reason(view.history, number)[:300]) if job.ended_at else "",
+        "ended_at": job.ended_at,
+        "work_end": job.work_end,
+    }
+
+
+def _policy(view: ChainView, number: int) -> CampaignPolicy | None:
+    return view.load(download_policy, *policy_source(view.history, number)).value
+
+
+def _campaign_row(view: ChainView, number: int) -> dict[str, Any]:
+    policy = _policy(view, number)
+    return {"title": policy and policy.title, "count": len(_submission_ids(view, number))}
+
+
+def _campaign_details(view: ChainView, number: int) -> dict[str, Any]:
+    policy = _policy(view, number)
+    result = view.projection.rewards.get(number)
+    scores: Scores | None = view.load(download_scores, result.evidence_cid).value if result else None
+    counts = scores.groups if scores else ()
+    groups = campaign_coverage(policy, counts) if policy else []
+    rows = {key: _submission(view, key) for key in _submission_ids(view, number)[:MAX_SUBMISSIONS]}
+    if scores:
+        for entry in scores.submissions:
+            verdict = {"accepted": len(entry.accepted), "reward_wei": str(entry.amount), "why": scores.explain(entry)}
+            rows.get(entry.id, {}).update(verdict)
+    return {
+        "awarded_wei": str(result.total if result else 0),
+        "groups": [group._asdict() for group in groups[:MAX_GROUPS]],
+        "submissions": list(rows.values()),
+    }
+
+
+def _submission_ids(view: ChainView, number: int) -> list[int]:
+    return [key for key, each in view.projection.submissions.items() if each.job_id == number]
+
+
+def _submission(view: ChainView, key: int) -> dict[str, Any]:
+    submission = view.projection.submissions[key]
+    return {
+        "contributor": view.name(submission.contributor),
+        "account": submission.contributor,
+        "state": submission.state.name.lower(),
+        "items": submission.item_count,
+    }

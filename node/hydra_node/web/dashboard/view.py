@@ -1,0 +1,73 @@
+"""The state of the chain from which pages are built."""
+
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+from hydra_node.chain.amounts import Currency
+from hydra_node.chain.contracts.client import ChainClient
+from hydra_node.chain.contracts.projection import Projection, project_events
+from hydra_node.chain.events.store import EventStore
+from hydra_node.chain.rpc.clock import chain_time
+from hydra_node.chain.wallet.keystore import WalletStore
+from hydra_node.ipfs.kubo.client import IpfsClient
+from hydra_node.web.cache import DocumentCache, Loaded
+
+_CACHE_ENTRIES = 1024  # a spec, a result and a few segments for every job of the overview
+
+
+@dataclass(frozen=True, slots=True)
+class ChainView:
+    """The chain at the time `now`. `load` is a `DocumentCache.load`, and `wallets` names the local addresses."""
+
+    chain_id: int
+    training_registry: str
+    currency: Currency
+    now: int
+    history: EventStore
+    projection: Projection
+    load: Callable[..., Loaded[Any]]
+    wallets: Mapping[str, str]
+
+    def name(self, account: str) -> str:
+        """Return an account's local wallet name, or its abbreviated address."""
+        return self.wallets.get(account) or f"{account[:6]}…{account[-4:]}"
+
+
+class Watcher:
+    """Follows the chain for the dashboard. `keystores` contain the local wallets."""
+
+    def __init__(self, client: ChainClient, ipfs: IpfsClient, keystores: Sequence[Path]) -> None:
+        self._client = client
+        self._keystores = keystores
+        # Unavailable documents of other jobs must not delay the job that is being viewed.
+        self._listed = DocumentCache(ipfs, _CACHE_ENTRIES)
+        self._viewed = DocumentCache(ipfs)
+        self._newest: tuple[int, bytes] | None = None
+        self._projection = Projection()
+
+    def close(self) -> None:
+        """Stop fetching documents."""
+        self._listed.close()
+        self._viewed.close()
+
+    def poll(self, *, overview: bool) -> ChainView:
+        """Read the chain for the overview or for one job's page. Blocking, and not thread-safe."""
+        client = self._client
+        client.history.refresh()
+        events = client.history.all()
+        newest = (len(events), events[-1].block_hash) if events else None
+        if newest != self._newest:
+            self._projection = project_events(events)
+            self._newest = newest
+        return ChainView(
+            chain_id=client.rpc.chain_id,
+            training_registry=client.training.address,
+            currency=client.currency,
+            now=chain_time(client.rpc),
+            history=client.history,
+            projection=self._projection,
+            load=self._listed.load if overview else self._viewed.load,
+            wallets={entry.address: entry.name for folder in self._keystores for entry in WalletStore(folder).list()},
+        )

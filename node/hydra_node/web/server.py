@@ -1,0 +1,191 @@
+"""The HTTP server of the dashboard and the gateway. It rejects other sites, and bounds what a client can hold."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import socket
+import ssl
+from collections import Counter
+from collections.abc import AsyncIterator, Iterable
+from functools import cached_property
+from ipaddress import IPv6Address, ip_address
+from pathlib import Path
+from typing import Final
+from urllib.parse import urlsplit
+
+from aiohttp import hdrs, web
+from aiohttp.typedefs import Handler, Middleware
+
+from hydra_node.errors import HydraError
+from hydra_node.ipfs.http_listener import is_allowed_host
+from hydra_node.p2p.tasks import TaskOwner
+from hydra_node.p2p.transport.rate_limit import subnet_of
+
+log = logging.getLogger(__name__)
+
+MAX_CONNECTIONS = 640
+MAX_BODY_BYTES = 4096
+"""Limit of `request.read()`. A handler that takes more reads `request.content` and sets its own limit."""
+IDLE_SECONDS = 20.0
+"""Time for a TLS handshake, and for each request's headers."""
+_TYPES: Final = {
+    ".html": "text/html; charset=utf-8",
+    ".css": "text/css",
+    ".js": "text/javascript",
+    ".svg": "image/svg+xml",
+    ".wasm": "application/wasm",
+}
+_HEADERS: Final = {
+    "X-Content-Type-Options": "nosniff",
+    "Referrer-Policy": "same-origin",  # with no-referrer, browsers send "Origin: null" with a form
+    "Cross-Origin-Resource-Policy": "same-origin",
+}
+_BEHIND_PROXY: Final = web.AppKey("behind_proxy", bool)
+
+
+class CannotServeError(HydraError):
+    """A web server cannot listen as configured."""
+
+
+def client_subnet(request: web.Request) -> str:
+    """Return the key of a client's limits: its /24 or /48 subnet, or its own address on a private network."""
+    address = request.remote or ""
+    forwarded = request.headers.getall(hdrs.X_FORWARDED_FOR, ())
+    if request.app[_BEHIND_PROXY] and forwarded:
+        address = forwarded[-1].rpartition(",")[2].strip()  # the client writes all entries but the proxy's
+    return _subnet(address)
+
+
+def _subnet(address: str) -> str:
+    try:
+        parsed = ip_address(address)
+    except ValueError:
+        return ""
+    host = str(parsed.ipv4_mapped or parsed) if isinstance(parsed, IPv6Address) else str(parsed)
+    return subnet_of(host) or host
+
+
+class WebServer:
+    """A page with its static files and routes. A `HydraError` in a handler becomes a 400 response with its message.
+
+    Args:
+        static: The folder with index.html and the files under /static/.
+        headers: Sent with every response. They should include a Content Security Policy.
+        routes: Further routes.
+        middlewares: Run for the requests that come from this site.
+        public_url: The URL that browsers use, if it has a DNS name or belongs to a reverse proxy.
+        behind_proxy: Whether to take client addresses from X-Forwarded-For.
+    """
+
+    def __init__(
+        self,
+        static: Path,
+        headers: dict[str, str],
+        routes: Iterable[web.AbstractRouteDef],
+        *middlewares: Middleware,
+        public_url: str = "",
+        behind_proxy: bool = False,
+    ) -> None:
+        self._folder = static
+        self._headers = _HEADERS | headers
+        self._public = urlsplit(public_url.lower()).netloc
+        self._sockets: dict[socket.socket, str] = {}  # with their subnets, oldest first
+        self._silent: set[web.RequestHandler] = set()  # connections that have not sent a request yet
+        self._app = web.Application(client_max_size=MAX_BODY_BYTES, middlewares=[self._check, *middlewares])
+        self._app[_BEHIND_PROXY] = behind_proxy
+        self._app.on_response_prepare.append(self._add_headers)
+        self._app.add_routes([web.get("/", self._static), web.get("/static/{name:.+}", self._static), *routes])
+
+    @contextlib.asynccontextmanager
+    async def running(self, host: str, port: int, tls: ssl.SSLContext | None = None) -> AsyncIterator[int]:
+        """Serve for the duration of the context and yield the bound port. Raises CannotServeError."""
+        family = socket.AF_INET6 if ":" in host else socket.AF_INET
+        try:
+            listener = socket.create_server((host, port), family=family, dualstack_ipv6=host == "::")
+        except OSError as error:
+            raise CannotServeError(
+                f"cannot serve the page at {host}:{port} ({error.strerror})", remedy="choose another --web"
+            ) from None
+        runner = web.AppRunner(
+            self._app, access_log=None, shutdown_timeout=0.5, keepalive_timeout=IDLE_SECONDS, auto_decompress=False
+        )
+        tasks = TaskOwner()
+        with listener:
+            listener.setblocking(False)
+            await runner.setup()
+            assert runner.server is not None
+            tasks.start(self._accept(listener, runner.server, tls, tasks))
+            try:
+                yield listener.getsockname()[1]
+            finally:
+                await tasks.close()
+                await runner.cleanup()
+
+    async def _accept(
+        self, listener: socket.socket, server: web.Server, tls: ssl.SSLContext | None, tasks: TaskOwner
+    ) -> None:
+        """Accept connections. At the limit, the subnet with the most loses its oldest, so a flood evicts itself."""
+        while True:
+            try:
+                client, address = await asyncio.get_running_loop().sock_accept(listener)
+            except OSError as error:
+                log.warning("failed to accept a connection: %s", error)
+                await asyncio.sleep(1.0)  # typically out of file descriptors
+                continue
+            self._sockets = {each: subnet for each, subnet in self._sockets.items() if each.fileno() >= 0}
+            self._sockets[client] = _subnet(address[0])
+            if len(self._sockets) > MAX_CONNECTIONS:
+                largest, _ = Counter(self._sockets.values()).most_common(1)[0]
+                oldest = next(each for each, subnet in self._sockets.items() if subnet == largest)
+                del self._sockets[oldest]
+                with contextlib.suppress(OSError):  # already disconnected
+                    oldest.shutdown(socket.SHUT_RDWR)
+            tasks.start(self._connect(client, server(), tls))
+            await asyncio.sleep(0)  # sock_accept does not yield while connections are queued
+
+    async def _connect(self, client: socket.socket, handler: web.RequestHandler, tls: ssl.SSLContext | None) -> None:
+        """Hand a connection to aiohttp, which would wait for its first request without a limit."""
+        loop = asyncio.get_running_loop()
+        timeout = IDLE_SECONDS if tls else None
+        self._silent.add(handler)
+        try:
+            await loop.connect_accepted_socket(lambda: handler, client, ssl=tls, ssl_handshake_timeout=timeout)
+        except OSError as error:
+            log.debug("handshake failed: %s", error)
+        loop.call_later(IDLE_SECONDS, self._close_if_silent, handler)
+
+    def _close_if_silent(self, handler: web.RequestHandler) -> None:
+        if handler in self._silent:
+            self._silent.remove(handler)
+            handler.force_close()
+
+    @web.middleware
+    async def _check(self, request: web.Request, handler: Handler) -> web.StreamResponse:
+        """Reject what other sites send through their visitors' browsers: DNS rebinding and forged requests."""
+        self._silent.discard(request.protocol)
+        host, origin = request.host.lower(), request.headers.get(hdrs.ORIGIN)
+        if host != self._public and not is_allowed_host(host):
+            raise web.HTTPForbidden(text="Unknown host name. A gateway's operator must set --public-url.")
+        if origin is not None and origin.partition("://")[2] not in {host, self._public or host}:
+            raise web.HTTPForbidden(text="Cross-origin request rejected.")
+        try:
+            return await handler(request)
+        except HydraError as error:
+            raise web.HTTPBadRequest(text=str(error)) from None
+
+    async def _add_headers(self, _request: web.Request, response: web.StreamResponse) -> None:
+        response.headers.update(self._headers)
+
+    async def _static(self, request: web.Request) -> web.StreamResponse:
+        path = self._files.get(request.match_info.get("name", "index.html"))
+        if path is None:
+            raise web.HTTPNotFound(text="Page not found.")
+        return web.FileResponse(path, headers={"Content-Type": _TYPES[path.suffix]})
+
+    @cached_property
+    def _files(self) -> dict[str, Path]:
+        """The static files by name, so that the path of a request never reaches the file system."""
+        found = [path for path in self._folder.rglob("*") if path.suffix in _TYPES]
+        return {path.relative_to(self._folder).as_posix(): path for path in found}
