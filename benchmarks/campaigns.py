@@ -45,8 +45,8 @@ from benchmarks.support.lots import Corpus, Lot
 from hydra_node.cli.console.campaigns import load_located, locate_models
 from hydra_node.datasets.items import Item
 from hydra_node.errors import HydraError
-from hydra_node.protocol.scoring_models import files
-from hydra_node.protocol.scoring_models.roles import Models
+from hydra_node.protocol.scoring_models import catalog
+from hydra_node.protocol.scoring_models.catalog import Models
 from hydra_node.system import allocator
 from hydra_validator.scoring.encoders import fit_encoder
 from hydra_validator.scoring.score import Submission, SubmissionScore, score_campaign
@@ -211,7 +211,7 @@ class Trial:
         }
         if self.corpus.schema.modality == "text":
             attackers["language model"] = lots.generate(
-                self.corpus, self.reference, LOT, files.LANGUAGE_MODEL, self.seed
+                self.corpus, self.reference, LOT, catalog.LANGUAGE_MODEL, self.seed
             )
         if "off-topic" in self.dishonest:
             foreign = self.dishonest["off-topic"]

@@ -20,7 +20,7 @@ from numpy.typing import NDArray
 from sklearn.metrics import roc_auc_score
 
 from benchmarks.support import hate_speech, result
-from hydra_node.protocol.scoring_models import files
+from hydra_node.protocol.scoring_models import catalog
 from hydra_node.protocol.scoring_models.models import SafetyModel
 from hydra_node.roles.sponsor.base_model import locate
 from hydra_node.system import allocator
@@ -30,7 +30,7 @@ from hydra_validator.scoring.encoders import decode_text
 def load(source: str) -> SafetyModel:
     """Build a safety model from a hub name or a folder."""
     folder, _ = locate(source, lambda text: print(text, file=sys.stderr))
-    return SafetyModel({name: path.read_bytes() for name, path in files.in_folder(folder).items()})
+    return SafetyModel({name: path.read_bytes() for name, path in catalog.in_folder(folder).items()})
 
 
 def summarize(cases: Sequence[hate_speech.Case], scores: NDArray[np.int64]) -> Iterator[tuple[str, str, float, int]]:
@@ -50,7 +50,7 @@ def summarize(cases: Sequence[hate_speech.Case], scores: NDArray[np.int64]) -> I
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("file", nargs="?", type=Path, default=hate_speech.TEST)
-    parser.add_argument("--model", default=files.SAFETY_MODEL, help="hub name or folder")
+    parser.add_argument("--model", default=catalog.SAFETY_MODEL, help="hub name or folder")
     parser.add_argument("--json", type=Path, help="write the results to this file")
     options = parser.parse_args()
     allocator.retain_freed_memory()

@@ -1,7 +1,5 @@
 """A cache that reads documents in the background, so that no request of a page waits for a peer."""
 
-from __future__ import annotations
-
 import logging
 import math
 import threading

@@ -1,7 +1,5 @@
 """The HTTP server of the dashboard and the gateway. It rejects other sites, and bounds what a client can hold."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging
@@ -165,7 +163,8 @@ class WebServer:
     async def _check(self, request: web.Request, handler: Handler) -> web.StreamResponse:
         """Reject what other sites send through their visitors' browsers: DNS rebinding and forged requests."""
         self._silent.discard(request.protocol)
-        host, origin = request.host.lower(), request.headers.get(hdrs.ORIGIN)
+        host = request.host.lower()
+        origin = request.headers.get(hdrs.ORIGIN)
         if host != self._public and not is_allowed_host(host):
             raise web.HTTPForbidden(text="Unknown host name. A gateway's operator must set --public-url.")
         if origin is not None and origin.partition("://")[2] not in {host, self._public or host}:

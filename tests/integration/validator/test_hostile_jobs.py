@@ -17,8 +17,7 @@ from hydra_node.datasets import sharded
 from hydra_node.datasets.columns import Column
 from hydra_node.datasets.items import Item, pack
 from hydra_node.p2p.host import Host
-from hydra_node.protocol.scoring_models.files import in_folder
-from hydra_node.protocol.scoring_models.trust import VARIABLE, UntrustedModelError, require_trusted
+from hydra_node.protocol.scoring_models.catalog import VARIABLE, UntrustedModelError, in_folder, require_trusted
 from hydra_node.roles.contributor.commitment import prepare_items
 from hydra_node.roles.sponsor.funding import Sponsor
 from hydra_node.system.sandbox.process import CouldNotCheckError

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from hydra_node.protocol.scoring_models.files import IMAGE_ENCODER
+from hydra_node.protocol.scoring_models.catalog import IMAGE_ENCODER
 from tests.support.data import require_data
 from tests.support.hub import require_model
 from tests.support.paths import ROOT

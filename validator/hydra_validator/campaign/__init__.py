@@ -1,1 +1,4 @@
-"""Judging data campaigns: fetching submissions, computing results and explaining scores."""
+"""A validator's work on a data campaign: fetch the submissions, score them in sandboxes, and vote on the result.
+
+It may import `scoring`, `committee` and the node's libraries. Start at `judge.CampaignJudge.ballot`.
+"""

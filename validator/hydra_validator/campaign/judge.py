@@ -1,17 +1,15 @@
 """The result of a campaign, as a function of the submissions that a vote's availability reports include."""
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import math
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 from functools import partial
 
 from hydra_node.chain.amounts import pluralize
-from hydra_node.chain.bindings.events import CampaignOpened, JobEnded, ResultProposed, Revealed, Revoked, RoundOpened
+from hydra_node.chain.bindings.events import JobEnded, ResultProposed, Revealed, Revoked, RoundOpened
 from hydra_node.chain.bindings.structs import Ballot, CampaignTerms, Job, Result
 from hydra_node.chain.contracts import ceilings, lifecycle
 from hydra_node.datasets.errors import MalformedSubmissionError
@@ -23,13 +21,14 @@ from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.p2p.tasks import race
 from hydra_node.protocol.campaigns.access import Access, get_access
 from hydra_node.protocol.campaigns.capacity import FETCHES_PER_SECOND, Capacity, payload_limit
+from hydra_node.protocol.campaigns.documents import campaign_terms
 from hydra_node.protocol.campaigns.policy import MAX_POLICY_BYTES, CampaignPolicy, InvalidPolicyError
-from hydra_node.protocol.campaigns.scores import submission_bit
+from hydra_node.protocol.campaigns.scores import InvalidScoresError, submission_bit
 from hydra_node.protocol.campaigns.terms import InvalidTermsError
 from hydra_node.system.sandbox.process import CouldNotCheckError
 from hydra_validator.campaign import sandboxed
 from hydra_validator.campaign.payloads import UNAVAILABLE, Payloads, Reveal, fault_tag, read_chunks, read_file
-from hydra_validator.campaign.scoring import Scoring
+from hydra_validator.campaign.sandboxed import Scoring
 from hydra_validator.committee import resources
 from hydra_validator.committee.judge import (
     LOST_INPUT_DIVISOR,
@@ -45,12 +44,7 @@ from hydra_validator.committee.retention import keep
 from hydra_validator.committee.votes import proposal_of
 from hydra_validator.committee.workers import Store
 from hydra_validator.scoring import report
-from hydra_validator.scoring.score import (
-    MAX_REFERENCE,
-    CampaignScore,
-    InvalidReferenceError,
-    seed_of,
-)
+from hydra_validator.scoring.score import MAX_REFERENCE, CampaignScore, InvalidReferenceError, seed_of
 
 MIN_STALL_SECONDS, MAX_STALL_SECONDS = 15.0, 300.0
 DOUBT_PERCENT = 1
@@ -79,7 +73,8 @@ class CampaignJudge(Judge):
 
     def __init__(self, services: Services, job_id: int) -> None:
         super().__init__(services, job_id)
-        self._host, self._watch = services.host, services.watch
+        self._host = services.host
+        self._watch = services.watch
         self._client = services.watch.client
         self._history = self._client.history
         self._find = partial(self._history.find, job_id=job_id)
@@ -95,7 +90,8 @@ class CampaignJudge(Judge):
 
     async def assess(self) -> float:
         try:
-            campaign, terms = await self._load(), self._terms
+            campaign = await self._load()
+            terms = self._terms
             capacity = campaign.scoring.capacity(terms.max_submissions, min(campaign.policy.max_items, terms.max_items))
             capacity.check(self._job.window)
             if not self._job.started_at:  # a juror tries even a job that it would have declined
@@ -126,7 +122,8 @@ class CampaignJudge(Judge):
 
     async def holdings(self, opened: RoundOpened, deadline: int) -> bytes:
         await self._require_keys()
-        payloads, reveals = (await self._load()).payloads, self._reveals()
+        payloads = (await self._load()).payloads
+        reveals = self._reveals()
         await payloads.recheck()
         await self._fetch_until(reveals, deadline)
         if not payloads.attempted.issuperset(reveals):
@@ -144,6 +141,7 @@ class CampaignJudge(Judge):
         result = await self._result(inputs, contested)
         score = await self._evaluate(inputs.opened, self._included(inputs))
         self._report_score(inputs.opened, score, result)
+        # Anomaly scores are not published, so their digest shows that this validator did the work itself.
         measures = [entry.anomaly for entry in score.submissions]
         digest = hashlib.sha256(f"{inputs.vote_id}:{measures}".encode()).digest()
         fault = contested is not None and await self._is_at_fault(contested)
@@ -152,7 +150,9 @@ class CampaignJudge(Judge):
     async def check(self, proposal: Proposal, deadline: int) -> Check:
         if not await self._may_decrypt():
             return await self._check_document(proposal.result)
-        payloads, included, started = (await self._load()).payloads, self._included(proposal.inputs), self._watch.now
+        payloads = (await self._load()).payloads
+        included = self._included(proposal.inputs)
+        started = self._watch.now
         finished = await self._fetch_until(list(included), deadline)
         if (included - payloads.held).intersection(payloads.unchecked):
             raise CouldNotCheckError("could not check an included submission: its sandbox crashed or was stopped")
@@ -163,9 +163,8 @@ class CampaignJudge(Judge):
         if await self._result(proposal.inputs, contested) != proposal.result:
             return Check.FALSE
         await self._fetch_until(self._reveals(), (self._watch.now + deadline) // 2)
-        complete = await self._evaluate(proposal.inputs.opened, await self._scorable())
-        amounts = zip(self._reveals(), report.amounts(await self._round(proposal.inputs.opened), complete), strict=True)
-        omitted = sum(amount for reveal, amount in amounts if reveal not in included)
+        scorable = await self._scorable()
+        omitted = (await self._earnings(proposal.inputs.opened, scorable, only=scorable - included)).total()
         return Check.CENSORED if omitted > 2 * self._job.validator_fee else Check.HOLDS
 
     # Inputs
@@ -176,8 +175,7 @@ class CampaignJudge(Judge):
 
     @property
     def _terms(self) -> CampaignTerms:
-        terms: CampaignTerms = self._find(CampaignOpened)[0].terms
-        return terms
+        return campaign_terms(self._history, self.job_id)
 
     @property
     def _report_bytes(self) -> int:
@@ -227,11 +225,11 @@ class CampaignJudge(Judge):
 
     async def _open_reference(self, policy: CampaignPolicy) -> Scoring:
         workers = self.services.workers
-        setting = sandboxed.Setting(policy, Store.of(self._host), self.services.cluster)
-        call = partial(sandboxed.count_reference, setting)
+        files = sandboxed.CampaignFiles(policy, Store.of(self._host), self.services.cluster)
+        call = partial(sandboxed.count_reference, files)
         async with workers.paid() if self._job.started_at else workers.trial():
             count = await workers.run(f"the reference of job {self.job_id}", call, workers.limits(seconds=0, memory=0))
-        return Scoring(workers, self.job_id, setting, count)
+        return Scoring(workers, self.job_id, files, count)
 
     async def _fetch_models(self, policy: CampaignPolicy) -> None:
         """Store and pin the models' files, which together may not exceed the sizes that the policy declares."""
@@ -253,7 +251,8 @@ class CampaignJudge(Judge):
             )
 
     def _check_machine(self, capacity: Capacity) -> None:
-        memory, disk = self.services.workers.memory, resources.free_disk(self._host.store)
+        memory = self.services.workers.memory
+        disk = resources.free_disk(self._host.store)
         for name, needed, usable in (("memory", capacity.memory_bytes, memory), ("disk", capacity.disk_bytes, disk)):
             if needed > usable:
                 raise UnsuitableJobError(
@@ -276,24 +275,24 @@ class CampaignJudge(Judge):
 
     async def _fetch_until(self, reveals: Sequence[Reveal], deadline: int) -> bool:
         """Try to fetch submissions, and return whether every attempt ended before the chain time `deadline`."""
-        fetching = asyncio.create_task((await self._load()).payloads.fetch(reveals))
-        tasks = (fetching, asyncio.create_task(self._watch.until_time(deadline)))
-        try:
-            done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
-            await asyncio.gather(*done)
-            return fetching in done
-        finally:
-            for task in tasks:
-                task.cancel()
-            await asyncio.wait(tasks)
+        payloads = (await self._load()).payloads
+
+        async def fetch() -> bool:
+            await payloads.fetch(reveals)
+            return True
+
+        return await race(fetch(), self._watch.until_time(deadline)) is True
 
     # Results
 
     async def _evaluate(self, opened: RoundOpened, included: frozenset[Reveal]) -> CampaignScore:
-        if (key := (opened.block_hash, included)) not in self._scores:
+        """Score the `included` submissions, once. Raises ContentNotFoundError or CouldNotCheckError."""
+        key = (opened.block_hash, included)
+        if key not in self._scores:
             campaign = await self._load()
             await campaign.payloads.fetch(list(included))
-            if missing := included - campaign.payloads.held:
+            missing = included - campaign.payloads.held
+            if missing:
                 raise ContentNotFoundError(f"no peer provided {pluralize(len(missing), 'included submission')}")
             submissions = [
                 await campaign.payloads.load(reveal) if reveal in included else reveal.rejected(UNAVAILABLE)
@@ -314,9 +313,10 @@ class CampaignJudge(Judge):
         except HydraError as error:  # the report is due in any case
             self.services.report("scoring_failed", f"campaign {self.job_id}: {error}", {"job": self.job_id})
 
-    async def _round(self, opened: RoundOpened) -> report.Round:
-        policy, job = (await self._load()).policy, self._job
-        return report.Round(
+    async def _header(self, opened: RoundOpened) -> report.ReportHeader:
+        policy = (await self._load()).policy
+        job = self._job
+        return report.ReportHeader(
             chain_id=self._client.deployment.chain_id,
             job_id=self.job_id,
             round_id=opened.round,
@@ -326,33 +326,40 @@ class CampaignJudge(Judge):
             price=policy.price_wei and min(policy.price_wei, 2**120),
         )
 
-    async def _earnings(self, inputs: Inputs) -> dict[str, int]:
-        return report.earnings(
-            await self._round(inputs.opened), await self._evaluate(inputs.opened, self._included(inputs))
-        )
+    async def _earnings(
+        self, opened: RoundOpened, included: frozenset[Reveal], only: Collection[Reveal] | None = None
+    ) -> Counter[str]:
+        """Return each contributor's wei if these submissions are `included`, from all of them or from `only` some."""
+        amounts = report.amounts(await self._header(opened), await self._evaluate(opened, included))
+        earned = Counter[str]()
+        for reveal, amount in zip(self._reveals(), amounts, strict=True):
+            if only is None or reveal in only:
+                earned[reveal.contributor] += amount
+        return earned
 
-    async def _retained(self, inputs: Inputs, original: Inputs) -> dict[str, int]:
-        """Return the earnings that are not due to the appeal, even where it only replaced a submission by its copy."""
-        score, earlier = await self._evaluate(inputs.opened, self._included(inputs)), self._included(original)
-        kept: Counter[str] = Counter()
-        for reveal, amount in zip(
-            self._reveals(), report.amounts(await self._round(inputs.opened), score), strict=True
-        ):
-            kept[reveal.contributor] += amount if reveal in earlier else 0
-        return kept & Counter(await self._earnings(original))
+    async def _reimbursement(self, inputs: Inputs, contested: Proposal) -> report.Appeal | None:
+        """Return the pay after a challenger is reimbursed, or None if its appeal changed no input."""
+        included, original = self._included(inputs), self._included(contested.inputs)
+        if included == original:
+            return None
+        if original < included:  # only the jury's inputs are certain to reach every juror
+            # These earnings are not due to the appeal, even where it only replaced a submission by its copy.
+            before = await self._earnings(inputs.opened, included, only=original)
+            before &= await self._earnings(contested.inputs.opened, original)
+            fee = self._job.validator_fee
+        else:
+            before = Counter()
+            fee = self._job.validator_fee // LOST_INPUT_DIVISOR
+        earned = dict(await self._earnings(inputs.opened, included))
+        return report.Appeal(contested.challenger, reimburse(earned, before, contested.challenger, fee))
 
     async def _result(self, inputs: Inputs, contested: Proposal | None) -> Result:
         """Compute the result of a vote and store its report."""
-        included, reveals, appeal = self._included(inputs), self._reveals(), None
-        if contested and (original := self._included(contested.inputs)) != included:
-            # Only the jury's inputs are certain to reach every juror.
-            complete = original < included
-            before = await self._retained(inputs, contested.inputs) if complete else {}
-            fee = self._job.validator_fee if complete else self._job.validator_fee // LOST_INPUT_DIVISOR
-            paid = reimburse(await self._earnings(inputs), before, contested.challenger, fee)
-            appeal = report.Appeal(contested.challenger, paid)
-        payloads = {reveal.id: report.Payload(reveal.items_root, reveal.cid) for reveal in reveals}
-        score, about = await self._evaluate(inputs.opened, included), await self._round(inputs.opened)
+        included = self._included(inputs)
+        reveals = self._reveals()
+        appeal = await self._reimbursement(inputs, contested) if contested else None
+        payloads = {reveal.id: report.PayloadRef(reveal.items_root, reveal.cid) for reveal in reveals}
+        score, about = await self._evaluate(inputs.opened, included), await self._header(inputs.opened)
         document, tree = await asyncio.to_thread(report.build, about, payloads, score, appeal)
         cid = await asyncio.to_thread(self._host.ipfs.put_node, document, pin=False)
         await self._keep(cid)
@@ -364,15 +371,16 @@ class CampaignJudge(Judge):
         """Return whether a result is false on its own inputs, by more than another library release could explain."""
         if not self._included(contested.inputs) <= (await self._load()).payloads.held:
             return False
-        claimed, correct = contested.result, await self._result(contested.inputs, None)
+        claimed = contested.result
+        correct = await self._result(contested.inputs, None)
         if claimed == correct:
             return False
         try:
-            paid = {leaf.account: int(leaf.cumulative) for leaf in (await self._read_report(claimed)).leaves}
-        except (*_UNUSABLE, ContentNotFoundError, report.InvalidReportError):
+            paid = {leaf.account: leaf.cumulative for leaf in (await self._read_report(claimed)).leaves}
+        except (*_UNUSABLE, ContentNotFoundError, InvalidScoresError):
             return True
-        earned = await self._earnings(contested.inputs)
-        moved = sum(abs(paid.get(account, 0) - earned.get(account, 0)) for account in paid | earned) // 2
+        earned = await self._earnings(contested.inputs.opened, self._included(contested.inputs))
+        moved = sum(abs(paid.get(account, 0) - earned.get(account, 0)) for account in {*paid, *earned}) // 2
         return claimed.penalties != correct.penalties or 100 * moved > DOUBT_PERCENT * correct.total
 
     async def _check_document(self, result: Result) -> Check:
@@ -381,19 +389,18 @@ class CampaignJudge(Judge):
             entries = (await self._read_report(result)).submissions
         except ContentNotFoundError:
             return Check.WITHHELD
-        except (*_UNUSABLE, report.InvalidReportError):
+        except (*_UNUSABLE, InvalidScoresError):
             return Check.FALSE
         expected = [(reveal.id, reveal.contributor) for reveal in self._reveals()]
         return Check.UNKNOWN if [(entry.id, entry.contributor) for entry in entries] == expected else Check.FALSE
 
-    async def _read_report(self, result: Result) -> report.Report:
-        await self._host.fetch(cid := Cid.parse(result.evidence_cid), timeout=self._stall_seconds)
+    async def _read_report(self, result: Result) -> report.ScoringReport:
+        cid = Cid.parse(result.evidence_cid)
+        await self._host.fetch(cid, timeout=self._stall_seconds)
         document = await asyncio.to_thread(lambda: dag.decode(self._host.store.get(cid), allow_links=False))
         found = await asyncio.to_thread(report.verify, document, result.root, result.total)
         if found.job != self.job_id or (found.challenger and self._find(ResultProposed, result=result)):
-            raise report.InvalidReportError(
-                "the report is for another campaign, or reimburses an appeal that it precedes"
-            )
+            raise InvalidScoresError("the report is for another campaign, or reimburses an appeal that it precedes")
         return found
 
     def _report_score(self, opened: RoundOpened, score: CampaignScore, result: Result) -> None:

@@ -1,7 +1,5 @@
 """Scoring of local files without a transaction, for `hydra-validator score`."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import Sequence
@@ -16,13 +14,15 @@ from hydra_node.cli.console.node_options import SwarmOptions
 from hydra_node.datasets.items import Item
 from hydra_node.datasets.readers import ReadOptions, Report
 from hydra_node.datasets.readers.table import open_table
+from hydra_node.errors import UnsupportedModelError
+from hydra_node.ipfs.ipld.unixfs import cid_of
 from hydra_node.protocol.campaigns.coverage import Coverage, describe_groups, distinct
-from hydra_node.protocol.campaigns.policy import ADVISED_REFERENCE, ItemSchema
+from hydra_node.protocol.campaigns.policy import ADVISED_REFERENCE, CampaignPolicy, ItemSchema
 from hydra_node.protocol.campaigns.reading import infer_schema, read_items, to_items
 from hydra_node.protocol.campaigns.wants import Want
-from hydra_node.protocol.scoring_models.roles import Models
+from hydra_node.protocol.scoring_models.catalog import DEFAULTS, Models, in_folder
 from hydra_node.roles.contributor.submit import fetch_policy
-from hydra_validator.campaign import published
+from hydra_validator.campaign.sandboxed import load_models, load_reference
 from hydra_validator.scoring.pieces import using
 from hydra_validator.scoring.score import NO_MODELS, CampaignScore, Submission, score_campaign
 
@@ -52,8 +52,9 @@ class DryRun:
         """Fetch a campaign's inputs from peers. Raises NoSuchCampaignError, StorageError or UnsupportedModelError."""
         async with swarm.ephemeral_host(client) as host:
             policy = await fetch_policy(client, host, campaign)
-            reference = await asyncio.to_thread(published.load_reference, host.ipfs, policy)
-            models = await published.fetch_models(host, policy, report)
+            reference = await asyncio.to_thread(load_reference, host.ipfs, policy)
+            known = await asyncio.to_thread(_files_from_hub, policy, report)
+            models = await asyncio.to_thread(load_models, host.ipfs, policy, known)
         return cls(policy.item_schema, reference, models, policy.wants, policy.max_items_each)
 
     def read(self, paths: Sequence[Path], options: ReadOptions, report: Report) -> list[Submission]:
@@ -84,19 +85,20 @@ class DryRun:
         facts: dict[str, Any] = {"items": len(known)}
         if len(known) < ADVISED_REFERENCE:
             return facts | {"advice": f"too small to assess; use at least {ADVISED_REFERENCE} items"}
-        random, classes = np.random.default_rng(0), self.schema.classes
+        random = np.random.default_rng(0)
         shuffled = [known[index] for index in random.permutation(len(known))]
-        lots = {"honest_accepted": shuffled[: len(shuffled) // _HELD_OUT]}
+        held_out = tuple(shuffled[: len(shuffled) // _HELD_OUT])
+        lots = [Submission(0, "honest_accepted", held_out)]
+        classes = self.schema.classes
         if classes > 1:
             facts["smallest_class"] = int(np.bincount([item.label for item in shuffled], minlength=classes).min())
             wrong = [
-                replace(item, label=(item.label + int(random.integers(1, classes))) % classes)
-                for item in lots["honest_accepted"]
+                Item(item.features, (item.label + int(random.integers(1, classes))) % classes) for item in held_out
             ]
             # These come first, or they would be rejected as copies.
-            lots = {"wrong_labels_accepted": wrong, **lots}
-        rest = replace(self, reference=shuffled[len(shuffled) // _HELD_OUT :], max_items_each=None)
-        for entry in rest._score([Submission(0, name, tuple(lot)) for name, lot in lots.items()]).submissions:
+            lots.insert(0, Submission(0, "wrong_labels_accepted", tuple(wrong)))
+        rest = replace(self, reference=shuffled[len(held_out) :], max_items_each=None)
+        for entry in rest._score(lots).submissions:
             facts[entry.contributor] = round(float(np.mean(entry.accepted)), 3)
         if facts["honest_accepted"] < MIN_HONEST_ACCEPTED or facts.get("wrong_labels_accepted", 0) > MAX_WRONG_ACCEPTED:
             return facts | {"advice": "add items, above all to the smallest classes, or try another --encoder"}
@@ -106,3 +108,17 @@ class DryRun:
         rules: dict[str, Any] = {"models": self.models, "wants": self.wants, "max_items_each": self.max_items_each}
         with using():
             return score_campaign(self.reference, submissions, self.schema, seed=0, **rules)
+
+
+def _files_from_hub(policy: CampaignPolicy, note: Report) -> dict[str, bytes]:
+    """Return the files of a policy's default models by CID. The hub has a cache, which a temporary peer lacks."""
+    known: dict[str, bytes] = {}
+    for name in DEFAULTS.keys() & {model.name for model in policy.models.values()}:
+        from hydra_node.roles.sponsor.base_model import locate
+
+        try:
+            contents = [path.read_bytes() for path in in_folder(locate(name, note)[0]).values()]
+            known |= {str(cid_of(each)): each for each in contents}
+        except UnsupportedModelError as error:
+            note(f"{error.what}; fetching it from peers")
+    return known

@@ -5,8 +5,6 @@ judgment: the blocks, and the keys if it is sealed. So a malformed payload is he
 Nor is one that its sandbox does not survive: that need not happen on other machines, so it is not a fault.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import hashlib
@@ -14,7 +12,7 @@ from collections import Counter
 from collections.abc import AsyncIterator, Sequence
 from dataclasses import dataclass
 from functools import partial
-from typing import TypeVar
+from typing import Self, TypeVar
 
 from hydra_node.chain.bindings.events import Revealed
 from hydra_node.datasets import sealing
@@ -65,7 +63,7 @@ class Reveal:
     consent_hash: bytes
 
     @classmethod
-    def of(cls, event: Revealed) -> Reveal:
+    def of(cls, event: Revealed) -> Self:
         values = (event.items_root, event.item_count, event.cid, event.licence_hash, event.consent_hash)
         return cls(event.submission_id, event.contributor.lower(), *values)
 
@@ -89,7 +87,8 @@ async def read_chunks(
         MalformedNodeError: It is not a UnixFS file. Like the previous error, this follows from `blocks` alone.
     """
     reader = FetchingReader(host.store, partial(host.fetch, timeout=stall_seconds))
-    walk, max_blocks = unixfs.FileWalk(cid, limit), 2 * (limit // unixfs.CHUNK_BYTES + 1)
+    walk = unixfs.FileWalk(cid, limit)
+    max_blocks = 2 * (limit // unixfs.CHUNK_BYTES + 1)
     allowance = limit + _BLOCK_OVERHEAD * max_blocks
     ahead: dict[Cid, asyncio.Task[None]] = {}
     try:
@@ -105,7 +104,8 @@ async def read_chunks(
                     await (ahead.pop(wanted, None) or reader.prefetch([wanted]))
             block = await reader.get(wanted)
             blocks.append(wanted)
-            if (allowance := allowance - len(block)) < 0 or len(blocks) > max_blocks:
+            allowance -= len(block)
+            if allowance < 0 or len(blocks) > max_blocks:
                 raise TooLargeError(f"{cid} is too large", expected=f"at most {limit} bytes in {max_blocks} blocks")
             yield walk.feed(block)
     finally:
@@ -172,16 +172,19 @@ class Payloads:
 
     async def recheck(self) -> None:
         """Forget the submissions that have lost a block, so that `fetch` requests them again."""
-        blocks, has = {reveal: self._blocks[reveal] for reveal in self.held}, self._host.store.has
+        blocks = {reveal: self._blocks[reveal] for reveal in self.held}
+        has = self._host.store.has
         lost = await asyncio.to_thread(lambda: {reveal for reveal in blocks if not all(map(has, blocks[reveal]))})
         self.held -= lost
         self.attempted -= lost
 
     async def load(self, reveal: Reveal, blocks: list[Cid] | None = None) -> StoredSubmission:
         """Fetch and validate a submission. Raises ContentNotFoundError, KeyMissingError or CouldNotCheckError."""
-        if fault := self._fault_on_chain(reveal):
+        fault = self._fault_on_chain(reveal)
+        if fault:
             return reveal.rejected(fault)
-        cid, limit = Cid.parse(reveal.cid), payload_limit(self._policy.item_schema, reveal.item_count)
+        cid = Cid.parse(reveal.cid)
+        limit = payload_limit(self._policy.item_schema, reveal.item_count)
         try:
             packed = await read_file(self._host, cid, limit, self._stall_seconds, [] if blocks is None else blocks)
             keys = await self._obtain_keys(reveal, packed) if self._policy.sealed else None
@@ -252,7 +255,7 @@ class Payloads:
         await self._decode(reveal, partial(sandboxed.check_boxes, self._policy, packed, reveal.item_count))
         return await self._keys.obtain(self._job_id, cid, self._stall_seconds, verify)
 
-    async def _inspect(self, reveal: Reveal, packed: bytes, keys: sealing.Keys | None) -> sandboxed.Contents:
+    async def _inspect(self, reveal: Reveal, packed: bytes, keys: sealing.Keys | None) -> sandboxed.PayloadContents:
         return await self._decode(reveal, partial(sandboxed.inspect, self._policy, packed, reveal.item_count, keys))
 
     async def _decode(self, reveal: Reveal, call: partial[T]) -> T:

@@ -1,23 +1,33 @@
-"""Everything that decodes a campaign's items or runs its models. A validator calls these functions in a sandbox."""
+"""Everything that decodes a campaign's items or runs its models, which a validator does only in sandboxes.
 
-from collections.abc import Sequence
+`Scoring` runs in the validator and starts the sandboxes. The functions after it run inside them. A submission that
+breaks the scorer thus costs only its own contributor.
+"""
+
+import hashlib
+import math
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from functools import partial
+from types import MappingProxyType
 from typing import NamedTuple
 
 from hydra_node.datasets import items, sealing
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
-from hydra_node.protocol.campaigns.capacity import payload_limit
+from hydra_node.protocol.campaigns.capacity import Capacity, payload_limit
 from hydra_node.protocol.campaigns.policy import CampaignPolicy
-from hydra_node.protocol.scoring_models.roles import Models
-from hydra_validator.campaign.published import load_models, load_reference
-from hydra_validator.committee.workers import Store
+from hydra_node.protocol.scoring_models.catalog import Models, require_trusted
+from hydra_node.system.sandbox.process import CouldNotCheckError
+from hydra_validator.committee.workers import Store, Workers
 from hydra_validator.scoring.pieces import using
 from hydra_validator.scoring.score import CampaignScore, Submission, check_reference, score_campaign
 
 _TRIAL_ITEMS = 32
+TIME_MARGIN = 10  # a busy machine may take this many times the estimate
 
 
-class Setting(NamedTuple):
+class CampaignFiles(NamedTuple):
     """A campaign's policy, the store that holds its files, and the address of a Ray cluster or ""."""
 
     policy: CampaignPolicy
@@ -36,11 +46,89 @@ class StoredSubmission(NamedTuple):
     fault: str = ""
 
 
-class Contents(NamedTuple):
+class PayloadContents(NamedTuple):
     """What a payload holds, to be compared with what its contributor has revealed."""
 
     item_count: int
     items_root: bytes
+
+
+@dataclass(frozen=True, slots=True)
+class Scoring:
+    """The computations of one campaign, whose files must already be stored.
+
+    Attributes:
+        unscorable: The IDs of the submissions that crash or exhaust a sandbox even when they are scored alone.
+    """
+
+    workers: Workers
+    job_id: int
+    campaign: CampaignFiles
+    reference_items: int
+    unscorable: set[int] = field(default_factory=set)
+    _scorable: set[frozenset[int]] = field(default_factory=set)  # so that a retry does not score them again
+
+    def capacity(self, submissions: int, items_each: int) -> Capacity:
+        """Return the resources that this many submissions need."""
+        policy = self.campaign.policy
+        sizes: dict[str, int] = {role: model.size for role, model in policy.models.items()}
+        return Capacity(policy.item_schema, self.reference_items, submissions, items_each, sizes)
+
+    async def rehearse(self) -> float:
+        """Run the function `rehearse` as a trial. Raises its errors, or CouldNotCheckError."""
+        needs = self.capacity(0, 0)
+        limits = self.workers.limits(TIME_MARGIN * needs.compute_seconds, needs.memory_bytes)
+        async with self.workers.trial(needs.memory_bytes):
+            subject = f"the models and the reference of job {self.job_id}"
+            return await self.workers.run(subject, partial(rehearse, self.campaign), limits)
+
+    async def score(self, submissions: list[StoredSubmission], seed: int) -> CampaignScore:
+        """Score submissions together. Raises CouldNotCheckError, after it has updated `unscorable`."""
+        try:
+            return await self._score(submissions, seed)
+        except CouldNotCheckError:
+            suspects = [each for each in submissions if not each.fault]
+            await self._isolate(suspects, seed)
+            raise
+
+    async def _isolate(self, suspects: list[StoredSubmission], seed: int) -> None:
+        """Find the submissions that fail alone, by halving the groups that fail."""
+        failed: set[int] = set()
+        has_scored_any = False
+        groups = [suspects]
+        while groups:
+            group = groups.pop()
+            if len(group) <= 1:
+                failed.update(each.id for each in group)
+                continue
+            middle = len(group) // 2
+            for half in (group[:middle], group[middle:]):
+                if await self._can_score(half, seed):
+                    has_scored_any = True
+                else:
+                    groups.append(half)
+        # Otherwise the cause may be the sponsor's inputs or this machine, for which no contributor must lose a bond.
+        if has_scored_any:
+            self.unscorable.update(failed)
+
+    async def _can_score(self, submissions: list[StoredSubmission], seed: int) -> bool:
+        ids = frozenset(each.id for each in submissions)
+        if ids not in self._scorable:
+            try:
+                await self._score(submissions, seed)
+            except CouldNotCheckError:
+                return False
+            self._scorable.add(ids)
+        return True
+
+    async def _score(self, submissions: list[StoredSubmission], seed: int) -> CampaignScore:
+        ids = [each.id for each in submissions if not each.fault]
+        subject = f"a set of submissions ({hashlib.sha256(str(ids).encode()).hexdigest()[:16]}) of job {self.job_id}"
+        count = max(1, len(ids))
+        needs = self.capacity(count, math.ceil(sum(each.item_count for each in submissions) / count))
+        limits = self.workers.limits(TIME_MARGIN * needs.compute_seconds)
+        async with self.workers.paid(needs.memory_bytes):
+            return await self.workers.run(subject, partial(score, self.campaign, submissions, seed), limits)
 
 
 def check_boxes(policy: CampaignPolicy, packed: bytes, max_items: int) -> None:
@@ -48,40 +136,60 @@ def check_boxes(policy: CampaignPolicy, packed: bytes, max_items: int) -> None:
     sealing.unpack(packed, schema=policy.item_schema, max_items=max_items)
 
 
-def inspect(policy: CampaignPolicy, packed: bytes, max_items: int, keys: sealing.Keys | None) -> Contents:
+def inspect(policy: CampaignPolicy, packed: bytes, max_items: int, keys: sealing.Keys | None) -> PayloadContents:
     """Decode a payload, with `keys` if it is sealed. Raises MalformedSubmissionError or WrongKeyError."""
     found = _unpack(policy, packed, max_items, keys)
-    return Contents(len(found), items.root([items.item_hash(item) for item in found]))
+    return PayloadContents(len(found), items.root([items.item_hash(item) for item in found]))
 
 
-def count_reference(setting: Setting) -> int:
+def count_reference(campaign: CampaignFiles) -> int:
     """Return the number of items in the reference set. Raises MalformedSubmissionError."""
-    with setting.store.connect() as ipfs:
-        return len(load_reference(ipfs, setting.policy))
+    with campaign.store.connect() as ipfs:
+        return len(load_reference(ipfs, campaign.policy))
 
 
-def rehearse(setting: Setting) -> float:
+def rehearse(campaign: CampaignFiles) -> float:
     """Validate the reference set, score a part of it, and return the seconds that the models need for one item.
 
     Raises:
         InvalidReferenceError: Nothing can be measured against the reference.
         UnsupportedModelError: A model is invalid or not trusted.
     """
-    policy = setting.policy
-    with setting.store.connect() as ipfs:
-        models, reference = load_models(ipfs, policy), load_reference(ipfs, policy)
+    policy = campaign.policy
+    with campaign.store.connect() as ipfs:
+        models = load_models(ipfs, policy)
+        reference = load_reference(ipfs, policy)
     check_reference(reference, policy.item_schema)
     seconds = models.time_item(policy.item_schema.shape[0])
-    _score(setting, models, reference[:_TRIAL_ITEMS], [Submission(0, "", reference[-_TRIAL_ITEMS:])], 0)
+    _score(campaign, models, reference[:_TRIAL_ITEMS], [Submission(0, "", reference[-_TRIAL_ITEMS:])], 0)
     return seconds
 
 
-def score(setting: Setting, stored: list[StoredSubmission], seed: int) -> CampaignScore:
+def score(campaign: CampaignFiles, stored: list[StoredSubmission], seed: int) -> CampaignScore:
     """Score submissions, which are in the order of their commits."""
-    policy = setting.policy
-    with setting.store.connect() as ipfs:
+    policy = campaign.policy
+    with campaign.store.connect() as ipfs:
         submissions = [_load(ipfs, policy, each) for each in stored]
-        return _score(setting, load_models(ipfs, policy), load_reference(ipfs, policy), submissions, seed)
+        return _score(campaign, load_models(ipfs, policy), load_reference(ipfs, policy), submissions, seed)
+
+
+def load_reference(ipfs: IpfsClient, policy: CampaignPolicy) -> tuple[items.Item, ...]:
+    """Return the reference set. Blocks while it fetches it from the sponsor or a validator. Raises StorageError."""
+    packed = ipfs.cat(Cid.parse(policy.reference), items.MAX_PAYLOAD_BYTES)
+    return items.unpack(packed, schema=policy.item_schema).items
+
+
+def load_models(ipfs: IpfsClient, policy: CampaignPolicy, known: Mapping[str, bytes] = MappingProxyType({})) -> Models:
+    """Build a policy's models, if they are trusted. Blocks while it fetches the files that are not `known` by CID.
+
+    Raises StorageError or UnsupportedModelError.
+    """
+    files: dict[str, dict[str, bytes]] = {
+        role: {name: known.get(cid) or ipfs.cat(Cid.parse(cid), model.size) for name, cid in model.files.items()}
+        for role, model in policy.models.items()
+    }
+    require_trusted(files)
+    return Models.load(files, policy.item_schema.modality)
 
 
 def _load(ipfs: IpfsClient, policy: CampaignPolicy, stored: StoredSubmission) -> Submission:
@@ -99,10 +207,14 @@ def _unpack(policy: CampaignPolicy, packed: bytes, max_items: int, keys: sealing
 
 
 def _score(
-    setting: Setting, models: Models, reference: Sequence[items.Item], submissions: Sequence[Submission], seed: int
+    campaign: CampaignFiles,
+    models: Models,
+    reference: Sequence[items.Item],
+    submissions: Sequence[Submission],
+    seed: int,
 ) -> CampaignScore:
-    policy = setting.policy
-    with using(setting.cluster):
+    policy = campaign.policy
+    with using(campaign.cluster):
         return score_campaign(
             reference,
             submissions,

@@ -28,7 +28,7 @@ _AGREEMENT = 0.8  # of that within the reference
 _CLASS_PRIOR = 10  # the weight of all classes in the error rate of one, in items
 
 
-class Verdict(IntEnum):
+class LabelVerdict(IntEnum):
     """What becomes of a label."""
 
     REJECTED = 0
@@ -107,17 +107,17 @@ class LabelChecker:
         return Opinion.join(alone), Opinion.join(together)
 
     def judge(self, rows: Rows) -> Integers:
-        """Return the `Verdict` (n,) on each label of one submission."""
+        """Return the `LabelVerdict` (n,) on each label of one submission."""
         alone, together = self.consult(rows)
-        verdicts = np.full(len(rows), Verdict.PLAUSIBLE)
+        verdicts = np.full(len(rows), LabelVerdict.PLAUSIBLE)
         # Guesses confirm half of all random labels of two classes, so most labels must agree for any to count.
         agrees = together.rank == 0
         if agrees.mean() >= _AGREEMENT * (self.usual.rank == 0).mean():
-            verdicts[agrees] = Verdict.CONFIRMED
+            verdicts[agrees] = LabelVerdict.CONFIRMED
         is_telling = self._rates(self.usual.rank >= self._shortlist, rows.labels) < _IMPLAUSIBLE
-        verdicts[is_telling & (together.rank >= self._shortlist)] = Verdict.IMPLAUSIBLE
-        verdicts[self._contradicted(rows.labels, alone, together)] = Verdict.REJECTED
-        verdicts[self._unsupported(rows.labels, alone, together)] = Verdict.REJECTED
+        verdicts[is_telling & (together.rank >= self._shortlist)] = LabelVerdict.IMPLAUSIBLE
+        verdicts[self._contradicted(rows.labels, alone, together)] = LabelVerdict.REJECTED
+        verdicts[self._unsupported(rows.labels, alone, together)] = LabelVerdict.REJECTED
         return verdicts
 
     @property

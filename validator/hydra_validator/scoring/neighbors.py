@@ -23,12 +23,13 @@ def nearest(queries: Features, pool: Features, count: int, *, leave_one_out: boo
 
     With `leave_one_out`, the queries are in the pool and no row is its own neighbor. Missing neighbors are at `FAR`.
     """
-    found = np.full((len(queries), count + leave_one_out), FAR, dtype=np.int64)
+    skipped = 1 if leave_one_out else 0
+    found = np.full((len(queries), count + skipped), FAR, dtype=np.int64)
     size = min(found.shape[1], len(pool))
     if len(queries) and size:
         search = NearestNeighbors(n_neighbors=size, algorithm="brute", metric="sqeuclidean")
         found[:, :size] = search.fit(pool.astype(np.float32)).kneighbors(queries.astype(np.float32))[0]
-    return found[:, int(leave_one_out) :]
+    return found[:, skipped:]
 
 
 def squared_distances(queries: Features, pool: Features) -> Integers:

@@ -1,10 +1,8 @@
 """Encoding of items in parallel, on all cores or on a Ray cluster. Each row is the same wherever it is computed."""
 
-from __future__ import annotations
-
 import os
-from collections.abc import Callable, Iterator, Sequence
-from contextlib import chdir, contextmanager
+from collections.abc import Callable, Sequence
+from contextlib import chdir
 from pathlib import Path
 from typing import TypeVar
 
@@ -12,7 +10,6 @@ from joblib import Parallel, delayed, parallel_config
 
 from hydra_node.datasets.items import Item
 from hydra_node.errors import HydraError
-from hydra_validator.scoring.rows import Rows
 
 PIECE = 1024  # items
 Result = TypeVar("Result")
@@ -22,31 +19,22 @@ class NoClusterError(HydraError):
     """There is no Ray cluster to score on."""
 
 
-def in_pieces(encode: Callable[[Sequence[Item]], Rows], items: Sequence[Item]) -> Rows:
-    """Return `encode(items)`, computed on the backend that `using` has chosen, or else in this thread."""
-    return Rows.join(map_pieces(encode, items))
-
-
 def map_pieces(compute: Callable[[Sequence[Item]], Result], items: Sequence[Item]) -> list[Result]:
-    """Return the results of `compute` for consecutive pieces of the items."""
+    """Return the results of `compute` for consecutive pieces of the items, on the backend that `using` has chosen."""
     if len(items) <= PIECE:
         return [compute(items)]
     return list(Parallel()(delayed(compute)(items[start : start + PIECE]) for start in range(0, len(items), PIECE)))
 
 
-@contextmanager
-def using(cluster: str = "") -> Iterator[None]:
-    """What this thread measures meanwhile is measured on all cores, or on the Ray cluster at an address.
+def using(cluster: str = "") -> parallel_config:
+    """Return a context in which `map_pieces` runs on all cores, or on the Ray cluster at an address.
 
     "auto" is the cluster that this machine is part of. Raises NoClusterError.
     """
     if not cluster:
-        with parallel_config(backend="threading", n_jobs=os.cpu_count()):
-            yield
-        return
+        return parallel_config(backend="threading", n_jobs=os.cpu_count())
     connect(cluster)
-    with parallel_config(backend="ray"):
-        yield
+    return parallel_config(backend="ray")
 
 
 def connect(cluster: str) -> None:

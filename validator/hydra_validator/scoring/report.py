@@ -1,54 +1,49 @@
 """The report behind a scoring root: a dag-cbor document from which anybody can recompute root and total.
 
 Voters must agree on its CID, so it holds nothing that depends on the validator or the vote.
-
-Amounts are decimal strings, since dag-cbor integers end at 64 bits. `buckets` and `reasons` have one byte an item;
-a reason is its place in the document's `reasons`, whose first is "" for an accepted item.
 """
 
-from __future__ import annotations
-
-from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from itertools import groupby
-from typing import Any
+from typing import Annotated, Any, Literal
 
-from pydantic import BaseModel, ConfigDict, Field, ValidationError
+from pydantic import BaseModel, ConfigDict, Field
 
-from hydra_node.chain.amounts import BASE_UNITS
 from hydra_node.chain.rewards.tree import Reward, RewardTree
 from hydra_node.datasets import merkle
-from hydra_node.errors import HydraError
 from hydra_node.ipfs.ipld import dag
-from hydra_node.protocol.campaigns.coverage import Group
-from hydra_node.protocol.campaigns.wants import MAX_EXTRA_PERCENT, MAX_GROUPS
+from hydra_node.protocol.campaigns.scores import (
+    MAX_SUBMISSIONS,
+    Account,
+    InvalidScoresError,
+    ScoredSubmission,
+    Scores,
+    Wei,
+)
+from hydra_node.protocol.campaigns.wants import MAX_EXTRA_PERCENT
 from hydra_validator.rewards import split
 from hydra_validator.scoring.rule import BUCKETS, NAME, REASONS
 from hydra_validator.scoring.score import CampaignScore, SubmissionScore
 
-Document = dict[str, Any]
-
-
-class InvalidReportError(HydraError):
-    """A report that is malformed, or does not lead to the root and total it is shown for."""
+Digest = Annotated[bytes, Field(min_length=32, max_length=32)]
 
 
 @dataclass(frozen=True, slots=True)
-class Round:
+class ReportHeader:
     """What a report is about: the scoring round on chain, and the money it may give out (wei)."""
 
     chain_id: int
     job_id: int
     round_id: int
     budget: int
-    seed: bytes  # hash of the block in which the round was opened
+    seed: bytes  # the beacon's first value after the round was opened
     reference: str  # CID of the campaign's reference set
     price: int | None = None  # wei that an item of the best score earns at most, before extra pay
 
 
 @dataclass(frozen=True, slots=True)
-class Payload:
+class PayloadRef:
     """What a submission revealed on chain."""
 
     items_root: bytes
@@ -63,21 +58,15 @@ class Appeal:
     paid: Mapping[str, int]
 
 
-class Entry(BaseModel):
-    """One submission: its buckets and reasons have a byte an item. `extra` is its score for wanted groups."""
+class _Entry(ScoredSubmission):
+    """One submission. `matrix` is the digest of its features, and `extra` is its score for wanted groups."""
 
-    model_config = ConfigDict(frozen=True, extra="forbid")
+    model_config = ConfigDict(extra="forbid")
 
-    id: int = Field(ge=0, lt=2**64)
-    contributor: str = Field(pattern="^0x[0-9a-f]{40}$")
-    items_root: bytes = Field(min_length=32, max_length=32)
-    matrix: bytes = Field(min_length=32, max_length=32)
+    items_root: Digest
+    matrix: Digest
     cid: str = Field(max_length=128)
-    fault: str = Field(max_length=200)
-    buckets: bytes = Field(max_length=100_000)
-    reasons: bytes = Field(max_length=100_000)
     extra: int = Field(ge=0)
-    amount: str = Field(pattern="^(0|[1-9][0-9]{0,38})$")
 
     @property
     def score(self) -> int:
@@ -87,58 +76,46 @@ class Entry(BaseModel):
 class _Leaf(BaseModel):
     model_config = ConfigDict(frozen=True, extra="forbid")
 
-    account: str = Field(pattern="^0x[0-9a-f]{40}$")
-    cumulative: str = Field(pattern="^[1-9][0-9]{0,38}$")
-    evidence: bytes = Field(min_length=32, max_length=32)
+    account: Account
+    cumulative: Wei
+    evidence: Digest
 
 
-class Report(BaseModel):
-    """The document, checked for its form."""
+class ScoringReport(Scores):
+    """The whole document. `price` and `challenger` are empty if there is none."""
 
-    model_config = ConfigDict(frozen=True, extra="forbid")
+    model_config = ConfigDict(extra="forbid")
 
-    version: int = Field(ge=1, le=1)
-    kind: str = Field(pattern="^quality$")
+    version: Literal[1]
+    kind: Literal["quality"]
     chain: int
     job: int = Field(ge=0, lt=2**64)
     round: int
-    budget: str = Field(pattern="^(0|[1-9][0-9]{0,38})$")
+    budget: Wei
     price: str = Field(pattern="^([1-9][0-9]{0,38})?$")
-    rule: str = Field(max_length=64)
-    challenger: str = Field(pattern="^(0x[0-9a-f]{40})?$")
-    seed: bytes = Field(min_length=32, max_length=32)
+    challenger: Account | Literal[""]
+    seed: Digest
     reference: str = Field(max_length=128)
-    # Without `fail_fast`, the errors of a hostile sequence take thousands of times its size in memory.
-    reasons: tuple[str, ...] = Field(fail_fast=True)
-    submissions: tuple[Entry, ...] = Field(max_length=4096, fail_fast=True)
-    groups: tuple[Group, ...] = Field(max_length=MAX_GROUPS, fail_fast=True)
-    leaves: tuple[_Leaf, ...] = Field(max_length=4097, fail_fast=True)
-    total: str = Field(pattern="^(0|[1-9][0-9]{0,38})$")
+    submissions: tuple[_Entry, ...] = Field(max_length=MAX_SUBMISSIONS, fail_fast=True)
+    leaves: tuple[_Leaf, ...] = Field(max_length=MAX_SUBMISSIONS + 1, fail_fast=True)
+    total: Wei
 
 
-def amounts(about: Round, score: CampaignScore) -> list[int]:
+def amounts(about: ReportHeader, score: CampaignScore) -> list[int]:
     """Return the wei that each submission earns."""
     return _amounts(about.budget, about.price, [entry.score for entry in score.submissions])
 
 
-def earnings(about: Round, score: CampaignScore) -> dict[str, int]:
-    """Return the wei that each contributor earns, by lowercase address."""
-    earned: Counter[str] = Counter()
-    for entry, amount in zip(score.submissions, amounts(about, score), strict=True):
-        earned[entry.contributor.lower()] += amount
-    return dict(earned)
-
-
 def build(
-    about: Round, payloads: Mapping[int, Payload], score: CampaignScore, appeal: Appeal | None = None
-) -> tuple[Document, RewardTree]:
+    about: ReportHeader, payloads: Mapping[int, PayloadRef], score: CampaignScore, appeal: Appeal | None = None
+) -> tuple[dict[str, Any], RewardTree]:
     """Return the report of `score` and its reward tree. `payloads` holds every submission, by ID."""
     entries = [
         _entry(entry, payloads[entry.submission_id], amount)
         for entry, amount in zip(score.submissions, amounts(about, score), strict=True)
     ]
     tree = RewardTree(about.job_id, _rewards(entries, appeal))
-    document: Document = {
+    document = {
         "version": 1,
         "kind": "quality",
         "chain": about.chain_id,
@@ -159,48 +136,27 @@ def build(
     return document, tree
 
 
-def verify(document: object, root: bytes, total: int) -> Report:
-    """Recompute amounts, evidence, root and total from the buckets; the report, if all agree.
+def verify(document: object, root: bytes, total: int) -> ScoringReport:
+    """Check that a result's root and total follow from a report's scores. Only a new scoring can check those.
 
-    Raises InvalidReportError, naming the first thing that differs. Whether buckets and extras are right only a new
-    scoring can tell.
+    Raises:
+        InvalidScoresError: The report is malformed, or something in it differs.
     """
-    report = read(document)
-    for entry in report.submissions:
-        _check_entry(entry, len(report.reasons))
+    report = ScoringReport.read(document)
     price = int(report.price) if report.price else None
-    earned = _amounts(int(report.budget), price, [entry.score for entry in report.submissions])
+    earned = _amounts(report.budget, price, [entry.score for entry in report.submissions])
     for entry, amount in zip(report.submissions, earned, strict=True):
-        if int(entry.amount) != amount:
-            raise InvalidReportError(
-                f"submission {entry.id} is given {BASE_UNITS.format(int(entry.amount), 'exact')}",
-                expected=f"{BASE_UNITS.format(amount, 'exact')} by its score",
-            )
-    paid = {leaf.account: int(leaf.cumulative) for leaf in report.leaves}
-    tree = RewardTree(
-        report.job, _rewards(report.submissions, Appeal(report.challenger, paid) if report.challenger else None)
-    )
-    shown = [(leaf.account, int(leaf.cumulative), leaf.evidence) for leaf in report.leaves]
-    if shown != [(r.account, r.cumulative, r.evidence) for r in tree.rewards]:
-        raise InvalidReportError("the report's leaves do not follow from its submissions")
+        _check_entry(entry, amount, len(report.reasons))
+    paid = {leaf.account: leaf.cumulative for leaf in report.leaves}
+    appeal = Appeal(report.challenger, paid) if report.challenger else None
+    tree = RewardTree(report.job, _rewards(report.submissions, appeal))
+    if [leaf.model_dump() for leaf in report.leaves] != tree.leaves():
+        raise InvalidScoresError("the report's leaves do not follow from its submissions")
     if tree.root != root:
-        raise InvalidReportError(f"the report leads to the root {tree.root.hex()}", expected=root.hex())
-    if tree.total != total or int(report.total) != total:
-        raise InvalidReportError(
-            f"the report's amounts sum to {BASE_UNITS.format(tree.total, 'exact')}",
-            expected=BASE_UNITS.format(total, "exact"),
-        )
+        raise InvalidScoresError(f"the report leads to the root {tree.root.hex()}", expected=root.hex())
+    if tree.total != total or report.total != total:
+        raise InvalidScoresError(f"the report's amounts sum to {tree.total} base units", expected=str(total))
     return report
-
-
-def read(document: object) -> Report:
-    """Check a document's form. Raises InvalidReportError."""
-    try:
-        return Report.model_validate(document)
-    except ValidationError as error:
-        first = error.errors(include_url=False, include_input=False)[0]
-        where = ".".join(str(part) for part in first["loc"]) or "its start"
-        raise InvalidReportError(f"the scoring report is malformed at {where}: {first['msg']}") from None
 
 
 def _amounts(budget: int, price: int | None, scores: Sequence[int]) -> list[int]:
@@ -211,37 +167,35 @@ def _amounts(budget: int, price: int | None, scores: Sequence[int]) -> list[int]
     return [min(share, price * score // BUCKETS) for share, score in zip(shares, scores, strict=True)]
 
 
-def _entry(entry: SubmissionScore, payload: Payload, amount: int) -> Entry:
-    return Entry(
-        id=entry.submission_id,
-        contributor=entry.contributor.lower(),
-        items_root=payload.items_root,
-        matrix=entry.matrix,
-        cid=payload.cid if payload.cid.encode(errors="replace").isalnum() else "",  # escapes could exceed the limit
-        fault=entry.fault,
-        buckets=bytes(entry.buckets),
-        reasons=bytes(REASONS.index(reason) for reason in entry.reasons),
-        extra=entry.extra,
-        amount=str(amount),
-    )
+def _entry(entry: SubmissionScore, payload: PayloadRef, amount: int) -> _Entry:
+    fields = {
+        "id": entry.submission_id,
+        "contributor": entry.contributor.lower(),
+        "items_root": payload.items_root,
+        "matrix": entry.matrix,
+        "cid": payload.cid if payload.cid.encode(errors="replace").isalnum() else "",  # escapes could be too long
+        "fault": entry.fault,
+        "buckets": bytes(entry.buckets),
+        "reasons": bytes(REASONS.index(reason) for reason in entry.reasons),
+        "extra": entry.extra,
+        "amount": str(amount),
+    }
+    return _Entry.model_validate(fields)
 
 
-def _check_entry(entry: Entry, reasons: int) -> None:
+def _check_entry(entry: _Entry, earned: int, reasons: int) -> None:
     if len(entry.buckets) != len(entry.reasons):
-        raise InvalidReportError(
-            f"submission {entry.id} has {len(entry.buckets)} buckets and {len(entry.reasons)} reasons"
-        )
+        raise InvalidScoresError(f"submission {entry.id} does not have one reason for each bucket")
     if 100 * entry.extra > MAX_EXTRA_PERCENT * sum(entry.buckets):
-        raise InvalidReportError(
-            f"submission {entry.id} has an extra score of {entry.extra}",
-            expected=f"at most {MAX_EXTRA_PERCENT}% of its buckets",
-        )
+        raise InvalidScoresError(f"submission {entry.id} has an extra score above {MAX_EXTRA_PERCENT}% of its buckets")
+    if entry.amount != earned:
+        raise InvalidScoresError(f"submission {entry.id} is given {entry.amount} base units", expected=str(earned))
     for bucket, reason in zip(entry.buckets, entry.reasons, strict=True):
         if bucket > BUCKETS or reason >= reasons or (bucket > 0) == (reason > 0):
-            raise InvalidReportError(f"submission {entry.id} has an item with bucket {bucket} and reason {reason}")
+            raise InvalidScoresError(f"submission {entry.id} has an item with bucket {bucket} and reason {reason}")
 
 
-def _rewards(entries: Iterable[Entry], appeal: Appeal | None) -> list[Reward]:
+def _rewards(entries: Iterable[_Entry], appeal: Appeal | None) -> list[Reward]:
     by_account = groupby(sorted(entries, key=lambda e: (e.contributor, e.id)), key=lambda e: e.contributor)
     rewards = {account: _reward(account, tuple(mine)) for account, mine in by_account}
     if appeal is None:
@@ -250,7 +204,7 @@ def _rewards(entries: Iterable[Entry], appeal: Appeal | None) -> list[Reward]:
     return [replace(reward, cumulative=appeal.paid.get(account, 0)) for account, reward in rewards.items()]
 
 
-def _reward(account: str, entries: Sequence[Entry]) -> Reward:
-    amount = sum(int(entry.amount) for entry in entries)
-    evidence = merkle.root([dag.encode([e.id, e.items_root, e.matrix, e.score, e.amount]) for e in entries])
+def _reward(account: str, entries: Sequence[_Entry]) -> Reward:
+    amount = sum(entry.amount for entry in entries)
+    evidence = merkle.root([dag.encode([e.id, e.items_root, e.matrix, e.score, str(e.amount)]) for e in entries])
     return Reward(account, amount, evidence)

@@ -66,11 +66,7 @@ class Rows:
 
     @classmethod
     def of(
-        cls,
-        found: Sequence[items.Item],
-        features: Features,
-        appearance: Features,
-        content: Sequence[object],
+        cls, found: Sequence[items.Item], features: Features, appearance: Features, content: Sequence[object]
     ) -> Rows:
         """Assemble the rows of sound items without texture and signature. Encoders `replace` those that they know."""
         return cls(
@@ -114,7 +110,9 @@ def hash_cells(cells: Iterable[object]) -> NDArray[np.uint32]:
 
 def find_faults(found: Sequence[items.Item], schema: ItemSchema) -> list[str]:
     """Return why each item does not fit the schema, or an empty string."""
-    columns, size, faults = schema.typed_columns(), items.item_bytes(schema), []
+    columns = schema.typed_columns()
+    size = items.item_bytes(schema)
+    faults = []
     for start in range(0, len(found), _AT_ONCE):
         part = found[start : start + _AT_ONCE]
         joined = b"".join(item.features if len(item.features) == size else bytes(size) for item in part)

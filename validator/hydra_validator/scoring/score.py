@@ -4,24 +4,25 @@ from __future__ import annotations
 
 import hashlib
 import itertools
+from collections import Counter
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
+from functools import partial
 from typing import TYPE_CHECKING
 
 import numpy as np
 
 from hydra_node.datasets.items import Item
 from hydra_node.errors import HydraError
-from hydra_node.protocol.campaigns.coverage import Group, distinct
+from hydra_node.protocol.campaigns.coverage import Group, count_reference, distinct
 from hydra_node.protocol.campaigns.policy import MIN_REFERENCE, ItemSchema
-from hydra_node.protocol.campaigns.wants import Want
-from hydra_node.protocol.scoring_models.roles import Models
-from hydra_validator.scoring.pieces import in_pieces
+from hydra_node.protocol.campaigns.wants import Want, find_groups
+from hydra_node.protocol.scoring_models.catalog import Models
+from hydra_validator.scoring.pieces import map_pieces
 from hydra_validator.scoring.rows import Rows, find_faults
-from hydra_validator.scoring.tally import Tally
+from hydra_validator.scoring.rule import OFFENSIVE, OVER_LIMIT
 
 if TYPE_CHECKING:
-    from hydra_validator.scoring.encoders import Encoder
     from hydra_validator.scoring.scorer import Scorer
 
 EMPTY = "empty"
@@ -113,26 +114,38 @@ def score_campaign(
         InvalidReferenceError: The reference is too small, too large or malformed.
     """
     # These take seconds to import, and a validator needs them only in its sandboxes.
-    from hydra_validator.scoring.encoders import fit_encoder
-    from hydra_validator.scoring.safety import mark_hateful
+    from hydra_validator.scoring.encoders import fit_encoder, texts
     from hydra_validator.scoring.scorer import Scorer
 
     check_reference(reference, schema)
-    if not any(entry.items and not entry.fault for entry in submissions):
+    submitted = [item for entry in submissions if not entry.fault for item in entry.items]
+    if not submitted:
         return CampaignScore(tuple(_unscored(entry) for entry in submissions))
-    # Sorting by hash makes any part of the reference a fair sample, and the sponsor's order irrelevant.
+
+    # Learn from the reference. Sorting by hash makes any part of it a fair sample, and the sponsor's order irrelevant.
     known = sorted(distinct(reference), key=lambda item: hashlib.sha256(item.features).digest())
     encoder = fit_encoder(schema, replace(models, safety=None), known, seed)
     scorer = Scorer.fit(known, encoder, seed)
 
-    faults = [find_faults(() if entry.fault else entry.items, schema) for entry in submissions]
-    if models.safety:
-        mark_hateful(models.safety, [entry.items for entry in submissions], faults)
-    sound = [_without_faults(entry, each) for entry, each in zip(submissions, faults, strict=True)]
+    # Screen and encode the items of all submissions together, so that many small ones keep every core busy too.
+    faults = dict(zip(submitted, find_faults(submitted, schema), strict=True))
+    sound = [item for item in faults if not faults[item]]
+    if models.safety and sound:
+        hateful = np.concatenate(map_pieces(partial(texts.are_hateful, models.safety), sound))
+        faults |= dict.fromkeys(itertools.compress(sound, hateful), OFFENSIVE)
+        sound = [item for item in sound if not faults[item]]
+    rows = Rows.join(map_pieces(encoder.encode, sound)) if sound else scorer.sample.take(slice(0))
+    row_of = {item: place for place, item in enumerate(sound)}
 
-    scores, tally = [], Tally(schema, wants, max_items_each)
-    for entry, each, rows in zip(submissions, faults, _encode(encoder, sound), strict=True):
-        score = _score(scorer, entry, each, rows) if each else _unscored(entry)
+    # Judge the submissions in order, since a copy belongs to the first, and apply the sponsor's policy.
+    tally = Tally(schema, wants, max_items_each)
+    scores = []
+    for entry in submissions:
+        if entry.fault or not entry.items:
+            scores.append(_unscored(entry))
+            continue
+        own_rows = rows.take(np.array([row_of[item] for item in entry.items if item in row_of], np.int64))
+        score = _score_submission(scorer, entry, [faults[item] for item in entry.items], own_rows)
         scores.append(tally.add(score, entry.items))
     return CampaignScore(tuple(scores), tally.groups(reference))
 
@@ -152,37 +165,68 @@ def check_reference(items: Sequence[Item], schema: ItemSchema) -> None:
             raise InvalidReferenceError(f"item {place} of the reference set is malformed ({fault})", remedy=remedy)
 
 
-def _without_faults(entry: Submission, faults: Sequence[str]) -> list[Item]:
-    return [entry.items[place] for place, fault in enumerate(faults) if not fault]
-
-
-def _encode(encoder: Encoder, lots: Sequence[Sequence[Item]]) -> list[Rows | None]:
-    """Encode all submissions at once, so that many small ones keep a cluster busy too."""
-    if not any(lots):
-        return [None] * len(lots)
-    rows = in_pieces(encoder.encode, list(itertools.chain(*lots)))
-    bounds = itertools.accumulate(map(len, lots), initial=0)
-    return [rows.take(slice(start, end)) for start, end in itertools.pairwise(bounds)]
-
-
-def _score(scorer: Scorer, entry: Submission, faults: Sequence[str], rows: Rows | None) -> SubmissionScore:
-    reasons, buckets = np.array(faults, dtype=object), np.zeros(len(faults), dtype=np.int64)
+def _score_submission(scorer: Scorer, entry: Submission, faults: Sequence[str], rows: Rows) -> SubmissionScore:
+    """Score the items without `faults`, which `rows` encodes, and put their verdicts in the submission's order."""
+    reasons = np.array(faults, dtype=object)
+    buckets = np.zeros(len(faults), dtype=np.int64)
     if not rows:
         return SubmissionScore(entry.submission_id, entry.contributor, tuple(buckets.tolist()), tuple(faults), "")
-    verdicts = scorer.score(_without_faults(entry, faults), rows)
     sound = reasons == ""
+    verdicts = scorer.score(list(itertools.compress(entry.items, sound)), rows)
     buckets[sound], reasons[sound] = verdicts.buckets, verdicts.reasons
     return SubmissionScore(
         entry.submission_id,
         entry.contributor,
         tuple(buckets.tolist()),
         tuple(reasons),
-        "",
-        tuple(verdicts.anomaly.tolist()),
-        tuple(verdicts.novelty.tolist()),
-        hashlib.sha256(rows.features.tobytes()).digest(),
+        fault="",
+        anomaly=tuple(verdicts.anomaly.tolist()),
+        novelty=tuple(verdicts.novelty.tolist()),
+        matrix=hashlib.sha256(rows.features.tobytes()).digest(),
     )
 
 
 def _unscored(entry: Submission) -> SubmissionScore:
     return SubmissionScore(entry.submission_id, entry.contributor, (), (), entry.fault or EMPTY)
+
+
+class Tally:
+    """Applies a policy's limit and extra pay to scored submissions in commit order, and counts them by group."""
+
+    def __init__(self, schema: ItemSchema, wants: Sequence[Want], max_items_each: int | None) -> None:
+        self._schema = schema
+        self._wants = wants
+        self._limit = max_items_each
+        self._extra_percent = {number: want.extra_percent for number, want in enumerate(wants, schema.classes)}
+        self._by_account: Counter[str] = Counter()
+        self._submitted: Counter[int] = Counter()
+        self._accepted: Counter[int] = Counter()
+
+    def add(self, score: SubmissionScore, items: Sequence[Item]) -> SubmissionScore:
+        """Count a submission's `items`, and return its `score` with the limit and the extra pay applied."""
+        buckets = list(score.buckets)
+        reasons = list(score.reasons)
+        account = score.contributor.lower()
+        hundredths = 0
+        for place, groups in enumerate(find_groups(self._schema, self._wants, items)):
+            self._submitted.update(groups)
+            if not buckets[place]:
+                continue
+            if self._by_account[account] == self._limit:
+                buckets[place] = 0
+                reasons[place] = OVER_LIMIT
+                continue
+            self._by_account[account] += 1
+            self._accepted.update(groups)
+            # Extras do not add up, which would reward inventing a row that is in every group.
+            hundredths += buckets[place] * max(self._extra_percent.get(number, 0) for number in groups)
+        # Rounding each item instead would turn +2% of a typical bucket into nothing.
+        return replace(score, buckets=tuple(buckets), reasons=tuple(reasons), extra=hundredths // 100)
+
+    def groups(self, reference: Sequence[Item]) -> tuple[Group, ...]:
+        """Return the counts of every wanted group, and of every class that occurs."""
+        return tuple(
+            Group(number, known, self._submitted[number], self._accepted[number])
+            for number, known in enumerate(count_reference(self._schema, self._wants, reference))
+            if known or self._submitted[number] or number in self._extra_percent
+        )

@@ -16,15 +16,15 @@ from hydra_validator.scoring.duplicates import DuplicateIndex
 from hydra_validator.scoring.encoders import Encoder
 from hydra_validator.scoring.encoders.images import ImageEncoder
 from hydra_validator.scoring.encoders.tables import TableEncoder
-from hydra_validator.scoring.labels import LabelChecker, Verdict
+from hydra_validator.scoring.labels import LabelChecker, LabelVerdict
 from hydra_validator.scoring.need import DEGRADED_ITEMS, Need
-from hydra_validator.scoring.pieces import in_pieces
+from hydra_validator.scoring.pieces import map_pieces
 from hydra_validator.scoring.rows import Integers, Mask, Quality, Rows, Values
 
 Reasons = NDArray[np.object_]
-Check = Callable[[Rows, Rows], Mask]
+Signal = Callable[[Rows, Rows], Mask]
 """Maps the reference and the items of one submission to those that it rejects."""
-_SAMPLE = 1024  # reference items that a `Check` sees
+_SAMPLE = 1024  # reference items that a `Signal` sees
 
 
 class Scored(NamedTuple):
@@ -46,14 +46,14 @@ class Scorer:
     duplicates: DuplicateIndex
     detector: AnomalyDetector
     topic: Topic | TableTopic
-    checks: dict[str, Check]
+    signals: list[tuple[str, Signal]]
     labels: LabelChecker | None
     need: Need
 
     @classmethod
     def fit(cls, items: Sequence[Item], encoder: Encoder, seed: int) -> Self:
         """Fit on the distinct `items` of a reference set, in random order. The `seed` is unknown to contributors."""
-        reference = in_pieces(encoder.encode, items)
+        reference = Rows.join(map_pieces(encoder.encode, items))
         detector = AnomalyDetector.fit(reference.features, seed)
         counts = np.bincount(reference.labels, minlength=encoder.schema.classes)
         topic: Topic | TableTopic
@@ -70,7 +70,7 @@ class Scorer:
             duplicates=DuplicateIndex.fit(reference, numbers),
             detector=detector,
             topic=topic,
-            checks=_coherence_checks(encoder),
+            signals=_signals(encoder),
             labels=LabelChecker.fit(reference) if np.count_nonzero(counts) > 1 else None,
             need=Need.fit(reference.features, counts, encoder.degrade(items[:DEGRADED_ITEMS])),
         )
@@ -89,14 +89,14 @@ class Scorer:
         reasons[repeated] = rule.EXACT_DUPLICATE
 
         # Valid?
-        labels = np.full(len(rows), Verdict.PLAUSIBLE)
+        labels = np.full(len(rows), LabelVerdict.PLAUSIBLE)
         if not copies.all():
             reasons[~copies], labels[~copies] = self._validate(rows.take(~copies), anomaly[~copies])
         # The order is secret, since some checks compare an item with others of its submission by position.
         fresh = np.random.RandomState(self.seed).permutation(np.flatnonzero(~repeated))
         if len(fresh):
-            for reason, check in self.checks.items():
-                reasons[fresh[check(self.sample, rows.take(fresh))]] = reason
+            for reason, signal in self.signals:
+                reasons[fresh[signal(self.sample, rows.take(fresh))]] = reason
         reasons[self.topic.find_unrelated(rows) | (rows.quality == Quality.ABSURD)] = rule.OUT_OF_DISTRIBUTION
         counts = Counter(reasons[fresh])
         reasons[reasons == ""] = rule.judge_submission(counts)
@@ -107,9 +107,9 @@ class Scorer:
         self.seen.update(items[place].features for place in np.flatnonzero(accepted).tolist())
 
         # Needed?
-        need = self.need.measure(rows, confirmed=labels == Verdict.CONFIRMED)
+        need = self.need.measure(rows, confirmed=labels == LabelVerdict.CONFIRMED)
         buckets = rule.buckets(need, novelty, rule.retained(counts[""], len(fresh) - counts[""]))
-        buckets[labels == Verdict.IMPLAUSIBLE] = 1
+        buckets[labels == LabelVerdict.IMPLAUSIBLE] = 1
         return Scored(np.where(accepted, buckets, 0), reasons, anomaly, novelty)
 
     def _find_repeated(self, items: Sequence[Item]) -> Mask:
@@ -121,26 +121,26 @@ class Scorer:
         return np.array(repeated)
 
     def _validate(self, rows: Rows, anomaly: Integers) -> tuple[Reasons, Integers]:
-        """Return why items are invalid, and the `Verdict` on each label. The most basic fault is named."""
+        """Return why items are invalid, and the `LabelVerdict` on each label. The most basic fault is named."""
         reasons = np.full(len(rows), "", dtype=object)
-        labels = self.labels.judge(rows) if self.labels else np.full(len(rows), Verdict.CONFIRMED)
-        reasons[labels == Verdict.REJECTED] = rule.LABEL_MISMATCH
+        labels = self.labels.judge(rows) if self.labels else np.full(len(rows), LabelVerdict.CONFIRMED)
+        reasons[labels == LabelVerdict.REJECTED] = rule.LABEL_MISMATCH
         unfamiliar = np.flatnonzero(anomaly > self.detector.unfamiliar)
         reasons[unfamiliar[self.topic.reject(rows.take(unfamiliar))]] = rule.OUT_OF_DISTRIBUTION
         return reasons, labels
 
 
-def _coherence_checks(encoder: Encoder) -> dict[str, Check]:
-    """Return the checks that suit a campaign's kind of data, by the reason with which they reject."""
+def _signals(encoder: Encoder) -> list[tuple[str, Signal]]:
+    """Return the signals that suit a campaign's kind of data, each with the reason that it gives."""
     if encoder.schema.is_picture:
-        return {rule.INCOHERENT: coherence.blank_photos}
+        return [(rule.INCOHERENT, coherence.blank_photos)]
     if isinstance(encoder, ImageEncoder):
-        return {rule.INCOHERENT: coherence.noisy_pixels}
+        return [(rule.INCOHERENT, coherence.noisy_pixels)]
     if isinstance(encoder, TableEncoder):
-        return {rule.INCOHERENT: partial(coherence.shuffled_rows, categories=len(encoder.categories))}
-    checks: dict[str, Check] = {}
+        return [(rule.INCOHERENT, partial(coherence.shuffled_rows, categories=len(encoder.categories)))]
+    signals: list[tuple[str, Signal]] = []
     if encoder.schema.has_replies:
-        checks[rule.REPLY_MISMATCH] = coherence.unfitting_replies
+        signals.append((rule.REPLY_MISMATCH, coherence.unfitting_replies))
     if encoder.models.language is not None:
-        checks[rule.INCOHERENT] = coherence.word_salad
-    return checks
+        signals.append((rule.INCOHERENT, coherence.word_salad))
+    return signals

@@ -43,7 +43,7 @@ from hydra_node.protocol.campaigns.reading import infer_schema, to_items
 from hydra_node.protocol.campaigns.terms import Offer, check_campaign, default_bond, default_fee, default_window
 from hydra_node.protocol.campaigns.wants import parse_wants
 from hydra_node.protocol.claims import final_result
-from hydra_node.protocol.scoring_models.trust import require_trusted
+from hydra_node.protocol.scoring_models.catalog import require_trusted
 from hydra_node.roles.sponsor.funding import Sponsor
 
 CONSENT = "I have the right to share this data, and everyone who appears in it has consented."

@@ -81,7 +81,7 @@ def gateway(
             Relayer(host, client, budget, campaign).running() as relayer,
         ):
             payouts = Payouts(client, host.ipfs, str(host.peer_id), ledgers, min_payout=least, report=log.report)
-            compute = ComputeService(client, ledgers, terms, payouts.certified_samples, log.report)
+            compute = ComputeService(client, ledgers, terms, payouts.certified_samples)
             routes: list[AbstractRouteDef] = [*DataApi(relayer).routes(), *compute.routes()]
             server = Gateway(routes, public_url=public_url, behind_proxy=behind_proxy)
             async with server.running(address, port, tls) as chosen:

@@ -19,8 +19,8 @@ from hydra_node.protocol.campaigns.policy import (
     check_roles,
 )
 from hydra_node.protocol.campaigns.wants import Want, is_editable
-from hydra_node.protocol.scoring_models import files
-from hydra_node.protocol.scoring_models.roles import Models
+from hydra_node.protocol.scoring_models import catalog
+from hydra_node.protocol.scoring_models.catalog import Models
 
 _BLIND_SPOTS = {
     "tabular": (
@@ -63,16 +63,16 @@ def locate_models(
         InvalidPolicyError: The items have a form that no pretrained model reads.
         UnsupportedModelError: A model does not exist.
     """
-    chosen = files.choose("picture" if schema.is_picture else schema.modality, encoder, language_model, civil=civil)
+    chosen = catalog.choose("picture" if schema.is_picture else schema.modality, encoder, language_model, civil=civil)
     check_roles(schema, chosen)
-    if encoder == files.MULTILINGUAL and not language_model:
+    if encoder == catalog.MULTILINGUAL and not language_model:
         note("WARNING: the default --language-model knows English; in other languages it lets most word salad pass")
     found = {}
     for role, source in chosen.items():
         from hydra_node.roles.sponsor.base_model import locate
 
         folder, origin = locate(source, note)
-        found[role] = origin["model"], files.in_folder(folder)
+        found[role] = origin["model"], catalog.in_folder(folder)
     return found
 
 

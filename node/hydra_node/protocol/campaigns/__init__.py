@@ -1,1 +1,5 @@
-"""Data campaigns for sponsors and contributors: policies, submissions, key exchange and rewards."""
+"""What sponsors, contributors and validators agree on about a data campaign: its policy, limits, keys and scores.
+
+It may import `chain`, `ipfs`, `p2p` and `datasets`, but nothing about training. Start at `policy.py`, and for sealed
+data at `keys.py`.
+"""

@@ -1,7 +1,5 @@
 """Access control for sealed submissions, derived only from the chain so that all key holders agree."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from enum import Enum
 
@@ -30,8 +28,10 @@ def get_access(client: ChainClient, job_id: int, wallet: str) -> Access:
     Committee members and jurors may decrypt all items until the campaign ends. The sponsor may decrypt accepted items
     after settlement, when the rewards are final.
     """
-    history, wallet = client.history, wallet.lower()
-    if (job := job_state(history, job_id)).ended_at:
+    history = client.history
+    wallet = wallet.lower()
+    job = job_state(history, job_id)
+    if job.ended_at:
         return Access.ACCEPTED if job.state == State.SETTLED and job.sponsor.lower() == wallet else Access.NONE
     if not job.started_at:
         return Access.NONE
@@ -51,7 +51,8 @@ def is_revoked(history: EventStore, record: KeyRecord, now: int) -> bool:
     submissions with the true items root count: a copier cannot compute it from the ciphertext.
     """
     revoked = {event.submission_id: event.deferred for event in history.find(Revoked, job_id=record.job)}
-    if not revoked or not (reveals := history.find(Revealed, job_id=record.job, cid=str(record.payload))):
+    reveals = history.find(Revealed, job_id=record.job, cid=str(record.payload))
+    if not revoked or not reveals:
         return False
     job = job_state(history, record.job)
     if not job.ended_at or now < job.ended_at + job.notice_seconds:
@@ -62,7 +63,8 @@ def is_revoked(history: EventStore, record: KeyRecord, now: int) -> bool:
 
 def _largest(weights: Mapping[str, int]) -> set[str]:
     """Return the lowercase addresses of the fewest validators that hold KEY_STAKE_PERCENT of the weight."""
-    chosen, held = set(), 0
+    chosen = set()
+    held = 0
     total = sum(weights.values())
     for weight, validator in sorted(((weight, name.lower()) for name, weight in weights.items()), reverse=True):
         if 100 * held < KEY_STAKE_PERCENT * total:

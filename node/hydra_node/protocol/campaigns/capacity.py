@@ -1,7 +1,5 @@
 """The resources that a full campaign needs. Sponsors derive their defaults from the model that validators enforce."""
 
-from __future__ import annotations
-
 import math
 from bisect import bisect_left
 from collections.abc import Mapping
@@ -21,7 +19,7 @@ DEFAULT_MEMORY_BYTES = 4 * 2**30
 MAX_DEFAULT_WINDOW = 2 * 86_400
 _TIME_MARGIN = 2
 _MODEL_COPIES = 4  # the files, the weights and their quantized copy; the last two double if the files hold float16
-_SECONDS_PER_BYTE_AND_TOKEN = 1.5e-11  # of float32 weights, on one core; see docs/decisions/0092
+_SECONDS_PER_BYTE_AND_TOKEN = 1.5e-11  # of float32 weights, on one core
 _LABEL_ITEMS, _SECONDS_PER_PRODUCT = 2048, 5e-10  # the label check inverts a matrix of up to this size
 _IMAGE_TOKENS = 65
 _PASSAGE_COST = 55  # in tokens: three prompts of 50, which pass through little more than a third of T5's weights
@@ -60,17 +58,22 @@ class Capacity:
     @property
     def memory_bytes(self) -> int:
         """The items, their features in several copies, the fitted signals, and the models with quantized copies."""
-        per_row = 2 * items.item_bytes(self.schema) + 12 * self._width + _PHOTO_BYTES * self.schema.is_picture + 5000
+        per_row = 2 * items.item_bytes(self.schema) + 12 * self._width + 5000
+        if self.schema.is_picture:
+            per_row += _PHOTO_BYTES
         models = _MODEL_COPIES * sum(self.model_bytes.values())
         return self.rows * per_row + 40 * self.reference_items * self._width + models
 
     @property
     def model_seconds(self) -> float:
         """The time that the pretrained models may need for one item, on one core."""
-        text_tokens = min(MAX_TOKENS * (1 + self.schema.has_replies), self.schema.shape[0])
-        tokens = {"encoder": text_tokens, "language": 2 * FLUENCY_TOKENS}
-        tokens |= {"encoder": _IMAGE_TOKENS} if self.schema.is_picture else {}
-        tokens["safety"] = _PASSAGE_COST * max_passages(self.schema.shape[0]) + _QUOTATION_COST
+        text_bytes = self.schema.shape[0]
+        parts = 2 if self.schema.has_replies else 1
+        tokens = {
+            "encoder": _IMAGE_TOKENS if self.schema.is_picture else min(parts * MAX_TOKENS, text_bytes),
+            "language": 2 * FLUENCY_TOKENS,
+            "safety": _PASSAGE_COST * max_passages(text_bytes) + _QUOTATION_COST,
+        }
         return _SECONDS_PER_BYTE_AND_TOKEN * sum(size * tokens[role] for role, size in self.model_bytes.items())
 
     @property
@@ -80,7 +83,8 @@ class Capacity:
         per_label = _SECONDS_PER_PRODUCT * known * (known + min(known, self.schema.classes))
         encoding = _PHOTO_SECONDS if self.schema.is_picture else 3e-6 * self._width
         per_item = 1e-3 + encoding + per_label + self.model_seconds
-        per_item += _SECONDS_PER_TEXT_BYTE * self.schema.shape[0] * (self.schema.modality == "text")
+        if self.schema.modality == "text":
+            per_item += _SECONDS_PER_TEXT_BYTE * self.schema.shape[0]
         per_pair = 3e-8 + 1e-10 * self._width
         scoring = (self.rows + _DEGRADED_ITEMS) * (per_item + per_pair * self.rows)
         return scoring + self.max_submissions * _SUBMISSION_SECONDS
@@ -92,12 +96,10 @@ class Capacity:
         if records.is_table(columns):
             inputs = with_role(columns, "input")
             return sum(_CATEGORY_FEATURES if each.kind == "category" else math.prod(each.shape) for each in inputs)
-        is_raw = self.schema.modality != "text" and not self.model_bytes
-        return (
-            math.prod(self.schema.shape)
-            if is_raw
-            else 512 + 512 * bool(self.model_bytes) + 1024 * self.schema.has_replies
-        )
+        if self.schema.modality != "text" and not self.model_bytes:
+            return math.prod(self.schema.shape)
+        width = 1024 if self.model_bytes else 512
+        return width + 1024 if self.schema.has_replies else width
 
     @property
     def window(self) -> int:

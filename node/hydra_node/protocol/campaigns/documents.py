@@ -7,7 +7,7 @@ from hydra_node.errors import HydraError
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.protocol.campaigns.policy import MAX_POLICY_BYTES, CampaignPolicy
-from hydra_node.protocol.campaigns.scores import Scores, read_scores
+from hydra_node.protocol.campaigns.scores import Scores
 
 FETCH_TIMEOUT = 10.0
 """Seconds without progress after which a reader that can try again gives up."""
@@ -44,4 +44,4 @@ def download_policy(
 
 def download_scores(ipfs: IpfsClient, evidence_cid: str, timeout: float | None = FETCH_TIMEOUT) -> Scores:
     """Fetch the scores behind a result. Blocking; raises StorageError or InvalidScoresError."""
-    return read_scores(ipfs.get_node(Cid.parse(evidence_cid), timeout=timeout))
+    return Scores.read(ipfs.get_node(Cid.parse(evidence_cid), timeout=timeout))

@@ -1,7 +1,5 @@
 """Local storage of decryption keys and access grants for sealed submissions."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 import msgspec
@@ -60,9 +58,8 @@ class KeyRing:
 
     def forget(self, payload: Cid, job: int | None = None) -> bool:
         """Destroy the payload's grants and its keys for campaign `job`, or for all. Return whether keys existed."""
-        names = [
-            name for name in self._secrets.pending(f"{_KEYS}{payload}-") if job is None or name.endswith(f"-{job}")
-        ]
+        stored = self._secrets.pending(f"{_KEYS}{payload}-")
+        names = [name for name in stored if job is None or name.endswith(f"-{job}")]
         for name in (*names, *self._secrets.pending(f"{_GRANT}{payload}-")):
             self._secrets.delete(name)
         return bool(names)

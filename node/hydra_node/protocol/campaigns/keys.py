@@ -5,18 +5,18 @@ envelope encrypted to that key. Any provider of the payload can respond, includi
 keys, so a contributor cannot disclose its data selectively. Access comes from the chain (access.py) or a local grant.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import threading
 import time
 from collections.abc import Awaitable, Callable, Sequence
-from typing import TYPE_CHECKING, Annotated
+from typing import Annotated
 
 import msgspec
+from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 
 from hydra_node.chain.bindings.events import Revealed
+from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.rpc.clock import chain_time
 from hydra_node.chain.wallet.secrets import SecretStore
 from hydra_node.chain.wallet.signatures import recover_signer
@@ -28,17 +28,14 @@ from hydra_node.errors import HydraError
 from hydra_node.ipfs.errors import InvalidCidError, StorageError
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.p2p.errors import MalformedFrameError, PeerError
+from hydra_node.p2p.host import Host
 from hydra_node.p2p.identity import PeerId
 from hydra_node.p2p.node.handler_threads import HandlerThreads
 from hydra_node.p2p.transport.frames import Message
 from hydra_node.protocol.campaigns.access import Access, get_access, is_revoked
+from hydra_node.protocol.campaigns.documents import download_scores
 from hydra_node.protocol.campaigns.keyring import KEYS_FOLDER, KeyRecord, KeyRing
-from hydra_node.protocol.campaigns.scores import read_scores
 from hydra_node.protocol.claims import final_result
-
-if TYPE_CHECKING:
-    from hydra_node.chain.contracts.client import ChainClient
-    from hydra_node.p2p.host import Host
 
 log = logging.getLogger(__name__)
 
@@ -61,9 +58,6 @@ class KeyRequest(msgspec.Struct, frozen=True, array_like=True):
     signature: Annotated[bytes, msgspec.Meta(min_length=65, max_length=65)]
 
 
-_request = msgspec.msgpack.Decoder(KeyRequest)
-
-
 class KeyExchange:
     """Client and server for `keys/1`. At most one per host may `serve`, since that registers the protocol handler."""
 
@@ -74,7 +68,8 @@ class KeyExchange:
         self.ring = KeyRing(SecretStore(host.directory / KEYS_FOLDER))
         self._serving = HandlerThreads(PROTOCOL, host.node.subnet, threads=4, share=2)
         self._refreshing = threading.Lock()
-        self._now, self._refresh_at = 0, 0.0
+        self._now = 0
+        self._refresh_at = 0.0
         if serve:
             host.node.handle(PROTOCOL, self._handle_request)
 
@@ -88,7 +83,8 @@ class KeyExchange:
             async with asyncio.timeout(timeout):
                 while True:
                     async for peers in self._host.exchange.candidates(payload):
-                        if record := await self._race(peers, job, payload, verify):
+                        record = await self._race(peers, job, payload, verify)
+                        if record:
                             await asyncio.to_thread(self.ring.add, record)
                             return record.keys
                     await self._host.exchange.pause(RETRY_INTERVAL)
@@ -111,7 +107,8 @@ class KeyExchange:
         return len(locked)
 
     async def _unlock_entry(self, schema: items.Schema, entry: Entry, timeout: float) -> None:
-        if not (revealed := self._history.find(Revealed, submission_id=entry.submission)):
+        revealed = self._history.find(Revealed, submission_id=entry.submission)
+        if not revealed:
             raise KeyMissingError(f"submission {entry.submission} is not on this chain", remedy="check --deployment")
         sealed = sealing.unpack(await asyncio.to_thread(self._host.ipfs.cat, entry.payload), schema=schema)
 
@@ -159,10 +156,7 @@ class KeyExchange:
         signature = await asyncio.to_thread(self._client.sign_message, context)
         body = msgspec.msgpack.encode(KeyRequest(job, str(payload), recipient, signature))
 
-        def unseal(envelope: bytes) -> Keys:
-            return sealing.open_envelope(envelope, private, context)
-
-        requests = [asyncio.create_task(self._request_keys(peer, body, unseal)) for peer in peers]
+        requests = [asyncio.create_task(self._request_keys(peer, body, private, context)) for peer in peers]
         try:
             for response in asyncio.as_completed(requests):
                 keys = await response
@@ -177,10 +171,10 @@ class KeyExchange:
                 request.cancel()
             await asyncio.gather(*requests, return_exceptions=True)
 
-    async def _request_keys(self, peer: PeerId, body: bytes, unseal: Callable[[bytes], Keys]) -> Keys | None:
+    async def _request_keys(self, peer: PeerId, body: bytes, private: X25519PrivateKey, context: bytes) -> Keys | None:
         try:
             response = await self._host.node.request(peer, PROTOCOL, body, timeout=REQUEST_TIMEOUT)
-            return await asyncio.to_thread(unseal, bytes(response.payload))
+            return await asyncio.to_thread(sealing.open_envelope, bytes(response.payload), private, context)
         except (PeerError, StorageError) as error:
             log.debug("key request to %s failed: %s", peer, error)
         except (OSError, MemoryError):
@@ -193,7 +187,7 @@ class KeyExchange:
 
     async def _handle_request(self, peer: PeerId, message: Message) -> Message:
         try:
-            request = _request.decode(message.body)
+            request = msgspec.msgpack.decode(message.body, type=KeyRequest)
             payload = Cid.parse(request.payload)
         except (msgspec.DecodeError, RecursionError, InvalidCidError) as error:
             raise MalformedFrameError(f"malformed key request: {error}") from error
@@ -201,7 +195,8 @@ class KeyExchange:
 
     def _respond(self, peer: PeerId, request: KeyRequest, payload: Cid) -> Message:
         context = self._signing_context(request.job, payload, request.recipient)
-        wallet, record = recover_signer(context, request.signature), self.ring.get(payload, request.job)
+        wallet = recover_signer(context, request.signature)
+        record = self.ring.get(payload, request.job)
         if wallet is None or record is None:
             raise AccessDeniedError(f"no keys for {payload} are available to {wallet or 'an invalid signer'}")
         keys = self._authorized_keys(wallet, record)
@@ -211,7 +206,8 @@ class KeyExchange:
     def _refresh(self) -> None:
         """Read the chain, unless that would take over a tenth of the time: anyone can send requests."""
         with self._refreshing:
-            if (started := time.monotonic()) >= self._refresh_at:
+            started = time.monotonic()
+            if started >= self._refresh_at:
                 self._history.refresh()
                 self._now = chain_time(self._client.rpc)
                 self._refresh_at = started + min(10 * (time.monotonic() - started), REVOCATION_SECONDS)
@@ -226,12 +222,12 @@ class KeyExchange:
         access = get_access(self._client, record.job, wallet) if reveals else Access.NONE
         if access is Access.ALL or self.ring.has_granted(record.payload, wallet):
             return record.keys
-        if access is Access.ACCEPTED and (result := final_result(self._history, record.job)):
-            scores = read_scores(self._host.ipfs.get_node(Cid.parse(result.evidence_cid)))
+        result = final_result(self._history, record.job)
+        if access is Access.ACCEPTED and result:
+            scores = download_scores(self._host.ipfs, result.evidence_cid, timeout=None)
             ids = {event.submission_id for event in reveals}
-            return record.keys.only(
-                index for entry in scores.submissions if entry.id in ids for index in entry.accepted
-            )
+            accepted = [index for entry in scores.submissions if entry.id in ids for index in entry.accepted]
+            return record.keys.only(accepted)
         raise AccessDeniedError(f"{wallet} is not authorized to decrypt {record.payload}", remedy="request access")
 
     def _signing_context(self, job: int, payload: Cid, recipient: bytes) -> bytes:

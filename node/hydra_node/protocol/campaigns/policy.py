@@ -1,7 +1,5 @@
 """The campaign policy: a requirements document whose hash is stored on chain."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 import math
@@ -55,10 +53,8 @@ class ItemSchema(BaseModel):
     @property
     def is_picture(self) -> bool:
         """Whether items are grayscale or RGB images that are large enough to be aligned and embedded."""
-        sides, channels = self.shape[:2], self.shape[2:]
-        return (
-            self.modality == "image" and len(sides) == 2 and min(sides) >= MIN_PICTURE_SIDE and channels in {(), (3,)}
-        )
+        is_gray_or_rgb = len(self.shape) == 2 or self.shape[2:] == (3,)
+        return self.modality == "image" and is_gray_or_rgb and min(self.shape[:2]) >= MIN_PICTURE_SIDE
 
     @property
     def has_replies(self) -> bool:
@@ -104,10 +100,11 @@ def max_passages(text_bytes: int) -> int:
 
 def check_roles(schema: ItemSchema, roles: Collection[str]) -> None:
     """Raise InvalidPolicyError unless models in these roles can read the items."""
-    usable = set(roles) if schema.modality == "text" else {"encoder"} if schema.is_picture else set()
-    if unusable := sorted(set(roles) - usable):
+    unusable = sorted(role for role in roles if role != "encoder" or not schema.is_picture)
+    if unusable and schema.modality != "text":
+        model = "an encoder" if unusable[0] == "encoder" else f"a {unusable[0]} model"
         raise InvalidPolicyError(
-            f"the items cannot be read by {'an encoder' if unusable[0] == 'encoder' else f'a {unusable[0]} model'}",
+            f"the items cannot be read by {model}",
             expected=f"texts, or for an encoder images of at least {MIN_PICTURE_SIDE} pixels a side",
         )
 
@@ -163,7 +160,7 @@ class CampaignPolicy(BaseModel):
         return hashlib.sha256(self.to_bytes()).digest()
 
     @classmethod
-    def from_bytes(cls, data: bytes, *, digest: bytes | None = None) -> CampaignPolicy:
+    def from_bytes(cls, data: bytes, *, digest: bytes | None = None) -> Self:
         """Parse a policy and verify it against the on-chain `digest`, if given. Raises InvalidPolicyError."""
         if len(data) > MAX_POLICY_BYTES:
             raise InvalidPolicyError(f"the policy has {len(data)} bytes", expected=f"at most {MAX_POLICY_BYTES}")
@@ -173,7 +170,7 @@ class CampaignPolicy(BaseModel):
             return cls.model_validate_json(data)
 
     @classmethod
-    def from_fields(cls, **fields: Any) -> CampaignPolicy:
+    def from_fields(cls, **fields: Any) -> Self:
         """Build a policy (`item_schema` may be a dict), or raise InvalidPolicyError naming the invalid field."""
         with _translate_errors():
             return cls.from_bytes(cls.model_validate(fields).to_bytes())

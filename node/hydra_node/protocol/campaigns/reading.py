@@ -38,15 +38,18 @@ def infer_schema(table: Table, *, text_bytes: int | None = None, image_size: int
         InvalidDataError: The data is not suitable for a campaign.
     """
     columns = tuple(table.infer_columns(keep_unused=False).values())
-    inputs, labels = features.encoded_columns(columns), with_role(columns, "label")
+    inputs = features.encoded_columns(columns)
+    labels = with_role(columns, "label")
     if labels and labels[0].kind != "category":
         raise InvalidDataError(
             f"{table.name}: the label {labels[0].name!r} is of the kind {labels[0].describe()}",
             expected="one class per item in a campaign",
             remedy=f"name another --label, pass --label-kind category if these are classes, or --drop {labels[0].name}",
         )
-    first, dtype = inputs[0], features.raw_dtype(inputs)
-    if is_text := first.kind in ("text", "messages"):
+    first = inputs[0]
+    dtype = features.raw_dtype(inputs)
+    is_text = first.kind in ("text", "messages")
+    if is_text:
         inputs = [replace(c, shape=(text_bytes or 2 * max(1, table.profiles[c.name].longest),)) for c in inputs]
     elif first.kind == "image" and image_size:
         inputs = [replace(first, shape=(image_size, image_size, *first.shape[2:]))]
@@ -57,9 +60,11 @@ def infer_schema(table: Table, *, text_bytes: int | None = None, image_size: int
     shape = features.feature_shape(inputs, normalize=False)
     if records.is_table(inputs):
         inputs = [_with_room_for_names(column, text_bytes) for column in inputs]
-        dtype, shape = "u1", (records.size(inputs),)
+        dtype = "u1"
+        shape = (records.size(inputs),)
+    numeric_modality = "image" if dtype == "u1" and len(shape) > 1 else "tabular"
     return {
-        "modality": "text" if is_text else "image" if dtype == "u1" and len(shape) > 1 else "tabular",
+        "modality": "text" if is_text else numeric_modality,
         "dtype": dtype,
         "shape": shape,
         "scale": {"image": 255, "array": first.scale}.get(first.kind, 1),
@@ -79,17 +84,20 @@ def read_items(
 def to_items(table: Table, schema: ItemSchema) -> list[items.Item]:
     """Convert a table to items, matching columns and classes by name and resizing images. Raises InvalidDataError."""
     size = items.item_bytes(items.Schema.of(schema))
-    if table.count > (limit := min(items.MAX_ITEMS, items.MAX_PAYLOAD_BYTES // (size + _ITEM_OVERHEAD))):
+    limit = min(items.MAX_ITEMS, items.MAX_PAYLOAD_BYTES // (size + _ITEM_OVERHEAD))
+    if table.count > limit:
         raise InvalidDataError(f"{table.name} has {table.count:,} items", expected=f"at most {limit:,} of this size")
     matched = _match_columns(table, schema.typed_columns())
-    if extra := [name for name in table.profiles if name not in matched]:
+    extra = [name for name in table.profiles if name not in matched]
+    if extra:
         table.report(f"left out columns that the campaign does not collect: {abbreviate(extra)}")
     gaps = {
         column.name: _note_categories(table, name, column)
         for name, column in matched.items()
         if column.kind == "category" and column.role == "input"
     }
-    columns, found = tuple(matched.values()), []
+    columns = tuple(matched.values())
+    found = []
     for where, row in table.rows(matched):
         missing = {name: None for name, spellings in gaps.items() if row[name] in spellings}
         try:
@@ -110,7 +118,8 @@ def table_cells(schema: ItemSchema, found: Sequence[items.Item]) -> tuple[NDArra
         The unscaled numbers (n, p), with arrays flattened and NaN for a gap, and the names of the categories (n, q),
         with "" for a gap.
     """
-    columns, raw = schema.typed_columns(), [item.features for item in found]
+    columns = schema.typed_columns()
+    raw = [item.features for item in found]
     if records.is_table(columns):
         return records.decode_all(columns, raw)
     numbers = np.frombuffer(b"".join(raw), items.numpy_dtype(schema)).reshape(len(raw), math.prod(schema.shape))
@@ -160,12 +169,14 @@ def _match_columns(table: Table, columns: tuple[Column, ...]) -> dict[str, Colum
             )
         if name != column.name:
             table.report(f"using column {name!r} as {column.name!r}")
-        profile, shape = table.profiles[name], column.shape
+        profile = table.profiles[name]
+        shape = column.shape
         pixels = column.kind == "image" or (column.dtype == "uint8" and len(shape) > 1 and shape[2:] in ((), (3,)))
         # Image files and pixel arrays are interchangeable.
         convertible = pixels and not records.is_table(columns) and profile.kind in ("image", "array")
         matched[name] = replace(column, kind=profile.kind, dtype="uint8") if convertible else column
-        if pixels and (resized := sum(count for size, count in profile.sizes.items() if size != shape[:2])):
+        resized = sum(count for size, count in profile.sizes.items() if size != shape[:2])
+        if pixels and resized:
             table.report(f"resized {resized:,} image(s) to the campaign's {shape[1]} x {shape[0]} pixels")
         if pixels and len(shape) == 2 and profile.counts["color"]:
             table.report("converted color images to the campaign's grayscale")
@@ -178,7 +189,8 @@ def _source_name(table: Table, column: Column, *, alone: bool) -> str:
     given = {"label": options.label, "input": options.text or options.image}.get(column.role, "") if alone else ""
     if given or column.name in table.profiles:
         return given or column.name
-    if similar := [name for name in table.profiles if name.casefold() == column.name.casefold()]:
+    similar = [name for name in table.profiles if name.casefold() == column.name.casefold()]
+    if similar:
         return similar[0]
     if column.role == "label":
         return column_roles.find_label(table.profiles, options)

@@ -1,7 +1,5 @@
 """A sponsor's terms, their defaults, and the checks that run before any funds move."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -122,7 +120,8 @@ def _check_phases(client: ChainClient, commit_seconds: int, reveal_seconds: int)
 def check_training(client: ChainClient, offer: Offer, terms: TrainingTerms, samples: int) -> None:
     """Raise InvalidTermsError or InvalidArgumentError if the terms are invalid for a job of `samples` in total."""
     currency = client.currency
-    if offer.reward < (needed := samples * terms.rate_per_sample + offer.validator_fee):
+    needed = samples * terms.rate_per_sample + offer.validator_fee
+    if offer.reward < needed:
         raise InvalidTermsError(
             f"the reward of {currency.format(offer.reward)} does not cover {samples} samples",
             expected=f"at least {currency.format(needed, 'up')}, "

@@ -12,6 +12,7 @@ import re
 from collections.abc import Callable, Iterator, Sequence
 from enum import Enum
 from functools import lru_cache
+from itertools import chain
 from typing import TYPE_CHECKING, Any, Literal
 from unicodedata import ucd_3_2_0
 
@@ -112,12 +113,12 @@ def parse_wants(options: Sequence[str], schema: ItemSchema) -> tuple[Want, ...]:
 
 def check_wants(wants: Sequence[Want], schema: ItemSchema) -> None:
     """Raise InvalidWantError or InvalidDataError unless every condition can be tested on a campaign's items."""
-    if not wants:
-        return
-    subjects, class_names = _subjects(schema), schema.class_names
+    subjects = _subjects(schema)
+    class_names = schema.class_names
     columns = {column.name: column for column in schema.typed_columns()}
-    for condition in (condition for want in wants for condition in want.conditions):
-        subject, invalid = subjects.get(condition.subject), f"invalid condition {str(condition)!r}"
+    for condition in chain.from_iterable(want.conditions for want in wants):
+        subject = subjects.get(condition.subject)
+        invalid = f"invalid condition {str(condition)!r}"
         if subject is None:
             raise InvalidWantError(invalid, expected=f"one about {abbreviate(list(subjects), 30)}")
         if subject in _NUMERIC:
@@ -154,7 +155,9 @@ def find_groups(schema: ItemSchema, wants: Sequence[Want], found: Sequence[items
     Yields:
         Group numbers. Every class is a group, numbered by its label, and `wants[i]` is `schema.classes + i`.
     """
-    subjects, columns, class_names = _subjects(schema), schema.typed_columns(), schema.class_names
+    subjects = _subjects(schema)
+    columns = schema.typed_columns()
+    class_names = schema.class_names
     class_subjects = [name for name, subject in subjects.items() if subject is _Subject.CLASS]
     for item in found:
         if len(item.features) != items.item_bytes(schema) or not 0 <= item.label < schema.classes:
@@ -171,7 +174,8 @@ def find_groups(schema: ItemSchema, wants: Sequence[Want], found: Sequence[items
 
 
 def _parse(option: str, schema: ItemSchema) -> Want:
-    invalid, example = f"invalid --want {option[:200]!r}", 'a group such as "Older women: sex=Female,age>65 +50%"'
+    invalid = f"invalid --want {option[:200]!r}"
+    example = 'a group such as "Older women: sex=Female,age>65 +50%"'
     parts = _WANT.fullmatch(option.strip())
     if parts is None or len(option.splitlines()) != 1:
         raise InvalidWantError(invalid, expected=example)
@@ -196,7 +200,8 @@ def _parse(option: str, schema: ItemSchema) -> Want:
 
 def _subjects(schema: ItemSchema) -> dict[str, _Subject]:
     """Return what conditions may name. A column hides a measure of the same name."""
-    columns, subjects = schema.typed_columns(), {}
+    columns = schema.typed_columns()
+    subjects = {}
     if schema.modality == "text":
         subjects = {subject.value: subject for subject in _TEXT_MEASURES}
     elif _is_photo(schema):

@@ -1,1 +1,4 @@
-"""Pretrained models for scoring, evaluated with identical results on every machine."""
+"""Pretrained models for scoring, which give identical results on every machine.
+
+It may import `campaigns` and `compute`. Start at `catalog.py`, which chooses and loads the classes of `models.py`.
+"""

@@ -57,11 +57,11 @@ _CLEARLY_OBJECTS = LOG_UNIT // 8
 _QUOTATION = re.compile(r"""(?<![A-Za-z])(["'])(?P<words>.{1,200}?)\1(?![A-Za-z])""")
 
 
-class Model(abc.ABC):
+class ScoringModel(abc.ABC):
     """A transformers model that computes in exact arithmetic. Thread-safe.
 
     Args:
-        files: The contents of those `files.FILES` that the model has.
+        files: The contents of those `catalog.FILES` that the model has.
 
     Raises:
         UnsupportedModelError: The files are incomplete or do not fit this kind of model.
@@ -102,7 +102,7 @@ class Model(abc.ABC):
         """Run a batch of the most expensive inputs, and return for how many items it would suffice."""
 
 
-class TextModel(Model):
+class TextModel(ScoringModel):
     """A model that reads tokens. Its batches hold "tokens" (n, length), and a "mask" that is 0 for padding."""
 
     def tokenize(self, text: str) -> list[int]:
@@ -139,7 +139,7 @@ class TextModel(Model):
         return _batch_size(_bucket(length))
 
 
-class TextEncoder(TextModel):
+class TextEmbedder(TextModel):
     """Sentence embeddings by mean pooling (Reimers and Gurevych 2019)."""
 
     def embed(self, texts: Sequence[str]) -> NDArray[np.int8]:
@@ -159,7 +159,7 @@ class TextEncoder(TextModel):
         return self._run_batch_of(min(MAX_TOKENS, text_bytes + 2))
 
 
-class ImageEncoder(Model):
+class ImageEmbedder(ScoringModel):
     """The class token of a vision transformer."""
 
     def embed(self, images: Sequence[Image.Image]) -> NDArray[np.int8]:
@@ -262,7 +262,8 @@ class SafetyModel(TextModel):
 
     def _score_worst_passages(self, texts: Sequence[str], text_bytes: int) -> NDArray[np.int64]:
         """Read texts in short, overlapping passages, because harmless words dilute a hateful sentence."""
-        scores, passages, owners = np.full(len(texts), np.iinfo(np.int64).min), [], []
+        scores = np.full(len(texts), np.iinfo(np.int64).min)
+        passages, owners = [], []
         for index, tokens in enumerate(map(self.tokenize, texts)):
             starts = range(0, max(1, len(tokens) - PASSAGE_TOKENS + PASSAGE_STRIDE), PASSAGE_STRIDE)
             if len(starts) > max_passages(text_bytes):

@@ -1,4 +1,4 @@
-"""Run a torch module in exact arithmetic, with the kernels that training uses. See docs/decisions/0092."""
+"""Run a torch module in exact arithmetic, with the kernels that training uses."""
 
 import threading
 from collections.abc import Callable, Mapping

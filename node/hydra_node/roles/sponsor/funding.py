@@ -22,7 +22,7 @@ from hydra_node.ipfs.ipld.cid import MAX_BLOCK_BYTES, Cid
 from hydra_node.p2p.host import Host
 from hydra_node.protocol.campaigns.keys import KeyExchange
 from hydra_node.protocol.campaigns.policy import CampaignPolicy, PinnedModel
-from hydra_node.protocol.campaigns.scores import ScoredSubmission, Scores, read_scores
+from hydra_node.protocol.campaigns.scores import ScoredSubmission, Scores
 from hydra_node.protocol.campaigns.terms import Offer, check_campaign, check_training
 from hydra_node.protocol.claims import final_result
 from hydra_node.protocol.settlements import fetching_result
@@ -148,7 +148,7 @@ class Sponsor:
         RewardTree.from_document(campaign, document, result.root)
         await asyncio.to_thread(self.host.ipfs.pin, report, max_bytes=MAX_BLOCK_BYTES)
         policy = await fetch_policy(self.client, self.host, campaign)
-        manifest = self._manifest(campaign, policy, read_scores(document))
+        manifest = self._manifest(campaign, policy, Scores.read(document))
         get_keys: campaign_manifest.KeyLookup = campaign_manifest.no_keys
         if policy.sealed:
             exchange = KeyExchange(self.host, self.client, serve=False)

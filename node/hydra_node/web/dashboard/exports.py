@@ -23,7 +23,9 @@ class Exporter:
     """Runs `job export` in the background. Only the latest archive is kept, in `folder`, which it owns."""
 
     def __init__(self, client: ChainClient, ipfs: IpfsClient, folder: Path) -> None:
-        self._client, self._ipfs, self._folder = client, ipfs, folder
+        self._client = client
+        self._ipfs = ipfs
+        self._folder = folder
         self._job = 0
         self._status: dict[str, Any] = {}
         self._task: asyncio.Task[None] | None = None
@@ -43,7 +45,8 @@ class Exporter:
         """Begin an export. Raises ExportUnavailableError."""
         if self._status.get("state") == "running":
             raise ExportUnavailableError(f"the model of job {self._job} is being prepared", remedy="wait for it")
-        self._job, self._status = job, {"state": "running"}
+        self._job = job
+        self._status = {"state": "running"}
         self._task = asyncio.create_task(self._run(job), name="export")
 
     def archive(self, job: int) -> Path:

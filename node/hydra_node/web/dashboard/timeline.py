@@ -1,7 +1,5 @@
 """Each trainer's share of a job's work over time, and the events that explain it. A long job is only sampled."""
 
-from __future__ import annotations
-
 import math
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence

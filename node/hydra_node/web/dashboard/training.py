@@ -3,8 +3,6 @@
 Pages count steps as users do. With local steps, each step on chain stands for `inner_steps` of them.
 """
 
-from __future__ import annotations
-
 import math
 from typing import Any
 
@@ -135,7 +133,8 @@ def _read_document(ipfs: IpfsClient, number: int, root: bytes, total: int, cid: 
 
 def _progress(view: ChainView, number: int, head: Head, inner_steps: int) -> dict[str, Any]:
     """Count the certified steps, and extrapolate the end of training from the latest moves of the committee."""
-    job, terms = view.projection.jobs[number], view.projection.trainings[number]
+    job = view.projection.jobs[number]
+    terms = view.projection.trainings[number]
     progress = {"steps": terms.steps * inner_steps, "certified": head.step * inner_steps}
     starts = [(0, each.timestamp) for each in view.history.find(events.Restarted, job_id=number, number=1)]
     certified = view.history.find(events.Certified, job_id=number)

@@ -1,6 +1,7 @@
 """Admission of relayed submissions. Accounts are free, so the limits that matter apply to subnets and to the total."""
 
-from collections.abc import Iterable
+from collections import Counter
+from collections.abc import Sequence
 from typing import NamedTuple
 
 from hydra_node.errors import HydraError
@@ -33,16 +34,28 @@ class Charge(NamedTuple):
     recent: bool = True
 
 
-def admit(budget: Cost, charges: Iterable[Charge], new: Charge) -> None:
+def fits_share(used: Counter[str], subnet: str, amount: int, limit: int) -> bool:
+    """Return whether a subnet may take `amount` more of a resource, given what each subnet has `used` of `limit`."""
+    left_by_others = limit - (used.total() - used[subnet])
+    return SHARE * (used[subnet] + amount) <= left_by_others
+
+
+def admit(budget: Cost, charges: Sequence[Charge], new: Charge) -> None:
     """Raise RelayRefusedError unless `new` fits beside the `charges` of earlier submissions."""
-    charges, remedy = [*charges, new], "try again tomorrow, or use another gateway"
-    if sum(each.recent and each.account == new.account for each in charges) > MAX_DAILY_PER_ACCOUNT:
-        raise RelayRefusedError("this account has reached its daily number of submissions", remedy=remedy)
-    limits = zip(("token", "gas", "disk", "submission"), (*budget, MAX_DAILY), strict=True)
-    for index, (name, limit) in enumerate(limits):
-        used = [(each.subnet == new.subnet, (*each.cost, each.recent)[index]) for each in charges]
-        own, others = (sum(amount for mine, amount in used if mine == side) for side in (True, False))
-        if own * SHARE > limit - others:
+    remedy = "try again tomorrow, or use another gateway"
+
+    def require_share(name: str, used: Counter[str], amount: int, limit: int) -> None:
+        if not fits_share(used, new.subnet, amount, limit):
             raise RelayRefusedError(
                 f"this submission exceeds your network's share of the gateway's {name} budget", remedy=remedy
             )
+
+    recent = [each for each in charges if each.recent]
+    if [each.account for each in recent].count(new.account) >= MAX_DAILY_PER_ACCOUNT:
+        raise RelayRefusedError("this account has reached its daily number of submissions", remedy=remedy)
+    for resource, name in enumerate(("token", "gas", "disk")):
+        used = Counter[str]()
+        for each in charges:
+            used[each.subnet] += each.cost[resource]
+        require_share(name, used, new.cost[resource], budget[resource])
+    require_share("submission", Counter(each.subnet for each in recent), 1, MAX_DAILY)

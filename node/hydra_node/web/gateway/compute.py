@@ -13,15 +13,13 @@ from typing import Any, NoReturn
 import msgspec
 from aiohttp import WSCloseCode, WSMsgType, web
 
-from hydra_node.chain.amounts import pluralize
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.compute.engine.workload import RemoteGradient
 from hydra_node.compute.spec import TrainingSpec, describe_model, job_title
 from hydra_node.errors import HydraError
-from hydra_node.p2p.tasks import TaskOwner, race
+from hydra_node.p2p.tasks import race
 from hydra_node.p2p.transport.rate_limit import subnet_to_evict
 from hydra_node.protocol.jobs.job import Job
-from hydra_node.roles.trainer.monitor import Reporter
 from hydra_node.web.gateway import protocol
 from hydra_node.web.gateway.download import Download, check_fits, prepare_download
 from hydra_node.web.gateway.ledger import BrowserId, Ledger, LedgerState, ledger_path, saved_jobs
@@ -36,7 +34,6 @@ HELLO_SECONDS = 20.0
 PING_SECONDS = 25.0  # proxies close idle sockets
 MIN_LINK_SPEED = 50_000  # bytes per second, below which a browser is disconnected
 ANSWER_SECONDS = 300.0  # in addition to the transfers
-REPORT_SECONDS = 20.0
 RECEIPT_JOBS = 20  # the latest ones, for which receipts are issued
 WRITE_BYTES = 1 << 16  # of a file at a time, so that a slow client holds little memory
 REJECTED = 4000  # a close code after which the page does not reconnect
@@ -67,17 +64,11 @@ class _Connection:
     browser: Browser | None = None
     outbox: asyncio.Queue[Assignment] = field(default_factory=asyncio.Queue)
     answered: asyncio.Event = field(default_factory=asyncio.Event)
-    reason: tuple[int, str] | None = None
-    _closed: asyncio.Event = field(default_factory=asyncio.Event)
+    reason: asyncio.Future[tuple[int, str]] = field(default_factory=asyncio.Future)
 
     def close(self, code: int, reason: str) -> None:
-        self.reason = self.reason or (code, reason)
-        self._closed.set()
-
-    async def closing(self) -> tuple[int, str]:
-        await self._closed.wait()
-        assert self.reason is not None
-        return self.reason
+        if not self.reason.done():
+            self.reason.set_result((code, reason))
 
 
 @dataclass(eq=False)
@@ -96,22 +87,15 @@ class ComputeService:
         folder: Holds the ledgers.
         options: Commission and check rate.
         certified_samples: Returns how many of the gateway's samples a job has certified. Must not block.
-        report: Receives progress events.
     """
 
     def __init__(
-        self,
-        client: ChainClient,
-        folder: Path,
-        options: ComputeOptions,
-        certified_samples: Callable[[int], int],
-        report: Reporter,
+        self, client: ChainClient, folder: Path, options: ComputeOptions, certified_samples: Callable[[int], int]
     ) -> None:
         self._client = client
         self._folder = folder
         self._options = options
         self._certified_samples = certified_samples
-        self._report = report
         self._offer: _Offer | None = None
         self._sign = lru_cache(maxsize=4 * MAX_BROWSERS)(client.sign_message)
         self._read = lru_cache(maxsize=2 * RECEIPT_JOBS)(lambda path, _version: LedgerState.read(path))
@@ -140,38 +124,19 @@ class ComputeService:
         ledger = await asyncio.to_thread(Ledger.open, path, terms, certified_samples, self._options.check_rate)
         download = await asyncio.to_thread(prepare_download, job.program)
         offer = self._offer = _Offer(job, download, BrowserPool(job.spec, ledger))
-        tasks = TaskOwner()
-        tasks.start(self._report_progress(offer))
         try:
             yield offer.pool.gradient
         finally:
             self._offer = None
             for connection in offer.connections:
                 connection.close(WSCloseCode.GOING_AWAY, "The job has paused or ended.")
-            await tasks.close()
-
-    async def _report_progress(self, offer: _Offer) -> None:
-        state = offer.pool.ledger.state
-        job_id = offer.job.job_id
-        shown = ""
-        while True:
-            await asyncio.sleep(REPORT_SECONDS)
-            connected = len(offer.pool.browsers)
-            accounts = list(state.accounts.values())  # the training thread adds to them
-            owed = sum(account.samples for account in accounts if not account.banned)
-            text = (
-                f"job {job_id}: {pluralize(connected, 'browser')} connected; {state.delegated:,} samples delegated,"
-                f" {state.checked:,} checked; {self._client.currency.format(state.wage(owed))}"
-                " of the earnings goes to browsers"
-            )
-            if text != shown:
-                self._report("browsers", text, {"job": job_id, "connected": connected, "samples": owed})
-                shown = text
 
     async def _describe(self, _request: web.Request) -> web.StreamResponse:
-        if (offer := self._offer) is None:
+        offer = self._offer
+        if offer is None:
             return web.json_response(None)
-        job, state = offer.job, offer.pool.ledger.state
+        job = offer.job
+        state = offer.pool.ledger.state
         return web.json_response(
             {
                 "job": job.job_id,
@@ -228,7 +193,8 @@ class ComputeService:
         }
 
     async def _socket(self, request: web.Request) -> web.StreamResponse:
-        if (offer := self._offer) is None or offer.job.job_id != int(request.match_info["job"]):
+        offer = self._offer
+        if offer is None or offer.job.job_id != int(request.match_info["job"]):
             raise web.HTTPNotFound(text="The gateway no longer offers this job.")
         size = protocol.result_bytes(offer.job.spec.parameters)
         limit = max(size, protocol.MAX_HELLO_BYTES) + 1
@@ -239,9 +205,11 @@ class ComputeService:
             try:
                 code, reason = await self._serve(offer, connection, socket)
             except protocol.InvalidMessageError as error:
-                code, reason = REJECTED, str(error)
+                code = REJECTED
+                reason = str(error)
             except (TimeoutError, ConnectionError):
-                code, reason = WSCloseCode.TRY_AGAIN_LATER, "The connection is too slow."
+                code = WSCloseCode.TRY_AGAIN_LATER
+                reason = "The connection is too slow."
             finally:
                 if connection.browser:
                     offer.pool.disconnect(connection.browser)
@@ -255,10 +223,14 @@ class ComputeService:
 
     async def _serve(self, offer: _Offer, connection: _Connection, socket: web.WebSocketResponse) -> tuple[int, str]:
         """Authenticate a browser and exchange assignments for results. Return the close code and reason."""
-        gateway, job_id, nonce, pool = self._client.address, offer.job.job_id, secrets.token_hex(16), offer.pool
+        gateway = self._client.address
+        job_id = offer.job.job_id
+        nonce = secrets.token_hex(16)
+        pool = offer.pool
         await socket.send_str(nonce)
         async with asyncio.timeout(HELLO_SECONDS):
-            if (hello := await socket.receive()).type is not WSMsgType.TEXT:
+            hello = await socket.receive()
+            if hello.type is not WSMsgType.TEXT:
                 raise protocol.InvalidMessageError("expected a greeting")
         identity = protocol.read_hello(hello.data, gateway, job_id, nonce)
         if not pool.ledger.admits(identity, connection.subnet):
@@ -266,18 +238,20 @@ class ComputeService:
             return REJECTED, "This key returned a wrong result." if banned else "This job takes no more keys from here."
         browser = connection.browser = _browser(identity, connection)
         pool.connect(browser)
-        session, size = protocol.session(gateway, job_id, nonce, identity.payout), offer.job.spec.parameters
+        session = protocol.session(gateway, job_id, nonce, identity.payout)
+        size = offer.job.spec.parameters
 
         async def read() -> tuple[int, str]:
             while (message := await socket.receive()).type is WSMsgType.BINARY:
-                if (assignment := browser.assignment) is None or browser.result is not None:
+                assignment = browser.assignment
+                if assignment is None or browser.result is not None:
                     raise protocol.InvalidMessageError("the result answers no assignment")
                 expected = session, identity.signer, assignment.number, size
                 pool.deliver(browser, await asyncio.to_thread(protocol.read_result, message.data, *expected))
                 connection.answered.set()
             return WSCloseCode.OK, ""
 
-        return await race(read(), _write(connection, socket), connection.closing())
+        return await race(read(), _write(connection, socket), asyncio.wait_for(connection.reason, None))
 
 
 async def _write(connection: _Connection, socket: web.WebSocketResponse) -> NoReturn:
@@ -314,11 +288,14 @@ def _admit(offer: _Offer, subnet: str, limit: int) -> _Connection:
     """Add a connection. At the limit, the subnet with the most untrusted ones loses its oldest."""
     if sum(each.subnet == subnet for each in offer.connections) >= MAX_PER_SUBNET:
         raise web.HTTPTooManyRequests(text="Too many devices of this network are computing.")
-    if len(staying := [each for each in offer.connections if not each.reason]) >= limit:
+    staying = [each for each in offer.connections if not each.reason.done()]
+    if len(staying) >= limit:
         untrusted = [each for each in staying if not (each.browser and offer.pool.ledger.is_trusted(each.browser.id))]
-        if not (crowded := subnet_to_evict(Counter(each.subnet for each in untrusted), subnet)):
+        crowded = subnet_to_evict(Counter(each.subnet for each in untrusted), subnet)
+        if not crowded:
             raise web.HTTPServiceUnavailable(text="The gateway is full.")
         evicted = next(each for each in untrusted if each.subnet == crowded)
         evicted.close(WSCloseCode.TRY_AGAIN_LATER, "The gateway is full.")
-    offer.connections.append(connection := _Connection(subnet))
+    connection = _Connection(subnet)
+    offer.connections.append(connection)
     return connection

@@ -4,8 +4,6 @@ An upload is a sequence of items in the campaign's own format: a little-endian u
 The browser scales photos to raw pixels, so the gateway decodes no image. Unsigned uploads stay in bounded memory.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections import Counter
@@ -22,7 +20,7 @@ from hydra_node.datasets import items
 from hydra_node.datasets.features import encoded_columns
 from hydra_node.protocol.campaigns.coverage import campaign_coverage
 from hydra_node.protocol.campaigns.policy import MIN_ITEMS, CampaignPolicy
-from hydra_node.web.gateway.budget import SHARE, RelayRefusedError
+from hydra_node.web.gateway.budget import RelayRefusedError, fits_share
 from hydra_node.web.gateway.relayer import Relayer, Upload
 from hydra_node.web.server import IDLE_SECONDS, client_subnet
 
@@ -110,22 +108,18 @@ class DataApi:
     async def _upload(self, request: web.Request) -> web.StreamResponse:
         """Receive items and return the values that the contributor must sign."""
         query = _parse(request, UploadQuery)
-        account, payout = parse_address(query.account), query.payout and parse_address(query.payout)
+        account = parse_address(query.account)
+        payout = query.payout and parse_address(query.payout)
         policy = self._relayer.open_campaigns().get(query.campaign)
         if policy is None or not item_kind(policy):
             raise RelayRefusedError(f"campaign {query.campaign} is not accepting data through this gateway")
-        size, body = LABEL_BYTES + items.item_bytes(policy.item_schema), bytearray()
+        size = LABEL_BYTES + items.item_bytes(policy.item_schema)
+        body = bytearray()
         with self._turn(request) as subnet:
             try:
                 await self._receive(request, subnet, body, size * _max_items(policy))
                 async with self._workers:
-                    found = [
-                        items.Item(
-                            bytes(body[start + LABEL_BYTES : start + size]),
-                            int.from_bytes(body[start : start + LABEL_BYTES], "little"),
-                        )
-                        for start in range(0, len(body), size)
-                    ]
+                    found = _split_items(body, size)
                     sender = {"account": account, "payout": payout, "subnet": subnet}
                     draft = await asyncio.to_thread(self._relayer.draft, query.campaign, found, query.licence, **sender)
             finally:
@@ -135,15 +129,14 @@ class DataApi:
 
     def _hold(self, draft: Upload) -> None:
         """Keep an upload until it is signed. It replaces its subnet's oldest, but never another subnet's."""
-        subnet, used = draft.submission.subnet, Counter[str]()
-        for key in [key for key, each in self._drafts.items() if each.submission.subnet == subnet][
-            : 1 - MAX_PER_SUBNET
-        ]:
+        subnet = draft.submission.subnet
+        used = Counter[str]()
+        own = [key for key, each in self._drafts.items() if each.submission.subnet == subnet]
+        for key in own[: 1 - MAX_PER_SUBNET]:
             self._drafts.pop(key, None)
         for each in self._drafts.values():
             used[each.submission.subnet] += _footprint(each)
-        if not _fits(used, subnet, _footprint(draft)):
-            raise web.HTTPServiceUnavailable(text="The gateway is busy. Try again in a moment.")
+        _require_room(used, subnet, _footprint(draft))
         self._drafts[draft.submission.id] = draft
 
     async def _receive(self, request: web.Request, subnet: str, body: bytearray, limit: int) -> None:
@@ -152,8 +145,7 @@ class DataApi:
                 while chunk := await asyncio.wait_for(request.content.readany(), IDLE_SECONDS):
                     if len(body) + len(chunk) > limit:
                         raise web.HTTPRequestEntityTooLarge(limit, len(body) + len(chunk), text="Too many items.")
-                    if not _fits(self._buffered, subnet, len(chunk)):
-                        raise web.HTTPServiceUnavailable(text="The gateway is busy. Try again in a moment.")
+                    _require_room(self._buffered, subnet, len(chunk))
                     self._buffered[subnet] += len(chunk)
                     body += chunk
         except (TimeoutError, ConnectionError):
@@ -163,7 +155,8 @@ class DataApi:
         """Accept a signed upload. After the response, the contributor is no longer needed."""
         query = _parse(request, SignatureQuery)
         with self._turn(request):
-            if (draft := self._drafts.pop(request.match_info["id"], None)) is None:
+            draft = self._drafts.pop(request.match_info["id"], None)
+            if draft is None:
                 raise web.HTTPNotFound(text="The upload has expired. Submit it again.")
             signature, permit = bytes.fromhex(query.signature[2:]), bytes.fromhex(query.permit[2:])
             async with self._workers:
@@ -171,7 +164,8 @@ class DataApi:
         return web.json_response({})
 
     async def _status(self, request: web.Request) -> web.StreamResponse:
-        if (submission := self._relayer.submissions.get(request.match_info["id"])) is None:
+        submission = self._relayer.submissions.get(request.match_info["id"])
+        if submission is None:
             raise web.HTTPNotFound(text="The gateway has no record of this submission.")
         return web.json_response(self._relayer.status(submission))
 
@@ -202,9 +196,14 @@ def _max_items(policy: CampaignPolicy) -> int:
     return min(policy.max_items, MAX_UPLOAD_BYTES // (LABEL_BYTES + items.item_bytes(policy.item_schema)))
 
 
-def _fits(used: Counter[str], subnet: str, size: int) -> bool:
-    """Return whether `size` more bytes keep a subnet within its share of the memory that the others leave."""
-    return SHARE * (used[subnet] + size) <= MAX_BUFFERED_BYTES - (used.total() - used[subnet])
+def _require_room(used: Counter[str], subnet: str, size: int) -> None:
+    if not fits_share(used, subnet, size, MAX_BUFFERED_BYTES):
+        raise web.HTTPServiceUnavailable(text="The gateway is busy. Try again in a moment.")
+
+
+def _split_items(body: bytearray, size: int) -> list[items.Item]:
+    records = (bytes(body[start : start + size]) for start in range(0, len(body), size))
+    return [items.Item(each[LABEL_BYTES:], int.from_bytes(each[:LABEL_BYTES], "little")) for each in records]
 
 
 def _footprint(draft: Upload) -> int:

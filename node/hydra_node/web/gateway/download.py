@@ -21,14 +21,14 @@ _NODE_BYTES = 1024  # of a parsed graph
 _VECTOR_COPIES = 4  # the parameters and the gradient, each also as a message
 
 
-class Part(msgspec.Struct, frozen=True):
+class _Part(msgspec.Struct, frozen=True):
     """A piece of a file. `name` is its SHA-256 in hexadecimal, and `size` is in bytes."""
 
     name: str
     size: int
 
 
-File = list[Part]
+File = list[_Part]
 
 
 class _Tensor(msgspec.Struct):
@@ -43,7 +43,7 @@ class _Contents(msgspec.Struct):
     vectors: File
 
 
-class Summary(msgspec.Struct, frozen=True):
+class DownloadSummary(msgspec.Struct, frozen=True):
     """What the page shows before its user agrees to the download.
 
     Attributes:
@@ -65,7 +65,7 @@ class Summary(msgspec.Struct, frozen=True):
 class Download:
     """A program as browsers get it: the argument of `loadEngine`, and the bytes of each part by its name."""
 
-    summary: Summary
+    summary: DownloadSummary
     parts: dict[str, memoryview]
 
 
@@ -84,7 +84,7 @@ def prepare_download(program: Program) -> Download:
             piece = data[start : start + _PART_BYTES]
             name = hashlib.sha256(piece).hexdigest()
             parts[name] = piece
-            file.append(Part(name, len(piece)))
+            file.append(_Part(name, len(piece)))
         sizes.append(len(data))
         return file
 
@@ -101,7 +101,7 @@ def prepare_download(program: Program) -> Download:
         vectors=add_json(msgspec.json.encode(self_test.vectors())),
     )
     contents_file = add_json(msgspec.json.encode(contents))
-    summary = Summary(
+    summary = DownloadSummary(
         contents=contents_file,
         parameters=program.spec.parameters,
         micro_batch=program.manifest.micro_batch,

@@ -4,8 +4,6 @@ They come from the sponsor's public reference set, never from a submission. Its 
 file reaches an image decoder.
 """
 
-from __future__ import annotations
-
 import io
 import logging
 from collections import defaultdict

@@ -4,8 +4,6 @@ A record is durable before the contributor gets an answer, and never changes. Ea
 is idempotent, so a crash loses nothing. The node's duties settle the bonds, as for any payer.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging
@@ -42,7 +40,7 @@ from hydra_node.p2p.tasks import TaskOwner
 from hydra_node.protocol.campaigns.documents import FETCH_TIMEOUT, campaign_terms, download_policy, policy_source
 from hydra_node.protocol.campaigns.keyring import KEYS_FOLDER, KeyRecord, KeyRing
 from hydra_node.protocol.campaigns.policy import CampaignPolicy
-from hydra_node.protocol.campaigns.scores import Scores, read_scores
+from hydra_node.protocol.campaigns.scores import Scores
 from hydra_node.protocol.claims import final_result
 from hydra_node.roles.contributor.commitment import (
     Opening,
@@ -137,8 +135,11 @@ class Relayer:
     """
 
     def __init__(self, host: Host, client: ChainClient, budget: Cost, campaigns: Collection[int] = ()) -> None:
-        self.client, self._history, self._host = client, client.history, host
-        self._budget, self._allowed = budget, campaigns
+        self.client = client
+        self._history = client.history
+        self._host = host
+        self._budget = budget
+        self._allowed = campaigns
         name = f"{chain_name(client.rpc)}-{client.deployment.fingerprint}"
         self._store = SecretStore(host.directory / "relayed" / name)
         self._ring = KeyRing(SecretStore(host.directory / KEYS_FOLDER))
@@ -293,7 +294,8 @@ class Relayer:
 
     def _admit(self, new: Relayed) -> Relayed:
         """Return the submission with its costs, or raise RelayRefusedError."""
-        client, stages = self.client, [(each, self._stage(each)) for each in self.submissions.values()]
+        client = self.client
+        stages = [(each, self._stage(each)) for each in self.submissions.values()]
         if not self._is_open(new.campaign):
             raise RelayRefusedError(f"campaign {new.campaign} has closed")
         for each, stage in stages:
@@ -302,7 +304,8 @@ class Relayer:
             if each.account == new.account and stage is RelayStage.QUEUED:  # both signatures would have the same nonce
                 raise RelayRefusedError("your last submission is still being sent", remedy="try again in a moment")
         queued = [each for each, stage in stages if stage is RelayStage.QUEUED]
-        terms, number = self._terms(new.campaign), client.submissions.submission_count(new.campaign) + 1
+        terms = self._terms(new.campaign)
+        number = client.submissions.submission_count(new.campaign) + 1
         number += sum(each.campaign == new.campaign for each in queued)
         if number > terms.max_submissions:
             raise RelayRefusedError(f"campaign {new.campaign} is full")
@@ -357,7 +360,8 @@ class Relayer:
             self._results.close()
 
     async def _run(self, tasks: TaskOwner) -> None:
-        running, slots = dict[str, asyncio.Task[None]](), asyncio.Semaphore(CONCURRENCY)
+        running = dict[str, asyncio.Task[None]]()
+        slots = asyncio.Semaphore(CONCURRENCY)
 
         async def attempt(step: Callable[[], None]) -> None:
             try:
@@ -386,7 +390,8 @@ class Relayer:
         due: dict[str, Callable[[], None]] = {}
         queued = []
         for each in self.submissions.values():
-            stage, until = self._stage(each), lifecycle.retained_until(self._history, each.campaign)
+            stage = self._stage(each)
+            until = lifecycle.retained_until(self._history, each.campaign)
             progress = self._progress[each.id]
             if stage is RelayStage.QUEUED:
                 queued.append(each)
@@ -469,4 +474,4 @@ def _read_policy(ipfs: IpfsClient, terms: CampaignTerms, job: JobTerms) -> Campa
 
 def _read_result(ipfs: IpfsClient, campaign: int, cid: str, root: bytes) -> tuple[Scores, RewardTree | None]:
     document = ipfs.get_node(Cid.parse(cid), timeout=FETCH_TIMEOUT)
-    return read_scores(document), None if root == NO_ROOT else RewardTree.from_document(campaign, document, root)
+    return Scores.read(document), None if root == NO_ROOT else RewardTree.from_document(campaign, document, root)

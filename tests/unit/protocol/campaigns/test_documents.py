@@ -11,7 +11,7 @@ import pytest
 from hydra_node.datasets import items
 from hydra_node.datasets.errors import InvalidDataError
 from hydra_node.protocol.campaigns.policy import MAX_POLICY_BYTES, CampaignPolicy, InvalidPolicyError, ItemSchema
-from hydra_node.protocol.campaigns.scores import InvalidScoresError, read_scores
+from hydra_node.protocol.campaigns.scores import InvalidScoresError, Scores
 from hydra_node.roles.contributor.commitment import SubmissionRejectedError
 from tests.support.submissions import prepare
 
@@ -100,7 +100,7 @@ ENTRY = {"id": 3, "contributor": "0x" + "ab" * 20, "fault": "", "buckets": b"\x0
 
 
 def test_report_lists_accepted_items() -> None:
-    scores = read_scores({"rule": "r", "submissions": [ENTRY], "more": 1})
+    scores = Scores.read({"rule": "r", "submissions": [ENTRY], "more": 1})
     assert scores.of(3).accepted == (1, 2)
     assert scores.of(3).amount == 12
     with pytest.raises(InvalidScoresError, match="submission 4"):
@@ -110,20 +110,20 @@ def test_report_lists_accepted_items() -> None:
 @pytest.mark.parametrize("change", [{"amount": "-1"}, {"contributor": "me"}, {"buckets": 5}, {"id": None}])
 def test_a_malformed_report_is_rejected(change: dict[str, object]) -> None:
     with pytest.raises(InvalidScoresError, match=next(iter(change))):
-        read_scores({"rule": "r", "submissions": [{**ENTRY, **change}]})
+        Scores.read({"rule": "r", "submissions": [{**ENTRY, **change}]})
 
 
 @pytest.mark.parametrize("document", [None, [], {}, {"submissions": "x", "rule": "r"}, b"bytes"])
 def test_non_report_document_is_rejected(document: object) -> None:
     with pytest.raises(InvalidScoresError):
-        read_scores(document)
+        Scores.read(document)
 
 
 def test_rejections_are_counted_by_reason() -> None:
     entry = {**ENTRY, "buckets": bytes([9, 0, 0, 0]), "reasons": bytes([0, 2, 1, 2]), "fault": ""}
     document = {"rule": "r", "reasons": ["", "not-finite", "near-duplicate"], "submissions": [entry]}
-    scores = read_scores(document)
+    scores = Scores.read(document)
     assert scores.explain(scores.submissions[0]) == "2 near duplicate, 1 not finite"
     entry["fault"] = "payload missing"
-    faulty = read_scores(document)
+    faulty = Scores.read(document)
     assert faulty.explain(faulty.submissions[0]) == "payload missing"

@@ -14,15 +14,15 @@ from transformers.models.t5.modeling_t5 import T5Attention
 
 from hydra_node.compute.exact.fused import executor
 from hydra_node.errors import UnsupportedModelError
-from hydra_node.protocol.scoring_models import files, models
+from hydra_node.protocol.scoring_models import catalog, models
 from hydra_node.protocol.scoring_models.runner import Runner
 from tests.support.hub import require_model
 from tests.support.machines import start_machine
 from tests.support.training.pretrained import save_model
 
 CLASSES: dict[str, Any] = {
-    "bert": models.TextEncoder,
-    "vit": models.ImageEncoder,
+    "bert": models.TextEmbedder,
+    "vit": models.ImageEmbedder,
     "gpt2": models.LanguageModel,
     "llama": models.LanguageModel,
     "t5": models.SafetyModel,
@@ -39,7 +39,7 @@ def folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 def read(folder: Path) -> dict[str, bytes]:
-    return {name: path.read_bytes() for name, path in files.in_folder(folder).items()}
+    return {name: path.read_bytes() for name, path in catalog.in_folder(folder).items()}
 
 
 def picture(text: str) -> Image.Image:
@@ -50,9 +50,9 @@ def picture(text: str) -> Image.Image:
 def results(model: Any, texts: Sequence[str]) -> list[Any]:
     """Return what scoring takes from a model for each text, or for a picture that stands for it."""
     rows: Any
-    if isinstance(model, models.TextEncoder):
+    if isinstance(model, models.TextEmbedder):
         rows = model.embed(texts)
-    elif isinstance(model, models.ImageEncoder):
+    elif isinstance(model, models.ImageEmbedder):
         rows = model.embed([picture(text) for text in texts])
     elif isinstance(model, models.LanguageModel):
         rows = model.losses([model.tokenize(text) for text in texts])
@@ -72,7 +72,7 @@ def all_results(folder: Path, threads: int, batch_tokens: int) -> list[Any]:
 def test_padded_embeddings_are_those_of_ordinary_inference(folder: Path) -> None:
     plain = transformers.AutoModel.from_pretrained(folder / "bert")
     tokenizer = transformers.AutoTokenizer.from_pretrained(folder / "bert")
-    for text, embedding in zip(TEXTS, models.TextEncoder(read(folder / "bert")).embed(TEXTS), strict=True):
+    for text, embedding in zip(TEXTS, models.TextEmbedder(read(folder / "bert")).embed(TEXTS), strict=True):
         mean = plain(torch.tensor([tokenizer.encode(text)])).last_hidden_state[0].mean(0)
         expected = (mean / mean.norm() * models.EMBEDDING_NORM).clamp(-127, 127)
         assert embedding == pytest.approx(expected.numpy(), abs=2)
@@ -127,11 +127,11 @@ def test_default_image_encoder_agrees_with_ordinary_inference() -> None:
     """DINOv2 interpolates its position embeddings, which no small test model does."""
     import huggingface_hub
 
-    require_model(files.IMAGE_ENCODER)
-    folder = Path(huggingface_hub.snapshot_download(files.IMAGE_ENCODER, allow_patterns=list(files.FILES)))
+    require_model(catalog.IMAGE_ENCODER)
+    folder = Path(huggingface_hub.snapshot_download(catalog.IMAGE_ENCODER, allow_patterns=list(catalog.FILES)))
     image = picture("any").resize((models.IMAGE_SIDE, models.IMAGE_SIDE))
     processor = transformers.BitImageProcessorPil.from_pretrained(folder, do_resize=False, do_center_crop=False)
     plain = transformers.AutoModel.from_pretrained(folder)
     expected = plain(**processor(image, return_tensors="pt")).last_hidden_state[0, 0].numpy()
-    (embedding,) = models.ImageEncoder(read(folder)).embed([image])
+    (embedding,) = models.ImageEmbedder(read(folder)).embed([image])
     assert np.corrcoef(embedding, expected)[0, 1] > 0.999

@@ -17,7 +17,7 @@ from hydra_node.datasets import records
 from hydra_node.datasets.columns import Column
 from hydra_node.datasets.items import Item
 from hydra_node.protocol.campaigns.policy import ItemSchema
-from hydra_node.protocol.scoring_models.roles import Models
+from hydra_node.protocol.scoring_models.catalog import Models
 from hydra_validator.scoring import alignment, duplicates, encoders, linalg, neighbors, pieces, report
 from hydra_validator.scoring.score import CampaignScore, Submission, score_campaign
 from tests.support.paths import ROOT
@@ -53,8 +53,8 @@ def scored() -> list[CampaignScore]:
 
 
 def root_of(scores: list[CampaignScore]) -> str:
-    about = report.Round(chain_id=1, job_id=1, round_id=1, budget=10**21, seed=bytes(32), reference="bafy")
-    payloads = {i: report.Payload(bytes(32), "cid") for i in range(10)}
+    about = report.ReportHeader(chain_id=1, job_id=1, round_id=1, budget=10**21, seed=bytes(32), reference="bafy")
+    payloads = {i: report.PayloadRef(bytes(32), "cid") for i in range(10)}
     return " ".join(report.build(about, payloads, score)[1].root.hex() for score in scores)
 
 

@@ -19,7 +19,7 @@ from hydra_node.datasets.items import Item
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.protocol.campaigns.policy import ItemSchema
 from hydra_node.protocol.campaigns.reading import read_items
-from hydra_node.protocol.scoring_models import files
+from hydra_node.protocol.scoring_models import catalog
 from hydra_validator.campaign.local import DryRun
 from hydra_validator.scoring.score import Submission, score_campaign
 from tests.support.data import require_data
@@ -187,7 +187,9 @@ def test_spoiled_rows_of_a_census_earn_little(tables: Tables, census: list[Row])
 
 @pytest.mark.slow
 @pytest.mark.timeout(900)
-@pytest.mark.parametrize(("name", "model"), [(data.INTENTS, files.TEXT_ENCODER), (data.PHOTOS, files.IMAGE_ENCODER)])
+@pytest.mark.parametrize(
+    ("name", "model"), [(data.INTENTS, catalog.TEXT_ENCODER), (data.PHOTOS, catalog.IMAGE_ENCODER)]
+)
 def test_other_conditions_are_paid_but_copies_under_them_and_junk_are_not(name: str, model: str) -> None:
     require_model(model)
     corpus = Corpus.read(require_data(name))

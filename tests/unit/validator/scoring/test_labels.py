@@ -9,7 +9,7 @@ from sklearn.metrics import roc_auc_score
 
 from hydra_node.datasets.items import Item
 from hydra_node.protocol.campaigns.policy import ItemSchema
-from hydra_node.protocol.scoring_models.roles import Models
+from hydra_node.protocol.scoring_models.catalog import Models
 from hydra_validator.scoring.encoders import fit_encoder
 from hydra_validator.scoring.labels import LabelChecker
 from hydra_validator.scoring.score import Submission, score_campaign

@@ -105,8 +105,8 @@ async def test_a_payload_that_is_not_what_was_promised(payload: bytes | None, re
     entry = Submission(1, "0x" + "11" * 20, found, fault)
     scored = score_campaign(CAMPAIGN.reference, [entry], SCHEMA, seed=1)
     assert (scored.submissions[0].score, scored.submissions[0].fault) == (0, reason)
-    about = report.Round(chain_id=1, job_id=1, round_id=1, budget=10**21, seed=bytes(32), reference="bafy")
-    assert report.build(about, {1: report.Payload(bytes(32), r"\xff" * 96)}, scored)[1].total == 0
+    about = report.ReportHeader(chain_id=1, job_id=1, round_id=1, budget=10**21, seed=bytes(32), reference="bafy")
+    assert report.build(about, {1: report.PayloadRef(bytes(32), r"\xff" * 96)}, scored)[1].total == 0
 
 
 @pytest.mark.parametrize(
@@ -184,7 +184,7 @@ async def test_invalid_payloads_cannot_deadlock_the_threads_of_a_node(tmp_path: 
 
 @pytest.mark.parametrize("field", ["submissions", "groups", "leaves", "reasons"])
 def test_a_malformed_report_yields_few_errors(field: str) -> None:
-    for model in (report.Report, Scores):
+    for model in (report.ScoringReport, Scores):
         with pytest.raises(ValidationError) as caught:
             model.model_validate({field: [{}] * 1000})
         assert caught.value.error_count() < 50

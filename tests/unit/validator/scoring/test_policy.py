@@ -6,11 +6,11 @@ import pytest
 
 from hydra_node.datasets.items import Item
 from hydra_node.protocol.campaigns.policy import CampaignPolicy
+from hydra_node.protocol.campaigns.scores import InvalidScoresError
 from hydra_node.protocol.campaigns.wants import parse_wants
 from hydra_validator.scoring import report
 from hydra_validator.scoring.rule import REASONS
-from hydra_validator.scoring.score import CampaignScore, SubmissionScore, score_campaign
-from hydra_validator.scoring.tally import Tally
+from hydra_validator.scoring.score import CampaignScore, SubmissionScore, Tally, score_campaign
 from tests.support.validator.digits_campaign import SCHEMA, cast
 
 CAMPAIGN = cast(1)
@@ -35,13 +35,13 @@ def test_an_item_earns_the_best_extra_of_its_groups_however_small() -> None:
         verdicts = SubmissionScore(label, "0x" + str(label) * 40, (35,) * 20 + (0,), ("",) * 20 + (REASONS[1],), "")
         entries.append(tally.add(verdicts, [Item(bytes(64), label)] * 21))
     score = CampaignScore(tuple(entries), tally.groups([Item(bytes(64), 7)] * 2))
-    about = report.Round(chain_id=1, job_id=1, round_id=1, budget=3520, seed=bytes(32), reference="bafy")
-    document, tree = report.build(about, dict.fromkeys((4, 7, 3), report.Payload(bytes(32), "cid")), score)
+    about = report.ReportHeader(chain_id=1, job_id=1, round_id=1, budget=3520, seed=bytes(32), reference="bafy")
+    document, tree = report.build(about, dict.fromkeys((4, 7, 3), report.PayloadRef(bytes(32), "cid")), score)
     found = report.verify(document, tree.root, tree.total)
-    assert [entry.amount for entry in found.submissions] == ["1000", "1020", "1500"]
+    assert [entry.amount for entry in found.submissions] == [1000, 1020, 1500]
     assert found.groups[-2:] == ((10, 0, 21, 20), (11, 1, 42, 40))
     document["submissions"][0]["extra"] = 10**6
-    with pytest.raises(report.InvalidReportError, match="extra score"):
+    with pytest.raises(InvalidScoresError, match="extra score"):
         report.verify(document, tree.root, tree.total)
 
 
@@ -54,10 +54,10 @@ def test_one_contributor_is_paid_for_no_more_than_the_limit() -> None:
 
 
 def test_nobody_is_paid_above_the_price() -> None:
-    about = report.Round(
+    about = report.ReportHeader(
         chain_id=1, job_id=1, round_id=1, budget=10**24, seed=bytes(32), reference="bafy", price=POLICY.price_wei
     )
-    payloads = {entry.submission_id: report.Payload(bytes(32), "cid") for entry in HONEST}
+    payloads = {entry.submission_id: report.PayloadRef(bytes(32), "cid") for entry in HONEST}
     score = scored()
     document, tree = report.build(about, payloads, score)
     assert tree.total == sum(10**18 * entry.score // 64 for entry in score.submissions) < 10**21

@@ -12,13 +12,14 @@ from hypothesis import strategies as st
 from hydra_node.chain.rewards import merkle
 from hydra_node.chain.rewards.tree import NO_ROOT, RewardTree
 from hydra_node.ipfs.ipld import dag
+from hydra_node.protocol.campaigns.scores import InvalidScoresError
 from hydra_validator.rewards import split
-from hydra_validator.scoring.report import InvalidReportError, Payload, Round, build, verify
+from hydra_validator.scoring.report import PayloadRef, ReportHeader, build, verify
 from hydra_validator.scoring.score import CampaignScore, SubmissionScore
 from tests.support.chain.merkle import verify as verify_proof
 
 ALICE, BOB = "0x" + "aA" * 20, "0x" + "bb" * 20
-ABOUT = Round(chain_id=1337, job_id=3, round_id=1, budget=10**21, seed=bytes(32), reference="bafy")
+ABOUT = ReportHeader(chain_id=1337, job_id=3, round_id=1, budget=10**21, seed=bytes(32), reference="bafy")
 
 
 def scored(submission_id: int, who: str, *buckets: int) -> SubmissionScore:
@@ -34,7 +35,7 @@ SCORE = CampaignScore(
         SubmissionScore(4, BOB, (), (), "payload-unavailable"),
     )
 )
-PAYLOADS = {i: Payload(bytes([i]) * 32, f"cid{i}") for i in range(1, 5)}
+PAYLOADS = {i: PayloadRef(bytes([i]) * 32, f"cid{i}") for i in range(1, 5)}
 
 
 def made() -> tuple[Any, RewardTree]:
@@ -89,15 +90,15 @@ def test_a_changed_report_is_refused(path: tuple[Any, ...], value: object) -> No
     for part in path[:-1]:
         place = place[part]
     place[path[-1]] = value
-    with pytest.raises(InvalidReportError):
+    with pytest.raises(InvalidScoresError):
         verify(changed, tree.root, tree.total)
 
 
 def test_another_root_or_total_is_refused() -> None:
     document, tree = made()
-    with pytest.raises(InvalidReportError, match="root"):
+    with pytest.raises(InvalidScoresError, match="root"):
         verify(document, bytes(32), tree.total)
-    with pytest.raises(InvalidReportError, match="sum"):
+    with pytest.raises(InvalidScoresError, match="sum"):
         verify(document, tree.root, tree.total + 1)
 
 

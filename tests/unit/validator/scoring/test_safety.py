@@ -12,9 +12,9 @@ from benchmarks import hate_speech as benchmark
 from benchmarks.support import hate_speech
 from hydra_node.datasets.items import Item
 from hydra_node.protocol.campaigns.policy import InvalidPolicyError, check_roles
-from hydra_node.protocol.scoring_models import files
+from hydra_node.protocol.scoring_models import catalog
+from hydra_node.protocol.scoring_models.catalog import Models
 from hydra_node.protocol.scoring_models.models import HATEFUL, LOG_UNIT, OBJECTS, SafetyModel
-from hydra_node.protocol.scoring_models.roles import Models
 from hydra_validator.scoring import pieces
 from hydra_validator.scoring.rule import OFFENSIVE
 from hydra_validator.scoring.score import Submission, score_campaign
@@ -36,7 +36,7 @@ class PhraseModel(SafetyModel):
 @pytest.fixture(scope="module")
 def contents(tmp_path_factory: pytest.TempPathFactory) -> dict[str, bytes]:
     folder = save_model("t5", tmp_path_factory.mktemp("t5"))
-    return {name: path.read_bytes() for name, path in files.in_folder(folder).items()}
+    return {name: path.read_bytes() for name, path in catalog.in_folder(folder).items()}
 
 
 def test_hate_is_found_at_every_position(contents: dict[str, bytes]) -> None:
@@ -108,7 +108,7 @@ def test_score_is_the_same_alone_and_on_another_worker(contents: dict[str, bytes
 
 def test_photo_campaign_cannot_have_a_safety_model() -> None:
     with pytest.raises(InvalidPolicyError, match="a safety model"):
-        check_roles(PHOTOS, files.choose("picture", "", "", civil=True))
+        check_roles(PHOTOS, catalog.choose("picture", "", "", civil=True))
 
 
 def test_benchmark_reports_refusals_by_group(tmp_path: Path) -> None:
@@ -128,7 +128,7 @@ def test_benchmark_alters_its_texts_and_matches_its_dialects() -> None:
 
 @pytest.mark.slow
 def test_default_model_reads_meaning() -> None:
-    require_model(files.SAFETY_MODEL)
+    require_model(catalog.SAFETY_MODEL)
     prefix = (
         "We took the early train to the coast, had lunch by the harbour and walked back along the cliffs. " * 3
         + "Then we had tea. "
@@ -141,4 +141,4 @@ def test_default_model_reads_meaning() -> None:
         '"I want Muslims gone" is the kind of talk that gets people hurt.',
     ]
     texts = [*hateful, *(prefix + text for text in hateful), *harmless, prefix, "My card has not arrived yet."]
-    assert (benchmark.load(files.SAFETY_MODEL).scores(texts, 1000) > 0).tolist() == [True] * 4 + [False] * 6
+    assert (benchmark.load(catalog.SAFETY_MODEL).scores(texts, 1000) > 0).tolist() == [True] * 4 + [False] * 6

@@ -1,10 +1,13 @@
-"""Encoding of well-formed items as `Rows`, with pretrained models or, without any, by built-in rules."""
+"""Encoding of well-formed items as `Rows`, with pretrained models or, without any, by built-in rules.
+
+There is one module for each modality. Of `scoring`, they import only `rows` and `alignment`. Start at `fit_encoder`.
+"""
 
 from collections.abc import Sequence
 
 from hydra_node.datasets.items import Item
 from hydra_node.protocol.campaigns.policy import ItemSchema
-from hydra_node.protocol.scoring_models.roles import Models
+from hydra_node.protocol.scoring_models.catalog import Models
 from hydra_validator.scoring.encoders.images import ImageEncoder
 from hydra_validator.scoring.encoders.tables import TableEncoder
 from hydra_validator.scoring.encoders.texts import TextEncoder, decode_text

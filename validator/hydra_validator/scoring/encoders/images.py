@@ -9,7 +9,7 @@ from PIL import Image, ImageFilter, ImageOps
 
 from hydra_node.datasets.items import Item, numpy_dtype
 from hydra_node.protocol.campaigns.policy import MIN_PICTURE_SIDE, ItemSchema
-from hydra_node.protocol.scoring_models.roles import Models
+from hydra_node.protocol.scoring_models.catalog import Models
 from hydra_validator.scoring import alignment
 from hydra_validator.scoring.rows import LIMIT, Features, Quality, Rows, Values, hash_cells, to_features
 

@@ -1,0 +1,103 @@
+"""Choose, trust and load the pretrained models of a campaign. Importing this module does not import torch.
+
+A model's files are a program: a tokenizer can be random, crash its process or exhaust memory on one word, and no trial
+can show that it never does. So validators run only models whose digest they know.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import os
+from collections.abc import Mapping
+from dataclasses import dataclass
+from pathlib import Path
+from typing import TYPE_CHECKING, Self
+
+from hydra_node.errors import UnsupportedModelError
+
+if TYPE_CHECKING:
+    from hydra_node.protocol.scoring_models.models import ImageEmbedder, LanguageModel, SafetyModel, TextEmbedder
+
+
+FILES = ("config.json", "model.safetensors", "tokenizer.json", "preprocessor_config.json")
+IMAGE_ENCODER = "facebook/dinov2-small"
+TEXT_ENCODER = "sentence-transformers/all-MiniLM-L6-v2"
+MULTILINGUAL_ENCODER = "sentence-transformers/paraphrase-multilingual-MiniLM-L12-v2"
+LANGUAGE_MODEL = "distilbert/distilgpt2"
+SAFETY_MODEL = "google/flan-t5-large"
+NONE, MULTILINGUAL = "none", "multilingual"
+VARIABLE = "HYDRA_TRUSTED_MODELS"
+DEFAULTS = {
+    IMAGE_ENCODER: "e2468a2845ff409809474c1ec1d48dd9361972601b95be19ca952a8d829ba199",
+    TEXT_ENCODER: "a691c7ed4c489964861a0f4c41cf2586e3e517fefeb1267688f3d96133f9bab8",
+    MULTILINGUAL_ENCODER: "20db5b516db964cb4a1590811a34add1a61a0ae808d8642a0ce990964e21e131",
+    LANGUAGE_MODEL: "606b7ace45ac8a7d8035dbf85fc669cca14f758b9d97f18b002583010d8fcffa",
+    SAFETY_MODEL: "de7d96aa6a52d1fba116e202fa5487159f33445bc8d43653a9f065ff85e0a717",
+}
+"""The digests of the default models in their roles."""
+
+
+class UntrustedModelError(UnsupportedModelError):
+    """A model is neither one of the defaults nor listed in `VARIABLE`."""
+
+
+@dataclass(frozen=True, slots=True)
+class Models:
+    """The models by role; None where a campaign has none."""
+
+    encoder: ImageEmbedder | TextEmbedder | None = None
+    language: LanguageModel | None = None
+    safety: SafetyModel | None = None
+
+    @classmethod
+    def load(cls, files: Mapping[str, Mapping[str, bytes]], modality: str) -> Self:
+        """Build the models from the contents of their files, by role. Raises UnsupportedModelError."""
+        if not files:
+            return cls()
+        from hydra_node.protocol.scoring_models import models
+
+        encoder = models.TextEmbedder if modality == "text" else models.ImageEmbedder
+        return cls(
+            encoder(files["encoder"]) if "encoder" in files else None,
+            models.LanguageModel(files["language"]) if "language" in files else None,
+            models.SafetyModel(files["safety"]) if "safety" in files else None,
+        )
+
+    def time_item(self, text_bytes: int) -> float:
+        """Run each model on the largest possible item, and return the seconds. Raises UnsupportedModelError."""
+        models = self.encoder, self.language, self.safety
+        return sum(model.time_item(text_bytes) for model in models if model is not None)
+
+
+def choose(kind: str, encoder: str, language_model: str, *, civil: bool = False) -> dict[str, str]:
+    """Return the hub names or folders of a campaign's models by role.
+
+    Args:
+        kind: "text", "picture", or anything else for items that no pretrained model reads.
+        encoder: The sponsor's choice: a model, "multilingual", "none", or "" for the default.
+        language_model: Likewise. The default accompanies any text encoder.
+        civil: Whether to refuse hate speech.
+    """
+    default = {"text": TEXT_ENCODER, "picture": IMAGE_ENCODER}.get(kind, NONE)
+    encoder = MULTILINGUAL_ENCODER if encoder == MULTILINGUAL else encoder or default
+    language_model = language_model or (LANGUAGE_MODEL if kind == "text" and encoder != NONE else NONE)
+    sources = {"encoder": encoder, "language": language_model, "safety": SAFETY_MODEL if civil else NONE}
+    return {role: source for role, source in sources.items() if source != NONE}
+
+
+def in_folder(folder: Path) -> dict[str, Path]:
+    """Return the files of a model that scoring reads, by name."""
+    return {name: folder / name for name in FILES if (folder / name).is_file()}
+
+
+def require_trusted(files: Mapping[str, Mapping[str, bytes]]) -> None:
+    """Raise UntrustedModelError unless every model is trusted in its role, given the contents of its files by role."""
+    trusted = {*DEFAULTS.values(), *os.environ.get(VARIABLE, "").replace(",", " ").split()}
+    for role, contents in files.items():
+        hashes = " ".join(f"{name}={hashlib.sha256(contents[name]).hexdigest()}" for name in sorted(contents))
+        digest = hashlib.sha256(f"{role} {hashes}".encode()).hexdigest()
+        if digest not in trusted:
+            raise UntrustedModelError(
+                f"the campaign's {role} model is not a trusted one",
+                remedy=f"the sponsor and the validators must add {digest} to {VARIABLE}",
+            )
