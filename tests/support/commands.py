@@ -23,6 +23,7 @@ from hydra_node.devnet import network_file
 from hydra_node.ipfs.blockstore.store import BlockStore
 from hydra_node.ipfs.ipld import dag, unixfs
 from hydra_node.ipfs.ipld.cid import Cid, Codec
+from tests.support.items import from_arrays
 
 Command = Callable[..., subprocess.CompletedProcess[str]]
 Event = dict[str, Any]
@@ -119,7 +120,7 @@ def stored_digits(participant: Path, *, scale: float) -> str:
     store = BlockStore(participant / "store")
     digits = load_digits()
     schema = items.Schema("u1", (8, 8), scale, 10)
-    payload = items.pack(schema, items.from_arrays(schema, digits.images[:200], digits.target[:200]))
+    payload = items.pack(schema, from_arrays(schema, digits.images[:200], digits.target[:200]))
     with store.batch() as batch:
         stored = unixfs.import_file(io.BytesIO(payload), batch.put)
     entries = (entry_of(stored, 1, tuple(range(200))),)

@@ -1,1 +1,10 @@
-"""Dataset manifests, submission payloads, encryption and file readers."""
+"""Data in IPFS: how it gets there from users' files, and how it is read back.
+
+A `Row` is a dict of values, which typed `Column`s describe. Rows are stored in one of two ways:
+
+- A sponsor's own data becomes Parquet shards: `importing` passes rows from the `readers` to `sharded.write`.
+- Contributors submit `items` of a fixed size, which are scored, paid and optionally encrypted (`sealing`) one by one.
+  `features` and `records` encode rows as items, and a `campaign_manifest` lists those that were accepted.
+
+`sharded.open_dataset` reads both. Start there and in `columns`. Of Hydra, this package imports only `ipfs`.
+"""

@@ -4,11 +4,11 @@ A manifest is a dag-cbor node that lists accepted items and links to their paylo
 A given CID yields the same rows in the same order on every machine.
 """
 
-import re
 from collections.abc import Callable, Container, Sequence
-from typing import Any, Protocol
+from typing import Annotated, Any, Protocol
 
 import msgspec
+from msgspec import Meta
 
 from hydra_node.datasets import items, sealing
 from hydra_node.datasets.columns import Column, to_node
@@ -20,12 +20,9 @@ from hydra_node.ipfs.ipld import dag
 from hydra_node.ipfs.ipld.cid import Cid, Codec
 from hydra_node.ipfs.kubo.client import IpfsClient
 
-HASH_BYTES = 32
-MAX_SCORE = 255
 MAX_GROUP_NAME = 300
 _FORMAT = "hydra-dataset-1"
-_ADDRESS = re.compile(r"0x[0-9a-fA-F]{40}")
-
+_Hash = Annotated[bytes, Meta(min_length=32, max_length=32)]
 
 KeyLookup = Callable[[Cid], Keys | None]
 """A callback that returns the keys of a sealed payload, such as `KeyRing.get_keys`."""
@@ -43,22 +40,16 @@ class ContentSource(Protocol):
     def get_node(self, cid: Cid) -> dag.Node: ...
 
 
-class NodeStore(Protocol):
-    """The subset of `IpfsClient` that `save` uses."""
-
-    def put_node(self, node: dag.Node) -> Cid: ...
-
-
 class Entry(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """A submission's accepted item indices, in ascending order, and their score buckets."""
 
     payload: Cid
-    contributor: str
-    submission: int
-    licence_hash: bytes
-    consent_hash: bytes
-    accepted: tuple[int, ...]
-    scores: tuple[int, ...]
+    contributor: Annotated[str, Meta(pattern=r"\A0x[0-9a-fA-F]{40}\Z")]
+    submission: Annotated[int, Meta(ge=0, le=2**63 - 1)]
+    licence_hash: _Hash
+    consent_hash: _Hash
+    accepted: tuple[Annotated[int, Meta(ge=0, lt=items.MAX_ITEMS)], ...]
+    scores: tuple[Annotated[int, Meta(ge=0, le=255)], ...]
 
 
 class Manifest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
@@ -85,33 +76,16 @@ class Manifest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
         kept = tuple(entry for entry in self.entries if entry.submission not in submissions)
         return msgspec.structs.replace(self, entries=kept)
 
-    def check(self) -> None:
-        """Raise MalformedManifestError if any field is invalid."""
-        if len({entry.submission for entry in self.entries}) != len(self.entries):
-            raise MalformedManifestError("a submission appears twice")
-        for entry in self.entries:
-            _check_entry(entry)
-
-    def to_node(self) -> dict[str, dag.Node]:
-        self.check()
-        entries: list[dag.Node] = [
-            {
-                **msgspec.structs.asdict(entry),
-                "accepted": list(entry.accepted),
-                "scores": list(entry.scores),
-            }
-            for entry in self.entries
-        ]
-        return {
+    def to_node(self) -> dict[str, Any]:
+        """Return the dag-cbor node. Raises MalformedManifestError if a reader would reject it."""
+        node = msgspec.structs.asdict(self) | {
             "format": _FORMAT,
             "schema": self.schema.to_node(),
             "columns": to_node(self.columns),
-            "licence": self.licence,
-            "rule": self.rule,
-            "entries": entries,
-            "groups": [list(group) for group in self.groups],
-            "wanted": list(self.wanted),
+            "entries": [msgspec.structs.asdict(entry) for entry in self.entries],
         }
+        self.from_node(node)
+        return node
 
     @classmethod
     def from_node(cls, node: dag.Node) -> "Manifest":
@@ -120,14 +94,19 @@ class Manifest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
             raise MalformedManifestError("not a dataset manifest from a campaign", expected=f'format "{_FORMAT}"')
         fields = {key: value for key, value in node.items() if key != "format"}
         try:
-            manifest = msgspec.convert(fields, cls, dec_hook=_decode_cid)
+            manifest = msgspec.convert(fields, cls)
         except (msgspec.ValidationError, MalformedSubmissionError) as error:
             raise MalformedManifestError(f"manifest: {error}") from error
-        manifest.check()
+        if len({entry.submission for entry in manifest.entries}) != len(manifest.entries):
+            raise MalformedManifestError("a submission appears twice")
+        for entry in manifest.entries:
+            if list(entry.accepted) != sorted(set(entry.accepted)) or len(entry.scores) != len(entry.accepted):
+                expected = "ascending items, each with a score"
+                raise MalformedManifestError(f"invalid entry of submission {entry.submission}", expected=expected)
         return manifest
 
 
-def save(client: NodeStore, manifest: Manifest) -> Cid:
+def save(client: IpfsClient, manifest: Manifest) -> Cid:
     """Store and recursively pin a manifest and return its CID. Raises MalformedManifestError or TooLargeError."""
     return client.put_node(manifest.to_node())
 
@@ -201,26 +180,3 @@ def _check_count(entry: Entry, count: int) -> None:
         raise MalformedManifestError(
             f"submission {entry.submission} has no item {entry.accepted[-1]}", expected=f"0..{count - 1}"
         )
-
-
-def _check_entry(entry: Entry) -> None:
-    where = f"entry of submission {entry.submission}"
-    if not _ADDRESS.fullmatch(entry.contributor):
-        raise MalformedManifestError(
-            f"{where}: invalid contributor {entry.contributor[:60]!r}", expected="an address, 0x..."
-        )
-    if not 0 <= entry.submission < 2**63:
-        raise MalformedManifestError(f"{where}: id out of range")
-    if {len(entry.licence_hash), len(entry.consent_hash)} != {HASH_BYTES}:
-        raise MalformedManifestError(f"{where}: invalid license or consent hash", expected=f"{HASH_BYTES} bytes each")
-    ascending = all(a < b for a, b in zip(entry.accepted, entry.accepted[1:], strict=False))
-    if not ascending or (entry.accepted and not 0 <= entry.accepted[0] <= entry.accepted[-1] < items.MAX_ITEMS):
-        raise MalformedManifestError(f"{where}: invalid accepted items", expected=f"ascending, below {items.MAX_ITEMS}")
-    if len(entry.scores) != len(entry.accepted) or not all(0 <= score <= MAX_SCORE for score in entry.scores):
-        raise MalformedManifestError(f"{where}: invalid scores", expected=f"one of 0..{MAX_SCORE} per accepted item")
-
-
-def _decode_cid(kind: type, value: Any) -> Any:
-    if kind is Cid and isinstance(value, Cid):
-        return value
-    raise msgspec.ValidationError(f"{type(value).__name__} instead of {kind.__name__}")

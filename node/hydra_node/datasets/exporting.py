@@ -1,7 +1,7 @@
 """Write a dataset to files that other tools read, with a card in the format of the Hugging Face Hub."""
 
 import json
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
@@ -91,31 +91,24 @@ def _export_value(value: Any) -> Any:
 
 def describe(data: Dataset) -> str:
     """Return the README.md of a folder that holds `data` as `DATA_FILE`."""
-    header = ["---", "tags: [hydra]", f"configs: [{{config_name: default, data_files: {DATA_FILE}}}]", "---"]
-    facts = {"Rows": f"{len(data):,}", "License": _cell(data.license_name) or "unknown", "CID": data.cid}
-    sections = [header, ["# Hydra dataset"], [f"- {name}: {value}" for name, value in facts.items()]]
-    if isinstance(data, CampaignDataset):
-        manifest = data.manifest
-        sections += [
-            ["## Provenance"],
-            [f"Accepted under the rule {_cell(manifest.rule)}. Rows are in this order."],
-            _table(
-                ("Submission", "Contributor", "Rows", "SHA-256 of the license", "Payload"),
-                (
-                    (e.submission, e.contributor, len(e.accepted), e.licence_hash.hex(), e.payload)
-                    for e in manifest.entries
-                ),
-            ),
-        ]
-        classes = next((column.names for column in with_role(data.declared_columns, "label")), ["all"])
-        names = dict(enumerate([*classes, *manifest.wanted]))
-        rows = [
-            (_cell(names.get(number, "?")), known, given, taken, f"{taken / given:.1%}" if given else "")
-            for number, known, given, taken in manifest.groups
-        ]
-        columns = ("Class or wanted group", "In the reference", "Submitted", "Accepted", "Acceptance")
-        sections += [["## Coverage and acceptance when the campaign was scored"], _table(columns, rows)]
-    return "\n\n".join("\n".join(lines) for lines in sections) + "\n"
+    card = f"---\ntags: [hydra]\nconfigs: [{{config_name: default, data_files: {DATA_FILE}}}]\n---\n\n"
+    card += f"# Hydra dataset\n\n- Rows: {len(data):,}\n"
+    card += f"- License: {_cell(data.license_name) or 'unknown'}\n- CID: {data.cid}\n"
+    if not isinstance(data, CampaignDataset):
+        return card
+    manifest = data.manifest
+    card += f"\n## Provenance\n\nAccepted under the rule {_cell(manifest.rule)}. Rows are in this order.\n\n"
+    card += _header("Submission", "Contributor", "Rows", "SHA-256 of the license", "Payload")
+    for entry in manifest.entries:
+        card += _row(entry.submission, entry.contributor, len(entry.accepted), entry.licence_hash.hex(), entry.payload)
+
+    classes = next((column.names for column in with_role(data.declared_columns, "label")), ["all"])
+    names = dict(enumerate([*classes, *manifest.wanted]))
+    card += "\n## Coverage and acceptance when the campaign was scored\n\n"
+    card += _header("Class or wanted group", "In the reference", "Submitted", "Accepted", "Acceptance")
+    for number, known, given, taken in manifest.groups:
+        card += _row(_cell(names.get(number, "?")), known, given, taken, f"{taken / given:.1%}" if given else "")
+    return card
 
 
 def escape_markdown(line: str) -> str:
@@ -128,5 +121,9 @@ def _cell(untrusted: str) -> str:
     return escape_markdown("".join(shown))
 
 
-def _table(columns: Sequence[str], rows: Iterable[Sequence[object]]) -> list[str]:
-    return [f"| {' | '.join(map(str, row))} |" for row in (columns, ["---"] * len(columns), *rows)]
+def _header(*names: str) -> str:
+    return _row(*names) + _row(*["---"] * len(names))
+
+
+def _row(*cells: object) -> str:
+    return f"| {' | '.join(map(str, cells))} |\n"

@@ -25,9 +25,8 @@ _MESSAGE = re.compile("([\x01-\x03])([^\x01-\x03]*)")
 
 def encoded_columns(columns: Sequence[Column], *, normalize: bool = False) -> list[Column]:
     """Return the columns that become features. Built-in models, which `normalize`, read no prompts or completions."""
-    return [
-        column for column in columns if column.role in (("input",) if normalize else ("input", "prompt", "completion"))
-    ]
+    roles = ("input",) if normalize else ("input", "prompt", "completion")
+    return [column for column in columns if column.role in roles]
 
 
 def feature_shape(columns: Sequence[Column], *, normalize: bool = True) -> tuple[int, ...]:
@@ -45,11 +44,8 @@ def feature_shape(columns: Sequence[Column], *, normalize: bool = True) -> tuple
 def raw_dtype(columns: Sequence[Column]) -> str:
     """Return "u1" if the features are bytes before normalization, otherwise "f4"."""
     inputs = encoded_columns(columns)
-    return (
-        "u1"
-        if all(column.kind in ("image", "text", "messages") or column.dtype == "uint8" for column in inputs)
-        else "f4"
-    )
+    are_bytes = all(column.kind in ("image", "text", "messages") or column.dtype == "uint8" for column in inputs)
+    return "u1" if are_bytes else "f4"
 
 
 def to_features(
@@ -94,7 +90,9 @@ def split(columns: Sequence[Column], features: NDArray[Any]) -> Iterator[tuple[C
     """Yield each encoded column with its part (..., width) of flat, unnormalized `features` (..., total)."""
     start = 0
     for column in encoded_columns(columns):
-        yield column, features[..., start : (start := start + math.prod(_shape(column)))]
+        end = start + math.prod(_shape(column))
+        yield column, features[..., start:end]
+        start = end
 
 
 def is_canonical(columns: Sequence[Column], features: NDArray[Any]) -> NDArray[np.bool_]:
@@ -116,7 +114,7 @@ def _shape(column: Column, channels_first: bool = False) -> tuple[int, ...]:
     if column.kind == "image" and channels_first:
         return column.shape[2:] + column.shape[:2]
     if column.kind == "number":
-        return (1 + column.missing,)
+        return (2,) if column.missing else (1,)
     if column.kind == "category":
         return (len(column.names),)
     return () if column.kind in ("tokens", "words", "categories", "tags") else column.shape
@@ -157,7 +155,8 @@ def _join_messages(column: Column, messages: list[dict[str, str]]) -> str:
 
 def _pad(column: Column, texts: list[bytes]) -> NDArray[np.uint8]:
     width = math.prod(column.shape)
-    if (longest := max(map(len, texts), default=0)) > width:
+    longest = max(map(len, texts), default=0)
+    if longest > width:
         raise InvalidDataError(f"column {column.name!r}: the text has {longest} bytes", expected=f"at most {width}")
     return np.frombuffer(b"".join(text.ljust(width, b"\0") for text in texts), np.uint8)
 

@@ -48,7 +48,8 @@ def decode(data: bytes) -> Image.Image:
 
 def _to_8_bit(image: Image.Image) -> Image.Image:
     """Rescale 16-bit or floating-point pixels, which `Image.convert` would clip."""
-    pixels, peak = np.asarray(image, np.float32), 1 if image.mode == "F" else 65535
+    pixels = np.asarray(image, np.float32)
+    peak = 1 if image.mode == "F" else 65535
     if not 0 <= pixels.min() <= pixels.max() <= peak:
         raise ValueError(f"pixel values are outside 0..{peak}")
     return Image.fromarray(np.rint(pixels * 255 / peak).astype(np.uint8))

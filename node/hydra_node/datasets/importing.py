@@ -19,13 +19,15 @@ _UNIXFS_CID = re.compile(r"(?:/ipfs/|ipfs://)?(Qm[1-9A-HJ-NP-Za-km-z]{44}|baf(?:
 
 def file_cid(source: str) -> Cid | None:
     """Return the CID if `source` names a file or directory in IPFS, as opposed to a path or a dataset manifest."""
-    return Cid.parse(match[1]) if (match := _UNIXFS_CID.fullmatch(source)) else None
+    match = _UNIXFS_CID.fullmatch(source)
+    return Cid.parse(match[1]) if match else None
 
 
 @contextmanager
 def _local_copy(ipfs: IpfsClient, source: str, report: Report) -> Iterator[str]:
     """Yield a temporary download of `source` if it is a CID, and otherwise `source`."""
-    if (cid := file_cid(source)) is None:
+    cid = file_cid(source)
+    if cid is None:
         yield source
         return
     with tempfile.TemporaryDirectory(prefix="hydra-") as folder:

@@ -11,15 +11,15 @@ Payloads are untrusted input, so every size is bounded.
 import hashlib
 import math
 import struct
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
-from typing import Any, NamedTuple, Protocol, cast
+from typing import Any, NamedTuple, Protocol
 
 import numpy as np
 from numpy.typing import NDArray
 
 from hydra_node.datasets import merkle, records
-from hydra_node.datasets.columns import Column, check_columns
+from hydra_node.datasets.columns import Column, abbreviate, check_columns
 from hydra_node.datasets.errors import MalformedManifestError, MalformedSubmissionError
 from hydra_node.ipfs.errors import MalformedNodeError
 from hydra_node.ipfs.ipld import dag
@@ -29,7 +29,7 @@ MAX_PAYLOAD_BYTES = 256 * 1024 * 1024
 MAX_ITEM_BYTES = 1024 * 1024
 MAX_DIMENSIONS = 4
 MAX_CLASSES = 100_000
-_VALUES_PER_ITEM = 3  # the pair, its features, its label
+_VALUES_PER_ITEM = {"items": 3, "boxes": 1}  # a pair, its features and its label; or one ciphertext
 _OTHER_VALUES = 64  # the maps, the schema
 _MAX_REPORTED_ITEMS = 10
 
@@ -95,7 +95,7 @@ def columns_of(schema: SchemaLike, columns: Sequence[Column]) -> tuple[Column, .
 
     Raises MalformedManifestError or InvalidDataError.
     """
-    from hydra_node.datasets.features import encoded_columns, feature_shape
+    from hydra_node.datasets.features import encoded_columns, feature_shape  # imports the image decoders
 
     columns = columns or (
         Column("X", "array", shape=schema.shape, dtype=numpy_dtype(schema).name, scale=schema.scale),
@@ -150,71 +150,55 @@ def pack(schema: SchemaLike, items: Sequence[Item]) -> bytes:
 
 
 def unpack(
-    data: bytes,
-    *,
-    max_items: int = MAX_ITEMS,
-    max_bytes: int = MAX_PAYLOAD_BYTES,
-    schema: SchemaLike | None = None,
-    check_items: bool = True,
+    data: bytes, *, max_items: int = MAX_ITEMS, schema: SchemaLike | None = None, check_items: bool = True
 ) -> Payload:
     """Decode a payload, which must match `schema` if given. Raises MalformedSubmissionError.
 
     With `check_items=False`, the caller validates lengths, values and labels, and can reject items individually.
     """
-    if len(data) > max_bytes:
-        raise MalformedSubmissionError(f"payload has {len(data)} bytes", expected=f"at most {max_bytes}")
-    try:
-        node = dag.decode(data, max_items * _VALUES_PER_ITEM + _OTHER_VALUES, allow_links=False)
-    except MalformedNodeError as error:
-        raise MalformedSubmissionError(f"payload: {error.what}", expected=error.expected) from error
-    if not isinstance(node, dict) or set(node) != {"schema", "items"}:
-        raise MalformedSubmissionError("payload: wrong fields", expected="schema, items")
-    found = Schema.from_node(node["schema"])
-    if schema is not None and found != Schema.of(schema):
-        raise MalformedSubmissionError(f"schema mismatch: {found}", expected=str(Schema.of(schema)))
-    items = _items(node["items"], max_items)
+    if len(data) > MAX_PAYLOAD_BYTES:
+        raise MalformedSubmissionError(f"payload has {len(data)} bytes", expected=f"at most {MAX_PAYLOAD_BYTES}")
+    found, pairs = decode_payload(data, "items", schema, max_items)
+    is_pair = (isinstance(pair, list) and list(map(type, pair)) == [bytes, int] for pair in pairs)
+    _require_all(is_pair, "not a pair of bytes and an integer")
+    items = tuple(Item(*pair) for pair in pairs)
     if check_items:
         check(found, items)
     return Payload(found, items)
 
 
-def _items(node: dag.Node, max_items: int) -> tuple[Item, ...]:
-    if not isinstance(node, list) or not 1 <= len(node) <= max_items:
-        count = len(node) if isinstance(node, list) else "no list of"
-        raise MalformedSubmissionError(f"payload has {count} items", expected=f"1 to {max_items}")
-    bad = [i for i, pair in enumerate(node) if not _is_pair(pair)]
-    _reject(bad, "not a pair of bytes and an integer")
-    return tuple(Item(features, label) for features, label in cast(list[tuple[bytes, int]], node))
-
-
-def _is_pair(value: dag.Node) -> bool:
-    return (
-        isinstance(value, list) and len(value) == 2 and isinstance(value[0], bytes) and type(value[1]) is int
-    )  # isinstance would also accept a bool
+def decode_payload(data: bytes, field: str, schema: SchemaLike | None, max_items: int) -> tuple[Schema, list[Any]]:
+    """Return a payload's schema and the unchecked list in its `field`, which is "items" or, if sealed, "boxes"."""
+    try:
+        node = dag.decode(data, max_items * _VALUES_PER_ITEM[field] + _OTHER_VALUES, allow_links=False)
+    except MalformedNodeError as error:
+        raise MalformedSubmissionError(f"payload: {error.what}", expected=error.expected) from error
+    if not isinstance(node, dict) or set(node) != {"schema", field}:
+        raise MalformedSubmissionError("payload: wrong fields", expected=f"schema, {field}")
+    found = Schema.from_node(node["schema"])
+    if schema is not None and found != Schema.of(schema):
+        raise MalformedSubmissionError(f"schema mismatch: {found}", expected=str(Schema.of(schema)))
+    entries = node[field]
+    if not isinstance(entries, list) or not 1 <= len(entries) <= max_items:
+        count = len(entries) if isinstance(entries, list) else "no list of"
+        raise MalformedSubmissionError(f"payload has {count} {field}", expected=f"1 to {max_items}")
+    return found, entries
 
 
 def check(schema: SchemaLike, items: Sequence[Item]) -> None:
     """Raise MalformedSubmissionError for wrong feature lengths, non-finite values or out-of-range labels."""
     length = item_bytes(schema)
-    _reject(
-        [i for i, item in enumerate(items) if len(item.features) != length], f"features are not {length} bytes long"
-    )
-    _reject(
-        [i for i, item in enumerate(items) if not 0 <= item.label < schema.classes],
-        f"label is not in 0..{schema.classes - 1}",
-    )
+    _require_all((len(item.features) == length for item in items), f"features are not {length} bytes long")
+    _require_all((0 <= item.label < schema.classes for item in items), f"label is not in 0..{schema.classes - 1}")
     if schema.dtype == "f4":
-        dtype = numpy_dtype(schema)
-        _reject(
-            [i for i, item in enumerate(items) if not np.isfinite(np.frombuffer(item.features, dtype)).all()],
-            "features are not finite",
-        )
+        is_finite = (np.isfinite(np.frombuffer(item.features, "<f4")).all() for item in items)
+        _require_all(is_finite, "features are not finite")
 
 
-def _reject(bad: Sequence[int], reason: str) -> None:
+def _require_all(is_valid: Iterable[object], reason: str) -> None:
+    bad = [str(index) for index, valid in enumerate(is_valid) if not valid]
     if bad:
-        named = ", ".join(map(str, bad[:_MAX_REPORTED_ITEMS])) + (", ..." if len(bad) > _MAX_REPORTED_ITEMS else "")
-        raise MalformedSubmissionError(f"{len(bad)} items ({named}): {reason}")
+        raise MalformedSubmissionError(f"{len(bad)} items ({abbreviate(bad, _MAX_REPORTED_ITEMS)}): {reason}")
 
 
 def item_hash(item: Item) -> bytes:
@@ -239,22 +223,3 @@ def to_arrays(schema: SchemaLike, items: Sequence[Item]) -> tuple[NDArray[np.flo
     raw = np.frombuffer(b"".join(item.features for item in items), numpy_dtype(schema))
     features = raw.reshape((len(items), *schema.shape)).astype(np.float32) / np.float32(schema.scale)
     return features, np.array([item.label for item in items], dtype=np.int64)
-
-
-def from_arrays(schema: SchemaLike, features: NDArray[Any], labels: NDArray[Any]) -> tuple[Item, ...]:
-    """Convert unscaled features `(n, ...)` and labels `(n,)` to items. Raises MalformedSubmissionError."""
-    width = math.prod(schema.shape)
-    count = len(labels)
-    if len(features) != count or features.size != count * width:
-        raise MalformedSubmissionError(
-            f"features of shape {list(features.shape)} and {count} labels", expected=f"{width} features per item"
-        )
-    rows = features.reshape(count, width)
-    with np.errstate(invalid="ignore", over="ignore"):  # out-of-range values are rejected below
-        stored = rows.astype(numpy_dtype(schema))
-    if schema.dtype == "u1":
-        exact: NDArray[np.bool_] = (rows >= 0) & (rows <= 255) & (rows == stored)
-        _reject(np.flatnonzero(~exact.all(axis=1)).tolist(), "features are not integers in 0..255")
-    items = tuple(Item(row.tobytes(), int(label)) for row, label in zip(stored, labels, strict=True))
-    check(schema, items)
-    return items

@@ -108,7 +108,8 @@ class _CheckedPages(io.BytesIO):
 
     def __init__(self, data: bytes, count: int) -> None:
         super().__init__(data)
-        self._count, self._total = count, 0
+        self._count = count
+        self._total = 0
 
     def read(self, size: int | None = -1) -> bytes:
         chunk = super().read(size)

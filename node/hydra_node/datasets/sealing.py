@@ -27,7 +27,6 @@ from cryptography.hazmat.primitives.kdf.hkdf import HKDFExpand
 from hydra_node.datasets import items
 from hydra_node.datasets.errors import KeyMissingError, MalformedSubmissionError, WrongKeyError
 from hydra_node.datasets.items import Item, Schema, SchemaLike
-from hydra_node.ipfs.errors import MalformedNodeError
 from hydra_node.ipfs.ipld import dag
 
 KEY_BYTES = 32
@@ -76,10 +75,9 @@ class SealedPayload:
 
     def open(self, keys: Keys, indices: Sequence[int] | None = None) -> tuple[Item, ...]:
         """Decrypt the items at `indices` (default: all). Raises KeyMissingError or WrongKeyError."""
-        return tuple(
-            _decrypt_item(self.boxes[index], keys.of(index), index)
-            for index in (range(len(self.boxes)) if indices is None else indices)
-        )
+        if indices is None:
+            indices = range(len(self.boxes))
+        return tuple(_decrypt_item(self.boxes[index], keys.of(index), index) for index in indices)
 
 
 def seal(schema: SchemaLike, sealed: Sequence[Item], keys: Keys) -> bytes:
@@ -96,23 +94,11 @@ def is_sealed(payload: bytes) -> bool:
 
 def unpack(data: bytes, *, schema: SchemaLike | None = None, max_items: int = items.MAX_ITEMS) -> SealedPayload:
     """Decode a sealed payload, which must match `schema` if given. Raises MalformedSubmissionError."""
-    try:
-        node = dag.decode(data, max_items + 64, allow_links=False)
-    except MalformedNodeError as error:
-        raise MalformedSubmissionError(f"sealed payload: {error.what}", expected=error.expected) from error
-    if not isinstance(node, dict) or set(node) != {"schema", "boxes"}:
-        raise MalformedSubmissionError("sealed payload: wrong fields", expected="schema, boxes")
-    found = Schema.from_node(node["schema"])
-    if schema is not None and found != Schema.of(schema):
-        raise MalformedSubmissionError(f"schema mismatch: {found}", expected=str(Schema.of(schema)))
+    found, boxes = items.decode_payload(data, "boxes", schema, max_items)
     size = hashlib.sha256().digest_size + _LABEL.size + items.item_bytes(found) + _TAG_BYTES
-    boxes = node["boxes"]
-    if not isinstance(boxes, list) or not 1 <= len(boxes) <= max_items:
-        raise MalformedSubmissionError("sealed payload: invalid number of boxes", expected=f"1 to {max_items}")
-    valid = tuple(box for box in boxes if isinstance(box, bytes) and len(box) == size)
-    if len(valid) != len(boxes):
+    if not all(isinstance(box, bytes) and len(box) == size for box in boxes):
         raise MalformedSubmissionError("sealed payload: invalid box size", expected=f"{size} bytes")
-    return SealedPayload(found, valid)
+    return SealedPayload(found, tuple(boxes))
 
 
 def new_recipient() -> tuple[X25519PrivateKey, bytes]:

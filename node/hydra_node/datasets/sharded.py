@@ -22,8 +22,8 @@ import numpy as np
 from cachetools import LRUCache, cached
 from numpy.typing import NDArray
 
-from hydra_node.datasets import campaign_manifest, features, items, records
-from hydra_node.datasets.campaign_manifest import ContentSource, KeyLookup, no_keys
+from hydra_node.datasets import features, items, records
+from hydra_node.datasets.campaign_manifest import ContentSource, KeyLookup, Manifest, fetch_node, load_entry, no_keys
 from hydra_node.datasets.columns import MAX_ROW_BYTES, Column, Row, check_columns, to_node, with_role
 from hydra_node.datasets.errors import InvalidDataError, MalformedManifestError
 from hydra_node.ipfs.ipld import dag, unixfs
@@ -68,11 +68,12 @@ class Dataset(ABC):
         nbytes: Download size, as declared by the manifest.
     """
 
-    cid: Cid
-    declared_columns: tuple[Column, ...]
-    license_name: str
-    nbytes: int
-    _starts: list[int]
+    def __init__(self, cid: Cid, columns: tuple[Column, ...], license_name: str, nbytes: int, parts: list[int]) -> None:
+        self.cid = cid
+        self.declared_columns = columns
+        self.license_name = license_name
+        self.nbytes = nbytes
+        self._starts = [0, *accumulate(parts)]  # the first row of each partition or submission, and the end
 
     @cached_property
     def columns(self) -> tuple[Column, ...]:
@@ -104,7 +105,8 @@ class Dataset(ABC):
         if ascending and not 0 <= ascending[0] <= ascending[-1] < len(self):
             raise IndexError(f"index out of range for a dataset of {len(self)} rows")
         sized = [column.name for column in self.columns if column.kind not in ("number", "category")]
-        rows, total = {}, 0
+        rows = {}
+        total = 0
         for index, row in zip(ascending, self._read(ascending), strict=True):
             rows[index] = row
             for name in sized:
@@ -136,10 +138,15 @@ def open_dataset(ipfs: ContentSource, cid: Cid, *, get_keys: KeyLookup = no_keys
     Raises:
         MalformedManifestError: `cid` is not a valid dataset.
     """
-    node = campaign_manifest.fetch_node(ipfs, cid)
-    if isinstance(node, dict) and node.get("format") == _FORMAT:
-        return _ParquetDataset(ipfs, cid, node)
-    return CampaignDataset(ipfs, cid, campaign_manifest.Manifest.from_node(node), get_keys)
+    node = fetch_node(ipfs, cid)
+    if not isinstance(node, dict) or node.get("format") != _FORMAT:
+        return CampaignDataset(ipfs, cid, Manifest.from_node(node), get_keys)
+    try:
+        manifest = msgspec.convert(node, _Manifest)
+    except msgspec.ValidationError as error:
+        raise MalformedManifestError(f"manifest: {error}") from error
+    check_columns(manifest.columns)
+    return _ParquetDataset(ipfs, cid, manifest)
 
 
 def write(ipfs: IpfsClient, columns: Sequence[Column], rows: Iterable[Row], *, license_name: str) -> Cid:
@@ -166,7 +173,7 @@ def write(ipfs: IpfsClient, columns: Sequence[Column], rows: Iterable[Row], *, l
 
 
 def _encode_shards(columns: Sequence[Column], rows: Iterable[Row]) -> Iterator[tuple[bytes, int]]:
-    from hydra_node.datasets import parquet
+    from hydra_node.datasets import parquet  # imports pyarrow
 
     limit = max(SHARD_BYTES, _COLUMN_BYTES * len(columns))
     pending: list[list[Any]] = []
@@ -178,7 +185,8 @@ def _encode_shards(columns: Sequence[Column], rows: Iterable[Row]) -> Iterator[t
             raise InvalidDataError(f"row {number} has {size:,} bytes", expected=f"at most {MAX_ROW_BYTES:,}")
         if pending and (total + size > limit or len(pending) == parquet.MAX_SHARD_ROWS):
             yield parquet.encode(columns, pending), len(pending)
-            pending, total = [], 0
+            pending = []
+            total = 0
         pending.append(cells)
         total += size
     if pending:
@@ -195,16 +203,11 @@ def _add_partition(ipfs: IpfsClient, shards: Iterable[tuple[bytes, int]]) -> _Pa
 
 
 class _ParquetDataset(Dataset):
-    def __init__(self, content: ContentSource, cid: Cid, node: dag.Node) -> None:
-        try:
-            manifest = msgspec.convert(node, _Manifest)
-        except msgspec.ValidationError as error:
-            raise MalformedManifestError(f"manifest: {error}") from error
-        check_columns(manifest.columns)
-        self.cid, self.declared_columns, self.license_name = cid, manifest.columns, manifest.license
-        self.nbytes = sum(partition.nbytes for partition in manifest.partitions)
-        self._content, self._partitions = content, manifest.partitions
-        self._starts = [0, *accumulate(partition.rows for partition in manifest.partitions)]
+    def __init__(self, content: ContentSource, cid: Cid, manifest: _Manifest) -> None:
+        self._content = content
+        self._partitions = manifest.partitions
+        nbytes = sum(partition.nbytes for partition in self._partitions)
+        super().__init__(cid, manifest.columns, manifest.license, nbytes, [each.rows for each in self._partitions])
         self._listing = lru_cache(_CACHED_PARTITIONS)(self._fetch_listing)
         cache: LRUCache[Any, Shard] = LRUCache(CACHE_BYTES, getsizeof=lambda shard: shard.nbytes)
         self._shard = cached(cache, key=lambda *key: key, lock=threading.Lock())(self._fetch_shard)
@@ -216,20 +219,23 @@ class _ParquetDataset(Dataset):
                 partition = bisect_right(self._starts, index) - 1
                 starts, _ = self._listing(partition)
                 number = bisect_right(starts, index) - 1
-                shard, start, end = self._shard(partition, number), starts[number], starts[number + 1]
+                shard = self._shard(partition, number)
+                start, end = starts[number : number + 2]
             yield shard.row(index - start)
 
     def _fetch_listing(self, partition: int) -> tuple[list[int], list[Cid]]:
         """Return the `n + 1` row boundaries and the `n` CIDs of a partition's shards."""
-        folder, (first, last) = self._partitions[partition].shards, self._starts[partition : partition + 2]
+        folder = self._partitions[partition].shards
+        first, last = self._starts[partition : partition + 2]
         links = unixfs.list_directory(folder, self._content.block(folder))
-        starts = [first, *(first + int(name[1]) for link in links if (name := _SHARD_NAME.fullmatch(link.name)))]
+        names = [_SHARD_NAME.fullmatch(link.name) for link in links]
+        starts = [first, *(first + int(name[1]) for name in names if name)]
         if not len(starts) - 1 == len(links) <= PARTITION_SHARDS or starts != sorted(starts) or starts[-1] != last:
             raise MalformedManifestError(f"the shards in {folder} do not match the manifest {self.cid}")
         return starts, [link.cid for link in links]
 
     def _fetch_shard(self, partition: int, number: int) -> "Shard":
-        from hydra_node.datasets import parquet
+        from hydra_node.datasets import parquet  # imports pyarrow
 
         starts, cids = self._listing(partition)
         data = self._content.cat(cids[number], parquet.MAX_SHARD_BYTES)
@@ -239,15 +245,14 @@ class _ParquetDataset(Dataset):
 class CampaignDataset(Dataset):
     """A campaign's accepted items. Each submission is verified once and spooled to an anonymous temporary file."""
 
-    def __init__(
-        self, content: ContentSource, cid: Cid, manifest: campaign_manifest.Manifest, get_keys: KeyLookup
-    ) -> None:
-        self.cid, self.manifest, self.license_name = cid, manifest, manifest.licence
-        self.declared_columns = items.columns_of(manifest.schema, manifest.columns)
+    def __init__(self, content: ContentSource, cid: Cid, manifest: Manifest, get_keys: KeyLookup) -> None:
+        self.manifest = manifest
+        self._content = content
+        self._get_keys = get_keys
         self._width = items.item_bytes(manifest.schema)
-        self.nbytes = len(manifest) * self._width
-        self._content, self._get_keys = content, get_keys
-        self._starts = [0, *accumulate(len(entry.accepted) for entry in manifest.entries)]
+        columns = items.columns_of(manifest.schema, manifest.columns)
+        counts = [len(entry.accepted) for entry in manifest.entries]
+        super().__init__(cid, columns, manifest.licence, sum(counts) * self._width, counts)
         self._labels: dict[int, list[int]] = {}
         self._lock = threading.Lock()
         self._spool = tempfile.TemporaryFile()  # noqa: SIM115
@@ -286,9 +291,7 @@ class CampaignDataset(Dataset):
 
     def _fetch(self, entry: int) -> list[int]:
         """Spool a submission's features and return its labels."""
-        found = campaign_manifest.load_entry(
-            self._content, self.manifest.schema, self.manifest.entries[entry], self._get_keys
-        )
+        found = load_entry(self._content, self.manifest.schema, self.manifest.entries[entry], self._get_keys)
         with self._lock:
             self._spool.seek(self._starts[entry] * self._width)
             self._spool.writelines(item.features for item in found)

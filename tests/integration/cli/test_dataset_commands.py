@@ -27,6 +27,7 @@ from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.p2p.host import Host
 from hydra_node.protocol.campaigns.keyring import KeyRecord, KeyRing
 from tests.support.commands import PASSWORD, entry_of, node, run_in
+from tests.support.items import from_arrays
 
 pytestmark = pytest.mark.slow
 
@@ -41,7 +42,7 @@ def dataset(tmp_path: Path) -> str:
     entries = []
     for number, accepted in ((1, (0, 2)), (2, (1,))):
         rows = slice(3 * number - 3, 3 * number)
-        payload = items.pack(SCHEMA, items.from_arrays(SCHEMA, FEATURES[rows], np.full(3, number)))
+        payload = items.pack(SCHEMA, from_arrays(SCHEMA, FEATURES[rows], np.full(3, number)))
         with store.batch() as batch:
             stored = unixfs.import_file(io.BytesIO(payload), batch.put)
         entries.append(entry_of(stored, number, accepted))
@@ -127,7 +128,7 @@ def test_sealed_dataset_is_opened(tmp_path: Path) -> None:
     store, ring = BlockStore(node_folder / "store"), KeyRing(SecretStore(node_folder / "keys"))
     keys = sealing.Keys.new()
     with store.batch() as batch:
-        sealed = sealing.seal(SCHEMA, items.from_arrays(SCHEMA, FEATURES, np.arange(6)), keys)
+        sealed = sealing.seal(SCHEMA, from_arrays(SCHEMA, FEATURES, np.arange(6)), keys)
         payload = unixfs.import_file(io.BytesIO(sealed), batch.put)
     entry = entry_of(payload, 1, (0, 4))
     dataset = str(node(store, Manifest(schema=SCHEMA, licence="MIT", rule="r", entries=(entry,)).to_node()))

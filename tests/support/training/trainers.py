@@ -32,6 +32,7 @@ from hydra_node.protocol.jobs.head import Head, head_of
 from hydra_node.protocol.jobs.segments import fetch_segment
 from tests.support.chain.history import wait_for_event
 from tests.support.chain.snapshots import deployed_chain
+from tests.support.items import from_arrays
 from tests.support.training.programs import digits_program, publish
 
 HYDRA = 10**18
@@ -166,7 +167,7 @@ class World:
         """Add a 10-class image dataset to the sponsor's store and return its CID."""
         count = len(images)
         schema = items.Schema("u1", images.shape[1:], scale, 10)
-        payload = items.pack(schema, items.from_arrays(schema, images, labels))
+        payload = items.pack(schema, from_arrays(schema, images, labels))
         entry = campaign_manifest.Entry(
             payload=self.host.ipfs.add(payload),
             contributor=wallet(7).address,

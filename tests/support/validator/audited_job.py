@@ -36,6 +36,7 @@ from hydra_validator.committee.agent import JobAgent
 from hydra_validator.committee.judge import Services
 from hydra_validator.validator import Validator
 from tests.support.chain.committee import skip_time
+from tests.support.items import from_arrays
 from tests.support.training.programs import mlp_program, publish
 from tests.support.validator.agents import Agent
 from tests.support.validator.scripted_swarm import FIELDS
@@ -61,7 +62,7 @@ class Seat(NamedTuple):
 
 def publish_dataset(host: Host, file: Path) -> str:
     with np.load(file) as arrays:
-        found = items.from_arrays(SCHEMA, arrays["X"], arrays["y"])
+        found = from_arrays(SCHEMA, arrays["X"], arrays["y"])
     payload = host.ipfs.add(items.pack(SCHEMA, found))
     entry = campaign_manifest.Entry(
         payload=payload, contributor="0x" + "00" * 20, submission=1, licence_hash=bytes(32), consent_hash=bytes(32),

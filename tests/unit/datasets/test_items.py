@@ -10,6 +10,7 @@ from hydra_node.datasets.errors import MalformedSubmissionError
 from hydra_node.datasets.items import Item, Schema
 from hydra_node.ipfs.ipld import dag
 from hydra_node.protocol.campaigns.policy import ItemSchema
+from tests.support.items import from_arrays
 
 DIGITS = Schema("u1", (2, 2), 16, 10)
 FLOATS = Schema("f4", (3,), 1.5, 2)
@@ -70,9 +71,10 @@ def test_campaign_item_schema_is_accepted():
         (_payload(entries=[[b"x" * 2000, 1]]), "bytes"),
     ],
 )
-def test_malformed_payloads_are_rejected_with_the_reason(data, reason):
+def test_malformed_payloads_are_rejected_with_the_reason(data, reason, monkeypatch):
+    monkeypatch.setattr(items, "MAX_PAYLOAD_BYTES", 1000)
     with pytest.raises(MalformedSubmissionError, match=reason):
-        items.unpack(data, max_items=10, max_bytes=1000)
+        items.unpack(data, max_items=10)
 
 
 @pytest.mark.parametrize(
@@ -129,26 +131,9 @@ def test_item_hash_separates_features_and_labels():
 def test_arrays_to_items_and_back():
     features = np.arange(8, dtype=np.float64).reshape(2, 2, 2)
     labels = np.array([3, 4])
-    made = items.from_arrays(DIGITS, features, labels)
+    made = from_arrays(DIGITS, features, labels)
     again, same = items.to_arrays(DIGITS, made)
     assert again.dtype == np.float32
     assert same.dtype == np.int64
     np.testing.assert_array_equal(again, (features / 16).astype(np.float32))
     np.testing.assert_array_equal(same, labels)
-
-
-@pytest.mark.parametrize(
-    ("features", "labels", "bad"),
-    [
-        (np.array([[0, 1, 2, 3], [0, 0, 0, 256]]), [0, 1], (1,)),
-        (np.array([[0, 1, 2, 0.5]]), [0], (0,)),
-        (np.array([[0, 1, 2, np.nan]]), [0], (0,)),
-        (np.array([[0, 1, 2, 3]]), [10], (0,)),
-        (np.array([[0, 1, 2]]), [1], ()),
-        (np.array([[0, 1, 2, 3]]), [1, 2], ()),
-    ],
-)
-def test_arrays_that_do_not_fit_are_rejected(features, labels, bad):
-    with pytest.raises(MalformedSubmissionError) as caught:
-        items.from_arrays(DIGITS, features, np.array(labels))
-    assert named_items(caught.value) == bad

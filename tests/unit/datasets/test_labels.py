@@ -139,3 +139,23 @@ def test_a_campaign_needs_one_class_per_item(tmp_path):
     path = write_files(tmp_path, {"a.csv": "a,label\n1,0.5\n"})
     with open_table(path, ReadOptions(), print) as table, pytest.raises(InvalidDataError, match="one class per item"):
         infer_schema(table)
+
+
+@pytest.mark.parametrize("null", ["NaN", "nan", "NULL", "null", "<NA>", "#N/A", "\\N"])
+@pytest.mark.parametrize("labels", [("a", "b", "a"), ("a", "b", "a|b")], ids=["one", "several"])
+def test_what_exporters_write_for_a_missing_label_is_no_class(read, labels, null):
+    with pytest.raises(InvalidDataError, match=r"row 4.*no label.*--skip-unlabeled"):
+        read(labeled(*labels, null))
+    data = read(labeled(*labels, null), skip_unlabeled=True)
+    assert (len(data), data.columns[-1].names) == (3, ("a", "b"))
+
+
+def test_a_missing_label_inside_a_list_is_refused(read):
+    with pytest.raises(InvalidDataError, match=r"row 2.*'NaN' is not one of a, b"):
+        read(labeled(["a"], ["b", "NaN"]))
+
+
+@pytest.mark.parametrize("name", ["NA", "None", "?"])
+def test_a_class_that_may_mean_a_missing_label_causes_a_warning(tmp_path, name):
+    _, report = create(write_files(tmp_path, {"a.csv": f"text,label\nx,a\ny,{name}\n"}))
+    assert f"WARNING: read as classes, not as missing labels: {name}" in report

@@ -7,9 +7,10 @@ from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PublicKey
 from hydra_node.datasets import items, sealing
 from hydra_node.datasets.errors import KeyMissingError, MalformedSubmissionError, WrongKeyError
 from hydra_node.datasets.sealing import Keys
+from tests.support.items import from_arrays
 
 SCHEMA = items.Schema("u1", (2, 2), 16, 10)
-ITEMS = items.from_arrays(SCHEMA, np.arange(20).reshape(5, 2, 2), np.arange(5))
+ITEMS = from_arrays(SCHEMA, np.arange(20).reshape(5, 2, 2), np.arange(5))
 
 
 @pytest.fixture

@@ -1,4 +1,9 @@
-"""Readers for users' files, folders, archives and hub datasets. The entry point is `table.open_table`."""
+"""Readers for users' files, folders, archives and hub datasets. They report whatever they change or leave out.
+
+Start with `table.open_table`. `sources` finds the files, `formats` parses them into untyped records, and `profile`
+summarizes each column. From that, `column_roles` and `labels` infer what the columns mean, and `values` converts the
+cells. The readers import only `columns`, `images` and `errors` from the rest of `datasets`.
+"""
 
 from collections.abc import Callable
 from dataclasses import dataclass

@@ -59,7 +59,8 @@ class Extractor:
         """Return a decompressed copy of a file, or `path` if it is not compressed."""
         if not path.is_relative_to(self._scratch):
             self._left += MAX_RATIO * path.stat().st_size
-        if (codec := CODECS.get(path.suffix.lower())) is None:
+        codec = CODECS.get(path.suffix.lower())
+        if codec is None:
             return path
         return self._copy(codec(path), Path(tempfile.mkdtemp(dir=self._scratch)), path.stem)
 

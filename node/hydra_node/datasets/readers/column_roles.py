@@ -4,8 +4,8 @@ import re
 from collections.abc import Collection, Iterable, Sequence
 
 from hydra_node.datasets.columns import Kind, Role, abbreviate
-from hydra_node.datasets.errors import InvalidDataError
-from hydra_node.datasets.readers import ReadOptions, labels, unsupported
+from hydra_node.datasets.errors import SUPPORTED_TASKS, InvalidDataError
+from hydra_node.datasets.readers import ReadOptions, labels
 from hydra_node.datasets.readers.profile import Profile
 
 LABELS = (
@@ -38,6 +38,12 @@ _PROMPTS = ("system", "system_prompt", "instruction", "context", "prompt", "ques
 _COMPLETIONS = (("completion", "response", "output"), ("solution",), ("answer",))
 _INDEX = re.compile(r"(?i:id|idx|index|uuid|rownames)|Unnamed: \d+|__index_level_\d+__")
 _KEY = re.compile(r".*([_ ](?i:id)|[a-z]I[dD])")
+_AUDIO_SUFFIXES = (".wav", ".mp3", ".flac", ".ogg", ".opus", ".m4a")
+_OTHER_TASKS = {
+    "preference pairs": ({"chosen", "rejected"}, {"chosen_response", "rejected_response"}),
+    "pairs for training embeddings": ({"anchor", "positive"}, {"query", "positive"}, {"query", "pos"}),
+    "extractive question answering": ({"context", "question", "answers"},),
+}
 
 Profiles = dict[str, Profile]
 Roles = dict[str, tuple[Kind, Role]]
@@ -55,10 +61,11 @@ def assign(profiles: Profiles, options: ReadOptions, declared: Collection[str]) 
         InvalidDataError: The roles are ambiguous, or the data is for an unsupported task.
     """
     if not (options.label or options.text or options.image or options.completion or options.messages):
-        unsupported.check_columns(profiles)
-    may_generate = not (options.label or options.label_kind or options.text or options.image)
-    if may_generate and (roles := _generation(profiles, options)):
-        return roles
+        _refuse_other_tasks(profiles)
+    if not (options.label or options.label_kind or options.text or options.image):
+        roles = _generation(profiles, options)
+        if roles:
+            return roles
     if options.prompt or options.completion or options.messages:
         raise InvalidDataError("--prompt, --completion and --messages cannot be combined with other column options")
     label = find_label(profiles, options)
@@ -119,9 +126,9 @@ def _generation(profiles: Profiles, options: ReadOptions) -> Roles:
     """Return the roles for conversations or for prompts with completions, if the data has them."""
     explicit = options.prompt or options.completion
     labeled = _named(profiles, LABELS[0])
-    named = [] if labeled else _named(profiles, ("messages", "conversations"))
-    paired = len(_named(profiles, ("prompt", "completion"))) == 2
-    chats = named or ([] if paired else _of_kind(profiles, "messages"))
+    chats = [] if labeled else _named(profiles, ("messages", "conversations"))
+    if not chats and len(_named(profiles, ("prompt", "completion"))) != 2:
+        chats = _of_kind(profiles, "messages")
     if options.messages or (chats and not explicit):
         return _given(profiles, options.messages or _single(chats, "--messages"), "messages", "input")
     if not explicit and (labeled or _of_kind(profiles, "image")):
@@ -141,10 +148,13 @@ def _generation(profiles: Profiles, options: ReadOptions) -> Roles:
 
 
 def _inputs(profiles: Profiles, label: Profile | None) -> Roles:
-    if pictures := _of_kind(profiles, "image"):
+    """Return the inputs: an image, or else one or two texts, or else all numbers, categories and arrays."""
+    pictures = _of_kind(profiles, "image")
+    if pictures:
         return {_single(pictures, "--image"): ("image", "input")}
     strings = [name for name in _of_kind(profiles, "text", "category") if profiles[name].counts["word"]]
-    pair = next((found for names in _PAIRS if len(found := _named(strings, names)) == 2), [])
+    candidates = (_named(strings, names) for names in _PAIRS)
+    pair = next((found for found in candidates if len(found) == 2), [])
     word_lists = [name for name in _named(profiles, (*_WORDS, *_TEXTS)) if profiles[name].has_lists]
     if word_lists and label and label.has_lists:
         return {word_lists[0]: ("text", "input")}
@@ -163,7 +173,7 @@ def _inputs(profiles: Profiles, label: Profile | None) -> Roles:
 
 
 def _is_identifier(name: str, profile: Profile) -> bool:
-    unique = len(profile.names) >= min(profile.max_names, profile.counts["number"] + profile.counts["word"])
+    unique = len(profile.names) >= min(profile.max_names, profile.scalars)
     return profile.kind != "image" and bool(_INDEX.fullmatch(name) or (unique and _KEY.fullmatch(name)))
 
 
@@ -177,7 +187,8 @@ def _given(profiles: Profiles, option: str, kind: Kind, role: Role) -> Roles:
 
 def require_columns(names: Iterable[str], present: Iterable[str]) -> None:
     """Raise InvalidDataError unless all `names` are `present`."""
-    if absent := sorted(set(names).difference(present)):
+    absent = sorted(set(names).difference(present))
+    if absent:
         raise InvalidDataError(f"there is no column {absent[0]!r}", expected=f"one of {abbreviate(list(present), 20)}")
 
 
@@ -190,7 +201,11 @@ def _of_kind(profiles: Profiles, *kinds: Kind) -> list[str]:
 
 
 def _one(columns: Iterable[str], tiers: Sequence[Sequence[str]], option: str) -> str:
-    return next((_single(found, option) for tier in tiers if (found := _named(columns, tier))), "")
+    for tier in tiers:
+        found = _named(columns, tier)
+        if found:
+            return _single(found, option)
+    return ""
 
 
 def _single(candidates: list[str], option: str) -> str:
@@ -202,4 +217,31 @@ def _single(candidates: list[str], option: str) -> str:
 def _unclear(what: str, columns: Iterable[str], option: str) -> InvalidDataError:
     return InvalidDataError(
         f"cannot tell which column is {what} ({abbreviate([*columns], 20)})", remedy=f"pass {option}"
+    )
+
+
+def _refuse_other_tasks(profiles: Profiles) -> None:
+    """Recognize data that jobs cannot train on, which could otherwise pass for plain text."""
+    names = {name.lower() for name, profile in profiles.items() if profile.kind != "number"}
+    for task, layouts in _OTHER_TASKS.items():
+        if any(layout <= names for layout in layouts):
+            raise _unsupported(task)
+    for name, profile in profiles.items():
+        refuse_recordings(profile.names)
+        if name.lower() == "audio" and profile.first.keys() & {"image", "nested", "array"}:
+            raise _unsupported("speech or other audio")
+
+
+def refuse_recordings(file_names: Collection[str]) -> None:
+    """Raise InvalidDataError if the files are recordings, each of which may come with a transcript."""
+    recordings = [name for name in file_names if name.lower().endswith(_AUDIO_SUFFIXES)]
+    if 3 * len(recordings) > len(file_names):
+        raise _unsupported("speech or other audio")
+
+
+def _unsupported(task: str) -> InvalidDataError:
+    return InvalidDataError(
+        f"the data looks like {task}, which Hydra does not support",
+        expected=f"data for {SUPPORTED_TASKS}",
+        remedy="to train one of these on a table, name its columns with --text, --label, --prompt or --completion",
     )

@@ -35,7 +35,7 @@ csv.field_size_limit(MAX_ROW_BYTES)
 
 
 @dataclass
-class Context:
+class SourceContext:
     """State shared by the files of one source, including the class `names` that they declare by column."""
 
     report: Report
@@ -50,7 +50,7 @@ class File:
 
     path: Path
     name: str
-    context: Context
+    context: SourceContext
 
     def lines(self, newline: str = "") -> Iterator[str]:
         """Yield lines with their original endings."""
@@ -72,7 +72,9 @@ class File:
                     f"{self.name} appears to be UTF-16 without a byte order mark",
                     remedy="use dataset create --encoding utf-16-le (or utf-16-be), or convert it",
                 )
-            decoder, line, only_ascii = codecs.getincrementaldecoder("utf-8")(), 1, True
+            decoder = codecs.getincrementaldecoder("utf-8")()
+            line = 1
+            only_ascii = True
             try:
                 while chunk := file.read(_BUFFER_BYTES):
                     only_ascii &= decoder.decode(chunk, final=not file.peek(1)).isascii()
@@ -115,6 +117,8 @@ def read_csv(file: File) -> Records:
 
 
 def _dialect(file: File) -> dict[str, Any]:
+    """Choose the delimiter that splits the first rows into several fields, equally many, and the most."""
+
     def fit(delimiter: str) -> tuple[bool, bool, int]:
         sample = csv.reader(islice(file.lines(), 200), delimiter=delimiter)
         widths = [len(row) for row in islice(filter(None, sample), 20)] or [0]
@@ -131,12 +135,14 @@ def _dialect(file: File) -> dict[str, Any]:
 
 
 def _require_unique(names: list[str]) -> None:
-    if repeated := [name for name, count in Counter(names).items() if count > 1]:
+    repeated = [name for name, count in Counter(names).items() if count > 1]
+    if repeated:
         raise ValueError(f"duplicate column {repeated[0]!r}")
 
 
 def _unique_fields(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
-    if len(fields := dict(pairs)) < len(pairs):
+    fields = dict(pairs)
+    if len(fields) < len(pairs):
         _require_unique([name for name, _ in pairs])
     return fields
 
@@ -167,7 +173,8 @@ def read_json(file: File) -> Records:
         if isinstance(rows, dict) and isinstance(rows.get(key), list):
             file.context.report(f"{file.name}: reading only the field {key!r}")
             rows = rows[key]
-    return (_record(f"{file.name}, row {i}", row) for i, row in enumerate(rows if type(rows) is list else [rows], 1))
+    rows = rows if isinstance(rows, list) else [rows]
+    return (_record(f"{file.name}, row {number}", row) for number, row in enumerate(rows, 1))
 
 
 def _record(where: str, value: Any) -> tuple[str, dict[str, Any]]:
@@ -189,13 +196,7 @@ def read_parquet(file: File) -> Records:
     """Read Parquet, replacing Hugging Face `ClassLabel` indices with their names."""
     with pq.ParquetFile(file.path, buffer_size=_BUFFER_BYTES, pre_buffer=False) as source:
         _require_unique(source.schema_arrow.names)
-        info = json.loads((source.schema_arrow.metadata or {}).get(b"huggingface", "{}")).get("info", {})
-        features = {name: _item_feature(feature) for name, feature in (info.get("features") or {}).items()}
-        classes = {
-            name: _class_names(feature["names"])
-            for name, feature in features.items()
-            if isinstance(feature, dict) and feature.get("_type") == "ClassLabel" and name in source.schema_arrow.names
-        }
+        classes = _declared_classes(source.schema_arrow)
         file.context.names |= {name: tuple(names.values()) for name, names in classes.items()}
         size = min(256, 1 + _BUFFER_BYTES * source.metadata.num_rows // (1 + parquet_bytes(file.path)))
         # Every row of a batch may repeat a dictionary value as large as its row group.
@@ -206,25 +207,24 @@ def read_parquet(file: File) -> Records:
             yield f"{file.name}, row {number}", row | named
 
 
-def _item_feature(feature: Any) -> Any:
-    """Return the Hugging Face feature of a list's items, and any other feature as it is."""
-    if isinstance(feature, list) and feature:
-        return feature[0]
-    if isinstance(feature, dict):
-        return feature.get("feature", feature)
-    return feature
+def _declared_classes(schema: Any) -> dict[str, dict[int, str]]:
+    """Return the names by index for each column that Hugging Face's metadata calls a `ClassLabel` or a list of them."""
+    info = json.loads((schema.metadata or {}).get(b"huggingface", "{}")).get("info", {})
+    classes = {}
+    for column in schema.names:
+        match (info.get("features") or {}).get(column):
+            case {"names": names} | {"feature": {"names": names}} | [{"names": names}]:
+                counts = Counter(names)  # ImageNet has two classes called "crane"
+                classes[column] = {
+                    i: f"{name} ({i})" if counts[name] > 1 else str(name) for i, name in enumerate(names)
+                }
+    return classes
 
 
 def _name_classes(value: Any, names: dict[int, str]) -> Any:
     if isinstance(value, list):
         return [names.get(index) for index in value]
     return names.get(value)
-
-
-def _class_names(names: list[Any]) -> dict[int, str]:
-    """Keep classes with the same name apart, such as ImageNet's two "crane" classes."""
-    counts = Counter(names)
-    return {i: f"{name} ({i})" if counts[name] > 1 else str(name) for i, name in enumerate(names)}
 
 
 def _bounded_rows(batches: Iterator[Any], limit: int) -> Iterator[dict[str, Any]]:
@@ -241,7 +241,8 @@ def read_npz(file: File) -> Records:
     shapes = {name: array.shape for name, array in arrays.items()}
     if len({shape[:1] for shape in shapes.values()}) != 1 or not all(a.ndim and a.nbytes for a in arrays.values()):
         raise InvalidDataError(f"{file.name} has arrays of shapes {shapes}", expected="X (n, ...) and y (n,)")
-    if (y := arrays.get("y")) is not None and y.size == len(y) > 0:
+    y = arrays.get("y")
+    if y is not None and y.size == len(y) > 0:
         arrays["y"] = y.ravel()
         if y.dtype.kind in "iu" and 0 <= y.min() <= y.max() < MAX_CLASSES:
             count = max(int(y.max()) + 1, len(file.context.names.get("y", ())))

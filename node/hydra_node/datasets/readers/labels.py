@@ -10,7 +10,7 @@ from typing import Any
 
 from hydra_node.datasets.columns import LabelKind
 from hydra_node.datasets.errors import InvalidDataError
-from hydra_node.datasets.readers import lists, values
+from hydra_node.datasets.readers import values
 from hydra_node.datasets.readers.formats import MAX_CLASSES
 from hydra_node.datasets.readers.profile import Profile
 
@@ -45,7 +45,7 @@ def infer_kind(name: str, profile: Profile, *, has_words: bool) -> LabelKind:
         raise _ambiguous(name, f"{min(amounts)!r} may be a number with a unit", "plain numbers for regression")
     if _joins_classes(name, profile.names):
         return "categories"
-    if len(profile.names) > max(_FEW_CLASSES, 0.9 * (profile.counts["word"] + profile.counts["number"])):
+    if len(profile.names) > max(_FEW_CLASSES, 0.9 * profile.scalars):
         raise _ambiguous(name, "almost every row has its own label", "--prompt and --completion to generate texts")
     return "category"
 
@@ -114,7 +114,7 @@ class LabelLists:
     """The classes in a column that has several per row. `add` every cell before you `read` any.
 
     Attributes:
-        separator: As for `lists.split`.
+        separator: As for `values.split`.
         is_set: Whether a cell is a set of classes, as opposed to a tag for each word.
     """
 
@@ -126,6 +126,8 @@ class LabelLists:
 
     def add(self, cell: Any) -> None:
         """Account for a cell. Raises ValueError if it holds anything but classes."""
+        if self.is_missing(cell):
+            return
         items = self._split(cell)
         for item in items:
             _, number = values.parse(item)
@@ -134,7 +136,7 @@ class LabelLists:
                 raise ValueError(f"{item[:60]!r} is not a class name or a whole number")
             if item == _IGNORED_TAG and not self.is_set:
                 raise ValueError(f"{item} marks a token to ignore, but every word needs a tag")
-            if self.separator and item.count("(") != item.count(")") and not lists.is_list(cell):
+            if self.separator and item.count("(") != item.count(")") and not values.is_list(cell):
                 raise ValueError(f"splitting at {self.separator!r} leaves unmatched parentheses in {item[:60]!r}")
         self._has_repeats |= len(set(items)) < len(items)
         self._items.update(items)
@@ -142,6 +144,10 @@ class LabelLists:
             self._lengths.add(len(items))
         if max(len(self._items), len(items)) > MAX_CLASSES:
             raise ValueError(f"more than {MAX_CLASSES:,} classes")
+
+    def is_missing(self, cell: Any) -> bool:
+        """Return whether a cell has no label, which differs from an empty set of classes."""
+        return cell is None or str(cell).strip() in values.NULLS
 
     def check(self) -> None:
         """Raise ValueError if the cells, taken together, are unlikely to mean what `read` would return."""
@@ -166,7 +172,7 @@ class LabelLists:
         """Return the names of all classes."""
         if self.is_multi_hot:
             return set(map(str, range(max(self._lengths))))
-        return self._items
+        return self._items - values.NULLS
 
     def read(self, cell: Any) -> list[str]:
         """Return the names of a cell's classes."""
@@ -176,7 +182,7 @@ class LabelLists:
         return items
 
     def _split(self, cell: Any) -> list[str]:
-        return [values.to_name(item) for item in lists.split(cell, self.separator)]
+        return [values.to_name(item) for item in values.split(cell, self.separator)]
 
 
 def merge_indicators(record: dict[str, Any], option: str) -> dict[str, Any]:

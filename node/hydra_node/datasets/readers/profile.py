@@ -4,7 +4,7 @@ import math
 import re
 from collections import Counter
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Any, Literal
 
 import numpy as np
 from PIL import ExifTags
@@ -12,8 +12,7 @@ from PIL import ExifTags
 from hydra_node.datasets import images
 from hydra_node.datasets.columns import Kind
 from hydra_node.datasets.errors import InvalidDataError
-from hydra_node.datasets.readers.lists import is_list
-from hydra_node.datasets.readers.values import MAX_NAME, MISSING, parse, to_image, to_text
+from hydra_node.datasets.readers.values import MAX_NAME, MISSING, is_list, parse, to_image, to_text
 
 MAX_CATEGORIES = 1000
 _FEW = 20
@@ -21,6 +20,17 @@ _PROSE_BYTES = 20
 _CODE = re.compile(r"0\d+|\d{17,}")
 _THOUSANDS = re.compile(r"[-+]?[1-9]\d{0,2}[,.]\d{3}")
 _MESSAGE_FIELDS = {"role", "content", "from", "value"}
+
+Form = Literal[
+    "word",  # any string that is not a number or a placeholder
+    "phrase",  # a word with spaces, or in a script that may have none
+    "placeholder",  # such as NA
+    "number", "fraction", "comma", "comma or thousands", "point", "point or thousands",
+    "code",  # digits that a float would change, such as 007
+    "list", "array", "nested", "messages", "message fields",
+    "image", "color", "location", "pages",
+]  # fmt: skip
+"""What can be observed about a value. One value may have several forms."""
 
 
 @dataclass
@@ -40,8 +50,8 @@ class Profile:
     """
 
     max_names: int = MAX_CATEGORIES
-    counts: Counter[str] = field(default_factory=Counter)
-    first: dict[str, str] = field(default_factory=dict)
+    counts: Counter[Form] = field(default_factory=Counter)
+    first: dict[Form, str] = field(default_factory=dict)
     names: set[str] = field(default_factory=set)
     placeholders: set[str] = field(default_factory=set)
     sizes: Counter[tuple[int, int]] = field(default_factory=Counter)
@@ -73,11 +83,9 @@ class Profile:
         for kind in ("image", "messages", "array"):
             if self.counts[kind] > self.counts["nested"]:
                 return kind
-        numbers, words = self.counts["number"], self.counts["word"]
-        stray = words <= (numbers if self.counts["fraction"] else numbers / 10 if len(self.names) > _FEW else 0)
-        if numbers and stray and not self.counts["code"]:
+        if self.counts["number"] and self.counts["word"] <= self._stray_words() and not self.counts["code"]:
             return "number"
-        repeats = 0 < len(self.names) <= min(self.max_names, max(_FEW, (numbers + words) / 2))
+        repeats = 0 < len(self.names) <= min(self.max_names, max(_FEW, self.scalars / 2))
         return "category" if repeats and self.longest <= MAX_NAME and not self.is_prose else "text"
 
     @property
@@ -90,9 +98,20 @@ class Profile:
     @property
     def has_lists(self) -> bool:
         """Whether most values are lists, which may be written as text."""
-        return 2 * self.counts["list"] > sum(self.counts[form] for form in ("word", "number", "nested", "array"))
+        return 2 * self.counts["list"] > self.scalars + self.counts["nested"] + self.counts["array"]
 
-    def _count(self, form: str, where: str) -> None:
+    @property
+    def scalars(self) -> int:
+        """The number of values that are words or numbers."""
+        return self.counts["word"] + self.counts["number"]
+
+    def _stray_words(self) -> float:
+        """Return how many words the column may have before its numbers look like names of categories."""
+        if self.counts["fraction"]:
+            return self.counts["number"]
+        return self.counts["number"] / 10 if len(self.names) > _FEW else 0
+
+    def _count(self, form: Form, where: str) -> None:
         self.counts[form] += 1
         self.first.setdefault(form, where)
 
@@ -102,7 +121,8 @@ class Profile:
         name, number = parse(text) if size <= MAX_NAME else (text[:MAX_NAME], None)
         if name in MISSING:
             self.placeholders.add(name)
-            self.counts["placeholder"] += bool(name)
+            if name:
+                self._count("placeholder", where)
             return
         if len(self.names) <= self.max_names:
             self.names.add(name)
@@ -111,14 +131,16 @@ class Profile:
             return
         self._count("word", where)
         self.total_bytes += size
-        self.counts["phrase"] += " " in name or not name.isascii()
+        if " " in name or not name.isascii():
+            self._count("phrase", where)
 
     def _add_number(self, number: float, text: str, where: str) -> None:
         if "," in text:
             self._count("comma or thousands" if _THOUSANDS.fullmatch(text) else "comma", where)
         elif "." in text:
             self._count("point", where)
-            self.counts["point or thousands"] += bool(_THOUSANDS.fullmatch(text))
+            if _THOUSANDS.fullmatch(text):
+                self._count("point or thousands", where)
         elif _CODE.fullmatch(text):
             self._count("code", where)
         if not number.is_integer():

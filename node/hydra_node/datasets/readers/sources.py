@@ -8,15 +8,12 @@ from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import Any
 
-import pyarrow as pa
-import pyarrow.parquet as pq
-
 from hydra_node.datasets import images
-from hydra_node.datasets.columns import MAX_COLUMNS, MAX_ROW_BYTES, abbreviate
+from hydra_node.datasets.columns import MAX_ROW_BYTES, abbreviate
 from hydra_node.datasets.errors import InvalidDataError
-from hydra_node.datasets.readers import ReadOptions, Report, formats, unsupported
+from hydra_node.datasets.readers import ReadOptions, Report, column_roles, formats, hub
 from hydra_node.datasets.readers.archives import ARCHIVES, Extractor, format_of, reading
-from hydra_node.datasets.readers.formats import TABLES, Context, File, Records
+from hydra_node.datasets.readers.formats import TABLES, File, Records, SourceContext
 
 _IMAGES = (".jpg", ".jpeg", ".jfif", ".png", ".bmp", ".gif", ".webp", ".tif", ".tiff", ".heic", ".heif", ".avif",
            ".mpo", ".ppm", ".pgm")  # fmt: skip
@@ -31,33 +28,49 @@ _NAME_COLUMNS = ("id", "img", "Image", "image_id", "image_name", "img_path", "fi
 """Columns that hold image paths only if the source has images."""
 
 
-class Source:
-    """The records of a path or hub dataset. Archives and downloads go to `scratch`. Raises InvalidDataError."""
+def open_source(name: str, options: ReadOptions, scratch: Path, report: Report) -> "Source":
+    """Find and unpack the files of a path or hub dataset, using the folder `scratch`. Raises InvalidDataError."""
+    extractor = Extractor(scratch)
+    path = Path(name).expanduser()
+    split = options.split
+    with reading(name):
+        if not path.exists():
+            if not _HUB_NAME.fullmatch(name) or format_of(path) in (*_KINDS, *ARCHIVES):
+                expected = "a path or a hub dataset OWNER/NAME"
+                raise InvalidDataError(f"{path.absolute()} does not exist", expected=expected)
+            path = hub.download(name, split, scratch / "hub.parquet", report)
+            split = ""
+        if path.is_file() and format_of(path) in ARCHIVES:
+            path = extractor.extract(path)
+        source = Source(name, path, SourceContext(report, options.encoding), extractor)
+        source.find_files(split, options)
+    return source
 
-    def __init__(self, name: str, options: ReadOptions, scratch: Path, report: Report) -> None:
-        self.name, self.context = name, Context(report, options.encoding)
-        self._path_columns = {*_PATH_COLUMNS, options.image} - {*options.drop, options.text, options.label}
-        self._extractor = Extractor(scratch)
-        self._unlisted: set[Path] = set()
-        path, split = Path(name).expanduser(), options.split
-        with reading(name):
-            if not path.exists():
-                if not _HUB_NAME.fullmatch(name) or format_of(path) in (*_KINDS, *ARCHIVES):
-                    expected = "a path or a hub dataset OWNER/NAME"
-                    raise InvalidDataError(f"{path.absolute()} does not exist", expected=expected)
-                path, split = download(name, split, scratch / "hub.parquet", report), ""
-            if path.is_file() and format_of(path) in ARCHIVES:
-                path = self._extractor.extract(path)
-            self._is_folder = path.is_dir()
-            self._root = (path if self._is_folder else path.parent).resolve()
-            paths = self._select(list(self._walk(Path())) if self._is_folder else [Path(path.name)], split)
-            self._report_files(paths)
+
+class Source:
+    """The untyped records of a file or folder, which can be iterated repeatedly. Paths are relative to its root."""
+
+    def __init__(self, name: str, path: Path, context: SourceContext, extractor: Extractor) -> None:
+        self.name = name
+        self.context = context
+        self._extractor = extractor
+        self._path = path
+        self._is_folder = path.is_dir()
+        self._root = (path if self._is_folder else path.parent).resolve()
+        self._unlisted: set[Path] = set()  # the images beside a table to which no row has referred so far
+
+    def find_files(self, split: str, options: ReadOptions) -> None:
+        """Choose the files to read, and the columns that may refer to images."""
+        found = list(self._walk(Path())) if self._is_folder else [Path(self._path.name)]
+        paths = self._select_split(self._select_kind(found), split)
+        self._report_files(paths)
+        self._labels = {} if self._kind == "table" else _folder_labels(paths, self.context.report)
+        self._files = {path: self._open(path) for path in paths}
+
         names = Counter(each.name for each in self._unlisted)
         self._by_name = {each.name: self._root / each for each in self._unlisted if names[each.name] == 1}
-        if self._unlisted:
-            self._path_columns |= set(_NAME_COLUMNS) - {*options.drop, options.text, options.label}
-        self._labels = {} if self._kind == "table" else _folder_labels(paths, report)
-        self._files = {each: self._open(each) for each in paths}
+        usual = _PATH_COLUMNS + _NAME_COLUMNS if self._unlisted else _PATH_COLUMNS
+        self._path_columns = {*usual, options.image} - {*options.drop, options.text, options.label}
 
     def __iter__(self) -> Records:
         labeled_texts = len(set(self._labels.values()) - {None}) > 1
@@ -81,7 +94,8 @@ class Source:
         if self._is_folder and self._kind == "table":
             self.context.report(f"reading {len(paths):,} table(s): {abbreviate(list(map(str, paths)))}")
         targets = ((self._root / path).resolve() for path in (*paths, *self._unlisted))
-        if outside := [str(each) for each in targets if not each.is_relative_to(self._root)]:
+        outside = [str(each) for each in targets if not each.is_relative_to(self._root)]
+        if outside:
             self.context.report(
                 f"reading {len(outside):,} linked file(s) from outside the folder: {abbreviate(outside)}"
             )
@@ -97,8 +111,8 @@ class Source:
             else:
                 yield from self._walk(folder / entry.name)
 
-    def _select(self, paths: list[Path], split: str) -> list[Path]:
-        """Keep the files of the prevailing kind, or the tables that describe them, in the requested split."""
+    def _select_kind(self, paths: list[Path]) -> list[Path]:
+        """Keep the files of the prevailing kind, or the tables that describe them."""
         groups: dict[str, list[Path]] = {"table": [], "image": [], "text": []}
         photos = {name for path in paths if format_of(path) in _IMAGES for name in (path.name, path.stem)}
         for path in paths:
@@ -108,16 +122,18 @@ class Source:
         self._kind = max(groups, key=lambda kind: len(groups[kind]))
         metadata = [path for path in groups["table"] if _METADATA.match(path.name)]
         if metadata and groups["image"]:
-            self._kind, groups["table"] = "table", metadata
+            self._kind = "table"
+            groups["table"] = metadata
         if not groups["table"] and not groups["image"]:
-            unsupported.check_files(path.name for path in paths)
-        if not (chosen := groups[self._kind]):
+            column_roles.refuse_recordings([path.name for path in paths])
+        chosen = groups[self._kind]
+        if not chosen:
             raise InvalidDataError(
                 f"{self.name} has no data in a supported format", expected=f"{', '.join(TABLES)}, .txt or images"
             )
         self._unlisted = set(groups["image"] if self._kind == "table" else ())
         self._leave_out(set(paths) - set(chosen) - self._unlisted, f"not {self._kind} data")
-        return self._select_split(chosen, split)
+        return chosen
 
     def _select_split(self, paths: list[Path], split: str) -> list[Path]:
         by_name = self._kind == "table" or (self._kind == "text" and len(paths) <= 3)
@@ -156,7 +172,8 @@ class Source:
                 f"{where}: there is no image {value!r} in the data's folder", remedy="fix the path or --drop the column"
             )
         self._unlisted.discard(path.relative_to(self._root))
-        data, target = _read_bytes(path), path.resolve()
+        data = _read_bytes(path)
+        target = path.resolve()
         if not target.is_relative_to(self._root):
             self.context.report(f"reading linked images from outside the folder, in {target.parent}")
             try:
@@ -166,7 +183,8 @@ class Source:
         return data
 
     def _leave_out(self, paths: Iterable[Path], reason: str) -> None:
-        if names := sorted(map(str, paths)):
+        names = sorted(map(str, paths))
+        if names:
             self.context.report(f"left out {len(names):,} file(s) ({reason}): {abbreviate(names, 5)}")
 
 
@@ -192,64 +210,10 @@ def _folder_labels(paths: list[Path], report: Report) -> dict[Path, str | None]:
     if all(map(_split_folder, folders)):
         for folder, parts in folders.items():
             parts.remove(_split_folder(folder))
-    if not (deepest := max(map(len, folders.values()))):
+    deepest = max(map(len, folders.values()))
+    if not deepest:
         return {}
     level = min(len(os.path.commonprefix(list(folders.values()))), deepest - 1)  # noqa: RUF071  lists of parts
     if level < deepest - 1:
         report("files in nested folders are labeled with their top folder")
     return {path: next(iter(folders[path.parent][level:]), None) for path in paths}
-
-
-def download(name: str, split: str, target: Path, report: Report) -> Path:
-    """Stream a split of the hub dataset `OWNER/NAME[:CONFIG]` to the Parquet file `target`, and return `target`."""
-    import datasets
-    from datasets.table import embed_table_storage
-
-    repository, _, config = name.partition(":")
-    try:
-        builder = datasets.load_dataset_builder(repository, config or None)
-        for files in (builder.config.data_files or {}).values():
-            _require_hosted(files, repository)
-        if builder.name == "csv" and builder.info.features is None:
-            # By default, pandas would turn "NA" into a missing value and "007" into 7.
-            builder.config.converters = dict.fromkeys(range(MAX_COLUMNS), str)
-            builder.config.na_filter = False
-        splits = builder.as_streaming_dataset()
-        wanted = list(splits) if split == "all" or (not split and len(splits) == 1) else [split or "train"]
-        if wanted[0] not in splits:
-            raise ValueError(f"no split {wanted[0]!r}; pass --split {' or '.join(splits)}")
-        report(f"downloading {name}, split {', '.join(wanted)} (available: {', '.join(splits)})")
-        stream = datasets.concatenate_datasets([splits[each] for each in wanted])
-        with pq.ParquetWriter(target, stream.features.arrow_schema, compression="none") as writer:
-            for batch in stream.with_format("arrow").iter(256):
-                table = datasets.table.table_cast(batch, writer.schema)
-                for column in table.columns:
-                    _require_hosted(_linked_files(column.combine_chunks()), repository)
-                writer.write_table(embed_table_storage(table))
-    except Exception as error:  # `datasets` passes on the errors of its HTTP client, file systems and parsers
-        raise InvalidDataError(
-            f"{name} is not a local path, and loading it from the hub failed ({' '.join(str(error).split())})",
-            expected="a path, OWNER/NAME or OWNER/NAME:CONFIG",
-        ) from error
-    return target
-
-
-def _linked_files(array: Any) -> Iterator[str]:
-    """Yield the paths of images and other media, at any depth, whose bytes are not in the Arrow array."""
-    if isinstance(array, pa.StructArray):
-        fields = dict(zip(array.type.names, array.flatten(), strict=True))
-        if {"bytes", "path"} <= fields.keys():
-            yield from fields["path"].filter(fields["bytes"].is_null()).drop_null().to_pylist()
-        for field in fields.values():
-            yield from _linked_files(field)
-    elif isinstance(array, pa.ListArray | pa.LargeListArray | pa.FixedSizeListArray):
-        yield from _linked_files(array.values)
-
-
-def _require_hosted(paths: Iterable[str], repository: str) -> None:
-    """`datasets` opens any path or URL that a repository names, and the contents would be published."""
-    for path in paths:
-        file = re.sub(r"^((zip|tar|gzip)://[^:]*::)*", "", path)
-        inside = Path(repository).is_dir() and Path(file).resolve().is_relative_to(Path(repository).resolve())
-        if "::" in file or not (inside or file.startswith("hf://datasets/")):
-            raise ValueError(f"it refers to {path!r}, which is outside the hub")

@@ -11,18 +11,18 @@ from itertools import chain
 from pathlib import Path
 from typing import Any
 
-from hydra_node.datasets.columns import MAX_COLUMNS, Column, Kind, Role, Row
+from hydra_node.datasets.columns import MAX_COLUMNS, Column, Kind, Role, Row, abbreviate
 from hydra_node.datasets.errors import InvalidDataError
 from hydra_node.datasets.readers import ReadOptions, Report, column_roles, labels, values
 from hydra_node.datasets.readers.formats import MAX_CLASSES, Records
-from hydra_node.datasets.readers.profile import Profile
-from hydra_node.datasets.readers.sources import Source
+from hydra_node.datasets.readers.profile import Form, Profile
+from hydra_node.datasets.readers.sources import Source, open_source
 
 MAX_IMAGE_SIDE = 128
 """Limit on the default size of images for campaigns and built-in models. Datasets keep the original files."""
 _PROGRESS_SECONDS = 10
 _SHOWN = 30
-_NOTES = {
+_NOTES: dict[Form, str] = {
     "pages": "have several pages or frames, of which only the first is used",
     "message fields": "have message fields besides role and content, which are left out",
 }
@@ -42,23 +42,43 @@ def open_table(source: str | Path, options: ReadOptions, report: Report) -> Iter
     """
     with tempfile.TemporaryDirectory(prefix="hydra-data-") as scratch:
         # Both passes make the same observations. The cache reports each only once.
-        yield Table(Source(str(source), options, Path(scratch).resolve(), cache(report)), options)
+        table = Table(open_source(str(source), options, Path(scratch).resolve(), cache(report)), options)
+        table.scan()
+        yield table
 
 
 class Table:
     """A scanned source with `count` rows and a profile of each column."""
 
     def __init__(self, source: Source, options: ReadOptions) -> None:
-        self.name, self.options, self.report = source.name, options, source.context.report
+        self.name = source.name
+        self.options = options
+        self.report = source.context.report
         self._source = source
         self.profiles: dict[str, Profile] = {}
         self._label_lists: dict[str, labels.LabelLists] = {}
         self.count = 0
-        self._scan()
+
+    def scan(self) -> None:
+        """Make the first pass, which counts the rows and profiles the columns."""
+        label_names = {self.options.label.lower(), *chain(*column_roles.LABELS, *column_roles.POSSIBLE_LABELS)}
+        for where, record in self._records("scanned"):
+            for name, value in record.items():
+                if name not in self.profiles:
+                    if len(self.profiles) == MAX_COLUMNS:
+                        raise InvalidDataError(f"{where}: more than {MAX_COLUMNS:,} columns", remedy="use .npz")
+                    if name.encode(errors="replace").decode() != name:
+                        raise _invalid(where, name, "the name is not valid Unicode")
+                    self.profiles[name] = Profile(MAX_CLASSES) if name.lower() in label_names else Profile()
+                try:
+                    if name not in self.options.drop:
+                        self.profiles[name].add(value, where)
+                except (ValueError, TypeError) as error:
+                    raise _invalid(where, name, error) from error
         if not self.count:
             raise InvalidDataError(f"{self.name} has no rows")
-        column_roles.require_columns(options.drop, self.profiles)
-        self.profiles = {name: each for name, each in self.profiles.items() if name not in options.drop}
+        column_roles.require_columns(self.options.drop, self.profiles)
+        self.profiles = {name: each for name, each in self.profiles.items() if name not in self.options.drop}
         numbers = [each for each in self.profiles.values() if each.kind == "number"]
         self.gap_spellings = {""}.union(*(each.placeholders for each in numbers))
         self._has_decimal_commas = any("comma" in each.first for each in numbers)
@@ -83,7 +103,8 @@ class Table:
         hidden = {column.name for column in plain[_SHOWN:]}
         for name, column in columns.items():
             self.report(f"  and {len(hidden):,} more number columns" if name in hidden else self._describe(column))
-            if located := self.profiles[name].counts["location"]:
+            located = self.profiles[name].counts["location"]
+            if located:
                 self.report(f"WARNING: {located:,} photo(s) contain GPS coordinates, which datasets and jobs publish")
         return columns
 
@@ -91,35 +112,42 @@ class Table:
         """Yield the location and values of each row, given the target column for each source column to read."""
         for name, column in columns.items():
             self._check(name, column)
-        converters = [(name, column.name, values.converter(column)) for name, column in columns.items()]
-        # Exporters write an empty text as null.
-        nulls = {name: "" for name, column in columns.items() if column.kind == "text" and column.role != "unused"}
+        converters = {name: values.converter(column) for name, column in columns.items()}
         aligned = [column.name for column in columns.values() if column.kind in ("words", "tags")]
         skipped = 0
         for where, record in self._records("converted"):
             row = {}
-            for name, target, convert in converters:
-                try:
-                    cell = nulls.get(name) if record.get(name, "") is None else record.get(name)
-                    if name in self._label_lists and cell is not None:
-                        is_skipped = self.options.skip_unlabeled and not values.to_text(cell).strip()
-                        cell = None if is_skipped else self._label_lists[name].read(cell)
-                    row[target] = convert(cell)
-                except values.MissingLabelError as error:
-                    if not self.options.skip_unlabeled:
-                        raise _invalid(where, name, error, "label it, or import with --skip-unlabeled") from error
-                    skipped += 1
-                    break
-                except (ValueError, TypeError) as error:
-                    raise _invalid(where, name, error) from error
+            try:
+                for name, column in columns.items():
+                    row[column.name] = converters[name](self._cell(record, name, column))
+            except values.MissingLabelError as error:
+                if not self.options.skip_unlabeled:
+                    remedy = "label it, or import with --skip-unlabeled; rename a class that is called NaN or NULL"
+                    raise _invalid(where, name, error, remedy) from error
+                skipped += 1
+            except (ValueError, TypeError) as error:
+                raise _invalid(where, name, error) from error
             else:
                 _require_equal_lengths(where, row, aligned)
                 yield where, row
         if skipped:
             self.report(f"left out {skipped:,} row(s) without a label")
 
+    def _cell(self, record: dict[str, Any], name: str, column: Column) -> Any:
+        cell = record.get(name)
+        if cell is None and name in record and column.kind == "text" and column.role != "unused":
+            return ""  # exporters write an empty text as null
+        lists = self._label_lists.get(name)
+        if lists is None:
+            return cell
+        if lists.is_missing(cell) or (self.options.skip_unlabeled and not values.to_text(cell).strip()):
+            return None
+        return lists.read(cell)
+
     def _records(self, action: str) -> Records:
-        reported, count = time.monotonic(), 0
+        """Make one pass over the source, reporting its progress."""
+        reported = time.monotonic()
+        count = 0
         for count, (where, record) in enumerate(self._source, 1):
             yield where, self._reshape(where, record)
             if time.monotonic() - reported > _PROGRESS_SECONDS:
@@ -146,11 +174,11 @@ class Table:
         empty = 0
         for where, record in self._records("scanned the labels of"):
             try:
-                if record.get(name) is not None:
-                    found.add(record[name])
+                found.add(record.get(name))
             except ValueError as error:
                 raise _invalid(where, name, error) from error
-            empty += record.get(name) == ""
+            if record.get(name) == "":
+                empty += 1
         try:
             found.check()
         except ValueError as error:
@@ -163,45 +191,39 @@ class Table:
             return self._categories(name, "label")
         return tuple(sorted(found.names(), key=_natural_order))
 
-    def _scan(self) -> None:
-        label_names = {self.options.label.lower(), *chain(*column_roles.LABELS, *column_roles.POSSIBLE_LABELS)}
-        for where, record in self._records("scanned"):
-            for name, value in record.items():
-                if name not in self.profiles:
-                    if len(self.profiles) == MAX_COLUMNS:
-                        raise InvalidDataError(f"{where}: more than {MAX_COLUMNS:,} columns", remedy="use .npz")
-                    if name.encode(errors="replace").decode() != name:
-                        raise _invalid(where, name, "the name is not valid Unicode")
-                    self.profiles[name] = Profile(MAX_CLASSES) if name.lower() in label_names else Profile()
-                try:
-                    if name not in self.options.drop:
-                        self.profiles[name].add(value, where)
-                except (ValueError, TypeError) as error:
-                    raise _invalid(where, name, error) from error
-
     def _check(self, name: str, column: Column) -> None:
         """Reject problems that only the entire column reveals."""
-        corrupt, first = self.profiles[name].corrupt, self.profiles[name].first
+        corrupt = self.profiles[name].corrupt
+        first = self.profiles[name].first
         if corrupt and column.kind == "image":
             raise InvalidDataError(
                 f"{len(corrupt):,} unreadable image(s) in column {name!r}: {'; '.join(corrupt[:_SHOWN])}",
                 remedy="remove or replace them",
             )
-        comma = first.get("comma") or first.get("comma or thousands")
-        decimal = ("comma" in first or self._source.context.decimal_comma) and "point" not in first
-        if column.kind == "number" and comma and not decimal:
-            raise _invalid(comma, name, "ambiguous comma: use one decimal separator and no thousands separators")
-        if column.kind == "number" and "point" in first and self._has_decimal_commas:
-            raise _invalid(first["point"], name, "ambiguous point: other columns have decimal commas")
-        counts, semicolons = self.profiles[name].counts, self._source.context.decimal_comma
-        if column.kind == "number" and semicolons and counts["point or thousands"] == counts["point"] > 0:
-            raise _invalid(first["point"], name, "ambiguous point: remove thousands separators, or use decimal commas")
+        if column.kind == "number":
+            self._check_separators(name)
         if column.kind in ("text", "category") and column.role != "unused":
             for form in sorted(first.keys() & {"nested", "array", "messages", "image"}):
                 raise _invalid(first[form], name, "got a list, object or file instead of a single value")
 
+    def _check_separators(self, name: str) -> None:
+        """Refuse numbers such as 1,200 and 1.200 unless the file shows which character is the decimal separator."""
+        first = self.profiles[name].first
+        counts = self.profiles[name].counts
+        has_semicolons = self._source.context.decimal_comma
+        comma = first.get("comma") or first.get("comma or thousands")
+        point = first.get("point")
+        if comma and (point or not (has_semicolons or counts["comma"])):
+            raise _invalid(comma, name, "ambiguous comma: use one decimal separator and no thousands separators")
+        if point and self._has_decimal_commas:
+            raise _invalid(point, name, "ambiguous point: other columns have decimal commas")
+        if point and has_semicolons and counts["point or thousands"] == counts["point"]:
+            raise _invalid(point, name, "ambiguous point: remove thousands separators, or use decimal commas")
+
     def _column(self, name: str, kind: Kind, role: Role) -> Column:
-        profile, scale, column = self.profiles[name], self.options.scale, partial(Column, name, kind, role)
+        profile = self.profiles[name]
+        scale = self.options.scale
+        column = partial(Column, name, kind, role)
         if kind in ("categories", "tags"):
             return column(names=self._scan_label_lists(name, kind))
         if kind == "category":
@@ -211,7 +233,10 @@ class Table:
             count = profile.counts["number"]
             if not count:
                 raise _invalid(self.name, name, "it has no numbers", "name another column with --label")
-            mean, scale = (profile.mean, math.sqrt(profile.squares / count) or 1.0) if scale is None else (0.0, scale)
+            mean = 0.0
+            if scale is None:
+                mean = profile.mean
+                scale = math.sqrt(profile.squares / count) or 1.0
             return column(mean=mean, scale=scale, missing=count < self.count)
         if kind == "array":
             dtype = "uint8" if 0 <= profile.low <= profile.high <= 255 and not profile.counts["fraction"] else "float32"
@@ -226,7 +251,8 @@ class Table:
         profile = self.profiles[name]
         if role == "label" and self.options.classes:
             return tuple(map(str, range(self.options.classes)))
-        if declared := self._source.context.names.get(name):
+        declared = self._source.context.names.get(name)
+        if declared:
             return tuple(dict.fromkeys(values.parse(each)[0] for each in declared))
         if profile.kind == "number" and "point" in profile.first and "fraction" in profile.first:
             reason = "classes must be names or whole numbers"
@@ -235,6 +261,8 @@ class Table:
             raise _invalid(self.name, name, "the values are too many or too long to be classes; see --label")
         # "NA" or "None" is a real category unless the source also uses it for missing numbers.
         names = profile.names | (profile.placeholders - self.gap_spellings)
+        if role == "label":
+            names -= values.NULLS
         return tuple(sorted(names, key=_natural_order))
 
     def _describe(self, column: Column) -> str:
@@ -245,23 +273,30 @@ class Table:
         facts = [column.role, column.describe()]
         if column.kind in ("number", "array"):
             facts.append(f"from {profile.low:g} to {profile.high:g}")
-        gaps = self.count - counts["number"] - counts["word"]
+        gaps = self.count - profile.scalars
         if column.missing and gaps:
             spellings = ", ".join(map(repr, sorted(profile.placeholders & self.gap_spellings))) or "absent"
             facts.append(f"{gaps:,} missing ({spellings})")
-        if column.kind == "category" and counts["number"] >= counts["word"] > 0:
-            facts.append(f"mixes numbers and words ({profile.first['word']})")
-        if (column.kind, column.role) == ("category", "label") and labels.find_separator(set(column.names)):
-            facts.append("each value is one class, not a list (see --label-kind)")
-        if len({name.casefold() for name in column.names}) < len(column.names):
-            facts.append("WARNING: names that differ only in case are separate categories")
+        facts += _doubts_about_names(column, profile)
         if column.kind == "text":
-            empty = self.count - counts["number"] - counts["word"] - counts["placeholder"]
+            empty = self.count - profile.scalars - counts["placeholder"]
             facts.append(f"up to {profile.longest:,} bytes" + (f", {empty:,} empty" if empty else ""))
         if column.kind == "image":
             facts.append(f"{len(profile.sizes):,} size(s), resized to {list(column.shape)} for built-in models")
         facts += [f"{counts[form]:,} row(s) {note}" for form, note in _NOTES.items() if counts[form]]
         return f"  {column.name!r}: {', '.join(facts)}"
+
+
+def _doubts_about_names(column: Column, profile: Profile) -> Iterator[str]:
+    if column.kind == "category" and profile.counts["number"] >= profile.counts["word"] > 0:
+        yield f"mixes numbers and words ({profile.first['word']})"
+    if column.kind == "category" and column.role == "label" and labels.find_separator(set(column.names)):
+        yield "each value is one class, not a list (see --label-kind)"
+    if len({name.casefold() for name in column.names}) < len(column.names):
+        yield "WARNING: names that differ only in case are separate categories"
+    placeholders = sorted(values.MISSING.intersection(column.names))
+    if placeholders and column.role == "label":
+        yield f"WARNING: read as classes, not as missing labels: {abbreviate(placeholders)}"
 
 
 def _require_equal_lengths(where: str, row: Row, names: list[str]) -> None:

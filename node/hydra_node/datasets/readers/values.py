@@ -1,10 +1,12 @@
-"""Conversion of the values in records to the values of typed columns."""
+"""Convert the untyped cells of records to the values of typed columns."""
 
+import ast
 import json
 import math
 import re
 import unicodedata
 from collections.abc import Callable
+from contextlib import suppress
 from functools import lru_cache, partial
 from typing import Any
 
@@ -12,14 +14,17 @@ import numpy as np
 from numpy.typing import NDArray
 
 from hydra_node.datasets.columns import Column, abbreviate
-from hydra_node.datasets.readers import lists
 
-MISSING = frozenset({"", "NA", "N/A", "n/a", "#N/A", "<NA>", "NaN", "nan", "NULL", "null", "None", "\\N", "?"})
-"""Spellings of a missing number. Elsewhere they can be real values."""
+NULLS = frozenset({"NaN", "nan", "NAN", "NULL", "Null", "null", "<NA>", "#N/A", "\\N"})
+"""What programs write for a missing value. It is a class only if the source declares it as one."""
+MISSING = NULLS | {"", "NA", "N/A", "n/a", "None", "?"}
+"""Spellings of a missing number. Among names, "None" can be an answer and "NA" a country."""
 MAX_NAME = 200
 _NUMBER = re.compile(r"[-+]?((\d+\.?\d*|\.\d+|(\d+|\d{1,3}(\.\d{3})+),\d+)(e[-+]?\d+)?|inf|infinity)", re.A | re.I)
 _MAX_FLOAT32 = float(np.finfo(np.float32).max)
 _SPEAKERS = {"human": "user"} | dict.fromkeys(("gpt", "chatgpt", "bing", "bard", "model", "bot", "ai"), "assistant")
+_ITEM = re.compile(r"""'(?:[^'\\]|\\.)*+'|"(?:[^"\\]|\\.)*+"|-?\d++(?:\.\d*+)?+|true|false|True|False""")
+_WRITTEN_LIST = re.compile(rf"\s*+\[\s*+(?:(?:{_ITEM.pattern})[,\s]*+)*+\]\s*+")
 
 
 class MissingLabelError(ValueError):
@@ -42,7 +47,8 @@ def parse(text: str) -> tuple[str, float | None]:
     name = unicodedata.normalize("NFC", text.strip())
     if not _NUMBER.fullmatch(name):
         return name, None
-    return name.removesuffix(".0") or "0", float(name.replace(".", "").replace(",", ".") if "," in name else name)
+    digits = name.replace(".", "").replace(",", ".") if "," in name else name
+    return name.removesuffix(".0") or "0", float(digits)
 
 
 def converter(column: Column) -> Callable[[Any], Any]:
@@ -69,7 +75,9 @@ def converter(column: Column) -> Callable[[Any], Any]:
             raise MissingLabelError("the row has no label")
         if result is None and not optional:
             raise ValueError(f"the row has no {column.kind if column.role == 'input' else column.role}")
-        return "" if result is None and (column.role, column.kind) == ("prompt", "text") else result
+        if result is None and column.role == "prompt" and column.kind == "text":
+            return ""
+        return result
 
     return checked
 
@@ -109,7 +117,7 @@ def _to_indices(indices: dict[str, int], names: list[str]) -> list[int]:
 
 
 def _to_words(value: Any) -> list[str]:
-    words = lists.split(value)
+    words = split(value)
     if not all(isinstance(word, str) for word in words):
         raise TypeError("the words must be strings, not token IDs")
     "".join(words).encode()  # rejects unpaired surrogates
@@ -122,8 +130,10 @@ def _to_array(column: Column, value: Any) -> NDArray[Any]:
         raise ValueError(f"got shape {list(array.shape)} of {array.dtype}, not numbers of shape {list(column.shape)}")
     with np.errstate(invalid="ignore", over="ignore"):
         stored = array.astype(column.dtype)
-    if not (stored == array if column.dtype == "uint8" else np.isfinite(stored)).all():
-        raise ValueError(f"values are not {'integers in 0..255' if column.dtype == 'uint8' else 'finite'}")
+    if column.dtype == "uint8" and (stored != array).any():
+        raise ValueError("values are not integers in 0..255")
+    if not np.isfinite(stored).all():
+        raise ValueError("values are not finite")
     return stored.reshape(column.shape)
 
 
@@ -131,21 +141,65 @@ def _to_messages(value: Any) -> list[dict[str, str]]:
     turns = json.loads(value) if isinstance(value, str) else value
     if not (isinstance(turns, list) and turns and all(isinstance(turn, dict) for turn in turns)):
         raise ValueError('not a conversation such as [{"role": "user", "content": "Hi"}]')
-    messages = []
-    for number, turn in enumerate(turns, 1):
-        role, content = turn.get("role", turn.get("from")), turn.get("content", turn.get("value"))
-        if isinstance(content, list) and all(
-            isinstance(part, dict) and part.get("text") is not None for part in content
-        ):
-            content = "".join(part["text"] for part in content)
-        if (
-            not (isinstance(role, str) and isinstance(content, str))
-            or turn.get("tool_calls")
-            or turn.get("function_call")
-        ):
-            raise ValueError(f"message {number} must have a role and text content, and no tool calls")
-        if turn.get("weight") == 0 and _SPEAKERS.get(role, role) == "assistant":
-            raise ValueError(f"message {number} has weight 0, but every assistant message is trained on")
-        (role + content).encode()  # rejects unpaired surrogates
-        messages.append({"role": _SPEAKERS.get(role.lower(), role.lower()), "content": content})
-    return messages
+    return [_to_message(number, turn) for number, turn in enumerate(turns, 1)]
+
+
+def _to_message(number: int, turn: dict[str, Any]) -> dict[str, str]:
+    """Convert a message in the format of OpenAI or of ShareGPT."""
+    speaker = turn.get("role", turn.get("from"))
+    content = turn.get("content", turn.get("value"))
+    if isinstance(content, list) and all(isinstance(part, dict) and part.get("text") is not None for part in content):
+        content = "".join(part["text"] for part in content)
+    calls_tools = turn.get("tool_calls") or turn.get("function_call")
+    if calls_tools or not (isinstance(speaker, str) and isinstance(content, str)):
+        raise ValueError(f"message {number} must have a role and text content, and no tool calls")
+    role = _SPEAKERS.get(speaker.lower(), speaker.lower())
+    if role == "assistant" and turn.get("weight") == 0:
+        raise ValueError(f"message {number} has weight 0, but every assistant message is trained on")
+    (role + content).encode()  # rejects unpaired surrogates
+    return {"role": role, "content": content}
+
+
+def is_list(value: Any) -> bool:
+    """Return whether a value is a list, or a flat list as JSON, Python or NumPy writes it into a CSV file."""
+    if isinstance(value, str):
+        return _WRITTEN_LIST.fullmatch(value) is not None
+    return isinstance(value, list | np.ndarray)
+
+
+def split(value: Any, separator: str | None = None) -> list[Any]:
+    """Return the items of a cell.
+
+    Args:
+        value: A list, a text or a single item.
+        separator: What divides a text that is not a written list. None stands for whitespace, and "" for nothing.
+
+    Raises:
+        ValueError: An item is neither a string nor a number.
+    """
+    if isinstance(value, str):
+        return _split_text(value, separator)
+    if isinstance(value, np.ndarray):
+        value = value.tolist()
+    items = value if isinstance(value, list) else [value]
+    for item in items:
+        if not isinstance(item, str | int | float):
+            raise ValueError(f"{str(item)[:60]} is neither a string nor a number")
+    return items
+
+
+def _split_text(text: str, separator: str | None) -> list[Any]:
+    if is_list(text):
+        # Item by item, because NumPy writes no commas, and Python would join adjacent strings.
+        return [_read_item(item) for item in _ITEM.findall(text)]
+    parts = [text] if separator == "" else text.split(separator)
+    return [part for part in parts if part.strip()]
+
+
+def _read_item(literal: str) -> Any:
+    with suppress(ValueError):  # not JSON
+        return json.loads(literal)
+    try:
+        return ast.literal_eval(literal)
+    except SyntaxError as error:
+        raise ValueError(f"{literal[:60]!r} is not a valid list item") from error
