@@ -13,13 +13,12 @@ from hydra_node.compute.engine.program import Program, load_program
 from hydra_node.compute.exact.seeding import seeded
 from hydra_node.compute.spec import UNKNOWN_DIGEST, make
 from hydra_node.roles.sponsor import base_model, networks
-from hydra_node.roles.sponsor.losses import IGNORE_INDEX
+from hydra_node.roles.sponsor.draft import IGNORE_INDEX, classification_loss
 from hydra_node.roles.sponsor.packaging import Loss, package
 from hydra_node.roles.sponsor.recipe import Network, Task, TransformersRecipe
-from hydra_node.roles.sponsor.tasks.causal_lm import language_modeling_loss
-from hydra_node.roles.sponsor.tasks.image_classification import ImageClassificationLoss
+from hydra_node.roles.sponsor.tasks.generation import LanguageModeling
+from hydra_node.roles.sponsor.tasks.labeling import TextClassification
 from hydra_node.roles.sponsor.tasks.text import PADDING
-from hydra_node.roles.sponsor.tasks.text_classification import text_classification_loss
 
 CLASSES = 10
 _LABEL = Feed(name="label", dtype="int32", minimum=0, maximum=CLASSES - 1)
@@ -60,15 +59,18 @@ def pretrained_program(folder: Path, pretrained: Pretrained) -> Program:
 
     if recipe.task is Task.IMAGE_CLASSIFICATION:
         pixels = Feed(name="input", dtype="float32", shape=(3, length, length))
-        loss = ImageClassificationLoss(mean=(0.0, 0.0, 0.0), std=(1.0, 1.0, 1.0))
-        return _program(folder, module, loss, [pixels, _LABEL], micro_batch=micro_batch, buckets=(0,))
+        return _program(folder, module, _image_loss, [pixels, _LABEL], micro_batch=micro_batch, buckets=(0,))
     tokens = Feed(name="input", dtype="int32", minimum=0, maximum=model.config.vocab_size - 1, padding=PADDING)
     buckets = (length // 2, length)
     if recipe.task is Task.CAUSAL_LM:
         feeds = [tokens, tokens.model_copy(update={"name": "label", "padding": IGNORE_INDEX})]
-        return _program(folder, module, language_modeling_loss, feeds, micro_batch=micro_batch, buckets=buckets)
+        return _program(folder, module, LanguageModeling.loss, feeds, micro_batch=micro_batch, buckets=buckets)
     feeds = [tokens, _LABEL]
-    return _program(folder, module, text_classification_loss, feeds, micro_batch=micro_batch, buckets=buckets)
+    return _program(folder, module, TextClassification.loss, feeds, micro_batch=micro_batch, buckets=buckets)
+
+
+def _image_loss(model, batch):
+    return classification_loss(model(pixel_values=batch["input"]).logits, batch["label"])
 
 
 def random_samples(program: Program, count: int, random: np.random.Generator, *, shortest: int = 2) -> Samples:

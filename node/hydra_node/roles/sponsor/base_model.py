@@ -1,4 +1,4 @@
-"""Download of a transformers model, and its initial weights for a task."""
+"""Download a transformers model, give it a head for a task, and choose which of its weights a job trains."""
 
 from collections.abc import Sequence
 from pathlib import Path
@@ -36,7 +36,8 @@ def locate(source: str, note: Note, *, allow_untrained: bool = False) -> tuple[P
     Raises:
         UnsupportedModelError: The model does not exist or has no safetensors weights.
     """
-    if (folder := Path(source).expanduser()).exists():
+    folder = Path(source).expanduser()
+    if folder.exists():
         _refuse_outside_links(folder.resolve())
         origin = {"model": folder.resolve().name}
         if allow_untrained and is_untrained(folder):
@@ -60,7 +61,8 @@ def locate(source: str, note: Note, *, allow_untrained: bool = False) -> tuple[P
             expected="a folder with config.json and model.safetensors (pickled weights can run code)",
             remedy="load it with from_pretrained() if you trust it, and pass the output of save_pretrained()",
         )
-    if (card := folder / "README.md").is_file():
+    card = folder / "README.md"
+    if card.is_file():
         with library_errors(f"read the license in {card}"):
             origin["model_license"] = str((huggingface_hub.metadata_load(card) or {}).get("license", ""))
     return folder, origin
@@ -115,7 +117,7 @@ def architecture(task: Task, config: Any) -> Any:
 def has_head(folder: Path, task: Task, labels: Sequence[str]) -> bool:
     """Return whether a saved model already has an output for each of `labels`, with the meaning that `task` needs."""
     config = read_config(folder)
-    if task is Task.REGRESSION and config.num_labels != 1:
+    if task.traits.label_kind == "number" and config.num_labels != 1:
         return False
     return config.problem_type in (None, task.traits.problem_type) and set(labels) <= set(config.id2label.values())
 
@@ -169,14 +171,14 @@ def load(folder: Path, task: Task, labels: Sequence[str], seed: int, note: Note)
 
 def _check_direction(config: Any, task: Task) -> None:
     remedy = "choose another --model; to classify, name the column with --label"
-    if config.is_encoder_decoder and task is not Task.SEQ2SEQ:
+    if config.is_encoder_decoder and task.traits.head != "SEQ_TO_SEQ_CAUSAL_LM":
         raise UnsupportedModelError(
             f"{config.model_type} is an encoder-decoder model",
             expected=f"a decoder-only or encoder-only model for the task {task}",
             remedy="choose another --model, or have it write the answer as text: name --prompt and --completion",
         )
     is_encoder = type(config) in transformers.MODEL_FOR_MASKED_LM_MAPPING and not getattr(config, "is_decoder", False)
-    if is_encoder and task is Task.CAUSAL_LM:
+    if is_encoder and task.traits.head == "CAUSAL_LM":
         raise UnsupportedModelError(
             f"{config.model_type} is an encoder model", expected="a model that generates text", remedy=remedy
         )

@@ -1,9 +1,7 @@
 """The draft of a job that trains the sponsor's own module, with its own loss, on arrays or a torch dataset."""
 
 import copy
-from collections import Counter
 from collections.abc import Iterator, Mapping
-from dataclasses import dataclass
 from typing import Any
 
 import numpy as np
@@ -12,10 +10,9 @@ from numpy.typing import NDArray
 from torch import Tensor, nn
 
 from hydra_node.compute.data.feeds import MAX_INT32, MIN_INT32, Feed
-from hydra_node.datasets import sharded
-from hydra_node.datasets.columns import Column, Row
+from hydra_node.datasets.columns import Row
 from hydra_node.ipfs.kubo.client import IpfsClient
-from hydra_node.roles.sponsor.draft import Draft, count_trainable
+from hydra_node.roles.sponsor.draft import Draft, count_trainable, store_samples
 from hydra_node.roles.sponsor.options import (
     FROM_SCRATCH,
     InvalidRequestError,
@@ -30,52 +27,6 @@ Data = Mapping[str, Any] | torch.utils.data.Dataset[Any]
 """Arrays of equal length by name, or a map-style dataset whose items are mappings or tuples of arrays."""
 
 Sample = dict[str, NDArray[Any]]
-
-
-@dataclass(frozen=True)
-class _Layout:
-    """How the stored columns become the batch that the sponsor's loss expects."""
-
-    is_tuple: bool
-    booleans: frozenset[str]
-
-    def restore(self, batch: Mapping[str, Tensor]) -> Any:
-        tensors = dict(batch)
-        for name in self.booleans:
-            tensors[name] = tensors[name] != 0
-        if self.is_tuple:
-            return tuple(tensors[str(position)] for position in range(len(tensors)))
-        return tensors
-
-
-class _Survey:
-    """Checks samples as they are stored, and remembers their lengths and which of them hold the extreme integers."""
-
-    def __init__(self, feeds: list[Feed]) -> None:
-        self.feeds = feeds
-        self.lengths = Counter[int]()
-        self._extremes: dict[tuple[str, int], tuple[int, int]] = {}
-
-    def check(self, index: int, sample: Sample) -> Row:
-        """Return a sample as a row of the job's dataset. Raises InvalidRequestError."""
-        if sample.keys() != {feed.name for feed in self.feeds}:
-            raise InvalidRequestError(f"sample {index} has the fields {list(sample)}", expected="those of sample 0")
-        row = {feed.name: _convert(feed, sample[feed.name], index) for feed in self.feeds}
-        lengths = [len(row[feed.name]) for feed in self.feeds if feed.is_sequence]
-        if lengths:
-            self.lengths[max(lengths)] += 1
-        for name in (feed.name for feed in self.feeds if feed.dtype == "int32"):
-            self._remember((name, 1), int(row[name].max()), index)
-            self._remember((name, -1), -int(row[name].min()), index)
-        return row
-
-    def extreme_samples(self) -> list[int]:
-        """Return the indices of the first sample and of those with a field's largest or smallest integer."""
-        return sorted({0, *(index for _, index in self._extremes.values())})
-
-    def _remember(self, key: tuple[str, int], value: int, index: int) -> None:
-        if key not in self._extremes or value > self._extremes[key][0]:
-            self._extremes[key] = (value, index)
 
 
 def draft(
@@ -101,24 +52,16 @@ def draft(
     if unknown:
         raise InvalidRequestError(f"padding names the field {unknown[0]!r}", expected=f"one of {list(first)}")
     feeds = [_feed(name, value, padding.get(name)) for name, value in first.items()]
-    layout = _Layout(
-        is_tuple=not isinstance(data, Mapping) and not isinstance(data[0], Mapping),
-        booleans=frozenset(name for name, value in first.items() if value.dtype == np.bool_),
-    )
+    is_tuple = not isinstance(data, Mapping) and not isinstance(data[0], Mapping)
     module = copy.deepcopy(module).to("cpu", torch.float32)
-    survey = _Survey(feeds)
 
     def stored_loss(model: nn.Module, batch: Mapping[str, Tensor]) -> Tensor | Mapping[str, Tensor]:
-        return loss(model, layout.restore(batch))
+        """Give the batch the form of the sponsor's samples again: feeds have names, and no booleans."""
+        tensors = {name: batch[name] != 0 if value.dtype == np.bool_ else batch[name] for name, value in first.items()}
+        return loss(model, tuple(tensors.values()) if is_tuple else tensors)
 
-    def checked_rows() -> Iterator[Row]:
-        for index in range(count):
-            yield survey.check(index, _read_sample(data, index))
-        # A graph defines a result for an index that is out of range, so only torch itself can object to one.
-        for index in survey.extreme_samples():
-            _try_loss(module, stored_loss, survey, _read_sample(data, index), index)
-
-    dataset = sharded.write(ipfs, [_column(feed) for feed in feeds], checked_rows(), license_name=license_name)
+    samples = _checked_samples(module, stored_loss, feeds, (_read_sample(data, index) for index in range(count)))
+    dataset, lengths = store_samples(ipfs, feeds, samples, license_name)
     held_out = validation_size(options, FROM_SCRATCH, count)
     return Draft(
         module=module,
@@ -128,8 +71,30 @@ def draft(
         schedule=schedule(options, FROM_SCRATCH, count, held_out, max(1, count_trainable(module))),
         provenance={"description": type(module).__name__},
         recipe=ModuleRecipe(tuple(module.state_dict())),
-        lengths=survey.lengths,
+        lengths=lengths,
     )
+
+
+def _checked_samples(module: nn.Module, loss: Loss, feeds: list[Feed], samples: Iterator[Sample]) -> Iterator[Row]:
+    """Convert the samples, and then try the loss on the last one and on those with a field's extreme integers.
+
+    A graph defines a result for an index that is out of range, so only torch itself can object to one.
+    """
+    extremes: dict[tuple[str, str], tuple[int, int, Row]] = {}
+    longest = 0
+    for index, sample in enumerate(samples):
+        if sample.keys() != {feed.name for feed in feeds}:
+            raise InvalidRequestError(f"sample {index} has the fields {list(sample)}", expected="those of sample 0")
+        row = {feed.name: _convert(feed, sample[feed.name], index) for feed in feeds}
+        longest = max([longest, *(len(row[feed.name]) for feed in feeds if feed.is_sequence)])
+        for name in (feed.name for feed in feeds if feed.dtype == "int32"):
+            for side, size in (("high", int(row[name].max())), ("low", -int(row[name].min()))):
+                if (name, side) not in extremes or size > extremes[name, side][0]:
+                    extremes[name, side] = (size, index, row)
+        yield row
+    _try_loss(module, loss, _two_copies(feeds, row, longest), index)
+    for _, index, row in extremes.values():
+        _try_loss(module, loss, _two_copies(feeds, row, longest), index)
 
 
 def _count_samples(data: Any) -> int:
@@ -183,14 +148,8 @@ def _feed(name: str, value: NDArray[Any], padding: int | None) -> Feed:
     return Feed(name=name, dtype="int32", padding=int(padding))
 
 
-def _column(feed: Feed) -> Column:
-    if feed.is_sequence:
-        return Column(feed.name, "tokens")
-    return Column(feed.name, "array", shape=feed.shape or (1,), dtype=feed.dtype)
-
-
 def _convert(feed: Feed, value: NDArray[Any], index: int) -> NDArray[Any]:
-    """Return a value in the type and shape of its column, if that loses nothing but a float's precision."""
+    """Return a value in the type of its feed, if that loses nothing but a float's precision."""
     where = f"sample {index}, field {feed.name!r}"
     if feed.is_sequence and (value.ndim != 1 or not value.size):
         raise InvalidRequestError(f"{where} has the shape {list(value.shape)}", expected="a nonempty sequence")
@@ -205,19 +164,19 @@ def _convert(feed: Feed, value: NDArray[Any], index: int) -> NDArray[Any]:
             raise InvalidRequestError(f"{where} is NaN, infinite or not a number", remedy="correct or remove it")
     elif value.dtype.kind not in "biu" or not MIN_INT32 <= int(value.min()) <= int(value.max()) <= MAX_INT32:
         raise InvalidRequestError(f"{where} does not hold 32-bit integers, unlike sample 0")
-    return np.atleast_1d(value.astype(feed.dtype))
+    return value.astype(feed.dtype)
 
 
-def _try_loss(module: nn.Module, loss: Loss, survey: _Survey, sample: Sample, index: int) -> None:
-    """Run the loss in plain torch on two copies of a sample, padded to the greatest length."""
+def _two_copies(feeds: list[Feed], row: Row, length: int) -> dict[str, Tensor]:
     batch = {}
-    for feed in survey.feeds:
-        values = np.stack([sample[feed.name]] * 2).astype(feed.dtype)
-        if feed.is_sequence:
-            values = feed.pad(values, max(survey.lengths))
-        batch[feed.name] = torch.from_numpy(values)
-        if feed.dtype == "int32":
-            batch[feed.name] = batch[feed.name].long()
+    for feed in feeds:
+        copies = [row[feed.name]] * 2
+        values = torch.from_numpy(feed.pad(copies, length) if feed.is_sequence else np.stack(copies))
+        batch[feed.name] = values.long() if feed.dtype == "int32" else values
+    return batch
+
+
+def _try_loss(module: nn.Module, loss: Loss, batch: dict[str, Tensor], index: int) -> None:
     try:
         with torch.no_grad(), evaluating(module):
             result = loss(module, batch)

@@ -11,6 +11,8 @@ from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
+import msgspec
+
 from hydra_node.chain.amounts import pluralize
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.compute.data.samples import SampleSource
@@ -35,16 +37,41 @@ from hydra_node.roles.sponsor.recipe import (
     ModuleRecipe,
     NetworkRecipe,
     Recipe,
-    Task,
     TransformersRecipe,
     decode_recipe,
-    encode_recipe,
 )
 from hydra_node.system.sandbox.process import CouldNotCheckError, Limits, call_once
 
 MAX_EVALUATED = 10_000
 REBUILDING_SECONDS = 300  # and one more for each megabyte of weights
-_REBUILDING_BYTES, _REBUILDING_COPIES = 3 * 10**9, 4  # the libraries, and the weights
+_REBUILDING_BYTES = 3 * 10**9  # for the libraries
+_REBUILDING_COPIES = 4  # of the weights
+_CARD = """\
+---
+tags: [hydra]
+{header}---
+# Model of Hydra job {job}
+{facts}
+
+## Metrics
+{metrics}
+
+## Verification
+{coverage}
+
+{warnings}To replay all of it on any machine, while a peer has the job's records, run `hydra-node job verify {job}`.
+
+## Usage
+```python
+{usage}
+```
+"""
+_METRIC_NOTES: dict[columns.LabelKind | None, str] = {
+    None: "- Loss and accuracy are per predicted token.",
+    "categories": "- A sample is correct if exactly its classes score above 0.5.",
+    "number": "- The loss refers to standardized labels. The model's score has their original unit.",
+    "tags": "- Loss and accuracy are per word, including words outside any entity.",
+}
 _SEQ2SEQ_USAGE = """\
 # transformers 5 has no pipeline for encoder-decoder text models.
 from transformers import AutoModelForSeq2SeqLM, AutoTokenizer
@@ -144,7 +171,7 @@ def _save_tensors(program: Program, parameters: Vector, recipe: Recipe, path: Pa
     tensors = {name.removeprefix("state/"): each for name, each in weights.items() if name.startswith("state/")}
     metadata = {}
     if isinstance(recipe, NetworkRecipe):
-        metadata[RECIPE_KEY] = encode_recipe(recipe).decode()
+        metadata[RECIPE_KEY] = msgspec.json.encode(recipe).decode()
     elif isinstance(recipe, ModuleRecipe):
         # Buffers that are not persistent would make `load_state_dict` fail.
         tensors = {name: tensors[name] for name in recipe.names if name in tensors}
@@ -211,7 +238,7 @@ def describe_metrics(measured: dict[str, float]) -> str:
 def _usage(recipe: Recipe) -> str:
     if isinstance(recipe, TransformersRecipe):
         traits = recipe.task.traits
-        if recipe.task is Task.SEQ2SEQ:
+        if not traits.pipeline:
             return _SEQ2SEQ_USAGE
         arguments = filter(None, (f'"{traits.pipeline}"', 'model="."', traits.pipeline_options))
         return f"from transformers import pipeline\n\nmodel = pipeline({', '.join(arguments)})"
@@ -220,18 +247,6 @@ def _usage(recipe: Recipe) -> str:
             'from hydra_node.roles.sponsor.networks import classify\n\nprint(classify(".", [{"COLUMN": VALUE, ...}]))'
         )
     return f'from safetensors.torch import load_model\n\nload_model(model, "{WEIGHTS_FILE}")  # the sponsor\'s module'
-
-
-def _metrics_section(recipe: Recipe, metrics: Metrics) -> list[str]:
-    if not metrics:
-        return ["The job had no validation split."]
-    lines = [
-        f"- {stage} training, on {each['samples']:,} samples: {describe_metrics(each)}"
-        for stage, each in metrics.items()
-    ]
-    if isinstance(recipe, TransformersRecipe) and recipe.task.traits.metrics:
-        lines += ["", recipe.task.traits.metrics]
-    return lines
 
 
 def describe_coverage(audit_rate: float, certifications: Sequence[Certification]) -> str:
@@ -250,16 +265,9 @@ def describe_coverage(audit_rate: float, certifications: Sequence[Certification]
     )
 
 
-def _verification_section(trained: TrainedModel) -> list[str]:
-    lines = [describe_coverage(trained.spec.audit_rate, trained.certifications), ""]
-    for warning in trained.warnings:
-        lines += [f"**Warning:** {warning}.", ""]
-    command = f"hydra-node job verify {trained.job_id}"
-    return [*lines, "To replay all of it on any machine, while a peer has the job's records:", "", f"    {command}"]
-
-
 def _model_card(trained: TrainedModel, recipe: Recipe, data_license: str, metrics: Metrics) -> str:
-    spec, origin = trained.spec, trained.spec.provenance
+    spec = trained.spec
+    origin = spec.provenance
     header = {"license": origin.model_license, "base_model": origin.model if origin.revision else ""}
     if isinstance(recipe, TransformersRecipe):
         header |= {"library_name": "transformers", "pipeline_tag": recipe.task.traits.pipeline}
@@ -279,15 +287,18 @@ def _model_card(trained: TrainedModel, recipe: Recipe, data_license: str, metric
         "Trained parameters CID": trained.checkpoint,
         "Spec SHA-256": spec.digest().hex(),
     }
-    sections = [
-        ["---", "tags: [hydra]", *(f"{key}: {json.dumps(value)}" for key, value in header.items() if value), "---"],
-        [f"# Model of Hydra job {trained.job_id}"],
-        [f"- {name}: {escape_markdown(str(value))}" for name, value in facts.items() if value],
-        ["## Metrics"],
-        _metrics_section(recipe, metrics),
-        ["## Verification"],
-        _verification_section(trained),
-        ["## Usage"],
-        ["```python", _usage(recipe), "```"],
+    measured = [
+        f"- {stage} training, on {each['samples']:,} samples: {describe_metrics(each)}"
+        for stage, each in metrics.items()
     ]
-    return "\n\n".join("\n".join(lines) for lines in sections) + "\n"
+    if isinstance(recipe, TransformersRecipe):
+        measured.append(_METRIC_NOTES.get(recipe.task.traits.label_kind, ""))
+    return _CARD.format(
+        header="".join(f"{key}: {json.dumps(value)}\n" for key, value in header.items() if value),
+        job=trained.job_id,
+        facts="\n".join(f"- {name}: {escape_markdown(str(value))}" for name, value in facts.items() if value),
+        metrics="\n".join(measured).strip() if metrics else "The job had no validation split.",
+        coverage=describe_coverage(spec.audit_rate, trained.certifications),
+        warnings="".join(f"**Warning:** {warning}.\n\n" for warning in trained.warnings),
+        usage=_usage(recipe),
+    )

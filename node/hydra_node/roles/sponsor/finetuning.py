@@ -1,9 +1,10 @@
 """The draft of a job that trains a transformers model."""
 
 import math
+import pkgutil
 import tempfile
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -15,16 +16,18 @@ from hydra_node.compute import pretrained
 from hydra_node.compute.data.sampler import Sampler
 from hydra_node.compute.exact.seeding import seeded
 from hydra_node.datasets import sharded
-from hydra_node.datasets.columns import Column, Row
+from hydra_node.datasets.columns import Column, Row, with_role
 from hydra_node.errors import HydraError
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.roles.sponsor import base_model, tasks
-from hydra_node.roles.sponsor.draft import Draft, count_trainable
+from hydra_node.roles.sponsor.draft import Draft, count_trainable, store_samples
 from hydra_node.roles.sponsor.options import (
     InvalidRequestError,
     Note,
     TrainingOptions,
+    class_names,
     finetuning_defaults,
+    label_column,
     pretraining_defaults,
     rows_needed,
     schedule,
@@ -54,35 +57,38 @@ def draft(ipfs: IpfsClient, source: str, data: sharded.Dataset, options: Trainin
         UnsupportedModelError: The model cannot be loaded or does not support the task.
     """
     folder, origin = base_model.locate(source, note, allow_untrained=True)
-    config = base_model.read_config(folder)
-    task = options.task or tasks.infer_task(data.columns, is_encoder_decoder=config.is_encoder_decoder)
-    note(f"task: {task}" + ("" if options.task else " (inferred from the columns; see --task)"))
     from_scratch = base_model.is_untrained(folder)
+    task = options.task or _infer_task(data.columns, base_model.read_config(folder))
+    note(f"task: {task}" + ("" if options.task else " (inferred from the columns; see --task)"))
     _check_options(options, task, from_scratch)
-    model = base_model.load(folder, task, tasks.output_names(task, data.columns), options.seed, note)
-    if options.head_only and task is Task.CAUSAL_LM:
+
+    # Load the model with a head for the task, and decide which weights to train.
+    model = base_model.load(folder, task, _output_names(task, data.columns), options.seed, note)
+    if options.head_only and task.generates:
         base_model.untie_head(model)
     if options.lora is None and not options.head_only and not from_scratch:
         options = replace(options, lora=base_model.choose_lora_rank(model))
         if options.lora:
             note(f"training LoRA adapters of rank {options.lora}, to save traffic (--lora 0 trains all weights)")
-    preprocessor = tasks.PREPROCESSORS[task](model, data.columns, note)
-    with pretrained.library_errors(f"load the tokenizer or image processor in {folder}"):
-        preprocessor.load(folder, options)
-
     width = getattr(model.config, "hidden_size", 768)
     defaults = pretraining_defaults(width) if from_scratch else finetuning_defaults(task, options, width)
-    held_out = validation_size(options, defaults, len(data))
-    rows = held_out + rows_needed(options, defaults, len(data) - held_out)
-    prepared = _preprocess(ipfs, data, rows, preprocessor, seed=options.seed, note=note)
+
+    # Turn as many rows as the job will read into samples.
+    task_class: type[Preprocessor] = pkgutil.resolve_name(f"{tasks.__name__}.{task.traits.preprocessor}")
+    preprocessor = task_class(model, folder, data.columns, options, note)
+    with pretrained.library_errors(f"load the tokenizer or image processor in {folder}"):
+        feeds = preprocessor.prepare()
+    held_out_rows = validation_size(options, defaults, len(data))
+    rows = held_out_rows + rows_needed(options, defaults, len(data) - held_out_rows)
+    dataset, lengths = store_samples(ipfs, feeds, _samples(preprocessor, data, rows), data.license_name)
+    samples = len(sharded.open_dataset(ipfs, dataset))  # a row may give many, or none
+    held_out = validation_size(options, defaults, samples)
     if rows < len(data):
-        # A row may give many samples, or none.
-        held_out = min(math.ceil(held_out * len(prepared) / rows), len(prepared) - 1)
+        held_out = min(math.ceil(held_out_rows * samples / rows), samples - 1)
         if options.epochs:
             options = replace(options, epochs=1)  # of the rows that were kept
-    else:
-        held_out = validation_size(options, defaults, len(prepared))
 
+    # Keep what an export needs, and then add the adapters.
     files = _export_files(model, preprocessor)
     recipe = TransformersRecipe(task, options.lora or 0, options.head_only, preprocessor.output_scaling)
     with seeded(options.seed):
@@ -91,15 +97,36 @@ def draft(ipfs: IpfsClient, source: str, data: sharded.Dataset, options: Trainin
     return Draft(
         module=module,
         loss=preprocessor.loss,
-        dataset=prepared.cid,
-        feeds=preprocessor.feeds(),
-        schedule=schedule(options, defaults, len(prepared), held_out, count_trainable(module)),
+        dataset=dataset,
+        feeds=feeds,
+        schedule=schedule(options, defaults, samples, held_out, count_trainable(module)),
         provenance={**origin, "description": f"{task}, {method}", "dataset": str(data.cid)},
         recipe=recipe,
-        lengths=preprocessor.lengths,
-        targets_per_sample=preprocessor.targets_per_sample(),
+        lengths=lengths,
+        targets_per_sample=round(preprocessor.targets / samples, 2) or 1.0,
         files=files,
     )
+
+
+def _infer_task(columns: Sequence[Column], config: Any) -> Task:
+    """Return the task that a dataset's columns suggest. Without a label, it depends on the model."""
+    if any(column.kind == "image" for column in with_role(columns, "input")):
+        return Task.IMAGE_CLASSIFICATION
+    label_kinds = [column.kind for column in with_role(columns, "label")]
+    for task in Task:
+        if task.traits.label_kind in label_kinds:
+            return task
+    return Task.SEQ2SEQ if config.is_encoder_decoder else Task.CAUSAL_LM
+
+
+def _output_names(task: Task, columns: Sequence[Column]) -> tuple[str, ...]:
+    """Return the names of a head's outputs; none for a task that generates text. Raises InvalidRequestError."""
+    kind = task.traits.label_kind
+    if kind is None:
+        return ()
+    if kind == "number":
+        return (label_column(columns, kind).name,)
+    return class_names(columns, kind)
 
 
 def _check_options(options: TrainingOptions, task: Task, from_scratch: bool) -> None:
@@ -121,10 +148,25 @@ def _export_files(model: Any, preprocessor: Preprocessor) -> dict[str, bytes]:
         return {path.name: path.read_bytes() for path in Path(folder).iterdir()}
 
 
-def _preprocess(
-    ipfs: IpfsClient, data: sharded.Dataset, count: int, preprocessor: Preprocessor, *, seed: int, note: Note
-) -> sharded.Dataset:
-    """Store the samples of `count` randomly chosen rows, each with the index of its row."""
+def _samples(preprocessor: Preprocessor, data: sharded.Dataset, count: int) -> Iterator[Row]:
+    """Yield the samples of `count` randomly chosen rows, each with the index of its row."""
+    is_empty = True
+    for index, row in _random_rows(data, count, preprocessor.options.seed, preprocessor.note):
+        try:
+            with pretrained.library_errors("preprocess it"):
+                samples = list(preprocessor.encode(row))
+        except HydraError as error:
+            raise InvalidRequestError(f"row {index + 1:,}: {error}", remedy="correct or remove the row") from error
+        for sample in samples:
+            is_empty = False
+            yield sample | {"row": float(index)}
+    for change, rows in preprocessor.changes.items():
+        preprocessor.note(f"{pluralize(rows, 'row')} {change}")
+    if is_empty:
+        raise InvalidRequestError(f"no row can be trained on: {', '.join(preprocessor.changes)}")
+
+
+def _random_rows(data: sharded.Dataset, count: int, seed: int, note: Note) -> Iterator[tuple[int, Row]]:
     chosen = np.arange(count)
     if count < len(data):
         note(f"the job is shorter than one epoch: using a random {count:,} of the {len(data):,} rows")
@@ -132,30 +174,10 @@ def _preprocess(
         for part in np.array_split(chosen, count // 65_536 + 1):
             part[:] = order.permute(part)
         chosen.sort()
-
-    def samples() -> Iterator[Row]:
-        reported, empty = time.monotonic(), True
-        for start in range(0, count, _READ_ROWS):
-            indices = chosen[start : start + _READ_ROWS].tolist()
-            for index, row in zip(indices, data.take(indices), strict=True):
-                for sample in _encode(preprocessor, row, index):
-                    empty = False
-                    yield sample | {"row": float(index)}
-            if time.monotonic() > reported + PROGRESS_SECONDS:
-                note(f"preprocessed {start:,} of {count:,} rows")
-                reported = time.monotonic()
-        for change, rows in preprocessor.changes.items():
-            note(f"{pluralize(rows, 'row')} {change}")
-        if empty:
-            raise InvalidRequestError(f"no row can be trained on: {', '.join(preprocessor.changes)}")
-
-    columns = [*preprocessor.columns, Column("row", "number", "unused")]
-    return sharded.open_dataset(ipfs, sharded.write(ipfs, columns, samples(), license_name=data.license_name))
-
-
-def _encode(preprocessor: Preprocessor, row: Row, index: int) -> list[Row]:
-    try:
-        with pretrained.library_errors("preprocess it"):
-            return list(preprocessor.encode(row))
-    except HydraError as error:
-        raise InvalidRequestError(f"row {index + 1:,}: {error}", remedy="correct or remove the row") from error
+    reported = time.monotonic()
+    for start in range(0, count, _READ_ROWS):
+        indices = chosen[start : start + _READ_ROWS].tolist()
+        yield from zip(indices, data.take(indices), strict=True)
+        if time.monotonic() > reported + PROGRESS_SECONDS:
+            note(f"preprocessed {start:,} of {count:,} rows")
+            reported = time.monotonic()

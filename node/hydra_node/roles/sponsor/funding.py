@@ -5,8 +5,6 @@ from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Any
 
-import msgspec
-
 from hydra_node.chain.amounts import Currency, pluralize
 from hydra_node.chain.bindings.events import Certified, JobEnded, Revealed, Revoked
 from hydra_node.chain.bindings.structs import CampaignTerms, Job, Result, TrainingTerms
@@ -17,6 +15,7 @@ from hydra_node.chain.enums import Kind
 from hydra_node.chain.rewards.tree import RewardTree
 from hydra_node.chain.rpc.clock import chain_time, format_timestamp
 from hydra_node.datasets import campaign_manifest, items
+from hydra_node.datasets.campaign_manifest import MAX_GROUP_NAME, Entry, KeyLookup, Manifest, load_entry, no_keys
 from hydra_node.errors import HydraError
 from hydra_node.ipfs.ipld.cid import MAX_BLOCK_BYTES, Cid
 from hydra_node.p2p.host import Host
@@ -40,6 +39,10 @@ class CampaignFailedError(HydraError):
 
 class NotSeenOnChainError(HydraError):
     """The wait for a job's settlement timed out."""
+
+
+class NotRefundableError(HydraError):
+    """The job is still active, so its funds are locked in escrow."""
 
 
 class Sponsor:
@@ -115,7 +118,8 @@ class Sponsor:
     async def wait_for_committee(self, job: int) -> None:
         """Serve a job's inputs until validators have accepted it and hold them. Raises JobEndedError with reasons."""
         await wait_for_committee(self.client, job, self._report)
-        if (state := lifecycle.job_state(self._history, job)).ended_at:
+        state = lifecycle.job_state(self._history, job)
+        if state.ended_at:
             return
         if state.kind == Kind.CAMPAIGN:
             noun, result, command = "campaign", "accepted data", f"campaign wait {job}"
@@ -137,7 +141,8 @@ class Sponsor:
             KeyMissingError: No peer provided the keys of a sealed submission.
         """
         await lifecycle.wait_for(self.client, campaign, lambda job: job.ended_at, "its end")
-        if (result := final_result(self._history, campaign)) is None:
+        result = final_result(self._history, campaign)
+        if result is None:
             raise self._failure(campaign, lifecycle.end_reason(self._history, campaign))
         with fetching_result(self._history, campaign, f"the data of campaign {campaign}"):
             return await self._store_dataset(campaign, result)
@@ -149,40 +154,37 @@ class Sponsor:
         await asyncio.to_thread(self.host.ipfs.pin, report, max_bytes=MAX_BLOCK_BYTES)
         policy = await fetch_policy(self.client, self.host, campaign)
         manifest = self._manifest(campaign, policy, Scores.read(document))
-        get_keys: campaign_manifest.KeyLookup = campaign_manifest.no_keys
+        get_keys: KeyLookup = no_keys
         if policy.sealed:
             exchange = KeyExchange(self.host, self.client, serve=False)
             get_keys = exchange.ring.get_keys
             manifest = await asyncio.to_thread(self._without_erased, campaign, manifest, get_keys)
             await exchange.unlock(manifest, KEY_TIMEOUT)
         # Loading fetches every payload, so this node can provide the entire dataset.
-        count = 0
         for entry in manifest.entries:
-            count += len(
-                await asyncio.to_thread(campaign_manifest.load_entry, self.host.ipfs, manifest.schema, entry, get_keys)
-            )
+            await asyncio.to_thread(load_entry, self.host.ipfs, manifest.schema, entry, get_keys)
         cid = await asyncio.to_thread(campaign_manifest.save, self.host.ipfs, manifest)
         if not policy.sealed:
             await asyncio.to_thread(self.host.store.mark_public, cid)
-        fields = {"campaign": campaign, "cid": str(cid), "items": count}
-        self._report("dataset", f"dataset {cid}: {pluralize(count, 'item')}", fields)
+        fields = {"campaign": campaign, "cid": str(cid), "items": len(manifest)}
+        self._report("dataset", f"dataset {cid}: {pluralize(len(manifest), 'item')}", fields)
         return cid
 
-    def _without_erased(
-        self, campaign: int, manifest: campaign_manifest.Manifest, keys: campaign_manifest.KeyLookup
-    ) -> campaign_manifest.Manifest:
+    def _without_erased(self, campaign: int, manifest: Manifest, keys: KeyLookup) -> Manifest:
         """Omit revoked submissions whose keys were destroyed before this node got them."""
         job = lifecycle.job_state(self._history, campaign)
         if chain_time(self.client.rpc) < job.ended_at + job.notice_seconds:
             return manifest
         revoked = {event.submission_id for event in self._history.find(Revoked, job_id=campaign)}
-        kept = tuple(entry for entry in manifest.entries if entry.submission not in revoked or keys(entry.payload))
-        if not kept:
+        lost = {
+            entry.submission for entry in manifest.entries if entry.submission in revoked and not keys(entry.payload)
+        }
+        if len(lost) == len(manifest.entries):
             raise self._failure(campaign, "all accepted submissions were revoked, and their keys destroyed")
-        if lost := len(manifest.entries) - len(kept):
-            text = f"left out {pluralize(lost, 'revoked submission')}, whose keys were destroyed"
-            self._report("submissions_erased", text, {"campaign": campaign, "submissions": lost})
-        return msgspec.structs.replace(manifest, entries=kept)
+        if lost:
+            text = f"left out {pluralize(len(lost), 'revoked submission')}, whose keys were destroyed"
+            self._report("submissions_erased", text, {"campaign": campaign, "submissions": len(lost)})
+        return manifest.without(lost)
 
     async def wait_for_settlement(
         self, job: int, timeout: float | None = None, *, title: str = "", inner_steps: int = 1
@@ -216,7 +218,8 @@ class Sponsor:
         terms = await asyncio.to_thread(self.client.training.terms, job)
         progress = JobProgress(terms.steps, inner_steps)
         pay_at: int | None = None
-        seen, shown = 0, ""
+        seen = 0
+        shown = ""
 
         def news(state: Job) -> bool:
             return bool(state.ended_at) or len(self._history.all()) != seen
@@ -238,16 +241,19 @@ class Sponsor:
             await lifecycle.wait_for(self.client, job, news, "its end")
 
     async def refund(self, job: int) -> int:
-        """End `job` if that is due, and return the wei that its sponsor received.
-
-        Raises:
-            NotRefundableError: The job is still active.
-        """
-        amount = await refund(self.client, job)
-        kind = (await asyncio.to_thread(self.client.escrow.job, job)).kind
-        self._report(
-            "refunded", format_refund(kind, job, amount, self.client.currency), {"job": job, "amount_wei": amount}
-        )
+        """End `job` if that is due, and return the wei that its sponsor received. Raises NotRefundableError."""
+        await asyncio.to_thread(lifecycle.advance, self.client, job)
+        found = await asyncio.to_thread(self.client.escrow.job, job)
+        if not found.ended_at:
+            raise NotRefundableError(
+                f"{display_name(found.kind, job)} has not ended yet",
+                remedy=f"retry when it has, at the latest after {format_timestamp(found.expiry)}",
+            )
+        if self.client.sender is not None:
+            await asyncio.to_thread(actions.collect, self.client, found.sponsor)
+        amount = (await asyncio.to_thread(self.client.escrow.ledger, job)).refunded
+        text = format_refund(found.kind, job, amount, self.client.currency)
+        self._report("refunded", text, {"job": job, "amount_wei": amount})
         return amount
 
     async def _open(
@@ -263,26 +269,26 @@ class Sponsor:
             remedy=f"unless your node has collected the refund, run: {self.client.command('claim')}",
         )
 
-    def _manifest(self, campaign: int, policy: CampaignPolicy, scores: Scores) -> campaign_manifest.Manifest:
+    def _manifest(self, campaign: int, policy: CampaignPolicy, scores: Scores) -> Manifest:
         revealed = {event.submission_id: event for event in self._history.find(Revealed, job_id=campaign)}
         entries = tuple(
             _entry(submission, revealed[submission.id]) for submission in scores.submissions if submission.accepted
         )
         if not entries:
             raise self._failure(campaign, "nothing was accepted")
-        return campaign_manifest.Manifest(
+        return Manifest(
             schema=items.Schema.of(policy.item_schema),
             columns=policy.item_schema.typed_columns(),
             licence=" OR ".join(policy.licences),
             rule=scores.rule,
             entries=entries,
             groups=scores.groups,
-            wanted=tuple(f"{want} +{want.extra_percent}%"[: campaign_manifest.MAX_GROUP_NAME] for want in policy.wants),
+            wanted=tuple(f"{want} +{want.extra_percent}%"[:MAX_GROUP_NAME] for want in policy.wants),
         )
 
 
-def _entry(submission: ScoredSubmission, event: Revealed) -> campaign_manifest.Entry:
-    return campaign_manifest.Entry(
+def _entry(submission: ScoredSubmission, event: Revealed) -> Entry:
+    return Entry(
         submission=submission.id,
         contributor=event.contributor,
         payload=Cid.parse(event.cid),
@@ -293,25 +299,7 @@ def _entry(submission: ScoredSubmission, event: Revealed) -> campaign_manifest.E
     )
 
 
-class NotRefundableError(HydraError):
-    """The job is still active, so its funds are locked in escrow."""
-
-
-async def refund(client: ChainClient, job: int) -> int:
-    """End a job if that is due, and return the wei that its sponsor received. Raises NotRefundableError."""
-    await asyncio.to_thread(lifecycle.advance, client, job)
-    found = await asyncio.to_thread(client.escrow.job, job)
-    if not found.ended_at:
-        raise NotRefundableError(
-            f"{display_name(found.kind, job)} has not ended yet",
-            remedy=f"retry when it has, at the latest after {format_timestamp(found.expiry)}",
-        )
-    if client.sender is not None:
-        await asyncio.to_thread(actions.collect, client, found.sponsor)
-    return (await asyncio.to_thread(client.escrow.ledger, job)).refunded
-
-
 def format_refund(kind: Kind, job: int, amount: int, currency: Currency) -> str:
-    return f"{display_name(kind, job)}: " + (
-        f"{currency.format(amount)} refunded" if amount else "nothing is left to refund"
-    )
+    """Return the line that tells a sponsor of a refund of `amount` wei."""
+    outcome = f"{currency.format(amount)} refunded" if amount else "nothing is left to refund"
+    return f"{display_name(kind, job)}: {outcome}"

@@ -64,7 +64,8 @@ def with_local_steps(spec: TrainingSpec, count: int) -> TrainingSpec:
     if count == 1:
         # Without an outer optimizer to average it out, the noise of 4 bits would enter AdamW's second moment.
         return spec.model_copy(update={"codec": "int8"}) if spec.codec == "int4" else spec
-    if count > (most := min(spec.steps, MAX_GLOBAL_BATCH // spec.global_batch)):
+    most = min(spec.steps, MAX_GLOBAL_BATCH // spec.global_batch)
+    if count > most:
         raise InvalidSpecError(
             f"{count:,} local steps are too many for {spec.steps:,} steps of {spec.global_batch:,} samples",
             expected=f"at most {most:,}",

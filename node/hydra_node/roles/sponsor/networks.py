@@ -1,4 +1,4 @@
-"""Two small classifiers that train from scratch: an MLP for tables and arrays, and a CNN for small images."""
+"""Two small classifiers that train from scratch, an MLP for tables and a CNN for images, and inference with them."""
 
 import math
 from collections.abc import Iterator, Mapping, Sequence
@@ -20,8 +20,7 @@ from hydra_node.datasets.features import feature_shape, to_features
 from hydra_node.datasets.readers.values import converter
 from hydra_node.errors import UnsupportedModelError
 from hydra_node.ipfs.kubo.client import IpfsClient
-from hydra_node.roles.sponsor.draft import Draft, count_trainable
-from hydra_node.roles.sponsor.losses import classification_loss
+from hydra_node.roles.sponsor.draft import Draft, classification_loss, count_trainable
 from hydra_node.roles.sponsor.options import (
     FROM_SCRATCH,
     InvalidRequestError,

@@ -166,9 +166,11 @@ def schedule(
     train = samples - validation
     batch = options.batch or min(_default_batch(options, defaults), train)
     # Small datasets get more epochs, since a new head or adapter needs some dozens of steps.
-    total = train * (options.epochs or max(defaults.epochs, min(MAX_DEFAULT_EPOCHS, MIN_STEPS * batch / train)))
+    epochs = options.epochs or max(defaults.epochs, min(MAX_DEFAULT_EPOCHS, MIN_STEPS * batch / train))
+    total = train * epochs
     if not options.batch and not options.steps:
-        while batch < MAX_DEFAULT_BATCH and total / (2 * batch) >= max(MIN_STEPS, TRAFFIC_TARGET / (4 * parameters)):
+        affordable_steps = max(MIN_STEPS, TRAFFIC_TARGET / (4 * parameters))
+        while batch < MAX_DEFAULT_BATCH and total / (2 * batch) >= affordable_steps:
             batch *= 2
     steps = options.steps or math.ceil(total / batch)
     lr_for_batch = defaults.lr * math.sqrt(min(batch, MAX_DEFAULT_BATCH) / defaults.batch)

@@ -9,6 +9,7 @@ from importlib.metadata import version
 from pathlib import Path
 from typing import Any, NamedTuple
 
+import msgspec
 import numpy as np
 
 from hydra_node.compute.data.samples import Samples, SampleSource
@@ -24,7 +25,7 @@ from hydra_node.roles.sponsor.draft import Draft, count_trainable
 from hydra_node.roles.sponsor.links import Links
 from hydra_node.roles.sponsor.networks import load_exported
 from hydra_node.roles.sponsor.options import InvalidRequestError, Note, TrainingOptions, apply_overrides
-from hydra_node.roles.sponsor.recipe import RECIPE_FILE, ModuleRecipe, Network, NetworkRecipe, encode_recipe
+from hydra_node.roles.sponsor.recipe import RECIPE_FILE, ModuleRecipe, Network, NetworkRecipe
 
 BROWSER_STEP_SECONDS = 2.0  # shorter steps are dominated by the round trip to a phone
 
@@ -120,7 +121,7 @@ def store(ipfs: IpfsClient, drafted: Draft, options: TrainingOptions) -> Trainin
         folder = Path(name)
         for file_name, content in drafted.files.items():
             (folder / file_name).write_bytes(content)
-        (folder / RECIPE_FILE).write_bytes(encode_recipe(drafted.recipe))
+        (folder / RECIPE_FILE).write_bytes(msgspec.json.encode(drafted.recipe))
         counts = packaging.package(
             folder,
             drafted.module,
@@ -178,7 +179,7 @@ def finalize(
     samples = open_samples(ipfs, program)
     train, validation = samples.split(spec)
     pin_inputs(ipfs, spec)
-    deque(samples.scan(spec), maxlen=0)
+    deque(samples.scan(spec), maxlen=0)  # reading a sample checks it
     model = profiler.build_model_within_memory(program, vectors=0)
     _check_finite(model, train)
     spec = spec.model_copy(update={"first_gradient": first_gradient(model, train)})

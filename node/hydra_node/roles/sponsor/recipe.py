@@ -4,7 +4,7 @@ It is stored in the program folder, where only export reads it. Trainers and val
 """
 
 from enum import StrEnum
-from typing import Annotated, NamedTuple
+from typing import Annotated, NamedTuple, Self
 
 import msgspec
 
@@ -16,84 +16,75 @@ WEIGHTS_FILE = "model.safetensors"
 RECIPE_KEY = "hydra"
 """The entry of the weights' metadata that holds their recipe."""
 MAX_LORA_RANK = 1024
+_ONE_CLASS = "single_label_classification"
+_SEVERAL_CLASSES = "multi_label_classification"
+_BY_WORD = 'aggregation_strategy="first"'
 
 
 class Traits(NamedTuple):
-    """What is known about a task without importing transformers.
+    """What is known about a task without importing torch.
 
     Attributes:
+        preprocessor: Its class in the package `tasks`, as "module:Class".
         label_kind: The kind of its label column; None if it generates text.
         head: Selects the model class from `transformers.MODEL_FOR_<head>_MAPPING`.
         pipeline: Its name in `transformers.pipeline`; empty if there is none.
         pipeline_options: The arguments that the pipeline needs, as the model card prints them.
         problem_type: The config's setting from which transformers chooses a loss and an activation.
-        metrics: What the model card says about the loss and the accuracy.
     """
 
+    preprocessor: str
     label_kind: LabelKind | None
-    head: str
-    pipeline: str
+    head: str = "SEQUENCE_CLASSIFICATION"
+    pipeline: str = "text-classification"
     pipeline_options: str = ""
     problem_type: str | None = None
-    metrics: str = ""
 
 
 class Task(StrEnum):
-    """What a transformers model learns, which selects its head and its loss."""
+    """What a transformers model learns: a value of `--task`, with its `traits`.
 
-    CAUSAL_LM = "causal-lm"
-    SEQ2SEQ = "seq2seq"
-    TEXT_CLASSIFICATION = "text-classification"
-    MULTI_LABEL = "multi-label-classification"
-    REGRESSION = "regression"
-    TOKEN_CLASSIFICATION = "token-classification"  # noqa: S105  not a secret
-    IMAGE_CLASSIFICATION = "image-classification"
+    Without that option, labeled texts get the first task for their kind of label.
+    """
 
-    @property
-    def traits(self) -> Traits:
-        """The task's kind of label, and its names in transformers."""
-        return _TRAITS[self]
+    CAUSAL_LM = "causal-lm", Traits("generation:LanguageModeling", None, "CAUSAL_LM", "text-generation")
+    SEQ2SEQ = "seq2seq", Traits("generation:SequenceToSequence", None, "SEQ_TO_SEQ_CAUSAL_LM", pipeline="")
+    TEXT_CLASSIFICATION = (
+        "text-classification",
+        Traits("labeling:TextClassification", "category", problem_type=_ONE_CLASS),
+    )
+    MULTI_LABEL = (
+        "multi-label-classification",
+        Traits("labeling:MultiLabel", "categories", pipeline_options="top_k=None", problem_type=_SEVERAL_CLASSES),
+    )
+    REGRESSION = "regression", Traits("labeling:Regression", "number", problem_type="regression")
+    TOKEN_CLASSIFICATION = (
+        "token-classification",
+        Traits("labeling:Tagging", "tags", "TOKEN_CLASSIFICATION", "token-classification", _BY_WORD),
+    )
+    IMAGE_CLASSIFICATION = (
+        "image-classification",
+        Traits(
+            "vision:ImageClassification",
+            "category",
+            "IMAGE_CLASSIFICATION",
+            "image-classification",
+            problem_type=_ONE_CLASS,
+        ),
+    )
+
+    traits: Traits
+
+    def __new__(cls, name: str, traits: Traits) -> Self:
+        task = str.__new__(cls, name)
+        task._value_ = name
+        task.traits = traits
+        return task
 
     @property
     def generates(self) -> bool:
         """Whether the model writes text, and so needs no new head."""
         return self.traits.label_kind is None
-
-
-_PER_TARGET = "Loss and accuracy are per predicted token."
-_ONE_CLASS = "single_label_classification"
-_TRAITS = {
-    Task.CAUSAL_LM: Traits(None, "CAUSAL_LM", "text-generation", metrics=_PER_TARGET),
-    Task.SEQ2SEQ: Traits(None, "SEQ_TO_SEQ_CAUSAL_LM", pipeline="", metrics=_PER_TARGET),
-    Task.TEXT_CLASSIFICATION: Traits(
-        "category", "SEQUENCE_CLASSIFICATION", "text-classification", problem_type=_ONE_CLASS
-    ),
-    Task.MULTI_LABEL: Traits(
-        "categories",
-        "SEQUENCE_CLASSIFICATION",
-        "text-classification",
-        pipeline_options="top_k=None",
-        problem_type="multi_label_classification",
-        metrics="A sample is correct if exactly its classes score above 0.5.",
-    ),
-    Task.REGRESSION: Traits(
-        "number",
-        "SEQUENCE_CLASSIFICATION",
-        "text-classification",
-        problem_type="regression",
-        metrics="The loss is the mean squared error of standardized labels. The model's score has their original unit.",
-    ),
-    Task.TOKEN_CLASSIFICATION: Traits(
-        "tags",
-        "TOKEN_CLASSIFICATION",
-        "token-classification",
-        pipeline_options='aggregation_strategy="first"',
-        metrics="Loss and accuracy are per word, including words outside any entity.",
-    ),
-    Task.IMAGE_CLASSIFICATION: Traits(
-        "category", "IMAGE_CLASSIFICATION", "image-classification", problem_type=_ONE_CLASS
-    ),
-}
 
 
 class Network(StrEnum):
@@ -137,11 +128,6 @@ class ModuleRecipe(msgspec.Struct, frozen=True, tag="module"):
 
 
 Recipe = TransformersRecipe | NetworkRecipe | ModuleRecipe
-
-
-def encode_recipe(recipe: Recipe) -> bytes:
-    """Return the contents of RECIPE_FILE."""
-    return msgspec.json.encode(recipe)
 
 
 def decode_recipe(document: bytes) -> Recipe:

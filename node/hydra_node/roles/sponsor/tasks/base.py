@@ -1,89 +1,83 @@
-"""What every task provides: the samples of a row, their description as graph inputs, and a loss.
-
-The sponsor tokenizes texts and resizes images once.
-Trainers and auditors read the resulting integers, so their gradients do not depend on the versions of tokenizers and
-image codecs or on chat templates that print the date, and invalid rows are found before anything is escrowed.
-"""
+"""What every task provides: the samples of a row, their description as graph inputs, and a loss."""
 
 from abc import ABC, abstractmethod
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
+
+from torch import Tensor
 
 from hydra_node.compute.data.feeds import Feed
 from hydra_node.datasets.columns import Column, Row, abbreviate, with_role
 from hydra_node.roles.sponsor.options import InvalidRequestError, Note, TrainingOptions
-from hydra_node.roles.sponsor.packaging import Loss
+
+Batch = Mapping[str, Tensor]
 
 
+@dataclass
 class Preprocessor(ABC):
-    """Converts source rows to the rows that a task trains on.
+    """Converts the sponsor's rows to the samples that a task trains on. `prepare` is called first.
 
     Attributes:
+        model: The transformers model, with its head for the task.
+        folder: Where the model came from.
+        columns: The columns of the sponsor's rows.
+        options: The sponsor's choices.
+        note: Receives decisions that the sponsor should know of.
         processor: The tokenizer or image processor, to be saved with the model.
-        columns: The output columns.
-        loss: The task's loss on a batch of output rows.
         output_scaling: As in `TransformersRecipe`.
-        lengths: The number of samples of each length so far; empty for images.
+        targets: The number of predicted tokens so far, if a sample's loss is a sum over them.
         changes: The number of rows that were truncated or skipped, by description.
     """
 
-    processor: Any
-    columns: list[Column]
-    loss: Loss
+    model: Any
+    folder: Path
+    columns: Sequence[Column]
+    options: TrainingOptions
+    note: Note
+    processor: Any = None
     output_scaling: tuple[float, float] | None = None
-
-    def __init__(self, model: Any, source: Sequence[Column], note: Note) -> None:
-        self.changes: Counter[str] = Counter()
-        self.lengths: Counter[int] = Counter()
-        self._model = model
-        self._source = source
-        self._note = note
+    targets: int = 0
+    changes: Counter[str] = field(default_factory=Counter)
 
     @abstractmethod
-    def load(self, folder: Path, options: TrainingOptions) -> None:
-        """Set `processor` from the model's folder, `columns` and `loss`. Raises InvalidRequestError."""
+    def prepare(self) -> list[Feed]:
+        """Load the `processor`, and describe the fields of a sample. Raises InvalidRequestError."""
 
     @abstractmethod
     def encode(self, row: Row) -> Iterator[Row]:
-        """Yield the samples of one source row."""
+        """Yield the samples of one row: usually one, none to skip it, or several for a long text."""
 
     @abstractmethod
-    def feeds(self) -> list[Feed]:
-        """Return the output columns as graph inputs, with the range of values that the model accepts."""
-
-    def targets_per_sample(self) -> float:
-        """Return the mean number of labels or predicted tokens in the samples encoded so far."""
-        return 1.0
+    def loss(self, model: Any, batch: Batch) -> dict[str, Tensor]:
+        """Return the "loss" of each sample, and optionally its numbers of "correct" predictions and "targets"."""
 
     def _select(self, kinds: tuple[str, ...], limit: int = 1) -> list[str]:
         """Return the names of the input columns of the given kinds, and report the others as ignored."""
-        inputs = with_role(self._source, "input")
+        inputs = with_role(self.columns, "input")
         names = [column.name for column in inputs if column.kind in kinds]
         if not 1 <= len(names) <= limit:
             raise InvalidRequestError(
-                f"the data has {len(names)} {kinds[0]} inputs among {abbreviate([c.name for c in self._source])}",
+                f"the data has {len(names)} {kinds[0]} inputs among {abbreviate([c.name for c in self.columns])}",
                 expected="one" if limit == 1 else "one or a pair",
                 remedy=f"name the column with --{kinds[0]}; for tables and arrays, use --model mlp",
             )
-        if others := [column.name for column in inputs if column.name not in names]:
-            self._note(f"columns that this model does not read: {abbreviate(others)}")
+        others = [column.name for column in inputs if column.name not in names]
+        if others:
+            self.note(f"columns that this model does not read: {abbreviate(others)}")
         return names
 
-    def _label_column(self) -> Column:
-        config = self._model.config
-        # A model may use one name for several classes, so the names stay in its config.
-        return Column("label", "category", "label", names=tuple(map(str, range(config.num_labels))))
+    def label_feed(self) -> Feed:
+        """Describe the result of `label`."""
+        return Feed(name="label", dtype="int32", minimum=0, maximum=self.model.config.num_labels - 1)
 
-    def _label_feed(self) -> Feed:
-        return Feed(name="label", dtype="int32", minimum=0, maximum=self._model.config.num_labels - 1)
-
-    def _label(self, row: Row) -> Any:
+    def label(self, row: Row) -> Any:
         """Return a row's class, or its list of classes, as the model numbers them."""
-        [column] = with_role(self._source, "label")
+        [column] = with_role(self.columns, "label")
         value = required(row, column.name)
-        ids = self._model.config.label2id
+        ids = self.model.config.label2id
         if isinstance(value, list):
             return [ids[column.names[index]] for index in value]
         return ids[column.names[value]]

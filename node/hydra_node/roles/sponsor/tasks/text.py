@@ -2,20 +2,19 @@
 
 import json
 import os
-from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
-import numpy as np
 import tokenizers
 import transformers
 from torch import Tensor
 
 from hydra_node.compute.data.feeds import Feed
+from hydra_node.datasets.columns import Row
 from hydra_node.roles.sponsor import base_model
-from hydra_node.roles.sponsor.losses import IGNORE_INDEX
-from hydra_node.roles.sponsor.options import InvalidRequestError, TrainingOptions
-from hydra_node.roles.sponsor.tasks.base import Preprocessor
+from hydra_node.roles.sponsor.draft import IGNORE_INDEX
+from hydra_node.roles.sponsor.options import InvalidRequestError
+from hydra_node.roles.sponsor.tasks.base import Batch, Preprocessor
 
 DEFAULT_MAX_LENGTH = 1024
 PADDING = -1
@@ -25,41 +24,33 @@ PADDING = -1
 class TextPreprocessor(Preprocessor):
     """A task whose samples have the tokens `input`."""
 
-    _targets = 0  # predicted tokens so far, if the task has a label for each
-
-    def load(self, folder: Path, options: TrainingOptions) -> None:
-        config = self._model.config
-        for file in (folder / "tokenizer_config.json", folder / "special_tokens_map.json"):
-            if file.exists():
-                _refuse_outside_files(file, json.loads(file.read_bytes()))
-        self.processor = tokenizer = self._load_tokenizer(folder)
+    def prepare(self) -> list[Feed]:
+        self.processor = tokenizer = self._load_tokenizer()
         if tokenizer.pad_token is None:
             tokenizer.pad_token = tokenizer.eos_token
-        limit = min(tokenizer.model_max_length, max(0, getattr(config, "max_position_embeddings", 0)) or 1 << 24)
-        self._max_length = options.max_length or min(limit, DEFAULT_MAX_LENGTH)
+        positions = getattr(self.model.config, "max_position_embeddings", 0)
+        limit = min(tokenizer.model_max_length, positions if positions > 0 else 1 << 24)
+        self._max_length = self.options.max_length or min(limit, DEFAULT_MAX_LENGTH)
         if self._max_length > limit:
             raise InvalidRequestError(f"--max-length {self._max_length} is too long", expected=f"at most {limit}")
         self._truncated = f"truncated to {self._max_length} tokens (see --max-length)"
+        self._vocabulary = self.model.get_input_embeddings().num_embeddings
+        tokens = Feed(name="input", dtype="int32", minimum=0, maximum=self._vocabulary - 1, padding=PADDING)
+        return [tokens, self.label_feed()]
 
-    def targets_per_sample(self) -> float:
-        return round(self._targets / self.lengths.total(), 2) or 1.0
-
-    def _load_tokenizer(self, folder: Path) -> Any:
+    def _load_tokenizer(self) -> Any:
+        folder = self.folder
+        for file in (folder / "tokenizer_config.json", folder / "special_tokens_map.json"):
+            if file.exists():
+                _refuse_outside_files(file, json.loads(file.read_bytes()))
         has_tokenizer = any(path.name.startswith(("tokenizer", "vocab")) for path in folder.iterdir())
         if base_model.is_untrained(folder) and not has_tokenizer:
-            self._note("the model has no tokenizer; using one token per byte, which needs a vocab_size of 257")
+            self.note("the model has no tokenizer; using one token per byte, which needs a vocab_size of 257")
             return _byte_tokenizer()
         tokenizer = transformers.AutoTokenizer.from_pretrained(folder, trust_remote_code=False)
         if len(tokenizer) <= len(tokenizer.all_special_ids):
             raise InvalidRequestError(f"{folder} has no tokenizer", remedy="add it with tokenizer.save_pretrained()")
         return tokenizer
-
-    def _input_feed(self) -> Feed:
-        vocabulary = self._model.get_input_embeddings().num_embeddings
-        return Feed(name="input", dtype="int32", minimum=0, maximum=vocabulary - 1, padding=PADDING)
-
-    def _token_label_feed(self, classes: int) -> Feed:
-        return Feed(name="label", dtype="int32", minimum=IGNORE_INDEX, maximum=classes - 1, padding=IGNORE_INDEX)
 
     def _tokenize(self, *texts: str) -> Any:
         """Tokenize a text or a pair, and count it if it has to be truncated."""
@@ -69,19 +60,23 @@ class TextPreprocessor(Preprocessor):
         self.changes[self._truncated] += 1
         return self.processor(*texts, truncation=True, max_length=self._max_length)
 
-    def _input(self, ids: Sequence[int], label_length: int = 0) -> Any:
-        largest, embeddings = max(ids), self._model.get_input_embeddings().num_embeddings
-        if largest >= embeddings:
+    def _sample(self, ids: list[int], label: Any) -> Row:
+        largest = max(ids)
+        if largest >= self._vocabulary:
             raise InvalidRequestError(
                 f"the tokenizer gives {self.processor.convert_ids_to_tokens(largest)!r} the ID {largest}",
-                expected=f"0 to {embeddings - 1}, for which the model has embeddings",
+                expected=f"0 to {self._vocabulary - 1}, for which the model has embeddings",
                 remedy="save the model again after model.resize_token_embeddings(len(tokenizer))",
             )
-        self.lengths[max(len(ids), label_length)] += 1
-        return np.array(ids, np.int32)
+        return {"input": ids, "label": label}
 
 
-def text_inputs(model: Any, batch: Mapping[str, Tensor]) -> dict[str, Tensor]:
+def token_label_feed(classes: int) -> Feed:
+    """Describe a label that has one of `classes`, or IGNORE_INDEX, for each token."""
+    return Feed(name="label", dtype="int32", minimum=IGNORE_INDEX, maximum=classes - 1, padding=IGNORE_INDEX)
+
+
+def text_inputs(model: Any, batch: Batch) -> dict[str, Tensor]:
     """Return the arguments with which a transformers model reads a batch's tokens."""
     is_token = batch["input"] != PADDING
     padding_token = getattr(model.config, "pad_token_id", None) or 0
