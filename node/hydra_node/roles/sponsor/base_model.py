@@ -198,13 +198,6 @@ def scale_output(model: Any, factor: float, offset: float) -> None:
             layer.bias.mul_(factor).add_(offset)
 
 
-def untie_head(model: Any) -> None:
-    """Give a language model's output layer its own weights, so that it can be trained without the embeddings."""
-    head = model.get_output_embeddings()
-    head.weight = nn.Parameter(head.weight.detach().clone())
-    model.config.tie_word_embeddings = False
-
-
 def choose_lora_rank(model: Any) -> int:
     """Return the LoRA rank for a pretrained model, or 0 if it is small or mostly convolutional."""
 

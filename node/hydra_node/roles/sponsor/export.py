@@ -276,7 +276,6 @@ def _model_card(trained: TrainedModel, recipe: Recipe, data_license: str, metric
         "Model": describe_model(spec),
         "Base model revision": origin.revision,
         "Base model license": (origin.model_license or "unknown") if origin.model else "",
-        "Continued from job": origin.job,
         "Dataset CID": origin.dataset or spec.dataset,
         "Dataset license": columns.abbreviate([data_license]),  # untrusted: one short line
         "Training": f"{spec.steps * spec.inner_steps:,} steps of {spec.global_batch // spec.inner_steps:,} samples"

@@ -64,8 +64,6 @@ def draft(ipfs: IpfsClient, source: str, data: sharded.Dataset, options: Trainin
 
     # Load the model with a head for the task, and decide which weights to train.
     model = base_model.load(folder, task, _output_names(task, data.columns), options.seed, note)
-    if options.head_only and task.generates:
-        base_model.untie_head(model)
     if options.lora is None and not options.head_only and not from_scratch:
         options = replace(options, lora=base_model.choose_lora_rank(model))
         if options.lora:
@@ -133,6 +131,8 @@ def _check_options(options: TrainingOptions, task: Task, from_scratch: bool) -> 
     has_images = task is Task.IMAGE_CLASSIFICATION
     if (has_images and options.max_length) or (not has_images and options.image_size):
         raise InvalidRequestError("--image-size applies only to images, and --max-length only to texts")
+    if options.head_only and task.generates:
+        raise InvalidRequestError("a model that generates text has no separate head", remedy="omit --head-only")
     if from_scratch and (options.lora or options.head_only):
         raise InvalidRequestError("--lora and --head-only need a model with weights", remedy="train all weights")
 

@@ -20,12 +20,11 @@ from hydra_node.datasets import sharded
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.protocol.jobs.job import input_bytes, open_program, open_samples, pin_inputs
-from hydra_node.roles.sponsor import export, networks, packaging
+from hydra_node.roles.sponsor import networks, packaging
 from hydra_node.roles.sponsor.draft import Draft, count_trainable
 from hydra_node.roles.sponsor.links import Links
-from hydra_node.roles.sponsor.networks import load_exported
 from hydra_node.roles.sponsor.options import InvalidRequestError, Note, TrainingOptions, apply_overrides
-from hydra_node.roles.sponsor.recipe import RECIPE_FILE, ModuleRecipe, Network, NetworkRecipe
+from hydra_node.roles.sponsor.recipe import RECIPE_FILE, Network
 
 BROWSER_STEP_SECONDS = 2.0  # shorter steps are dominated by the round trip to a phone
 
@@ -54,14 +53,12 @@ class Plan(NamedTuple):
     working_bytes: int
 
 
-def draft(
-    ipfs: IpfsClient, model: str | export.TrainedModel, dataset: Cid, options: TrainingOptions, note: Note
-) -> Draft:
+def draft(ipfs: IpfsClient, model: str, dataset: Cid, options: TrainingOptions, note: Note) -> Draft:
     """Build the model, infer its task and hyperparameters, and store the preprocessed data.
 
     Args:
         ipfs: The sponsor's node.
-        model: "mlp", "cnn", a folder, a hub name, or the result of an earlier job.
+        model: "mlp", "cnn", a folder or a hub name.
         dataset: CID of the data.
         options: The sponsor's choices.
         note: Receives progress, decisions and changes to the data.
@@ -73,39 +70,11 @@ def draft(
     data = sharded.open_dataset(ipfs, dataset)
     for name, limit in data.crowded_columns().items():
         note(f"column {name!r} has over {limit:,} categories; built-in networks read the rarest new ones as missing")
-    if isinstance(model, export.TrainedModel):
-        return _continue(ipfs, model, data, options, note)
     if model in tuple(Network):
         return networks.draft(ipfs, Network(model), data, options)
     from hydra_node.roles.sponsor import finetuning  # importing transformers takes seconds
 
     return finetuning.draft(ipfs, model, data, options, note)
-
-
-def _continue(
-    ipfs: IpfsClient, earlier: export.TrainedModel, data: sharded.Dataset, options: TrainingOptions, note: Note
-) -> Draft:
-    old = earlier.spec.provenance
-    recipe = export.read_recipe(open_program(ipfs, earlier.spec))
-    if isinstance(recipe, ModuleRecipe):
-        raise InvalidRequestError(
-            f"job {earlier.job_id} trained a module whose code only its sponsor has",
-            remedy="in Python, call hydra_node.load_trained and then hydra_node.create_job",
-        )
-    if isinstance(recipe, NetworkRecipe) and recipe.columns != networks.used_columns(data):
-        raise InvalidRequestError(
-            f"the data's columns, classes or normalization differ from those of job {earlier.job_id}",
-            remedy=f"compare with: hydra-node dataset show {old.dataset}",
-        )
-    with tempfile.TemporaryDirectory(prefix="hydra-") as folder:
-        export.write_weights(ipfs, earlier, Path(folder))
-        if isinstance(recipe, NetworkRecipe):
-            drafted = networks.draft(ipfs, recipe.network, data, options)
-            drafted.module.load_state_dict(load_exported(folder).state_dict())
-        else:
-            drafted = draft(ipfs, folder, data.cid, options, note)
-    origin = {"model": old.model, "revision": old.revision, "model_license": old.model_license, "job": earlier.job_id}
-    return replace(drafted, provenance={**drafted.provenance, **origin})
 
 
 def store(ipfs: IpfsClient, drafted: Draft, options: TrainingOptions) -> TrainingSpec:

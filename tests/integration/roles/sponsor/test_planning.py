@@ -126,7 +126,6 @@ def decoded(ipfs, spec, folder: Path) -> list[tuple[str, str]]:
         ("gpt2", TEXTS, {"head_only": True}),
         ("gpt2", ANSWERS, {"lora": 2}),
         ("llama", ANSWERS, {}),
-        ("llama", ANSWERS, {"head_only": True}),
         ("vit", PHOTOS, {"lora": 2}),
         ("resnet", PHOTOS, {"image_size": 24}),
     ],
@@ -224,13 +223,12 @@ def test_program_and_first_gradient_do_not_depend_on_the_sponsors_processor(ipfs
     assert native == baseline and len(set(native.split())) == 6
 
 
-@pytest.mark.parametrize(("kind", "data"), [("bert", TEXTS), ("mlp", TABLE)])
-def test_job_starts_where_an_earlier_one_ended(ipfs, draft, kind, data):
-    trained, loss = train(ipfs, draft(kind, data, steps=10, lr=0.02))
-    if kind == "bert":  # classes are matched by name
-        label = Column("label", "category", "label", names=LABEL.names[::-1])
-        data = [data[0][0], label], [row | {"label": 1 - row["label"]} for row in data[1]]
-    assert initial_loss(ipfs, draft(trained, data)) == pytest.approx(loss, rel=1e-4)
+def test_job_starts_where_an_exported_one_ended(ipfs, draft, tmp_path):
+    trained, loss = train(ipfs, draft("bert", TEXTS, steps=10, lr=0.02))
+    export.write_folder(ipfs, trained, tmp_path / "out")
+    label = Column("label", "category", "label", names=LABEL.names[::-1])  # classes are matched by name
+    data = [TEXTS[0][0], label], [row | {"label": 1 - row["label"]} for row in TEXTS[1]]
+    assert initial_loss(ipfs, draft(str(tmp_path / "out"), data)) == pytest.approx(loss, rel=1e-4)
 
 
 @pytest.mark.parametrize(
@@ -243,6 +241,7 @@ def test_job_starts_where_an_earlier_one_ended(ipfs, draft, kind, data):
         ("resnet", PHOTOS, {"lora": 2}, "no linear layers"),
         ("gpt2", ANSWERS, {"max_length": 4}, "no row can be trained on"),
         ("mlp", TABLE, {"lora": 2}, "need a pretrained model"),
+        ("llama", ANSWERS, {"head_only": True}, "no separate head"),
         ("cnn", TABLE, {}, "use --model mlp"),
         ("mlp", (TABLE[0], [*TABLE[1], {"x": 1e300, "label": 0}]), {}, "row 21: a feature is NaN or infinite"),
     ],

@@ -17,6 +17,7 @@ from hydra_node.protocol.jobs.job import open_program, open_samples
 from hydra_node.roles.sponsor import base_model, export, planner
 from hydra_node.roles.sponsor.options import TrainingOptions
 from hydra_node.roles.sponsor.recipe import Task
+from tests.support.ipfs.datasets import picture, write_files
 from tests.support.pipelines import predict
 from tests.support.training.pretrained import save_model
 
@@ -35,7 +36,7 @@ T5_TOKENS = {"decoder_start_token_id": 0, "eos_token_id": 3}
 @pytest.fixture
 def draft(ipfs, tmp_path):
     def draft(model, rows, **given):
-        if model in ("bert", "gpt2", "t5"):
+        if model in ("bert", "gpt2", "t5", "vit"):
             model = save_model(model, tmp_path / model, **(T5_TOKENS if model == "t5" else {}))
         file, options = tmp_path / "rows.json", TrainingOptions(**given)
         file.write_text(json.dumps(rows))
@@ -50,6 +51,25 @@ def test_the_task_is_inferred_and_even_two_rows_get_a_validation_split(draft, ta
     drafted = draft("t5" if task is Task.SEQ2SEQ else "bert", ROWS[task])
     assert drafted.recipe.task is task
     assert int(drafted.schedule["validation_split"] * len(ROWS[task])) == 1
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("task", Task)
+def test_every_task_learns(ipfs, draft, tmp_path, task):
+    """A new task gets a model for its head, and rows for its kind of label."""
+    model = {"CAUSAL_LM": "gpt2", "SEQ_TO_SEQ_CAUSAL_LM": "t5", "IMAGE_CLASSIFICATION": "vit"}.get(
+        task.traits.head, "bert"
+    )
+    rows = {each.traits.label_kind: ROWS[each] for each in ROWS}
+    rows["category"] = [{"text": word, "label": word} for word in ("good", "bad")]
+    if model == "vit":
+        write_files(tmp_path, {"red.png": picture("red"), "blue.png": picture("blue")})
+        rows["category"] = [{"image": f"{color}.png", "label": color} for color in ("red", "blue")]
+    drafted = draft(model, rows[task.traits.label_kind] * 20, task=task, steps=20, batch=8, lr=0.01)
+    program = open_program(ipfs, planner.store(ipfs, drafted, TrainingOptions()))
+    train, validation = open_samples(ipfs, program).split(program.spec)
+    trained = train_single(program, train, validation).parameters
+    assert evaluate(program, trained, train).loss < evaluate(program, program.read_parameters(), train).loss
 
 
 def test_a_named_task_decides_how_labels_are_read(draft):

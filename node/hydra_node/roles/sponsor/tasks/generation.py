@@ -147,8 +147,6 @@ class SequenceToSequence(TextPreprocessor):
                 "an encoder-decoder model needs a source text and a target text",
                 remedy="name the columns with --prompt and --completion, or choose a decoder-only --model",
             )
-        if self.options.head_only:
-            raise InvalidRequestError("an encoder-decoder model has no separate head", remedy="omit --head-only")
         self._completion = completions[0].name
         self._longest_target = 0
         return super().prepare()
