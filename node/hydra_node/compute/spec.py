@@ -85,7 +85,7 @@ class Provenance(FrozenConfig):
     """The sponsor's statement of where a job's inputs came from, for the model card. It does not affect training.
 
     `description` says in a few words what is trained. `dataset` is the CID of the data before preprocessing, `model` a
-    hub or folder name, and `job` the earlier job whose result this one starts from, if any. `software` lists the
+    hub or folder name. `software` lists the
     sponsor's library versions. `title` is the sponsor's name for the job; see `job_title`.
     """
 
@@ -95,7 +95,6 @@ class Provenance(FrozenConfig):
     revision: _Line = ""
     model_license: _Line = ""
     dataset: _Line = ""
-    job: int = Field(default=0, ge=0)
     software: _Line = ""
 
 
@@ -264,8 +263,6 @@ def job_title(spec: TrainingSpec) -> str:
 def describe_model(spec: TrainingSpec) -> str:
     """Return one line on what a job trains: the sponsor's description, followed by the number of parameters."""
     description = spec.provenance.description or "custom model"
-    if spec.provenance.job:
-        description += f" after job {spec.provenance.job}"
     if spec.frozen:
         return f"{description}, {spec.parameters:,} of {total_parameter_count(spec):,} parameters trained"
     return f"{description}, {spec.parameters:,} parameters"

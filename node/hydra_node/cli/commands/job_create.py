@@ -20,7 +20,7 @@ from hydra_node.cli.console.data_options import ImportOptions, LicenseOption
 from hydra_node.cli.console.following import RequestIdOption, request_key
 from hydra_node.cli.console.job_file import SPEC_OVERRIDES, apply_job_file
 from hydra_node.cli.console.job_payment import PaymentOptions, Quote
-from hydra_node.cli.console.jobs import escrow_fields, require_job
+from hydra_node.cli.console.jobs import escrow_fields
 from hydra_node.cli.console.node_options import NodeOptions
 from hydra_node.cli.console.options import InvalidOptionError, reject_conflicts
 from hydra_node.cli.console.output import InteractiveOutput
@@ -67,7 +67,7 @@ def _print_all_options(context: typer.Context, wanted: bool) -> None:
 
 def create(
     context: typer.Context,
-    model: Annotated[str, typer.Option(help="Hub name, folder, job:N, or mlp or cnn from scratch.")] = "",
+    model: Annotated[str, typer.Option(help="Hub name, folder, or mlp or cnn from scratch.")] = "",
     data: Annotated[str, typer.Option(help="File, folder, hub dataset, CID or campaign:N.")] = "",
     title: Annotated[str, typer.Option(help="Public name of the job. Default: what it trains.")] = "",
     dry_run: Annotated[bool, typer.Option("--dry-run", help="Show the plan and its cost, then exit.")] = False,
@@ -162,10 +162,9 @@ async def _campaign_dataset(creation: JobCreation, number: int) -> Cid:
 
 
 async def _draft(context: typer.Context, creation: JobCreation, columns: ImportOptions, ipfs: IpfsClient) -> Draft:
-    """Resolve `--model` and `--data`, importing the data if it is not a dataset yet, and draft the job."""
+    """Resolve `--data`, importing the data if it is not a dataset yet, and draft the job."""
     from hydra_node.datasets import importing
     from hydra_node.roles.sponsor import planner
-    from hydra_node.roles.sponsor.export import find_model
 
     def note(text: str) -> None:
         creation.output.event("note", text, message=text)
@@ -173,10 +172,6 @@ async def _draft(context: typer.Context, creation: JobCreation, columns: ImportO
     given = context.params
     model = given["model"]
     data = given["data"]
-    earlier = re.fullmatch(r"job:(\d+)", model)
-    if earlier:
-        await asyncio.to_thread(require_job, creation.client, int(earlier[1]), Kind.TRAINING)
-        model = await find_model(creation.client, ipfs, int(earlier[1]))
     campaign = re.fullmatch(r"campaign:(\d+)", data)
     if campaign:
         reject_conflicts(context, "a campaign's data", *_READ_OPTIONS, "license_name")
