@@ -78,7 +78,7 @@ class Manifest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
 
     def to_node(self) -> dict[str, Any]:
         """Return the dag-cbor node. Raises MalformedManifestError if a reader would reject it."""
-        node = msgspec.structs.asdict(self) | {
+        node: dict[str, Any] = msgspec.structs.asdict(self) | {
             "format": _FORMAT,
             "schema": self.schema.to_node(),
             "columns": to_node(self.columns),
