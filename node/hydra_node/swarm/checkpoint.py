@@ -1,4 +1,4 @@
-"""On-disk checkpoint of the full training state, for resuming after all trainers stop at once."""
+"""On-disk checkpoint of the full training state, for resuming after all members stop at once."""
 
 import asyncio
 import logging
@@ -19,7 +19,7 @@ _DIGEST = 32
 
 
 class LocalCheckpoint:
-    """An atomically replaced file with the collective's resumable state, followed by its BLAKE3 digest."""
+    """An atomically replaced file with the all-reduce's resumable state, followed by its BLAKE3 digest."""
 
     def __init__(self, file: Path) -> None:
         self._file = file
@@ -47,9 +47,6 @@ class LocalCheckpoint:
         except (HydraError, OSError) as error:
             log.warning("failed to save the local checkpoint: %s", error)
         return size
-
-    def delete(self) -> None:
-        self._file.unlink(missing_ok=True)
 
     def _write(self, payload: Iterable[Buffer]) -> None:
         hasher = blake3()

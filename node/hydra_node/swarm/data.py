@@ -3,6 +3,7 @@
 import copy
 import itertools
 import logging
+import math
 import random
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sized
@@ -14,7 +15,7 @@ from typing import Any, cast
 import numpy as np
 import torch
 from blake3 import blake3
-from torch.utils.data import DataLoader, Dataset, IterableDataset, RandomSampler, SequentialSampler, default_collate
+from torch.utils.data import DataLoader, Dataset, IterableDataset, RandomSampler, SequentialSampler
 
 from hydra_node.compute.data.sampler import Indices, Sampler
 from hydra_node.swarm.errors import UnsupportedLoopError
@@ -27,32 +28,25 @@ DRY_RUN_SAMPLES = 8
 COMPARED_SAMPLES = 256
 _WORKER_OPTIONS = ("num_workers", "worker_init_fn", "multiprocessing_context", "prefetch_factor", "timeout")
 
-_LEGACY_NUMPY: Any = np.random  # augmentations use its global generator
-
 Collate = Callable[[list[Any]], Any]
-
-
-def random_states() -> tuple[Any, Any, list[int]]:
-    """Return the states of the global generators of Python, NumPy and torch."""
-    name, key, *rest = _LEGACY_NUMPY.get_state()
-    return random.getstate(), (name, key.tolist(), *rest), torch.get_rng_state().tolist()
 
 
 class PrivateRandom:
     """A context in which the global generators continue a fixed sequence. The user's sequence resumes afterwards."""
 
     def __init__(self) -> None:
-        generators = random.Random(0), _LEGACY_NUMPY.RandomState(0), torch.Generator().manual_seed(0)
-        self._states = generators[0].getstate(), generators[1].get_state(), generators[2].get_state()
+        self._python = random.Random(0).getstate()
+        self._numpy = np.random.RandomState(0).get_state()
+        self._torch = torch.Generator().manual_seed(0).get_state()
 
-    def __enter__(self) -> None:
-        states, self._states = self._states, (random.getstate(), _LEGACY_NUMPY.get_state(), torch.get_rng_state())
-        random.setstate(states[0])
-        _LEGACY_NUMPY.set_state(states[1])
-        torch.set_rng_state(states[2])
+    def _swap(self, *_: object) -> None:
+        current = random.getstate(), np.random.get_state(), torch.get_rng_state()
+        random.setstate(self._python)
+        np.random.set_state(self._numpy)
+        torch.set_rng_state(self._torch)
+        self._python, self._numpy, self._torch = current
 
-    def __exit__(self, *_: object) -> None:
-        self.__enter__()
+    __enter__ = __exit__ = _swap
 
 
 class Stream(Dataset[Any]):
@@ -64,11 +58,16 @@ class Stream(Dataset[Any]):
     def __init__(self, iterable: Iterable[Any], window: int) -> None:
         self.iterable = iterable
         self._recent: deque[Any] = deque(maxlen=window)
-        self._items, self._position, self._random = self._repeat(), 0, PrivateRandom()
+        self._rewind()
+
+    def _rewind(self) -> None:
+        self._items = self._repeat()
+        self._position = 0
+        self._random = PrivateRandom()
 
     def __getitem__(self, index: int) -> Any:
         if index < self._position - len(self._recent):
-            self._items, self._position, self._random = self._repeat(), 0, PrivateRandom()
+            self._rewind()
         if index >= self._position:
             with self._random:
                 self._recent.extend(itertools.islice(self._items, index + 1 - self._position))
@@ -78,7 +77,8 @@ class Stream(Dataset[Any]):
     def _repeat(self) -> Iterator[Any]:
         while True:
             items = iter(self.iterable)
-            if not (first := list(itertools.islice(items, 1))):
+            first = list(itertools.islice(items, 1))
+            if not first:
                 raise UnsupportedLoopError("the data stream is empty, or cannot be iterated again for a new epoch")
             yield from itertools.chain(first, items)
 
@@ -91,28 +91,35 @@ class BatchSource:
         self._dataset: Any = loader.dataset
         self._sampler: Sampler | None = None
         self.micro_batch_size = micro_batch_size or loader.batch_size or 0
-        is_stream, sampler = isinstance(self._dataset, IterableDataset), loader.sampler
+        is_stream = isinstance(self._dataset, IterableDataset)
+        sampler = loader.sampler
         is_plain = type(sampler) is SequentialSampler or (type(sampler) is RandomSampler and not sampler.replacement)
         if not loader.batch_size or not (is_stream or is_plain):
             raise UnsupportedLoopError(
                 "the DataLoader has its own sampler or no batch_size, but the swarm decides who trains on what",
                 remedy="pass batch_size and shuffle only; to weight samples, repeat them in a Subset",
             )
+
         workers = {name: getattr(loader, name) for name in _WORKER_OPTIONS}
         if is_stream:
             samples = DataLoader(self._dataset, None, collate_fn=_unchanged, generator=torch.Generator(), **workers)
-            self._dataset, workers = Stream(samples, max(DRY_RUN_SAMPLES, 2 * job.samples_per_round)), {}
+            self._dataset = Stream(samples, max(DRY_RUN_SAMPLES, 2 * job.samples_per_all_reduce))
+            workers = {}
         elif loader is not data or isinstance(sampler, RandomSampler):
-            self._sampler = Sampler(job.seed, len(cast("Sized", loader.dataset)))
+            self._sampler = Sampler(job.seed, len(cast(Sized, loader.dataset)))
+
         # An epoch of a DataLoader ends with a short or dropped batch, so the rest of its last step has no samples.
-        self._epoch = 0, 0
+        self._epoch_samples = 0
         if loader is data and not is_stream and not job.private_data:
-            size = len(self._dataset) - loader.drop_last * (len(self._dataset) % loader.batch_size)
-            if not size:
+            self._epoch_samples = len(self._dataset)
+            if loader.drop_last:
+                self._epoch_samples -= len(self._dataset) % loader.batch_size
+            if not self._epoch_samples:
                 raise UnsupportedLoopError("the DataLoader yields no batch")
-            self._epoch = size, -(-size // job.global_batch) * job.global_batch
-        self._collate = collate or loader.collate_fn or default_collate
-        self._indices: list[list[int]] = []
+        self._epoch_positions = math.ceil(self._epoch_samples / job.global_batch) * job.global_batch
+
+        self._collate = collate or loader.collate_fn
+        self._indices: list[list[int]] = []  # refilled by `load`, so that the workers persist
         self._loader = DataLoader(
             self._dataset,
             batch_sampler=self._indices,
@@ -148,11 +155,12 @@ class BatchSource:
         """Return what members that share the data must agree on. Samples are compared at evenly spaced indices."""
         facts = {
             "shuffling of the dataset": str(self._sampler is not None),
-            "samples and positions per epoch": str(self._epoch),
+            "samples per epoch": str(self._epoch_samples),
         }
         if not isinstance(self._dataset, Stream):
             facts["length of the dataset"] = str(len(self._dataset))
-        if (digest := self._digest()) == self._digest():
+        digest = self._digest()
+        if digest == self._digest():
             return facts | {"samples of the dataset (see SwarmJob.private_data)": digest}
         log.warning("the dataset is random in spite of fixed seeds, so members cannot check that they have the same")
         return facts
@@ -161,9 +169,9 @@ class BatchSource:
         return _counted(self._collate(copy.deepcopy(samples)), len(samples))
 
     def _indices_at(self, positions: Indices) -> Indices:
-        if self._epoch[0]:
-            epochs, offsets = np.divmod(positions, self._epoch[1])
-            positions = (epochs * len(self._dataset) + offsets)[offsets < self._epoch[0]]
+        if self._epoch_samples:
+            epochs, offsets = np.divmod(positions, self._epoch_positions)
+            positions = (epochs * len(self._dataset) + offsets)[offsets < self._epoch_samples]
         if self._sampler is None or not len(positions):
             return positions if isinstance(self._dataset, Stream) else positions % len(self._dataset)
         runs = np.split(positions, np.flatnonzero(np.diff(positions) != 1) + 1)
@@ -175,14 +183,16 @@ class BatchSource:
                 samples: Iterable[Any] = itertools.islice(self._dataset.iterable, COMPARED_SAMPLES)
             else:
                 size = len(self._dataset)
-                samples = (self._dataset[index] for index in range(0, size, -(-size // COMPARED_SAMPLES)))
+                samples = (self._dataset[index] for index in range(0, size, math.ceil(size / COMPARED_SAMPLES)))
             return blake3(repr([[*map(_summarize, _leaves(each))] for each in samples]).encode()).hexdigest()
 
 
 def _counted(batch: Any, requested: int) -> tuple[Any, int]:
     """Return a batch with its size, which is below `requested` if the collate function dropped samples."""
+    if batch is None:
+        return None, 0
     lengths = {len(each) for each in _leaves(batch) if isinstance(each, torch.Tensor | np.ndarray) and each.ndim}
-    return batch, 0 if batch is None else min(requested, lengths.pop()) if len(lengths) == 1 else requested
+    return batch, min(requested, lengths.pop()) if len(lengths) == 1 else requested
 
 
 def _leaves(value: Any) -> Iterator[Any]:
@@ -199,7 +209,8 @@ def _summarize(value: Any) -> object:
     """Floats are rounded, since preprocessing differs in the last bits between machines."""
     if isinstance(value, torch.Tensor):
         value = (value.float() if value.is_floating_point() else value).detach().to_dense().cpu()
-    if (array := np.asarray(value)).dtype.kind == "f":
+    array = np.asarray(value)
+    if array.dtype.kind == "f":
         return array.shape, [f"{part.clip(0).sum(dtype=np.float64):.3g}" for part in (array, -array)]
     return type(value).__name__ if array.dtype.kind == "O" else blake3(array.tobytes()).hexdigest(8)
 

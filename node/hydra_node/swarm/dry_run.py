@@ -2,20 +2,23 @@
 
 import contextlib
 import inspect
+import random
 import re
 import threading
+import traceback
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any
 
+import numpy as np
 import torch
 from torch import Tensor, nn
 from torch.overrides import TorchFunctionMode
 
-from hydra_node.swarm.data import random_states
 from hydra_node.swarm.errors import CallOrderError, UnsupportedLoopError
 from hydra_node.swarm.observers import Modules
 
-TOLERANCE, LOW_PRECISION_TOLERANCE = 5e-3, 0.1
+TOLERANCE = 5e-3
+LOW_PRECISION_TOLERANCE = 0.1
 _SWITCHED_OFF = re.compile("Drop|StochasticDepth|Attention|BatchNorm")
 
 
@@ -30,7 +33,7 @@ class DryRun(TorchFunctionMode):
 
     def __init__(self) -> None:
         self.modules: Modules = {}
-        self._random = repr(random_states())
+        self._random = _random_states()
         self._tolerance = TOLERANCE
         self._scales_loss = self._has_gradient = False
         self._norm: float | None = None
@@ -45,18 +48,20 @@ class DryRun(TorchFunctionMode):
         if func is nn.functional.batch_norm and (kwargs or {}).get("training"):
             self._tolerance = float("inf")
         if func is Tensor.mul:
-            self._scales_loss |= any(frame.f_code is torch.amp.GradScaler.scale.__code__ for frame in _callers())
+            callers = [frame.f_code for frame, _ in traceback.walk_stack(inspect.currentframe())]
+            self._scales_loss |= torch.amp.GradScaler.scale.__code__ in callers
         return result
 
     @contextlib.contextmanager
     def observing(self) -> Iterator[None]:
         """Observe this thread's forward and backward pass over one batch."""
-        thread, switched = threading.get_ident(), list[nn.Module]()
+        thread = threading.get_ident()
+        switched: list[nn.Module] = []
 
         def record(module: nn.Module, _: object) -> None:
             if threading.get_ident() != thread:
                 return
-            for each in () if module in self.modules else module.modules():
+            for each in module.modules():
                 if each not in self.modules:
                     buffers = each.named_buffers(recurse=False)
                     self.modules[each] = {name: b.clone() for name, b in buffers if not nn.parameter.is_lazy(b)}
@@ -80,7 +85,8 @@ class DryRun(TorchFunctionMode):
             if each.grad is not None and weight > 0:
                 gradient = each.grad.detach().to_dense().float() * (sign * weight)
                 self._residual[each] = gradient.add_(self._residual.get(each, 0))
-        self._norm = self._measure() if self._norm is None else self._norm
+        if self._norm is None:
+            self._norm = self._measure()
 
     def check(self, *, has_scaler: bool, compare: bool) -> None:
         """Raise an error if the swarm would not get the gradient of the global batch from this loop.
@@ -94,7 +100,7 @@ class DryRun(TorchFunctionMode):
         if not self._has_gradient:
             raise CallOrderError("no parameter has a gradient", remedy="call loss.backward() before swarm.step")
         error = self._measure() / self._norm if self._norm else 0
-        if compare and error > self._tolerance and self._random == repr(random_states()):
+        if compare and error > self._tolerance and self._random == _random_states():
             raise UnsupportedLoopError(
                 f"the gradient of a batch differs by {error:.1%} from the mean over its parts",
                 expected="a loss that is one mean over samples or tokens, and no hooks that clip gradients",
@@ -106,8 +112,7 @@ class DryRun(TorchFunctionMode):
         return float(torch.nn.utils.get_total_norm(list(self._residual.values())))
 
 
-def _callers() -> Iterator[Any]:
-    frame = inspect.currentframe()
-    while frame is not None:
-        yield frame
-        frame = frame.f_back
+def _random_states() -> str:
+    """Describe the global generators of Python, NumPy and torch, to tell whether the loop has drawn from one."""
+    numpy_state = [np.asarray(part).tolist() for part in np.random.get_state()]
+    return repr((random.getstate(), numpy_state, torch.get_rng_state().tolist()))

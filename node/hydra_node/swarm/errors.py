@@ -15,7 +15,7 @@ class SetupMismatchError(HydraError):
     """Members differ in their job, model, optimizer or data."""
 
 
-class InvalidJobError(HydraError):
+class InvalidSwarmJobError(HydraError):
     """A field of a `SwarmJob` is out of range."""
 
 

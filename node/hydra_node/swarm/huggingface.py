@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Any
 
 from torch.utils.data import DataLoader
+from transformers import Trainer
 
 from hydra_node.swarm.errors import UnsupportedLoopError
 from hydra_node.swarm.job import SwarmJob
@@ -51,8 +52,8 @@ def train(
     args.average_tokens_across_devices = False  # the swarm weights all micro-batches
 
     def run_all_epochs(*, train_dataloader: Any, ignore_keys_for_eval: Any, **_: object) -> None:
-        batch, state = trainer.get_total_train_batch_size(args), trainer.state
-        terms = SwarmJob(name, state.max_steps, batch, **{"seed": args.seed, "start_step": state.global_step, **job})
+        defaults = {"seed": args.seed, "start_step": trainer.state.global_step}
+        terms = SwarmJob(name, trainer.state.max_steps, trainer.get_total_train_batch_size(args), **defaults | job)
         with Swarm.join(terms, listen=listen, folder=folder) as swarm:
             if swarm.address:
                 print("address", swarm.address, flush=True)  # noqa: T201
@@ -67,10 +68,9 @@ def train(
 
 
 def _check_supported(trainer: Any) -> None:
-    from transformers import Trainer
-
-    if missing := [name for name in _REPLACED_METHODS if not hasattr(Trainer, name)]:
-        raise UnsupportedLoopError(f"this Trainer has no {missing[0]}", remedy="install transformers 5.27")
+    for name in _REPLACED_METHODS:
+        if not hasattr(Trainer, name):
+            raise UnsupportedLoopError(f"this Trainer has no {name}", remedy="install transformers 5.27")
     args = trainer.args
     features = {
         "DeepSpeed or FSDP": args.deepspeed or args.fsdp,
@@ -81,14 +81,10 @@ def _check_supported(trainer: Any) -> None:
     }
     for feature, used in features.items():
         if used:
-            raise UnsupportedLoopError(
-                f"the Trainer uses {feature}", remedy="turn it off, or write the loop with Swarm"
-            )
+            raise UnsupportedLoopError(f"the Trainer uses {feature}", remedy="turn it off, or use Swarm directly")
 
 
 def _overrides(trainer: Any, method: str) -> bool:
-    from transformers import Trainer
-
     return getattr(type(trainer), method) is not getattr(Trainer, method)
 
 
@@ -100,8 +96,12 @@ class _TrainerLoop:
     """Trains on the data of a prepared `loader`, and reports the steps as the trainer's own loop would."""
 
     def __init__(self, trainer: Any, swarm: Swarm, loader: Any, ignore_keys: Any) -> None:
-        self._trainer, self._swarm, self._ignore_keys, self._started_at = trainer, swarm, ignore_keys, time.time()
-        args, is_sized = trainer.args, isinstance(loader.dataset, Sized)
+        self._trainer = trainer
+        self._swarm = swarm
+        self._ignore_keys = ignore_keys
+        self._started_at = time.time()
+        args = trainer.args
+        is_sized = isinstance(loader.dataset, Sized)
         self._per_epoch = math.ceil(len(loader) / args.gradient_accumulation_steps) if is_sized else swarm.job.steps
         self._learning_rate = trainer._get_learning_rate()
         self._loader = DataLoader(
@@ -114,8 +114,9 @@ class _TrainerLoop:
         )
 
     def run(self, *, check_loss: bool) -> None:
-        trainer, swarm = self._trainer, self._swarm
-        optimizer, scaler = trainer.optimizer.optimizer, trainer.accelerator.scaler
+        trainer = self._trainer
+        optimizer = trainer.optimizer.optimizer
+        scaler = trainer.accelerator.scaler
         fixed = {"max_grad_norm": trainer.args.max_grad_norm or None, "scaler": scaler}
         with (
             optimizer.register_step_pre_hook(lambda *_: self._notify("on_pre_optimizer_step")),
@@ -123,37 +124,43 @@ class _TrainerLoop:
             contextlib.suppress(_EarlyStopError),
         ):
             self._notify("on_step_begin")
-            for batch in swarm.batches(self._loader, after_step=self._report_step, check_loss=check_loss):
+            for batch in self._swarm.batches(self._loader, after_step=self._report_step, check_loss=check_loss):
                 inputs = trainer._prepare_inputs(batch)
                 items = trainer._get_num_items_in_batch([inputs], trainer.args.device)
                 loss = trainer.compute_loss(trainer.model.train(), inputs, num_items_in_batch=items)
                 (scaler.scale(loss) if scaler else loss).backward()
                 # A subclass's loss may ignore the count.
                 weight = None if _overrides(trainer, "compute_loss") else items
-                swarm.step(optimizer, trainer.lr_scheduler, weight=weight, metrics={"loss": loss}, **fixed)
+                self._swarm.step(optimizer, trainer.lr_scheduler, weight=weight, metrics={"loss": loss}, **fixed)
 
     def _notify(self, event: str) -> None:
         trainer = self._trainer
         trainer.control = getattr(trainer.callback_handler, event)(trainer.args, trainer.state, trainer.control)
 
     def _report_step(self) -> None:
-        trainer, state, steps = self._trainer, self._trainer.state, self._swarm.steps
-        if math.isfinite(loss := self._swarm.metrics["loss"]):
+        trainer = self._trainer
+        state = trainer.state
+        steps = self._swarm.steps
+        loss = self._swarm.metrics["loss"]
+        if math.isfinite(loss):
             trainer._tr_loss += loss * (steps - state.global_step)
         ends_epoch = steps // self._per_epoch > state.global_step // self._per_epoch
-        state.global_step, state.epoch = steps, steps / self._per_epoch
+        state.global_step = steps
+        state.epoch = steps / self._per_epoch
         self._finish("on_step_end")
         if ends_epoch or trainer.control.should_training_stop:
             self._finish("on_epoch_end")
         if trainer.control.should_training_stop:
             raise _EarlyStopError
         self._learning_rate = trainer._get_learning_rate()
-        for event in ["on_epoch_begin"] * ends_epoch + ["on_step_begin"]:
-            self._notify(event)
+        if ends_epoch:
+            self._notify("on_epoch_begin")
+        self._notify("on_step_begin")
 
     def _finish(self, event: str) -> None:
         """Notify the callbacks, then log, evaluate and save if they ask for it."""
         self._notify(event)
-        trainer, norm = self._trainer, self._swarm.metrics.get("grad_norm")
+        trainer = self._trainer
+        norm = self._swarm.metrics.get("grad_norm")
         context = trainer.state.epoch, self._ignore_keys, self._started_at, self._learning_rate
         trainer._maybe_log_save_evaluate(trainer._tr_loss, norm, trainer.model, None, *context)

@@ -5,7 +5,7 @@ from dataclasses import asdict, dataclass, field
 
 from hydra_node.allreduce.options import CodecName
 from hydra_node.allreduce.tensor.codec import CODECS
-from hydra_node.swarm.errors import InvalidJobError
+from hydra_node.swarm.errors import InvalidSwarmJobError
 
 MIN_INVITATION_LENGTH = 16
 
@@ -35,7 +35,7 @@ class SwarmJob:
         start_step: Steps that were taken before the checkpoint that the program has loaded. The data continues there.
 
     Raises:
-        InvalidJobError: A field is out of range.
+        InvalidSwarmJobError: A field is out of range.
     """
 
     name: str
@@ -66,7 +66,7 @@ class SwarmJob:
         }
         for expected, holds in requirements.items():
             if not holds:
-                raise InvalidJobError(f"the job {self.name!r} is invalid", expected=expected)
+                raise InvalidSwarmJobError(f"the job {self.name!r} is invalid", expected=expected)
 
     @property
     def secret(self) -> bytes:
@@ -78,14 +78,17 @@ class SwarmJob:
         return hashlib.scrypt((self.invitation or "").encode(), salt=salt, n=2**14, r=8, p=1, dklen=32)
 
     @property
-    def rounds(self) -> int:
+    def all_reduces(self) -> int:
         """The all-reduces from `start_step` to the end, if no member fails."""
         return (self.steps - self.start_step) // self.local_steps
 
     @property
-    def samples_per_round(self) -> int:
-        """The samples of one all-reduce."""
+    def samples_per_all_reduce(self) -> int:
         return self.global_batch * self.local_steps
+
+    @property
+    def is_lossy(self) -> bool:
+        return self.codec != "fp32"
 
     def describe(self) -> dict[str, str]:
         """Return the fields on which members must agree."""

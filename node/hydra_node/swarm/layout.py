@@ -1,5 +1,6 @@
 """The vector of one all-reduce: the gradient, and everything else that members must agree on after the step."""
 
+import math
 from typing import NamedTuple
 
 import numpy as np
@@ -12,33 +13,19 @@ _MIN_SPACED_LIMIT = 2**24
 
 
 class Parts(NamedTuple):
-    """Views of one vector. Each is a sum over micro-batches, divided by the number of samples.
+    """Views of one vector. Each is a sum over micro-batches, divided by the number of samples."""
 
-    Attributes:
-        gradient: The gradient times its weight, or with local steps the change of the parameters, negated.
-        weight: (1,) the denominator of the loss.
-        share: (1,) the samples.
-        learning_rate: (1,) the sum of the learning rates, by which members notice different schedules.
-        overflow: (1,) positive if a scaled gradient was not finite.
-        has_gradient: Per parameter, positive if it had a gradient.
-        trainable: Per parameter, positive if it required one.
-        frozen: Per parameter, positive if it did not.
-        metrics: Each metric times its weight.
-        metric_weights: Those weights.
-        buffers: The change of the buffers.
-    """
-
-    gradient: Vector
-    weight: Vector
-    share: Vector
-    learning_rate: Vector
-    overflow: Vector
-    has_gradient: Vector
-    trainable: Vector
-    frozen: Vector
-    metrics: Vector
+    gradient: Vector  # times its weight; with local steps, the change of the parameters, negated
+    weight: Vector  # (1,) the denominator of the loss
+    share: Vector  # (1,) the samples
+    learning_rate: Vector  # (1,) the sum of the learning rates, by which members notice different schedules
+    overflow: Vector  # (1,) positive if a scaled gradient was not finite
+    has_gradient: Vector  # for each parameter, positive if it had a gradient
+    trainable: Vector  # for each parameter, positive if it required one
+    frozen: Vector  # for each parameter, positive if it did not
+    metrics: Vector  # each metric times its weight
     metric_weights: Vector
-    buffers: Vector
+    buffers: Vector  # their change
 
 
 class Layout:
@@ -49,9 +36,10 @@ class Layout:
     """
 
     def __init__(self, elements: int, parameters: int, metrics: int, buffers: int, *, lossy: bool) -> None:
-        self._elements, self._stride = elements, BLOCK if lossy else 1
+        self._elements = elements
+        self._stride = BLOCK if lossy else 1
         self._ends = np.cumsum([1, 1, 1, 1, parameters, parameters, parameters, metrics, metrics, buffers])
-        self._start = -(-elements // self._stride) * self._stride
+        self._start = math.ceil(elements / self._stride) * self._stride
         self.size = self._start + int(self._ends[-1]) * self._stride
         if lossy and buffers * BLOCK > max(elements, _MIN_SPACED_LIMIT):
             raise UnsupportedLoopError(

@@ -16,11 +16,12 @@ from hydra_node.swarm.data import DRY_RUN_SAMPLES, BatchSource, Collate
 from hydra_node.swarm.dry_run import DryRun
 from hydra_node.swarm.errors import CallOrderError
 from hydra_node.swarm.job import SwarmJob
-from hydra_node.swarm.model import MONITOR, LoopModel, Stateful, Update
+from hydra_node.swarm.model import MONITOR, LoopModel
 from hydra_node.swarm.network import NetworkThread
 from hydra_node.swarm.observers import LossObserver
-from hydra_node.swarm.ranks import Command, Ranks
+from hydra_node.swarm.ranks import ROOT_RANK, Command, Ranks
 from hydra_node.swarm.setup import Setup
+from hydra_node.swarm.update import NO_SCALER, Stateful, UpdateRule
 from hydra_node.swarm.workload import LocalBatch, LoopWorkload
 from hydra_node.system import allocator
 
@@ -49,15 +50,15 @@ class Swarm:
         ```
     """
 
-    def __init__(self, job: SwarmJob, listen: str, folder: Path | None) -> None:
+    def __init__(self, job: SwarmJob, ranks: Ranks, network: NetworkThread | None) -> None:
         self.job = job
-        self._ranks = Ranks()
-        self._network = NetworkThread(job, listen, folder) if self._ranks.is_root else None
+        self._ranks = ranks
+        self._network = network  # only rank 0 has one
         self._model: LoopModel | None = None
         self._workload: LoopWorkload | None = None
         self._local_batch: LocalBatch | None = None
         self._accumulator: Accumulator | None = None
-        self._positions: Indices | None = None
+        self._retried: Indices | None = None  # positions that arrived while `step` waited for a commit
         # The micro-batch that awaits `step`: how many samples it has, and what its loss was.
         self._pending: tuple[int, LossObserver] | None = None
         self._observing = contextlib.ExitStack()
@@ -80,7 +81,9 @@ class Swarm:
         Returns:
             A context manager that connects on entry (raising `DirectoryBusyError` if `folder` is in use).
         """
-        return cls(job, listen, None if folder is None else Path(folder))
+        ranks = Ranks.connect()
+        folder = None if folder is None else Path(folder)
+        return cls(job, ranks, NetworkThread(job, listen, folder) if ranks.rank == ROOT_RANK else None)
 
     def __enter__(self) -> Self:
         allocator.retain_freed_memory()
@@ -91,28 +94,14 @@ class Swarm:
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
         self._observing.close()
         if self._accumulator is not None:
-            self._accumulator.abandon()
+            self._accumulator.undo_local_steps()
         if self._model is not None:
             self._model.guard.close()
-        if self._network is None:
-            while kind is None and self._has_started and self._wait(lambda: False) is not None:
-                pass
-            return
-        if self.steps < self.job.steps:
-            self._network.leave()
-        if kind is not None:
-            self._ranks.detach()
-        # Keep running deferred calls: the others may still request this member's state, and wait for its share.
-        while self._workload is not None and self._model is not None:
-            if self._local_batch is not None:
-                self._local_batch.submit(self._model.layout.zeros(), declined=True)
-            self._local_batch = self._workload.next_local_batch()
-            if self._local_batch is None:
-                break
-        self._ranks.send(Command.STOP)
-        self._network.join()
-        if kind is None:
-            self._network.raise_if_failed()
+        if self._network is not None:
+            self._leave(self._network, failed=kind is not None)
+        elif kind is None and self._has_started:
+            while self._wait(until=lambda: False) is not None:
+                pass  # torchrun's other ranks follow rank 0 until it stops
 
     @property
     def address(self) -> str:
@@ -183,25 +172,26 @@ class Swarm:
         """
         source = BatchSource(data, self.job, micro_batch_size, collate)
         if not self._has_started:
-            yield from self._start(source, check_loss=check_loss)
-        assert self._model is not None
+            yield from self._dry_run_and_join(source, check_loss=check_loss)
+        model = self._model
+        assert model is not None
+
         reported = self.steps
         while True:
-            if self._accumulator is not None and not self._accumulator.is_done:
-                for batch, samples in source.load(self._accumulator.micro_batches):
-                    if batch is None:
-                        self._add(0, {})
-                    else:
-                        yield from self._offer(batch, samples)
-            elif self.steps != reported:
+            # The loop's body calls `step` for each of these. The last call waits for the all-reduce and applies it.
+            yield from self._remaining_micro_batches(source)
+
+            if self.steps != reported:
                 reported = self.steps
-                if after_step is not None and (not self._model.is_replaying or reported == self.job.steps):
+                is_catching_up = model.is_replaying and self.steps < self.job.steps
+                if after_step is not None and not is_catching_up:
                     after_step()
-            elif (positions := self._take_positions()) is not None:
+
+            positions = self._next_positions()
+            if positions is not None:
                 own = self._ranks.share(positions)
-                self._accumulator = Accumulator(self._model, own, len(positions), source.micro_batch_size)
-                if not len(own):
-                    self._submit()
+                self._accumulator = Accumulator(model, own, len(positions), source.micro_batch_size)
+                self._submit_if_done(self._accumulator)  # a rank may have no samples
             elif self.steps == reported:
                 return
 
@@ -242,13 +232,16 @@ class Swarm:
         self._observing.close()
         if self._pending is None:
             raise CallOrderError("step called without a new batch", remedy="call swarm.step once after each batch")
-        (samples, observer), self._pending = self._pending, None
-        scaler = scaler if scaler is not None and scaler.is_enabled() else None
-        update = Update(_as_tuple(optimizer), _as_tuple(scheduler), scaler, max_grad_norm, _as_tuple(extra_state))
+        samples, observer = self._pending
+        self._pending = None
+        if scaler is None or not scaler.is_enabled():
+            scaler = NO_SCALER
+        rule = UpdateRule(_as_tuple(optimizer), _as_tuple(scheduler), scaler, max_grad_norm, _as_tuple(extra_state))
         given = {**(metrics or {}), MONITOR: monitor}
         denominator = observer.weight(samples) if weight is None else _to_float(weight)
+
         if self._model is not None:
-            if update != self._model.update or not given.keys() <= set(self._model.metric_names):
+            if rule != self._model.rule or not given.keys() <= set(self._model.metric_names):
                 raise CallOrderError(
                     "step got another optimizer, scheduler, scaler, max_grad_norm or metric than in its first call",
                     remedy="pass all of them in every call; a metric may be None",
@@ -257,15 +250,17 @@ class Swarm:
         if self._dry_run is None:
             self._add(denominator, {name: _to_float(value) for name, value in given.items() if value is not None})
             return
-        self._dry_run.add(update.parameters, denominator)
+
+        self._dry_run.add(rule.parameters, denominator)
         self._observes_losses = weight is None and bool(observer.losses)
-        self._model = self._model or LoopModel(self.job, update, self._dry_run.modules, given)
+        self._model = self._model or LoopModel.of(self.job, rule, self._dry_run.modules, given)
         self._model.clear_gradients()
         self._model.reset_buffers()
 
     def _offer(self, batch: Any, samples: int) -> Iterator[Any]:
         """Yield a micro-batch, and observe the loop's body until it calls `step`."""
-        self._pending = samples, (observer := LossObserver())
+        observer = LossObserver()
+        self._pending = samples, observer
         with self._observing:
             if self._dry_run is not None:
                 self._observing.enter_context(self._dry_run.observing())
@@ -275,7 +270,7 @@ class Swarm:
         if self._pending is not None:
             raise CallOrderError("a batch was not followed by a step", remedy="call swarm.step once after each batch")
 
-    def _start(self, source: BatchSource, *, check_loss: bool) -> Iterator[Any]:
+    def _dry_run_and_join(self, source: BatchSource, *, check_loss: bool) -> Iterator[Any]:
         """Yield the batches of the dry run, and then join the swarm."""
         data = {} if self.job.private_data else source.describe()
         batches = source.load_dry_run(min(DRY_RUN_SAMPLES, source.micro_batch_size, self.job.global_batch))
@@ -285,34 +280,46 @@ class Swarm:
                 yield from self._offer(batch, samples)
         model = self._model
         assert model is not None
-        dry_run.check(has_scaler=model.update.scaler is not None, compare=check_loss and len(batches) > 1)
-        self._dry_run, self._has_started = None, True
-        shared, initial = model.describe()
-        self._ranks.compare(setup := Setup.of(self.job.describe() | data | shared, initial))
+        dry_run.check(has_scaler=model.rule.scaler.is_enabled(), compare=check_loss and len(batches) > 1)
+        self._dry_run = None
+        self._has_started = True
+
+        setup = Setup.of(self.job.describe() | data | model.describe(), model.describe_start())
+        self._ranks.compare(setup)
         if self._network is not None:
             self._workload = LoopWorkload(model, self._network.peer_id, self._ranks, self._network.senders)
             self._network.train(self._workload, setup)
 
+    def _remaining_micro_batches(self, source: BatchSource) -> Iterator[Any]:
+        if self._accumulator is None or self._accumulator.is_done:
+            return
+        for batch, samples in source.load(self._accumulator.micro_batches):
+            if batch is None:
+                self._add(0, {})
+            else:
+                yield from self._offer(batch, samples)
+
     def _add(self, weight: float, metrics: Mapping[str, float]) -> None:
         assert self._accumulator is not None
         self._accumulator.add(weight, metrics)
-        if self._accumulator.is_done:
-            self._submit()
+        self._submit_if_done(self._accumulator)
 
-    def _submit(self) -> None:
-        assert self._accumulator is not None
-        self._ranks.reduce(self._accumulator.vector)
+    def _submit_if_done(self, accumulator: Accumulator) -> None:
+        if not accumulator.is_done:
+            return
+        self._ranks.reduce(accumulator.vector)
         if self._local_batch is not None:
-            self._local_batch.submit(self._accumulator.vector)
+            self._local_batch.submit(accumulator.vector)
         before = self.steps
-        # Positions that arrive before the step is committed mean that it is being retried.
-        self._positions = self._wait(lambda: self.steps > before)
+        self._retried = self._wait(until=lambda: self.steps > before)
 
-    def _take_positions(self) -> Indices | None:
-        """Return the next positions, or None once a step was applied or the swarm has ended."""
-        positions, self._positions, before = self._positions, None, self.steps
+    def _next_positions(self) -> Indices | None:
+        """Return this member's next samples, or None once a step was applied or the swarm has ended."""
+        before = self.steps
+        positions = self._retried
+        self._retried = None
         if positions is None and before < self.job.steps:
-            positions = self._wait(lambda: self.steps != before)
+            positions = self._wait(until=lambda: self.steps != before)
         if self._local_batch is not None:
             self._local_batch.start_timer()
         return positions
@@ -329,9 +336,23 @@ class Swarm:
         self._ranks.send(Command.BATCH, self._local_batch.positions)
         return self._local_batch.positions
 
+    def _leave(self, network: NetworkThread, *, failed: bool) -> None:
+        if self.steps < self.job.steps:
+            network.leave()
+        if failed:
+            self._ranks.detach()
+        if self._workload is not None:
+            self._workload.decline_until_end(self._local_batch)
+        self._ranks.send(Command.STOP)
+        network.join()
+        if not failed:
+            network.raise_if_failed()
+
 
 def _as_tuple(value: _T | Sequence[_T] | None) -> tuple[_T, ...]:
-    return () if value is None else tuple(value) if isinstance(value, Sequence) else (value,)
+    if value is None:
+        return ()
+    return tuple(value) if isinstance(value, Sequence) else (value,)
 
 
 def _to_float(value: SupportsFloat) -> float:

@@ -1,4 +1,4 @@
-"""The background thread of a `Swarm`, which runs its peer, the collective and the checkpoints."""
+"""The background thread of a `Swarm`, which runs its peer, the all-reduce and the checkpoints."""
 
 import asyncio
 import contextlib
@@ -39,8 +39,10 @@ class NetworkThread:
 
     def __init__(self, job: SwarmJob, listen: str, folder: Path | None) -> None:
         self._identity = Identity.generate() if folder is None else Identity.load_or_create(folder / "peer.key")
-        self.peer_id, self.address = self._identity.peer_id, ""
-        self._job, self._folder = job, folder
+        self.peer_id = self._identity.peer_id
+        self.address = ""
+        self._job = job
+        self._folder = folder
         self._absent_are_gone = threading.Event()
         self._bootstrap = [PeerAddress.parse(text) for text in job.bootstrap]
         self.senders = [str(each.peer_id) for each in self._bootstrap] or [str(self.peer_id)]
@@ -52,7 +54,7 @@ class NetworkThread:
         members = max(job.min_trainers, 2 if known_hosts else 1)
         # Clipping contributions protects against liars, but would change the gradient of members that trust each other.
         self._options = Options(min_members=members, codec=job.codec, clip_slack=0, trusted=True)
-        self._until = 1 + job.rounds
+        self._until = 1 + job.all_reduces  # step 0 broadcasts the initial parameters
         self._started: Future[None] = Future()
         self._ready: Future[tuple[LoopWorkload, Setup]] = Future()
         self._ended: Future[None] = Future()
@@ -112,7 +114,8 @@ class NetworkThread:
         async with PeerNode.start(self._identity, *self._listen, self._bootstrap, self._job_dir) as node:
             self.address = str(node.address)
             self._started.set_result(None)
-            ready, leaving = asyncio.wrap_future(self._ready), asyncio.wrap_future(self._leaving)
+            ready = asyncio.wrap_future(self._ready)
+            leaving = asyncio.wrap_future(self._leaving)
             await asyncio.wait((ready, leaving), return_when=asyncio.FIRST_COMPLETED)
             if not ready.done():
                 return
@@ -138,14 +141,15 @@ class NetworkThread:
         if self._job_dir is None:
             return None
         file = self._job_dir / f"state-{hashlib.sha256(swarm_id).hexdigest()[:16]}"
+        other = next(self._job_dir.parent.glob("job-*/state-*"), None)
         if file.exists():
             log.warning("resuming a previous run; to start from scratch, delete %s", self._job_dir)
-        elif other := next(self._job_dir.parent.glob("job-*/state-*"), None):
+        elif other is not None:
             log.warning("not resuming the run in %s, which had another job, model, optimizer or dataset", other.parent)
         return LocalCheckpoint(file)
 
     async def _train(self, collective: Collective, check: SetupCheck, checkpoint: LocalCheckpoint | None) -> None:
-        """Run the collective until the last step, an error, or until the training thread leaves."""
+        """Run the all-reduce until the last step, an error, or until the training thread leaves."""
         state = await asyncio.to_thread(checkpoint.read) if checkpoint else None
         if state is None:
             await check.compare()

@@ -34,13 +34,15 @@ class LossObserver(TorchFunctionMode):
         if func in _LOSSES and result.requires_grad:
             call = _LOSSES[func].bind(*args, **(kwargs or {}))
             call.apply_defaults()
-            if not (target := call.arguments["target"]).is_floating_point():
-                kept, weights = target[target != call.arguments["ignore_index"]], call.arguments["weight"]
-                total = float(len(kept) if weights is None else weights[kept].sum())
-                self.losses.append(
-                    _Loss(total if call.arguments["reduction"] == "mean" else None, total != target.numel())
-                )
+            self._record(**call.arguments)
         return result
+
+    def _record(self, target: Tensor, weight: Tensor | None, ignore_index: int, reduction: str, **_: object) -> None:
+        if target.is_floating_point():
+            return  # with class probabilities, every sample counts once
+        kept = target[target != ignore_index]
+        total = float(len(kept) if weight is None else weight[kept].sum())
+        self.losses.append(_Loss(total if reduction == "mean" else None, is_uneven=total != target.numel()))
 
     def weight(self, samples: int) -> float:
         """Return the denominator of the loss, which is `samples` by default. Raises UnsupportedLoopError."""

@@ -2,9 +2,10 @@
 
 import os
 from collections.abc import Callable
+from dataclasses import dataclass
 from datetime import timedelta
 from enum import IntEnum
-from typing import Any
+from typing import Any, Self
 
 import msgspec
 import numpy as np
@@ -21,6 +22,8 @@ TIMEOUT = timedelta(days=365)  # the other ranks idle for as long as rank 0 wait
 
 
 class Command(IntEnum):
+    """What rank 0 tells the others to do."""
+
     STOP = 0
     BATCH = 1
     ADOPT = 2
@@ -29,21 +32,28 @@ class Command(IntEnum):
     CAUGHT_UP = 5
 
 
+@dataclass
 class Ranks:
     """This process's place among those of its member. With only one, the methods do nothing."""
 
-    def __init__(self) -> None:
-        self.count, self.rank = int(os.environ.get("WORLD_SIZE", "1")), int(os.environ.get("RANK", "0"))
-        self.is_root = self.count == 1 or self.rank == ROOT_RANK
-        self._stopped = False
-        if self.count > 1:
-            if not distributed.is_initialized():
-                distributed.init_process_group("gloo")
-            self._group = distributed.new_group(backend="gloo", timeout=TIMEOUT)
+    count: int = 1
+    rank: int = ROOT_RANK
+    _group: Any = None
+    _stopped: bool = False
+
+    @classmethod
+    def connect(cls) -> Self:
+        """Meet the other processes that torchrun has started, if there are any."""
+        count = int(os.environ.get("WORLD_SIZE", "1"))
+        if count == 1:
+            return cls()
+        if not distributed.is_initialized():
+            distributed.init_process_group("gloo")
+        return cls(count, distributed.get_rank(), distributed.new_group(backend="gloo", timeout=TIMEOUT))
 
     def share(self, positions: Indices) -> Indices:
         """Return this process's part of the member's positions."""
-        return positions if self.count == 1 else np.array_split(positions, self.count)[self.rank]
+        return np.array_split(positions, self.count)[self.rank]
 
     def reduce(self, vector: Vector) -> None:
         """Add the vectors of the other processes to that of rank 0."""

@@ -40,7 +40,8 @@ class Setup(msgspec.Struct, frozen=True):
     def check(self, theirs: "Setup", owner: str) -> None:
         """Raise SetupMismatchError, with the names of the differences, unless `theirs` agrees."""
         here, there = (each.shared if theirs.in_swarm else each.shared | each.initial for each in (self, theirs))
-        if names := [name for name in here | there if here.get(name) != there.get(name)]:
+        names = [name for name in here | there if here.get(name) != there.get(name)]
+        if names:
             found = "; ".join(f"{name} ({here.get(name)} here, {there.get(name)} there)" for name in names)
             raise SetupMismatchError(
                 f"this process differs from {owner} in: {found}",
@@ -52,7 +53,9 @@ class SetupCheck:
     """Answers with this member's `setup`, and asks the other holders of the `secret` for theirs until `in_swarm`."""
 
     def __init__(self, node: PeerNode, secret: bytes, setup: Setup, in_swarm: Callable[[], bool]) -> None:
-        self._node, self._setup, self._in_swarm = node, setup, in_swarm
+        self._node = node
+        self._setup = setup
+        self._in_swarm = in_swarm
         self._rendezvous = Rendezvous(node, secret)
 
     @contextlib.contextmanager
@@ -70,10 +73,11 @@ class SetupCheck:
         async with asyncio.TaskGroup() as tasks:
             answers = {peer: tasks.create_task(self._ask(peer)) for peer in await self._rendezvous.find()}
         for peer, answer in answers.items():
-            theirs, mine = answer.result(), self._setup
-            if theirs is None or self._in_swarm() or not (theirs.in_swarm or theirs.created_at <= mine.created_at):
+            theirs = answer.result()
+            if theirs is None or self._in_swarm():
                 continue
-            mine.check(theirs, peer)
+            if theirs.in_swarm or theirs.created_at <= self._setup.created_at:
+                self._setup.check(theirs, peer)
 
     async def watch(self) -> None:
         """Repeat `compare` until this member is in a swarm."""

@@ -27,7 +27,8 @@ def dumps(state: object) -> memoryview:
     def encode(value: Any) -> Any:
         match value:
             case torch.Tensor():
-                arrays[name := str(len(arrays))] = tensor_bytes(value)
+                name = str(len(arrays))
+                arrays[name] = tensor_bytes(value)
                 return {"tensor": [name, str(value.dtype).removeprefix("torch."), list(value.shape)]}
             case Mapping():
                 return {"Counter" if isinstance(value, Counter) else "dict": [encode(pair) for pair in value.items()]}

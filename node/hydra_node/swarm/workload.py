@@ -1,6 +1,6 @@
-"""Adapter from a user's training loop to the collective's `Workload` interface.
+"""Adapter from a user's training loop to the all-reduce's `Workload` interface.
 
-The collective runs on an event loop in a background thread. Model access is deferred to the training thread, which runs
+The all-reduce runs on an event loop in a background thread. Model access is deferred to the training thread, which runs
 the calls while it waits for its next batch, so no locks are needed.
 """
 
@@ -68,12 +68,11 @@ class LocalBatch:
         self._started_at = time.monotonic()
 
     def submit(self, vector: Vector, *, declined: bool = False) -> None:
-        """Pass the contribution to the collective, unless that has one or has stopped waiting for it."""
+        """Pass the contribution to the all-reduce, unless that has one or has stopped waiting for it."""
         samples = 0 if declined else len(self.positions)
         if not self.future.done() and self.future.set_running_or_notify_cancel():
-            self.future.set_result(
-                Contribution(vector, samples, Telemetry(samples, time.monotonic() - self._started_at))
-            )
+            telemetry = Telemetry(samples, time.monotonic() - self._started_at)
+            self.future.set_result(Contribution(vector, samples, telemetry))
 
 
 class LoopWorkload:
@@ -89,11 +88,14 @@ class LoopWorkload:
         self.step = 0
         self.sampler_state = SamplerState()
         self.digest = b""
-        self._model, self._me, self._ranks, self._senders = model, me, ranks, senders
-        self._global_batch = model.job.samples_per_round
+        self._model = model
+        self._me = me
+        self._ranks = ranks
+        self._senders = senders
+        self._global_batch = model.job.samples_per_all_reduce
         self._planner = Planner(model.job.shares, self._global_batch)
         self._low_share = LowShareMonitor(me)
-        self._partial: tuple[int, Vector] | None = None  # the samples of an incomplete batch, and their sum
+        self._partial: tuple[int, torch.Tensor] | None = None  # the samples of an incomplete batch, and their sum
         self._requests: SimpleQueue[DeferredCall[Any] | LocalBatch | None] = SimpleQueue()
         self._ended = False
         self._consistent = True
@@ -101,7 +103,7 @@ class LoopWorkload:
     # Called from the training thread.
 
     def next_local_batch(self, until: Callable[[], bool] = lambda: False) -> LocalBatch | None:
-        """Run deferred calls until a local batch arrives; return None once `until()` holds or the collective ends."""
+        """Run deferred calls until a local batch arrives; return None once `until()` holds or the all-reduce ends."""
         while not self._ended and not until():
             match self._requests.get():
                 case DeferredCall() as call:
@@ -112,7 +114,14 @@ class LoopWorkload:
                     return local_batch
         return None
 
-    # Called from the collective's thread.
+    def decline_until_end(self, current: LocalBatch | None) -> None:
+        """Serve the swarm while leaving it: the others may still request this member's state, or wait for its share."""
+        local_batch = current or self.next_local_batch()
+        while local_batch is not None:
+            local_batch.submit(self._model.layout.zeros(), declined=True)
+            local_batch = self.next_local_batch()
+
+    # Called from the all-reduce's thread.
 
     def end(self) -> None:
         """Signal that no more requests will follow."""
@@ -124,14 +133,18 @@ class LoopWorkload:
 
     @property
     def constraints(self) -> StepConstraints:
-        return StepConstraints(self._model.layout.size, extra_steps=max(0, self.step - 1 - self._rounds))
+        return StepConstraints(self._model.layout.size, extra_steps=max(0, self.step - 1 - self._applied_batches))
 
     def plan(self, step: int, members: tuple[str, ...], telemetry: Mapping[str, Telemetry]) -> dict[str, Ranges]:
         if step == 0:
-            sender = next(each for each in (*self._senders, *members) if each in members)
-            return {each: BROADCAST_RANGES * (each == sender and self._model.job.codec == "fp32") for each in members}
+            plan: dict[str, Ranges] = dict.fromkeys(members, ())
+            if not self._model.job.is_lossy:
+                sender = next(each for each in (*self._senders, *members) if each in members)
+                plan[sender] = BROADCAST_RANGES
+            return plan
         if self._partial is None:
             return self._planner.plan(self.sampler_state, members, telemetry)
+        # Split what the batch lacks evenly, if possible among members that did not miss it.
         retries = self.sampler_state.retries
         able = [each for each in members if all(retry.peer != each for retry in retries)] or list(members)
         sizes = {each: (self._missing + index) // len(able) for index, each in enumerate(able)}
@@ -156,60 +169,60 @@ class LoopWorkload:
         return await asyncio.wrap_future(local_batch.future)
 
     async def apply(self, committed: CommittedStep) -> bytes:
-        def update() -> bytes:
-            self._consistent = False
-            record, model = committed.record, self._model
-            if record.step == 0:
-                # If the first member failed before broadcasting, every member keeps its own parameters.
-                if sum(record.samples):
-                    self._ranks.send(Command.ADOPT, committed.vector)
-                    model.adopt(committed.vector)
-                return self._advance_to(1, blake3(model.digest() + repr(model.describe()[1]).encode()).digest())
-            self._accumulate(committed)
-            return self._advance_to(committed.step + 1, blake3(self.digest + record.result_digest).digest())
-
-        return await self._defer(update)
+        return await self._defer(lambda: self._apply(committed))
 
     async def state(self) -> tuple[int, memoryview]:
-        def copy() -> tuple[int, memoryview]:
-            if not self._consistent:
-                raise TrainingInterruptedError(f"cannot copy the training state: step {self.step} was interrupted")
-            progress = self.step, self.digest.hex(), msgspec.to_builtins(self.sampler_state)
-            partial = self._partial and (self._partial[0], torch.from_numpy(self._partial[1]))
-            return self.step, state_dict.dumps([*progress, partial, self._model.state()])
-
-        return await self._defer(copy)
+        return await self._defer(self._copy_state)
 
     async def restore(self, step: int, state: memoryview) -> bytes:
-        def update() -> bytes:
-            saved_step, digest, sampler_state, partial, saved = state_dict.loads(state)
-            if saved_step != step:
-                raise InvalidStateError(f"received a state for step {saved_step}", expected=f"step {step}")
-            self._consistent = False
-            self._model.load_state(saved)
-            if self._ranks.count > 1:
-                self._ranks.send(Command.LOAD, self._model.dump())
-            self.sampler_state = msgspec.convert(sampler_state, SamplerState)
-            self._partial = partial and (partial[0], partial[1].numpy())
-            return self._advance_to(step, bytes.fromhex(digest))
+        return await self._defer(lambda: self._restore(step, state))
 
-        return await self._defer(update)
+    # Deferred to the training thread.
+
+    def _apply(self, committed: CommittedStep) -> bytes:
+        self._consistent = False
+        if committed.record.step > 0:
+            self._accumulate(committed)
+            return self._advance_to(committed.step + 1, blake3(self.digest + committed.record.result_digest).digest())
+        # If the first member failed before broadcasting, every member keeps its own parameters.
+        if sum(committed.record.samples):
+            self._ranks.send(Command.ADOPT, committed.vector)
+            self._model.adopt(committed.vector)
+        return self._advance_to(1, blake3(self._model.digest() + repr(self._model.describe_start()).encode()).digest())
+
+    def _copy_state(self) -> tuple[int, memoryview]:
+        if not self._consistent:
+            raise TrainingInterruptedError(f"cannot copy the training state: step {self.step} was interrupted")
+        progress = self.step, self.digest.hex(), msgspec.to_builtins(self.sampler_state)
+        return self.step, state_dict.dumps([*progress, self._partial, self._model.state()])
+
+    def _restore(self, step: int, state: memoryview) -> bytes:
+        saved_step, digest, sampler_state, partial, model_state = state_dict.loads(state)
+        if saved_step != step:
+            raise InvalidStateError(f"received a state for step {saved_step}", expected=f"step {step}")
+        self._consistent = False
+        self._model.load_state(model_state)
+        if self._ranks.count > 1:
+            self._ranks.send(Command.LOAD, self._model.dump())
+        self.sampler_state = msgspec.convert(sampler_state, SamplerState)
+        self._partial = partial
+        return self._advance_to(step, bytes.fromhex(digest))
 
     @property
-    def _rounds(self) -> int:
-        """The global batches that were applied."""
+    def _applied_batches(self) -> int:
         job = self._model.job
         return (self._model.steps - job.start_step) // job.local_steps
 
     @property
     def _missing(self) -> int:
         """The samples of the current global batch that have neither arrived nor been given up."""
-        unassigned = (self._rounds + 1) * self._global_batch - self.sampler_state.cursor
+        unassigned = (self._applied_batches + 1) * self._global_batch - self.sampler_state.cursor
         return unassigned + sum(retry.stop - retry.start for retry in self.sampler_state.retries)
 
     def _accumulate(self, committed: CommittedStep) -> None:
         """Add a step's result to the global batch, and apply that if it is complete."""
-        record, vector, before = committed.record, committed.vector, self.sampler_state
+        record = committed.record
+        before = self.sampler_state
         delivered = [peer for peer, samples in zip(record.contributors, record.samples, strict=True) if samples]
         self.sampler_state = before.after(record.ranges, delivered, self._global_batch)
         notice = self._low_share.observe({peer: length(each) for peer, each in record.ranges.items()}, delivered)
@@ -217,12 +230,14 @@ class LoopWorkload:
             log.warning("%s", notice)
         if self.sampler_state.skipped != before.skipped:
             log.warning("step %d lacks samples: twice, their gradient was late or not finite", self._model.steps)
+
+        vector = committed.vector
         if self._missing or self._partial:
-            samples, total = self._partial or (0, self._model.layout.zeros())
+            samples, total = self._partial or (0, torch.from_numpy(self._model.layout.zeros()))
             samples += sum(record.samples)
-            total += vector * np.float32(sum(record.samples))
+            total += torch.from_numpy(vector * np.float32(sum(record.samples)))
             self._partial = (samples, total) if self._missing else None
-            vector = total / np.float32(max(1, samples))
+            vector = total.numpy() / np.float32(max(1, samples))
         if self._partial is None:
             self._ranks.send(Command.APPLY, vector)
             self._model.apply(vector)
@@ -232,7 +247,9 @@ class LoopWorkload:
         self._model.is_replaying = False
 
     def _advance_to(self, step: int, digest: bytes) -> bytes:
-        self.step, self.digest, self._consistent = step, digest, True
+        self.step = step
+        self.digest = digest
+        self._consistent = True
         return digest
 
     async def _defer(self, function: Callable[[], _T]) -> _T:

@@ -25,7 +25,7 @@ from hydra_node.p2p.errors import RemoteError
 from hydra_node.p2p.identity import Identity
 from hydra_node.p2p.node.peer import PeerNode
 from hydra_node.swarm import network
-from hydra_node.swarm.errors import InvalidJobError, SetupMismatchError
+from hydra_node.swarm.errors import InvalidSwarmJobError, SetupMismatchError
 from tests.support.paths import ROOT
 from tests.support.training.loops import (
     BATCH,
@@ -170,7 +170,7 @@ def test_one_side_yields_if_both_sides_of_a_partition_take_over(monkeypatch: pyt
 
 
 def test_an_invitation_is_neither_empty_nor_shown_in_errors() -> None:
-    with pytest.raises(InvalidJobError, match="invitation"):
+    with pytest.raises(InvalidSwarmJobError, match="invitation"):
         replace(JOB, invitation="")
     protocol = Rendezvous(cast("PeerNode", None), JOB.secret).protocol
     assert protocol[-16:] not in str(RemoteError("peer", protocol, "name", "text"))

@@ -16,7 +16,8 @@ from hydra_node.compute.engine.state import InvalidStateError
 from hydra_node.swarm import state_dict
 from hydra_node.swarm.accumulator import Accumulator
 from hydra_node.swarm.errors import UnsupportedLoopError
-from hydra_node.swarm.model import MONITOR, LoopModel, Update
+from hydra_node.swarm.model import MONITOR, LoopModel
+from hydra_node.swarm.update import UpdateRule
 from tests.support.training.loops import BATCH, IMAGES, JOB, LABELS, STEPS, Loop, distance
 
 OPTIMIZERS = [
@@ -49,8 +50,8 @@ BATCHES = [np.arange(BATCH) + step % 3 * BATCH for step in range(STEPS)]
 
 
 def replicate(loop: Loop) -> LoopModel:
-    update = Update(tuple(loop.optimizers), (loop.scheduler,) if loop.scheduler else (), None, None)
-    return LoopModel(JOB, update, {module: {} for module in loop.model.modules()}, ())
+    update = UpdateRule(tuple(loop.optimizers), (loop.scheduler,) if loop.scheduler else ())
+    return LoopModel.of(JOB, update, {module: {} for module in loop.model.modules()}, ())
 
 
 def contribute(loop: Loop, model: LoopModel, positions: np.ndarray) -> np.ndarray:

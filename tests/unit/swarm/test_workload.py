@@ -9,14 +9,15 @@ import torch
 
 from hydra_node import SwarmJob
 from hydra_node.swarm.errors import TrainingInterruptedError
-from hydra_node.swarm.model import LoopModel, Update
+from hydra_node.swarm.model import LoopModel
 from hydra_node.swarm.ranks import Ranks
+from hydra_node.swarm.update import UpdateRule
 from hydra_node.swarm.workload import LoopWorkload
 
 
 async def test_interrupted_step_cannot_be_checkpointed(monkeypatch: pytest.MonkeyPatch) -> None:
     optimizer = torch.optim.SGD(torch.nn.Linear(2, 1).parameters(), lr=0.1)
-    model = LoopModel(SwarmJob("interrupted", 1, 4), Update((optimizer,), (), None, None), {}, ())
+    model = LoopModel.of(SwarmJob("interrupted", 1, 4), UpdateRule((optimizer,), ()), {}, ())
     workload = LoopWorkload(model, "me", Ranks())
 
     def stopped(vector: object) -> None:

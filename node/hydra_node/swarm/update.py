@@ -1,0 +1,144 @@
+"""How a user's loop applies a gradient: its optimizers and schedulers, and the state that goes with them."""
+
+import logging
+import math
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import Any, Protocol
+
+import torch
+from torch import Tensor
+from torch.optim import Optimizer
+from torch.optim.lr_scheduler import LRScheduler, ReduceLROnPlateau
+
+from hydra_node.swarm.errors import UnsupportedLoopError
+from hydra_node.swarm.job import SwarmJob
+
+log = logging.getLogger(__name__)
+
+NO_SCALER = torch.amp.GradScaler(enabled=False)
+_LOCAL_OPTIONS = frozenset({"param_names", "foreach", "fused", "capturable"})  # may differ between members
+
+
+class Stateful(Protocol):
+    """An object with PyTorch's interface for checkpoints."""
+
+    def state_dict(self) -> Mapping[str, Any]: ...
+    def load_state_dict(self, state: Any, /) -> object: ...
+
+
+@dataclass(frozen=True, slots=True)
+class UpdateRule:
+    """The arguments of `Swarm.step` that never change."""
+
+    optimizers: tuple[Optimizer, ...]
+    schedulers: tuple[LRScheduler, ...] = ()
+    scaler: torch.amp.GradScaler = NO_SCALER
+    max_grad_norm: float | None = None
+    extra_state: tuple[Stateful, ...] = ()
+
+    @property
+    def parameters(self) -> list[Tensor]:
+        return [each for optimizer in self.optimizers for each in _parameters(optimizer)]
+
+    @property
+    def learning_rate(self) -> float:
+        """The sum over all parameter groups."""
+        return sum(float(group.get("lr") or 0) for group in self._groups)
+
+    def step_optimizers(self) -> dict[str, float]:
+        """Unscale, clip and apply the parameters' gradients. Return the metric `grad_norm` if they are clipped."""
+        metrics = {}
+        active = [each for each in self.optimizers if any(p.grad is not None for p in _parameters(each))]
+        for optimizer in active:
+            self.scaler.unscale_(optimizer)
+        if self.max_grad_norm is not None:
+            metrics["grad_norm"] = float(torch.nn.utils.clip_grad_norm_(self.parameters, self.max_grad_norm))
+        for optimizer in active:
+            self.scaler.step(optimizer)
+        if active:
+            self.scaler.update()
+        return metrics
+
+    def step_schedulers(self, count: int, monitor: float) -> None:
+        """Advance by `count` steps. ReduceLROnPlateau receives `monitor` instead, unless that is NaN."""
+        for scheduler in self.schedulers:
+            vars(getattr(scheduler, "optimizer", scheduler))["_opt_called"] = True  # or it warns of a skipped step
+            if not isinstance(scheduler, ReduceLROnPlateau):
+                for _ in range(count):
+                    scheduler.step()
+            elif not math.isnan(monitor):
+                scheduler.step(monitor)
+
+    def state(self) -> list[Any]:
+        """Return the state dicts of all parts, without copying them."""
+        return [each.state_dict() for each in self._stateful]
+
+    def load_state(self, states: list[Any]) -> None:
+        for each, state in zip(self._stateful, states, strict=True):
+            if isinstance(each, Optimizer):
+                _load_optimizer(each, state)
+            else:
+                each.load_state_dict(state)
+
+    def describe(self) -> dict[str, str]:
+        """Return what all members must agree on, whenever they join."""
+        return {
+            "extra_state": repr([type(each).__name__ for each in self.extra_state]),
+            "optimizer": repr([(type(each).__name__, _settings(each.defaults)) for each in self.optimizers]),
+            "parameter groups": repr([len(group["params"]) for group in self._groups]),
+            "scheduler": repr([type(each).__name__ for each in self.schedulers]),
+            "use of a scaler": str(self.scaler.is_enabled()),
+            "max_grad_norm": str(self.max_grad_norm),
+        }
+
+    def settings(self) -> str:
+        """Describe the current hyperparameters and the schedulers' positions, which only a step may change."""
+        positions = [getattr(each, "last_epoch", None) for each in self.schedulers]
+        return repr(([_settings(group) for group in self._groups], positions))
+
+    def check_supported(self, job: SwarmJob) -> None:
+        """Raise UnsupportedLoopError unless the members of `job` can replicate this rule."""
+        for each in self.parameters:
+            if each.dtype not in (torch.float32, torch.bfloat16, torch.float16):
+                raise UnsupportedLoopError(f"a parameter is {each.dtype}", expected="float32, bfloat16 or float16")
+        if any(isinstance(each, torch.optim.LBFGS) for each in self.optimizers):
+            raise UnsupportedLoopError("LBFGS needs several losses in each step", remedy="use another optimizer")
+        if job.local_steps > 1 and (self.scaler.is_enabled() or self.extra_state):
+            raise UnsupportedLoopError("local steps support no GradScaler or extra_state", remedy="use local_steps=1")
+        for scheduler in self.schedulers:
+            if not isinstance(scheduler, ReduceLROnPlateau) and getattr(scheduler, "last_epoch", 0) > job.start_step:
+                raise UnsupportedLoopError(
+                    f"the scheduler is at step {scheduler.last_epoch}, but the job starts at step {job.start_step}",
+                    remedy="to resume from a checkpoint, set SwarmJob.start_step",
+                )
+        frozen = sum(each.numel() for each in self.parameters if not each.requires_grad)
+        if 2 * frozen > sum(each.numel() for each in self.parameters):
+            log.warning("every step sends %d frozen weights; if they stay frozen, omit them from the optimizer", frozen)
+
+    @property
+    def _groups(self) -> list[dict[str, Any]]:
+        return [group for optimizer in self.optimizers for group in optimizer.param_groups]
+
+    @property
+    def _stateful(self) -> list[Stateful]:
+        return [*self.optimizers, *self.schedulers, *self.extra_state, self.scaler]
+
+
+def _parameters(optimizer: Optimizer) -> list[Tensor]:
+    return [each for group in optimizer.param_groups for each in group["params"]]
+
+
+def _settings(group: Mapping[str, Any]) -> dict[str, Any]:
+    return {name: group[name] for name in sorted(group.keys() - _LOCAL_OPTIONS - {"params"})}
+
+
+def _load_optimizer(optimizer: Optimizer, saved: dict[str, Any]) -> None:
+    """Load an optimizer's state, but keep this machine's choice of kernels and its memory formats."""
+    for group, own in zip(saved["param_groups"], optimizer.param_groups, strict=True):
+        group.update({name: own[name] for name in own.keys() & _LOCAL_OPTIONS})
+    optimizer.load_state_dict(saved)
+    for parameter, slots in optimizer.state.items():
+        for name, value in slots.items():
+            if isinstance(value, Tensor) and value.dim() > 1 and value.shape == parameter.shape:
+                slots[name] = torch.empty_like(parameter, dtype=value.dtype).copy_(value)
