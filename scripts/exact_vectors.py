@@ -92,7 +92,7 @@ def build() -> bytes:
         builder = Builder()
         graph = builder.finish(case(builder))
         outputs = executor(builder.constants, REFERENCE).run(graph, {})
-        vector = self_test.Vector(
+        vector = self_test.KnownResult(
             name=case.__name__.removesuffix("_case"),
             graph=msgspec.Raw(graph.to_bytes()),
             inputs={name: base64.b64encode(builder.constants[name].tobytes()).decode() for name in graph.inputs},

@@ -6,7 +6,6 @@ import os
 from hydra_node.compute.data.sampler import Sampler
 from hydra_node.compute.data.samples import SampleSource
 from hydra_node.compute.engine.evaluate import EvalResult
-from hydra_node.compute.engine.model import gradient
 from hydra_node.compute.engine.profiler import build_model_within_memory
 from hydra_node.compute.engine.program import Program
 from hydra_node.compute.optim import optimizers
@@ -47,7 +46,8 @@ class Baseline:
         sampler = Sampler(spec.seed, len(self._train))
         for step in range(steps):
             batch = self._train.draw(sampler, [(step * self.batch, (step + 1) * self.batch)])
-            optimizer.update(step, parameters, gradient(model, parameters, batch).vector)
+            model.load(parameters)
+            optimizer.update(step, parameters, model.gradient(batch).vector)
         return self.loss(parameters)
 
     def search(self) -> dict[float, float]:

@@ -1,1 +1,8 @@
-"""Distributed training: job specs, sampling, models, optimizers, the training engine and its journal."""
+"""What a training job computes: gradients and optimizer steps that have the same bits on every machine.
+
+`spec` describes a job, `data` chooses its samples, `exact` runs its graphs, `optim` updates its weights, and `engine`
+combines them into steps. `exact_trainer` offers the same arithmetic to a single process.
+
+The package may import `allreduce`, `datasets` and the layers below them, but never `chain`. Start reading at
+`engine.workload`.
+"""

@@ -1,6 +1,5 @@
 """Reproducible training in one process, without a network or a chain."""
 
-import math
 from collections.abc import Mapping
 from typing import Self
 
@@ -12,7 +11,7 @@ from torch import nn
 from hydra_node.compute.exact import execution, self_test, tracing
 from hydra_node.compute.exact.graph import Array, Graph
 from hydra_node.compute.exact.symbolic import to_array
-from hydra_node.compute.optim import optimizers
+from hydra_node.compute.optim.optimizers import Optimizer, canonicalize, unflatten
 from hydra_node.compute.spec import AdamWSpec, OptimizerSpec, SgdSpec
 from hydra_node.errors import UnsupportedModelError
 
@@ -47,7 +46,7 @@ class ExactTrainer:
         parameters: Array,
         frozen: dict[str, Array],
         executor: execution.Executor,
-        optimizer: optimizers.Optimizer,
+        optimizer: Optimizer,
         seed: int,
     ) -> None:
         self.parameters = parameters
@@ -105,10 +104,10 @@ class ExactTrainer:
         _, frozen = tracing.state(module)
         executor = execution.executor(frozen, self_test.choose_device(device), threads)
         parameters = np.empty(sum(each.numel() for each in trainable.values()), np.float32)
-        views = _split(parameters, {name: tuple(each.shape) for name, each in trainable.items()}, "")
+        views = unflatten(parameters, {name: tuple(each.shape) for name, each in trainable.items()})
         for name, parameter in trainable.items():
             parameter.data = torch.from_numpy(views[name]).copy_(parameter.detach())
-        update = optimizers.create(optimizer, len(parameters), steps, max_grad_norm=max_grad_norm, threads=threads)
+        update = Optimizer(optimizer, len(parameters), steps, max_grad_norm=max_grad_norm, threads=threads)
         return cls(module, loss, parameters=parameters, frozen=frozen, executor=executor, optimizer=update, seed=seed)
 
     def step(self, *batches: tracing.Batch) -> float:
@@ -138,8 +137,8 @@ class ExactTrainer:
         keys_of_batches = np.split(np.frombuffer(keys, np.int32), np.cumsum(sizes)[:-1])
 
         self.gradient.fill(0)
-        totals = _split(self.gradient, self._shapes, "gradient/") | {"loss": np.zeros((), np.float32)}
-        weights = _split(self.parameters, self._shapes, "state/")
+        totals = unflatten(self.gradient, self._shapes, "gradient/") | {"loss": np.zeros((), np.float32)}
+        weights = unflatten(self.parameters, self._shapes, "state/")
         for batch, graph, key in zip(batches, graphs, keys_of_batches, strict=True):
             inputs = {f"batch/{name}": to_array(tensor) for name, tensor in batch.items()}
             inputs |= {"key": key, "weight": np.full(len(key), 1 / sum(sizes), np.float32)}
@@ -150,7 +149,7 @@ class ExactTrainer:
 
     def digest(self) -> str:
         """Return the BLAKE3 hash of the trainable weights, in hexadecimal."""
-        optimizers.canonicalize(self.parameters)
+        canonicalize(self.parameters)
         return self_test.digest(self.parameters)
 
     def _graph(self, batch: tracing.Batch) -> Graph:
@@ -173,13 +172,3 @@ def _check_batch(batch: object) -> None:
 
 def _trainable(module: nn.Module) -> dict[str, nn.Parameter]:
     return {name: each for name, each in module.named_parameters() if each.requires_grad and each.numel()}
-
-
-def _split(vector: Array, shapes: Mapping[str, tuple[int, ...]], prefix: str) -> dict[str, Array]:
-    views = {}
-    start = 0
-    for name, shape in shapes.items():
-        end = start + math.prod(shape)
-        views[prefix + name] = vector[start:end].reshape(shape)
-        start = end
-    return views

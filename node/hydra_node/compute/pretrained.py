@@ -66,8 +66,10 @@ def parse_config(document: bytes) -> Any:
 
 
 def _sanitize(fields: Any) -> Any:
+    if isinstance(fields, list):
+        return [_sanitize(each) for each in fields]
     if not isinstance(fields, dict):
-        return list(map(_sanitize, fields)) if isinstance(fields, list) else fields
+        return fields
     if fields.get("backbone"):
         raise UnsupportedModelError("the config refers to a backbone by name", expected="a backbone_config")
     if fields.get("quantization_config"):
@@ -113,7 +115,8 @@ def build(
         model, info = model_class.from_pretrained(
             None, config=config, state_dict=tensors, dtype=torch.float32, output_loading_info=True
         )
-    if missing := sorted(name for name in info["missing_keys"] if not (unused and name.startswith(unused))):
+    missing = sorted(name for name in info["missing_keys"] if not (unused and name.startswith(unused)))
+    if missing:
         raise UnsupportedModelError(f"the initial weights lack {len(missing)} tensors, such as {missing[0]}")
     return cast(nn.Module, model)
 
@@ -127,7 +130,8 @@ def _check_size(model_class: Any, config: Any, max_parameters: int) -> None:
 
     with nn.modules.module.register_module_module_registration_hook(count), torch.device("meta"):
         model = model_class(config)
-    parameters, buffers = (sum(each.numel() for each in group) for group in (model.parameters(), model.buffers()))
+    parameters = sum(each.numel() for each in model.parameters())
+    buffers = sum(each.numel() for each in model.buffers())
     if parameters > max_parameters or buffers > max_parameters + _BUFFER_ELEMENTS:
         raise UnsupportedModelError(
             f"the model has {parameters:,} parameters and {buffers:,} buffer elements",

@@ -179,17 +179,7 @@ class TrainingSpec(FrozenConfig):
 
 
 def parse(document: bytes) -> TrainingSpec:
-    """Parse and validate a spec.
-
-    Args:
-        document: JSON of at most 64 KiB.
-
-    Returns:
-        The validated spec.
-
-    Raises:
-        InvalidSpecError: The document is invalid. The one-line message names the first invalid field.
-    """
+    """Parse untrusted JSON as a spec. Raises InvalidSpecError, whose message names the first invalid field."""
     if len(document) > MAX_SPEC_BYTES:
         raise InvalidSpecError(f"the training spec has {len(document)} bytes", expected=f"at most {MAX_SPEC_BYTES}")
     try:
@@ -199,17 +189,7 @@ def parse(document: bytes) -> TrainingSpec:
 
 
 def make(**fields: object) -> TrainingSpec:
-    """Build a spec from keyword arguments.
-
-    Args:
-        **fields: Attributes of `TrainingSpec`. Nested sections may be dicts.
-
-    Returns:
-        The validated spec.
-
-    Raises:
-        InvalidSpecError: A field is missing, unknown or invalid.
-    """
+    """Build a spec from its attributes, of which nested sections may be dicts. Raises InvalidSpecError."""
     try:
         return TrainingSpec.model_validate(fields)
     except ValidationError as error:
@@ -217,18 +197,7 @@ def make(**fields: object) -> TrainingSpec:
 
 
 def parse_published(document: bytes, spec_hash: bytes) -> TrainingSpec:
-    """Parse a published spec and verify it against its on-chain hash.
-
-    Args:
-        document: Canonical JSON.
-        spec_hash: The job's 32-byte `specHash`.
-
-    Returns:
-        The verified spec.
-
-    Raises:
-        InvalidSpecError: The document is invalid, is not canonical or has a different hash.
-    """
+    """Parse the spec of a job on chain. Raises InvalidSpecError unless it is canonical and has the job's hash."""
     spec = parse(document)
     if hashlib.sha256(document).digest() != spec_hash or spec.canonical_bytes() != document:
         raise InvalidSpecError(

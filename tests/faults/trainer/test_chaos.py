@@ -43,7 +43,9 @@ def check_samples(spec: TrainingSpec, steps: list[records.StepRecord]) -> None:
                 counted[start:stop] += 1
     assert counted.max() == 1, "a sample was counted twice"
     named = np.zeros_like(counted)
-    for skip in sampler_state.closed().skipped:
+    for retry in sampler_state.retries:
+        named[retry.start : retry.stop] += 1
+    for skip in sampler_state.skipped:
         named[skip.start : skip.stop] += 1
         assert skip.reason
     assert (counted + named == (np.arange(len(counted)) < sampler_state.cursor)).all(), "a sample was lost"

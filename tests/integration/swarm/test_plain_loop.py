@@ -15,6 +15,7 @@ import hydra_node
 from hydra_node.compute.data.sampler import Sampler
 from hydra_node.p2p.errors import DirectoryBusyError
 from hydra_node.swarm.errors import CallOrderError
+from tests.support.training.positions import trained_positions
 
 GENERATOR = torch.Generator().manual_seed(5)
 FEATURES = torch.rand(300, 12, generator=GENERATOR)
@@ -64,7 +65,7 @@ def test_single_member_matches_plain_torch(make_optimizer: Optimizer) -> None:
         # Accumulate gradients over micro-batches, as on a machine with little memory.
         train(swarm, model, make_optimizer, micro_batch_size=16)
     assert swarm.steps == 25
-    assert swarm.sampler_state.counted() == ((0, 1000),)
+    assert trained_positions(swarm.sampler_state) == ((0, 1000),)
 
     plain = make_model()
     optimizer = make_optimizer(plain)

@@ -17,7 +17,7 @@ from hydra_node.allreduce.core import record as records
 from hydra_node.allreduce.tensor.vectors import weighted_mean
 from hydra_node.compute.data.sampler import Sampler
 from hydra_node.compute.data.samples import Samples
-from hydra_node.compute.engine.model import FlatModel, gradient
+from hydra_node.compute.engine.model import FlatModel
 from hydra_node.compute.engine.state import TrainState
 from hydra_node.compute.optim.optimizers import Vector
 from hydra_node.compute.spec import TrainingSpec
@@ -71,7 +71,8 @@ def replay_in_one_process(spec: TrainingSpec, journal: Path, samples: Samples) -
         record = Journal(journal).entry(step_file(step)).record
         assert isinstance(record, records.StepRecord)
         local_batches = [samples.draw(sampler, record.ranges[peer]) for peer in record.contributors]
-        parts = [gradient(model, state.parameters, local_batch).vector for local_batch in local_batches]
+        model.load(state.parameters)
+        parts = [model.gradient(local_batch).vector for local_batch in local_batches]
         mean = weighted_mean(parts, record.samples, record.clip_factors)
         state.apply(mean, state.sampler_state.after(record.ranges, record.contributors, spec.global_batch))
     assert state.step == spec.steps

@@ -40,7 +40,7 @@ def updates_digest() -> str:
     for settings in (sgd, adamw):
         for codec in CODECS.values():
             parameters = np.ones(size, np.float32)
-            optimizer = optimizers.create(settings, size, 50, max_grad_norm=1.0)
+            optimizer = optimizers.Optimizer(settings, size, 50, max_grad_norm=1.0)
             for step in range(50):
                 optimizer.update(step, parameters, quantize(noise(step, size), codec, rounding_key(step)))
             hasher.update(parameters.tobytes())

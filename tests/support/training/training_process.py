@@ -19,6 +19,7 @@ from hydra_node.compute.spec import parse
 from hydra_node.p2p.host import Host
 from hydra_node.protocol.jobs.journal import Journal
 from tests.support.training.digits import digits_samples
+from tests.support.training.positions import trained_positions
 
 
 def report(kind: str, **values: Any) -> None:
@@ -63,7 +64,7 @@ async def main(options: dict[str, Any]) -> None:
                 digest=workload.training.digest().hex(),
                 parameters=parameters,
                 cursor=sampler_state.cursor,
-                counted=sampler_state.counted(),
+                counted=trained_positions(sampler_state),
                 credited=sampler_state.credited,
                 me=host.peer_id,
             )

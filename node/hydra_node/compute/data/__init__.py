@@ -1,1 +1,4 @@
-"""Samples, the seekable sampler and its replicated state."""
+"""Which samples a step trains on, and how dataset rows become tensors.
+
+Within `compute`, it imports only `spec`. Start reading at `sampler`, then `sampler_state`.
+"""

@@ -39,23 +39,8 @@ class Sampler:
         self._half = np.uint64(max(1, ((size - 1).bit_length() + 1) // 2))
         self._mask = np.uint64((1 << int(self._half)) - 1)
 
-    def __getitem__(self, position: int) -> tuple[int, int]:
-        """Return the (epoch, sample index) at `position`."""
-        return position // self.size, int(self.indices(position, position + 1)[0])
-
     def indices(self, start: int, stop: int) -> Indices:
-        """Return the sample indices of a range of positions, which may span epochs.
-
-        Args:
-            start: First position.
-            stop: End position, exclusive.
-
-        Returns:
-            An int64 array of shape (stop - start,).
-
-        Raises:
-            InvalidPositionError: `start` is negative or greater than `stop`.
-        """
+        """Return the sample index at each position in [start, stop), across epochs. Raises InvalidPositionError."""
         if not 0 <= start <= stop:
             raise InvalidPositionError(f"invalid sampler range [{start}, {stop})", expected="0 <= start <= stop")
         parts = []
@@ -72,7 +57,7 @@ class Sampler:
     def keys(self, start: int, stop: int) -> Words:
         """Return a uint64 RNG key for each position in [start, stop), which seeds that sample's dropout masks."""
         seed = hashlib.sha256(f"hydra-sample:{self.seed}:{self.size}".encode()).digest()
-        return mix(np.arange(start, stop, dtype=np.uint64) ^ np.uint64(int.from_bytes(seed[:8], "big")))
+        return _mix(np.arange(start, stop, dtype=np.uint64) ^ np.uint64(int.from_bytes(seed[:8], "big")))
 
     def _permute(self, epoch: int, offsets: Words) -> Words:
         keys = self._round_keys(epoch)
@@ -85,7 +70,7 @@ class Sampler:
         left: Words = values >> self._half
         right: Words = values & self._mask
         for key in keys:
-            left, right = right, left ^ (mix(right ^ key) & self._mask)
+            left, right = right, left ^ (_mix(right ^ key) & self._mask)
         return (left << self._half) | right
 
     def _round_keys(self, epoch: int) -> list[np.uint64]:
@@ -96,7 +81,7 @@ class Sampler:
         ]
 
 
-def mix(words: Words) -> Words:
+def _mix(words: Words) -> Words:
     """Apply the SplitMix64 finalizer (Steele, Lea and Flood 2014), modulo 2^64."""
     words = words + np.uint64(0x9E3779B97F4A7C15)
     words = (words ^ (words >> np.uint64(30))) * np.uint64(0xBF58476D1CE4E5B9)

@@ -68,7 +68,7 @@ class SamplerState(msgspec.Struct, frozen=True):
 
     def is_pending(self, ranges: Iterable[Range], lookahead: int) -> bool:
         """Return whether all `ranges` await a retry or lie within `lookahead` positions from the cursor."""
-        queue = merged([*((retry.start, retry.stop) for retry in self.retries), (self.cursor, self.cursor + lookahead)])
+        queue = merged([*map(_bounds, self.retries), (self.cursor, self.cursor + lookahead)])
         requested = list(ranges)
         return all(start < stop for start, stop in requested) and not without(requested, queue)
 
@@ -78,7 +78,38 @@ class SamplerState(msgspec.Struct, frozen=True):
         New positions that the step left unassigned become retries. `lookahead` is the global batch size.
         """
         assigned = sorted(part for parts in ranges.values() for part in parts)
-        if not self.is_pending(assigned, lookahead) or any(b[0] < a[1] for a, b in itertools.pairwise(assigned)):
+        self._check_plan(assigned, lookahead)
+        cursor = max([self.cursor, *(stop for _, stop in assigned)])
+        new_positions = [(self.cursor, cursor)]
+        waiting = merged(map(_bounds, self.retries))
+        taken = merged(assigned)
+
+        retries = [Retry(*part, "") for part in without(new_positions, assigned)]
+        for retry in self.retries:
+            retries += [Retry(*part, retry.peer) for part in _outside([_bounds(retry)], taken)]
+
+        skipped = list(self.skipped)
+        credited = dict(self.credited)
+        for peer, parts in sorted(ranges.items()):
+            if peer in contributors:
+                credited[peer] = credited.get(peer, 0) + length(parts)
+                continue
+            missed_once = _outside(merged(parts), waiting)
+            missed_twice = without(parts, new_positions)
+            retries += [Retry(*part, peer) for part in missed_once]
+            skipped += [Skip(*part, f"missed twice, the second time by {peer}") for part in missed_twice]
+
+        retries.sort(key=_bounds)
+        skipped += [Skip(retry.start, retry.stop, "too many retries") for retry in retries[MAX_LISTED:]]
+        skipped.sort(key=_bounds)
+        if len(skipped) > MAX_LISTED:
+            oldest = skipped[: 1 - MAX_LISTED]
+            skipped[: len(oldest)] = [Skip(oldest[0].start, max(each.stop for each in oldest), "partly skipped")]
+        return type(self)(cursor, tuple(retries[:MAX_LISTED]), tuple(skipped), credited)
+
+    def _check_plan(self, assigned: list[Range], lookahead: int) -> None:
+        overlaps = any(start < stop for (_, stop), (start, _) in itertools.pairwise(assigned))
+        if overlaps or not self.is_pending(assigned, lookahead):
             raise InvalidPlanError(
                 f"ranges {assigned[:4]} overlap or are not pending",
                 expected=f"retries or the {lookahead} positions from {self.cursor}",
@@ -86,42 +117,10 @@ class SamplerState(msgspec.Struct, frozen=True):
             )
         if length(assigned) > lookahead:
             raise InvalidPlanError(f"a step assigns {length(assigned)} samples", expected=f"at most {lookahead}")
-        cursor = max([self.cursor, *(stop for _, stop in assigned)])
-        waiting, taken = merged((retry.start, retry.stop) for retry in self.retries), merged(assigned)
-        retries = [
-            Retry(start, stop, retry.peer)
-            for retry in self.retries
-            for start, stop in _outside([(retry.start, retry.stop)], taken)
-        ]
-        retries += [Retry(start, stop, "") for start, stop in without([(self.cursor, cursor)], assigned)]
-        skipped, credited = list(self.skipped), dict(self.credited)
-        for peer, parts in sorted(ranges.items()):
-            if peer in contributors:
-                credited[peer] = credited.get(peer, 0) + length(parts)
-                continue
-            retries += [Retry(start, stop, peer) for start, stop in _outside(merged(parts), waiting)]
-            missed = without(parts, [(self.cursor, cursor)])
-            skipped += [Skip(start, stop, f"missed twice, the second time by {peer}") for start, stop in missed]
-        retries.sort(key=_start)
-        skipped += [Skip(retry.start, retry.stop, "too many retries") for retry in retries[MAX_LISTED:]]
-        skipped.sort(key=_start)
-        if len(skipped) > MAX_LISTED:
-            oldest = skipped[: 1 - MAX_LISTED]
-            skipped[: len(oldest)] = [Skip(oldest[0].start, max(each.stop for each in oldest), "partly skipped")]
-        return type(self)(cursor, tuple(retries[:MAX_LISTED]), tuple(skipped), credited)
-
-    def counted(self) -> Ranges:
-        """Return the positions that were trained on."""
-        rest: list[Retry | Skip] = [*self.retries, *self.skipped]
-        return tuple(without([(0, self.cursor)], [(part.start, part.stop) for part in rest]))
-
-    def closed(self, reason: str = "the training ended") -> Self:
-        """Return the final state of a job, with outstanding retries recorded as skipped."""
-        ended = [Skip(retry.start, retry.stop, reason) for retry in self.retries]
-        return type(self)(self.cursor, (), tuple(sorted([*self.skipped, *ended], key=_start)), self.credited)
 
 
 def length(ranges: Iterable[Range]) -> int:
+    """Return the number of positions in disjoint `ranges`."""
     return sum(stop - start for start, stop in ranges)
 
 
@@ -147,11 +146,14 @@ def _outside(ranges: Iterable[Range], holes: Ranges) -> list[Range]:
     """Like `without`, for arguments that are merged already."""
     result: list[Range] = []
     for start, stop in ranges:
-        position, index = start, bisect_right(holes, start, key=lambda hole: hole[1])
+        position = start
+        index = bisect_right(holes, start, key=lambda hole: hole[1])
         while index < len(holes) and holes[index][0] < stop:
-            if holes[index][0] > position:
-                result.append((position, holes[index][0]))
-            position, index = holes[index][1], index + 1
+            hole_start, hole_stop = holes[index]
+            if hole_start > position:
+                result.append((position, hole_start))
+            position = hole_stop
+            index += 1
         if position < stop:
             result.append((position, stop))
     return result
@@ -168,5 +170,5 @@ def _assign(planned: list[Range], capacity: dict[str, int], peer: str, offer: Ra
     return end
 
 
-def _start(part: Retry | Skip) -> tuple[int, int]:
+def _bounds(part: Retry | Skip) -> Range:
     return part.start, part.stop

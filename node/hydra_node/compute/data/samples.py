@@ -123,4 +123,6 @@ class LazySamples(SampleSource):
         return self.size
 
     def take(self, indices: Indices) -> Samples:
-        return self.read(indices) if len(indices) else self.read(np.zeros(1, np.int64)).take(indices)
+        if len(indices):
+            return self.read(indices)
+        return self.read(np.zeros(1, np.int64)).take(indices)  # an empty batch still needs the shapes

@@ -4,8 +4,8 @@ from typing import NamedTuple
 
 from hydra_node.compute.data.sampler import Sampler
 from hydra_node.compute.data.samples import SampleSource
-from hydra_node.compute.engine.evaluate import accuracy
-from hydra_node.compute.engine.model import FlatModel, gradient
+from hydra_node.compute.engine.evaluate import evaluate_model
+from hydra_node.compute.engine.model import FlatModel
 from hydra_node.compute.engine.program import Program
 from hydra_node.compute.optim import optimizers
 from hydra_node.compute.optim.optimizers import Vector
@@ -23,13 +23,12 @@ def train_single(program: Program, train: SampleSource, test: SampleSource) -> B
     """Train in one process with the job's sampler, batch size, initialization and optimizer."""
     spec = program.spec
     sampler = Sampler(spec.seed, len(train))
-    flat = FlatModel.of(program)
-    parameters = flat.vector()
+    model = FlatModel.of(program)
     optimizer = optimizers.build(spec, program.hidden_matrices())
     losses = []
     for step in range(spec.steps):
         batch = train.draw(sampler, [(step * spec.global_batch, (step + 1) * spec.global_batch)])
-        computed = gradient(flat, parameters, batch)
-        optimizer.update(step, parameters, computed.vector)
+        computed = model.gradient(batch)
+        optimizer.update(step, model.parameters, computed.vector)
         losses.append(computed.loss)
-    return BaselineResult(parameters, losses, accuracy(program, parameters, test))
+    return BaselineResult(model.parameters, losses, evaluate_model(model, test).accuracy)

@@ -1,8 +1,8 @@
-"""DiLoCo: low-communication training with one all-reduce per outer step (Douillard et al. 2023, arXiv 2311.08105).
+"""What one trainer contributes to a step: a gradient, or the result of several local steps.
 
-Each member runs `local.steps` inner steps on its local batch and contributes the parameter delta as a pseudo-gradient.
-The outer optimizer, SGD with Nesterov momentum, applies their mean. The inner optimizer is reset at every outer step,
-so a contribution depends only on the replicated state and its samples, and auditors can replay it.
+With local steps (DiLoCo, Douillard et al. 2023, arXiv 2311.08105), a trainer contributes the change of its parameters
+as a pseudo-gradient, and an outer optimizer applies their mean. Unlike in the paper, the inner optimizer is reset at
+every outer step. A contribution thus depends only on the replicated state and its samples, and can be replayed.
 """
 
 import math
@@ -14,22 +14,16 @@ from hydra_node.compute.data.sampler import Indices, Sampler
 from hydra_node.compute.data.samples import Samples, SampleSource
 from hydra_node.compute.engine.model import FlatModel, Gradient, empty_trace
 from hydra_node.compute.optim import optimizers
-from hydra_node.compute.optim.optimizers import Optimizer, canonicalize, norm
+from hydra_node.compute.optim.optimizers import canonicalize, norm
 from hydra_node.compute.spec import TrainingSpec
-
-TYPICAL_TRAINERS = 4
-
-
-def typical_share(spec: TrainingSpec) -> int:
-    """Return the samples of one contribution to plan for. Small ones are the least efficient."""
-    return -(-spec.global_batch // max(spec.min_trainers, TYPICAL_TRAINERS))
 
 
 def local_batch(
     spec: TrainingSpec, samples: SampleSource, sampler: Sampler, ranges: Iterable[tuple[int, int]]
 ) -> SampleSource:
     """Return the samples of one contribution. Those of many local steps need not fit in memory, so they are lazy."""
-    return (samples.select if spec.local else samples.draw)(sampler, ranges)
+    selected = samples.select(sampler, ranges)
+    return selected if spec.local else selected.read_all()
 
 
 def inner_batches(spec: TrainingSpec, count: int) -> list[Indices]:
@@ -63,13 +57,14 @@ def contribution(
     return computed
 
 
+@np.errstate(all="ignore")
 def _pseudo_gradient(
     model: FlatModel, samples: SampleSource, step: int, gradient: Callable[[Samples], Gradient]
 ) -> Gradient:
     """Take the inner steps of one outer `step`, and return how far they moved the parameters, negated."""
     spec = model.program.spec
     first_step = step * spec.inner_steps
-    inner = build_inner(model, first_step)
+    inner = optimizers.build_inner(spec, model.program.hidden_matrices(), model.threads, first_step)
     initial = model.vector()
     loss = 0.0
     trace = empty_trace()
@@ -78,17 +73,9 @@ def _pseudo_gradient(
             computed = gradient(samples.take(batch))
             inner.update(first_step + index, model.parameters, computed.vector)
             loss += computed.loss * len(batch) / len(samples)
-            with np.errstate(all="ignore"):
-                trace += computed.trace
-        with np.errstate(all="ignore"):
-            change = initial - model.parameters
+            trace += computed.trace
+        change = initial - model.parameters
     finally:
         model.load(initial)
     canonicalize(trace)
     return Gradient(change, loss, trace)
-
-
-def build_inner(model: FlatModel, first_step: int) -> Optimizer:
-    """Create the inner optimizer with zeroed state, starting at the inner step `first_step`."""
-    program = model.program
-    return optimizers.build_inner(program.spec, program.hidden_matrices(), model.threads, first_step)

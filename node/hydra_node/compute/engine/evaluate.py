@@ -1,4 +1,4 @@
-"""Model evaluation and checkpoints."""
+"""A job's result: how good its weights are, and the file in which they are published."""
 
 import json
 from collections.abc import Iterable
@@ -35,20 +35,7 @@ class EvalResult(NamedTuple):
 
 
 def evaluate(program: Program, parameters: Vector, samples: SampleSource) -> EvalResult:
-    """Evaluate a model on the CPU.
-
-    Args:
-        program: The job's program.
-        parameters: Float32 vector of shape (spec.parameters,).
-        samples: At least one sample.
-
-    Returns:
-        The mean loss and accuracy over `samples`.
-
-    Raises:
-        InvalidVectorError: `parameters` has the wrong shape.
-        InsufficientMemoryError: The program does not fit in memory.
-    """
+    """Load a program on the CPU and evaluate it at `parameters`. Raises InsufficientMemoryError."""
     model = build_model_within_memory(program, vectors=0)
     model.load(parameters)
     return evaluate_model(model, samples)
@@ -65,39 +52,14 @@ def accuracy(program: Program, parameters: Vector, samples: SampleSource) -> flo
     return evaluate(program, parameters, samples).accuracy
 
 
-def checkpoint(program: Program, parameters: Vector, step: int) -> bytes:
-    """Serialize the trainable parameters by name.
-
-    Args:
-        program: The job's program; its spec is stored in the metadata.
-        parameters: Float32 vector of shape (spec.parameters,).
-        step: Number of completed steps; stored in the metadata.
-
-    Returns:
-        The contents of a safetensors file. Equal arguments give identical bytes.
-    """
-    return b"".join(checkpoint_buffers(program, parameters, step))
-
-
 def checkpoint_buffers(program: Program, parameters: Vector, step: int) -> list[memoryview]:
-    """Return the consecutive parts of `checkpoint` without copying the parameters."""
+    """Return the consecutive parts of a safetensors file with the weights after `step` steps, without copying."""
     metadata = json.dumps({"spec": program.spec.model_dump(mode="json"), "step": step}, sort_keys=True)
     return serialization.buffers(program.unflatten(parameters), {"hydra": metadata})
 
 
 def read_checkpoint(program: Program, data: bytes) -> Vector:
-    """Read the parameters from a checkpoint.
-
-    Args:
-        program: The job's program.
-        data: Output of `checkpoint`.
-
-    Returns:
-        A float32 vector of shape (spec.parameters,).
-
-    Raises:
-        InvalidStateError: The data is malformed or its tensors do not match the model.
-    """
+    """Return the flat parameters in a file from `checkpoint_buffers`. Raises InvalidStateError for any other file."""
     try:
         tensors, _ = serialization.load(data)
     except serialization.InvalidTensorsError as error:

@@ -40,7 +40,7 @@ class Parameter(FrozenConfig):
         return math.prod(self.shape)
 
 
-class Manifest(FrozenConfig):
+class ProgramManifest(FrozenConfig):
     """The interface of a program's graphs.
 
     Attributes:

@@ -14,7 +14,7 @@ _log = logging.getLogger(__name__)
 
 
 def step_metrics(report: StepReport) -> dict[str, Any]:
-    """Return a step report as JSON values. `samples_per_s` is swarm-wide; only the leader has `expected_s`."""
+    """Return a step report as JSON values. `samples_per_s` is swarm-wide."""
     return {
         "step": report.step,
         "loss": None if report.loss is None else round(report.loss, 5),
@@ -22,7 +22,6 @@ def step_metrics(report: StepReport) -> dict[str, Any]:
         "shares": report.shares,
         "seconds": round(report.seconds, 4),
         "compute": report.timing and {name: round(value, 4) for name, value in report.timing._asdict().items()},
-        "expected_s": {peer: round(seconds, 4) for peer, seconds in report.expected.items()},
         "peers": len(report.shares),
         "contributors": len(report.contributors),
         "samples": report.samples,
@@ -44,9 +43,6 @@ class Metrics:
         return self
 
     def __exit__(self, *_: object) -> None:
-        self.close()
-
-    def close(self) -> None:
         with contextlib.suppress(OSError):
             self._file.close()
 

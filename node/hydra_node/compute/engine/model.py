@@ -64,7 +64,6 @@ class FlatModel:
         size: The number of trainable parameters.
         device: Where the graphs run.
         threads: The CPU threads that a computation uses. Like the device, it never changes a result.
-        gradient_operations: The counted operations of all gradients so far.
     """
 
     def __init__(
@@ -75,7 +74,6 @@ class FlatModel:
         self.size = len(parameters)
         self.device = device
         self.threads = threads
-        self.gradient_operations = 0
         self._executor = executor
         self._state = program.unflatten(parameters, "state/")
 
@@ -139,14 +137,7 @@ class FlatModel:
             cancellation_check.get()()
             graph = self.program.graphs[batch.bucket].gradient
             self._executor.accumulate(graph, self.inputs(batch), totals)
-            self.gradient_operations += graph.operations
         return Gradient(vector, float(totals["loss"]), totals["trace"])
-
-
-def gradient(model: FlatModel, parameters: Vector, samples: Samples) -> Gradient:
-    """Return the mean gradient at `parameters`, as contributed by trainers and recomputed by auditors."""
-    model.load(parameters)
-    return model.gradient(samples)
 
 
 def add_gradients(size: int, terms: Iterable[Gradient]) -> Gradient:
@@ -165,14 +156,9 @@ def add_gradients(size: int, terms: Iterable[Gradient]) -> Gradient:
 
 
 def first_gradient(model: FlatModel, samples: SampleSource) -> str:
-    """Return the digest that a spec states as `first_gradient`. It is the same on every machine.
+    """Return the digest that a spec states as `first_gradient`, given the initial weights and the training split.
 
-    Args:
-        model: Holds the job's initial weights.
-        samples: The job's training split.
-
-    Returns:
-        The BLAKE3 hash, in hexadecimal, of the gradient of the first `micro_batch` samples in the job's order.
+    It is the BLAKE3 hash, in hexadecimal, of the gradient of the first `micro_batch` samples in the job's order.
     """
     program = model.program
     batch = samples.draw_first(program.spec, program.manifest.micro_batch)

@@ -10,14 +10,15 @@ import psutil
 
 from hydra_node.compute.data.sampler import Sampler
 from hydra_node.compute.data.samples import SampleSource
-from hydra_node.compute.engine.contribution import build_inner, typical_share
 from hydra_node.compute.engine.model import FlatModel
 from hydra_node.compute.engine.program import Program
 from hydra_node.compute.exact.execution import memory_bytes
+from hydra_node.compute.optim.optimizers import build_inner
 from hydra_node.compute.spec import MuonSpec, TrainingSpec, total_parameter_count
 from hydra_node.errors import HydraError
 
 MEASURE_SECONDS = 0.5
+TYPICAL_TRAINERS = 4
 # Model-sized buffers of a trainer: state 3, contribution 1, shards 1, results 2, checkpoint 1, journal entry 2,
 # and 2 for temporaries that the allocator retains
 VECTORS = 12
@@ -71,19 +72,10 @@ def check_memory(spec: TrainingSpec, memory_limit: int | None, vectors: int = VE
 def build_model_within_memory(
     program: Program, device: str = "cpu", memory_limit: int | None = None, *, vectors: int = VECTORS, threads: int = 1
 ) -> FlatModel:
-    """Return `FlatModel.of(program, device, threads)` if even the longest samples fit in memory.
-
-    Args:
-        program: The job's program.
-        device: "cpu", "auto" or a GPU.
-        memory_limit: Maximum resident memory of this process in bytes, or None for all that is available.
-        vectors: Number of vectors of the size of the trainable parameters to reserve memory for.
-        threads: The CPU threads to use.
+    """Load a stranger's program like `FlatModel.of`, but first apply `check_memory` to its longest samples.
 
     Raises:
         InsufficientMemoryError: The program does not fit. Nothing has been allocated.
-        InvalidProgramError: The weights do not match the graphs.
-        SelfTestError: This machine's arithmetic is wrong.
     """
     check_memory(program.spec, memory_limit, vectors, working_bytes(program))
     return FlatModel.of(program, device, threads)
@@ -128,16 +120,13 @@ def is_overhead_bound(model: FlatModel, samples: SampleSource) -> bool:
 
 
 def _typical_inner_batch(spec: TrainingSpec) -> int:
-    return math.ceil(typical_share(spec) / spec.inner_steps)
+    """Return the samples of one local step to plan for. Small batches are the least efficient."""
+    trainers = max(spec.min_trainers, TYPICAL_TRAINERS)
+    return math.ceil(spec.global_batch / (trainers * spec.inner_steps))
 
 
 def _inner_step_seconds(model: FlatModel) -> float:
     """Return the time of a local step apart from its gradient. With Muon or small batches, it can dominate."""
-    optimizer = build_inner(model, 0)
-    parameters = model.vector()
-    times = []
-    for step in range(2):  # the first one faults in the optimizer's memory
-        started = time.perf_counter()
-        optimizer.update(step, parameters, model.parameters)  # any gradient takes as long
-        times.append(time.perf_counter() - started)
-    return min(times)
+    optimizer = build_inner(model.program.spec, model.program.hidden_matrices(), model.threads)
+    update = partial(optimizer.update, 0, model.vector(), model.parameters)  # any gradient takes as long
+    return min(timeit.repeat(update, number=1, repeat=2))  # the first call faults in the optimizer's memory

@@ -21,14 +21,14 @@ from hydra_node.compute.engine.manifest import (
     FROZEN_PREFIX,
     MANIFEST_FILE,
     TRAINABLE_PREFIX,
-    Manifest,
+    ProgramManifest,
     evaluation_file,
     gradient_file,
 )
 from hydra_node.compute.exact.execution_trace import TRACE_SIZE, with_trace
 from hydra_node.compute.exact.graph import Array, DType, Graph, InvalidGraphError, TensorType
 from hydra_node.compute.optim.muon import Matrix
-from hydra_node.compute.optim.optimizers import Vector
+from hydra_node.compute.optim.optimizers import Vector, unflatten
 from hydra_node.compute.spec import MuonSpec, TrainingSpec
 from hydra_node.datasets.columns import Column, Row
 from hydra_node.errors import HydraError, first_validation_error
@@ -106,7 +106,7 @@ class Program:
     """
 
     spec: TrainingSpec
-    manifest: Manifest
+    manifest: ProgramManifest
     graphs: Mapping[int, Graphs]
     frozen_types: Mapping[str, TensorType]
     files: Mapping[str, ProgramFile]
@@ -117,12 +117,7 @@ class Program:
 
     def unflatten(self, vector: Vector, prefix: str = "") -> dict[str, Vector]:
         """Return a view of each parameter's part of a flat vector, named `prefix` + the parameter's name."""
-        views = {}
-        start = 0
-        for parameter in self.manifest.parameters:
-            views[prefix + parameter.name] = vector[start : start + parameter.size].reshape(parameter.shape)
-            start += parameter.size
-        return views
+        return unflatten(vector, self.shapes(), prefix)
 
     def hidden_matrices(self) -> list[Matrix]:
         """Return where the weights of the hidden layers lie in the flat vector, for Muon."""
@@ -137,13 +132,12 @@ class Program:
 
     def largest_shard_bytes(self) -> int:
         """Return the size of the largest file of weights. Each is read into memory as a whole."""
-        shards = self._shards(TRAINABLE_PREFIX) + self._shards(FROZEN_PREFIX)
-        return max(map(_size, shards), default=0)
+        return max(map(_size, self._shards(TRAINABLE_PREFIX, FROZEN_PREFIX)), default=0)
 
     def extra_files(self) -> list[str]:
         """Return the names of the files that training does not read, such as a tokenizer's."""
         graphs = [name(bucket) for bucket in self.graphs for name in (gradient_file, evaluation_file)]
-        shards = self._shards(TRAINABLE_PREFIX) + self._shards(FROZEN_PREFIX)
+        shards = self._shards(TRAINABLE_PREFIX, FROZEN_PREFIX)
         return sorted(self.files.keys() - {MANIFEST_FILE, *graphs, *(shard.name for shard in shards)})
 
     def read_parameters(self) -> Vector:
@@ -212,18 +206,18 @@ class Program:
         for shard in self._shards(prefix):
             tensors = _load_tensors(shard)
             for name in sorted(missing & tensors.keys()):
-                tensor, expected = tensors[name], types[name]
-                if (tensor.dtype.name, tensor.shape) != expected:
+                tensor = tensors[name]
+                if (tensor.dtype.name, tensor.shape) != types[name]:
                     found = f"{tensor.dtype}{list(tensor.shape)}"
-                    raise InvalidProgramError(f"the program's tensor {name!r} is {found}", expected=str(expected))
+                    raise InvalidProgramError(f"the program's tensor {name!r} is {found}", expected=str(types[name]))
                 missing.remove(name)
                 yield name, tensor
             tensors.clear()  # or two files would be in memory at once
         if missing:
             raise InvalidProgramError(f"the program's weights lack {min(missing)!r}", remedy=_REMEDY)
 
-    def _shards(self, prefix: str) -> list[ProgramFile]:
-        return [self.files[name] for name in sorted(self.files) if name.startswith(prefix)]
+    def _shards(self, *prefixes: str) -> list[ProgramFile]:
+        return [self.files[name] for name in sorted(self.files) if name.startswith(prefixes)]
 
 
 def load_program(spec: TrainingSpec, files: Iterable[ProgramFile]) -> Program:
@@ -233,14 +227,14 @@ def load_program(spec: TrainingSpec, files: Iterable[ProgramFile]) -> Program:
         spec: The job's spec.
         files: The contents of the folder `spec.program`, such as `folder.iterdir()`.
 
-    Returns:
-        The program.
-
     Raises:
         InvalidProgramError: A file is missing or malformed, the parts disagree, or a graph exceeds MAX_OPERATIONS.
     """
     by_name = {file.name: file for file in files}
-    manifest = _parse_manifest(_read(by_name, MANIFEST_FILE, MAX_MANIFEST_BYTES))
+    try:
+        manifest = ProgramManifest.model_validate_json(_read(by_name, MANIFEST_FILE, MAX_MANIFEST_BYTES))
+    except ValidationError as error:
+        raise _manifest_error(error) from None
     size = sum(parameter.size for parameter in manifest.parameters)
     if size != spec.parameters:
         raise InvalidProgramError(f"the program trains {size:,} parameters", expected=f"{spec.parameters:,}")
@@ -296,7 +290,7 @@ def write_program(
     ]
     fields = {"parameters": parameters, "feeds": feeds, "micro_batch": micro_batch, "buckets": sorted(graphs)}
     try:
-        manifest = Manifest.model_validate(fields | {"targets_per_sample": targets_per_sample})
+        manifest = ProgramManifest.model_validate(fields | {"targets_per_sample": targets_per_sample})
     except ValidationError as error:
         raise _manifest_error(error) from None
     (folder / MANIFEST_FILE).write_bytes(manifest.model_dump_json().encode())
@@ -342,19 +336,12 @@ def _load_tensors(shard: ProgramFile) -> dict[str, Array]:
     return tensors
 
 
-def _parse_manifest(document: bytes) -> Manifest:
-    try:
-        return Manifest.model_validate_json(document)
-    except ValidationError as error:
-        raise _manifest_error(error) from None
-
-
 def _manifest_error(error: ValidationError) -> InvalidProgramError:
-    where, what = first_validation_error(error, Manifest.model_fields)
+    where, what = first_validation_error(error, ProgramManifest.model_fields)
     return InvalidProgramError(f"invalid {MANIFEST_FILE}: {where or 'document'}: {what}")
 
 
-def _read_graphs(manifest: Manifest, files: Mapping[str, ProgramFile]) -> dict[int, Graphs]:
+def _read_graphs(manifest: ProgramManifest, files: Mapping[str, ProgramFile]) -> dict[int, Graphs]:
     graphs = {}
     remaining = MAX_GRAPH_BYTES
     for bucket in manifest.buckets:
@@ -385,7 +372,7 @@ def _check_operations(what: str, operations: int) -> None:
         )
 
 
-def _supplied_types(manifest: Manifest, bucket: int) -> dict[str, TensorType]:
+def _supplied_types(manifest: ProgramManifest, bucket: int) -> dict[str, TensorType]:
     """Return the inputs that a trainer passes to a bucket's graphs. Any other input is a frozen tensor."""
     rows = manifest.micro_batch
     types: dict[str, TensorType] = {"weight": TensorType(DType.FLOAT, (rows,)), "key": TensorType(DType.INT, (rows,))}
@@ -408,7 +395,7 @@ def _check_inputs(graph: Graph, supplied: Mapping[str, TensorType], frozen_types
         _check_type(f"the input {name!r}", found, expected)
 
 
-def _check_outputs(manifest: Manifest, graphs: Graphs) -> None:
+def _check_outputs(manifest: ProgramManifest, graphs: Graphs) -> None:
     expected = {f"gradient/{parameter.name}": parameter.shape for parameter in manifest.parameters}
     expected["loss"] = ()
     expected["trace"] = (TRACE_SIZE,)
@@ -430,8 +417,4 @@ def _check_outputs(manifest: Manifest, graphs: Graphs) -> None:
 
 def _check_type(what: str, found: TensorType, expected: TensorType) -> None:
     if found != expected:
-        raise InvalidProgramError(
-            f"{what} of the program is {found}",
-            expected=str(expected),
-            remedy=_REMEDY,
-        )
+        raise InvalidProgramError(f"{what} of the program is {found}", expected=str(expected), remedy=_REMEDY)

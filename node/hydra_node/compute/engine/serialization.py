@@ -38,11 +38,6 @@ class _Entry(msgspec.Struct):
     data_offsets: tuple[int, int]
 
 
-_header = msgspec.json.Decoder(dict[str, msgspec.Raw])
-_entry = msgspec.json.Decoder(_Entry)
-_metadata = msgspec.json.Decoder(dict[str, str])
-
-
 def save(tensors: Mapping[str, npt.NDArray[np.generic]], metadata: Mapping[str, str]) -> memoryview:
     """Serialize the tensors in safetensors format, copying each once."""
     return np.concatenate([np.frombuffer(part, np.uint8) for part in buffers(tensors, metadata)]).data
@@ -69,9 +64,9 @@ def load(data: bytes | memoryview) -> tuple[Tensors, dict[str, str]]:
     data = memoryview(data)
     start = _ALIGNMENT + int.from_bytes(data[:_ALIGNMENT], "little")
     try:
-        header = _header.decode(data[_ALIGNMENT:start])
-        metadata = _metadata.decode(header.pop(_METADATA, b"{}"))
-        entries = {name: _entry.decode(raw) for name, raw in header.items()}
+        header = msgspec.json.decode(data[_ALIGNMENT:start], type=dict[str, msgspec.Raw])
+        metadata = msgspec.json.decode(header.pop(_METADATA, b"{}"), type=dict[str, str])
+        entries = {name: msgspec.json.decode(raw, type=_Entry) for name, raw in header.items()}
         _check_disjoint(entry.data_offsets for entry in entries.values())
         return {name: _tensor(data[start:], entry) for name, entry in entries.items()}, metadata
     except (msgspec.DecodeError, RecursionError, UnicodeDecodeError, KeyError, ValueError) as error:
@@ -85,11 +80,11 @@ def _check_disjoint(spans: Iterable[tuple[int, int]]) -> None:
 
 
 def _tensor(data: memoryview, entry: _Entry) -> npt.NDArray[Any]:
-    dtype, (start, stop) = _TYPES[entry.dtype], entry.data_offsets
+    dtype = _TYPES[entry.dtype]
+    start, stop = entry.data_offsets
     if not 0 <= start <= stop <= len(data) or min(entry.shape, default=0) < 0:
         raise ValueError(f"invalid shape {entry.shape} or byte range [{start}, {stop}) in {len(data)} bytes")
     if math.prod(entry.shape) * dtype.itemsize != stop - start:
         raise ValueError(f"{stop - start} bytes do not match dtype {entry.dtype} and shape {entry.shape}")
-    return np.require(
-        np.frombuffer(data[start:stop], dtype).reshape(entry.shape), requirements=["ALIGNED", "WRITEABLE"]
-    )
+    tensor = np.frombuffer(data[start:stop], dtype).reshape(entry.shape)
+    return np.require(tensor, requirements=["ALIGNED", "WRITEABLE"])

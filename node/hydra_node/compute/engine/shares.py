@@ -22,10 +22,9 @@ class SamplerPlanValidator(StepConstraints):
 
 
 class Planner:
-    """Assigns local batches using the named policy. `expected` is each member's predicted time in seconds."""
+    """Assigns local batches using the named policy."""
 
     def __init__(self, shares: str, global_batch: int, micro_batch: int = 1) -> None:
-        self.expected: dict[str, float] = {}
         self._shares = BatchPlanner(shares)
         self._global_batch = global_batch
         self._micro_batch = 1 if shares == "equal" else micro_batch  # rounding would make them unequal
@@ -35,5 +34,4 @@ class Planner:
     ) -> dict[str, Ranges]:
         plan = self._shares.plan(self._global_batch, members, telemetry)
         plan = round_to_micro_batches(plan, self._micro_batch)
-        self.expected = plan.seconds
         return sampler_state.plan(plan.sizes)

@@ -81,9 +81,8 @@ class TrainState:
         except (InvalidTensorsError, msgspec.DecodeError, RecursionError, ValueError, KeyError, TypeError) as error:
             raise InvalidStateError(f"invalid training state: {error}", remedy="fetch it from another peer") from error
         expected = {"parameters", *optimizer.slots}
-        if set(vectors) != expected or any(
-            vector.shape != (size,) or vector.dtype != np.float32 for vector in vectors.values()
-        ):
+        is_well_typed = all(vector.shape == (size,) and vector.dtype == np.float32 for vector in vectors.values())
+        if set(vectors) != expected or not is_well_typed:
             raise InvalidStateError(
                 f"the training state contains {sorted(vectors)}", expected=f"{sorted(expected)}, each float32[{size}]"
             )

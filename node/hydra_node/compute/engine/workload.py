@@ -1,4 +1,4 @@
-"""The collective's workload for a training spec: plan, compute and apply each step."""
+"""A trainer's part in each step of a paid job. The all-reduce calls `plan`, `contribute` and `apply` in turn."""
 
 import asyncio
 import math
@@ -58,8 +58,7 @@ class StepReport:
 
     `loss` is its local batch's, or None without one. `shares` maps peers to local batch sizes, and `contributors` are
     the peers that delivered. `credited` is this member's cumulative sample count, and `seconds` the time since the
-    previous step. `expected`, set only on the leader, is each member's predicted time in seconds. `timing` is that of
-    the local batch.
+    previous step. `timing` is that of the local batch.
     """
 
     step: int
@@ -71,7 +70,6 @@ class StepReport:
     credited: int
     seconds: float
     digest: bytes
-    expected: dict[str, float]
     timing: Timing | None
 
 
@@ -124,13 +122,11 @@ class WorkerOptions:
         return busy * (1.0 / self.cpu_limit - 1.0)
 
 
-Observer = Callable[[StepReport], None]  # called for each committed step; must not block
-
-
 class TrainingWorkload:
     """`Workload` that trains a program on `samples`. Use it as a context manager, since it owns a worker thread.
 
-    Gradients and optimizer steps run in that thread, to keep the event loop responsive.
+    Gradients and optimizer steps run in that thread, to keep the event loop responsive. `observer` receives a report
+    of each committed step on the event loop, so it must not block.
 
     Attributes:
         training: The current state.
@@ -146,7 +142,7 @@ class TrainingWorkload:
         me: str,
         *,
         options: WorkerOptions | None = None,
-        observer: Observer | None = None,
+        observer: Callable[[StepReport], None] = lambda _report: None,
     ) -> None:
         self.spec = spec = program.spec
         self._format = vector_format(spec)
@@ -164,9 +160,8 @@ class TrainingWorkload:
         self.swarm = b""
         self.omitted = 0
         self.on_applied: Callable[[CommittedStep, TrainState], None] = lambda _committed, _state: None
-        self._digest = b""
-        self._losses: dict[int, float] = {}
-        self._timings: dict[int, Timing] = {}
+        self._loss: float | None = None  # of this step's local batch, once it has been computed
+        self._timing: Timing | None = None
         self._contributed_at = self._applied_at = time.monotonic()
         self._wait_seconds = self._apply_seconds = self._overhead_seconds = 0.0
         self._state_lock = threading.Lock()
@@ -190,21 +185,29 @@ class TrainingWorkload:
         return self._planner.plan(self.training.sampler_state, members, telemetry)
 
     async def contribute(self, step: int, ranges: Ranges) -> Contribution:
-        """Compute the quantized (pseudo-)gradient over `ranges`; raise InvalidPlanError if they are not pending."""
+        """Compute this trainer's contribution for the samples at `ranges`, and what it signs along with it.
+
+        Raises:
+            InvalidPlanError: The samples are not pending, so the work would not be paid.
+        """
         self._expect(step)
-        if not self.training.sampler_state.is_pending(ranges, self.spec.global_batch):
+        sampler_state = self.training.sampler_state
+        if not sampler_state.is_pending(ranges, self.spec.global_batch):
             raise InvalidPlanError(
                 f"step {step} assigns unavailable ranges {ranges[:4]}",
-                expected=f"pending positions (cursor at {self.training.sampler_state.cursor})",
+                expected=f"pending positions (cursor at {sampler_state.cursor})",
             )
+
         started = time.monotonic()
         count = length(ranges)
-        computed, timing = await self._in_thread(partial(self._compute_timed, ranges))
+        computed, timing = await self._in_thread(partial(self._compute, ranges))
         if count:
             await asyncio.sleep(self._options.pause_after(timing.cpu))
             if self._options.adversary is not None:
                 await asyncio.sleep(self._options.adversary.pause(step))
-            self._losses, self._timings = {step: computed.loss}, {step: timing}
+            self._loss = computed.loss
+            self._timing = timing
+
         self._contributed_at = time.monotonic()
         telemetry = self._telemetry(count, self._contributed_at - started, timing)
         return Contribution(computed.vector, count, telemetry, attachment(computed, self.swarm, step, self._me))
@@ -231,18 +234,16 @@ class TrainingWorkload:
         """Apply a committed step, and return the new state digest."""
         self._expect(committed.step)
         started = time.monotonic()
-        self._digest = await self._in_thread(lambda: self._apply(committed))
+        digest = await self._in_thread(lambda: self._apply(committed))
         now = time.monotonic()
         self._apply_seconds = now - started
         self._wait_seconds = now - self._contributed_at
-        if committed.step in self._losses and self._me not in committed.record.contributors:
+        if self._loss is not None and self._me not in committed.record.contributors:
             self.omitted += length(committed.record.ranges.get(self._me, ()))
-        if self._observer is not None:
-            self._observer(self._report(committed, now - self._applied_at))
-        # Another member may plan the next step.
-        self._planner.expected = {}
+        self._observer(self._report(committed, digest, now - self._applied_at))
+        self._loss = self._timing = None
         self._applied_at = now
-        return self._digest
+        return digest
 
     async def state(self) -> tuple[int, memoryview]:
         """Return the next step and the serialized state, without waiting for a running gradient computation."""
@@ -263,10 +264,9 @@ class TrainingWorkload:
             self.training = state
             return state.digest()
 
-        self._losses, self._timings = {}, {}
+        self._loss = self._timing = None
         # In the worker thread, because a step whose task was canceled may still be running there.
-        self._digest = await self._in_thread(replace)
-        return self._digest
+        return await self._in_thread(replace)
 
     def _copy(self) -> tuple[int, memoryview]:
         # A step whose task was canceled may still be running.
@@ -288,14 +288,12 @@ class TrainingWorkload:
             times.append(self._options.cpu_seconds() - started)
         self._overhead_seconds = min(times)
 
-    def _compute_timed(self, ranges: Ranges) -> tuple[Gradient, Timing]:
+    def _compute(self, ranges: Ranges) -> tuple[Gradient, Timing]:
+        step = self.training.step
+        options = self._options
         started = time.time()
-        cpu_started = self._options.cpu_seconds()
-        computed = self._compute(ranges)
-        return computed, Timing(started, time.time(), self._options.cpu_seconds() - cpu_started)
+        cpu_started = options.cpu_seconds()
 
-    def _compute(self, ranges: Ranges) -> Gradient:
-        step, options = self.training.step, self._options
         samples = local_batch(self.spec, self._samples, self._sampler, ranges)
         self._model.load(self.training.parameters)
         if options.adversary is not None:
@@ -305,14 +303,16 @@ class TrainingWorkload:
             computed = contribution(self._model, samples, step, partial(options.remote, step, self._model))
         else:
             computed = contribution(self._model, samples, step)
-        return computed._replace(vector=quantize(computed.vector, self._format.codec, rounding_key(step, ranges)))
+        quantized = quantize(computed.vector, self._format.codec, rounding_key(step, ranges))
+        return computed._replace(vector=quantized), Timing(started, time.time(), options.cpu_seconds() - cpu_started)
 
     def _require_open(self) -> None:
         if self._closed:
             raise CancelledError
 
     def _apply(self, committed: CommittedStep) -> bytes:
-        record, training = committed.record, self.training
+        record = committed.record
+        training = self.training
         sampler_state = training.sampler_state.after(record.ranges, record.contributors, self.spec.global_batch)
         with self._state_lock:
             training.apply(committed.vector, sampler_state)
@@ -321,20 +321,19 @@ class TrainingWorkload:
         self.on_applied(committed, training)
         return training.digest()
 
-    def _report(self, committed: CommittedStep, seconds: float) -> StepReport:
+    def _report(self, committed: CommittedStep, digest: bytes, seconds: float) -> StepReport:
         record = committed.record
         return StepReport(
             step=record.step,
-            loss=self._losses.get(record.step),
+            loss=self._loss,
             me=self._me,
             shares={peer: length(ranges) for peer, ranges in record.ranges.items()},
             contributors=record.contributors,
             samples=sum(record.samples),
             credited=self.training.sampler_state.credited.get(self._me, 0),
             seconds=seconds,
-            digest=self._digest,
-            expected=self._planner.expected,
-            timing=self._timings.get(record.step),
+            digest=digest,
+            timing=self._timing,
         )
 
     def _expect(self, step: int) -> None:

@@ -146,7 +146,7 @@ class Value:
 
     def strided(self, shape: Sequence[int], strides: Sequence[int], offset: int = 0) -> Value:
         """Return another view of the same node, `offset` elements further on."""
-        canonical = tuple(stride * (length > 1) for length, stride in zip(shape, strides, strict=True))
+        canonical = tuple(stride if length > 1 else 0 for length, stride in zip(shape, strides, strict=True))
         return Value(self.builder, View(self.view.node, tuple(shape), canonical, self.view.offset + offset), self.kind)
 
     def permute(self, axes: Sequence[int]) -> Value:
@@ -361,7 +361,7 @@ def _reduce(operator: Operator, values: Value, axes: Iterable[int]) -> Value:
 def matmul(left: Value, right: Value) -> Value:
     """Return the dot products (batch, m, n) of the rows of `left` (batch, m, k) and `right` (batch, n, k)."""
     if left.shape[::2] != right.shape[::2]:
-        shapes = [list(each.shape[each.shape[0] == 1 :]) for each in (left, right.move(1, 2))]
+        shapes = [list(each.shape[1:] if each.shape[0] == 1 else each.shape) for each in (left, right.move(1, 2))]
         raise ValueError(f"matrices of the shapes {shapes[0]} and {shapes[1]} cannot be multiplied")
     if left.kind is not Kind.FLOAT or right.kind is not Kind.FLOAT:
         raise UnsupportedOperatorError("the model multiplies matrices of integers", remedy="convert them to float")

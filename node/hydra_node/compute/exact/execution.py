@@ -82,7 +82,7 @@ def memory_bytes(graphs: Iterable[Graph], frozen_names: Collection[str]) -> int:
     from hydra_node.compute.exact.fused import planner
 
     plans = [planner.plan(graph, frozen_names) for graph in graphs]
-    packed_weights = {weight for plan in plans for weight in plan.packed_weights}
+    packed_weights = {slot for plan in plans for slot in plan.slots if isinstance(slot, planner.PackedWeight)}
     arena = max((plan.arena_bytes for plan in plans), default=0)
     code = sum(plan.code.nbytes for plan in plans)
     return arena + code + sum(planner.packed_bytes(weight.view) for weight in packed_weights)

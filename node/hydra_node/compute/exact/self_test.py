@@ -29,7 +29,7 @@ class UnknownDeviceError(HydraError):
     """A name is not that of any kind of device."""
 
 
-class Vector(msgspec.Struct):
+class KnownResult(msgspec.Struct):
     """One known result.
 
     Attributes:
@@ -50,10 +50,10 @@ def digest(array: Array) -> str:
     return blake3(array.reshape(-1).view(np.uint8).data).hexdigest()
 
 
-def vectors() -> list[Vector]:
+def vectors() -> list[KnownResult]:
     """Return the known results."""
     data = resources.files("hydra_node.compute.exact").joinpath("vectors.json").read_bytes()
-    return msgspec.json.decode(data, type=list[Vector])
+    return msgspec.json.decode(data, type=list[KnownResult])
 
 
 @functools.cache

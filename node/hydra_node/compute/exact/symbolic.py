@@ -6,7 +6,6 @@ like its forward pass.
 
 from __future__ import annotations
 
-import itertools
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final
 
@@ -97,7 +96,8 @@ class _ViewCell(_Cell):
     def read(self) -> Value:
         source = self._base.read()
         if source is not self._source:
-            self._source, self._value = source, self._select(source)
+            self._source = source
+            self._value = self._select(source)
         return self._value
 
     def write(self, value: Value) -> None:
@@ -328,4 +328,4 @@ def _addresses(tensor: Tensor) -> range:
 
 def _identity(tensor: Tensor) -> tuple[object, ...]:
     """Autograd hands back aliases of the tensors that it saved, so `id` would not recognize them."""
-    return tuple(itertools.chain((tensor.data_ptr(), tensor.dtype), tensor.shape, tensor.stride()))
+    return tensor.data_ptr(), tensor.dtype, tensor.shape, tensor.stride()

@@ -34,27 +34,16 @@ class SgdFactors(NamedTuple):
 
 
 class AdamWFactors(NamedTuple):
-    """The scalars of one AdamW step.
-
-    Attributes:
-        beta1: Weight of the old mean.
-        rest1: Weight of the gradient, 1 - beta1.
-        beta2: Weight of the old mean square.
-        rest2: Weight of the squared gradient, 1 - beta2.
-        correction: Bias correction of the mean square.
-        eps: Added to the denominator.
-        decay: The fraction of a parameter that weight decay leaves.
-        step_size: The learning rate times the bias correction of the mean.
-    """
+    """The scalars of one AdamW step."""
 
     beta1: np.float32
-    rest1: np.float32
+    rest1: np.float32  # 1 - beta1
     beta2: np.float32
-    rest2: np.float32
-    correction: np.float32
+    rest2: np.float32  # 1 - beta2
+    correction: np.float32  # of the mean square's bias
     eps: np.float32
-    decay: np.float32
-    step_size: np.float32
+    decay: np.float32  # the fraction of a parameter that weight decay leaves
+    step_size: np.float32  # the learning rate times the correction of the mean's bias
 
 
 @_compile

@@ -5,8 +5,8 @@ used: `pow` and `cos` differ between math libraries.
 """
 
 import math
-from collections.abc import Sequence
-from typing import Protocol
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
 
 import numpy as np
 import numpy.typing as npt
@@ -20,81 +20,118 @@ Vector = npt.NDArray[np.float32]
 ADAMW_UPDATE_RMS = 0.2  # typical value at a learning rate of 1 (Liu et al. 2025)
 
 
-class Optimizer(Protocol):
-    """An optimizer over a flat parameter vector. `slots` holds its state, in vectors of the same length."""
+@dataclass(eq=False)
+class Optimizer:
+    """Updates a flat parameter vector in place, starting from a state of zeros.
 
-    slots: dict[str, Vector]
-
-    def update(self, step: int, parameters: Vector, gradient: Vector) -> None:
-        """Apply the gradient of `step` (zero-based) to `parameters` in place."""
-
-
-def create(
-    settings: OptimizerSpec,
-    size: int,
-    steps: int,
-    *,
-    hidden: Sequence[Matrix] = (),
-    max_grad_norm: float = 0.0,
-    threads: int = 1,
-    first_step: int = 0,
-) -> Optimizer:
-    """Create an optimizer with zeroed state.
-
-    Args:
-        settings: The algorithm, its learning rate and its schedule.
+    Attributes:
+        settings: The algorithm, its learning rate and its schedule. `LocalSteps` selects DiLoCo's outer optimizer,
+            which is SGD with Nesterov momentum.
         size: The length of the parameter vector.
         steps: The length of the schedule.
-        hidden: The matrices that Muon orthogonalizes, in the order of the vector. Other optimizers ignore them.
+        hidden: The matrices that Muon orthogonalizes, in the order of the vector. Other algorithms ignore them.
         max_grad_norm: Limit on the L2 norm of each gradient; 0 disables it.
         threads: The CPU threads to use.
         first_step: The step of the first update, from which AdamW's bias correction counts.
-
-    Returns:
-        The optimizer.
+        slots: The optimizer's state, in vectors of `size` elements.
     """
-    optimizer: Optimizer
-    match settings:
-        case SgdSpec():
-            optimizer = Sgd(settings, steps, size, threads)
-        case AdamWSpec():
-            optimizer = AdamW(settings, steps, size, threads, first_step)
-        case MuonSpec():
-            optimizer = Muon(settings, steps, size, hidden, threads=threads, first_step=first_step)
-    if max_grad_norm:
-        return Clipped(optimizer, max_grad_norm)
-    return optimizer
+
+    settings: OptimizerSpec | LocalSteps
+    size: int
+    steps: int
+    hidden: Sequence[Matrix] = ()
+    max_grad_norm: float = 0.0
+    threads: int = 1
+    first_step: int = 0
+
+    def __post_init__(self) -> None:
+        names = ["velocity"] if isinstance(self.settings, SgdSpec | LocalSteps) else ["mean", "square"]
+        self.slots: dict[str, Vector] = {name: np.zeros(self.size, np.float32) for name in names}
+
+    def update(self, step: int, parameters: Vector, gradient: Vector) -> None:
+        """Apply the gradient of `step`, which counts from zero, to `parameters`."""
+        if self.max_grad_norm:
+            gradient = _clip(gradient, self.max_grad_norm)
+        settings = self.settings
+        match settings:
+            case LocalSteps():
+                self._sgd(parameters, gradient, settings.lr, settings.momentum, decay=0.0, nesterov=True)
+            case SgdSpec():
+                lr = self._scheduled_lr(settings, step)
+                self._sgd(parameters, gradient, lr, settings.momentum, decay=settings.weight_decay, nesterov=False)
+            case AdamWSpec():
+                self._adamw(settings, step, parameters, gradient, slice(None))
+            case MuonSpec():
+                done = 0
+                for matrix in self.hidden:
+                    self._adamw(settings, step, parameters, gradient, slice(done, matrix.start))
+                    self._muon(settings, step, parameters, gradient, matrix)
+                    done = matrix.stop
+                self._adamw(settings, step, parameters, gradient, slice(done, None))
+
+    def _scheduled_lr(self, settings: OptimizerSpec, step: int) -> float:
+        lr = settings.lr * min(1.0, (step + 1) / (settings.warmup + 1))
+        if settings.schedule == "linear":
+            lr *= max(0, self.steps - step) / self.steps
+        return lr
+
+    def _sgd(
+        self, parameters: Vector, gradient: Vector, lr: float, momentum: float, *, decay: float, nesterov: bool
+    ) -> None:
+        """Apply `torch.optim.SGD`'s update (momentum: Polyak 1964; Nesterov: Sutskever et al. 2013)."""
+        factors = loops.SgdFactors(np.float32(lr), np.float32(momentum), np.float32(decay), nesterov)
+        loops.run(loops.sgd, (parameters, gradient, self.slots["velocity"]), factors, self.threads)
+
+    def _adamw(
+        self, settings: AdamWSpec | MuonSpec, step: int, parameters: Vector, gradient: Vector, part: slice
+    ) -> None:
+        """Update one part of the vector with AdamW (Loshchilov and Hutter 2019, algorithm 2)."""
+        lr = self._scheduled_lr(settings, step)
+        updates = step + 1 - self.first_step
+        factors = loops.AdamWFactors(
+            beta1=np.float32(settings.beta1),
+            rest1=np.float32(1.0 - settings.beta1),
+            beta2=np.float32(settings.beta2),
+            rest2=np.float32(1.0 - settings.beta2),
+            correction=np.float32(1.0 / (1.0 - _power(settings.beta2, updates))),
+            eps=np.float32(settings.eps),
+            decay=np.float32(1.0 - lr * settings.weight_decay),
+            step_size=np.float32(lr / (1.0 - _power(settings.beta1, updates))),
+        )
+        vectors = (parameters, gradient, self.slots["mean"], self.slots["square"])
+        loops.run(loops.adamw, [vector[part] for vector in vectors], factors, self.threads)
+
+    @np.errstate(all="ignore")
+    def _muon(self, settings: MuonSpec, step: int, parameters: Vector, gradient: Vector, matrix: Matrix) -> None:
+        """Update one matrix with orthogonalized Nesterov momentum (Jordan et al. 2024).
+
+        The update is scaled to AdamW's RMS, so that both share a learning rate (Liu et al. 2025, arXiv 2502.16982).
+        """
+        momentum = np.float32(settings.momentum)
+        velocity = matrix.view(self.slots["mean"])
+        velocity *= momentum
+        velocity += matrix.view(gradient)
+        update = orthogonalize(matrix.view(gradient) + velocity * momentum, self.threads)
+
+        lr = self._scheduled_lr(settings, step)
+        step_size = lr * ADAMW_UPDATE_RMS * math.sqrt(max(matrix.rows, matrix.columns))
+        weights = matrix.view(parameters)
+        weights *= np.float32(1.0 - lr * settings.weight_decay)
+        weights -= update * np.float32(step_size)
 
 
 def build(spec: TrainingSpec, hidden: Sequence[Matrix] = (), threads: int = 1) -> Optimizer:
     """Create the optimizer of a job's replicated state: the spec's optimizer, or the outer optimizer with DiLoCo."""
     if spec.local is None:
         return build_inner(spec, hidden, threads)
-    outer = OuterOptimizer(spec.local, spec.parameters, threads)
-    if spec.max_grad_norm:
-        return Clipped(outer, spec.local.steps * _max_inner_distance(spec))
-    return outer
+    limit = spec.local.steps * _max_inner_distance(spec) if spec.max_grad_norm else 0.0
+    return Optimizer(spec.local, spec.parameters, spec.steps, max_grad_norm=limit, threads=threads)
 
 
 def build_inner(spec: TrainingSpec, hidden: Sequence[Matrix] = (), threads: int = 1, first_step: int = 0) -> Optimizer:
-    """Create the optimizer that a spec names, starting at `first_step`. See `create`."""
-    return create(
-        spec.optimizer,
-        spec.parameters,
-        spec.steps * spec.inner_steps,
-        hidden=hidden,
-        max_grad_norm=spec.max_grad_norm,
-        threads=threads,
-        first_step=first_step,
-    )
-
-
-def _max_inner_distance(spec: TrainingSpec) -> float:
-    """Return how far one full-size inner step moves the parameters."""
-    settings = spec.optimizer
-    if isinstance(settings, SgdSpec):
-        return settings.lr * spec.max_grad_norm / (1 - settings.momentum)
-    return settings.lr * math.sqrt(spec.parameters)
+    """Create the optimizer that a spec names, starting at `first_step`."""
+    steps = spec.steps * spec.inner_steps
+    return Optimizer(spec.optimizer, spec.parameters, steps, hidden, spec.max_grad_norm, threads, first_step)
 
 
 def norm(vector: Vector) -> float:
@@ -108,161 +145,39 @@ def canonicalize(vector: Vector) -> None:
         vector[np.isnan(vector)] = np.nan
 
 
-class Clipped:
-    """Applies `torch.nn.utils.clip_grad_norm_` (Pascanu et al. 2013) first. A non-finite gradient counts as zero."""
-
-    def __init__(self, optimizer: Optimizer, max_norm: float) -> None:
-        self.slots = optimizer.slots
-        self._optimizer = optimizer
-        self._max_norm = max_norm
-
-    def update(self, step: int, parameters: Vector, gradient: Vector) -> None:
-        length = norm(gradient)
-        if not math.isfinite(length):
-            gradient = np.zeros_like(gradient)
-        elif length > self._max_norm:
-            gradient = gradient * np.float32(self._max_norm / length)
-        self._optimizer.update(step, parameters, gradient)
+def unflatten(vector: Vector, shapes: Mapping[str, tuple[int, ...]], prefix: str = "") -> dict[str, Vector]:
+    """Return consecutive parts of a flat vector as views with the given shapes. `prefix` is put before each name."""
+    views = {}
+    start = 0
+    for name, shape in shapes.items():
+        stop = start + math.prod(shape)
+        views[prefix + name] = vector[start:stop].reshape(shape)
+        start = stop
+    return views
 
 
-class OuterOptimizer:
-    """DiLoCo's outer optimizer: SGD with Nesterov momentum on the pseudo-gradient."""
-
-    def __init__(self, settings: LocalSteps, size: int, threads: int = 1) -> None:
-        self.slots: dict[str, Vector] = {"velocity": np.zeros(size, np.float32)}
-        self._settings = settings
-        self._threads = threads
-
-    def update(self, step: int, parameters: Vector, gradient: Vector) -> None:
-        sgd_step(
-            parameters,
-            gradient,
-            self.slots["velocity"],
-            lr=self._settings.lr,
-            momentum=self._settings.momentum,
-            nesterov=True,
-            threads=self._threads,
-        )
+def _clip(gradient: Vector, max_norm: float) -> Vector:
+    """Scale a gradient like `torch.nn.utils.clip_grad_norm_`, except that a non-finite one counts as zero."""
+    length = norm(gradient)
+    if not math.isfinite(length):
+        return np.zeros_like(gradient)
+    if length > max_norm:
+        return gradient * np.float32(max_norm / length)
+    return gradient
 
 
-class Sgd:
-    """SGD with momentum and L2 weight decay."""
-
-    def __init__(self, settings: SgdSpec, steps: int, size: int, threads: int = 1) -> None:
-        self.slots: dict[str, Vector] = {"velocity": np.zeros(size, np.float32)}
-        self._settings = settings
-        self._steps = steps
-        self._threads = threads
-
-    def update(self, step: int, parameters: Vector, gradient: Vector) -> None:
-        sgd_step(
-            parameters,
-            gradient,
-            self.slots["velocity"],
-            lr=scheduled_lr(self._settings, step, self._steps),
-            momentum=self._settings.momentum,
-            weight_decay=self._settings.weight_decay,
-            threads=self._threads,
-        )
-
-
-class AdamW:
-    """AdamW (Loshchilov and Hutter 2019, algorithm 2). Bias correction counts from `first_step`."""
-
-    def __init__(
-        self, settings: AdamWSpec | MuonSpec, steps: int, size: int, threads: int = 1, first_step: int = 0
-    ) -> None:
-        self.slots: dict[str, Vector] = {"mean": np.zeros(size, np.float32), "square": np.zeros(size, np.float32)}
-        self._settings = settings
-        self._steps = steps
-        self._threads = threads
-        self._first_step = first_step
-
-    def update(self, step: int, parameters: Vector, gradient: Vector, part: slice = slice(None)) -> None:
-        settings = self._settings
-        lr = scheduled_lr(settings, step, self._steps)
-        updates = step + 1 - self._first_step
-        factors = loops.AdamWFactors(
-            beta1=np.float32(settings.beta1),
-            rest1=np.float32(1.0 - settings.beta1),
-            beta2=np.float32(settings.beta2),
-            rest2=np.float32(1.0 - settings.beta2),
-            correction=np.float32(1.0 / (1.0 - _power(settings.beta2, updates))),
-            eps=np.float32(settings.eps),
-            decay=np.float32(1.0 - lr * settings.weight_decay),
-            step_size=np.float32(lr / (1.0 - _power(settings.beta1, updates))),
-        )
-        vectors = (parameters, gradient, self.slots["mean"], self.slots["square"])
-        loops.run(loops.adamw, [vector[part] for vector in vectors], factors, self._threads)
-
-
-class Muon:
-    """Orthogonalized Nesterov momentum for the `hidden` matrices, and AdamW for all other parameters.
-
-    Follows Jordan et al. 2024 (https://kellerjordan.github.io/posts/muon), with updates scaled to AdamW's RMS so that
-    both share a learning rate (Liu et al. 2025, arXiv 2502.16982, section 2.2).
-    """
-
-    def __init__(
-        self, settings: MuonSpec, steps: int, size: int, hidden: Sequence[Matrix], *, threads: int, first_step: int
-    ) -> None:
-        self._adamw = AdamW(settings, steps, size, threads, first_step)
-        self.slots = self._adamw.slots
-        self._settings = settings
-        self._steps = steps
-        self._hidden = hidden
-        self._threads = threads
-
-    def update(self, step: int, parameters: Vector, gradient: Vector) -> None:
-        done = 0
-        for matrix in self._hidden:
-            self._adamw.update(step, parameters, gradient, slice(done, matrix.start))
-            self._update_matrix(step, matrix, parameters, gradient)
-            done = matrix.stop
-        self._adamw.update(step, parameters, gradient, slice(done, None))
-
-    @np.errstate(all="ignore")
-    def _update_matrix(self, step: int, matrix: Matrix, parameters: Vector, gradient: Vector) -> None:
-        momentum = np.float32(self._settings.momentum)
-        velocity = matrix.view(self.slots["mean"])
-        velocity *= momentum
-        velocity += matrix.view(gradient)
-        update = orthogonalize(matrix.view(gradient) + velocity * momentum, self._threads)
-
-        lr = scheduled_lr(self._settings, step, self._steps)
-        step_size = lr * ADAMW_UPDATE_RMS * math.sqrt(max(matrix.rows, matrix.columns))
-        weights = matrix.view(parameters)
-        weights *= np.float32(1.0 - lr * self._settings.weight_decay)
-        weights -= update * np.float32(step_size)
-
-
-def sgd_step(
-    parameters: Vector,
-    gradient: Vector,
-    velocity: Vector,
-    *,
-    lr: float,
-    momentum: float,
-    weight_decay: float = 0.0,
-    nesterov: bool = False,
-    threads: int = 1,
-) -> None:
-    """Apply `torch.optim.SGD`'s update in place (momentum: Polyak 1964; Nesterov: Sutskever et al. 2013)."""
-    factors = loops.SgdFactors(np.float32(lr), np.float32(momentum), np.float32(weight_decay), nesterov)
-    loops.run(loops.sgd, (parameters, gradient, velocity), factors, threads)
-
-
-def scheduled_lr(settings: OptimizerSpec, step: int, steps: int) -> float:
-    """Return the learning rate at `step` out of `steps`."""
-    lr = settings.lr * min(1.0, (step + 1) / (settings.warmup + 1))
-    if settings.schedule == "linear":
-        lr *= max(0, steps - step) / steps
-    return lr
+def _max_inner_distance(spec: TrainingSpec) -> float:
+    """Return how far one full-size inner step moves the parameters."""
+    settings = spec.optimizer
+    if isinstance(settings, SgdSpec):
+        return settings.lr * spec.max_grad_norm / (1 - settings.momentum)
+    return settings.lr * math.sqrt(spec.parameters)
 
 
 def _power(base: float, exponent: int) -> float:
     """Return base ** exponent by repeated squaring, which is bitwise reproducible."""
-    result, square = 1.0, base
+    result = 1.0
+    square = base
     while exponent:
         if exponent & 1:
             result *= square

@@ -9,7 +9,7 @@ from torch.nn import functional
 from torch.utils.data import TensorDataset
 
 from hydra_node.compute.engine.baseline import train_single
-from hydra_node.compute.engine.evaluate import checkpoint
+from hydra_node.compute.engine.evaluate import checkpoint_buffers
 from hydra_node.compute.engine.model import FlatModel
 from hydra_node.compute.exact.seeding import seeded
 from hydra_node.errors import HydraError
@@ -80,7 +80,7 @@ def test_the_export_loads_into_the_sponsors_module(ipfs, tmp_path):
     spec = plan(ipfs, build(), classify, {"x": X, "y": Y}, steps=40, lr=0.1, validation_split=0.2)
     program = open_program(ipfs, spec)
     parameters = train_single(program, *open_samples(ipfs, program).split(spec)).parameters
-    trained = export.TrainedModel(1, spec, ipfs.add(checkpoint(program, parameters, spec.steps)))
+    trained = export.TrainedModel(1, spec, ipfs.add(b"".join(checkpoint_buffers(program, parameters, spec.steps))))
     metrics = export.write_folder(ipfs, trained, tmp_path / "out")
     assert metrics["after"]["loss"] < metrics["before"]["loss"] and "accuracy" not in metrics["after"]
     loaded = build()  # with other random weights, also in its frozen layer

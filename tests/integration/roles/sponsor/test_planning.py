@@ -15,7 +15,7 @@ import transformers
 
 from hydra_node.compute.engine import profiler
 from hydra_node.compute.engine.baseline import train_single
-from hydra_node.compute.engine.evaluate import checkpoint, evaluate
+from hydra_node.compute.engine.evaluate import checkpoint_buffers, evaluate
 from hydra_node.compute.engine.model import FlatModel
 from hydra_node.datasets import images, items, records, sharded
 from hydra_node.datasets.campaign_manifest import Manifest, save
@@ -77,7 +77,7 @@ def train(ipfs, spec):
     program = open_program(ipfs, spec)
     samples = open_samples(ipfs, program)
     parameters = train_single(program, *samples.split(spec)).parameters
-    trained = export.TrainedModel(7, spec, ipfs.add(checkpoint(program, parameters, spec.steps)))
+    trained = export.TrainedModel(7, spec, ipfs.add(b"".join(checkpoint_buffers(program, parameters, spec.steps))))
     return trained, evaluate(program, parameters, samples).loss
 
 

@@ -9,7 +9,7 @@ from benchmarks.support.job_data import read_job
 from benchmarks.support.plain_finetune import PlainModel
 from hydra_node.cli.demo.cluster import Outcome
 from hydra_node.compute.engine.baseline import train_single
-from hydra_node.compute.engine.evaluate import checkpoint, evaluate
+from hydra_node.compute.engine.evaluate import checkpoint_buffers, evaluate
 from hydra_node.datasets import importing
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.errors import HydraError
@@ -114,7 +114,7 @@ def test_the_export_gives_the_answer_that_it_was_taught(ipfs, draft, tmp_path, m
     program = open_program(ipfs, spec)
     train, validation = open_samples(ipfs, program).split(spec)
     parameters = train_single(program, train, validation).parameters
-    trained = export.TrainedModel(1, spec, ipfs.add(checkpoint(program, parameters, spec.steps)))
+    trained = export.TrainedModel(1, spec, ipfs.add(b"".join(checkpoint_buffers(program, parameters, spec.steps))))
     metrics = export.write_folder(ipfs, trained, out)
 
     data = read_job(ipfs, spec, Outcome(1, [], {}), tmp_path / "initial")

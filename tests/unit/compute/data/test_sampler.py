@@ -20,8 +20,7 @@ def test_each_epoch_is_a_permutation(seed: int, size: int, epoch: int) -> None:
 def test_range_lookup_matches_single_lookups(size: int, start: int, length: int) -> None:
     sampler = Sampler(7, size)
     indices = sampler.indices(start, start + length)
-    assert indices.tolist() == [sampler[p][1] for p in range(start, start + length)]
-    assert sampler[start][0] == start // size
+    assert indices.tolist() == [sampler.indices(p, p + 1)[0] for p in range(start, start + length)]
 
 
 def test_epochs_and_seeds_differ() -> None:

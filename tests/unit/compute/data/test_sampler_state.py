@@ -6,6 +6,7 @@ import pytest
 from hypothesis import given, settings
 
 from hydra_node.compute.data.sampler_state import InvalidPlanError, Retry, SamplerState, length, merged, without
+from tests.support.training.positions import trained_positions
 
 PEERS = ("a", "b", "c", "d")
 BATCH = 12
@@ -45,16 +46,12 @@ def test_every_position_is_trained_once_pending_or_skipped(schedule: list) -> No
         sampler_state = sampler_state.after(recorded, contributors, BATCH)
 
     assert len(trained) == len(set(trained)), "a sample was trained on twice"
-    assert sorted(trained) == positions(sampler_state.counted())
+    assert sorted(trained) == positions(trained_positions(sampler_state))
     assert sum(sampler_state.credited.values()) == len(trained)
     waiting = positions((r.start, r.stop) for r in sampler_state.retries)
     skipped = positions((s.start, s.stop) for s in sampler_state.skipped)
     assert sorted(trained + waiting + skipped) == list(range(sampler_state.cursor))
     assert all(skip.reason for skip in sampler_state.skipped)
-
-    closed = sampler_state.closed()
-    assert not closed.retries
-    assert sorted(trained + positions((s.start, s.stop) for s in closed.skipped)) == list(range(closed.cursor))
 
 
 @settings(max_examples=100, deadline=None)
@@ -67,7 +64,7 @@ def test_positions_are_consecutive_without_failures(weights: list[int], count: i
             range(step * BATCH, (step + 1) * BATCH)
         )
         sampler_state = sampler_state.after(planned, set(planned), BATCH)
-    assert sampler_state.counted() == ((0, count * BATCH),)
+    assert trained_positions(sampler_state) == ((0, count * BATCH),)
     assert not sampler_state.retries
     assert not sampler_state.skipped
 

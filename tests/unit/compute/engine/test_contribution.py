@@ -8,8 +8,8 @@ import pytest
 from hydra_node.batching.telemetry import Telemetry
 from hydra_node.compute.data.sampler import Sampler
 from hydra_node.compute.engine.contribution import contribution
-from hydra_node.compute.engine.evaluate import accuracy
-from hydra_node.compute.engine.model import FlatModel, gradient
+from hydra_node.compute.engine.evaluate import evaluate
+from hydra_node.compute.engine.model import FlatModel
 from hydra_node.compute.engine.program import Program
 from hydra_node.compute.engine.workload import TrainingWorkload
 from hydra_node.compute.optim import optimizers
@@ -38,7 +38,7 @@ async def test_replicas_stay_identical_and_converge(optimizer: AdamWSpec | MuonS
         for step in range(program.spec.steps):
             assert len(await one_step(step, {"a": one, "b": other}, telemetry)) == 1
         # 120 inner steps per member, in 6 outer steps.
-        assert accuracy(program, one.training.parameters, TEST) > 0.85
+        assert evaluate(program, one.training.parameters, TEST).accuracy > 0.85
 
 
 def test_single_member_with_identity_outer_step_matches_the_inner_optimizer() -> None:
@@ -50,10 +50,10 @@ def test_single_member_with_identity_outer_step_matches_the_inner_optimizer() ->
     delta = contribution(model, SAMPLES.select(sampler, [(0, 100)]), 0)
     optimizers.build(program.spec).update(0, together, delta.vector)
 
-    plain = start.copy()
+    plain = model.parameters
     inner = optimizers.build_inner(program.spec)
     for step in range(5):
-        inner.update(step, plain, gradient(model, plain, SAMPLES.draw(sampler, [(20 * step, 20 * step + 20)])).vector)
+        inner.update(step, plain, model.gradient(SAMPLES.draw(sampler, [(20 * step, 20 * step + 20)])).vector)
     assert np.linalg.norm(together - plain) <= 1e-6 * np.linalg.norm(plain)
 
 

@@ -2,6 +2,7 @@
 
 from typing import Any
 
+import msgspec
 import numpy as np
 import pytest
 import torch
@@ -11,7 +12,7 @@ from torch.nn import functional
 
 from hydra_node.compute.data.sampler import Sampler
 from hydra_node.compute.data.samples import Samples
-from hydra_node.compute.engine.evaluate import checkpoint, evaluate, read_checkpoint
+from hydra_node.compute.engine.evaluate import checkpoint_buffers, evaluate, read_checkpoint
 from hydra_node.compute.engine.model import (
     FlatModel,
     Gradient,
@@ -163,7 +164,7 @@ def test_digest_covers_all_state() -> None:
         elif change == "step":
             state.step += 1
         else:
-            state.sampler_state = state.sampler_state.closed()
+            state.sampler_state = msgspec.structs.replace(state.sampler_state, retries=())
         digests.add(state.digest())
     assert len(digests) == 6
 
@@ -182,8 +183,8 @@ def test_rejects_invalid_serialized_state(damage: str) -> None:
 
 def test_checkpoint_is_deterministic_and_loadable() -> None:
     parameters = trained().parameters
-    data = checkpoint(digits_program(), parameters, 1)
-    assert data == checkpoint(digits_program(), parameters, 1)
+    data = b"".join(checkpoint_buffers(digits_program(), parameters, 1))
+    assert data == b"".join(checkpoint_buffers(digits_program(), parameters, 1))
     assert (read_checkpoint(digits_program(), data) == parameters).all()
     with pytest.raises(InvalidStateError):
         read_checkpoint(digits_program(hidden=(48, 32)), data)

@@ -27,6 +27,7 @@ from hydra_node.compute.spec import LocalSteps, MuonSpec
 from hydra_node.roles.adversaries.gradients import Adversary, UnknownAdversaryError
 from tests.support.training.digits import digits_samples, digits_spec
 from tests.support.training.in_process_swarm import committed, one_step
+from tests.support.training.positions import trained_positions
 from tests.support.training.programs import digits_program
 
 SPEC = digits_spec(seed=6, steps=12, global_batch=60)
@@ -62,7 +63,7 @@ async def test_unequal_local_batches_match_single_process_training(make: Make) -
     moved = np.linalg.norm(alone.parameters - program().read_parameters())
     assert np.linalg.norm(together - alone.parameters) <= 2**-11 * moved
     sampler_state = peers["a"].training.sampler_state
-    assert sampler_state.counted() == ((0, SPEC.steps * SPEC.global_batch),)
+    assert trained_positions(sampler_state) == ((0, SPEC.steps * SPEC.global_batch),)
     assert sampler_state.credited["c"] < sampler_state.credited["a"] / 2
 
 
@@ -79,7 +80,7 @@ async def test_samples_of_a_failed_member_are_reassigned(make: Make) -> None:
     sampler_state = peers["a"].training.sampler_state
     assert not sampler_state.retries
     assert not sampler_state.skipped
-    assert sampler_state.counted() == ((0, sampler_state.cursor),)
+    assert trained_positions(sampler_state) == ((0, sampler_state.cursor),)
 
 
 async def test_joining_member_resumes_from_a_peers_state(make: Make) -> None:

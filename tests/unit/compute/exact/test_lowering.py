@@ -57,6 +57,7 @@ ACCURATE = {
     "integers": lambda x: x * ((labels(x, 9) - 4) // 3 + (labels(x, 9) - 4) % 3 + 2 ** labels(x, 5) + labels(x, 7) / 2),
     "logic": lambda x: x * ((x > 0) & (x <= 1) | ~(x != x.flip(1)) ^ (x.isnan() + (x >= -1)).logical_not()),
     "limits": lambda x: x.clamp(-0.5, 0.5) + x.clamp(min=x.flip(2) + 0.01) + x.max(-x) + torch.minimum(x, 1 - x),
+    "default limits": lambda x: F.hardtanh(x) + x.min(x.flip(1) + 0.01),
     "gelu": lambda x: F.gelu(x) + F.gelu(x, approximate="tanh"),
     "rectifiers": lambda x: F.relu(x) + F.relu6(x * 5) + F.leaky_relu(x) + F.elu(x) + F.selu(x) + F.hardswish(x),
     "smooth": lambda x: F.softplus(x) + F.mish(x) + F.logsigmoid(x) + F.hardsigmoid(x),

@@ -33,7 +33,7 @@ def test_matches_torch_muon_and_adamw() -> None:
     torchs = torch.optim.Muon(theirs, lr=MUON.lr, weight_decay=MUON.weight_decay, adjust_lr_fn="match_rms_adamw")
     muon = optimizers.build(model.program.spec, matrices)
     same = AdamWSpec(name="adamw", lr=MUON.lr, weight_decay=MUON.weight_decay)
-    plain = optimizers.AdamW(same, 100, model.size)
+    plain = optimizers.Optimizer(same, model.size, 100)
     start, random = model.vector(), np.random.default_rng(2)
     for step in range(5):
         gradient = random.normal(size=model.size).astype(np.float32)

@@ -18,7 +18,7 @@ def test_matches_torch_optim(settings: SgdSpec | AdamWSpec, max_norm: float) -> 
     random = np.random.default_rng(0)
     parameters = random.normal(size=50).astype(np.float32)
     tensor = torch.from_numpy(parameters.copy()).requires_grad_()
-    ours = optimizers.create(settings, 50, 40, max_grad_norm=max_norm)
+    ours = optimizers.Optimizer(settings, 50, 40, max_grad_norm=max_norm)
     theirs: torch.optim.Optimizer
     if isinstance(settings, SgdSpec):
         theirs = torch.optim.SGD(
@@ -39,7 +39,7 @@ def test_matches_torch_optim(settings: SgdSpec | AdamWSpec, max_norm: float) -> 
 @pytest.mark.parametrize("settings", [SGD, ADAMW])
 def test_one_false_update_cannot_disable_a_clipped_model(settings: SgdSpec | AdamWSpec, value: float) -> None:
     size = 32_773
-    optimizer = optimizers.create(settings, size, 100, max_grad_norm=1.0)
+    optimizer = optimizers.Optimizer(settings, size, 100, max_grad_norm=1.0)
     parameters = np.ones(size, np.float32)
     optimizer.update(0, parameters, np.full(size, -value, np.float32))
     for step in range(1, 100):
@@ -52,7 +52,7 @@ def test_a_linear_schedule_ends_at_zero() -> None:
     moves = []
     for step in range(5):
         parameters = np.zeros(1, np.float32)
-        optimizers.create(settings, 1, 4).update(step, parameters, np.ones(1, np.float32))
+        optimizers.Optimizer(settings, 1, 4).update(step, parameters, np.ones(1, np.float32))
         moves.append(-float(parameters[0]))
     assert moves == [1.0, 0.75, 0.5, 0.25, 0.0]
 
@@ -60,7 +60,7 @@ def test_a_linear_schedule_ends_at_zero() -> None:
 def test_update_does_not_modify_the_gradient() -> None:
     gradient = np.ones(3, np.float32)
     for settings in (SGD, ADAMW):
-        optimizers.create(settings, 3, 1).update(0, np.ones(3, np.float32), gradient)
+        optimizers.Optimizer(settings, 3, 1).update(0, np.ones(3, np.float32), gradient)
     assert (gradient == 1).all()
 
 
@@ -97,7 +97,7 @@ def test_threads_do_not_change_an_update(settings: SgdSpec | AdamWSpec | MuonSpe
     results = set()
     for threads in (1, 3):
         parameters = np.ones(size, np.float32)
-        optimizer = optimizers.create(settings, size, 10, hidden=[Matrix(5, 90, 70)], threads=threads)
+        optimizer = optimizers.Optimizer(settings, size, 10, hidden=[Matrix(5, 90, 70)], threads=threads)
         optimizer.update(0, parameters, gradient)
         assert (parameters != 1).mean() > 0.99
         results.add(parameters.tobytes())

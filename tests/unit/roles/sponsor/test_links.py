@@ -7,7 +7,7 @@ import pytest
 
 from hydra_node.compute.engine.model import FlatModel
 from hydra_node.compute.engine.profiler import is_overhead_bound, measure
-from hydra_node.compute.optim.optimizers import Muon
+from hydra_node.compute.optim.optimizers import Optimizer
 from hydra_node.compute.spec import InvalidSpecError, TrainingSpec, parse
 from hydra_node.protocol.jobs.estimate import estimate
 from hydra_node.roles.sponsor.links import MIN_OUTER_STEPS, Links, exchange_seconds
@@ -38,7 +38,7 @@ def test_home_links_compute_most_of_the_time_and_send_100_times_less(speed: int)
 def test_throughput_includes_the_inner_optimizer() -> None:
     """Validators size their windows by it, and Muon can take far longer than a small batch's gradient."""
     program = digits_program(optimizer={"name": "muon", "lr": 0.01}, local={"steps": 8}, global_batch=32)
-    with mock.patch.object(Muon, "update", side_effect=lambda *_: time.sleep(0.05)):
+    with mock.patch.object(Optimizer, "update", side_effect=lambda *_: time.sleep(0.05)):
         assert measure(FlatModel.of(program), digits_samples()) < 40
 
 

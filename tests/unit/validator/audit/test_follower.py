@@ -15,6 +15,7 @@ from hydra_node.protocol.curves import Evaluation
 from hydra_node.protocol.jobs.replay import Offence
 from hydra_node.protocol.jobs.segments import InvalidStepError, SignedStep
 from hydra_validator.audit.follower import EMPTY_STEPS, FalseStep, LossAlarm
+from tests.support.training.positions import trained_positions
 from tests.support.validator.following import follow, follower_of
 from tests.support.validator.scripted_swarm import (
     ANN,
@@ -157,7 +158,7 @@ def test_fragmented_plans_do_not_grow_the_state() -> None:
     for _ in range(5):
         fragments = tuple((start, start + 1) for start in range(state.cursor + 1, state.cursor + 1024, 2))
         state = state.after({"leader": fragments}, (), 1024)
-    assert len(state.retries) == len(state.skipped) == MAX_LISTED and not state.counted()
+    assert len(state.retries) == len(state.skipped) == MAX_LISTED and not trained_positions(state)
 
 
 def test_each_alarm_needs_a_larger_jump_than_the_last() -> None:

@@ -33,7 +33,7 @@ NOWHERE = -1
 """The slot of a result that stays in its register."""
 
 
-class Kind(enum.IntEnum):
+class Instruction(enum.IntEnum):
     """An instruction, with its arguments and its unit of work. A matrix is `place, batch, rows, depth, 3 strides`."""
 
     MAP = 0
@@ -50,7 +50,7 @@ class Kind(enum.IntEnum):
     """The arguments of GATHER, then `is_float, share`. A unit computes `share` rows of the result."""
 
 
-class Step(enum.IntEnum):
+class MapStep(enum.IntEnum):
     """A step of a MAP instruction. A view is `place, axes, *(length, stride)`, with the innermost axis first."""
 
     LOAD = 0

@@ -23,8 +23,8 @@ from hydra_node.compute.exact.fused.instructions import (
     PACKED_BLOCK_BYTES,
     REGISTER_BYTES,
     VECTOR_BYTES,
-    Kind,
-    Step,
+    Instruction,
+    MapStep,
 )
 from hydra_node.compute.exact.fused.simd import fetch_and_add, floats_at, ints_at, read_atomically, yield_processor
 
@@ -108,8 +108,9 @@ def _map(words: Words, slots: Words, unit: int, scratch: int, registers: Words) 
     at = 1
     while at < len(words):
         step, register = words[at], words[at + 1]
-        address, advance = scratch + register * REGISTER_BYTES, VECTOR_BYTES
-        if step == Step.COMPUTE:
+        address = scratch + register * REGISTER_BYTES
+        advance = VECTOR_BYTES
+        if step == MapStep.COMPUTE:
             if words[at + 2] != NOWHERE:
                 address = _place(words, at + 2, slots) + 4 * start
             first, second, third = registers[words[at + 5]], registers[words[at + 6]], registers[words[at + 7]]
@@ -122,7 +123,7 @@ def _map(words: Words, slots: Words, unit: int, scratch: int, registers: Words) 
             continue
         view = at + 2
         at = view + 3 + 2 * words[view + 2]
-        if step == Step.STORE:
+        if step == MapStep.STORE:
             _transfer(words, view, slots, start, count, registers[register, 0], is_load=False)
             continue
         length, stride = words[view + 3], words[view + 4]
@@ -165,17 +166,18 @@ def _panel_bytes(depth: int) -> int:
 
 @_compiled
 def _pack(words: Words, slots: Words, unit: int, scratch: int) -> None:
-    panels, blocks = _count(words[3], LANES), _count(words[4], BLOCK)
+    rows, depth, row_stride = words[3], words[4], words[6]
+    panels, blocks = _count(rows, LANES), _count(depth, BLOCK)
     batch, rest = divmod(unit, panels * blocks)
     # Consecutive units follow the matrix through memory.
-    if words[6] == 1:
+    if row_stride == 1:
         block, panel = divmod(rest, panels)
     else:
         panel, block = divmod(rest, blocks)
     columns = _stage(scratch, words, slots, batch, panel, block)
     for lane in range(LANES):
         ints_at(scratch)[columns * LANES + lane] = 0  # completes the last pair of an odd number of columns
-    packed = _place(words, 8, slots) + (batch * panels + panel) * _panel_bytes(words[4]) + block * PACKED_BLOCK_BYTES
+    packed = _place(words, 8, slots) + (batch * panels + panel) * _panel_bytes(depth) + block * PACKED_BLOCK_BYTES
     kernels.quantize(packed, scratch, _count(columns, 2))
 
 
@@ -204,13 +206,13 @@ def _matmul(words: Words, slots: Words, unit: int, scratch: int) -> None:
 
 @_compiled
 def _reduce(words: Words, slots: Words, unit: int, scratch: int) -> None:
-    rows, opcode, group = words[3], words[10], words[11]
+    rows, depth, opcode, group = words[3], words[4], words[10], words[11]
     panels = _count(rows, LANES)
     batch, group_index = divmod(unit, _count(panels, group))
     first = group_index * group
     count = min(group, panels - first)
     totals = scratch + BLOCK * VECTOR_BYTES  # for each panel, the result so far and that of the current block
-    for block in range(_count(words[4], BLOCK)):
+    for block in range(_count(depth, BLOCK)):
         for index in range(count):
             total = totals + 2 * index * VECTOR_BYTES
             columns = _stage(scratch, words, slots, batch, first + index, block)
@@ -225,11 +227,11 @@ def _reduce(words: Words, slots: Words, unit: int, scratch: int) -> None:
 
 @_compiled
 def _gather(words: Words, slots: Words, unit: int, scratch: int) -> None:
-    length, width = words[10], words[11]
-    row = ints_at(_place(words, 4, slots))[unit * words[6]]
+    row_stride, stride, index_stride, length, width = words[2], words[3], words[6], words[10], words[11]
+    row = ints_at(_place(words, 4, slots))[unit * index_stride]
     target = _place(words, 7, slots) + 4 * unit * width
     if 0 <= row < length:
-        _copy(target, 1, _place(words, 0, slots) + 4 * row * words[2], words[3], width)
+        _copy(target, 1, _place(words, 0, slots) + 4 * row * row_stride, stride, width)
     else:
         ints_at(scratch)[0] = 0
         _copy(target, 1, scratch, 0, width)
@@ -259,15 +261,15 @@ def _scatter_add(words: Words, slots: Words, unit: int, scratch: int) -> None:
 
 @_compiled
 def _work(kind: int, words: Words, slots: Words, unit: int, scratch: int, registers: Words) -> None:
-    if kind == Kind.MAP:
+    if kind == Instruction.MAP:
         _map(words, slots, unit, scratch, registers)
-    elif kind == Kind.PACK:
+    elif kind == Instruction.PACK:
         _pack(words, slots, unit, scratch)
-    elif kind == Kind.MATMUL:
+    elif kind == Instruction.MATMUL:
         _matmul(words, slots, unit, scratch)
-    elif kind == Kind.REDUCE:
+    elif kind == Instruction.REDUCE:
         _reduce(words, slots, unit, scratch)
-    elif kind == Kind.GATHER:
+    elif kind == Instruction.GATHER:
         _gather(words, slots, unit, scratch)
     else:
         _scatter_add(words, slots, unit, scratch)
@@ -291,7 +293,7 @@ def _entry_point() -> Callable[[Words, Words, Words, int, Words], None]:
         """
         at = 0
         claimed = np.int64(counters.ctypes.data)
-        while at < len(code) and len(version):
+        while at < len(code) and len(version):  # `version` is read only so that it is captured
             length, kind, units, grain = code[at], code[at + 1], code[at + 2], code[at + 3]
             finished = claimed + 8
             first = fetch_and_add(claimed, grain)

@@ -16,12 +16,12 @@ import numpy as np
 from msgspec.structs import replace
 
 from hydra_node.compute.exact.constants import BLOCK
-from hydra_node.compute.exact.fused import instructions as format_
+from hydra_node.compute.exact.fused import instructions
 from hydra_node.compute.exact.fused.arena import Arena
-from hydra_node.compute.exact.fused.instructions import ARENA, CHUNK, LANES, LITERALS, MAX_FUSED, NOWHERE, Kind, Step
+from hydra_node.compute.exact.fused.instructions import ARENA, CHUNK, LANES, LITERALS, NOWHERE, Instruction, MapStep
 from hydra_node.compute.exact.graph import ELEMENTWISE, Array, DType, Graph, Node, Operator, View, contiguous_strides
 
-_OPCODES = {operation: opcode for opcode, operation in enumerate(format_.OPERATIONS)}
+_OPCODES = {operation: opcode for opcode, operation in enumerate(instructions.OPERATIONS)}
 _ELEMENTS_PER_CLAIM = 1 << 14  # some microseconds of work, against which claiming it costs little
 _PRODUCTS_PER_ELEMENT = 32
 _BAND_BYTES = 1 << 18
@@ -60,7 +60,7 @@ Slot = Input | Total | PackedWeight
 
 
 @dataclass(frozen=True)
-class Plan:
+class ExecutionPlan:
     """The instructions for one graph.
 
     Attributes:
@@ -77,16 +77,11 @@ class Plan:
     slots: Sequence[Slot]
     arena_bytes: int
 
-    @property
-    def packed_weights(self) -> list[PackedWeight]:
-        """The frozen weights that must be quantized before the first run."""
-        return [slot for slot in self.slots if isinstance(slot, PackedWeight)]
+
+_plans: weakref.WeakKeyDictionary[Graph, dict[frozenset[str], ExecutionPlan]] = weakref.WeakKeyDictionary()
 
 
-_plans: weakref.WeakKeyDictionary[Graph, dict[frozenset[str], Plan]] = weakref.WeakKeyDictionary()
-
-
-def plan(graph: Graph, frozen_names: Collection[str]) -> Plan:
+def plan(graph: Graph, frozen_names: Collection[str]) -> ExecutionPlan:
     """Return the plan of a graph whose inputs `frozen_names` never change. It is cached while the graph exists."""
     frozen = frozenset(name for name in graph.inputs if name in frozen_names)
     known = _plans.setdefault(graph, {})
@@ -98,7 +93,7 @@ def plan(graph: Graph, frozen_names: Collection[str]) -> Plan:
 def packed_bytes(matrix: View) -> int:
     """Return the size of a matrix (batch, rows, depth) in quantized form."""
     batch, rows, depth = matrix.shape
-    return batch * _count(rows, LANES) * format_.VECTOR_BYTES * (_count(depth, BLOCK) + _count(depth, 2))
+    return batch * _count(rows, LANES) * instructions.VECTOR_BYTES * (_count(depth, BLOCK) + _count(depth, 2))
 
 
 def pack_instruction(matrix: View, source: Place, target: Place) -> list[int]:
@@ -106,16 +101,16 @@ def pack_instruction(matrix: View, source: Place, target: Place) -> list[int]:
     batch, rows, depth = matrix.shape
     units = batch * _count(rows, LANES) * _count(depth, BLOCK)
     arguments = [*source, *matrix.shape, *matrix.strides, *target]
-    return _instruction(Kind.PACK, units, LANES * min(depth, BLOCK), arguments)
+    return _instruction(Instruction.PACK, units, LANES * min(depth, BLOCK), arguments)
 
 
 def _count(length: int, size: int) -> int:
     return -(-length // size)
 
 
-def _instruction(kind: Kind, units: int, elements_per_unit: int, arguments: Sequence[int]) -> list[int]:
+def _instruction(kind: Instruction, units: int, elements_per_unit: int, arguments: Sequence[int]) -> list[int]:
     grain = _count(_ELEMENTS_PER_CLAIM, elements_per_unit)
-    return [format_.HEADER + len(arguments), kind, units, grain, *arguments]
+    return [instructions.HEADER + len(arguments), kind, units, grain, *arguments]
 
 
 def _view_words(place: Place, view: View) -> list[int]:
@@ -127,7 +122,7 @@ def _is_elementwise(node: Node) -> bool:
     return node.operator in ELEMENTWISE or node.operator is Operator.RANGE
 
 
-def fuse(graph: Graph) -> dict[int, list[int]]:
+def _fuse(graph: Graph) -> dict[int, list[int]]:
     """Group the nodes into instructions, and return each group under its last node, where it runs.
 
     An elementwise node joins the group that reads it first, if that group is elementwise too and reads it in order.
@@ -141,7 +136,8 @@ def fuse(graph: Graph) -> dict[int, list[int]]:
         node = nodes[index]
         reader = first_reader.get(index, index)
         # A distant reader would keep all operands alive, in place of one result.
-        can_join = _is_elementwise(node) and reader - index < MAX_FUSED and (reader, index) not in reordering
+        is_near = reader - index < instructions.MAX_FUSED
+        can_join = _is_elementwise(node) and is_near and (reader, index) not in reordering
         group = reader if can_join and index not in exported else index
         groups[group].insert(0, index)
         for view in node.operands:
@@ -152,6 +148,8 @@ def fuse(graph: Graph) -> dict[int, list[int]]:
 
 
 class _Planner:
+    """Emits the instructions of one graph in order, and frees each result after its last reader."""
+
     def __init__(self, graph: Graph, frozen: frozenset[str]) -> None:
         self._graph = graph
         self._nodes = graph.nodes
@@ -165,7 +163,7 @@ class _Planner:
         self._places: dict[int | View, Place] = {}
         self._reads = Counter[int | View]()
 
-    def plan(self) -> Plan:
+    def plan(self) -> ExecutionPlan:
         outputs = defaultdict(list)
         for name, view in self._graph.outputs.items():
             outputs[view.node].append(name)
@@ -176,13 +174,14 @@ class _Planner:
                     self._reads[view.node] += 1
                 if node.operator is Operator.MATMUL:
                     self._reads[view] += 1
-        for index, members in fuse(self._graph).items():
+        for index, members in _fuse(self._graph).items():
             self._emit_group(index, members)
             # Adding a gradient to its total at once frees its memory for the next one.
             for name in outputs[index]:
                 self._emit_output(name)
-        code, literals = np.array(self._code, np.int64), np.array(self._literals, np.int32)
-        return Plan(code, self._instructions, literals, list(self._slots), self._arena.size)
+        code = np.array(self._code, np.int64)
+        literals = np.array(self._literals, np.int32)
+        return ExecutionPlan(code, self._instructions, literals, list(self._slots), self._arena.size)
 
     def _slot(self, slot: Slot) -> Place:
         return Place(self._slots.setdefault(slot, LITERALS + 1 + len(self._slots)), 0)
@@ -205,7 +204,7 @@ class _Planner:
         self._instructions += 1
 
     def _emit_map(self, size: int, steps: Sequence[int]) -> None:
-        self._emit(_instruction(Kind.MAP, _count(size, CHUNK), CHUNK, [size, *steps]))
+        self._emit(_instruction(Instruction.MAP, _count(size, CHUNK), CHUNK, [size, *steps]))
 
     def _emit_group(self, index: int, members: Sequence[int]) -> None:
         node = self._nodes[index]
@@ -235,7 +234,7 @@ class _Planner:
             return view.node if view.node in members else view
 
         pending = Counter(source(view) for member in members for view in self._nodes[member].operands)
-        unused = list(range(format_.REGISTERS - 1, -1, -1))
+        unused = list(range(instructions.REGISTERS - 1, -1, -1))
         registers: dict[int | View, int] = {}
         steps: list[int] = []
         for member in members:
@@ -244,14 +243,14 @@ class _Planner:
             for each in sources:
                 if isinstance(each, View) and each not in registers:
                     registers[each] = unused.pop()
-                    steps += [Step.LOAD, registers[each], *_view_words(self._start(each), each)]
+                    steps += [MapStep.LOAD, registers[each], *_view_words(self._start(each), each)]
             place = Place(NOWHERE, 0)
             if self._reads[member] > pending[member]:
                 place = self._allocate(member, 4 * node.size)
             registers[member] = unused.pop()
             dtype = self._nodes[node.operands[-1].node].dtype if node.operands else node.dtype
             operands = [registers[each] for each in sources] + [0] * (3 - len(sources))
-            steps += [Step.COMPUTE, registers[member], *place, _OPCODES[node.operator, dtype], *operands]
+            steps += [MapStep.COMPUTE, registers[member], *place, _OPCODES[node.operator, dtype], *operands]
             for each in sources:
                 pending[each] -= 1
                 if pending[each] == 0:
@@ -263,21 +262,21 @@ class _Planner:
         offset = result.offset
         for part in node.operands:
             target = _view_words(Place(ARENA, offset), replace(part, strides=strides))
-            load = [Step.LOAD, 0, *_view_words(self._start(part), part)]
+            load = [MapStep.LOAD, 0, *_view_words(self._start(part), part)]
             # A register may hold a repeated vector, which the copy spells out for the store.
-            copy = [Step.COMPUTE, 1, NOWHERE, 0, _OPCODES[Operator.COPY, DType.INT], 0, 0, 0]
-            self._emit_map(part.size, [*load, *copy, Step.STORE, 1, *target])
+            copy = [MapStep.COMPUTE, 1, NOWHERE, 0, _OPCODES[Operator.COPY, DType.INT], 0, 0, 0]
+            self._emit_map(part.size, [*load, *copy, MapStep.STORE, 1, *target])
             offset += 4 * part.shape[node.value] * strides[node.value]
 
     def _emit_output(self, name: str) -> None:
         view = self._graph.outputs[name]
         dtype = self._nodes[view.node].dtype
         total = [*self._slot(Total(name, dtype)), 1, view.size, 1]
-        finish = format_.CANONICALIZE if dtype is DType.FLOAT else _OPCODES[Operator.COPY, dtype]
-        steps = [Step.LOAD, 0, *total, Step.LOAD, 1, *_view_words(self._start(view), view)]
-        steps += [Step.COMPUTE, 2, NOWHERE, 0, _OPCODES[Operator.ADD, dtype], 0, 1, 0]
-        steps += [Step.COMPUTE, 3, NOWHERE, 0, finish, 2, 0, 0]
-        self._emit_map(view.size, [*steps, Step.STORE, 3, *total])
+        finish = instructions.CANONICALIZE if dtype is DType.FLOAT else _OPCODES[Operator.COPY, dtype]
+        steps = [MapStep.LOAD, 0, *total, MapStep.LOAD, 1, *_view_words(self._start(view), view)]
+        steps += [MapStep.COMPUTE, 2, NOWHERE, 0, _OPCODES[Operator.ADD, dtype], 0, 1, 0]
+        steps += [MapStep.COMPUTE, 3, NOWHERE, 0, finish, 2, 0, 0]
+        self._emit_map(view.size, [*steps, MapStep.STORE, 3, *total])
         self._release(view.node)
 
     def _packed(self, matrix: View) -> Place:
@@ -299,7 +298,7 @@ class _Planner:
         band = max(2, _BAND_BYTES // (2 * LANES * depth))
         units = batch * _count(rows, LANES) * _count(columns, LANES)
         elements = LANES * LANES * _count(depth, _PRODUCTS_PER_ELEMENT)
-        self._emit(_instruction(Kind.MATMUL, units, _count(elements, 4), [*places, rows, columns, depth, band]))
+        self._emit(_instruction(Instruction.MATMUL, units, _count(elements, 4), [*places, rows, columns, depth, band]))
         self._release(left)
         self._release(right)
 
@@ -311,17 +310,17 @@ class _Planner:
         arguments = [*self._start(matrix), *matrix.shape, *matrix.strides, *result]
         arguments += [_OPCODES[combine, node.dtype], panels]
         units = batch * _count(rows, panels * LANES)
-        self._emit(_instruction(Kind.REDUCE, units, panels * LANES * depth, arguments))
+        self._emit(_instruction(Instruction.REDUCE, units, panels * LANES * depth, arguments))
 
     def _emit_lookup(self, node: Node, result: Place) -> None:
         rows, index = node.operands
         count, width = index.size, rows.shape[1]
         arguments = [*self._start(rows), *rows.strides, *self._start(index), *index.strides, *result, count]
         if node.operator is Operator.GATHER:
-            self._emit(_instruction(Kind.GATHER, count, width + LANES, [*arguments, rows.shape[0], width]))
+            self._emit(_instruction(Instruction.GATHER, count, width + LANES, [*arguments, rows.shape[0], width]))
             return
         # Each unit scans the whole index, which only pays off for wide rows.
         length = node.shape[0]
         share = _count(length, min(_MAX_SCATTER_SHARES, math.ceil(width / LANES)))
         arguments += [length, width, node.dtype is DType.FLOAT, share]
-        self._emit(_instruction(Kind.SCATTER_ADD, _count(length, share), share * width + count, arguments))
+        self._emit(_instruction(Instruction.SCATTER_ADD, _count(length, share), share * width + count, arguments))

@@ -64,7 +64,7 @@ class Register:
         return other.value if isinstance(other, Register) else self.constant(other).value
 
     def _arithmetic(self, instruction: str, other: Operand) -> Register:
-        return self._emit("f" * self.is_float + instruction, self.value, self._like(other))
+        return self._emit(f"f{instruction}" if self.is_float else instruction, self.value, self._like(other))
 
     def _compare(self, relation: str, other: Operand) -> Register:
         return self._emit("fcmp_ordered" if self.is_float else "icmp_signed", relation, self.value, self._like(other))

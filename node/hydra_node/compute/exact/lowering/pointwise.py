@@ -47,18 +47,13 @@ def minimum(left: Value, right: Operand) -> Value:
     return binary(Operator.MINIMUM, left, right)
 
 
-@lowers("clamp")
+@lowers("clamp", "hardtanh")
 def clamp(values: Value, low: Operand | None = None, high: Operand | None = None) -> Value:
     if low is not None:
         values = maximum(values, low)
     if high is not None:
         values = minimum(values, high)
     return values
-
-
-@lowers("hardtanh")
-def hardtanh(values: Value, low: float = -1, high: float = 1) -> Value:
-    return clamp(values, low, high)
 
 
 @lowers("masked_fill")

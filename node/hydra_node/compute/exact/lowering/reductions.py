@@ -5,7 +5,7 @@ from collections.abc import Sequence
 
 from hydra_node.compute.exact.builder import Kind, Value, concat, equal, where
 from hydra_node.compute.exact.graph import Operator
-from hydra_node.compute.exact.lowering.pointwise import maximum, minimum, power
+from hydra_node.compute.exact.lowering.pointwise import power
 from hydra_node.compute.exact.lowering.registry import lowers
 
 Axes = int | Sequence[int] | None
@@ -97,7 +97,7 @@ def all_of(values: Value, axes: Axes = None, keepdim: bool = False) -> Value:
 def argmax(values: Value, axis: int | None = None, keepdim: bool = False) -> Value:
     """Return the first position of the largest element, or of a NaN."""
     if axis is None:
-        return argmax(values.reshape((-1,)), 0).reshape([1] * values.rank * keepdim)
+        return argmax(values.reshape((-1,)), 0).reshape([1] * values.rank if keepdim else [])
     axis = values.axis(axis)
     length = values.shape[axis]
     positions = values.builder.range(length, values.rank - 1 - axis)
@@ -111,18 +111,14 @@ def argmin(values: Value, axis: int | None = None, keepdim: bool = False) -> Val
 
 
 @lowers("max")
-def largest(values: Value, axis: int | Value | None = None, keepdim: bool = False) -> Value | tuple[Value, Value]:
-    if isinstance(axis, Value):
-        return maximum(values, axis)
+def largest(values: Value, axis: int | None = None, keepdim: bool = False) -> Value | tuple[Value, Value]:
     if axis is None:
         return amax(values)
     return amax(values, axis, keepdim), argmax(values, axis, keepdim)
 
 
 @lowers("min")
-def smallest(values: Value, axis: int | Value | None = None, keepdim: bool = False) -> Value | tuple[Value, Value]:
-    if isinstance(axis, Value):
-        return minimum(values, axis)
+def smallest(values: Value, axis: int | None = None, keepdim: bool = False) -> Value | tuple[Value, Value]:
     if axis is None:
         return amin(values)
     return amin(values, axis, keepdim), argmin(values, axis, keepdim)
