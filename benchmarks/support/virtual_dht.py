@@ -13,8 +13,9 @@ from typing import Any
 from unittest.mock import patch
 
 from hydra_node.p2p.dht import lookup, messages, records
-from hydra_node.p2p.dht.lookup_state import Contact, LookupState
-from hydra_node.p2p.dht.service import Dht, DhtOptions
+from hydra_node.p2p.dht.lookup import LookupState
+from hydra_node.p2p.dht.messages import Contact
+from hydra_node.p2p.dht.service import Dht
 from hydra_node.p2p.identity import Identity
 
 START = 1_700_000_000.0
@@ -190,7 +191,7 @@ class World:
             hashlib.sha256(str(state).encode()).digest() if state else self.draw.randbytes(32)
         )
         loop = asyncio.get_running_loop()
-        dht = Dht(identity, bootstrap, state, DhtOptions(), clock=lambda: START + ahead + loop.time())
+        dht = Dht(identity, bootstrap, state, clock=lambda: START + ahead + loop.time())
         node = Node(f"name/{number}", dht, address)
         ready = asyncio.Event()
         node.task = asyncio.create_task(self._run_node(node, ready))

@@ -62,9 +62,8 @@ def node(store: BlockStore, value: Any) -> Cid:
     """Store and pin a DAG-CBOR node."""
     data = dag.encode(value)
     cid = Cid.of(Codec.DAG_CBOR, data)
-    with store.batch() as batch:
-        batch.put(cid, data)
-        batch.pin(cid)
+    store.put(cid, data)
+    store.pin(cid)
     return cid
 
 
@@ -121,7 +120,6 @@ def stored_digits(participant: Path, *, scale: float) -> str:
     digits = load_digits()
     schema = items.Schema("u1", (8, 8), scale, 10)
     payload = items.pack(schema, from_arrays(schema, digits.images[:200], digits.target[:200]))
-    with store.batch() as batch:
-        stored = unixfs.import_file(io.BytesIO(payload), batch.put)
+    stored = unixfs.import_file(io.BytesIO(payload), store.put)
     entries = (entry_of(stored, 1, tuple(range(200))),)
     return str(node(store, Manifest(schema=schema, licence="CC0-1.0", rule="a rule", entries=entries).to_node()))

@@ -2,8 +2,7 @@
 
 import os
 import secrets
-from collections.abc import Callable, Collection, Iterator
-from concurrent.futures import ThreadPoolExecutor
+from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from typing import BinaryIO
@@ -11,27 +10,11 @@ from typing import BinaryIO
 from hydra_node.ipfs.errors import UnreadableFileError
 from hydra_node.system.filesystem import sync_directory
 
-FSYNC_WORKERS = 8
-
 
 def move(path: Path, target: Path) -> None:
     """Rename within one file system."""
     path.replace(target)
     sync_directory(path.parent)
-
-
-def read(path: Path, max_bytes: int) -> bytes | None:
-    """Return the contents of a file, or None if it exceeds `max_bytes`."""
-    # For one chunk, an unbuffered read of the exact size is three times faster than read(max_bytes).
-    with path.open("rb", buffering=0) as file:
-        size = os.fstat(file.fileno()).st_size
-        return file.read(size) if size <= max_bytes else None
-
-
-def write(path: Path, data: bytes) -> None:
-    """Create a file that must not already exist. It is not durable until `sync_file`."""
-    with path.open("xb") as file:
-        file.write(data)
 
 
 @contextmanager
@@ -41,7 +24,8 @@ def atomic_write(path: Path) -> Iterator[BinaryIO]:
     try:
         with temporary.open("xb") as file:
             yield file
-        sync_file(temporary)
+        with temporary.open("rb+") as written:
+            os.fsync(written.fileno())
         move(temporary, path)
     finally:
         temporary.unlink(missing_ok=True)
@@ -86,19 +70,3 @@ def remove(path: Path) -> None:
             each.rmdir()
         else:
             each.unlink()
-
-
-def sync_file(path: Path) -> None:
-    with path.open("rb+") as file:
-        os.fsync(file.fileno())
-
-
-def sync_each(sync: Callable[[Path], None], paths: Collection[Path]) -> None:
-    """Call `sync` on all paths concurrently, which lets the disk schedule the writes better."""
-    if len(paths) < 3:
-        for path in paths:
-            sync(path)
-        return
-    with ThreadPoolExecutor(FSYNC_WORKERS, thread_name_prefix="sync") as threads:
-        for _ in threads.map(sync, paths):
-            pass  # propagate exceptions

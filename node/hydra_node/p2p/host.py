@@ -2,7 +2,6 @@
 
 import contextlib
 import os
-import secrets
 from collections.abc import AsyncIterator, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from ipaddress import ip_address
@@ -12,18 +11,16 @@ from typing import Self
 from filelock import FileLock, Timeout
 
 from hydra_node.ipfs.blockstore.fetching import FetchingReader, FetchLeaves
-from hydra_node.ipfs.blockstore.maintenance import Maintenance
+from hydra_node.ipfs.blockstore.maintenance import collect_garbage, complete_pins
 from hydra_node.ipfs.blockstore.store import BlockStore
 from hydra_node.ipfs.kubo.bridge import KuboBridge, TimedFetch
 from hydra_node.ipfs.kubo.client import IpfsClient
-from hydra_node.ipfs.kubo.server import KuboRpcServer, Traffic
+from hydra_node.ipfs.kubo.server import KuboRpcServer
 from hydra_node.p2p.address import PeerAddress, parse_port
 from hydra_node.p2p.dht.service import STATE_FILE, load_state
 from hydra_node.p2p.errors import DirectoryBusyError, InvalidAddressError
-from hydra_node.p2p.exchange.banlist import BanList
-from hydra_node.p2p.exchange.blocks import BlockExchange, ExchangeOptions
+from hydra_node.p2p.exchange.blocks import BlockExchange
 from hydra_node.p2p.exchange.download import Downloads
-from hydra_node.p2p.exchange.provider import PinProvider
 from hydra_node.p2p.identity import Identity, PeerId
 from hydra_node.p2p.node.peer import NodeOptions, PeerNode
 from hydra_node.p2p.tasks import TaskOwner
@@ -88,7 +85,7 @@ class Host:
             guest: Share the block store with the directory's node, which may be running, under a temporary peer key.
                 A guest also bootstraps from that node and its peers, and leaves the store's maintenance to it.
             upload_limit: Total block upload rate in bytes per second, or None for unlimited.
-            options: Transport, DHT and relay settings.
+            options: How the node presents itself to peers.
             ipfs_api: RPC address of a Kubo daemon to bridge to, or "" for none. The default is HYDRA_IPFS_API.
 
         Raises:
@@ -98,47 +95,48 @@ class Host:
             DirectoryBusyError: Another process is using `directory`.
             StorageError: The block store or the RPC server cannot be opened, or `ipfs_api` is malformed.
         """
-        entries = [PeerAddress.parse(text) for text in bootstrap] + (_known_peers(directory) if guest else [])
+        entries = [PeerAddress.parse(text) for text in bootstrap]
+        if guest:
+            entries += _known_peers(directory)
+        if ipfs_api is None:
+            ipfs_api = os.environ.get("HYDRA_IPFS_API")
         state = directory / ("guest" if guest else "peer")
         host, port = parse_listen(listen or default_listen_address(bootstrap_hosts(entries, state)))
         owner = Identity.load_or_create(directory / "peer.key")
         identity = Identity.generate() if guest else owner
         store = BlockStore(directory / "store")
+
         async with contextlib.AsyncExitStack() as stack:
+            # Join the network.
             if not guest:
                 stack.enter_context(lock_directory(directory, label="--data-dir"))
-            node = await stack.enter_async_context(
-                PeerNode.start(identity, host, port, entries, state, options=options)
-            )
+            starting = PeerNode.start(identity, host, port, entries, state, options=options)
+            node = await stack.enter_async_context(starting)
             assert node.address is not None
-            exchange = BlockExchange(
-                node, store, ExchangeOptions(upload=upload_limit), BanList(None if guest else state / "banlist.json")
-            )
-            downloads = Downloads(node, store, exchange)
+
+            # Serve the store to peers, and fetch what it lacks from them and from Kubo.
+            exchange = BlockExchange(node, store, upload_limit)
             fetch: TimedFetch = exchange.fetch
-            fetch_leaves: FetchLeaves = downloads.fetch_below
-            if kubo := os.environ.get("HYDRA_IPFS_API") if ipfs_api is None else ipfs_api:
-                bridge = KuboBridge(kubo, store, owner.peer_id, fetch, fetch_leaves)
+            fetch_leaves: FetchLeaves = Downloads(store, exchange).fetch_leaves
+            if ipfs_api:
+                bridge = KuboBridge(ipfs_api, store, owner.peer_id, fetch, fetch_leaves)
                 await stack.enter_async_context(bridge.running())
-                fetch, fetch_leaves = bridge.fetch, bridge.fetch_leaves
-            reader = FetchingReader(store, fetch, fetch_leaves)
-            rpc = await stack.enter_async_context(
-                KuboRpcServer(
-                    store,
-                    fetch,
-                    fetch_leaves=fetch_leaves,
-                    secret=secrets.token_hex(16),
-                    traffic=lambda: Traffic(exchange.received, exchange.uploads.sent),
-                )
-            )
+                fetch = bridge.fetch
+                fetch_leaves = bridge.fetch_leaves
+
+            # Serve the store to this machine's threads and processes.
+            rpc = await stack.enter_async_context(KuboRpcServer(store, fetch, fetch_leaves))
             ipfs = stack.enter_context(IpfsClient(rpc.api))
-            tasks = TaskOwner()
-            stack.push_async_callback(tasks.close)
+
+            # The directory's own node also announces, repairs and cleans the store.
             if not guest:
+                tasks = TaskOwner()
+                stack.push_async_callback(tasks.close)
+                tasks.start(exchange.provide_pins())
+                tasks.start(complete_pins(store, FetchingReader(store, fetch, fetch_leaves)))
+                tasks.start(collect_garbage(store))
                 stack.enter_context(_published(directory / API_FILE, rpc.api))
                 stack.enter_context(_published(directory / ADDRESS_FILE, str(node.address)))
-                tasks.start(PinProvider(store, exchange).run())
-                tasks.start(Maintenance(store, reader).run())
             yield cls(directory, identity, node, store, exchange, ipfs, rpc.api, node.address, fetch)
 
 
@@ -185,13 +183,14 @@ def _known_peers(directory: Path) -> list[PeerAddress]:
     """Return the address of the directory's node, if it runs, and those of the peers that it has saved."""
     saved = [each for each in read_addresses(directory / "peer" / PEERSTORE_FILE) if each.relay is None]
     with contextlib.suppress(FileNotFoundError, InvalidAddressError):
-        saved.insert(0, PeerAddress.parse((directory / ADDRESS_FILE).read_text(encoding="ascii")))
-    return saved[:MAX_SAVED_PEERS]
+        saved.append(PeerAddress.parse((directory / ADDRESS_FILE).read_text(encoding="ascii")))
+    return saved[-MAX_SAVED_PEERS:]  # the file lists the most recent last
 
 
 def bootstrap_hosts(entries: Iterable[PeerAddress], state_dir: Path | None) -> list[str]:
     """Return the IP addresses of the bootstrap peers or, if there are none, of the peers saved by the last run."""
-    if (own := [entry.host for entry in entries]) or state_dir is None:
+    own = [entry.host for entry in entries]
+    if own or state_dir is None:
         return own
     saved = [host for host, _ in load_state(state_dir / STATE_FILE)[0]]
     return saved or [address.host for address in read_addresses(state_dir / PEERSTORE_FILE)]

@@ -5,10 +5,10 @@ always starts with `12D3KooW`. A peer ID is therefore enough to verify its owner
 """
 
 import os
+import tempfile
 from functools import lru_cache
 from pathlib import Path
 from typing import NewType, Self
-from uuid import uuid4
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from cryptography.hazmat.primitives.serialization import (
@@ -119,7 +119,8 @@ class Identity:
             IdentityFileUnusableError: The file cannot be created or loaded.
         """
         if not path.exists():
-            _create_exclusively(path, cls.generate()._pem())
+            key = Ed25519PrivateKey.generate()
+            _create_exclusively(path, key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()))
         return cls.load(path)
 
     @classmethod
@@ -166,21 +167,12 @@ class Identity:
         """Return the private key, for the TLS certificate."""
         return self._key
 
-    def _pem(self) -> bytes:
-        return self._key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())
-
 
 def _create_exclusively(path: Path, content: bytes) -> None:
     """Create `path` atomically, keeping the existing file if another process wins the race."""
     try:
         path.parent.mkdir(parents=True, exist_ok=True)
-    except OSError as error:
-        raise IdentityFileUnusableError(
-            f"cannot create directory {path.parent} ({error.strerror})", remedy="choose a writable directory"
-        ) from error
-    temp_path = path.with_name(f".{path.name}.{uuid4().hex}")
-    try:
-        handle = os.open(temp_path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
+        handle, name = tempfile.mkstemp(prefix=f".{path.name}.", dir=path.parent)  # with mode 600
     except OSError as error:
         raise IdentityFileUnusableError(
             f"cannot create a file in {path.parent} ({error.strerror})", remedy="choose a writable directory"
@@ -190,8 +182,8 @@ def _create_exclusively(path: Path, content: bytes) -> None:
             file.write(content)
             file.flush()
             os.fsync(file.fileno())
-        link_exclusively(temp_path, path)
+        link_exclusively(Path(name), path)
     except FileExistsError:
         return
     finally:
-        temp_path.unlink(missing_ok=True)
+        Path(name).unlink(missing_ok=True)

@@ -7,7 +7,7 @@ PeerNode.start(...)` sees its own exceptions.
 import asyncio
 import contextlib
 import logging
-from collections.abc import AsyncIterator, Coroutine
+from collections.abc import AsyncIterator, Coroutine, Iterable
 from typing import Any, TypeVar
 
 log = logging.getLogger(__name__)
@@ -29,15 +29,20 @@ class TaskOwner:
 
     async def close(self) -> None:
         """Cancel all running tasks and wait for them."""
-        tasks = list(self._tasks)
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
+        await cancel_all(self._tasks)
 
     def _on_done(self, task: asyncio.Task[None]) -> None:
         self._tasks.discard(task)
         if not task.cancelled() and (error := task.exception()) is not None:
             log.error("a background task of the peer failed", exc_info=error)
+
+
+async def cancel_all(tasks: Iterable[asyncio.Task[Any]]) -> None:
+    """Cancel tasks whose results are no longer needed, and wait for them to end."""
+    canceled = list(tasks)
+    for task in canceled:
+        task.cancel()
+    await asyncio.gather(*canceled, return_exceptions=True)
 
 
 async def race(*work: Coroutine[Any, Any, _T]) -> _T:

@@ -43,8 +43,7 @@ def dataset(tmp_path: Path) -> str:
     for number, accepted in ((1, (0, 2)), (2, (1,))):
         rows = slice(3 * number - 3, 3 * number)
         payload = items.pack(SCHEMA, from_arrays(SCHEMA, FEATURES[rows], np.full(3, number)))
-        with store.batch() as batch:
-            stored = unixfs.import_file(io.BytesIO(payload), batch.put)
+        stored = unixfs.import_file(io.BytesIO(payload), store.put)
         entries.append(entry_of(stored, number, accepted))
     manifest = Manifest(schema=SCHEMA, licence="CC0-1.0", rule="a rule", entries=tuple(entries))
     return str(node(store, manifest.to_node()))
@@ -127,9 +126,8 @@ def test_sealed_dataset_is_opened(tmp_path: Path) -> None:
     node_folder = tmp_path / "nodes" / "me"
     store, ring = BlockStore(node_folder / "store"), KeyRing(SecretStore(node_folder / "keys"))
     keys = sealing.Keys.new()
-    with store.batch() as batch:
-        sealed = sealing.seal(SCHEMA, from_arrays(SCHEMA, FEATURES, np.arange(6)), keys)
-        payload = unixfs.import_file(io.BytesIO(sealed), batch.put)
+    sealed = sealing.seal(SCHEMA, from_arrays(SCHEMA, FEATURES, np.arange(6)), keys)
+    payload = unixfs.import_file(io.BytesIO(sealed), store.put)
     entry = entry_of(payload, 1, (0, 4))
     dataset = str(node(store, Manifest(schema=SCHEMA, licence="MIT", rule="r", entries=(entry,)).to_node()))
 

@@ -29,9 +29,8 @@ IMPORTER = """
     print("ready", flush=True)
     for seed in range(int(sys.argv[2]), int(sys.argv[2]) + int(sys.argv[3])):
         data = random.Random(seed).randbytes(unixfs.CHUNK_BYTES * 3 + 1)
-        with store.batch() as batch:
-            cid = unixfs.import_file(io.BytesIO(data), batch.put)
-            batch.pin(cid)
+        cid = unixfs.import_file(io.BytesIO(data), store.put)
+        store.pin(cid)
         print(cid, flush=True)
 """
 
@@ -46,7 +45,8 @@ def _is_complete(store: BlockStore, cid: Cid) -> bool:
 
 
 @pytest.mark.parametrize("imports_before", [0, 1, 2, 5])
-def test_kill_during_import_leaves_no_partial_blocks(tmp_path, imports_before):
+def test_kill_during_import_leaves_no_partial_blocks(tmp_path, imports_before, monkeypatch):
+    monkeypatch.setattr("hydra_node.ipfs.blockstore.store.ABANDONED_SECONDS", 0)
     store = BlockStore(tmp_path)
     with _start(store, 0, 100_000) as process:
         try:
@@ -57,10 +57,10 @@ def test_kill_during_import_leaves_no_partial_blocks(tmp_path, imports_before):
     store = BlockStore(tmp_path)
     assert corrupt_blocks(store) == []
     assert store.incomplete_pins() == []
-    assert list((tmp_path / "tmp").iterdir()) == []
     pins = store.pins()
     assert {Cid.parse(text) for text in told} <= pins
     store.gc()
+    assert list((tmp_path / "tmp").iterdir()) == []
     assert all(_is_complete(store, cid) for cid in pins)
 
 
@@ -77,10 +77,9 @@ def _work(store: BlockStore, source: BlockStore, seed: int, told: int) -> None:
         if kind == "collect":
             store.gc()
             continue
-        with (source if kind == "fetch" else store).batch() as batch:
-            root = unixfs.import_file(io.BytesIO(data), batch.put)
-            if kind == "import":
-                batch.pin(root)
+        root = unixfs.import_file(io.BytesIO(data), source.put if kind == "fetch" else store.put)
+        if kind == "import":
+            store.pin(root)
         if kind == "fetch":
             asyncio.run(FetchingReader(store, fetch).fetch_dag(root))
             store.pin(root)
@@ -117,17 +116,6 @@ def test_kills_at_200_random_points_of_import_collection_and_fetch_lose_nothing(
     assert promised
 
 
-def test_opening_the_store_preserves_active_batches(tmp_path):
-    store = BlockStore(tmp_path)
-    data = b"x" * 1000
-    with store.batch() as batch:
-        cid = unixfs.import_file(io.BytesIO(data), batch.put)
-        opener = "import sys; from pathlib import Path; from hydra_node.ipfs.blockstore.store import BlockStore; "
-        opener += "BlockStore(Path(sys.argv[1]))"
-        subprocess.run([sys.executable, "-c", opener, str(tmp_path)], check=True)
-    assert store.get(cid) == data
-
-
 @pytest.mark.slow
 def test_processes_import_while_another_collects_garbage(tmp_path):
     store = BlockStore(tmp_path)
@@ -135,7 +123,8 @@ def test_processes_import_while_another_collects_garbage(tmp_path):
     with _start(store, 0, 8) as first, _start(store, 4, 8) as second:
         while first.poll() is None or second.poll() is None:
             store.put(Cid.of(Codec.RAW, b"%d" % loose), b"%d" % loose)
-            store.gc()
+            os.utime(store._path(Cid.of(Codec.RAW, b"%d" % loose).digest), (0, 0))
+            assert store.gc(grace_seconds=600)
             loose += 1
         assert first.stdout is not None
         assert second.stdout is not None

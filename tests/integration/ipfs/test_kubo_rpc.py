@@ -1,6 +1,7 @@
 """The real server and the real `ipfshttpclient`, over a loopback socket."""
 
 import asyncio
+import base64
 import errno
 import http.client
 import io
@@ -11,11 +12,8 @@ import threading
 from contextlib import ExitStack
 from unittest.mock import Mock
 
-import ipfshttpclient
 import pytest
-from multiaddr import Multiaddr
 
-from hydra_node.ipfs.blockstore import batch
 from hydra_node.ipfs.blockstore.store import BlockStore
 from hydra_node.ipfs.errors import (
     BlockNotFoundError,
@@ -50,12 +48,6 @@ def server(store):
 def client(server):
     with IpfsClient(server.api, timeout=20) as client:
         yield client
-
-
-@pytest.fixture
-def kubo(server):
-    with ipfshttpclient.connect(server.api) as kubo:
-        yield kubo
 
 
 # IpfsClient
@@ -137,8 +129,7 @@ def test_oversized_content_is_rejected(client):
 
 def test_cidv0_content_is_verified_block_by_block(client, store):
     data = os.urandom(CHUNK_BYTES * 2 + 1)
-    with store.batch() as batch:
-        entry = unixfs.import_stream(io.BytesIO(data), batch.put, raw_leaves=False, version=0)
+    entry = unixfs.import_stream(io.BytesIO(data), store.put, raw_leaves=False, version=0)
     assert str(entry.cid).startswith("Qm")
     assert client.cat(entry.cid) == data
 
@@ -190,23 +181,12 @@ def test_unreachable_node_raises(tmp_path):
         IpfsClient("nonsense").version()
 
 
-def test_unknown_version_warns_once(store, monkeypatch, caplog):
-    for version, expected in (("0.29.0", "is not supported"), ("kubo-next", "cannot parse")):
-        caplog.clear()
-        monkeypatch.setattr("hydra_node.ipfs.kubo.server.VERSION", version)
-        with serving(store) as server, IpfsClient(server.api) as client:
-            assert client.cat(client.add(b"still works")) == b"still works"
-            assert client.version() == version
-        assert [expected in record.message for record in caplog.records if "version" in record.message] == [True]
-
-
 # Peers
 
 
 def _peer(tmp_path, data: bytes) -> tuple[BlockStore, Cid]:
     far = BlockStore(tmp_path / "far")
-    with far.batch() as batch:
-        return far, unixfs.import_file(io.BytesIO(data), batch.put)
+    return far, unixfs.import_file(io.BytesIO(data), far.put)
 
 
 def test_pin_stops_downloading_content_that_exceeds_its_declared_size(store):
@@ -337,71 +317,28 @@ def test_corrupt_block_is_repaired_from_a_peer(tmp_path, store):
     assert store.get(cid) == b"data"
 
 
-# ipfshttpclient itself
-
-
-def test_ipfshttpclient_is_compatible(kubo, tmp_path):
-    assert kubo.version()["Version"].startswith("0.8.0")
-    assert kubo.add_bytes(b"alpha") == "bafkreieo2p3k22c3swpk24bckghbv53m3alpr2hmptg5uhwuaghi6ird7a"
-    assert kubo.cat("bafkreieo2p3k22c3swpk24bckghbv53m3alpr2hmptg5uhwuaghi6ird7a") == b"alpha"
-
-
-def test_add_options(kubo, tmp_path):
-    (tmp_path / "f").write_bytes(b"alpha")
-    (tmp_path / "g").write_bytes(b"beta")
-    several = kubo.add(str(tmp_path / "f"), str(tmp_path / "g"), cid_version=1, raw_leaves=True)
-    assert [line["Name"] for line in several] == ["f", "g"]
-    with pytest.raises(ipfshttpclient.exceptions.ErrorResponse, match="raw-leaves"):
-        kubo.add(str(tmp_path / "f"))
-    with pytest.raises(ipfshttpclient.exceptions.ErrorResponse, match="trickle"):
-        kubo.add(str(tmp_path / "f"), raw_leaves=True, trickle=True)
-    with pytest.raises(ipfshttpclient.exceptions.ErrorResponse, match="chunker"):
-        kubo.add(str(tmp_path / "f"), raw_leaves=True, chunker="size-1")
-
-
-def test_blocks(kubo):
-    leaf = kubo.add_bytes(b"alpha")
-    assert kubo.block.get(leaf) == b"alpha"
-    assert kubo.block.put(io.BytesIO(b"alpha"))["Key"] == leaf
-    with pytest.raises(ipfshttpclient.exceptions.ErrorResponse):
-        kubo.block.put(io.BytesIO(b"\xff"), opts={"cid-codec": "dag-cbor"})
-
-
-def test_pins(kubo, store):
-    cid = kubo.add_bytes(os.urandom(CHUNK_BYTES + 1))
-    assert store.pins() == {Cid.parse(cid)}
-    assert kubo.pin.rm(cid)["Pins"] == [cid]
-    assert not store.pins()
-    assert kubo.pin.add(cid)["Pins"] == [cid]
-    with pytest.raises(ipfshttpclient.exceptions.ErrorResponse, match="recursive"):
-        kubo.pin.add(cid, recursive=False)
-    kubo.pin.rm(cid)
-    assert len(store.gc()) == 3
-
-
 # Access control and request validation
+
+
+def _login(server: KuboRpcServer) -> dict[str, str]:
+    return {"Authorization": "Basic " + base64.b64encode(server._credentials.encode()).decode()}
 
 
 def _status(server: KuboRpcServer, path: str = "version", method: str = "POST", **headers: str) -> int:
     connection = http.client.HTTPConnection("127.0.0.1", server.port, timeout=10)
     try:
-        connection.request(method, f"/api/v0/{path}", headers={key.replace("_", "-"): v for key, v in headers.items()})
+        connection.request(method, f"/api/v0/{path}", headers=_login(server) | headers)
         return connection.getresponse().status
     finally:
         connection.close()
 
 
-def test_browser_requests_are_rejected(server):
-    own = f"127.0.0.1:{server.port}"
+def test_requests_without_the_password_are_rejected(server):
     assert _status(server) == 200
-    assert _status(server, Origin=f"http://{own}") == 200
-    assert _status(server, Host=f"localhost:{server.port}") == 200
     assert _status(server, method="GET") == 405
-    assert _status(server, Origin="http://evil.example") == 403
-    assert _status(server, Origin="null") == 403
-    assert _status(server, Origin=f"http://127.0.0.1:{server.port + 1}") == 403
-    assert _status(server, Host=f"evil.example:{server.port}") == 403
-    assert _status(server, method="OPTIONS", Origin="http://evil.example") == 403
+    for method in ("POST", "OPTIONS"):
+        for wrong in ("", "Basic aHlkcmE6"):
+            assert _status(server, method=method, Authorization=wrong) == 403
 
 
 @pytest.mark.parametrize(
@@ -413,10 +350,6 @@ def test_browser_requests_are_rejected(server):
         "cat?arg=/ipfs/",
         "cat?arg=bafkreihdwdcefgh4dqkjv67uzcmw7ojee6xedzdetojuzjevtenxquvyku&offset=-1",
         "cat?arg=x&timeout=soon",
-        "add",
-        "add?pin=perhaps",
-        "add?only-hash=true",
-        "add?cid-version=7",
         "block/put?cid-codec=git",
         "block/put?mhtype=md5",
         "block/put",
@@ -427,7 +360,6 @@ def test_invalid_requests_return_errors_without_stopping_the_server(server, path
     assert _status(server) == 200
 
 
-@pytest.mark.parametrize("call", ["add", "block/put"])
 @pytest.mark.parametrize(
     "body",
     [
@@ -438,35 +370,22 @@ def test_invalid_requests_return_errors_without_stopping_the_server(server, path
         b"--xyz\r\n" + b"A: b\r\n" * 3000 + b"\r\nx\r\n--xyz--\r\n",
     ],
 )
-def test_malformed_uploads_are_rejected(server, caplog, call, body):
+def test_malformed_uploads_are_rejected(server, caplog, body):
     connection = http.client.HTTPConnection("127.0.0.1", server.port, timeout=20)
-    connection.request("POST", f"/api/v0/{call}", body, {"Content-Type": "multipart/form-data; boundary=xyz"})
+    connection.request(
+        "POST", "/api/v0/block/put", body, _login(server) | {"Content-Type": "multipart/form-data; boundary=xyz"}
+    )
     answer = connection.getresponse()
     assert (answer.status, b"malformed" in answer.read()) == (400, True)
     connection.close()
     assert caplog.records == []
 
 
-def test_path_traversal_is_rejected(server):
-    for name in ("../x", "a/../../x", "%2Fx", "a//b", "..%2Fx", "a/."):
-        boundary = "b0undary"
-        body = (
-            f'--{boundary}\r\nContent-Disposition: form-data; name="file"; filename="{name}"\r\n'
-            f"Content-Type: application/octet-stream\r\n\r\nx\r\n--{boundary}--\r\n"
-        )
-        connection = http.client.HTTPConnection("127.0.0.1", server.port, timeout=10)
-        connection.request("POST", "/api/v0/add", body, {"Content-Type": f"multipart/form-data; boundary={boundary}"})
-        assert connection.getresponse().status == 500
-        connection.close()
-
-
-def test_oversized_upload_stores_nothing(store):
-    with serving(store, max_upload=CHUNK_BYTES * 2) as server, IpfsClient(server.api) as client:
-        with pytest.raises(StorageError, match="too large"):
-            client.add(os.urandom(CHUNK_BYTES * 2 + 1))
-        assert client.add(os.urandom(CHUNK_BYTES * 2))
-    assert store.usage().blocks == 3
-    assert list((store.directory / "tmp").iterdir()) == []
+@pytest.mark.parametrize(("codec", "size", "text"), [(Codec.RAW, 2**21 + 1, "too large"), (Codec.DAG_CBOR, 2, "cbor")])
+def test_oversized_or_undecodable_block_is_not_stored(client, store, codec, size, text):
+    with pytest.raises(StorageError, match=text):
+        client.put_block(Cid.of(codec, bytes(size)), bytes(size))
+    assert store.usage().blocks == 0
 
 
 def test_full_disk_and_exceeded_quota_are_reported(client, store, monkeypatch):
@@ -474,7 +393,7 @@ def test_full_disk_and_exceeded_quota_are_reported(client, store, monkeypatch):
     with pytest.raises(StorageError, match="quota of 1000"):
         client.add(bytes(1001))
     with monkeypatch.context() as patched:
-        patched.setattr(batch, "write", Mock(side_effect=OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))))
+        patched.setattr(os, "fsync", Mock(side_effect=OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))))
         with pytest.raises(StorageError, match="No space left"):
             client.add(b"little")
     assert store.usage().blocks == 0
@@ -484,9 +403,10 @@ def test_full_disk_and_exceeded_quota_are_reported(client, store, monkeypatch):
 
 def test_aborted_upload_stores_nothing(store, server):
     head = (
-        b"POST /api/v0/add HTTP/1.1\r\nHost: 127.0.0.1:%d\r\nContent-Length: 1000000\r\n"
+        b"POST /api/v0/block/put HTTP/1.1\r\nHost: localhost\r\nAuthorization: %s\r\nContent-Length: 1000000\r\n"
         b"Content-Type: multipart/form-data; boundary=b\r\n\r\n"
-        b'--b\r\nContent-Disposition: form-data; name="file"; filename="f"\r\n\r\nxxxxx' % server.port
+        b'--b\r\nContent-Disposition: form-data; name="file"; filename="f"\r\n\r\nxxxxx'
+        % _login(server)["Authorization"].encode()
     )
     with socket.create_connection(("127.0.0.1", server.port)) as connection:
         connection.sendall(head)
@@ -509,7 +429,3 @@ def test_idle_connections_do_not_block_the_server(server, client):
                 assert newcomer.cat(cid) == b"still here"
         ended, _, _ = select.select(left, [], [], 0)
         assert len(ended) >= 50
-
-
-def test_the_address_is_a_multiaddr(server):
-    assert str(Multiaddr(server.api)) == server.api

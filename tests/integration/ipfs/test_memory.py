@@ -16,9 +16,9 @@ PROGRAM = """
 
     folder = Path(sys.argv[1])
     store = BlockStore(folder / "store")
-    with store.batch() as batch, (folder / "file").open("rb") as file:
-        root = import_stream(file, batch.put_verified).cid
-        batch.pin(root)
+    with (folder / "file").open("rb") as file:
+        root = import_stream(file, store.put).cid
+        store.pin(root)
     with (folder / "again").open("wb") as file:
         file.writelines(export_file(root, store.get))
     print(Path("/proc/self/status").read_text())

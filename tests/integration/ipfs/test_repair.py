@@ -5,7 +5,6 @@ from pathlib import Path
 
 import pytest
 
-from hydra_node.ipfs.blockstore.layout import block_path
 from hydra_node.ipfs.errors import CorruptBlockError
 from hydra_node.p2p.host import Host
 from hydra_node.roles.contributor.submit import repair_content
@@ -17,7 +16,7 @@ async def test_corrupt_block_is_restored(tmp_path: Path) -> None:
     async with Host.start(tmp_path) as host:
         cid = await asyncio.to_thread(host.ipfs.add, DATA)
         repair = asyncio.create_task(repair_content(host, {cid: DATA}))
-        block = block_path(tmp_path / "store" / "blocks", cid.digest)
+        block = host.store._path(cid.digest)
         for _ in range(2):
             block.chmod(0o600)
             block.write_bytes(DATA[::-1])

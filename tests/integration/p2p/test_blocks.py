@@ -6,7 +6,6 @@ import os
 import time
 from pathlib import Path
 
-import msgspec
 import pytest
 
 from hydra_node.ipfs.blockstore import tags
@@ -16,7 +15,7 @@ from hydra_node.ipfs.errors import ContentNotFoundError, CorruptBlockError
 from hydra_node.ipfs.ipld import unixfs
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.p2p.errors import RemoteError
-from hydra_node.p2p.exchange.blocks import PROTOCOL, BlockExchange, BlockSizes, Want, provider_key
+from hydra_node.p2p.exchange.blocks import PROTOCOL, BlockExchange, provider_key
 from hydra_node.p2p.host import Host
 from hydra_node.p2p.identity import PeerId
 from hydra_node.p2p.transport.connection import Handler
@@ -50,12 +49,10 @@ def corrupting_handler(store: BlockStore) -> tuple[list[Cid], Handler]:
     asked: list[Cid] = []
 
     async def serve(sender: PeerId, message: Message) -> Message:
-        cids = [Cid.from_bytes(data) for data in msgspec.msgpack.decode(message.body, type=Want).cids]
-        asked.extend(cids)
-        blocks = [bytearray(store.get(cid)) for cid in cids]
-        for block in blocks:
-            block[0] ^= 1
-        return Message(msgspec.msgpack.encode(BlockSizes([len(b) for b in blocks])), b"".join(blocks))
+        asked.append(Cid.from_bytes(message.body))
+        block = bytearray(store.get(asked[-1]))
+        block[0] ^= 1
+        return Message(payload=block)
 
     return asked, serve
 
@@ -83,13 +80,13 @@ async def test_fetch_succeeds_with_one_malicious_provider(tmp_path: Path) -> Non
         await fetch_all(exchange, mine, root)
         assert content(mine, root) == FILE
         for _ in range(4):  # provider rotation reaches the malicious peer within a few files
-            if exchange.banlist.peers:
+            if exchange.banned.keys():
                 break
             more = unixfs.import_file(io.BytesIO(os.urandom(1000)), store.put)
             await honest.dht.publish(provider_key(more), b"", 600)
             await attacker.dht.publish(provider_key(more), b"", 600)
             await fetch_all(exchange, mine, more)
-        assert exchange.banlist.peers == {attacker.peer_id}
+        assert exchange.banned.keys() == {attacker.peer_id}
         count = len(asked)
         other = unixfs.import_file(io.BytesIO(os.urandom(1000)), store.put)
         await honest.dht.publish(provider_key(other), b"", 600)
@@ -146,13 +143,13 @@ async def test_content_published_during_a_fetch_is_found(tmp_path: Path) -> None
         assert mine.has(root)
 
 
-async def test_malformed_want_list_is_rejected(tmp_path: Path) -> None:
+async def test_malformed_request_is_rejected(tmp_path: Path) -> None:
     async with peer() as a, peer(a) as b:
         BlockExchange(a, BlockStore(tmp_path / "a"))
-        for body in (b"", b"\xff", msgspec.msgpack.encode(Want([b"no cid"])), msgspec.msgpack.encode(Want([b""] * 65))):
+        for body in (b"", b"\xff", b"no cid"):
             with pytest.raises(RemoteError) as caught:
                 await b.request(a.peer_id, PROTOCOL, body)
-            assert caught.value.name == "MalformedFrameError"
+            assert caught.value.name == "InvalidCidError"
 
 
 async def test_hosts_exchange_content_through_kubo_rpc(tmp_path: Path) -> None:

@@ -15,7 +15,7 @@ import pytest
 from hydra_node.p2p import event_loop
 from hydra_node.p2p.bulk.fallback import BulkFallback
 from hydra_node.p2p.bulk.stream import MAX_PAYLOAD, BulkSender, Payload, Ticket, new_ticket
-from hydra_node.p2p.bulk.transport import MAX_PENDING, BulkTransport
+from hydra_node.p2p.bulk.transport import BulkTransport
 from hydra_node.p2p.errors import (
     FrameTooLargeError,
     MalformedFrameError,
@@ -26,6 +26,7 @@ from hydra_node.p2p.errors import (
 )
 from hydra_node.p2p.identity import Identity, PeerId
 from hydra_node.p2p.node.peer import PeerNode
+from hydra_node.p2p.transport.tcp import MAX_PENDING
 from hydra_node.p2p.transport.upload_scheduler import UploadScheduler
 from tests.support.p2p.peers import peer, until
 
@@ -102,11 +103,11 @@ async def test_limited_payload_is_interleaved_with_blocks(firewalled: bool, monk
 async def test_unauthenticated_connections_do_not_block_others() -> None:
     inbox = Inbox()
     async with pair(inbox) as (bulk, target):
-        answer = await bulk._node.request(target.peer_id, PROTOCOL, msgspec.msgpack.encode((False,)))
+        answer = await bulk._node.request(target.peer_id, PROTOCOL, msgspec.msgpack.encode(False))
         port = msgspec.msgpack.decode(answer.body, type=Ticket).port
         with contextlib.ExitStack() as stack:
             for _ in range(2 * MAX_PENDING):
-                stack.enter_context(socket.create_connection(("127.0.0.1", port)))
+                stack.enter_context(await asyncio.to_thread(socket.create_connection, ("127.0.0.1", port)))
             await bulk.send(target.peer_id, b"", b"abc")
             await until(lambda: len(inbox.got) == 1)
 
@@ -338,7 +339,7 @@ async def test_fallback_rejects_chunks_after_close() -> None:
 
 
 async def ticket_for(source: PeerNode, target: PeerNode, *, plain: bool = False) -> Ticket:
-    answer = await source.request(target.peer_id, PROTOCOL, msgspec.msgpack.encode([plain]))
+    answer = await source.request(target.peer_id, PROTOCOL, msgspec.msgpack.encode(plain))
     return msgspec.msgpack.decode(answer.body, type=Ticket).bind(source.peer_id, target.peer_id)
 
 
@@ -391,7 +392,7 @@ async def test_forwarded_ticket_is_rejected() -> None:
         peer(target) as between,
         BulkTransport.start(target, PROTOCOL, Inbox().read),
     ):
-        answer = await between.request(target.peer_id, PROTOCOL, msgspec.msgpack.encode([False]))
+        answer = await between.request(target.peer_id, PROTOCOL, msgspec.msgpack.encode(False))
         passed_on = msgspec.msgpack.decode(answer.body, type=Ticket).bind(source.peer_id, between.peer_id)
         with pytest.raises(PeerDisconnectedError):
             await asyncio.to_thread(dial_with_ticket, passed_on)

@@ -4,27 +4,23 @@ import asyncio
 import contextlib
 import io
 import json
-import os
 import random
 import sys
 from collections.abc import AsyncIterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-import msgspec
 import pytest
 
 from hydra_node.ipfs.blockstore.fetching import FetchingReader
 from hydra_node.ipfs.blockstore.store import BlockStore
 from hydra_node.ipfs.errors import ContentNotFoundError, QuotaExceededError
 from hydra_node.ipfs.ipld import unixfs
-from hydra_node.ipfs.ipld.cid import Cid
+from hydra_node.ipfs.ipld.cid import Cid, Codec
 from hydra_node.ipfs.kubo.client import IpfsClient
-from hydra_node.p2p.errors import RemoteError
-from hydra_node.p2p.exchange import inventory
-from hydra_node.p2p.exchange.banlist import BanList
-from hydra_node.p2p.exchange.blocks import PROTOCOL, BlockExchange, BlockSizes, ExchangeOptions, Want, provider_key
-from hydra_node.p2p.exchange.download import HAVE, JOIN, Downloads, Have, Join, JoinResponse
+from hydra_node.p2p.exchange import blocks, download
+from hydra_node.p2p.exchange.blocks import PROTOCOL, BlockExchange
+from hydra_node.p2p.exchange.download import Downloads
 from hydra_node.p2p.host import read_api_address
 from hydra_node.p2p.identity import PeerId
 from hydra_node.p2p.node.peer import PeerNode
@@ -118,23 +114,17 @@ def leaves_of(node: Served, file: Cid) -> list[Cid]:
 @pytest.mark.slow
 async def test_the_seeder_sends_little_more_than_one_copy(tmp_path: Path) -> None:
     data = data_of(10 * MB)
-    async with swarm(tmp_path, 6, cap=3) as (seeder, *leechers):
-        file = await asyncio.to_thread(seeder.ipfs.add, data)
-        await asyncio.gather(*(leecher.pin(file) for leecher in leechers))
+    async with contextlib.AsyncExitStack() as stack:
+        first = await stack.enter_async_context(peer())
+        nodes = [first] + [await stack.enter_async_context(peer(first)) for _ in range(5)]
+        seeder, *leechers = (Member(node, tmp_path / node.peer_id, cap=3.0 * MB) for node in nodes)
+        file = seed(seeder, data)
+        await seeder.exchange.provide(file)
+        await asyncio.gather(*(leecher.fetch(file) for leecher in leechers))
         for leecher in leechers:
-            assert b"".join(unixfs.export_file(file, leecher.store().get)) == data
-            assert corrupt_blocks(leecher.store()) == []
-        copies = (await bandwidth(seeder))["TotalOut"] / len(data)
-        assert 1 <= copies <= 2.5
-
-
-async def bandwidth(node: Served) -> dict[str, int]:
-    """Return the result of `stats/bw`."""
-    import requests
-
-    answer = await asyncio.to_thread(requests.post, f"{read_api_address(node.folder)}/api/v0/stats/bw", timeout=10)
-    found: dict[str, int] = answer.json()
-    return found
+            assert b"".join(unixfs.export_file(file, leecher.store.get)) == data
+            assert corrupt_blocks(leecher.store) == []
+        assert 1 <= seeder.exchange.uploads.sent / len(data) <= 2.5
 
 
 @pytest.mark.slow
@@ -165,11 +155,11 @@ async def test_killed_leecher_resumes(tmp_path: Path) -> None:
             await leecher.kill()
             with contextlib.suppress(Exception):
                 await pin
-            before = sum(leecher.store().size(cid) for cid in stored_blocks([leecher], leaves))
+            before = {path: path.stat().st_mtime_ns for path in leecher.folder.glob("store/blocks/*/*")}
         async with served(tmp_path / "leecher", seeder.address, cap=2) as again:
             await again.pin(file)
             assert b"".join(unixfs.export_file(file, again.store().get)) == data
-            assert (await bandwidth(again))["TotalIn"] <= len(data) - before + unixfs.CHUNK_BYTES
+            assert {path: path.stat().st_mtime_ns for path in before} == before, "a block was fetched again"
 
 
 # In-process nodes, some of them malicious
@@ -184,18 +174,16 @@ class Member:
         folder: Path,
         *,
         cap: float | None = None,
-        stall_timeout: float = 30.0,
         quota: int | None = None,
     ) -> None:
         self.node = node
         self.store = BlockStore(folder)
         self.store.set_quota(quota)
-        options = ExchangeOptions(upload=cap)
-        self.exchange = BlockExchange(node, self.store, options, BanList(folder / "banlist.json"))
-        self.downloads = Downloads(node, self.store, self.exchange, stall_timeout=stall_timeout)
+        self.exchange = BlockExchange(node, self.store, cap)
+        self.downloads = Downloads(self.store, self.exchange)
 
     async def fetch(self, root: Cid) -> None:
-        reader = FetchingReader(self.store, self.exchange.fetch, self.downloads.fetch_below)
+        reader = FetchingReader(self.store, self.exchange.fetch, self.downloads.fetch_leaves)
         async with asyncio.timeout(120):
             await reader.fetch_dag(root)
 
@@ -205,14 +193,14 @@ def seed(member: Member, data: bytes) -> Cid:
 
 
 def corrupting_handler(store: BlockStore) -> Handler:
-    """Return a `blocks/1` handler that flips one bit of every block."""
+    """Return a `blocks/1` handler that flips one bit of every leaf."""
 
     async def serve(sender: PeerId, message: Message) -> Message:
-        cids = [Cid.from_bytes(data) for data in msgspec.msgpack.decode(message.body, type=Want).cids]
-        blocks = [bytearray(store.get(cid)) if store.has(cid) else bytearray(b"x") for cid in cids]
-        for block in blocks:
+        cid = Cid.from_bytes(message.body)
+        block = bytearray(store.get(cid))
+        if cid.codec is Codec.RAW:
             block[-1] ^= 1
-        return Message(msgspec.msgpack.encode(BlockSizes([len(block) for block in blocks])), b"".join(blocks))
+        return Message(payload=block)
 
     return serve
 
@@ -235,97 +223,45 @@ async def test_no_corrupt_block_is_stored_with_a_fifth_of_peers_malicious(tmp_pa
         for member in honest:
             assert corrupt_blocks(member.store) == []
             assert b"".join(unixfs.export_file(root, member.store.get)) == data
-            assert member.exchange.banlist.peers <= {attacker.node.peer_id for attacker in attackers}
-        caught = set().union(*(member.exchange.banlist.peers for member in honest))
+            assert member.exchange.banned.keys() <= {attacker.node.peer_id for attacker in attackers}
+        caught = set().union(*(member.exchange.banned.keys() for member in honest))
         assert caught == {attacker.node.peer_id for attacker in attackers}
-        assert all(
-            BanList(tmp_path / str(n) / "banlist.json").peers == members[n].exchange.banlist.peers for n in range(3, 10)
-        )
 
 
-async def test_false_bitmap_does_not_stall_download(tmp_path: Path) -> None:
-    data = data_of(3 * MB, 4)
+async def test_a_provider_without_the_leaves_does_not_stall_download(tmp_path: Path) -> None:
+    data = data_of(5 * MB, 4)
     async with peer() as one, peer(one) as impostor, peer(one) as reader:
         seeder, mine = Member(one, tmp_path / "seeder"), Member(reader, tmp_path / "mine")
         root = seed(seeder, data)
         empty = BlockStore(tmp_path / "boaster")
         exchange = BlockExchange(impostor, empty)
-
-        async def claim_all(sender: PeerId, message: Message) -> Message:
-            count = msgspec.msgpack.decode(message.body, type=Join).count
-            return Message(msgspec.msgpack.encode(JoinResponse(known=True)), inventory.to_bitmap(range(count), count))
-
-        impostor.handle(JOIN, claim_all)
+        empty.put(root, seeder.store.get(root))
         await exchange.provide(root)
         await seeder.exchange.provide(root)
         await mine.fetch(root)
         assert b"".join(unixfs.export_file(root, mine.store.get)) == data
-        assert mine.exchange.banlist.peers == frozenset()
+        assert mine.exchange.banned.keys() == frozenset()
 
 
-async def test_invalid_bitmaps_and_have_messages_are_harmless(tmp_path: Path) -> None:
-    data = data_of(3 * MB, 5)
-    async with peer() as one, peer(one) as rude, peer(one) as reader:
-        seeder, mine = Member(one, tmp_path / "seeder"), Member(reader, tmp_path / "mine")
-        root = seed(seeder, data)
-
-        async def short(sender: PeerId, message: Message) -> Message:
-            have = Have(bytes(root), 0, [0, 5000])
-            await rude.send(sender, HAVE, msgspec.msgpack.encode(have))
-            return Message(msgspec.msgpack.encode(JoinResponse(known=True)), b"\xff")
-
-        rude.handle(JOIN, short)
-        await rude.dht.publish(provider_key(root), b"", 600)
-        await seeder.exchange.provide(root)
-        await mine.fetch(root)
-        assert b"".join(unixfs.export_file(root, mine.store.get)) == data
-
-
-async def test_malformed_messages_are_rejected(tmp_path: Path) -> None:
-    async with peer() as one, peer(one) as other:
-        seeder = Member(one, tmp_path / "seeder")
-        root = seed(seeder, data_of(MB))
-        good = bytes(root)
-        for body, payload in (
-            (b"", b""),
-            (msgspec.msgpack.encode([good, -1, 4]), b"\0"),
-            (msgspec.msgpack.encode([good, 0, 10**9]), b"\0"),
-            (msgspec.msgpack.encode([b"no cid", 0, 4]), b"\0"),
-            (msgspec.msgpack.encode(Join(good, 0, 4)), b""),
-            (msgspec.msgpack.encode(Join(good, 0, 5)), b"\0"),
-        ):
-            with pytest.raises(RemoteError) as caught:
-                await other.request(one.peer_id, JOIN, body, payload)
-            assert caught.value.name == "MalformedFrameError"
-        answer = await other.request(one.peer_id, JOIN, msgspec.msgpack.encode(Join(good, 0, 4)), b"\0")
-        assert inventory.from_bitmap(answer.payload, 4) == [0, 1, 2, 3]
-
-
-async def test_join_reports_unknown_root(tmp_path: Path) -> None:
-    async with peer() as one, peer(one) as other:
-        Member(one, tmp_path / "one")
-        body = msgspec.msgpack.encode(Join(bytes(unixfs.cid_of(data_of(MB))), 0, 4))
-        answer = await other.request(one.peer_id, JOIN, body, b"\0")
-        assert not msgspec.msgpack.decode(answer.body, type=JoinResponse).known
-
-
-async def test_stall_error_reports_missing_block_count(tmp_path: Path) -> None:
+async def test_stall_error_names_the_missing_block(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(download, "STALL_SECONDS", 0.5)
+    monkeypatch.setattr(blocks, "FETCH_SECONDS", 1.0)
     async with peer() as one, peer(one) as reader:
-        seeder, mine = Member(one, tmp_path / "seeder"), Member(reader, tmp_path / "mine", stall_timeout=1.0)
-        root = seed(seeder, data_of(2 * MB, 6))
+        seeder, mine = Member(one, tmp_path / "seeder"), Member(reader, tmp_path / "mine")
+        root = seed(seeder, data_of(5 * MB, 6))
         lost = list(seeder.store.walk(root))[-1]
         seeder.store._path(lost.digest).unlink()
         await seeder.exchange.provide(root)
-        with pytest.raises(ContentNotFoundError, match="1 of 8 blocks"):
+        with pytest.raises(ContentNotFoundError, match=str(lost)):
             await mine.fetch(root)
-        seeder.store.put(lost, data_of(2 * MB, 6)[7 * unixfs.CHUNK_BYTES :])
+        seeder.store.put(lost, data_of(5 * MB, 6)[19 * unixfs.CHUNK_BYTES :])
         await mine.fetch(root)
 
 
 async def test_a_full_store_ends_the_download_with_its_own_error(tmp_path: Path) -> None:
     async with peer() as one, peer(one) as reader:
         seeder, mine = Member(one, tmp_path / "seeder"), Member(reader, tmp_path / "mine", quota=MB)
-        root = seed(seeder, data_of(2 * MB, 7))
+        root = seed(seeder, data_of(5 * MB, 7))
         await seeder.exchange.provide(root)
         with pytest.raises(QuotaExceededError):
             await mine.fetch(root)
@@ -334,20 +270,8 @@ async def test_a_full_store_ends_the_download_with_its_own_error(tmp_path: Path)
 async def test_concurrent_callers_share_one_download(tmp_path: Path) -> None:
     async with peer() as one, peer(one) as reader:
         seeder, mine = Member(one, tmp_path / "seeder"), Member(reader, tmp_path / "mine")
-        data = data_of(4 * MB, 8)
+        data = data_of(5 * MB, 8)
         root = seed(seeder, data)
         await seeder.exchange.provide(root)
         await asyncio.gather(mine.fetch(root), mine.fetch(root))
-        assert mine.exchange.received <= len(data) + 2 * unixfs.CHUNK_BYTES
-
-
-async def test_segments_download_sequentially(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(inventory, "SEGMENT", 3)
-    monkeypatch.setattr("hydra_node.p2p.exchange.download.SEGMENT", 3)
-    async with peer() as one, peer(one) as reader:
-        seeder, mine = Member(one, tmp_path / "seeder"), Member(reader, tmp_path / "mine")
-        data = os.urandom(6 * unixfs.CHUNK_BYTES)
-        root = seed(seeder, data)
-        await seeder.exchange.provide(root)
-        await mine.fetch(root)
-        assert b"".join(unixfs.export_file(root, mine.store.get)) == data
+        assert seeder.exchange.uploads.sent <= len(data) + 2 * unixfs.CHUNK_BYTES

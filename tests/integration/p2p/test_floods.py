@@ -2,25 +2,29 @@
 
 import asyncio
 import contextlib
+import socket
 import ssl
 import threading
+
+import pytest
 
 from hydra_node.p2p.errors import PeerDisconnectedError
 from hydra_node.p2p.identity import Identity, PeerId
 from hydra_node.p2p.node.handler_threads import HandlerThreads
-from hydra_node.p2p.node.peer import NodeOptions
-from hydra_node.p2p.transport.connection import ConnectionOptions
+from hydra_node.p2p.tasks import cancel_all
+from hydra_node.p2p.transport import connection, manager, tcp
 from hydra_node.p2p.transport.frames import Head, Message, MessageType, encode_head
-from hydra_node.p2p.transport.manager import TransportOptions
 from tests.support.p2p.peers import RawClient, peer
 
 
-async def test_a_peer_that_requests_without_reading_is_dropped() -> None:
+async def test_a_peer_that_requests_without_reading_is_dropped(monkeypatch: pytest.MonkeyPatch) -> None:
     async def respond(_peer: PeerId, _message: Message) -> Message:
         return Message(b"", bytes(8 << 20))
 
-    options = NodeOptions(transport=TransportOptions(keepalive=0.1, idle_timeout=600, max_buffered=32 << 20))
-    async with peer(options=options) as node:
+    monkeypatch.setattr(manager, "KEEPALIVE_SECONDS", 0.1)
+    monkeypatch.setattr(manager, "IDLE_SECONDS", 600)
+    monkeypatch.setattr(manager, "MAX_BUFFERED", 32 << 20)
+    async with peer() as node:
         dropped, client = asyncio.Event(), await RawClient.dial(node)
         node.handle("large", respond)
         node.on_disconnect(lambda _: dropped.set())
@@ -33,17 +37,19 @@ async def test_a_peer_that_requests_without_reading_is_dropped() -> None:
             await client.hang_up()
 
 
-async def test_a_peer_whose_requests_pile_up_is_dropped() -> None:
-    options = NodeOptions(transport=TransportOptions(keepalive=0.1, idle_timeout=600, max_buffered=4 << 20))
-    async with peer(options=options) as node, peer(node) as flooder:
+async def test_a_peer_whose_requests_pile_up_is_dropped(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(manager, "KEEPALIVE_SECONDS", 0.1)
+    monkeypatch.setattr(manager, "IDLE_SECONDS", 600)
+    monkeypatch.setattr(manager, "MAX_BUFFERED", 4 << 20)
+    async with peer() as node, peer(node) as flooder:
         requests = (flooder.request(node.peer_id, "hang/1", b"", bytes(1 << 20), timeout=30) for _ in range(5))
         outcomes = await asyncio.gather(*requests, return_exceptions=True)
     assert all(isinstance(each, PeerDisconnectedError) for each in outcomes)
 
 
-async def test_a_jammed_protocol_leaves_the_others_usable() -> None:
-    options = NodeOptions(transport=TransportOptions(connection=ConnectionOptions(max_handlers=1)))
-    async with peer(options=options) as node, peer(node) as other:
+async def test_a_jammed_protocol_leaves_the_others_usable(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(connection, "MAX_HANDLERS", 1)
+    async with peer() as node, peer(node) as other:
         await other.send(node.peer_id, "hang/1", b"")
         assert (await other.request(node.peer_id, "echo/1", b"hello")).body == b"hello"
 
@@ -57,3 +63,17 @@ async def test_the_peers_of_one_subnet_cannot_occupy_all_threads_of_a_protocol()
     finally:
         finish.set()
         await flood
+
+
+async def test_connection_flood_evicts_its_own_subnet(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def never(_client: socket.socket) -> None:
+        await asyncio.Event().wait()
+
+    monkeypatch.setattr(tcp, "MAX_PENDING", 3)
+    listener = tcp.Listener(never)
+    with socket.socket() as client:
+        hosts = ["9.9.9.9", *(f"8.8.8.{n}" for n in range(5))]
+        waiting = [asyncio.create_task(listener.admit(client, host)) for host in hosts]
+        await asyncio.wait(waiting[1:4])
+        assert [task.done() for task in waiting] == [False, True, True, True, False, False]
+        await cancel_all(waiting)

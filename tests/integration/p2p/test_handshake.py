@@ -9,9 +9,9 @@ from hydra_node.p2p.address import PeerAddress
 from hydra_node.p2p.errors import NotAdmittedError, PeerError, PeerUnreachableError
 from hydra_node.p2p.identity import Identity, PeerId
 from hydra_node.p2p.node.peer import NodeOptions, PeerNode
+from hydra_node.p2p.transport import tcp
 from hydra_node.p2p.transport.frames import Head, MessageType, encode_head
-from hydra_node.p2p.transport.handshake import PROTOCOL, Challenge, DuplicateConnectionError, refusal_error, refusal_of
-from hydra_node.p2p.transport.manager import TransportOptions
+from hydra_node.p2p.transport.handshake import Challenge, DuplicateConnectionError, refusal_error, refusal_of
 from hydra_node.p2p.transport.tls import client_context
 from tests.support.p2p.peers import TIMEOUT, RawClient, address_of, peer, until
 
@@ -90,9 +90,9 @@ async def test_man_in_the_middle_proof_is_refused() -> None:
         b"GET / HTTP/1.1\r\nHost: somebody\r\n\r\n",
         bytes(5000),
         b"\xff" * 5000,
-        encode_head(0, Head(MessageType.ONE_WAY, PROTOCOL, 0, b"no proof", 0)),
+        b"\0\0\0\x08no proof",
         encode_head(0, Head(MessageType.REQUEST, "echo/1", 0, b"", 0)),
-        encode_head(0, Head(MessageType.ONE_WAY, PROTOCOL, 0, b"", 1000)),
+        encode_head(0, Head(MessageType.ONE_WAY, "echo/1", 0, b"", 1000)),
     ],
 )
 async def test_protocol_violation_drops_only_the_client(data: bytes) -> None:
@@ -104,26 +104,27 @@ async def test_protocol_violation_drops_only_the_client(data: bytes) -> None:
         await still_serves(node)
 
 
-async def test_idle_client_times_out() -> None:
-    options = NodeOptions(transport=TransportOptions(handshake=0.2))
-    async with peer(options=options) as node:
+async def test_idle_client_times_out(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(tcp, "HANDSHAKE_SECONDS", 0.2)
+    async with peer() as node:
         client = await RawClient.dial(node)
         assert await client.closed()
         await client.hang_up()
 
 
-async def test_unauthenticated_clients_do_not_block_others() -> None:
-    options = NodeOptions(transport=TransportOptions(max_pending=4))
-    async with peer(options=options) as node:
+async def test_unauthenticated_clients_do_not_block_others(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(tcp, "MAX_PENDING", 4)
+    async with peer() as node:
         clients = [await RawClient.dial(node) for _ in range(8)]
         await still_serves(node)
         for client in clients:
             await client.hang_up()
 
 
-async def test_clients_that_never_start_tls_do_not_block_others() -> None:
-    options = NodeOptions(transport=TransportOptions(max_pending=4, handshake=60))
-    async with peer(options=options) as node:
+async def test_clients_that_never_start_tls_do_not_block_others(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(tcp, "MAX_PENDING", 4)
+    monkeypatch.setattr(tcp, "HANDSHAKE_SECONDS", 60)
+    async with peer() as node:
         at = address_of(node)
         clients = [await asyncio.open_connection(at.host, at.port) for _ in range(12)]
         async with asyncio.timeout(TIMEOUT):
@@ -149,8 +150,8 @@ async def test_gated_peer_receives_rejection() -> None:
     def admit(peer_id: PeerId) -> bool:
         return peer_id == friend.peer_id
 
-    options = NodeOptions(transport=TransportOptions(admit=admit))
-    async with peer(options=options) as node, peer(node) as stranger, peer(node, identity=friend) as guest:
+    gated = NodeOptions(admit=admit)
+    async with peer(options=gated) as node, peer(node) as stranger, peer(node, identity=friend) as guest:
         with pytest.raises(PeerUnreachableError, match="not admitted"):
             await stranger.request(node.peer_id, "echo/1")
         assert (await guest.request(node.peer_id, "echo/1", b"x")).body == b"x"

@@ -15,7 +15,7 @@ from hydra_node.cli.commands.doctor import check_network
 from hydra_node.p2p.bulk.transport import DIAL_TIMEOUT, BulkTransport
 from hydra_node.p2p.node import reachability
 from hydra_node.p2p.node.peer import NodeOptions, PeerNode
-from hydra_node.p2p.transport.manager import TransportOptions
+from hydra_node.p2p.transport import manager
 from tests.support.p2p.peers import TIMEOUT, address_of, peer, until
 
 pytestmark = pytest.mark.slow
@@ -46,7 +46,7 @@ class Host:
     def start(self, *known: "Host", relay_limit: float = 2e6) -> None:
         @contextlib.asynccontextmanager
         async def running() -> AsyncIterator[None]:
-            options = NodeOptions(TransportOptions(connect=1.0), relay_limit=relay_limit)
+            options = NodeOptions(relay_limit=relay_limit)
             async with (
                 peer(*(each.node for each in known), host=self.address, options=options) as self.node,
                 BulkTransport.start(
@@ -70,6 +70,7 @@ class Host:
 @pytest.fixture
 def network(monkeypatch: pytest.MonkeyPatch) -> Iterator[SlowLinks]:
     monkeypatch.setattr(reachability, "DIAL_TIMEOUT", 1.0)
+    monkeypatch.setattr(manager, "CONNECT_SECONDS", 1.0)
     with contextlib.ExitStack() as stack:
         try:
             links = stack.enter_context(SlowLinks(LINKS))

@@ -96,7 +96,7 @@ async def test_block_that_is_arriving_slowly_is_not_requested_again(tmp_path: Pa
         await near.request(far.peer_id, "echo/1")
         await spare.request(near.peer_id, "echo/1")
         _, second = BlockExchange(far, stores[0]), BlockExchange(spare, stores[1])
-        await BlockExchange(near, stores[2])._fetch_from([far.peer_id, spare.peer_id], [cid])
+        await BlockExchange(near, stores[2])._fetch_from([far.peer_id, spare.peer_id], cid)
     assert stores[2].get(cid) == block and second.uploads.sent == 0
 
 

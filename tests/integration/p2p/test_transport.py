@@ -17,20 +17,13 @@ from hydra_node.p2p.errors import (
     RequestTimeoutError,
 )
 from hydra_node.p2p.identity import Identity, PeerId
-from hydra_node.p2p.node.peer import NodeOptions, PeerNode
-from hydra_node.p2p.transport.connection import ConnectionOptions
+from hydra_node.p2p.node.peer import PeerNode
+from hydra_node.p2p.transport import connection, manager
 from hydra_node.p2p.transport.frames import Limits, Message
-from hydra_node.p2p.transport.link import Link
-from hydra_node.p2p.transport.manager import TransportOptions
+from hydra_node.p2p.transport.tls import TlsStream
 from tests.support.p2p.peers import address_of, peer, peer_process, until
 
 MB = 1024 * 1024
-LONG_IDLE_TIMEOUT = NodeOptions(transport=TransportOptions(idle_timeout=600.0))
-"""A long idle timeout, so that only a closed socket can cause a disconnect."""
-
-
-def with_limits(**limits: int) -> NodeOptions:
-    return NodeOptions(transport=TransportOptions(connection=ConnectionOptions(Limits(**limits))))
 
 
 async def test_large_payload_round_trip() -> None:
@@ -96,8 +89,9 @@ async def test_simultaneous_dial_yields_one_connection() -> None:
             assert lost == []
 
 
-async def test_killed_peer_fails_all_pending_requests() -> None:
-    async with peer(options=LONG_IDLE_TIMEOUT) as node, peer_process(node) as (process, at):
+async def test_killed_peer_fails_all_pending_requests(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(manager, "IDLE_SECONDS", 600)  # so that only the closed socket can cause the disconnect
+    async with peer() as node, peer_process(node) as (process, at):
         lost: list[PeerId] = []
         node.on_disconnect(lost.append)
         node.add_addresses([at])
@@ -111,9 +105,10 @@ async def test_killed_peer_fails_all_pending_requests() -> None:
             await node.request(at.peer_id, "echo/1")
 
 
-async def test_suspended_peer_hits_idle_timeout() -> None:
-    options = NodeOptions(transport=TransportOptions(keepalive=0.2, idle_timeout=1.0))
-    async with peer(options=options) as node, peer_process(node) as (process, at):
+async def test_suspended_peer_hits_idle_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(manager, "KEEPALIVE_SECONDS", 0.2)
+    monkeypatch.setattr(manager, "IDLE_SECONDS", 1.0)
+    async with peer() as node, peer_process(node) as (process, at):
         lost: list[PeerId] = []
         node.on_disconnect(lost.append)
         node.add_addresses([at])
@@ -122,9 +117,10 @@ async def test_suspended_peer_hits_idle_timeout() -> None:
         await until(lambda: lost == [at.peer_id])
 
 
-async def test_keepalive_preserves_idle_connection() -> None:
-    options = NodeOptions(transport=TransportOptions(keepalive=0.05, idle_timeout=0.5))
-    async with peer(options=options) as a, peer(a, options=options) as b:
+async def test_keepalive_preserves_idle_connection(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(manager, "KEEPALIVE_SECONDS", 0.05)
+    monkeypatch.setattr(manager, "IDLE_SECONDS", 0.5)
+    async with peer() as a, peer(a) as b:
         lost: list[PeerId] = []
         a.on_disconnect(lost.append)
         await b.request(a.peer_id, "echo/1")
@@ -188,21 +184,24 @@ async def test_remote_errors_carry_their_class_name() -> None:
 
 
 async def test_oversized_payload_is_rejected_before_sending() -> None:
-    async with peer() as a, peer(a, options=with_limits(payload=MB)) as b:
+    async with peer() as a, peer(a) as b:
         with pytest.raises(FrameTooLargeError):
-            await b.request(a.peer_id, "echo/1", payload=bytes(MB + 1))
+            await b.request(a.peer_id, "echo/1", payload=bytes(64 * MB + 1))
 
 
-async def test_peer_exceeding_limits_is_dropped() -> None:
-    async with peer(options=with_limits(payload=MB)) as a, peer(a) as b, peer(a) as c:
+async def test_peer_exceeding_limits_is_dropped(monkeypatch: pytest.MonkeyPatch) -> None:
+    async with peer() as a, peer(a) as b, peer(a) as c:
+        with monkeypatch.context() as patch:  # a connection keeps the inbound limits that it began with
+            patch.setattr(connection, "LIMITS", Limits(payload=MB))
+            await b.request(a.peer_id, "echo/1")
         with pytest.raises(PeerDisconnectedError):
             await b.request(a.peer_id, "echo/1", payload=bytes(2 * MB))
         assert (await c.request(a.peer_id, "echo/1", b"x")).body == b"x"
 
 
-async def test_excess_requests_are_rejected_not_queued() -> None:
-    options = NodeOptions(transport=TransportOptions(connection=ConnectionOptions(max_handlers=4)))
-    async with peer(options=options) as a, peer(a) as b:
+async def test_excess_requests_are_rejected_not_queued(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(connection, "MAX_HANDLERS", 4)
+    async with peer() as a, peer(a) as b:
         hanging = [asyncio.create_task(b.request(a.peer_id, "hang/1", timeout=60)) for _ in range(4)]
         refused = [asyncio.create_task(b.request(a.peer_id, "hang/1", timeout=60)) for _ in range(4)]
         done, _ = await asyncio.wait([*hanging, *refused], timeout=30, return_when=asyncio.FIRST_COMPLETED)
@@ -215,14 +214,13 @@ async def test_excess_requests_are_rejected_not_queued() -> None:
 
 
 async def test_one_subnet_cannot_take_all_connections(monkeypatch: pytest.MonkeyPatch) -> None:
-    hosts = iter(["8.8.8.1", "8.8.8.2", "9.9.9.9", "8.8.8.3"])
-    seen: dict[Link, str] = {}
-    monkeypatch.setattr(Link, "remote_host", lambda link: seen.get(link) or seen.setdefault(link, next(hosts)))
-    options = NodeOptions(transport=TransportOptions(max_peers=2))
-    async with peer(options=options) as node, peer(node) as first, peer(node) as second, peer(node) as honest:
-        for each in (first, second, honest):
+    monkeypatch.setattr(manager, "MAX_PEERS", 2)
+    async with peer() as node, peer(node) as first, peer(node) as second, peer(node) as honest:
+        for each, host in ((first, "8.8.8.1"), (second, "8.8.8.2"), (honest, "9.9.9.9")):
+            monkeypatch.setattr(TlsStream, "host", host)
             await each.request(node.peer_id, "echo/1")
         assert set(node.peers) == {second.peer_id, honest.peer_id}
+        monkeypatch.setattr(TlsStream, "host", "8.8.8.3")
         with pytest.raises(PeerUnreachableError, match="connection limit reached"):
             await first.request(node.peer_id, "echo/1")
 
@@ -267,3 +265,28 @@ async def test_inbound_connection_unblocks_request_during_lookup(
         async with peer(a, identity=identity) as again:
             await again.request(a.peer_id, "echo/1")
             assert (await waiting).body == b"at last"
+
+
+async def test_large_payloads_stay_within_the_receivers_limit_even_if_canceled(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(connection, "LIMITS", Limits(open_streams=connection.MAX_LARGE))
+    async with peer() as a, peer(a) as b:
+        await b.request(a.peer_id, "echo/1")
+        requests = [asyncio.create_task(b.request(a.peer_id, "echo/1", payload=bytes(2 * MB))) for _ in range(8)]
+        await asyncio.sleep(0)
+        requests[0].cancel()
+        assert [len(answer.payload) for answer in await asyncio.gather(*requests[1:])] == [2 * MB] * 7
+
+
+async def test_a_burst_of_messages_arrives_in_order_even_if_the_sender_then_stops() -> None:
+    got: list[int] = []
+
+    async def take(sender: PeerId, message: Message) -> None:
+        got.append(int(message.body))
+
+    async with peer() as a:
+        a.handle("take/1", take)
+        async with peer(a) as b:
+            for number in range(2000):
+                await b.send(a.peer_id, "take/1", b"%d" % number)
+        await until(lambda: not a.peers)
+    assert got == list(range(2000))

@@ -20,7 +20,7 @@ from hydra_node.ipfs.ipld.cid import Cid, Codec
 from hydra_node.p2p.dht import records
 from hydra_node.p2p.dualstack import is_unicast_ip
 from hydra_node.p2p.errors import InvalidRecordError
-from hydra_node.p2p.exchange.blocks import PROTOCOL, BlockExchange, ExchangeOptions
+from hydra_node.p2p.exchange.blocks import PROTOCOL, BlockExchange
 from hydra_node.p2p.identity import PeerId
 from hydra_node.p2p.transport.frames import Message
 from hydra_node.p2p.transport.peerstore import parse_addresses
@@ -57,8 +57,8 @@ async def test_a_nested_response_is_the_fault_of_its_sender(tmp_path: Path) -> N
         attacker.handle(PROTOCOL, respond)
         validator.add_addresses([address_of(attacker)])
         exchange = BlockExchange(validator, BlockStore(tmp_path))
-        assert not await exchange._fetch_from([attacker.peer_id], [CID])
-        assert attacker.peer_id in exchange.banlist
+        assert not await exchange._fetch_from([attacker.peer_id], CID)
+        assert attacker.peer_id in exchange.banned
 
 
 def test_nested_keys_and_records_are_invalid() -> None:
@@ -108,17 +108,18 @@ async def test_silent_providers_and_aliases_do_not_hide_a_block(
     async def providers(cid: Cid) -> list[Any]:
         return [*map(str, range(silent)), "honest"] if cid == CID else []
 
-    async def request(provider: str, _cids: object) -> dict[Cid, bytes]:
+    async def request(provider: str, _cids: object) -> bytes:
         if provider == "0":
             raise UnicodeError("an unforeseen effect of its input")
         if provider != "honest":
             await asyncio.Event().wait()
-        return {CID: DATA}
+        return DATA
 
     async with peer() as validator:
-        exchange = BlockExchange(validator, store := BlockStore(tmp_path), ExchangeOptions(request_timeout=0.1))
+        exchange = BlockExchange(validator, store := BlockStore(tmp_path))
+        monkeypatch.setattr("hydra_node.p2p.exchange.blocks.REQUEST_SECONDS", 0.1)
         monkeypatch.setattr(exchange, "providers", providers)
-        monkeypatch.setattr(exchange, "_request", request)
+        monkeypatch.setattr(exchange, "request_block", request)
         dead = asyncio.create_task(exchange.fetch(Cid(Codec.DAG_PB, CID.digest if alias else bytes(32))))
         with contextlib.suppress(ContentNotFoundError):
             await asyncio.create_task(exchange.fetch(CID, timeout=15))
@@ -131,16 +132,17 @@ async def test_a_block_is_found_among_silent_connections(tmp_path: Path, monkeyp
     async def hang(_key: object) -> None:
         await asyncio.Event().wait()
 
-    async def request(provider: str, cids: object) -> dict[Cid, bytes]:
+    async def request(provider: str, cids: object) -> bytes:
         if provider != "150":
             await hang(cids)
-        return {CID: DATA}
+        return DATA
 
     async with peer() as validator:
-        exchange = BlockExchange(validator, store := BlockStore(tmp_path), ExchangeOptions(request_timeout=0.1))
+        exchange = BlockExchange(validator, store := BlockStore(tmp_path))
+        monkeypatch.setattr("hydra_node.p2p.exchange.blocks.REQUEST_SECONDS", 0.1)
         monkeypatch.setattr("hydra_node.p2p.exchange.blocks.LOOKUP_SECONDS", 0.01)
         monkeypatch.setattr(type(validator), "peers", tuple(map(str, range(300))))
         monkeypatch.setattr(validator.dht, "find", hang)
-        monkeypatch.setattr(exchange, "_request", request)
+        monkeypatch.setattr(exchange, "request_block", request)
         await exchange.fetch(CID, timeout=15)
     assert store.has(CID)

@@ -2,11 +2,10 @@
 
 import hashlib
 
-from hydra_node.ipfs.blockstore.layout import blocks_in, shards
 from hydra_node.ipfs.blockstore.store import BlockStore
 
 
 def corrupt_blocks(store: BlockStore) -> list[str]:
     """Return the names of the block files whose content does not have that hash."""
-    files = [path for shard in shards(store.directory / "blocks") for path in blocks_in(shard)]
+    files = store.directory.glob("blocks/*/[0-9a-f]*")
     return [path.name for path in files if hashlib.sha256(path.read_bytes()).hexdigest() != path.name]

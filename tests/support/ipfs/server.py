@@ -8,12 +8,12 @@ from hydra_node.ipfs.kubo.server import KuboRpcServer
 
 
 @contextmanager
-def serving(store, fetch=None, **options):
+def serving(store, fetch=None):
     """Run a server on its own thread and event loop, because the clients are blocking."""
     loop = asyncio.new_event_loop()
     thread = threading.Thread(target=loop.run_forever)
     thread.start()
-    server = KuboRpcServer(store, fetch, **options)
+    server = KuboRpcServer(store, fetch)
     try:
         asyncio.run_coroutine_threadsafe(server.start(), loop).result(10)
         try:

@@ -13,15 +13,9 @@ from hydra_node.p2p.address import PeerAddress
 from hydra_node.p2p.identity import Identity, PeerId
 from hydra_node.p2p.node.peer import PeerNode
 from hydra_node.p2p.transport.frames import (
-    FrameReader,
-    Head,
-    Limits,
     Message,
-    MessageReceived,
-    MessageType,
-    encode_head,
 )
-from hydra_node.p2p.transport.handshake import PROTOCOL, Challenge, HandshakeResult, Proof, prove
+from hydra_node.p2p.transport.handshake import Challenge, HandshakeResult, Proof, prove
 from hydra_node.p2p.transport.tls import client_context, fingerprint
 
 TIMEOUT = 30.0
@@ -86,7 +80,6 @@ class RawClient:
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self._reader = reader
         self._writer = writer
-        self._frames = FrameReader(Limits())
         tls = writer.get_extra_info("ssl_object")
         self.server = fingerprint(tls.getpeercert(binary_form=True))
 
@@ -99,7 +92,8 @@ class RawClient:
         self._writer.write(data)
 
     def say(self, part: msgspec.Struct) -> None:
-        self.write(encode_head(0, Head(MessageType.ONE_WAY, PROTOCOL, 0, msgspec.msgpack.encode(part), 0)))
+        data = msgspec.msgpack.encode(part)
+        self.write(len(data).to_bytes(4) + data)
 
     def prove(self, identity: Identity, challenge: Challenge, incarnation: bytes = bytes(16)) -> Proof:
         return prove(identity, self.server, challenge.nonce, incarnation, [])
@@ -127,9 +121,4 @@ class RawClient:
 
     async def _body(self) -> bytes:
         async with asyncio.timeout(TIMEOUT):
-            while True:
-                data = await self._reader.readexactly(1)
-                self._frames.buffer()[:1] = data
-                for event in self._frames.received(1):
-                    if isinstance(event, MessageReceived):
-                        return event.head.body
+            return await self._reader.readexactly(int.from_bytes(await self._reader.readexactly(4)))

@@ -13,8 +13,7 @@ import psutil
 import pytest
 
 from hydra_node.p2p.dht import messages, rpc
-from hydra_node.p2p.dht.lookup_state import Contact
-from hydra_node.p2p.dht.messages import Find, Ping, Response, Retry, Store, node_id_of, sign
+from hydra_node.p2p.dht.messages import Contact, Find, Ping, Response, Retry, Store, node_id_of, sign
 from hydra_node.p2p.dht.record_store import RecordStore
 from hydra_node.p2p.dht.records import make_record
 from hydra_node.p2p.errors import FrameError
@@ -74,19 +73,14 @@ def test_no_frame_breaks_the_reader() -> None:
     before = psutil.Process().memory_info().rss
     reader, dropped = FrameReader(LIMITS), 0
     for _, frame in zip(range(COUNT), frames(draw), strict=False):
-        data = memoryview(damaged(draw, frame) if draw.random() < 0.5 else frame)
+        data = damaged(draw, frame) if draw.random() < 0.5 else frame
         try:
-            while data:
-                room = reader.buffer()
-                count = min(len(room), len(data))
-                room[:count] = data[:count]
-                reader.received(count)
-                data = data[count:]
+            list(reader.feed(data))
         except FrameError as error:
             # A real node would close the connection and log this message.
             assert error.what
             reader, dropped = FrameReader(LIMITS), dropped + 1
-        assert reader._open_bytes <= LIMITS.open_bytes
+        assert reader.buffered <= LIMITS.open_bytes
     assert COUNT // 20 < dropped < COUNT
     assert psutil.Process().memory_info().rss - before < GROWTH
 
@@ -107,7 +101,7 @@ async def test_no_datagram_breaks_a_node() -> None:
     draw = random.Random(6 * SEED)
     now = 1_700_000_000.0
     storage = RecordStore()
-    protocol = rpc.DhtProtocol(Identity.generate(), storage, lambda: now, wait=0.1, cooldown=1.0)
+    protocol = rpc.DhtProtocol(Identity.generate(), storage, lambda: now)
     protocol.connection_made(wire := NullTransport())
     other = Identity.generate()
     sender, tag = node_id_of(other.peer_id), bytes(8)
@@ -116,7 +110,7 @@ async def test_no_datagram_breaks_a_node() -> None:
         messages.encode(each)
         for each in (
             Ping(tag, sender, prove=False),
-            Store(tag, sender, msgspec.msgpack.encode(record), nodes=True),
+            Store(tag, sender, msgspec.msgpack.encode(record)),
             Store(tag, sender, msgspec.msgpack.encode(record), prove=False),
             Find(tag, sender, sender, True, prove=False),
             Retry(tag, tag),

@@ -1,1 +1,1 @@
-"""The on-disk block store: pins, garbage collection and repair."""
+"""Blocks on disk, with pins, garbage collection and repair. It builds on `ipld`. Start reading at `store`."""

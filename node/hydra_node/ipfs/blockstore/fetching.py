@@ -1,6 +1,6 @@
 """Read-through access to the block store that fetches missing blocks from peers."""
 
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from typing import Protocol
 
 from hydra_node.ipfs.blockstore.store import BlockStore
@@ -23,10 +23,8 @@ class Fetch(Protocol):
     async def __call__(self, *cids: Cid) -> None: ...
 
 
-class FetchLeaves(Protocol):
-    """Like `Fetch`, for all raw leaves of a DAG whose inner nodes are already stored."""
-
-    async def __call__(self, root: Cid, /) -> None: ...
+FetchLeaves = Callable[[Cid, Sequence[Cid]], Awaitable[None]]
+"""A callback that downloads many missing leaves of one root faster than `Fetch`, but may leave some out."""
 
 
 class FetchingReader:
@@ -57,21 +55,20 @@ class FetchingReader:
             raise ContentNotFoundError(f"block {cid} not found: no peer delivered it") from error
 
     async def prefetch(self, cids: Sequence[Cid]) -> None:
+        """Fetch those of `cids` that are missing, for as long as some of them arrive."""
         if self._fetch is None:
             return
-        missing = await to_store_thread(self._missing, cids)
+        missing = await to_store_thread(self._store.missing, cids)
         while missing:
             try:
                 await self._fetch(*missing)
                 return
             except ContentNotFoundError:
                 # A slow link may deliver only some of the blocks before the others time out.
-                before, missing = missing, await to_store_thread(self._missing, missing)
+                before = missing
+                missing = await to_store_thread(self._store.missing, missing)
                 if missing == before:
                     raise
-
-    def _missing(self, cids: Sequence[Cid]) -> list[Cid]:
-        return [cid for cid in dict.fromkeys(cids) if not self._store.has(cid)]
 
     async def file(self, cid: Cid) -> AsyncIterator[bytes]:
         """Yield the chunks of a UnixFS file."""
@@ -88,15 +85,16 @@ class FetchingReader:
 
         Files linked from a dag-cbor node are looked up separately, since their providers may not have that node.
         """
-        if self._fetch_leaves is None:
-            await self._fetch_blocks(root)
-            return
         files = [root] if root.codec is Codec.DAG_PB else await self._fetch_blocks(root, skip=Codec.DAG_PB)
         for file in files:
-            await self._fetch_blocks(file, skip=Codec.RAW)
-            await self._fetch_leaves(file)
+            leaves = await self._fetch_blocks(file, skip=Codec.RAW)
+            missing = await to_store_thread(self._store.missing, leaves)
+            if self._fetch_leaves is not None and len(missing) > READ_AHEAD:
+                await self._fetch_leaves(file, missing)
+            for start in range(0, len(missing), READ_AHEAD):
+                await self.prefetch(missing[start : start + READ_AHEAD])
 
-    async def _fetch_blocks(self, root: Cid, *, skip: Codec | None = None) -> list[Cid]:
+    async def _fetch_blocks(self, root: Cid, *, skip: Codec) -> list[Cid]:
         """Fetch a DAG block by block, skipping descendants with the codec `skip`, and return the skipped CIDs."""
         skipped: list[Cid] = []
         seen = {(root.codec, root.digest)}
@@ -105,12 +103,11 @@ class FetchingReader:
             part, frontier = frontier[-READ_AHEAD:], frontier[:-READ_AHEAD]
             await self.prefetch(part)
             for cid in part:
-                if cid.codec is Codec.RAW and await to_store_thread(self._store.has, cid):
-                    continue
                 for link in decode_links(cid, await self.get(cid)):
                     if (link.codec, link.digest) not in seen:
                         seen.add((link.codec, link.digest))
-                        (skipped if link.codec is skip else frontier).append(link)
+                        destination = skipped if link.codec is skip else frontier
+                        destination.append(link)
         return skipped
 
 

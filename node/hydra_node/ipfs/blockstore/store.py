@@ -1,9 +1,10 @@
 """The content-addressed block store.
 
-    blocks/ab/abcd...   one file per block (layout.py)
-    pins/, wanted/      pinset and wantlist (pins.py)
-    public/             roots that may be copied to a Kubo daemon
-    tmp/                a locked directory per batch, and files staged under `lock`; orphans are removed on open
+    blocks/ab/abcd...   one file per block, named by its digest
+    pins/CID            roots that are kept with all their descendants
+    wanted/CID          roots that the running node is to fetch and pin
+    public/CID          roots that may be copied to a Kubo daemon
+    tmp/                blocks that are being written
     quarantine/         corrupt blocks
     quota               optional limit on the total size of all blocks, in bytes
     lock                inter-process lock for changes to blocks/ and pins/
@@ -13,33 +14,70 @@ Blocks are fsynced and then renamed into place, so a crash never leaves a partia
 
 import contextlib
 import logging
+import os
 import secrets
 import time
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+from typing import NamedTuple
 
 from filelock import FileLock, Timeout
 
-from hydra_node.ipfs.blockstore.batch import Batch, check_quota, remove_abandoned
-from hydra_node.ipfs.blockstore.layout import block_path, blocks_in, shards
-from hydra_node.ipfs.blockstore.pins import Pins
-from hydra_node.ipfs.blockstore.usage import Usage, UsageMeter
-from hydra_node.ipfs.disk import atomic_write, move, read, sync_each, sync_file, write
+from hydra_node.ipfs.disk import atomic_write, move
 from hydra_node.ipfs.errors import (
     BlockNotFoundError,
     CorruptBlockError,
+    InvalidCidError,
     NotPinnedError,
+    QuotaExceededError,
     StorageError,
     StoreBusyError,
     TooLargeError,
 )
-from hydra_node.ipfs.ipld.cid import MAX_BLOCK_BYTES, Cid, Codec
+from hydra_node.ipfs.ipld.cid import DIGEST_BYTES, MAX_BLOCK_BYTES, Cid
 from hydra_node.ipfs.ipld.links import decode_links, walk_dag
 from hydra_node.system.filesystem import sync_directory
 
 LOCK_SECONDS = 60.0
+ABANDONED_SECONDS = 3600.0
+"""The age at which a file in tmp/ is taken to belong to a writer that crashed."""
+_MTIME_RESOLUTION_SECONDS = 0.05
+_WRITERS = 8
+_HEX_BYTE = "[0-9a-f][0-9a-f]"
 
 _log = logging.getLogger(__name__)
+
+
+class Usage(NamedTuple):
+    """A number of blocks and their total size in bytes."""
+
+    blocks: int
+    size: int
+
+
+class _CidFolder:
+    """A set of CIDs that processes share, with one empty file for each. Unrelated files are ignored."""
+
+    def __init__(self, path: Path) -> None:
+        self.path = path
+
+    def __iter__(self) -> Iterator[Cid]:
+        for file in sorted(self.path.iterdir()):
+            with contextlib.suppress(InvalidCidError):
+                yield Cid.parse(file.name)
+
+    def __contains__(self, cid: Cid) -> bool:
+        return (self.path / str(cid)).exists()
+
+    def add(self, cid: Cid) -> None:
+        (self.path / str(cid)).touch()
+        sync_directory(self.path)
+
+    def discard(self, cid: Cid) -> None:
+        with contextlib.suppress(FileNotFoundError):
+            (self.path / str(cid)).unlink()
+            sync_directory(self.path)
 
 
 class BlockStore:
@@ -57,18 +95,18 @@ class BlockStore:
         self._blocks = self.directory / "blocks"
         self._quarantine = self.directory / "quarantine"
         self._tmp = self.directory / "tmp"
-        self._pins = Pins(self.directory)
+        self._pins = _CidFolder(self.directory / "pins")
+        self._wanted = _CidFolder(self.directory / "wanted")
+        self._public = _CidFolder(self.directory / "public")
+        self._measured: dict[Path, tuple[float, Usage]] = {}
+        lists = (self._pins.path, self._wanted.path, self._public.path)
         try:
-            lists = (self._pins.folder, self._pins.wanted_folder, self._pins.public_folder)
-            for part in (self._blocks, *lists, self._quarantine, self._tmp):
+            for part in (self._blocks, self._quarantine, self._tmp, *lists):
                 part.mkdir(parents=True, exist_ok=True)
         except OSError as error:
             raise StorageError(
                 f"cannot create a block store at {self.directory} ({error.strerror})", remedy="choose another directory"
             ) from error
-        self._meter = UsageMeter(self._blocks)
-        with self._locked():
-            remove_abandoned(self._tmp)
 
     # Blocks
 
@@ -83,78 +121,37 @@ class BlockStore:
         self.put_all({cid: data})
 
     def put_all(self, blocks: Mapping[Cid, bytes]) -> None:
-        """Store several blocks like `put`, with concurrent fsyncs. Use `batch` for large imports."""
+        """Store several blocks like `put`, but faster. If they exceed the quota, none is stored."""
         for cid, data in blocks.items():
             cid.verify(data)
             if len(data) > MAX_BLOCK_BYTES:
                 raise TooLargeError(f"block of {len(data)} bytes is too large", expected=f"at most {MAX_BLOCK_BYTES}")
-        new = {cid.digest: data for cid, data in blocks.items() if not self._touch_if_intact(cid)}
-        if not new:
-            return
-        # Write under the store lock, so that `remove_abandoned` cannot delete these files.
-        staged = {digest: self._tmp / secrets.token_hex(8) for digest in new}
-        with self._locked():
-            self._check_quota({digest: len(data) for digest, data in new.items()})
-            try:
-                for digest, temporary in staged.items():
-                    write(temporary, new[digest])
-                sync_each(sync_file, staged.values())
-                self._publish(staged)
-            finally:
-                for temporary in staged.values():
-                    temporary.unlink(missing_ok=True)
-
-    def _touch_if_intact(self, cid: Cid) -> bool:
-        """Return whether the block is present and intact, and if so restart its GC grace period."""
-        path = self._path(cid.digest)
-        if not _is_intact(path, cid.digest):
-            return False
+        files = {self._path(cid.digest): data for cid, data in blocks.items()}
+        staged = {path: self._tmp / secrets.token_hex(8) for path in files}
         try:
-            path.touch(exist_ok=True)
-        except FileNotFoundError:
-            return False
-        return True
+            with ThreadPoolExecutor(_WRITERS, "sync") as writers:  # disks merge concurrent syncs
+                list(writers.map(_write_durably, staged.values(), files.values()))
+                with self._locked():
+                    self._check_quota(files)
+                    for path, temporary in staged.items():
+                        path.parent.mkdir(exist_ok=True)
+                        temporary.replace(path)  # repairs a corrupt copy, and restarts the grace period of `gc`
+                list(writers.map(sync_directory, {self._blocks, *(path.parent for path in files)}))
+        finally:
+            for temporary in staged.values():
+                temporary.unlink(missing_ok=True)
 
-    def batch(self) -> Batch:
-        """Return a context manager that stages blocks and commits them together."""
-        return Batch(self._tmp, self.quota, self._locked, self._commit)
-
-    def _commit(self, batch: Batch) -> None:
-        """Publish a batch's blocks and pins. Nothing changes if the quota or completeness check fails."""
-
-        def has(cid: Cid) -> bool:
-            return cid.digest in batch.sizes or self.has(cid)
-
-        def links(cid: Cid) -> list[Cid]:
-            if cid.digest in batch.sizes:
-                return decode_links(cid, batch.path(cid.digest).read_bytes())
-            return self._links(cid)
-
-        with self._locked():
-            self._check_quota(batch.sizes)
-            for cid in batch.pins:
-                _require_blocks(cid, walk_dag(cid, links), has)
-            self._publish({digest: batch.path(digest) for digest in batch.sizes})
-            for cid in batch.pins:
-                self._pins.add(cid)
-
-    def _check_quota(self, sizes: Mapping[bytes, int]) -> None:
-        if (quota := self.quota) is not None:
-            new = sum(size for digest, size in sizes.items() if not self._path(digest).exists())
-            check_quota(self.usage().size, new, quota)
-
-    def _publish(self, staged: Mapping[bytes, Path]) -> None:
-        """Rename fsynced staging files, keyed by digest, into the store."""
-        changed: set[Path] = set()
-        for digest, temporary in staged.items():
-            final = self._path(digest)
-            if not final.parent.exists():
-                final.parent.mkdir()
-                changed.add(self._blocks)
-            # Overwrite any existing copy, which may be corrupt.
-            temporary.replace(final)
-            changed.add(final.parent)
-        sync_each(sync_directory, changed)
+    def _check_quota(self, files: Mapping[Path, bytes]) -> None:
+        quota = self.quota
+        if quota is None:
+            return
+        used = self.usage().size
+        new = sum(len(data) for path, data in files.items() if not path.exists())
+        if new and used + new > quota:
+            raise QuotaExceededError(
+                f"writing {new} bytes would exceed the store's quota of {quota} ({used} in use)",
+                remedy="free space (hydra-node data remove) or raise the quota (hydra-node data limit)",
+            )
 
     def get(self, cid: Cid) -> bytes:
         """Return the verified bytes of a block.
@@ -163,21 +160,26 @@ class BlockStore:
             BlockNotFoundError: The block is not in the store.
             CorruptBlockError: The block failed verification and was quarantined.
         """
-        try:
+        with contextlib.suppress(CorruptBlockError):
             return self._read(cid)
-        except CorruptBlockError:
-            self._quarantine_if_corrupt(cid.digest)
-            raise
+        with self._locked():
+            try:
+                return self._read(cid)  # another process may have repaired it meanwhile
+            except CorruptBlockError:
+                _log.warning("block %s is corrupt: moved to quarantine", cid)
+                move(self._path(cid.digest), self._quarantine / cid.digest.hex())
+                raise
 
     def _read(self, cid: Cid) -> bytes:
         """Read and verify a block without quarantining it, for callers that hold the lock."""
         try:
-            data = read(self._path(cid.digest), MAX_BLOCK_BYTES)
+            with self._path(cid.digest).open("rb") as file:
+                data = file.read(MAX_BLOCK_BYTES + 1)
         except FileNotFoundError as error:
             raise BlockNotFoundError(
                 f"block {cid} is not in {self.directory}", remedy="fetch it from a peer"
             ) from error
-        if data is None or not cid.matches(data):
+        if not cid.matches(data):
             raise CorruptBlockError(
                 f"block {cid} is corrupt on disk", remedy="fetch it from a peer, or add the content again"
             )
@@ -186,6 +188,10 @@ class BlockStore:
     def has(self, cid: Cid) -> bool:
         """Return whether the block is present, without verifying it."""
         return self._path(cid.digest).is_file()
+
+    def missing(self, cids: Iterable[Cid]) -> list[Cid]:
+        """Return those of `cids` that are not present, each once."""
+        return [cid for cid in dict.fromkeys(cids) if not self.has(cid)]
 
     def size(self, cid: Cid) -> int:
         """Return the block size in bytes, or raise BlockNotFoundError."""
@@ -196,7 +202,24 @@ class BlockStore:
 
     def usage(self) -> Usage:
         """Return the number of stored blocks and their total size in bytes."""
-        return self._meter.measure()
+        folders = [self._usage_of(folder) for folder in self._blocks.glob(_HEX_BYTE)]
+        return Usage(sum(each.blocks for each in folders), sum(each.size for each in folders))
+
+    def _usage_of(self, folder: Path) -> Usage:
+        """Measure one folder of blocks, unless its mtime shows that no process has changed it since the last time."""
+        modified = folder.stat().st_mtime
+        measured_at, usage = self._measured.get(folder, (None, Usage(0, 0)))
+        if measured_at == modified:
+            return usage
+        settled = time.time() - modified > _MTIME_RESOLUTION_SECONDS  # or a further change could get the same mtime
+        sizes = []
+        for path in folder.glob(_HEX_BYTE * DIGEST_BYTES):
+            with contextlib.suppress(FileNotFoundError):  # removed concurrently
+                sizes.append(path.stat().st_size)
+        usage = Usage(len(sizes), sum(sizes))
+        if settled:
+            self._measured[folder] = (modified, usage)
+        return usage
 
     @property
     def quota(self) -> int | None:
@@ -225,8 +248,11 @@ class BlockStore:
             BlockNotFoundError: A block to be pinned is missing.
         """
         with self._locked():
-            _require_blocks(cid, self.walk(cid), self.has)
+            missing = self.missing(self.walk(cid))
+            if missing:
+                raise BlockNotFoundError(f"{cid} is incomplete: block {missing[0]} is missing", remedy="fetch it first")
             self._pins.add(cid)
+            self._wanted.discard(cid)
 
     def unpin(self, cid: Cid) -> None:
         """Remove a pin.
@@ -235,7 +261,10 @@ class BlockStore:
             NotPinnedError: `cid` is not pinned.
         """
         with self._locked():
-            self._pins.remove(cid)
+            self._wanted.discard(cid)
+            if cid not in self._pins:
+                raise NotPinnedError(f"{cid} is not pinned")
+            self._pins.discard(cid)
 
     def discard(self, *cids: Cid) -> int:
         """Unpin DAGs, delete their blocks unless other pins protect them, and return the bytes freed.
@@ -246,8 +275,8 @@ class BlockStore:
         with self._locked():
             # Unpin first. Otherwise two incomplete pins would block each other's removal.
             for cid in cids:
-                with contextlib.suppress(NotPinnedError):
-                    self._pins.remove(cid)
+                self._wanted.discard(cid)
+                self._pins.discard(cid)
             live = self._pinned_digests()
             # Delete children before parents, so that the remaining blocks are reachable after a crash.
             for each in reversed([each for cid in cids for each in walk_dag(cid, self._available_links)]):
@@ -259,29 +288,28 @@ class BlockStore:
     def want(self, cid: Cid) -> None:
         """Add `cid` to the wantlist. The running node fetches and pins its DAG once a peer provides it."""
         with self._locked():
-            self._pins.want(cid)
+            self._wanted.add(cid)
 
     def wanted(self) -> list[Cid]:
         """Return the wantlist."""
-        return self._pins.wanted()
+        return list(self._wanted)
 
     def mark_public(self, cid: Cid) -> None:
         """Allow a stored or wanted DAG to be copied to the IPFS network for as long as it is stored. Does not pin."""
-        (self._pins.public_folder / str(cid)).touch()
-        sync_directory(self._pins.public_folder)
+        self._public.add(cid)
 
     def public(self) -> set[Cid]:
         """Return the public roots that are stored. Some of their descendants may be missing."""
-        return {cid for cid in self._pins.public() if self.has(cid)}
+        return {cid for cid in self._public if self.has(cid)}
 
     def changes(self) -> tuple[int, ...]:
         """Return a token that changes when any process updates the wantlist, the quarantine or the quota."""
-        changing = (self._pins.wanted_folder, self._quarantine, self.directory)
+        changing = (self._wanted.path, self._quarantine, self.directory)
         return tuple(folder.stat().st_mtime_ns for folder in changing)
 
     def pins(self) -> set[Cid]:
         """Return the roots of the pinned DAGs."""
-        return self._pins.pinned()
+        return set(self._pins)
 
     def walk(self, root: Cid) -> Iterator[Cid]:
         """Yield `root` and each descendant once. Raises BlockNotFoundError if an inner node is missing."""
@@ -318,13 +346,17 @@ class BlockStore:
                 live.update(cid.digest.hex() for cid in walk_dag(root, self._available_links))
             removed = []
             cutoff = time.time() - grace_seconds if grace_seconds else float("inf")
-            for path in self._block_files():
+            for path in list(self._blocks.glob(f"{_HEX_BYTE}/{_HEX_BYTE * DIGEST_BYTES}")):
                 if path.name not in live and path.stat().st_mtime <= cutoff:
                     path.unlink()
                     removed.append(path.name)
-            for root in self._pins.public():
+            for root in self._public:
                 if root.digest.hex() not in live and not self.has(root):
-                    (self._pins.public_folder / str(root)).unlink()
+                    self._public.discard(root)
+        for path in self._tmp.iterdir():
+            with contextlib.suppress(FileNotFoundError):  # its writer has just finished
+                if time.time() - path.stat().st_mtime >= ABANDONED_SECONDS:
+                    path.unlink()
         return removed
 
     def _pinned_digests(self) -> set[str]:
@@ -354,24 +386,8 @@ class BlockStore:
     # Files
 
     def _path(self, digest: bytes) -> Path:
-        return block_path(self._blocks, digest)
-
-    def _block_files(self) -> Iterator[Path]:
-        for shard in sorted(shards(self._blocks)):
-            yield from sorted(blocks_in(shard))
-
-    def _quarantine_if_corrupt(self, digest: bytes) -> bool:
-        """Quarantine a block if it is corrupt and return whether it was moved."""
-        path = self._path(digest)
-        if _is_intact(path, digest):
-            return False
-        with self._locked():
-            # Recheck under the lock: another process may have removed or repaired it.
-            if not path.exists() or _is_intact(path, digest):
-                return False
-            _log.warning("block %s is corrupt: moved to quarantine", path.name)
-            move(path, self._quarantine / path.name)
-            return True
+        name = digest.hex()
+        return self._blocks / name[:2] / name
 
     @contextlib.contextmanager
     def _locked(self) -> Iterator[None]:
@@ -389,15 +405,8 @@ class BlockStore:
             lock.release()
 
 
-def _require_blocks(root: Cid, needed: Iterable[Cid], has: Callable[[Cid], bool]) -> None:
-    for cid in needed:
-        if not has(cid):
-            raise BlockNotFoundError(f"{root} is incomplete: block {cid} is missing", remedy="fetch it first")
-
-
-def _is_intact(path: Path, digest: bytes) -> bool:
-    try:
-        data = read(path, MAX_BLOCK_BYTES)
-    except FileNotFoundError:
-        return False
-    return data is not None and Cid(Codec.RAW, digest).matches(data)
+def _write_durably(path: Path, data: bytes) -> None:
+    with path.open("xb") as file:
+        file.write(data)
+        file.flush()
+        os.fsync(file.fileno())

@@ -29,5 +29,6 @@ def read(store: BlockStore, pin: Cid) -> tuple[str, Cid]:
 
 def discard(store: BlockStore, matches: Callable[[str], bool]) -> int:
     """Remove the tags whose name matches, delete the blocks that only they kept, and return the bytes freed."""
-    pins = [pin for pin in store.pins() if (name := read(store, pin)[0]) and matches(name)]
+    names = {pin: read(store, pin)[0] for pin in store.pins()}
+    pins = [pin for pin, name in names.items() if name and matches(name)]
     return store.discard(*pins) if pins else 0

@@ -93,11 +93,12 @@ class Cid:
             InvalidCidError: The CID is malformed or unsupported.
         """
         # Varints have one valid encoding, so the prefix decides. multiformats would take 300 us per CID.
-        if (found := _PREFIXES.get(data[:-DIGEST_BYTES])) is None:
+        prefix = data[:-DIGEST_BYTES]
+        if prefix not in _PREFIXES:
             raise InvalidCidError(
                 f"invalid or unsupported CID {data[:MAX_TEXT].hex()}", expected="raw, dag-pb or dag-cbor with sha2-256"
             )
-        codec, version = found
+        codec, version = _PREFIXES[prefix]
         return cls(codec, data[-DIGEST_BYTES:], version)
 
     def __bytes__(self) -> bytes:

@@ -1,5 +1,6 @@
 """The dag-cbor codec (ipld.io/specs/codecs), with `Cid` links and bounded decoding."""
 
+from dataclasses import dataclass
 from typing import Any, TypeAlias, Union, cast
 
 import dag_cbor
@@ -12,7 +13,8 @@ from hydra_node.ipfs.ipld.cid import Cid
 Node: TypeAlias = Union[bool, int, float, str, bytes, Cid, "list[Node]", "dict[str, Node]", None]
 
 DEFAULT_MAX_VALUES = 2_000_000
-MAX_DEPTH, MAX_KEY_BYTES = 32, 1024
+MAX_DEPTH = 32
+MAX_KEY_BYTES = 1024
 _BYTES, _TEXT, _LIST, _MAP, _TAG = range(2, 7)  # CBOR major types (RFC 8949, section 3.1)
 
 
@@ -43,33 +45,55 @@ def decode(data: bytes, max_values: int = DEFAULT_MAX_VALUES, *, allow_links: bo
         raise MalformedNodeError(f"not canonical dag-cbor ({reason})") from error
 
 
+@dataclass(slots=True)
+class _Container:
+    """An open list, map or tag, and the number of keys and values that it still lacks."""
+
+    kind: int
+    left: int
+
+
 def _check_bounds(data: bytes, max_values: int, allow_links: bool) -> None:
     """Scan the headers without building values. The library's errors copy invalid text once per level of nesting."""
-    at, containers = 0, [[1, _LIST]]  # for each open container, its remaining values and its type
-    while containers and at < len(data):
-        kind, size = divmod(data[at], 32)
-        width = 1 << size - 24 if 24 <= size < 28 else 0
-        size, at = int.from_bytes(data[at + 1 : at + 1 + width]) if width else size, at + 1 + width
+    position = 0
+    containers = [_Container(_LIST, 1)]
+    while containers and position < len(data):
+        kind, size, position = _scan_item(data, position)
         parent = containers[-1]
-        if parent[1] == _MAP and not parent[0] % 2 and size > MAX_KEY_BYTES:
+        is_key = parent.kind == _MAP and parent.left % 2 == 0
+        if is_key and size > MAX_KEY_BYTES:
             raise MalformedNodeError("dag-cbor holds a long key", expected=f"at most {MAX_KEY_BYTES} bytes")
         if kind == _TAG and not allow_links:
             raise InvalidCidError("the node contains a link", expected="none")
-        parent[0] -= 1
-        if (max_values := max_values - (parent[1] != _TAG)) < 0:
+        parent.left -= 1
+        if parent.kind != _TAG:  # a link and its content count as one value
+            max_values -= 1
+        if max_values < 0:
             raise MalformedNodeError("dag-cbor holds too many values")
-        if kind == _TEXT:
-            str(data[at : at + size], "utf-8")  # raises for invalid text
-        if kind in {_BYTES, _TEXT}:
-            at += size
-        elif kind in {_LIST, _MAP, _TAG}:
-            containers.append([1 if kind == _TAG else size * (1 + (kind == _MAP)), kind])
+        if kind in (_LIST, _MAP, _TAG):
+            children = {_LIST: size, _MAP: 2 * size, _TAG: 1}[kind]
+            containers.append(_Container(kind, children))
         if len(containers) > MAX_DEPTH + 1:
             raise MalformedNodeError("dag-cbor is nested too deeply", expected=f"at most {MAX_DEPTH} levels")
-        while containers and not containers[-1][0]:
+        while containers and not containers[-1].left:
             containers.pop()
-    if containers or at != len(data):
+    if containers or position != len(data):
         raise MalformedNodeError("not canonical dag-cbor (it is truncated or has trailing bytes)")
+
+
+def _scan_item(data: bytes, position: int) -> tuple[int, int, int]:
+    """Return the major type and size of the CBOR item at `position`, and the position of the next header."""
+    kind, size = divmod(data[position], 32)
+    position += 1
+    if 24 <= size < 28:  # the size follows in 1, 2, 4 or 8 bytes
+        width = 2 ** (size - 24)
+        size = int.from_bytes(data[position : position + width])
+        position += width
+    if kind == _TEXT:
+        str(data[position : position + size], "utf-8")  # raises for invalid text
+    if kind in (_BYTES, _TEXT):
+        position += size
+    return kind, size, position
 
 
 def links(node: Node) -> list[Cid]:

@@ -57,11 +57,11 @@ def walk_tree(root: Cid, get: Get, target: Path) -> Iterator[tuple[Cid, Path]]:
     """Create a tree's directories at `target` and yield each file's CID and destination."""
     pending = [(root, target)]
     for cid, path in pending:
-        if cid.codec is Codec.RAW or read_node(cid, block := get(cid)).kind in (Kind.FILE, Kind.RAW):
+        if cid.codec is Codec.RAW or read_node(cid, get(cid)).kind in (Kind.FILE, Kind.RAW):
             yield cid, path
             continue
         path.mkdir()
-        for link in read_directory(cid, block, get):
+        for link in read_directory(cid, get(cid), get):
             if len(pending) >= MAX_ENTRIES:
                 raise TooLargeError(f"{root} has too many entries", expected=f"at most {MAX_ENTRIES:,}")
             if link.name in ("", ".", "..") or Path(link.name).name != link.name or "\0" in link.name:

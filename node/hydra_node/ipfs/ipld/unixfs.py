@@ -23,7 +23,9 @@ MAX_DIRECTORY_BYTES = 256 * 1024
 """Maximum total size of a directory's names and CIDs. Kubo shards larger directories (HAMT), which are only read."""
 MAX_DEPTH = 16
 """Maximum depth of a file's DAG. 174^7 leaves already exceed any disk."""
-_MAX_OVERHEAD, _SPARE_BYTES = 4, 1 << 16  # bound a file's blocks, or padding would defeat every limit on its size
+# These two bound the size of a file's blocks, or padding would defeat every limit on the size of its content.
+_MAX_OVERHEAD = 4
+_SPARE_BYTES = 64 * 1024
 
 Put = Callable[[Cid, bytes], object]
 Get = Callable[[Cid], bytes]
@@ -88,20 +90,16 @@ class FileWriter:
         self._pending = bytearray()
         self._levels: list[list[Entry]] = [[]]
 
-    def write(self, data: bytes) -> None:
-        view = memoryview(data)
-        if self._pending:
-            taken = CHUNK_BYTES - len(self._pending)
-            self._pending += view[:taken]
-            view = view[taken:]
-            if len(self._pending) < CHUNK_BYTES:
-                return
-            self._leaf(bytes(self._pending))
-            self._pending.clear()
-        while len(view) >= CHUNK_BYTES:
-            self._leaf(bytes(view[:CHUNK_BYTES]))
-            view = view[CHUNK_BYTES:]
-        self._pending += view
+    def write(self, data: bytes | memoryview) -> None:
+        """Append to the file."""
+        view = memoryview(data).cast("B")
+        while view:
+            room = CHUNK_BYTES - len(self._pending)
+            self._pending += view[:room]
+            view = view[room:]
+            if len(self._pending) == CHUNK_BYTES:
+                self._leaf(bytes(self._pending))
+                self._pending.clear()
 
     def finish(self) -> Entry:
         """Flush buffered data and return the root."""
@@ -119,13 +117,14 @@ class FileWriter:
 
     def _leaf(self, chunk: bytes) -> None:
         if self._raw_leaves:
-            block, codec, version = chunk, Codec.RAW, 1
+            block = chunk
+            cid = Cid.of(Codec.RAW, block)
         else:
             message = _UnixFs(Type=Kind.FILE, filesize=len(chunk))
             if chunk:
                 message.Data = chunk
-            block, codec, version = dagpb.encode((), message.SerializeToString()), Codec.DAG_PB, self._version
-        cid = Cid.of(codec, block, version)
+            block = dagpb.encode((), message.SerializeToString())
+            cid = Cid.of(Codec.DAG_PB, block, self._version)
         self._put(cid, block)
         self._push(0, Entry(cid, len(chunk), len(block)))
 
@@ -246,7 +245,9 @@ class FileWalk:
             raise TooLargeError(f"{pending.cid} has {node.size} bytes", expected=f"at most {self._max_bytes}")
         if pending.size is not None and pending.size != node.size:
             raise MalformedNodeError(f"{pending.cid} has {node.size} bytes", expected=f"{pending.size} per its parent")
-        self._allowance += (_MAX_OVERHEAD * node.size if pending.size is None else 0) - len(block)
+        if pending.size is None:
+            self._allowance += _MAX_OVERHEAD * node.size
+        self._allowance -= len(block)
         if self._allowance < 0:
             raise MalformedNodeError(f"the file's blocks take more than {_MAX_OVERHEAD} times its size")
         if node.links and pending.depth >= MAX_DEPTH:
@@ -260,7 +261,8 @@ def export_file(cid: Cid, get: Get, max_bytes: int | None = None) -> Iterator[by
     """Yield a file's chunks using `FileWalk`. `get` must return verified blocks."""
     walk = FileWalk(cid, max_bytes)
     while (wanted := walk.wanted) is not None:
-        if chunk := walk.feed(get(wanted)):
+        chunk = walk.feed(get(wanted))
+        if chunk:
             yield chunk
 
 
@@ -281,7 +283,8 @@ def read_directory(cid: Cid, block: bytes, get: Get) -> Iterator[Link]:
     if read_node(cid, block).kind is not Kind.SHARD:
         yield from list_directory(cid, block)
         return
-    pending, seen = [(cid, 0)], set[bytes]()
+    pending = [(cid, 0)]
+    seen: set[bytes] = set()
     while pending:
         shard, depth = pending.pop()
         node = read_node(shard, get(shard))
@@ -301,7 +304,5 @@ def read_directory(cid: Cid, block: bytes, get: Get) -> Iterator[Link]:
 def cid_of(data: bytes) -> Cid:
     """Return the CID that `import_file` would assign to `data`, without storing it."""
     writer = FileWriter(lambda _cid, _block: None)
-    view = memoryview(data)
-    for start in range(0, len(data), CHUNK_BYTES):
-        writer.write(bytes(view[start : start + CHUNK_BYTES]))
+    writer.write(data)
     return writer.finish().cid

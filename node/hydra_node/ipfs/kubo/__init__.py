@@ -1,1 +1,4 @@
-"""The Kubo RPC API (embedded server and client) and the bridge to a Kubo daemon."""
+"""Kubo's RPC API: a client, an embedded server, and the bridge to a real daemon.
+
+It builds on `blockstore` and `ipld`. Start reading at `client`.
+"""

@@ -6,8 +6,8 @@ marked as public. Peers are served from the block store alone, so their requests
 
 import asyncio
 import contextlib
+import itertools
 import logging
-import math
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
@@ -18,7 +18,6 @@ from hydra_node.ipfs.blockstore import tags
 from hydra_node.ipfs.blockstore.fetching import READ_AHEAD, FetchLeaves
 from hydra_node.ipfs.blockstore.store import BlockStore
 from hydra_node.ipfs.errors import (
-    BlockNotFoundError,
     ContentNotFoundError,
     InvalidCidError,
     StorageError,
@@ -30,9 +29,9 @@ from hydra_node.ipfs.kubo.client import IpfsClient, check_api_address
 from hydra_node.ipfs.threads import to_store_thread
 
 POLL_SECONDS = 1.0
-RESYNC_SECONDS = 60.0
-"""Interval at which Kubo's pins are checked even if nothing has changed here."""
-MAX_BACKOFF = 30.0
+RESYNC_POLLS = 60
+"""Polls after which Kubo's pins are checked even if nothing has changed here."""
+RETRY_SECONDS = 10.0
 REQUEST_SECONDS = 15.0
 SEARCH_DELAY = 1.0
 """Seconds that Hydra's peers have to deliver a block before Kubo searches its own network."""
@@ -65,16 +64,19 @@ class KuboBridge:
     """
 
     def __init__(self, api: str, store: BlockStore, owner: str, fetch: TimedFetch, fetch_leaves: FetchLeaves) -> None:
-        self._api, self._store, self._prefix = check_api_address(api), store, f"hydra-node/{owner}/"
-        self._fetch, self._fetch_leaves = fetch, fetch_leaves
+        self._api = check_api_address(api)
+        self._store = store
+        self._prefix = f"hydra-node/{owner}/"
+        self._fetch = fetch
+        self._fetch_leaves = fetch_leaves
         self._local = IpfsClient(api, timeout=REQUEST_SECONDS, offline=True)
         self._network = IpfsClient(api, timeout=SEARCH_SECONDS)
         # Separate pools, so that searches for absent content do not delay what Kubo has.
         self._threads = {client: ThreadPoolExecutor(8, "kubo") for client in (self._local, self._network)}
         self._search_delay = SEARCH_DELAY
-        self._attempted: set[Cid] = set()
-        self._complete = True
-        self._unavailable, self._last_warning = False, ""
+        self._published: set[Cid] = set()
+        self._unavailable = False
+        self._last_warning = ""
 
     @contextlib.asynccontextmanager
     async def running(self) -> AsyncIterator[None]:
@@ -88,7 +90,7 @@ class KuboBridge:
                 await asyncio.wait([task])
                 if not task.cancelled():
                     _log.error("publishing to Kubo had stopped", exc_info=task.exception())
-            await self._reconcile(force=not self._complete)
+            await self._reconcile(force=False)
         finally:
             for client, threads in self._threads.items():
                 threads.shutdown(wait=False, cancel_futures=True)
@@ -100,10 +102,9 @@ class KuboBridge:
         """Fetch, verify and store blocks. Raises ContentNotFoundError if neither side delivers in `timeout` seconds."""
         await self._race(partial(self._fetch, *cids, timeout=timeout), cids)
 
-    async def fetch_leaves(self, root: Cid) -> None:
-        """Fetch the raw leaves under `root`, whose interior nodes must be stored. Raises ContentNotFoundError."""
-        leaves = await to_store_thread(lambda: [cid for cid in self._store.walk(root) if cid.codec is Codec.RAW])
-        await self._race(partial(self._fetch_leaves, root), leaves)
+    async def fetch_leaves(self, root: Cid, leaves: Sequence[Cid]) -> None:
+        """Download as many of the leaves under `root` as either side readily delivers."""
+        await self._race(partial(self._fetch_leaves, root, leaves), leaves)
 
     async def _race(self, from_peers: Callable[[], Awaitable[None]], cids: Sequence[Cid]) -> None:
         delivered = asyncio.Event()
@@ -120,7 +121,8 @@ class KuboBridge:
         tasks = [asyncio.create_task(ask_peers()), asyncio.create_task(self._pull(cids, delivered))]
         try:
             done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
-            min(done, key=lambda task: task.exception() is not None).result()
+            if all(task.exception() for task in done):
+                done.pop().result()
         finally:
             for task in tasks:
                 task.cancel()
@@ -129,10 +131,12 @@ class KuboBridge:
     async def _pull(self, cids: Sequence[Cid], delivered: asyncio.Event) -> None:
         """Copy blocks from Kubo until all are stored, whichever side delivers them."""
         for at in range(0, len(cids), READ_AHEAD):
-            client, window = self._local, cids[at : at + READ_AHEAD]
-            while missing := await to_store_thread(self._missing, window):
+            client = self._local
+            window = cids[at : at + READ_AHEAD]
+            while missing := await to_store_thread(self._store.missing, window):
                 answers = await asyncio.gather(*(self._get(client, cid) for cid in missing))
-                if blocks := {cid: data for cid, data in zip(missing, answers, strict=True) if data is not None}:
+                blocks = {cid: data for cid, data in zip(missing, answers, strict=True) if data is not None}
+                if blocks:
                     await to_store_thread(self._store.put_all, blocks)
                     delivered.set()
                 if client is self._network:
@@ -140,9 +144,6 @@ class KuboBridge:
                 if not blocks:
                     await asyncio.sleep(self._search_delay)
                     client = self._network if client is self._local else self._local
-
-    def _missing(self, cids: Sequence[Cid]) -> list[Cid]:
-        return [cid for cid in cids if not self._store.has(cid)]
 
     async def _get(self, client: IpfsClient, cid: Cid) -> bytes | None:
         try:
@@ -156,40 +157,27 @@ class KuboBridge:
     # To Kubo
 
     async def _publish_forever(self) -> None:
-        clock, backoff, last = asyncio.get_running_loop().time, POLL_SECONDS, -math.inf
-        while True:
-            force = clock() - last >= (RESYNC_SECONDS if self._complete else backoff)
-            await self._reconcile(force=force)
-            if force:
-                last, backoff = clock(), POLL_SECONDS if self._complete else min(2 * backoff, MAX_BACKOFF)
-            await asyncio.sleep(POLL_SECONDS)
+        for poll in itertools.count():
+            succeeded = await self._reconcile(force=poll % RESYNC_POLLS == 0)
+            await asyncio.sleep(POLL_SECONDS if succeeded else RETRY_SECONDS)
 
-    async def _reconcile(self, *, force: bool) -> None:
-        """Make this node's pins in Kubo match its public content, if that has changed or `force` is set."""
-        kubo, complete = self._local, True
+    async def _reconcile(self, *, force: bool) -> bool:
+        """Make this node's pins in Kubo match its public content, and return whether they do.
+
+        Unless `force` is set, Kubo is trusted to still have the pins that it had the last time.
+        """
+        kubo = self._local
         try:
             public = await to_store_thread(self._store.public)
-            if public == self._attempted and not force:
-                return
-            self._attempted, self._complete = public, False
-            pins = self._own(await self._call(kubo, partial(kubo.named_pins, self._prefix)))
-            for root in pins.keys() - public:
-                await self._call(kubo, partial(kubo.unpin, pins[root]))
-            for root in public - pins.keys():
-                try:
-                    await self._publish(root)
-                except BlockNotFoundError as error:
-                    _log.info("%s is not published until it is complete: %s", root, error)
-                    complete = False
-                except StorageUnavailableError:
-                    raise
-                except StorageError as error:  # one damaged DAG must not hold up the others
-                    self._report(error)
-                    complete = False
+            if force or public != self._published:
+                pins = self._own(await self._call(kubo, partial(kubo.named_pins, self._prefix)))
+                for root in pins.keys() - public:
+                    await self._call(kubo, partial(kubo.unpin, pins[root]))
+                self._published = {root for root in public if root in pins or await self._publish(root)}
         except (StorageError, OSError) as error:
             self._report(error)
-        else:
-            self._complete = complete
+            return False
+        return public == self._published
 
     def _tag(self, root: Cid) -> dag.Node:
         """Return the node to pin. Kubo does not count pins, so a pin of `root` itself could be the user's too."""
@@ -205,17 +193,24 @@ class KuboBridge:
                     own[root] = Cid.parse(pin)
         return own
 
-    async def _publish(self, root: Cid) -> None:
-        kubo, blocks = self._local, await to_store_thread(lambda: list(self._store.walk(root)))
-        if missing := await to_store_thread(self._missing, blocks):
-            raise BlockNotFoundError(f"block {missing[0]} is missing")
-        # Send every block first: Kubo's pinner searches the network for a missing one, even in an offline request.
-        for cid in blocks:
-            data = await to_store_thread(self._store.get, cid)
-            await self._call(kubo, partial(kubo.put_block, replace(cid, version=1), data))
-        tag = await self._call(kubo, partial(kubo.put_node, self._tag(root), pin=False))
-        await self._call(kubo, partial(kubo.pin, tag, name=f"{self._prefix}{root}"))
+    async def _publish(self, root: Cid) -> bool:
+        """Copy a DAG to Kubo and pin it. Return False on failure, so that one DAG does not hold up the others."""
+        kubo = self._local
+        try:
+            blocks = await to_store_thread(lambda: list(self._store.walk(root)))
+            if await to_store_thread(self._store.missing, blocks):
+                return False  # it is still being downloaded
+            # Send every block first: Kubo's pinner searches the network for a missing one, even when offline.
+            for cid in blocks:
+                data = await to_store_thread(self._store.get, cid)
+                await self._call(kubo, partial(kubo.put_block, replace(cid, version=1), data))
+            tag = await self._call(kubo, partial(kubo.put_node, self._tag(root), pin=False))
+            await self._call(kubo, partial(kubo.pin, tag, name=f"{self._prefix}{root}"))
+        except StorageError as error:
+            self._report(error)
+            return False
         _log.info("published %s to Kubo", root)
+        return True
 
     # Calls
 

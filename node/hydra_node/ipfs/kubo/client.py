@@ -4,7 +4,6 @@ import io
 import ipaddress
 import logging
 import os
-import re
 import threading
 import time
 import warnings
@@ -12,15 +11,14 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
-from types import TracebackType
 from typing import Any, BinaryIO, NamedTuple, Self
 from urllib.parse import urlsplit
 
 import ipfshttpclient
 import requests
-from ipfshttpclient import client as ipfs_versions
 from ipfshttpclient import exceptions as ipfs_errors
 from ipfshttpclient.http_common import multiaddr_to_url_data
+from ipfshttpclient.multipart import stream_files
 
 from hydra_node.ipfs.disk import atomic_create
 from hydra_node.ipfs.errors import (
@@ -32,6 +30,7 @@ from hydra_node.ipfs.errors import (
 )
 from hydra_node.ipfs.ipld import dag, unixfs
 from hydra_node.ipfs.ipld.cid import MAX_BLOCK_BYTES, Cid, Codec
+from hydra_node.ipfs.ipld.dagpb import Link
 from hydra_node.ipfs.ipld.filesystem import import_tree, walk_tree
 from hydra_node.ipfs.ipld.unixfs import Kind
 
@@ -39,14 +38,12 @@ DEFAULT_TIMEOUT = 60.0
 DEFAULT_MAX_BYTES = 256 * 1024 * 1024
 _TIMEOUT_MARGIN = 5.0
 """Seconds added to the socket timeout, so that the daemon can report its own timeout first."""
-_SEND_BYTES = 256 * 1024
+_BLOCKS_PER_REQUEST = 16
 _NOT_FOUND = ("not found", "could not find", "no link named")
-_TESTED_KUBO = re.compile(r"0\.40\.\d+")
 _log = logging.getLogger(__name__)
 
 # ipfshttpclient passes a deprecated option to urllib3, and users cannot act on the warning.
 warnings.filterwarnings("ignore", message="The 'strict' parameter is no longer needed", category=FutureWarning)
-_CODEC_NAMES = {Codec.RAW: "raw", Codec.DAG_PB: "dag-pb", Codec.DAG_CBOR: "dag-cbor"}
 
 
 class DirectoryEntry(NamedTuple):
@@ -62,11 +59,14 @@ class _StallTimer:
     """Fails a transfer that gains less than one full block in `seconds`, so that tiny blocks cannot prolong it."""
 
     def __init__(self, cid: Cid, seconds: float, expired: Callable[[], bool] = lambda: False) -> None:
-        self._cid, self.seconds, self._expired = cid, seconds, expired
+        self._cid = cid
+        self.seconds = seconds
+        self._expired = expired
         self.reset()
 
     def reset(self) -> None:
-        self._received, self._deadline = 0, time.monotonic() + self.seconds
+        self._received = 0
+        self._deadline = time.monotonic() + self.seconds
 
     def advance(self, size: int) -> None:
         self._received += size
@@ -95,14 +95,13 @@ class IpfsClient:
     """
 
     def __init__(self, api: str, *, timeout: float = DEFAULT_TIMEOUT, offline: bool = False) -> None:
-        self.api, self._given, url = _multiaddr(api), api, urlsplit(api)
-        self._auth = (url.username, url.password) if url.password else None
+        self.api = _multiaddr(api)  # without the password, so that errors can show it
+        self._given = api
         self._offline = offline
         self.timeout = timeout
         self._local = threading.local()
         self._clients: list[Any] = []
         self._lock = threading.Lock()
-        self._version_checked = False
 
     def close(self) -> None:
         """Close the connections of all threads; the client may be used again."""
@@ -115,9 +114,7 @@ class IpfsClient:
     def __enter__(self) -> Self:
         return self
 
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
+    def __exit__(self, *_: object) -> None:
         self.close()
 
     def __reduce__(self) -> tuple[Any, ...]:
@@ -133,32 +130,23 @@ class IpfsClient:
             content: Bytes, the path of a file or directory, or chunks of a file to stream one at a time.
             pin: Pin the content recursively.
         """
-        options = {"cid-version": "1", "raw-leaves": "true", "pin": _format_bool(pin)}
-        if isinstance(content, bytes):
-            expected = unixfs.cid_of(content)
-            send = partial(_add_bytes, content)
-        elif isinstance(content, Path):
-            expected = _cid_of_path(content)
-            send = partial(_add_path, content)
-        else:
-            return self._add_chunks(content, options)
-        _check_cid(expected, self._call(f"add {expected}", self.timeout, send, options, streamed=True))
-        return expected
+        leaves: dict[Cid, bytes] = {}
 
-    def _add_chunks(self, chunks: Iterable[memoryview], options: dict[str, str]) -> Cid:
-        writer = unixfs.FileWriter(lambda _cid, _block: None)
+        def put(cid: Cid, block: bytes) -> None:
+            if cid.codec is not Codec.RAW:
+                self.put_block(cid, block)
+                return
+            leaves[cid] = block
+            if len(leaves) == _BLOCKS_PER_REQUEST:
+                self._put_blocks(Codec.RAW, leaves)
+                leaves.clear()
 
-        def hash_chunks() -> Iterator[bytes]:
-            for chunk in chunks:
-                view = memoryview(chunk).cast("B")
-                for at in range(0, len(view), unixfs.CHUNK_BYTES):
-                    writer.write(data := bytes(view[at : at + unixfs.CHUNK_BYTES]))
-                    yield data
-
-        response = self._call("add a file", self.timeout, partial(_add_bytes, hash_chunks()), options, streamed=True)
-        expected = writer.finish().cid
-        _check_cid(expected, response)
-        return expected
+        root = _split_into_blocks(content, put)
+        if leaves:
+            self._put_blocks(Codec.RAW, leaves)
+        if pin:
+            self.pin(root)
+        return root
 
     def cat(
         self,
@@ -206,22 +194,20 @@ class IpfsClient:
         file.write(head)
         timer.reset()
         while walk.wanted is not None:
-            timer.advance(file.write(walk.feed(self.block(walk.wanted, timeout=timer.seconds))))
+            chunk = walk.feed(self.block(walk.wanted, timeout=timer.seconds))
+            timer.advance(file.write(chunk))
 
     def _stream(self, cid: Cid, file: BinaryIO, max_bytes: int, timer: _StallTimer) -> bool:
         """Copy a file in one request. Return False if it was interrupted, corrupt or chunked differently."""
         writer = unixfs.FileWriter(lambda _cid, _block: None, raw_leaves=cid.version == 1, version=cid.version)
-
-        def copy(client: Any, **kwargs: Any) -> None:
-            with client.cat(str(cid), stream=True, **kwargs) as chunks:
+        options = self._options(timer.seconds, streamed=True)
+        try:
+            with self._connection(f"cat {cid}") as kubo, kubo.cat(str(cid), stream=True, **options) as chunks:
                 for chunk in chunks:
                     if file.tell() + len(chunk) > max_bytes:
-                        return
+                        return False
                     writer.write(chunk)
                     timer.advance(file.write(chunk))
-
-        try:
-            self._call(f"cat {cid}", timer.seconds, copy, streamed=True)
         except (StorageUnavailableError, ContentNotFoundError) as error:
             _log.debug("continuing block by block: %s", error)
             return False
@@ -229,16 +215,16 @@ class IpfsClient:
 
     def ls(self, cid: Cid) -> list[DirectoryEntry]:
         """Return a directory's entries in name order, or an empty list for a file."""
-        response = self._call(
-            f"ls {cid}", self.timeout, lambda client, **kwargs: client.ls(str(cid), **kwargs).as_json()
-        )
-        try:
-            return [
-                DirectoryEntry(link["Name"], Cid.parse(link["Hash"]), link["Size"], Kind(link["Type"]))
-                for link in response["Objects"][0]["Links"]
-            ]
-        except (LookupError, TypeError, ValueError) as error:
-            raise StorageUnavailableError(f"ls {cid}: malformed response", expected="Kubo's format") from error
+        if cid.codec is not Codec.DAG_PB:
+            return []
+        node = unixfs.read_node(cid, self.block(cid))
+        return [self._entry(link) for link in node.links] if node.kind is Kind.DIRECTORY else []
+
+    def _entry(self, link: Link) -> DirectoryEntry:
+        if link.cid.codec is not Codec.DAG_PB:
+            return DirectoryEntry(link.name, link.cid, link.total_size, Kind.FILE)
+        node = unixfs.read_node(link.cid, self.block(link.cid))
+        return DirectoryEntry(link.name, link.cid, node.size, node.kind)
 
     # Blocks and nodes
 
@@ -256,22 +242,34 @@ class IpfsClient:
     def put_block(self, cid: Cid, data: bytes, *, pin: bool = False) -> Cid:
         """Store a block and return its CID. Raises CorruptBlockError if `data` does not match `cid`."""
         cid.verify(data)
-
-        def send(client: Any, **kwargs: Any) -> Any:
-            return client.block.put(io.BytesIO(data), **kwargs)["Key"]
-
-        options = {"cid-codec": _CODEC_NAMES[cid.codec], "mhtype": "sha2-256", "pin": _format_bool(pin)}
-        _check_cid(cid, self._call(f"block put {cid}", self.timeout, send, options))
+        self._put_blocks(cid.codec, {cid: data})
+        if pin:
+            self.pin(cid)
         return cid
+
+    def _put_blocks(self, codec: Codec, blocks: dict[Cid, bytes]) -> None:
+        body, headers = stream_files([io.BytesIO(data) for data in blocks.values()], chunk_size=unixfs.CHUNK_BYTES)
+        query = {"cid-codec": codec.name.lower().replace("_", "-"), "mhtype": "sha2-256"}
+        options = self._options(query=query, streamed=True)
+        with self._connection("block put") as kubo:
+            lines = kubo._client.request("/block/put", decoder="json", data=body, headers=headers, **options)
+            stored = [line["Key"] for line in lines]
+        if stored != [str(cid) for cid in blocks]:
+            raise StorageError(f"the storage node at {self.api} stored other blocks than it was sent")
 
     def block(self, cid: Cid, *, timeout: float | None = None) -> bytes:
         """Return a verified block. Raises CorruptBlockError."""
         deadline = time.monotonic() + self._seconds(timeout)
-
-        def read(client: Any, **kwargs: Any) -> bytes:
-            return _collect(cid, client.block.get(str(cid), stream=True, **kwargs), MAX_BLOCK_BYTES, deadline)
-
-        data: bytes = self._call(f"block get {cid}", timeout, read)
+        options = self._options(timeout)
+        received = bytearray()
+        with self._connection(f"block get {cid}") as kubo, kubo.block.get(str(cid), stream=True, **options) as chunks:
+            for chunk in chunks:
+                received += chunk
+                if len(received) > MAX_BLOCK_BYTES:
+                    raise TooLargeError(f"{cid} is too large", expected=f"at most {MAX_BLOCK_BYTES} bytes")
+                if time.monotonic() > deadline:
+                    raise StorageUnavailableError(f"timed out while receiving {cid}", remedy="increase the timeout")
+        data = bytes(received)
         cid.verify(data)
         return data
 
@@ -283,27 +281,26 @@ class IpfsClient:
         The embedded node stops soon after `max_bytes`. Only Kubo records the pin's `name`.
         """
         timer = _StallTimer(cid, self._seconds(timeout))
-
-        def follow(client: Any, **kwargs: Any) -> None:
-            blocks, pinned = 0, False
-            with client._client.request("/pin/add", (str(cid),), decoder="json", stream=True, **kwargs) as updates:
-                for update in updates:
-                    if not (pinned := bool(update.get("Pins"))):
-                        before, blocks = blocks, update.get("Progress", 0)
-                        timer.advance((blocks - before) * unixfs.CHUNK_BYTES)
-            if not pinned:
-                raise StorageUnavailableError(f"pin {cid}: the storage node did not confirm the pin")
-
-        options = {"progress": "true", "max-bytes": str(max_bytes)} | ({"name": name} if name else {})
-        self._call(f"pin {cid}", timeout, follow, options, streamed=True)
+        options = self._options(timeout, {"progress": "true", "max-bytes": str(max_bytes), "name": name}, streamed=True)
+        pinned = False
+        blocks = 0
+        with (
+            self._connection(f"pin {cid}") as kubo,
+            kubo._client.request("/pin/add", (str(cid),), decoder="json", stream=True, **options) as updates,
+        ):
+            for update in updates:
+                pinned = bool(update.get("Pins"))
+                if not pinned:
+                    gained = update.get("Progress", 0) - blocks
+                    blocks += gained
+                    timer.advance(gained * unixfs.CHUNK_BYTES)
+        if not pinned:
+            raise StorageUnavailableError(f"pin {cid}: the storage node did not confirm the pin")
 
     def publish(self, cid: Cid) -> None:
         """Mark stored content as public, so that a node with a Kubo daemon copies it there in the background."""
-
-        def send(client: Any, **kwargs: Any) -> None:
-            client._client.request("/routing/provide", (str(cid),), **kwargs)
-
-        self._call(f"publish {cid}", self.timeout, send)
+        with self._connection(f"publish {cid}") as kubo:
+            kubo._client.request("/routing/provide", (str(cid),), **self._options())
 
     def unpin(self, cid: Cid) -> None:
         """Remove a pin, allowing garbage collection.
@@ -311,117 +308,76 @@ class IpfsClient:
         Raises:
             StorageError: `cid` is not pinned.
         """
-        self._call(f"unpin {cid}", self.timeout, lambda client, **kwargs: client.pin.rm(str(cid), **kwargs))
+        with self._connection(f"unpin {cid}") as kubo:
+            kubo.pin.rm(str(cid), **self._options())
 
     def named_pins(self, part: str) -> dict[str, str]:
         """Return the names of Kubo's recursive pins that contain `part`, by CID. Hydra may not support those CIDs."""
-
-        def read(client: Any, **kwargs: Any) -> dict[str, str]:
-            pins = client.pin.ls(type="recursive", **kwargs).as_json().get("Keys") or {}
-            return {cid: pin.get("Name", "") for cid, pin in pins.items()}
-
-        names: dict[str, str] = self._call("pin ls", self.timeout, read, {"name": part})
-        return names
+        with self._connection("pin ls") as kubo:
+            pins = kubo.pin.ls(type="recursive", **self._options(query={"name": part})).as_json().get("Keys") or {}
+        return {cid: pin.get("Name", "") for cid, pin in pins.items()}
 
     def version(self) -> str:
         """Return the node's version. Also useful as a health check."""
-        return str(self._call("version", self.timeout, lambda client, **kwargs: client.version(**kwargs)["Version"]))
+        with self._connection("version") as kubo:
+            return str(kubo.version(**self._options())["Version"])
 
     # Calls
 
     def _seconds(self, timeout: float | None) -> float:
         return self.timeout if timeout is None else timeout
 
-    def _call(
-        self,
-        operation: str,
-        timeout: float | None,
-        call: Callable[..., Any],
-        options: dict[str, str] | None = None,
-        *,
-        streamed: bool = False,
-    ) -> Any:
-        """Run `call(client, opts=..., timeout=...)` on this thread's connection and translate its errors.
-
-        A `streamed` call has no overall deadline, only the socket's timeout for each read and write.
-        """
+    def _options(
+        self, timeout: float | None = None, query: dict[str, str] | None = None, *, streamed: bool = False
+    ) -> dict[str, Any]:
+        """Return the keyword arguments of a request. A `streamed` one has a timeout only for each read and write."""
         seconds = self._seconds(timeout)
-        # The daemon times out before the socket does, so that it can still send an error response.
-        deadline = {} if streamed else {"timeout": f"{seconds:.3f}s"}
-        offline = {"offline": "true"} if self._offline else {}
-        kwargs = {"timeout": seconds + _TIMEOUT_MARGIN, "opts": {**(options or {}), **deadline, **offline}}
-        with _translate_errors(operation, self.api):
-            return call(self._client(), **kwargs)
+        query = dict(query or {})
+        if not streamed:
+            query["timeout"] = f"{seconds:.3f}s"
+        if self._offline:
+            query["offline"] = "true"
+        return {"timeout": seconds + _TIMEOUT_MARGIN, "opts": query}
 
-    def _client(self) -> Any:
-        client = getattr(self._local, "client", None)
-        if client is None:
-            # Avoid `ipfshttpclient.connect`, which fails on versions it cannot parse.
-            client = ipfshttpclient.Client(
-                self.api, session=True, chunk_size=_SEND_BYTES, timeout=self.timeout, auth=self._auth
-            )
-            _ignore_proxies(client)
-            self._local.client = client
-            with self._lock:
-                self._clients.append(client)
-        if not self._version_checked:
-            _warn_if_unsupported(str(client.version()["Version"]))
-            self._version_checked = True
-        return client
+    @contextmanager
+    def _connection(self, operation: str) -> Iterator[Any]:
+        """Yield this thread's `ipfshttpclient.Client`, and translate its errors."""
+        with _translate_errors(operation, self.api):
+            client = getattr(self._local, "client", None)
+            if client is None:
+                url = urlsplit(self._given)
+                auth = (url.username, url.password) if url.password else None
+                # `ipfshttpclient.connect` would refuse the version of a current Kubo.
+                client = self._local.client = ipfshttpclient.Client(self.api, session=True, auth=auth)
+                client._client._session.trust_env = False  # ignore HTTP_PROXY, for which there is no option
+                with self._lock:
+                    self._clients.append(client)
+            yield client
 
 
 def check_api_address(api: str) -> str:
     """Return an RPC address as a multiaddr, without connecting. Raises StorageUnavailableError if it is malformed."""
     with _translate_errors("parse", api):
         try:
-            multiaddr_to_url_data(address := _multiaddr(api), "")
+            address = _multiaddr(api)
+            multiaddr_to_url_data(address, "")
         except ValueError as error:
             raise ipfs_errors.AddressError(api) from error
     return address
 
 
-def _add_bytes(content: bytes | Iterator[bytes], client: Any, **kwargs: Any) -> str:
-    return str(client.add_bytes(content, **kwargs))
-
-
-def _add_path(path: Path, client: Any, **kwargs: Any) -> str:
-    options: dict[str, str] = kwargs.pop("opts")
-    pin = options["pin"] == "true"
-    response = client.add(str(path), recursive=True, cid_version=1, raw_leaves=True, pin=pin, opts=options, **kwargs)
-    return str((response[-1] if isinstance(response, list) else response)["Hash"])
-
-
-def _cid_of_path(path: Path) -> Cid:
-    def discard(_cid: Cid, _block: bytes) -> None: ...
-
-    try:
-        return import_tree(path, discard).cid
-    except OSError as error:
-        raise UnreadableFileError(
-            f"{path} cannot be read ({error.strerror or error})", remedy="check the path"
-        ) from error
-
-
-def _collect(cid: Cid, stream: Any, max_bytes: int, deadline: float) -> bytes:
-    """Read a streamed response, enforcing the size limit and the deadline."""
-    data = bytearray()
-    with stream as chunks:
-        for chunk in chunks:
-            data += chunk
-            if len(data) > max_bytes:
-                raise TooLargeError(f"{cid} is too large", expected=f"at most {max_bytes} bytes")
-            if time.monotonic() > deadline:
-                raise StorageUnavailableError(f"timed out while receiving {cid}", remedy="increase the timeout")
-    return bytes(data)
-
-
-def _check_cid(expected: Cid, response: object) -> None:
-    if str(response) != str(expected):
-        raise StorageError(
-            f"the storage node stored {response}",
-            expected=str(expected),
-            remedy="do not change files while adding them",
-        )
+def _split_into_blocks(content: bytes | Path | Iterable[memoryview], put: unixfs.Put) -> Cid:
+    if isinstance(content, Path):
+        try:
+            return import_tree(content, put).cid
+        except OSError as error:
+            reason = error.strerror or error
+            raise UnreadableFileError(f"{content} cannot be read ({reason})", remedy="check the path") from error
+    writer = unixfs.FileWriter(put)
+    chunks = [memoryview(content)] if isinstance(content, bytes) else content
+    for chunk in chunks:
+        writer.write(chunk)
+    return writer.finish().cid
 
 
 @contextmanager
@@ -449,25 +405,10 @@ def _translate_errors(operation: str, api: str) -> Iterator[None]:
             f"{operation}: cannot connect to the storage node at {api}", remedy="check that it is running"
         ) from error
     except (ipfs_errors.Error, requests.RequestException, KeyError, AssertionError) as error:
+        reason = (str(error) or type(error).__name__).splitlines()[0]
         raise StorageUnavailableError(
-            f"{operation}: request to {api} failed ({_first_line(error)})", remedy="check that it is running"
+            f"{operation}: request to {api} failed ({reason})", remedy="check that it is running"
         ) from error
-
-
-def _warn_if_unsupported(version: str) -> None:
-    with warnings.catch_warnings(record=True) as caught:
-        warnings.simplefilter("always")
-        try:
-            ipfs_versions.assert_version(version)
-        except ValueError:
-            _log.warning("cannot parse storage node version %r; continuing", version)
-    if caught and not _TESTED_KUBO.fullmatch(version):
-        _log.warning("storage node version %s is not supported by ipfshttpclient; continuing", version)
-
-
-def _ignore_proxies(client: Any) -> None:
-    """Bypass HTTP_PROXY. ipfshttpclient has no option for this and would read the environment on every call."""
-    client._client._session.trust_env = False
 
 
 def _multiaddr(api: str) -> str:
@@ -481,11 +422,3 @@ def _multiaddr(api: str) -> str:
         kind = "dns"
     port = url.port or (443 if url.scheme == "https" else 80)
     return f"/{kind}/{url.hostname}/tcp/{port}/{url.scheme}"
-
-
-def _format_bool(flag: bool) -> str:
-    return "true" if flag else "false"
-
-
-def _first_line(error: Exception) -> str:
-    return (str(error) or type(error).__name__).splitlines()[0]

@@ -1,7 +1,7 @@
-"""The part of the Kubo RPC API (docs.ipfs.tech/reference/kubo/rpc) that `IpfsClient` uses, and `stats/bw`.
+"""The part of Kubo's RPC API (docs.ipfs.tech/reference/kubo/rpc) that `IpfsClient` needs from the embedded node.
 
-Any client can write to the store, so the server binds only to loopback. To block requests from web pages, it accepts
-only POST and rejects foreign Host and Origin headers.
+Any client can write to the store. The server therefore listens on loopback only and demands a random password, which
+neither other users of the machine nor web pages know.
 """
 
 import asyncio
@@ -9,204 +9,100 @@ import base64
 import hmac
 import json
 import logging
-from collections.abc import Awaitable, Callable
-from types import TracebackType
-from typing import Any, NamedTuple, Self
+import secrets
+from typing import Self
 
-from aiohttp import hdrs, web
+from aiohttp import BodyPartReader, hdrs, web
+from aiohttp.http_exceptions import HttpProcessingError
+from aiohttp.typedefs import Handler
 
 from hydra_node.errors import HydraError
 from hydra_node.ipfs.blockstore.fetching import Fetch, FetchingReader, FetchLeaves
 from hydra_node.ipfs.blockstore.store import BlockStore
 from hydra_node.ipfs.errors import StorageError, TooLargeError
 from hydra_node.ipfs.http_listener import listen
-from hydra_node.ipfs.ipld import dagpb, unixfs
-from hydra_node.ipfs.ipld.cid import Cid, Codec
+from hydra_node.ipfs.ipld.cid import MAX_BLOCK_BYTES, Cid, Codec
 from hydra_node.ipfs.ipld.links import decode_links
-from hydra_node.ipfs.ipld.unixfs import Kind
-from hydra_node.ipfs.kubo import uploads
-from hydra_node.ipfs.kubo.arguments import (
-    InvalidRequestError,
-    cid_argument,
-    error_response,
-    json_lines,
-    multipart,
-    parse_bool,
-    parse_codec,
-    parse_duration,
-    parse_uint,
-    read_block,
-    require_options,
-)
+from hydra_node.ipfs.ipld.unixfs import CHUNK_BYTES
 from hydra_node.ipfs.threads import to_store_thread
 
 HOST = "127.0.0.1"
-VERSION = "0.8.0-hydra"
-"""Identifies the server to clients as implementing the Kubo 0.8 API."""
-MAX_UPLOAD_BYTES = 1 << 40  # only local clients upload; the store's quota limits disk usage
-DEFAULT_TIMEOUT = 120.0
+MAX_UPLOADED_BLOCKS = 64
 PROGRESS_SECONDS = 1.0
 
-_TRANSFERS = ("/add", "/cat")  # includes pin/add; fetches from peers fail by themselves when they stall
-_ADD_OPTIONS = {
-    "cid-version": "1",
-    "raw-leaves": "true",
-    "chunker": "size-262144",
-    **dict.fromkeys(("trickle", "nocopy", "inline", "only-hash", "wrap-with-directory"), "false"),
-}
 _log = logging.getLogger(__name__)
-_Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
-
-
-class Traffic(NamedTuple):
-    """Block bytes exchanged with peers, as reported by `stats/bw`."""
-
-    received: int
-    sent: int
 
 
 class KuboRpcServer:
-    """An async context manager that serves a block store under `/api/v0/`.
+    """Serves a block store to this machine's threads and processes, for the duration of an `async with` block.
 
-    `fetch` and `fetch_leaves` retrieve missing blocks (None: offline). `traffic` backs `stats/bw`.
-    `max_upload` is in bytes.
-    With a `secret`, every request must carry it as the password of HTTP basic authentication; `api` includes it.
+    `fetch` and `fetch_leaves` retrieve missing blocks, as in `FetchingReader`. Without them, the server is offline.
     """
 
-    def __init__(
-        self,
-        store: BlockStore,
-        fetch: Fetch | None = None,
-        *,
-        fetch_leaves: FetchLeaves | None = None,
-        traffic: Callable[[], Traffic] = lambda: Traffic(0, 0),
-        max_upload: int = MAX_UPLOAD_BYTES,
-        secret: str = "",
-    ) -> None:
+    def __init__(self, store: BlockStore, fetch: Fetch | None = None, fetch_leaves: FetchLeaves | None = None) -> None:
         self._store = store
         self._reader = FetchingReader(store, fetch, fetch_leaves)
-        self._port = 0
-        self._traffic = traffic
-        self._max_upload = max_upload
-        self._secret = secret
-        self._listener: asyncio.Server | None = None
-        self._runner: web.AppRunner | None = None
-
-    @property
-    def port(self) -> int:
-        """The bound TCP port, once started."""
-        return self._port
+        self._credentials = f"hydra:{secrets.token_hex(16)}"
+        self.port = 0
 
     @property
     def api(self) -> str:
-        """The address for `IpfsClient`, once started: a multiaddr, or a URL with the secret."""
-        if self._secret:
-            return f"http://hydra:{self._secret}@{HOST}:{self._port}"
-        return f"/ip4/{HOST}/tcp/{self._port}/http"
+        """The URL for `IpfsClient`, once started. It includes the password."""
+        return f"http://{self._credentials}@{HOST}:{self.port}"
 
     async def start(self) -> None:
         """Start listening on a free port. Raises StorageError if there is none."""
-        app = web.Application(middlewares=[self._check_origin, self._handle_errors])
-        for path, handler in self._routes().items():
-            app.router.add_post(f"/api/v0/{path}", handler)
-        runner = web.AppRunner(app, access_log=None, shutdown_timeout=1.0)
-        await runner.setup()
+        app = web.Application(middlewares=[self._guard])
+        app.router.add_post("/api/v0/cat", self._cat)
+        app.router.add_post("/api/v0/block/get", self._block_get)
+        app.router.add_post("/api/v0/block/put", self._block_put)
+        app.router.add_post("/api/v0/pin/add", self._pin_add)
+        app.router.add_post("/api/v0/pin/rm", self._pin_rm)
+        app.router.add_post("/api/v0/routing/provide", self._routing_provide)
+        app.router.add_post("/api/v0/version", self._version)
+        self._runner = web.AppRunner(app, access_log=None, shutdown_timeout=1.0)
+        await self._runner.setup()
         try:
-            self._listener = await listen(runner, HOST, 0)
+            self._listener = await listen(self._runner, HOST, 0)
         except OSError as error:
-            await runner.cleanup()
+            await self._runner.cleanup()
             raise StorageError(f"the storage API cannot listen on {HOST} ({error.strerror})") from error
-        self._port = self._listener.sockets[0].getsockname()[1]
-        self._runner = runner
+        self.port = self._listener.sockets[0].getsockname()[1]
 
     async def close(self) -> None:
-        """Stop listening and cancel in-flight requests."""
-        if self._runner is not None and self._listener is not None:
-            self._listener.close()
-            await self._runner.cleanup()
-            self._runner = None
+        """Stop listening and cancel the requests in progress."""
+        self._listener.close()
+        await self._runner.cleanup()
 
     async def __aenter__(self) -> Self:
         await self.start()
         return self
 
-    async def __aexit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
+    async def __aexit__(self, *_: object) -> None:
         await self.close()
 
-    def _routes(self) -> dict[str, _Handler]:
-        return {
-            "version": self._version,
-            "add": self._add,
-            "cat": self._cat,
-            "ls": self._ls,
-            "block/get": self._block_get,
-            "block/put": self._block_put,
-            "pin/add": self._pin_add,
-            "pin/rm": self._pin_rm,
-            "routing/provide": self._routing_provide,
-            "stats/bw": self._stats_bw,
-        }
-
-    # Middleware
-
     @web.middleware
-    async def _check_origin(self, request: web.Request, handler: _Handler) -> web.StreamResponse:
-        """Reject cross-origin (CSRF) and DNS rebinding requests."""
-        hosts = {f"{name}:{self._port}" for name in (HOST, "localhost")}
-        if request.headers.get(hdrs.HOST, "") not in hosts:
-            raise web.HTTPForbidden(text="403 - Forbidden: foreign Host header")
-        origin = request.headers.get(hdrs.ORIGIN)
-        if origin is not None and origin not in {f"http://{host}" for host in hosts}:
-            raise web.HTTPForbidden(text="403 - Forbidden: foreign Origin header")
+    async def _guard(self, request: web.Request, handler: Handler) -> web.StreamResponse:
+        """Check the password, enforce the request's timeout and report errors as Kubo does."""
         given = request.headers.get(hdrs.AUTHORIZATION, "").encode(errors="replace")
-        expected = b"Basic " + base64.b64encode(f"hydra:{self._secret}".encode())
-        if self._secret and not hmac.compare_digest(given, expected):
+        if not hmac.compare_digest(given, b"Basic " + base64.b64encode(self._credentials.encode())):
             raise web.HTTPForbidden(text="403 - Forbidden: see the file `api` in the node's data directory")
-        return await handler(request)
-
-    @web.middleware
-    async def _handle_errors(self, request: web.Request, handler: _Handler) -> web.StreamResponse:
-        """Enforce the request timeout and convert exceptions to Kubo error responses."""
+        timeout = request.query.get("timeout", "").removesuffix("s")
         try:
-            async with asyncio.timeout(self._deadline(request)):
+            async with asyncio.timeout(float(timeout) if timeout else None):
                 return await handler(request)
         except TimeoutError:
-            return error_response("context deadline exceeded")
-        except InvalidRequestError as error:
-            return error_response(str(error), status=400)
-        except HydraError as error:
-            return error_response(str(error))
-        except OSError as error:  # for example, a full disk
-            _log.warning("%s failed: %s", request.path, error)
-            return error_response(str(error))
-
-    def _deadline(self, request: web.Request) -> float | None:
-        if request.path.endswith(_TRANSFERS) and "timeout" not in request.query:
-            return None
-        return parse_duration(request, "timeout", DEFAULT_TIMEOUT)
-
-    # Node status
+            return web.json_response(_failure("context deadline exceeded"), status=500)
+        except (HydraError, OSError) as error:
+            return web.json_response(_failure(error), status=500)
+        except (KeyError, ValueError, AssertionError, HttpProcessingError) as error:  # aiohttp's parsers raise all four
+            return web.json_response(_failure(f"malformed request ({error!r})"), status=400)
 
     async def _version(self, _request: web.Request) -> web.StreamResponse:
-        return web.json_response({"Version": VERSION, "Commit": "", "Repo": "11", "System": "hydra", "Golang": ""})
-
-    async def _stats_bw(self, _request: web.Request) -> web.StreamResponse:
-        traffic = self._traffic()
-        return web.json_response({"TotalIn": traffic.received, "TotalOut": traffic.sent, "RateIn": 0, "RateOut": 0})
-
-    # Files
-
-    async def _add(self, request: web.Request) -> web.StreamResponse:
-        require_options(request, _ADD_OPTIONS)
-        pin = parse_bool(request, "pin", True)
-        added = await uploads.add(self._store, await multipart(request), self._max_upload, pin=pin)
-        return json_lines([{"Name": a.name, "Hash": str(a.entry.cid), "Size": str(a.entry.total_size)} for a in added])
+        return web.json_response({"Version": "0.8.0-hydra"})
 
     async def _cat(self, request: web.Request) -> web.StreamResponse:
-        require_options(request, {"offset": "0", "length": ""})
-        cid = cid_argument(request)
+        cid = _argument(request)
         pieces = self._reader.file(cid)
         piece: bytes | None = await anext(pieces)  # read the root while an error response is still possible
         response = web.StreamResponse(headers={"Content-Type": "application/octet-stream", "X-Stream-Output": "1"})
@@ -226,90 +122,89 @@ class KuboRpcServer:
             raise
         return response
 
-    async def _ls(self, request: web.Request) -> web.StreamResponse:
-        cid = cid_argument(request)
-        links = []
-        if cid.codec is Codec.DAG_PB:
-            node = unixfs.read_node(cid, await self._reader.get(cid))
-            if node.kind is Kind.DIRECTORY:
-                links = [await self._ls_entry(link) for link in node.links]
-        return web.json_response({"Objects": [{"Hash": str(cid), "Links": links}]})
-
-    async def _ls_entry(self, link: dagpb.Link) -> dict[str, Any]:
-        kind, size = Kind.FILE, link.total_size
-        if link.cid.codec is Codec.DAG_PB:
-            node = unixfs.read_node(link.cid, await self._reader.get(link.cid))
-            kind, size = node.kind, node.size
-        return {"Name": link.name, "Hash": str(link.cid), "Size": size, "Type": int(kind), "Target": ""}
-
-    # Blocks and nodes
-
     async def _block_get(self, request: web.Request) -> web.StreamResponse:
-        block = await self._reader.get(cid_argument(request))
+        block = await self._reader.get(_argument(request))
         return web.Response(body=block, headers={"X-Stream-Output": "1"})
 
     async def _block_put(self, request: web.Request) -> web.StreamResponse:
-        require_options(request, {"mhtype": "sha2-256", "format": ""})
-        codec = parse_codec(request)
-        block = await read_block(request)
-        cid = Cid.of(codec, block)
-        await to_store_thread(decode_links, cid, block)  # reject undecodable nodes
-        await to_store_thread(self._store.put, cid, block)
-        if parse_bool(request, "pin", False):
-            await self._pin(cid)
-        return web.json_response({"Key": str(cid), "Size": len(block)})
+        codec = Codec[request.query.get("cid-codec", "raw").upper().replace("-", "_")]
+        uploaded: list[bytes] = []
+        async for part in await request.multipart():
+            if not isinstance(part, BodyPartReader) or len(uploaded) == MAX_UPLOADED_BLOCKS:
+                raise ValueError(f"expected at most {MAX_UPLOADED_BLOCKS} files")
+            uploaded.append(await _read_block(part))
+        cids = await to_store_thread(self._store_blocks, codec, uploaded)
+        return web.Response(body=b"".join(_line({"Key": str(cid)}) for cid in cids), content_type="application/json")
 
-    # Pins
+    def _store_blocks(self, codec: Codec, uploaded: list[bytes]) -> list[Cid]:
+        blocks = {Cid.of(codec, block): block for block in uploaded}
+        for cid, block in blocks.items():
+            decode_links(cid, block)  # rejects a node that could never be pinned
+        self._store.put_all(blocks)
+        return list(blocks)
 
     async def _pin_add(self, request: web.Request) -> web.StreamResponse:
-        require_options(request, {"recursive": "true"})
-        cid = cid_argument(request)
-
-        # An extension of Kubo's API, enforced with each progress update: a DAG's own size fields are untrusted.
-        limit = parse_uint(request, "max-bytes", 0)
-
-        async def count_blocks() -> int:
-            sizes = await to_store_thread(self._store.present_sizes, [cid])
-            if limit and sum(sizes) > limit:
-                raise TooLargeError(f"{cid} is larger than declared", expected=f"at most {limit:,} bytes")
-            return len(sizes)
-
-        async def pin() -> dict[str, Any]:
-            if limit:
-                await count_blocks()  # so that retries do not add to an oversized download
-            await self._pin(cid)
-            return {"Pins": [str(cid)]}
-
-        if not parse_bool(request, "progress", False):
-            return web.json_response(await pin())
+        """Fetch and pin a DAG. The response has a line with the progress every second, and ends with the outcome."""
+        cid = _argument(request)
+        limit = int(request.query.get("max-bytes", 0))  # not in Kubo's API; the sizes that a DAG declares may be false
+        if limit:
+            await self._count_blocks(cid, limit)  # so that retries do not add to an oversized download
         response = web.StreamResponse(headers={"Content-Type": "application/json", "X-Chunked-Output": "1"})
         await response.prepare(request)
-        pinning = asyncio.create_task(pin())
+        pinning = asyncio.create_task(self._pin(cid))
         try:
-            try:
-                while (await asyncio.wait([pinning], timeout=PROGRESS_SECONDS))[1]:
-                    await response.write(b'{"Progress": %d}\n' % await count_blocks())
-                error = pinning.exception()
-            except StorageError as failure:
-                error = failure
-            result = {"Message": str(error), "Code": 0, "Type": "error"} if error else pinning.result()
-            await response.write_eof(json.dumps(result).encode() + b"\n")
+            await asyncio.wait([pinning], timeout=PROGRESS_SECONDS)
+            while not pinning.done():
+                await response.write(_line({"Progress": await self._count_blocks(cid, limit)}))
+                await asyncio.wait([pinning], timeout=PROGRESS_SECONDS)
+            pinning.result()
+            await response.write_eof(_line({"Pins": [str(cid)]}))
         except ConnectionResetError:
             _log.debug("pin %s: client disconnected", cid)
+        except (HydraError, OSError) as error:
+            await response.write_eof(_line(_failure(error)))
         finally:
             pinning.cancel()
             await asyncio.gather(pinning, return_exceptions=True)
         return response
 
+    async def _count_blocks(self, root: Cid, limit: int) -> int:
+        """Count the stored blocks of a DAG. Raises TooLargeError if they exceed a nonzero `limit` in bytes."""
+        sizes = await to_store_thread(self._store.present_sizes, [root])
+        if limit and sum(sizes) > limit:
+            raise TooLargeError(f"{root} is larger than declared", expected=f"at most {limit:,} bytes")
+        return len(sizes)
+
     async def _pin(self, cid: Cid) -> None:
         await self._reader.fetch_dag(cid)
         await to_store_thread(self._store.pin, cid)
 
-    async def _routing_provide(self, request: web.Request) -> web.StreamResponse:
-        await to_store_thread(self._store.mark_public, cid_argument(request))
-        return web.json_response({})
-
     async def _pin_rm(self, request: web.Request) -> web.StreamResponse:
-        cid = cid_argument(request)
+        cid = _argument(request)
         await to_store_thread(self._store.unpin, cid)
         return web.json_response({"Pins": [str(cid)]})
+
+    async def _routing_provide(self, request: web.Request) -> web.StreamResponse:
+        await to_store_thread(self._store.mark_public, _argument(request))
+        return web.json_response({})
+
+
+def _argument(request: web.Request) -> Cid:
+    return Cid.parse(request.query["arg"])
+
+
+def _failure(reason: object) -> dict[str, object]:
+    return {"Message": str(reason), "Code": 0, "Type": "error"}
+
+
+def _line(value: object) -> bytes:
+    return json.dumps(value).encode() + b"\n"
+
+
+async def _read_block(part: BodyPartReader) -> bytes:
+    data = bytearray()
+    while not part.at_eof():
+        data += await part.read_chunk(CHUNK_BYTES)
+        if len(data) > MAX_BLOCK_BYTES:
+            raise TooLargeError("the block is too large", expected=f"at most {MAX_BLOCK_BYTES} bytes")
+    return bytes(data)

@@ -1,1 +1,1 @@
-"""Dedicated encrypted connections for large payloads such as gradients."""
+"""Dedicated connections for large payloads such as gradients. It builds on `node`. Start reading at `transport`."""

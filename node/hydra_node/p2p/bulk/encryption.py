@@ -33,6 +33,8 @@ class Source(Protocol):
 
 
 class EncryptingWriter:
+    """The counterpart of `DecryptingReader`, which writes like a blocking socket."""
+
     def __init__(self, connection: socket.socket, key: bytes) -> None:
         self._connection = connection
         self._cipher = AESGCM(key)
@@ -72,7 +74,8 @@ class DecryptingReader:
             self._open(size, self._plaintext[:size])
             self._left = self._plaintext[:size]
         count = min(len(buffer), len(self._left))
-        buffer[:count], self._left = self._left[:count], self._left[count:]
+        buffer[:count] = self._left[:count]
+        self._left = self._left[count:]
         return count
 
     def _receive(self) -> int:

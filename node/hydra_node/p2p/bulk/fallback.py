@@ -16,17 +16,19 @@ from dataclasses import dataclass
 import msgspec
 
 from hydra_node.p2p.bulk.stream import stream
-from hydra_node.p2p.errors import MalformedFrameError, UnexpectedFrameError, UnknownProtocolError
+from hydra_node.p2p.errors import UnexpectedFrameError
 from hydra_node.p2p.identity import PeerId
 from hydra_node.p2p.node.peer import PeerNode
-from hydra_node.p2p.transport.frames import Buffer, Message
+from hydra_node.p2p.transport.frames import Buffer, Message, decode_body
 from hydra_node.p2p.transport.upload_scheduler import BULK, UploadScheduler
 
 CHUNK_TIMEOUT = 60.0
 """Seconds allowed per chunk of at most 1 MiB. A slower peer is unusable."""
 CHUNK_SECONDS = 1.5
 """The targeted time per chunk: long against a round trip, and short against the failure detector's timeout."""
-MIN_CHUNK, FIRST_CHUNK, MAX_CHUNK = 64 * 1024, 256 * 1024, 1024 * 1024
+MIN_CHUNK = 64 * 1024
+FIRST_CHUNK = 256 * 1024
+MAX_CHUNK = 1024 * 1024
 
 
 class _Position(msgspec.Struct, frozen=True, array_like=True):
@@ -34,9 +36,6 @@ class _Position(msgspec.Struct, frozen=True, array_like=True):
 
     stream: int
     chunk: int
-
-
-_position = msgspec.msgpack.Decoder(_Position)
 
 
 @dataclass(slots=True)
@@ -60,7 +59,6 @@ class BulkFallback:
         self._next: dict[PeerId, _Position] = {}
         self._chunk_sizes: dict[PeerId, int] = {}
         self._inbound: dict[PeerId, _InboundStream] = {}
-        self._closed = False
         self._unregister = node.handle(protocol, self._on_chunk)
 
     async def send(self, peer: PeerId, header: bytes, *payload: Buffer) -> None:
@@ -68,7 +66,8 @@ class BulkFallback:
         async with self._send_locks[peer]:
             # A partial send loses the message boundary, so the next message must start a new stream.
             position = self._next.pop(peer, None) or _Position(next(self._streams), 0)
-            buffers, size = deque(stream(header, *payload)), self._chunk_sizes.get(peer, FIRST_CHUNK)
+            buffers = deque(stream(header, *payload))
+            size = self._chunk_sizes.get(peer, FIRST_CHUNK)
             while buffers:
                 chunk = _take(buffers, size)
                 await self._uploads.acquire(BULK, len(chunk))
@@ -79,15 +78,11 @@ class BulkFallback:
                     # Growth is gradual, because transfers to other peers may have been idle meanwhile.
                     size = max(MIN_CHUNK, min(int(speed * CHUNK_SECONDS), 2 * size, MAX_CHUNK))
                 position = _Position(position.stream, position.chunk + 1)
-            self._next[peer], self._chunk_sizes[peer] = position, size
+            self._next[peer] = position
+            self._chunk_sizes[peer] = size
 
     async def _on_chunk(self, peer: PeerId, message: Message) -> Message:
-        if self._closed:
-            raise UnknownProtocolError("bulk transport is closed")
-        try:
-            position = _position.decode(message.body)
-        except (msgspec.DecodeError, RecursionError) as error:
-            raise MalformedFrameError(f"malformed bulk chunk header: {error}") from error
+        position = decode_body(_Position, message.body)
         if position.chunk == 0:
             await self._begin(peer, position)
         inbound = self._inbound.get(peer)
@@ -117,7 +112,6 @@ class BulkFallback:
 
     def close(self) -> None:
         """Abort inbound streams and reject new ones."""
-        self._closed = True
         self._unregister()
         for peer in list(self._inbound):
             self._end(peer)

@@ -14,7 +14,6 @@ import math
 import secrets
 import socket
 import struct
-import time
 from collections.abc import Callable, Iterable, Iterator
 from typing import Annotated
 
@@ -22,10 +21,10 @@ import msgspec
 import numpy as np
 
 from hydra_node.p2p.bulk.encryption import KEY_SIZE, DecryptingReader, EncryptingWriter, Source, fill
-from hydra_node.p2p.congestion import tune_tcp
-from hydra_node.p2p.errors import FrameTooLargeError, HandshakeFailedError, WrongPeerError
+from hydra_node.p2p.errors import FrameTooLargeError, PeerDisconnectedError, WrongPeerError
 from hydra_node.p2p.identity import PeerId
 from hydra_node.p2p.transport.frames import MAX_HEADER, Buffer
+from hydra_node.p2p.transport.tcp import tune_tcp
 
 NUMBER_SIZE = 16
 PROOF_SIZE = 32
@@ -86,7 +85,10 @@ class BulkSender:
         try:
             _prepare(connection)
             connection.sendall(ticket.number + ticket.derive_key(b"sender"))
-            proof = _read(_DeadlineReader(connection, timeout), PROOF_SIZE)
+            connection.settimeout(timeout)
+            proof = connection.recv(PROOF_SIZE)  # in one read, so that the other end cannot trickle it
+            if len(proof) < PROOF_SIZE:
+                raise PeerDisconnectedError("the remote end did not accept the ticket")
             if not secrets.compare_digest(proof, ticket.derive_key(b"receiver")):
                 raise WrongPeerError("the remote end is not the peer that issued the ticket")
             connection.settimeout(None)
@@ -102,7 +104,8 @@ class BulkSender:
 
     def close(self) -> None:
         """Close the connection, interrupting any `send` in progress."""
-        _interrupt(self._socket)
+        with contextlib.suppress(OSError):
+            self._socket.shutdown(socket.SHUT_RDWR)
         self._socket.close()
 
 
@@ -140,27 +143,16 @@ Reader = Callable[[PeerId, bytes, Payload], None]
 
 
 class BulkReceiver:
-    def __init__(self, connection: socket.socket) -> None:
+    """The receiving end of an authenticated bulk connection. A fallback stream has no `ticket`."""
+
+    def __init__(self, connection: socket.socket, ticket: Ticket | None) -> None:
         self._socket = connection
         self._source: Source = connection
-
-    def authenticate(self, find: Callable[[bytes], Ticket | None], timeout: float) -> None:
-        """Authenticate the sender by its ticket. Raises HandshakeFailedError or OSError."""
-        _prepare(self._socket)
-        source = _DeadlineReader(self._socket, timeout)
-        ticket = find(_read(source, NUMBER_SIZE))
-        if ticket is None:
-            raise HandshakeFailedError("bulk connection presented an unknown ticket")
-        if not secrets.compare_digest(_read(source, PROOF_SIZE), ticket.derive_key(b"sender")):
-            raise HandshakeFailedError("bulk connection presented an invalid ticket proof")
-        self._socket.sendall(ticket.derive_key(b"receiver"))
-        self._socket.settimeout(None)
-        if not ticket.plain:
-            self._source = DecryptingReader(self._socket, ticket.derive_key(b"payloads"))
+        if ticket is not None and not ticket.plain:
+            self._source = DecryptingReader(connection, ticket.derive_key(b"payloads"))
 
     def run(self, peer: PeerId, reader: Reader) -> None:
         """Pass each message to `reader` until the sender disconnects. The reader's exceptions propagate."""
-        scratch = bytearray()
         while True:
             header_size, size = _LENGTHS.unpack(_read(self._source, _LENGTHS.size))
             if header_size > MAX_HEADER or size > MAX_PAYLOAD:
@@ -168,31 +160,19 @@ class BulkReceiver:
             payload = Payload(self._source, size)
             reader(peer, _read(self._source, header_size), payload)
             while payload.left:
-                scratch = scratch or bytearray(_CHUNK)
-                payload.read_into(memoryview(scratch)[: min(payload.left, _CHUNK)])
+                payload.read_into(bytearray(min(payload.left, _CHUNK)))
 
     def interrupt(self) -> None:
         """Interrupt a blocked read from any thread. The reading thread closes the connection."""
         with contextlib.suppress(OSError):
             # Force a TCP reset: a sender blocked on a full receive window would not notice a graceful close.
             self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _RESET)
-        _interrupt(self._socket)
+        with contextlib.suppress(OSError):
+            self._socket.shutdown(socket.SHUT_RDWR)
 
     def close(self) -> None:
         """Close the socket. No read may be in progress."""
         self._socket.close()
-
-
-class _DeadlineReader:
-    """A `Source` with one deadline for all reads, so that a peer cannot stall by trickling bytes."""
-
-    def __init__(self, connection: socket.socket, seconds: float) -> None:
-        self._connection = connection
-        self._deadline = time.monotonic() + seconds
-
-    def recv_into(self, buffer: memoryview, /) -> int:
-        self._connection.settimeout(max(0.001, self._deadline - time.monotonic()))
-        return self._connection.recv_into(buffer)
 
 
 def _read(source: Source, size: int) -> bytes:
@@ -207,8 +187,3 @@ def _prepare(connection: socket.socket) -> None:
     if hasattr(socket, "TCP_NOTSENT_LOWAT"):
         with contextlib.suppress(OSError):  # only a tuning, which some kernels refuse
             connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, _MAX_UNSENT)
-
-
-def _interrupt(connection: socket.socket) -> None:
-    with contextlib.suppress(OSError):
-        connection.shutdown(socket.SHUT_RDWR)

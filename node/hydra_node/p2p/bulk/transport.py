@@ -11,24 +11,39 @@ ticket's secret. If the bulk port is unreachable, payloads use the control conne
 import asyncio
 import contextlib
 import logging
+import secrets
 import socket
 import threading
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from typing import Self
 
 import msgspec
+from cachetools import FIFOCache
 
 from hydra_node.errors import HydraError
 from hydra_node.p2p.bulk.fallback import BulkFallback
-from hydra_node.p2p.bulk.stream import BulkReceiver, BulkSender, Reader, Ticket, new_ticket, stream
-from hydra_node.p2p.dualstack import is_dualstack, unmap_ipv4
-from hydra_node.p2p.errors import MalformedFrameError, PeerDisconnectedError, PeerError, PeerUnreachableError
+from hydra_node.p2p.bulk.stream import (
+    NUMBER_SIZE,
+    PROOF_SIZE,
+    BulkReceiver,
+    BulkSender,
+    Reader,
+    Ticket,
+    new_ticket,
+    stream,
+)
+from hydra_node.p2p.errors import (
+    HandshakeFailedError,
+    PeerDisconnectedError,
+    PeerError,
+    PeerUnreachableError,
+)
 from hydra_node.p2p.identity import PeerId
 from hydra_node.p2p.node.peer import PeerNode
-from hydra_node.p2p.transport.frames import Buffer, Message
-from hydra_node.p2p.transport.rate_limit import PendingConnections
+from hydra_node.p2p.transport.frames import Buffer, Message, decode_body
+from hydra_node.p2p.transport.tcp import Listener
 from hydra_node.p2p.transport.upload_scheduler import BULK, UploadScheduler
 
 log = logging.getLogger(__name__)
@@ -38,21 +53,8 @@ CONNECT_SLACK = 0.1
 """A TCP connect may take this many seconds beyond twice the ticket's round trip. A NAT drops it silently."""
 TICKET_TIMEOUT = 10.0
 MAX_TICKETS = 256
-MAX_PENDING = 32
-"""Limit on connections that have not yet presented a ticket."""
-ACCEPT_RETRY_DELAY = 0.1
 REDIAL_DELAY = 300.0
 """Seconds before an unreachable bulk port is dialed again."""
-
-
-class _TicketRequest(msgspec.Struct, frozen=True, array_like=True):
-    """A ticket request. `plain` means that the requester accepts an unencrypted connection."""
-
-    plain: bool
-
-
-_ticket_request = msgspec.msgpack.Decoder(_TicketRequest)
-_ticket = msgspec.msgpack.Decoder(Ticket)
 
 
 class _Channel:
@@ -84,14 +86,10 @@ class BulkTransport:
         self._reader = reader
         self._plain = not encrypted
         self._channels: dict[PeerId, _Channel] = {}
-        self._lock = threading.Lock()
-        self._tickets: dict[bytes, tuple[PeerId, Ticket]] = {}
-        self._receivers: dict[BulkReceiver, PeerId | None] = {}
-        self._pending = PendingConnections(MAX_PENDING)
-        self._closed = threading.Event()
-        self._fallback = BulkFallback(node, f"{protocol}/fallback", self._accept_fallback, uploads)
-        family = socket.AF_INET6 if ":" in node.host else socket.AF_INET
-        self._listener = socket.create_server((node.host, 0), family=family, dualstack_ipv6=is_dualstack(node.host))
+        self._tickets = FIFOCache[bytes, tuple[PeerId, Ticket]](MAX_TICKETS)
+        self._receivers: dict[BulkReceiver, PeerId] = {}  # each thread removes its own entry, so iterate over a copy
+        self._fallback = BulkFallback(node, f"{protocol}/fallback", self._start_receiver, uploads)
+        self._port = 0
 
     @classmethod
     @contextlib.asynccontextmanager
@@ -110,14 +108,14 @@ class BulkTransport:
         `uploads` limits the rate of sends.
         """
         bulk = cls(node, protocol, reader, encrypted=encrypted, uploads=uploads or UploadScheduler())
-        unregister = [node.handle(bulk._protocol, bulk._issue_ticket), node.on_disconnect(bulk._disconnected)]
-        threading.Thread(target=bulk._accept, name="payloads", daemon=True).start()
-        try:
+        listener = Listener(bulk._authenticate)
+        async with contextlib.AsyncExitStack() as stack:
+            stack.callback(bulk._close)
+            stack.push_async_callback(listener.close)
+            bulk._port = listener.open(node.host, 0)
+            stack.callback(node.handle(protocol, bulk._issue_ticket))
+            stack.callback(node.on_disconnect(bulk._disconnected))
             yield bulk
-        finally:
-            for each in unregister:
-                each()
-            bulk._close()
 
     async def send(self, peer: PeerId, header: bytes, *payload: Buffer) -> None:
         """Send a message, preserving per-peer order, and return once the kernel has accepted it.
@@ -135,7 +133,8 @@ class BulkTransport:
         try:
             async with channel.writing:
                 # Without a limit, the thread sends the whole message and never waits for the event loop.
-                for batch in [[chunk] for chunk in chunks] if self._uploads.limited else [chunks]:
+                batches = [[chunk] for chunk in chunks] if self._uploads.limited else [chunks]
+                for batch in batches:
                     await self._uploads.acquire(BULK, sum(map(len, batch)))
                     await asyncio.get_running_loop().run_in_executor(channel.thread, sender.send, batch)
         except (OSError, RuntimeError, asyncio.CancelledError) as error:
@@ -168,17 +167,19 @@ class BulkTransport:
             return channel.sender
 
     async def _request_ticket(self, peer: PeerId) -> Ticket:
-        request = msgspec.msgpack.encode(_TicketRequest(self._plain))
+        request = msgspec.msgpack.encode(self._plain)
         try:
             response = await self._node.request(peer, self._protocol, request, timeout=TICKET_TIMEOUT)
-            return _ticket.decode(response.body).bind(self._node.peer_id, peer)
-        except (PeerError, msgspec.DecodeError, RecursionError) as error:
+            return decode_body(Ticket, response.body).bind(self._node.peer_id, peer)
+        except PeerError as error:
             raise PeerUnreachableError(f"bulk ticket request to peer {peer} failed: {error}") from error
 
     async def _dial(self, peer: PeerId, ticket: Ticket, channel: _Channel, connect_timeout: float) -> BulkSender:
         if ticket.plain and not self._plain:
             raise PeerUnreachableError("the peer offered only an unencrypted connection")
         host = self._node.remote_host(peer)
+        if not host:
+            raise PeerUnreachableError("the peer is not directly connected")
         dial = partial(BulkSender.dial, host, ticket, DIAL_TIMEOUT, connect_timeout)
         return await asyncio.get_running_loop().run_in_executor(channel.thread, dial)
 
@@ -188,94 +189,55 @@ class BulkTransport:
         if channel is not None:
             channel.close()
         self._fallback.disconnected(peer)
-        with self._lock:
-            gone = [receiver for receiver, sender in self._receivers.items() if sender == peer]
-        for receiver in gone:
+        for receiver, sender in self._receivers.copy().items():
+            if sender == peer:
+                receiver.interrupt()
+
+    def _close(self) -> None:
+        self._fallback.close()
+        for channel in self._channels.values():
+            channel.close()
+        for receiver in self._receivers.copy():
             receiver.interrupt()
 
     # Receiving
 
     async def _issue_ticket(self, peer: PeerId, message: Message) -> Message:
-        try:
-            request = _ticket_request.decode(message.body)
-        except (msgspec.DecodeError, RecursionError) as error:
-            raise MalformedFrameError(f"malformed ticket request: {error}") from error
-        ticket = new_ticket(self._listener.getsockname()[1], plain=request.plain and self._plain)
-        with self._lock:
-            if len(self._tickets) >= MAX_TICKETS:
-                self._tickets.pop(next(iter(self._tickets)))
-            self._tickets[ticket.number] = (peer, ticket.bind(peer, self._node.peer_id))
+        accepts_plain = decode_body(bool, message.body)
+        ticket = new_ticket(self._port, plain=accepts_plain and self._plain)
+        self._tickets[ticket.number] = (peer, ticket.bind(peer, self._node.peer_id))
         return Message(msgspec.msgpack.encode(ticket))
 
-    def _accept(self) -> None:
-        while True:
-            try:
-                connection, address = self._listener.accept()
-            except OSError as error:
-                if self._closed.wait(ACCEPT_RETRY_DELAY):
-                    return
-                log.warning("cannot accept bulk connection: %s", error)
-                continue
-            receiver = BulkReceiver(connection)
-            with self._lock:
-                self._receivers[receiver] = None
-                self._pending.add(receiver, unmap_ipv4(address[0]), receiver.interrupt)
-            threading.Thread(target=self._receive, args=(receiver,), name="payloads in", daemon=True).start()
+    async def _authenticate(self, connection: socket.socket) -> None:
+        """Redeem the ticket that a new connection presents, and prove that this node issued it."""
+        loop = asyncio.get_running_loop()
+        with contextlib.ExitStack() as on_failure:
+            on_failure.callback(connection.close)
+            presented = await loop.sock_recv(connection, NUMBER_SIZE + PROOF_SIZE)
+            number, proof = presented[:NUMBER_SIZE], presented[NUMBER_SIZE:]
+            if number not in self._tickets:
+                raise HandshakeFailedError("bulk connection presented an unknown ticket")
+            peer, ticket = self._tickets.pop(number)
+            if not secrets.compare_digest(proof, ticket.derive_key(b"sender")):
+                raise HandshakeFailedError("bulk connection presented an invalid ticket proof")
+            await loop.sock_sendall(connection, ticket.derive_key(b"receiver"))
+            on_failure.pop_all()
+        self._start_receiver(peer, connection, ticket)
 
-    def _receive(self, receiver: BulkReceiver) -> None:
-        """Authenticate the sender and read until it disconnects or violates the protocol."""
-        found: list[PeerId] = []
+    def _start_receiver(self, peer: PeerId, connection: socket.socket, ticket: Ticket | None = None) -> None:
+        connection.setblocking(True)
+        receiver = BulkReceiver(connection, ticket)
+        self._receivers[receiver] = peer
+        threading.Thread(target=self._receive, args=(peer, receiver), name="payloads in", daemon=True).start()
 
-        def find(number: bytes) -> Ticket | None:
-            with self._lock:
-                peer, ticket = self._tickets.pop(number, (None, None))
-            if peer is not None:
-                found.append(peer)
-            return ticket
-
-        with self._closing(receiver):
-            receiver.authenticate(find, DIAL_TIMEOUT)
-            with self._lock:
-                self._receivers[receiver] = found[0]
-                self._pending.remove(receiver)
-            receiver.run(found[0], self._reader)
-
-    def _accept_fallback(self, peer: PeerId, connection: socket.socket) -> None:
-        """Start a reader thread for a fallback stream."""
-        receiver = BulkReceiver(connection)
-        with self._lock:
-            self._receivers[receiver] = peer
-        threading.Thread(target=self._receive_from, args=(peer, receiver), name="payloads in", daemon=True).start()
-
-    def _receive_from(self, peer: PeerId, receiver: BulkReceiver) -> None:
-        with self._closing(receiver):
-            receiver.run(peer, self._reader)
-
-    @contextlib.contextmanager
-    def _closing(self, receiver: BulkReceiver) -> Iterator[None]:
-        """Close the connection on exit, and warn about any error other than a disconnect."""
+    def _receive(self, peer: PeerId, receiver: BulkReceiver) -> None:
+        """Read on this thread until the sender disconnects or violates the protocol."""
         try:
-            yield
+            receiver.run(peer, self._reader)
         except PeerDisconnectedError as error:
             log.debug("%s", error)
         except (HydraError, OSError) as error:
             log.warning("closing bulk connection: %s", error)
         finally:
-            with self._lock:
-                del self._receivers[receiver]
-                self._pending.remove(receiver)
+            del self._receivers[receiver]
             receiver.close()
-
-    def _close(self) -> None:
-        self._closed.set()
-        # On some platforms close() alone does not wake a thread blocked in accept().
-        with contextlib.suppress(OSError):
-            self._listener.shutdown(socket.SHUT_RDWR)
-        self._listener.close()
-        for channel in self._channels.values():
-            channel.close()
-        self._fallback.close()
-        with self._lock:
-            receiver = list(self._receivers)
-        for each in receiver:
-            each.interrupt()

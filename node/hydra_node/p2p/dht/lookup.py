@@ -1,108 +1,134 @@
-"""Iterative Kademlia lookup: drives a LookupState over the network, with a bounded wait for stragglers."""
+"""The search for the nodes that are closest to a key.
+
+Follows Maymounkov & Mazières, "Kademlia: A Peer-to-Peer Information System Based on the XOR Metric", 2002, section 2.3,
+with a sliding window of `alpha` queries, so an unresponsive node blocks one slot rather than them all.
+"""
 
 import asyncio
 from collections.abc import Callable, Coroutine, Iterable
-from dataclasses import dataclass
+from functools import partial
 from typing import Any
 
-from hydra_node.p2p.dht.lookup_state import Contact, LookupState
-from hydra_node.p2p.dht.messages import Response
+from hydra_node.p2p.dht.messages import Contact, Response
 from hydra_node.p2p.dht.rpc import DhtProtocol
+from hydra_node.p2p.tasks import cancel_all
 
+REPLICAS = 8
+"""The number of nodes that a lookup finds, and that store each record."""
+ALPHA = 6
 MIN_STRAGGLER_WAIT = 0.05
+MAX_STRAGGLER_WAIT = 0.25
+"""Seconds after which a query frees its slot, so that fake contacts cannot stall a lookup."""
 
 Query = Callable[[Contact], Coroutine[Any, Any, Response | None]]
 
 
-@dataclass(frozen=True, slots=True)
-class Lookup:
-    """Finds the `width` nodes closest to a target, with up to `alpha` queries in flight.
+class LookupState:
+    """A search for the `width` responsive nodes closest to `target`, without the I/O."""
 
-    `straggler` is the maximum wait, in seconds, for the last responses once others have arrived.
+    def __init__(self, target: bytes, own_id: bytes, start: Iterable[Contact], *, width: int, alpha: int) -> None:
+        self._target = target
+        self._width = width
+        self._alpha = alpha
+        self._candidates: list[Contact] = []
+        self._seen: set[bytes] = {own_id}
+        self._queried: set[bytes] = set()
+        self._responded: set[bytes] = set()
+        self._in_flight: set[bytes] = set()
+        self.add_candidates(start)
+
+    def next(self) -> list[Contact]:
+        """Return the contacts to query now. Report each outcome with `on_response` or `on_failure`."""
+        slots = self._alpha - len(self._in_flight)
+        chosen = [c for c in self._candidates[: self._width] if c.node_id not in self._queried][: max(0, slots)]
+        for contact in chosen:
+            self._queried.add(contact.node_id)
+            self._in_flight.add(contact.node_id)
+        return chosen
+
+    def on_response(self, contact: Contact, nodes: Iterable[Contact]) -> None:
+        """Record a response and the contacts it lists."""
+        self._in_flight.discard(contact.node_id)
+        self._responded.add(contact.node_id)
+        if contact not in self._candidates:
+            self._insert([contact])
+        self.add_candidates(nodes)
+
+    def on_failure(self, contact: Contact) -> None:
+        """Free the slot of a failed or overdue query. A late response is still accepted."""
+        self._in_flight.discard(contact.node_id)
+        self._candidates = [c for c in self._candidates if c.node_id != contact.node_id]
+
+    @property
+    def settled(self) -> bool:
+        """Whether all the closest candidates have been queried. Responses may still be pending."""
+        return all(c.node_id in self._queried for c in self._candidates[: self._width])
+
+    def nearest(self) -> list[Contact]:
+        """Return the closest nodes that responded, closest first."""
+        return [c for c in self._candidates if c.node_id in self._responded][: self._width]
+
+    def add_candidates(self, contacts: Iterable[Contact]) -> None:
+        unseen = {contact.node_id: contact for contact in contacts if contact.node_id not in self._seen}
+        if unseen:
+            self._seen |= unseen.keys()
+            self._insert(unseen.values())
+
+    def _insert(self, contacts: Iterable[Contact]) -> None:
+        self._candidates += contacts
+        self._candidates.sort(key=lambda contact: contact.distance(self._target))
+
+
+async def find_nearest(
+    protocol: DhtProtocol,
+    target: bytes,
+    query: Query | None = None,
+    *,
+    seeds: Iterable[Contact] = (),
+    enough: Callable[[], bool] = lambda: True,
+) -> list[Contact]:
+    """Return the nodes closest to `target` that respond, starting from the routing table and `seeds`.
+
+    `query` asks one node (default: FIND_NODE). Slow and recently silent nodes are skipped once `enough()` is true.
     """
-
-    protocol: DhtProtocol
-    width: int
-    alpha: int
-    straggler: float
-
-    async def nearest(
-        self,
-        target: bytes,
-        query: Query | None = None,
-        *,
-        seeds: Iterable[Contact] = (),
-        enough: Callable[[], bool] = lambda: True,
-    ) -> list[Contact]:
-        """Run a lookup and return the closest nodes that responded.
-
-        `query` queries one node (default: FIND_NODE). `seeds` are initial candidates in addition to the routing table.
-        Stragglers are skipped unless `enough()` is still false after all other nodes have responded.
-        """
-        loop = asyncio.get_running_loop()
-        began = loop.time()
-        query = query or self.find_node_query(target)
-        suspects: list[Contact] = []
-        start = self._filter_suspects([*self.protocol.table.near(target), *seeds], suspects)
-        state = LookupState(target, self.protocol.node_id, start, width=self.width, alpha=self.alpha)
-        queries = _PendingQueries(self.straggler)
-        try:
-            while True:
-                for contact in state.next():
-                    queries.start(contact, query(contact))
-                if not queries.contacts:
-                    # If no node responded, this node was probably the one offline, so retry the suspects.
-                    if suspects and not (state.nearest() and enough()):
-                        state.add_candidates(suspects)
-                        suspects.clear()
-                        continue
-                    return state.nearest()
-                finishing = bool(state.settled and state.nearest() and enough())
-                responses = await queries.wait(self._straggler_wait(loop.time() - began) if finishing else None)
-                for contact, response in responses:
-                    if response is None:
-                        state.on_failure(contact)
-                    else:
-                        state.on_response(contact, self._filter_suspects(self.protocol.contacts_of(response), suspects))
-                if finishing and not responses:
-                    for contact in queries.contacts:
-                        self.protocol.table.suspect((contact.host, contact.port))
-                    return state.nearest()
-                # A node that returns fake contacts must not stall the lookup.
-                for contact in queries.overdue():
+    clock = asyncio.get_running_loop().time
+    began = clock()
+    query = query or partial(protocol.find, target=target, records=False)
+    table = protocol.table
+    heard_of = [*table.near(target), *seeds]
+    state = LookupState(target, protocol.node_id, table.responsive(heard_of), width=REPLICAS, alpha=ALPHA)
+    queries = _PendingQueries()
+    try:
+        while True:
+            satisfied = bool(state.nearest()) and enough()
+            if state.settled and not queries.contacts and not satisfied:
+                state.add_candidates(heard_of)  # the silent ones too, since this node may have been the one offline
+            for contact in state.next():
+                queries.start(contact, query(contact))
+            finishing = state.settled and satisfied
+            patience = min(MAX_STRAGGLER_WAIT, max(MIN_STRAGGLER_WAIT, 2 * (clock() - began)))
+            responses = await queries.wait(patience if finishing else None)
+            if not responses and (finishing or not queries.contacts):
+                for contact in queries.contacts:
+                    table.suspect(contact.address)
+                return state.nearest()
+            for contact, response in responses:
+                if response is None:
                     state.on_failure(contact)
-        finally:
-            await queries.close()
-
-    def find_node_query(self, target: bytes) -> Query:
-        """Return a function that sends FIND_NODE for `target` to a contact."""
-
-        async def query(contact: Contact) -> Response | None:
-            return await self.protocol.find(contact, target, records=False)
-
-        return query
-
-    def responsive_contacts(self, response: Response) -> list[Contact]:
-        """Return the contacts in a response, excluding recently unresponsive ones."""
-        return self.protocol.table.responsive(self.protocol.contacts_of(response))
-
-    def _filter_suspects(self, contacts: list[Contact], suspects: list[Contact]) -> list[Contact]:
-        """Return the responsive contacts and append the others to `suspects`."""
-        responsive = self.protocol.table.responsive(contacts)
-        if len(responsive) < len(contacts):
-            suspects += [contact for contact in contacts if contact not in responsive]
-        return responsive
-
-    def _straggler_wait(self, elapsed: float) -> float:
-        """Return the straggler timeout: twice the elapsed time, clamped."""
-        return min(self.straggler, max(MIN_STRAGGLER_WAIT, 2 * elapsed))
+                else:
+                    listed = protocol.contacts_of(response)
+                    heard_of += listed
+                    state.on_response(contact, table.responsive(listed))
+            for contact in queries.overdue():
+                state.on_failure(contact)
+    finally:
+        await queries.close()
 
 
 class _PendingQueries:
-    """A lookup's in-flight queries. Each becomes overdue after `grace` seconds but may still complete."""
+    """A lookup's in-flight queries. Each becomes overdue after MAX_STRAGGLER_WAIT but may still complete."""
 
-    def __init__(self, grace: float) -> None:
-        self._grace = grace
+    def __init__(self) -> None:
         self._loop = asyncio.get_running_loop()
         self._tasks: dict[asyncio.Task[Response | None], Contact] = {}
         self._due: dict[Contact, float] = {}
@@ -113,13 +139,15 @@ class _PendingQueries:
 
     def start(self, contact: Contact, request: Coroutine[Any, Any, Response | None]) -> None:
         self._tasks[asyncio.create_task(request)] = contact
-        self._due[contact] = self._loop.time() + self._grace
+        self._due[contact] = self._loop.time() + MAX_STRAGGLER_WAIT
 
     async def wait(self, max_wait: float | None) -> list[tuple[Contact, Response | None]]:
         """Return the next responses in request order, which keeps simulations deterministic.
 
         The result is empty if none arrives within `max_wait` seconds or, if that is None, before a query is overdue.
         """
+        if not self._tasks:
+            return []
         if max_wait is None:
             timeout = max(0.0, min(self._due.values()) - self._loop.time()) if self._due else None
         else:
@@ -139,6 +167,4 @@ class _PendingQueries:
         return late
 
     async def close(self) -> None:
-        for task in self._tasks:
-            task.cancel()
-        await asyncio.gather(*self._tasks, return_exceptions=True)
+        await cancel_all(self._tasks)

@@ -16,16 +16,18 @@ from typing import Annotated
 
 import msgspec
 
-from hydra_node.p2p.dht.lookup_state import ID_SIZE, Contact, Id
 from hydra_node.p2p.errors import InvalidDatagramError, InvalidPeerIdError
 from hydra_node.p2p.identity import PUBLIC_KEY_SIZE, SIGNATURE_SIZE, Identity, PeerId, peer_id_of, verify
 from hydra_node.p2p.transport.rate_limit import COOKIE_SIZE
 
+ID_SIZE = 20
 MAX_DATAGRAM = 8192
 MAX_NODES = 16
 """Maximum contacts per response."""
 DOMAIN = "dht-answer/1"
 
+Address = tuple[str, int]
+Id = Annotated[bytes, msgspec.Meta(min_length=ID_SIZE, max_length=ID_SIZE)]
 Tag = Annotated[bytes, msgspec.Meta(min_length=8, max_length=8)]
 Cookie = Annotated[bytes, msgspec.Meta(max_length=COOKIE_SIZE)]
 Blob = Annotated[bytes, msgspec.Meta(max_length=MAX_DATAGRAM)]
@@ -34,6 +36,22 @@ Signature = Annotated[bytes, msgspec.Meta(min_length=SIGNATURE_SIZE, max_length=
 
 CLIENT_ID = bytes(ID_SIZE)
 """Sender ID of a node in client mode, which is unreachable and must stay out of routing tables."""
+
+
+class Contact(msgspec.Struct, frozen=True, array_like=True):
+    """A DHT node and its UDP address; `node_id` has 20 bytes."""
+
+    node_id: Id
+    host: Annotated[str, msgspec.Meta(max_length=45)]
+    port: Annotated[int, msgspec.Meta(ge=1, le=65535)]
+
+    @property
+    def address(self) -> Address:
+        return self.host, self.port
+
+    def distance(self, target: bytes) -> int:
+        """Return the XOR distance to `target`."""
+        return int.from_bytes(self.node_id) ^ int.from_bytes(target)
 
 
 class Ping(msgspec.Struct, frozen=True, array_like=True, tag="hydra1.ping"):
@@ -45,13 +63,11 @@ class Ping(msgspec.Struct, frozen=True, array_like=True, tag="hydra1.ping"):
 
 
 class Store(msgspec.Struct, frozen=True, array_like=True, tag="hydra1.store"):
-    """Kademlia STORE. With `nodes`, also requests the contacts closest to the record."""
+    """Kademlia STORE."""
 
     tag: Tag
     sender: Id
     record: Blob
-    nodes: bool = False
-    cookie: Cookie = b""
     prove: bool = True
 
 

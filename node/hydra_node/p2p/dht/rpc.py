@@ -3,7 +3,6 @@
 import asyncio
 import logging
 import secrets
-from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import cast
@@ -12,29 +11,13 @@ import msgspec
 from cachetools import FIFOCache
 from kademlia.node import Node
 
-from hydra_node.p2p.dht.lookup_state import Contact
-from hydra_node.p2p.dht.messages import (
-    CLIENT_ID,
-    MAX_DATAGRAM,
-    Datagram,
-    Find,
-    Ping,
-    Request,
-    Response,
-    Retry,
-    Signed,
-    Store,
-    decode,
-    encode,
-    node_id_of,
-    sign,
-    verify_response,
-)
+from hydra_node.p2p.dht import messages
+from hydra_node.p2p.dht.messages import Address, Contact, Find, Ping, Request, Response, Retry, Signed, Store
 from hydra_node.p2p.dht.record_store import RecordStore
 from hydra_node.p2p.dht.records import Record
 from hydra_node.p2p.dht.records import decode as decode_record
 from hydra_node.p2p.dht.records import encode as encode_record
-from hydra_node.p2p.dht.routing_table import Address, RoutingTable
+from hydra_node.p2p.dht.routing_table import RoutingTable
 from hydra_node.p2p.dualstack import can_reach, is_unicast_ip, map_ipv4, unmap_ipv4
 from hydra_node.p2p.errors import InvalidDatagramError, InvalidRecordError
 from hydra_node.p2p.identity import Identity
@@ -43,6 +26,7 @@ from hydra_node.p2p.transport.rate_limit import Cookies, RateLimit, subnet_of
 log = logging.getLogger(__name__)
 
 RECORDS_BUDGET = 6144
+REQUEST_SECONDS = 2.0
 MAX_PENDING = 1024
 MAX_ATTEMPTS = 3
 """Transmissions of a request before the node is considered dead, since packet loss is routine."""
@@ -58,28 +42,24 @@ class _PendingRequest:
 
 
 class DhtProtocol(asyncio.DatagramProtocol):
-    """DHT RPC client and server. `clock` returns Unix time; `wait` is the request timeout in seconds."""
+    """DHT RPC client and server. `clock` returns Unix time."""
 
-    def __init__(
-        self, identity: Identity, storage: RecordStore, clock: Callable[[], float], *, wait: float, cooldown: float
-    ) -> None:
-        self.node_id = node_id_of(identity.peer_id)
+    def __init__(self, identity: Identity, storage: RecordStore, clock: Callable[[], float]) -> None:
+        self.node_id = messages.node_id_of(identity.peer_id)
         self.server_mode = True
         """Whether peers may add this node to their routing tables. False for an unreachable node."""
         self._identity = identity
         self._storage = storage
         self._clock = clock
-        self._wait = wait
         self._loop = asyncio.get_running_loop()
         self._transport: asyncio.DatagramTransport | None = None
         self._bound = ""
         self._pending: dict[bytes, _PendingRequest] = {}
-        self._due: deque[tuple[float, bytes, int]] = deque()
         self._cookies = Cookies()
         self._remote_cookies = FIFOCache[Address, bytes](MAX_CACHED)
         self._verified = FIFOCache[Address, bytes](MAX_CACHED)
         self._limit = RateLimit()
-        self.table = RoutingTable(self.node_id, self, self._loop.time, cooldown)
+        self.table = RoutingTable(self.node_id, self, self._loop.time)
         self.on_contact: Callable[[Contact], None] = lambda contact: None
 
     async def ping(self, address: Address) -> Contact | None:
@@ -91,37 +71,27 @@ class DhtProtocol(asyncio.DatagramProtocol):
         """Probe the oldest node of a full bucket. Called by the `kademlia` routing table."""
         await self.ping((node.ip, node.port))
 
-    async def store(self, contact: Contact, record: Record) -> Response | None:
-        """Send STORE and request the contacts closest to the record. Return None on failure, like `find`."""
-        address = (contact.host, contact.port)
-        request = Store(
-            self._tag(),
-            self._sender(),
-            encode_record(record),
-            nodes=True,
-            cookie=self._remote_cookies.get(address, b""),
-        )
-        return self._from(contact, await self._request(request, address))
+    async def store(self, contact: Contact, record: Record) -> bool:
+        """Send STORE and return whether the node accepted the record."""
+        response = await self._request(Store(self._tag(), self._sender(), encode_record(record)), contact.address)
+        return response is not None and response.stored
 
     async def find(self, contact: Contact, target: bytes, *, records: bool, after: str = "") -> Response | None:
         """Send FIND_NODE or FIND_VALUE. Return None on timeout or if a different node responds."""
-        address = (contact.host, contact.port)
+        address = contact.address
         request = Find(self._tag(), self._sender(), target, records, after, self._remote_cookies.get(address, b""))
-        return self._from(contact, await self._request(request, address))
+        response = await self._request(request, address)
+        return response if response is not None and response.sender == contact.node_id else None
 
     def contacts_of(self, response: Response) -> list[Contact]:
         """Return the contacts in a response whose addresses are unicast and reachable from this socket."""
         return [each for each in response.nodes if is_unicast_ip(each.host) and can_reach(self._bound, each.host)]
 
-    def is_verified(self, contact: Contact) -> bool:
-        """Return whether this contact has sent a signed response from its address."""
-        return self._verified.get((contact.host, contact.port)) == contact.node_id
-
     def replicate(self, contact: Contact, records: list[Record]) -> None:
         """Send records to a node without waiting for responses."""
         for record in records:
             request = Store(self._tag(), self._sender(), encode_record(record), prove=False)
-            self._send(request, (contact.host, contact.port))
+            self._send(request, contact.address)
 
     # asyncio callbacks
 
@@ -130,14 +100,14 @@ class DhtProtocol(asyncio.DatagramProtocol):
         self._bound = transport.get_extra_info("sockname", ("", 0))[0]
         if hasattr(transport, "max_size"):
             # By default asyncio allocates 256 KiB per datagram, which dominates the processing time.
-            transport.max_size = MAX_DATAGRAM + 1
+            transport.max_size = messages.MAX_DATAGRAM + 1
 
     def datagram_received(self, data: bytes, addr: tuple[str, int]) -> None:
         address = (unmap_ipv4(addr[0]), addr[1])
         try:
-            message = decode(data)
+            message = messages.decode(data)
             if isinstance(message, Signed):
-                response = verify_response(message, self._pending)
+                response = messages.verify_response(message, self._pending)
                 self._verified[address] = response.sender
                 self._on_response(response, address)
             elif isinstance(message, Response):
@@ -159,14 +129,11 @@ class DhtProtocol(asyncio.DatagramProtocol):
         return secrets.token_bytes(8)
 
     def _sender(self) -> bytes:
-        return self.node_id if self.server_mode else CLIENT_ID
+        return self.node_id if self.server_mode else messages.CLIENT_ID
 
-    def _from(self, contact: Contact, response: Response | None) -> Response | None:
-        return response if response is not None and response.sender == contact.node_id else None
-
-    def _send(self, message: Datagram, address: Address) -> None:
+    def _send(self, message: messages.Datagram, address: Address) -> None:
         if self._transport is not None and not self._transport.is_closing():
-            self._transport.sendto(encode(message), (map_ipv4(self._bound, address[0]), address[1]))
+            self._transport.sendto(messages.encode(message), (map_ipv4(self._bound, address[0]), address[1]))
 
     def _request(self, request: Request, address: Address) -> asyncio.Future[Response | None]:
         """Send a request up to MAX_ATTEMPTS times, resolving to None on timeout.
@@ -186,27 +153,13 @@ class DhtProtocol(asyncio.DatagramProtocol):
             return
         if left:
             self._send(pending.request, pending.address)
-            due = self._loop.time() + self._wait / MAX_ATTEMPTS
-            self._due.append((due, tag, left - 1))
-            if len(self._due) == 1:
-                self._loop.call_at(due, self._retransmit)
+            self._loop.call_later(REQUEST_SECONDS / MAX_ATTEMPTS, self._transmit, tag, left - 1)
             return
         del self._pending[tag]
         if not pending.response.done():
             pending.response.set_result(None)
         self._verified.pop(pending.address, None)
         self.table.remove(pending.address)
-
-    def _retransmit(self) -> None:
-        """Retransmit due requests. All have the same timeout, so a single timer suffices."""
-        now = self._loop.time()
-        due = [each for each in self._due if each[0] <= now]
-        for _ in due:
-            self._due.popleft()
-        if self._due:
-            self._loop.call_at(self._due[0][0], self._retransmit)
-        for _, tag, left in due:
-            self._transmit(tag, left)
 
     def _on_response(self, response: Response, address: Address) -> None:
         pending = self._pending.get(response.tag)
@@ -222,7 +175,7 @@ class DhtProtocol(asyncio.DatagramProtocol):
     def _on_retry(self, retry: Retry, address: Address) -> None:
         """Resend a request once, with the cookie that the remote node demands."""
         pending = self._pending.get(retry.tag)
-        if pending is None or pending.address != address or pending.repeated or isinstance(pending.request, Ping):
+        if pending is None or pending.address != address or pending.repeated or not isinstance(pending.request, Find):
             return
         pending.repeated = True
         self._remote_cookies[address] = retry.cookie
@@ -235,20 +188,22 @@ class DhtProtocol(asyncio.DatagramProtocol):
         now = self._loop.time()
         if not self._limit.allow(address[0], now):
             raise InvalidDatagramError("subnet rate limit exceeded")
-        match request:
-            case Find(cookie=cookie) | Store(nodes=True, cookie=cookie) if not self._cookies.verify(
-                cookie, *address, now
-            ):
-                self._send(Retry(request.tag, self._cookies.make(*address, now)), address)
-                return
+        if isinstance(request, Find) and not self._cookies.verify(request.cookie, *address, now):
+            self._send(Retry(request.tag, self._cookies.make(*address, now)), address)
+            return
         response = self._respond(request, subnet_of(address[0]))
-        self._send(sign(self._identity, response) if request.prove else response, address)
-        if request.sender != CLIENT_ID:
+        self._send(messages.sign(self._identity, response) if request.prove else response, address)
+        if request.sender != messages.CLIENT_ID:
             self._verify_requester(request.sender, address)
 
     def _respond(self, request: Request, subnet: str) -> Response:
         if isinstance(request, Store):
-            return self._handle_store(request, subnet)
+            try:
+                record = decode_record(request.record)
+                stored = self._storage.put(record.location, record, self._clock(), subnet)
+                return Response(request.tag, self.node_id, stored=stored)
+            except InvalidRecordError as error:
+                log.debug("rejecting record: %s", error)
         if isinstance(request, Find):
             records, more = self._page(request) if request.records else ([], False)
             return Response(request.tag, self.node_id, nodes=self._near(request.target), records=records, more=more)
@@ -256,16 +211,6 @@ class DhtProtocol(asyncio.DatagramProtocol):
 
     def _near(self, target: bytes) -> list[Contact]:
         return self.table.responsive(self.table.near(target))
-
-    def _handle_store(self, request: Store, subnet: str) -> Response:
-        try:
-            record = decode_record(request.record)
-            location = record.location
-            stored = self._storage.put(location, record, self._clock(), subnet)
-        except InvalidRecordError as error:
-            log.debug("rejecting record: %s", error)
-            return Response(request.tag, self.node_id)
-        return Response(request.tag, self.node_id, stored=stored, nodes=self._near(location) if request.nodes else [])
 
     def _page(self, request: Find) -> tuple[list[bytes], bool]:
         """Return the records that fit in one datagram, ordered by publisher, and whether more remain."""

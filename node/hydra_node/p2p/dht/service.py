@@ -9,59 +9,38 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from hydra_node.p2p.dht.bootstrap import Bootstrapper
-from hydra_node.p2p.dht.lookup import Lookup
-from hydra_node.p2p.dht.lookup_state import Contact
-from hydra_node.p2p.dht.messages import Response
+from hydra_node.p2p.dht.lookup import REPLICAS, find_nearest
+from hydra_node.p2p.dht.messages import Address, Contact, Response
 from hydra_node.p2p.dht.record_store import RecordStore, newest
 from hydra_node.p2p.dht.records import CLOCK_SKEW, MAX_TTL, Record, check, decode, encode, location_of, make_record
-from hydra_node.p2p.dht.routing_table import Address
-from hydra_node.p2p.dht.rpc import DhtProtocol
+from hydra_node.p2p.dht.rpc import REQUEST_SECONDS, DhtProtocol
+from hydra_node.p2p.dualstack import is_unicast_ip
 from hydra_node.p2p.errors import InvalidRecordError, PortUnavailableError
 from hydra_node.p2p.identity import Identity
-from hydra_node.p2p.transport.peerstore import read_json, read_udp_addresses, try_write_json
+from hydra_node.p2p.transport.peerstore import read_state, save_state
 
 log = logging.getLogger(__name__)
 
 STATE_FILE = "dht.json"
-MAX_PAGES = 64
+MAX_FOUND = 512
 MAX_STORED = 64
+REPUBLISH_SECONDS = 20.0
+"""The first interval, which is short because a new network changes quickly. It doubles up to a third of the TTL."""
 SEQUENCE_MARGIN = 60_000
 """How far the sequence number (in milliseconds) may have advanced since it was last saved."""
 
 
 def load_state(state_file: Path) -> tuple[list[Address], int]:
     """Return the last run's contacts and a sequence number above all it used, in case its clock was ahead."""
-    match read_json(state_file):
-        case {"nodes": list(nodes), "sequence": int(sequence)}:
-            return read_udp_addresses(nodes)[:MAX_STORED], sequence + SEQUENCE_MARGIN
-    return [], 0
-
-
-@dataclass(frozen=True, slots=True)
-class DhtOptions:
-    """DHT settings. Times are in seconds.
-
-    `request_timeout` limits one RPC, and `straggler` a lookup's wait for its last responses. An unresponsive node is
-    skipped for `cooldown` or until it is seen again. `replicas` nodes store each record. The `republish` interval
-    doubles up to a third of the TTL, because a new network changes quickly. After joining, bootstrap addresses are
-    queried every `refresh_interval` to heal partitions.
-    """
-
-    request_timeout: float = 2.0
-    straggler: float = 0.25
-    cooldown: float = 10.0
-    replicas: int = 8
-    alpha: int = 6
-    republish: float = 20.0
-    retry: float = 0.25
-    refresh_interval: float = 30.0
+    nodes, sequence = read_state(state_file, tuple[list[Address], int]) or ([], 0)
+    valid = [(host, port) for host, port in nodes if is_unicast_ip(host) and 0 < port < 65536]
+    return valid[:MAX_STORED], sequence + SEQUENCE_MARGIN
 
 
 @dataclass(slots=True)
 class _Published:
     value: bytes
     ttl: float
-    sequence: int
     due: float
     interval: float
     replicated: bool = False
@@ -75,29 +54,21 @@ class Dht:
         identity: Identity,
         bootstrap: Iterable[Address],
         state_file: Path | None,
-        options: DhtOptions,
         clock: Callable[[], float] = time.time,
     ) -> None:
         self._identity = identity
         self._state_file = state_file
-        self._options = options
         self._clock = clock
         self._storage = RecordStore()
         self._published: dict[str, _Published] = {}
         self._wakeup = asyncio.Event()
-        self._saved: object = None
-        self._skew_logged = False
-        self._protocol = DhtProtocol(
-            identity, self._storage, clock, wait=options.request_timeout, cooldown=options.cooldown
-        )
+        self._configured = list(bootstrap)
+        self._saved: list[Address] = []
+        self._sequence = 0
+        self._protocol = DhtProtocol(identity, self._storage, clock)
         self._protocol.on_contact = self._on_contact
         self._table = self._protocol.table
-        self._lookup = Lookup(self._protocol, options.replicas, options.alpha, options.straggler)
-        entries = list(bootstrap)
-        stored, self._sequence = ([], 0) if state_file is None else load_state(state_file)
-        self._bootstrapper = Bootstrapper(
-            self._lookup, [*entries, *stored], entries or stored, interval=options.refresh_interval, retry=options.retry
-        )
+        self._bootstrapper = Bootstrapper(self._protocol)
 
     @property
     def server_mode(self) -> bool:
@@ -119,7 +90,7 @@ class Dht:
 
     def set_extra_bootstrap(self, addresses: Sequence[Address]) -> None:
         """Set additional bootstrap addresses, replacing those of the previous call."""
-        self._bootstrapper.set_extra_bootstrap(addresses)
+        self._bootstrapper.extra = list(addresses)
 
     async def publish(self, key: str, value: bytes, ttl: float) -> int:
         """Publish a value under `key` for at least `ttl` seconds, and republish it while this node runs.
@@ -130,8 +101,8 @@ class Dht:
         if not 1 <= ttl <= MAX_TTL:
             raise InvalidRecordError(f"invalid DHT TTL: {ttl:g} s", expected=f"1 to {MAX_TTL}")
         record = self._make(key, value, ttl)
-        interval = min(self._options.republish, ttl / 3)
-        item = self._published[key] = _Published(value, ttl, record.sequence, self._now() + interval, interval)
+        interval = min(REPUBLISH_SECONDS, ttl / 3)
+        item = self._published[key] = _Published(value, ttl, self._now() + interval, interval)
         self._wakeup.set()
         count = await self._store(record)
         item.replicated = count > 0
@@ -142,50 +113,36 @@ class Dht:
         self._published.pop(key, None)
         self._storage.drop(location_of(key), self._identity.peer_id)
 
-    async def is_superseded(self, key: str) -> bool:
-        """Return whether another process with this node's identity has published under `key` since this one."""
-        found = [each for each in await self._find_all(key) if each.publisher == self._identity.peer_id]
-        own = self._published.get(key)
-        # Two processes that publish in the same millisecond choose the same sequence number.
-        return own is not None and any(
-            each.sequence > own.sequence or (each.sequence == own.sequence and each.value != own.value)
-            for each in found
-        )
-
     async def find(self, key: str) -> list[Record]:
         """Return the valid records under `key`, one per publisher, latest expiry first.
 
         A node that has just started waits for its first bootstrap attempt.
         """
-        return newest(await self._find_all(key))
-
-    async def _find_all(self, key: str) -> list[Record]:
         with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(2 * self._options.request_timeout):
+            async with asyncio.timeout(2 * REQUEST_SECONDS):
                 await self.wait_first_attempt()
         location = location_of(key)
         found = {encode(record): record for record in self._storage.get(location, self._clock())}
 
         async def query(contact: Contact) -> Response | None:
-            response = await self._protocol.find(contact, location, records=True)
-            while response is not None:
-                last = self._collect(response, location, found)
-                if not (response.more and last and len(found) < MAX_PAGES * self._options.replicas):
-                    return response
-                rest = await self._protocol.find(contact, location, records=True, after=last)
-                if rest is None:
-                    return response
-                response = rest
-            return None
+            first = page = await self._protocol.find(contact, location, records=True)
+            while page is not None:
+                last = self._collect(page, location, found)
+                if not (page.more and last and len(found) < MAX_FOUND):
+                    break
+                page = await self._protocol.find(contact, location, records=True, after=last)
+            return first
 
-        await self._lookup.nearest(location, query, enough=lambda: bool(found))
-        return list(found.values())
+        await find_nearest(self._protocol, location, query, enough=lambda: bool(found))
+        return newest(found.values())
 
     # Lifecycle
 
     @contextlib.asynccontextmanager
     async def open(self, host: str, port: int) -> AsyncIterator[None]:
         """Bind the UDP port for the duration of the context. Raises PortUnavailableError."""
+        if self._state_file is not None:
+            self._saved, self._sequence = load_state(self._state_file)
         loop = asyncio.get_running_loop()
         try:
             transport, _ = await loop.create_datagram_endpoint(lambda: self._protocol, local_addr=(host, port))
@@ -200,17 +157,13 @@ class Dht:
     async def run(self) -> None:
         """Bootstrap from the configured and saved addresses, and republish records, until canceled."""
         async with asyncio.TaskGroup() as tasks:
-            tasks.create_task(self._bootstrapper.run(self._maintain))
+            tasks.create_task(self._bootstrapper.run(self._configured, self._saved, self._maintain))
             tasks.create_task(self._republish_loop())
 
     def save(self) -> None:
         """Write the known nodes to disk, if they changed."""
-        nodes = [[contact.host, contact.port] for contact in self.contacts]
-        state = {"version": 1, "nodes": nodes, "sequence": self._sequence}
-        if self._state_file is None or not nodes or state == self._saved:
-            return
-        if try_write_json(self._state_file, state):
-            self._saved = state
+        if self._state_file is not None and self.contacts:
+            save_state(self._state_file, ([contact.address for contact in self.contacts], self._sequence))
 
     def _now(self) -> float:
         return asyncio.get_running_loop().time()
@@ -226,27 +179,11 @@ class Dht:
         return record
 
     async def _store(self, record: Record) -> int:
-        """Store a record on the closest nodes and return how many accepted it.
-
-        STORE responses list closer nodes, so a prior lookup is needed only for distant keys, where the record would
-        otherwise be stored on every node along the path.
-        """
-        location = record.location
-        known = self._table.covers(location, self._options.replicas)
-        nearest = [] if known else await self._lookup.nearest(location)
-        kept, look_up = 0, self._lookup.find_node_query(location)
-
-        async def query(contact: Contact) -> Response | None:
-            nonlocal kept
-            # Records are large: verify the address first, or a fake contact could direct them at a victim.
-            if not (self._protocol.is_verified(contact) or await look_up(contact)):
-                return None
-            response = await self._protocol.store(contact, record)
-            kept += response is not None and response.stored
-            return response
-
-        await self._lookup.nearest(location, query, seeds=nearest)
-        return kept
+        """Store a record on the closest nodes and return how many accepted it."""
+        # These have all responded, so a fake contact cannot direct large records at a victim.
+        nearest = await find_nearest(self._protocol, record.location)
+        accepted = await asyncio.gather(*(self._protocol.store(contact, record) for contact in nearest))
+        return accepted.count(True)
 
     def _collect(self, response: Response, location: bytes, found: dict[bytes, Record]) -> str:
         """Add a response's valid records to `found`. Return its last publisher, valid or not, for pagination."""
@@ -256,23 +193,11 @@ class Dht:
                 record = found.get(data) or decode(data)
                 last = max(last, record.publisher)
                 if data not in found:
-                    self._compare_clocks(record)
                     check(record, location, self._clock())
                     found[data] = record
             except InvalidRecordError as error:
                 log.debug("ignoring invalid record: %s", error)
         return last
-
-    def _compare_clocks(self, record: Record) -> None:
-        """Warn once about clock skew. Peers never serve expired records, so receiving one means a clock is wrong."""
-        ahead = (self._clock() - record.expires) / 60
-        if ahead > 1 and not self._skew_logged:
-            self._skew_logged = True
-            log.warning(
-                "this machine's clock is %.0f minutes or more ahead of another peer's, so DHT records appear "
-                "expired; to compare it with chain time, run: hydra-node doctor",
-                ahead,
-            )
 
     def _on_contact(self, contact: Contact) -> None:
         """Replicate to a new contact the records it is responsible for.
@@ -286,22 +211,22 @@ class Dht:
                 item.due = self._now()
         mine = {location_of(key) for key in self._published}
         for location in self._near_to(contact):
-            near = [c for c in self._table.near(location, self._options.replicas + 1) if c != contact]
+            near = [c for c in self._table.near(location, REPLICAS + 1) if c != contact]
             own = Contact(self._protocol.node_id, "", 0).distance(location)
             nearest = not near or own < near[0].distance(location)
-            belongs = len(near) < self._options.replicas or contact.distance(location) < near[-1].distance(location)
+            belongs = len(near) < REPLICAS or contact.distance(location) < near[-1].distance(location)
             if belongs and (nearest or location in mine):
                 self._protocol.replicate(contact, self._storage.get(location, now))
         self._wakeup.set()
         self._bootstrapper.on_contact(contact)
-        if self._saved is None:
+        if len(self.contacts) == 1:
             # Save the first contact immediately, so that the node can rejoin after an early crash.
             self.save()
 
     def _near_to(self, contact: Contact) -> list[bytes]:
         """Return the stored locations a contact may be responsible for: those about as close as its neighbors."""
-        around = [c for c in self._table.near(contact.node_id, self._options.replicas + 1) if c != contact]
-        if len(around) < self._options.replicas:
+        around = [c for c in self._table.near(contact.node_id, REPLICAS + 1) if c != contact]
+        if len(around) < REPLICAS:
             return list(self._storage.locations())
         reach = 2 << around[-1].distance(contact.node_id).bit_length()
         return [location for location in self._storage.locations() if contact.distance(location) < reach]
@@ -329,5 +254,4 @@ class Dht:
         item.interval = min(item.interval * 2, item.ttl / 3)
         item.due = self._now() + item.interval
         record = self._make(key, item.value, item.ttl)
-        item.sequence = record.sequence
         item.replicated = await self._store(record) > 0

@@ -1,1 +1,1 @@
-"""Block exchange: provider records and rarest-first downloads from several peers."""
+"""The exchange of blocks between the stores of peers. It builds on `node` and `ipfs`. Start reading at `blocks`."""

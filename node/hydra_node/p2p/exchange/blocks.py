@@ -1,8 +1,7 @@
-"""Block exchange: provider discovery in the DHT, block requests, and verification against CIDs.
+"""Finding, fetching and serving single blocks.
 
-In `blocks/1`, a Want lists CIDs. The response gives each block's size, or marks it as absent or not sent, and its
-payload concatenates the blocks. Only roots have provider records; a child block is requested from the peers that had
-its parent. See download.py for downloading whole DAGs.
+A `blocks/1` request is a binary CID, and the response's payload is the block, which is verified against that CID. Only
+roots have provider records in the DHT; a child block is first requested from the peers that had its parent.
 """
 
 import asyncio
@@ -12,32 +11,27 @@ import itertools
 import logging
 import random
 import weakref
-from collections import Counter, OrderedDict
-from collections.abc import AsyncIterator, Collection, Iterable, Mapping, Sequence
-from dataclasses import dataclass
-from typing import Annotated
+from collections import Counter
+from collections.abc import AsyncIterator, Iterable, Sequence
 
-import msgspec
-from cachetools import FIFOCache
+from cachetools import FIFOCache, TTLCache
 
+from hydra_node.ipfs.blockstore import tags
 from hydra_node.ipfs.blockstore.fetching import first_error
 from hydra_node.ipfs.blockstore.store import BlockStore
 from hydra_node.ipfs.errors import (
-    BlockNotFoundError,
     ContentNotFoundError,
-    CorruptBlockError,
-    InvalidCidError,
     MalformedNodeError,
     StorageError,
 )
 from hydra_node.ipfs.ipld.cid import MAX_BLOCK_BYTES, Cid
 from hydra_node.ipfs.ipld.links import decode_links
 from hydra_node.ipfs.threads import to_store_thread
-from hydra_node.p2p.errors import BlockUnavailableError, MalformedFrameError, PeerBusyError, PeerError, RemoteError
-from hydra_node.p2p.exchange.banlist import BanList
+from hydra_node.p2p.errors import BlockUnavailableError, MalformedFrameError, PeerError
 from hydra_node.p2p.identity import PeerId
 from hydra_node.p2p.node.handler_threads import HandlerThreads
 from hydra_node.p2p.node.peer import PeerNode
+from hydra_node.p2p.tasks import cancel_all
 from hydra_node.p2p.transport.frames import Message
 from hydra_node.p2p.transport.upload_scheduler import UploadScheduler
 
@@ -45,68 +39,37 @@ log = logging.getLogger(__name__)
 
 PROTOCOL = "blocks/1"
 PROVIDER_TTL = 3600.0
-MAX_WANTED = 64
-MAX_RESPONSE = 8 * 1024 * 1024
-BATCH_SIZE = 4
-"""Sibling blocks per request. Larger batches would time out on slow links."""
+FETCH_SECONDS = 30.0
+REQUEST_SECONDS = 15.0
+HEDGE_SECONDS = 1.0
+"""Time without progress after which another peer is asked as well."""
+FIRST_RETRY_SECONDS = 0.25
+MAX_RETRY_SECONDS = 4.0
+PIN_POLL_SECONDS = 0.2
+MAX_BANS = 4096
+BAN_SECONDS = 30 * 86_400.0
 MAX_PARENTS = 65536
 MAX_FALLBACK_PEERS = 16
 LOOKUP_SECONDS = 10.0
 MIN_PROGRESS = 32 * 1024
 """Bytes per second from a provider at which it is not hedged, since duplicates would only load other slow uplinks."""
-ABSENT = -1
-NOT_SENT = -2
-
-
-class Want(msgspec.Struct, frozen=True, array_like=True):
-    """A want list of binary CIDs."""
-
-    cids: Annotated[list[Annotated[bytes, msgspec.Meta(max_length=64)]], msgspec.Meta(max_length=MAX_WANTED)]
-
-
-class BlockSizes(msgspec.Struct, frozen=True, array_like=True):
-    """Each wanted block's size in the payload, or ABSENT, or NOT_SENT (request it again separately)."""
-
-    sizes: Annotated[
-        list[Annotated[int, msgspec.Meta(ge=NOT_SENT, le=MAX_BLOCK_BYTES)]], msgspec.Meta(max_length=MAX_WANTED)
-    ]
-
-
-_want = msgspec.msgpack.Decoder(Want)
-_sizes = msgspec.msgpack.Decoder(BlockSizes)
-_encode = msgspec.msgpack.encode
-
-
-@dataclass(frozen=True, slots=True)
-class ExchangeOptions:
-    """Block exchange settings. Times are in seconds; `upload` is a total limit in bytes per second, or None.
-
-    `timeout` limits a fetch and `request_timeout` one request. After `hedge` without progress, another provider is
-    tried in parallel. The delay between provider searches doubles from `retry` to `max_retry`.
-    """
-
-    timeout: float = 30.0
-    request_timeout: float = 15.0
-    hedge: float = 1.0
-    retry: float = 0.25
-    max_retry: float = 4.0
-    upload: float | None = None
 
 
 class BlockExchange:
-    """Serves local blocks and fetches missing ones. `received` (verified) and `uploads.sent` count block bytes."""
+    """Serves a store's blocks to peers, and fetches missing ones from them.
 
-    def __init__(
-        self, node: PeerNode, store: BlockStore, options: ExchangeOptions | None = None, banlist: BanList | None = None
-    ) -> None:
+    Attributes:
+        uploads: Shares `upload_limit`, in bytes per second, among all of the node's transfers.
+        banned: The peers that sent a false block. They are not asked again.
+    """
+
+    def __init__(self, node: PeerNode, store: BlockStore, upload_limit: float | None = None) -> None:
         self._node = node
         self._store = store
-        self._options = options or ExchangeOptions()
-        self.banlist = BanList() if banlist is None else banlist
-        self.uploads = UploadScheduler(self._options.upload)
-        self.received = 0
+        self.uploads = UploadScheduler(upload_limit)
+        self.banned = TTLCache[PeerId, None](MAX_BANS, BAN_SECONDS)
         self._parents = FIFOCache[bytes, tuple[PeerId, ...]](MAX_PARENTS)
-        self._recent: OrderedDict[PeerId, None] = OrderedDict()
+        self._recent: list[PeerId] = []  # the peers that last delivered a block, latest first
         self._provided: Counter[Cid] = Counter()
         self._locks: weakref.WeakValueDictionary[Cid, asyncio.Lock] = weakref.WeakValueDictionary()
         self._rotation = itertools.count()
@@ -127,6 +90,22 @@ class BlockExchange:
             del self._provided[cid]
             self._node.dht.withdraw(provider_key(cid))
 
+    async def provide_pins(self) -> None:
+        """Keep a provider record for the content of each pin, whichever process made it, until canceled."""
+        announced: dict[Cid, Cid] = {}
+        seen = None
+        while True:
+            modified = (self._store.directory / "pins").stat().st_mtime_ns
+            if modified != seen:
+                seen = modified
+                pins = await to_store_thread(self._store.pins)
+                for pin in announced.keys() - pins:
+                    self.withdraw(announced.pop(pin))
+                for pin in pins - announced.keys():
+                    _, announced[pin] = await to_store_thread(tags.read, self._store, pin)
+                    await self.provide(announced[pin])
+            await asyncio.sleep(PIN_POLL_SECONDS)
+
     async def providers(self, cid: Cid) -> list[PeerId]:
         """Return the providers of a root, excluding this node."""
         records = await self._node.dht.find(provider_key(cid))
@@ -134,20 +113,22 @@ class BlockExchange:
 
     async def fetch(self, *cids: Cid, timeout: float | None = None) -> None:
         """Fetch, verify and store blocks, retrying for up to `timeout` seconds. Raises ContentNotFoundError."""
-        remaining = await self._fetch_siblings(cids) if len(cids) > 1 else cids
         try:
             async with asyncio.TaskGroup() as tasks:
-                for cid in remaining:
+                for cid in cids:
                     tasks.create_task(self._fetch_one(cid, timeout))
         except ExceptionGroup as group:
             raise first_error(group) from group
 
     async def _fetch_one(self, cid: Cid, timeout: float | None) -> None:
-        limit = self._options.timeout if timeout is None else timeout
+        limit = FETCH_SECONDS if timeout is None else timeout
         lock = self._locks.setdefault(cid, asyncio.Lock())
         try:
             async with asyncio.timeout(limit), lock:
-                await self._fetch_with_retry(cid)
+                delay = FIRST_RETRY_SECONDS
+                while not (await to_store_thread(self._store.has, cid) or await self._search(cid)):
+                    await self.pause(delay)
+                    delay = min(2 * delay, MAX_RETRY_SECONDS)
         except TimeoutError as error:
             raise ContentNotFoundError(
                 f"block {cid} was not found",
@@ -163,11 +144,12 @@ class BlockExchange:
         asked: set[PeerId] = set()
 
         def fresh(peers: Iterable[PeerId]) -> list[PeerId]:
-            found = [p for p in dict.fromkeys(peers) if p not in asked and p not in self.banlist]
+            found = [p for p in dict.fromkeys(peers) if p not in asked and p not in self.banned]
             asked.update(found)
             return found
 
-        if parent_holders := fresh(self._parents.get(cid.digest, ())):
+        parent_holders = fresh(self._parents.get(cid.digest, ()))
+        if parent_holders:
             yield self._rotated(parent_holders)
         announced: list[PeerId] = []
         with contextlib.suppress(TimeoutError):  # Sybils can prolong a lookup
@@ -177,7 +159,8 @@ class BlockExchange:
         if announced:
             yield self._rotated(announced)
         connected = self._node.peers
-        if fallback := fresh((*reversed(self._recent), *random.sample(connected, len(connected)))):
+        fallback = fresh((*self._recent, *random.sample(connected, len(connected))))
+        if fallback:
             yield fallback if exhaustive else fallback[:MAX_FALLBACK_PEERS]
 
     async def pause(self, seconds: float) -> None:
@@ -185,68 +168,30 @@ class BlockExchange:
         await asyncio.sleep(seconds * max(1, len(self._node.peers) / MAX_FALLBACK_PEERS))
 
     async def request_block(self, peer: PeerId, cid: Cid) -> bytes:
-        """Request and verify one block from a peer.
+        """Request one block from one peer, and verify it.
 
-        Raises BlockUnavailableError, PeerBusyError or PeerError. CorruptBlockError and MalformedFrameError also ban it.
+        Raises:
+            RemoteError: The peer lacks the block or is busy.
+            PeerError: The peer did not respond in time, or sent a false block and is now banned.
         """
-        blocks = await self._request(peer, [cid])
-        if not blocks:
-            raise BlockUnavailableError(f"peer {peer} has no block {cid}")
-        return blocks[cid]
-
-    async def _request(self, peer: PeerId, cids: Sequence[Cid]) -> dict[Cid, bytes]:
-        """Return the verified blocks that the peer has and that fit in one response. Raises like `request_block`."""
-        want = _encode(Want([bytes(cid) for cid in cids]))
-        try:
-            response = await self._node.request(peer, PROTOCOL, want, timeout=self._options.request_timeout)
-            sent = zip(cids, _blocks(response, len(cids)), strict=True)
-            blocks = {cid: block for cid, block in sent if block is not None}
-            await to_store_thread(_verify, blocks)
-        except RemoteError as error:
-            if error.name == PeerBusyError.__name__:
-                raise PeerBusyError(f"peer {peer} is busy", remedy="retry later") from error
-            raise
-        except (CorruptBlockError, MalformedFrameError) as error:
-            log.warning("banning peer %s for sending an invalid block: %s", peer, error)
-            await to_store_thread(self.banlist.add, peer)
-            raise
-        self.received += sum(map(len, blocks.values()))
-        return blocks
+        response = await self._node.request(peer, PROTOCOL, bytes(cid), timeout=REQUEST_SECONDS)
+        block = bytes(response.payload)
+        if len(block) > MAX_BLOCK_BYTES or not await to_store_thread(cid.matches, block):
+            log.warning("banning peer %s for sending an invalid block", peer)
+            self.banned[peer] = None
+            raise MalformedFrameError(f"peer {peer} sent {len(block)} bytes that are not block {cid}")
+        return block
 
     # Fetching
 
-    async def _fetch_siblings(self, cids: Sequence[Cid]) -> list[Cid]:
-        """Request blocks in batches from the holders of their parent, and return the CIDs still missing."""
-        groups: dict[tuple[PeerId, ...], list[Cid]] = {}
-        for cid in cids:
-            groups.setdefault(self._parents.get(cid.digest, ()), []).append(cid)
-        requests = [
-            self._fetch_from(self._rotated(sources), siblings[at : at + BATCH_SIZE])
-            for peers, siblings in groups.items()
-            if (sources := [peer for peer in peers if peer not in self.banlist])
-            for at in range(0, len(siblings), BATCH_SIZE)
-        ]
-        fetched = set().union(*await asyncio.gather(*requests))
-        return [cid for cid in cids if cid not in fetched]
-
-    async def _fetch_with_retry(self, cid: Cid) -> None:
-        if await to_store_thread(self._store.has, cid):
-            return
-        delay = self._options.retry
-        while not await self._search(cid):
-            await self.pause(delay)
-            delay = min(delay * 2, self._options.max_retry)
-
     async def _search(self, cid: Cid) -> bool:
         """Ask each candidate once. Groups overlap, so that silent providers cannot use up the caller's timeout."""
-        races: list[asyncio.Task[Collection[Cid]]] = []
+        races: list[asyncio.Task[bool]] = []
         try:
             async for providers in self.candidates(cid):
-                races.append(asyncio.create_task(self._fetch_from(providers, [cid])))
+                races.append(asyncio.create_task(self._fetch_from(providers, cid)))
                 running = [race for race in races if not race.done() or race.result()]
-                done, _ = await asyncio.wait(
-                    running, timeout=self._options.request_timeout / 3, return_when=asyncio.FIRST_COMPLETED
-                )
+                done, _ = await asyncio.wait(running, timeout=REQUEST_SECONDS / 3, return_when=asyncio.FIRST_COMPLETED)
                 if any(race.result() for race in done):
                     return True
             for finished in asyncio.as_completed(races):
@@ -254,144 +199,76 @@ class BlockExchange:
                     return True
             return False
         finally:
-            for race in races:
-                race.cancel()
-            await asyncio.gather(*races, return_exceptions=True)
-
-    async def _fetch_from(self, providers: Sequence[PeerId], cids: Sequence[Cid]) -> Collection[Cid]:
-        """Store the blocks of the first provider that has any of them, and return their CIDs."""
-        source, blocks = await self._race(cids, providers)
-        if blocks:
-            await self._save(blocks, source, providers)
-        return blocks.keys()
+            await cancel_all(races)
 
     def _rotated(self, peers: list[PeerId]) -> list[PeerId]:
         """Rotate the list on every call to spread load across providers."""
         start = next(self._rotation) % len(peers)
         return peers[start:] + peers[:start]
 
-    async def _race(self, cids: Sequence[Cid], providers: Sequence[PeerId]) -> tuple[PeerId, dict[Cid, bytes]]:
-        """Send hedged requests, trying the next provider when one fails or stalls. The first valid response wins."""
-        loop, timeout = asyncio.get_running_loop(), self._options.request_timeout
-        deadline, progressing = loop.time() + timeout, False
-        waiting = list(reversed(providers))
-        requests: dict[asyncio.Task[dict[Cid, bytes]], PeerId] = {}
+    async def _fetch_from(self, providers: Sequence[PeerId], cid: Cid) -> bool:
+        """Ask one provider after another, without waiting for those that stall. Return whether the block is stored."""
+        clock = asyncio.get_running_loop().time
+        deadline = clock() + REQUEST_SECONDS
+        unasked = list(reversed(providers))
+        requests: dict[asyncio.Task[bytes | None], PeerId] = {}
+        progressing = False
         try:
-            while waiting or requests:
-                if waiting and not (progressing and loop.time() < deadline - timeout / 2):
-                    peer = waiting.pop()
-                    requests[asyncio.create_task(self._try_request(peer, cids))] = peer
-                # However many providers are silent or trickle, the last one is asked within one request timeout.
-                delay = min(self._options.hedge, (deadline - loop.time()) / (len(waiting) + 1)) if waiting else None
+            while unasked or requests:
+                patient = progressing and clock() < deadline - REQUEST_SECONDS / 2
+                if unasked and not patient:
+                    peer = unasked.pop()
+                    requests[asyncio.create_task(self._try_request(peer, cid))] = peer
+                delay = HEDGE_SECONDS
+                if unasked:  # however many providers are silent or trickle, the last one is asked by the deadline
+                    delay = min(delay, (deadline - clock()) / (len(unasked) + 1))
                 before = sum(map(self._node.bytes_received, requests.values()))
                 done, _ = await asyncio.wait(requests, timeout=delay, return_when=asyncio.FIRST_COMPLETED)
                 received = sum(map(self._node.bytes_received, requests.values())) - before
-                progressing = not done and received > MIN_PROGRESS * (delay or 0.0)
+                progressing = not done and received > MIN_PROGRESS * delay
                 for task in done:
-                    peer = requests.pop(task)
-                    if blocks := task.result():
-                        return peer, blocks
-            return providers[0], {}
+                    source = requests.pop(task)
+                    block = task.result()
+                    if block is not None:
+                        await self._save(cid, block, source, providers)
+                        return True
+            return False
         finally:
-            for task in requests:
-                task.cancel()
-            await asyncio.gather(*requests, return_exceptions=True)
+            await cancel_all(requests)
 
-    async def _try_request(self, peer: PeerId, cids: Sequence[Cid]) -> dict[Cid, bytes]:
-        """Request blocks from one peer, returning an empty result on any peer failure."""
+    async def _try_request(self, peer: PeerId, cid: Cid) -> bytes | None:
         try:
-            return await self._request(peer, cids)
-        except (CorruptBlockError, PeerError) as error:
-            log.debug("no block %s from %s: %s", cids[0], peer, error)
+            return await self.request_block(peer, cid)
+        except PeerError as error:
+            log.debug("no block %s from %s: %s", cid, peer, error)
         except (OSError, MemoryError):
             raise
         except Exception:  # one peer's input must not abort the requests to all others
             log.exception("unexpected failure of a block request to %s", peer)
-        return {}
+        return None
 
-    async def _save(self, blocks: Mapping[Cid, bytes], source: PeerId, providers: Sequence[PeerId]) -> None:
-        children = await to_store_thread(_store_blocks, self._store, blocks)
-        self._recent[source] = None
-        self._recent.move_to_end(source)
-        while len(self._recent) > 16:
-            self._recent.popitem(last=False)
+    async def _save(self, cid: Cid, block: bytes, source: PeerId, providers: Sequence[PeerId]) -> None:
+        """Store a block, and remember whom to ask for its children."""
+        self._recent = list(dict.fromkeys([source, *self._recent]))[:MAX_FALLBACK_PEERS]
         # In a long list of candidates, most are mere connections that would delay every child block.
-        others = providers if len(providers) <= MAX_FALLBACK_PEERS else ()
-        peers = (source, *(peer for peer in others if peer != source))
-        for child in children:
-            self._parents[child.digest] = peers
-        for cid in blocks:
-            self._parents.pop(cid.digest, None)
+        holders = (source, *providers) if len(providers) <= MAX_FALLBACK_PEERS else (source,)
+        with contextlib.suppress(MalformedNodeError):  # whoever reads the block reports that
+            for child in await to_store_thread(decode_links, cid, block):
+                self._parents[child.digest] = holders
+        await to_store_thread(self._store.put, cid, block)
 
     # Serving
 
     async def _serve(self, peer: PeerId, message: Message) -> Message:
+        cid = Cid.from_bytes(message.body)
         try:
-            wanted = [Cid.from_bytes(data) for data in _want.decode(message.body).cids]
-        except (msgspec.DecodeError, RecursionError, InvalidCidError) as error:
-            raise MalformedFrameError(f"malformed want list: {error}") from error
-        await self.uploads.acquire(peer, await self._serving.run(peer, _size, self._store, wanted))
-        return await self._serving.run(peer, _build_response, self._store, wanted)
+            size = await self._serving.run(peer, self._store.size, cid)
+            await self.uploads.acquire(peer, size)
+            return Message(payload=await self._serving.run(peer, self._store.get, cid))
+        except StorageError as error:  # its text would reveal the store's path
+            raise BlockUnavailableError(f"block {cid} is not here") from error
 
 
 def provider_key(cid: Cid) -> str:
     """Return the DHT key of a root's providers. It hides the CID, with which DHT nodes could fetch the content."""
     return "provider/" + hashlib.sha256(bytes(cid)).hexdigest()
-
-
-def _verify(blocks: Mapping[Cid, bytes]) -> None:
-    for cid, block in blocks.items():
-        cid.verify(block)
-
-
-def _store_blocks(store: BlockStore, blocks: Mapping[Cid, bytes]) -> list[Cid]:
-    """Store verified blocks and return their child CIDs, skipping blocks that cannot be decoded."""
-    store.put_all(blocks)
-    children: list[Cid] = []
-    for cid, block in blocks.items():
-        with contextlib.suppress(MalformedNodeError):
-            children += decode_links(cid, block)
-    return children
-
-
-def _size(store: BlockStore, wanted: Sequence[Cid]) -> int:
-    """Return an upper bound on the response size, in bytes."""
-    size = 0
-    for cid in wanted:
-        with contextlib.suppress(BlockNotFoundError):
-            size += store.size(cid)
-    return min(size, MAX_RESPONSE)
-
-
-def _build_response(store: BlockStore, wanted: Sequence[Cid]) -> Message:
-    sizes: list[int] = []
-    payload = bytearray()
-    for cid in wanted:
-        try:
-            if not store.has(cid):
-                sizes.append(ABSENT)
-            elif payload and len(payload) + store.size(cid) > MAX_RESPONSE:  # before reading, which hashes the block
-                sizes.append(NOT_SENT)
-            else:
-                payload += (block := store.get(cid))
-                sizes.append(len(block))
-        except StorageError as error:
-            log.warning("block %s cannot be served: %s", cid, error)
-            sizes.append(ABSENT)
-    return Message(_encode(BlockSizes(sizes)), payload)
-
-
-def _blocks(response: Message, count: int) -> list[bytes | None]:
-    """Split a response into unverified blocks. Raises MalformedFrameError if the sizes and payload disagree."""
-    try:
-        sizes = _sizes.decode(response.body).sizes
-    except (msgspec.DecodeError, RecursionError) as error:
-        raise MalformedFrameError(f"malformed block response: {error}") from error
-    if len(sizes) != count or sum(size for size in sizes if size > 0) != len(response.payload):
-        raise MalformedFrameError("block sizes in the response do not match its payload")
-    blocks: list[bytes | None] = []
-    position = 0
-    for size in sizes:
-        blocks.append(bytes(response.payload[position : position + size]) if size >= 0 else None)
-        position += max(size, 0)
-    return blocks

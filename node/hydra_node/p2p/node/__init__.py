@@ -1,1 +1,1 @@
-"""A running peer: transport and DHT, with reachability and liveness probes."""
+"""A running peer, built on `transport` and `dht`. Start reading at `peer`."""

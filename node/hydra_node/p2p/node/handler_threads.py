@@ -21,13 +21,13 @@ class HandlerThreads:
 
     def __init__(self, protocol: str, subnet: Callable[[PeerId], str], *, threads: int, share: int = 1) -> None:
         self._pool = ThreadPoolExecutor(threads, protocol)
-        self._subnet, self._share = subnet, share
+        self._subnet = subnet
+        self._share = share
         self._turns: weakref.WeakValueDictionary[str, asyncio.Semaphore] = weakref.WeakValueDictionary()
 
     async def run(self, peer: PeerId, function: Callable[..., T], *args: Any) -> T:
         """Return the result of a blocking call on behalf of `peer`."""
-        own, shared = (
-            self._turns.setdefault(key, asyncio.Semaphore(self._share)) for key in (peer, self._subnet(peer))
-        )
+        own = self._turns.setdefault(peer, asyncio.Semaphore(self._share))
+        shared = self._turns.setdefault(self._subnet(peer), asyncio.Semaphore(self._share))
         async with own, shared:
             return await asyncio.get_running_loop().run_in_executor(self._pool, function, *args)

@@ -2,9 +2,8 @@
 
 import asyncio
 import contextlib
-import logging
 from collections.abc import AsyncIterator, Callable, Iterable, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from ipaddress import ip_address
 from pathlib import Path
 from typing import Self
@@ -13,38 +12,34 @@ import msgspec
 
 from hydra_node.p2p.address import PeerAddress
 from hydra_node.p2p.dht.records import PEER_PREFIX
-from hydra_node.p2p.dht.service import STATE_FILE, Dht, DhtOptions
-from hydra_node.p2p.errors import PeerDisconnectedError, PeerUnreachableError, PortUnavailableError
+from hydra_node.p2p.dht.service import STATE_FILE, Dht
+from hydra_node.p2p.errors import MalformedFrameError, PeerUnreachableError, PortUnavailableError
 from hydra_node.p2p.identity import Identity, PeerId
 from hydra_node.p2p.node import reachability
-from hydra_node.p2p.node.liveness import LivenessProber
 from hydra_node.p2p.node.reachability import DialBackResult, Reachability, local_hosts
-from hydra_node.p2p.tasks import TaskOwner
+from hydra_node.p2p.tasks import TaskOwner, cancel_all
 from hydra_node.p2p.transport import relay
 from hydra_node.p2p.transport.connection import Connection, Handler
-from hydra_node.p2p.transport.frames import Buffer, Message
-from hydra_node.p2p.transport.manager import Transport, TransportOptions
+from hydra_node.p2p.transport.frames import Buffer, Message, decode_body
+from hydra_node.p2p.transport.manager import Transport
 from hydra_node.p2p.transport.peerstore import (
     MAX_ADDRESSES,
     PEERSTORE_FILE,
     PeerStore,
     parse_addresses,
     read_addresses,
-    read_json,
-    try_write_json,
+    read_state,
+    save_state,
 )
 from hydra_node.p2p.transport.rate_limit import subnet_of
 from hydra_node.p2p.transport.relay import Relay
 
-log = logging.getLogger(__name__)
-
 PEER_TTL = 3600.0
 SAVE_INTERVAL = 30.0
-DUPLICATE_CHECK_INTERVAL = 60.0
-"""Seconds between checks for another process using this node's key."""
+MAX_RELAY_CANDIDATES = 32
+_PORT_FILE = "port.json"
 _PORT_TRIES = 20
 _RESOLVE_DELAYS = (0.2, 0.4, 0.8, 1.6)
-_addresses_decoder = msgspec.msgpack.Decoder(list[str])
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,19 +47,15 @@ class NodeOptions:
     """Settings of a `PeerNode`.
 
     Attributes:
-        transport: Connection limits and timeouts.
-        dht: DHT replication and timeouts.
+        admit: Decides by peer ID who may connect to this node. The default admits everyone.
         advertise: IP address for peers to dial. Defaults to the bound addresses.
         relay_limit: Bandwidth for relaying between other peers, in bytes per second; 0 disables relaying.
-        reachability_interval: Seconds between checks of whether peers can dial this node.
         client_mode: Advertise no addresses or content. Use it for short-lived nodes, which peers should not redial.
     """
 
-    transport: TransportOptions = field(default_factory=TransportOptions)
-    dht: DhtOptions = field(default_factory=DhtOptions)
+    admit: Callable[[PeerId], bool] | None = None
     advertise: str | None = None
     relay_limit: float = 2e6
-    reachability_interval: float = 60.0
     client_mode: bool = False
 
 
@@ -74,52 +65,22 @@ class PeerNode:
     def __init__(
         self, identity: Identity, bootstrap: Iterable[PeerAddress], state_dir: Path | None, options: NodeOptions
     ):
-        if state_dir is not None:
-            state_dir.mkdir(parents=True, exist_ok=True)
         self.identity = identity
         self.host = "127.0.0.1"
         """The bound IP address; 0.0.0.0 or :: for all interfaces."""
         self.address: PeerAddress | None = None
         self._options = options
-        self._handlers: dict[str, Handler] = {}
+        self._bootstrap = list(bootstrap)
+        self._state_dir = state_dir
         self._peerstore = PeerStore()
-        self._peerstore_file = state_dir / PEERSTORE_FILE if state_dir else None
-        self._peerstore_saved: list[str] = []
-        self._port_file = state_dir / "port.json" if state_dir and not options.client_mode else None
-        self._peerstore.add(read_addresses(self._peerstore_file) if self._peerstore_file else [])
-        entries = list(bootstrap)
-        self._peerstore.add(entries)
-        self._tasks = TaskOwner()
-        self._transport = Transport(
-            identity,
-            self._handlers,
-            self._tasks,
-            options.transport,
-            on_addresses=lambda _, found: self._peerstore.update(found),
-        )
-        self._prober = LivenessProber(
-            self.peer_id, self._peerstore, lambda: self.peers, {entry.peer_id for entry in entries}
-        )
+        self._transport = Transport(identity, self._peerstore, options.admit)
+        self._handlers = self._transport.handlers
         self._relay = Relay(self._transport.connection, options.relay_limit)
         self._reachability = Reachability(
-            self._transport,
-            self._direct_addresses,
-            self._publish,
-            relays=self._relay.enabled,
-            interval=options.reachability_interval,
+            self._transport, self._relay_candidates, self._publish, relays=self._relay.enabled
         )
-        self._transport.on_disconnect(self._reachability.disconnected)
-        self._handlers |= {
-            relay.HOP_PROTOCOL: self._relay.serve,
-            relay.STOP_PROTOCOL: self._transport.tunnels.on_message,
-            reachability.PROTOCOL: self._reachability.serve,
-        }
-        self.dht = Dht(
-            identity,
-            [(entry.host, entry.port) for entry in entries],
-            state_dir / STATE_FILE if state_dir else None,
-            options.dht,
-        )
+        entries = [(entry.host, entry.port) for entry in self._bootstrap]
+        self.dht = Dht(identity, entries, state_dir / STATE_FILE if state_dir else None)
 
     @classmethod
     @contextlib.asynccontextmanager
@@ -141,24 +102,30 @@ class PeerNode:
             port: TCP and UDP port; 0 reuses the last run's port if possible, or else picks a free one.
             bootstrap: Bootstrap peers. Offline ones are retried indefinitely in the background.
             state_dir: Directory that persists the port and known peers across restarts.
-            options: Transport, DHT and relay settings.
+            options: How the node presents itself to peers.
 
         Raises:
             PortUnavailableError: The address cannot be bound.
         """
         node = cls(identity, bootstrap, state_dir, options or NodeOptions())
+        node.handle(relay.HOP_PROTOCOL, node._relay.serve)
+        node.handle(relay.STOP_PROTOCOL, node._transport.tunnels.on_message)
+        node.handle(reachability.PROTOCOL, node._reachability.serve)
+        node.on_disconnect(node._reachability.disconnected)
+        node._load_peerstore()
+
         async with contextlib.AsyncExitStack() as stack:
+            tasks = TaskOwner()
             stack.callback(node._save_peerstore)
-            stack.push_async_callback(node._tasks.close)
             stack.push_async_callback(node._transport.close)
+            stack.push_async_callback(tasks.close)
             await node._bind(stack, host, port)
-            node._tasks.start(node._transport.keep_alive())
-            node._tasks.start(node.dht.run())
-            node._tasks.start(node._save_loop())
-            node._tasks.start(node._prober.run())
-            node._tasks.start(node._detect_duplicate_identity())
-            if node._transport.addresses and not ip_address(node._transport.addresses[0].host).is_loopback:
-                node._tasks.start(node._reachability.run(list(node._transport.addresses)))
+            tasks.start(node._transport.keep_alive())
+            tasks.start(node.dht.run())
+            tasks.start(node._save_loop())
+            advertised = node._transport.addresses
+            if advertised and not ip_address(advertised[0].host).is_loopback:
+                tasks.start(node._reachability.run(advertised))
             yield node
 
     @property
@@ -177,29 +144,17 @@ class PeerNode:
         return self._transport.peers
 
     def remote_host(self, peer_id: PeerId) -> str:
-        """Return the remote IP address of the connection to `peer_id`.
-
-        Raises:
-            PeerDisconnectedError: The peer is not connected.
-            PeerUnreachableError: The connection is relayed.
-        """
-        connection = self._transport.connection(peer_id)
-        if connection is None:
-            raise PeerDisconnectedError(f"peer {peer_id} is not connected")
-        host = connection.link.remote_host()
-        if host is None:
-            raise PeerUnreachableError(f"peer {peer_id} is reachable only through a relay")
-        return host
+        """Return the IP address of a peer, or "" unless it is connected without a relay."""
+        return self._transport.host_of(peer_id)
 
     def subnet(self, peer_id: PeerId) -> str:
         """Return the subnet of a peer's direct connection; empty for private addresses and all other peers."""
-        connection = self._transport.connection(peer_id)
-        return subnet_of((connection and connection.link.remote_host()) or "")
+        return subnet_of(self.remote_host(peer_id))
 
     def bytes_received(self, peer_id: PeerId) -> int:
         """Return the bytes received on the current connection to a peer, including incomplete messages."""
         connection = self._transport.connection(peer_id)
-        return connection.link.bytes_received if connection else 0
+        return connection.bytes_received if connection else 0
 
     def handle(self, protocol: str, handler: Handler) -> Callable[[], None]:
         """Register a request handler. Handlers run concurrently and in no guaranteed order.
@@ -232,7 +187,7 @@ class PeerNode:
             peer_id: Destination peer.
             protocol: Protocol ID of the remote handler.
             body: Encoded request, under 63 KiB.
-            payload: Raw data, up to 64 MiB by default. It must not be modified during the call.
+            payload: Raw data, up to 64 MiB. It must not be modified during the call.
             timeout: Total seconds allowed, including connecting.
 
         Raises:
@@ -286,8 +241,8 @@ class PeerNode:
         found: list[PeerAddress] = []
         for record in await self.dht.find(PEER_PREFIX + peer_id):
             # A peer can sign a malformed record, so a valid signature does not imply that it decodes.
-            with contextlib.suppress(msgspec.DecodeError, RecursionError):
-                found += parse_addresses(_addresses_decoder.decode(record.value))
+            with contextlib.suppress(MalformedFrameError):
+                found += parse_addresses(decode_body(list[str], record.value))
         own = [address for address in found if address.peer_id == peer_id][:MAX_ADDRESSES]
         self._peerstore.add(reversed(own))
         return own
@@ -297,9 +252,14 @@ class PeerNode:
 
         Port 0 prefers the last run's port: it may be the only one that peers know, especially if they restarted too.
         """
-        chosen = await (self._bind_both(stack, host, port) if port else self._bind_any(stack, host))
-        if self._port_file is not None:
-            try_write_json(self._port_file, chosen)
+        port_file = self._state_dir / _PORT_FILE if self._state_dir and not self.client_mode else None
+        last_port = read_state(port_file, int) if port_file else None
+        ports = [port] if port else [0] * _PORT_TRIES  # a free TCP port may be taken for UDP
+        if not port and last_port and 0 < last_port < 65536:
+            ports[0] = last_port
+        chosen = await self._bind_first(stack, host, ports)
+        if port_file is not None:
+            save_state(port_file, chosen)
         self.host = host
         hosts = [self._options.advertise] if self._options.advertise else local_hosts(host)
         own = [PeerAddress(each, chosen, self.peer_id) for each in hosts[:MAX_ADDRESSES]]
@@ -307,39 +267,30 @@ class PeerNode:
         if self._options.client_mode:
             self.dht.server_mode = False
             return
-        self._transport.addresses = own
         await self._publish(own, dialable=True)
 
-    async def _bind_any(self, stack: contextlib.AsyncExitStack, host: str) -> int:
-        for port in [*self._last_port(), *[0] * _PORT_TRIES]:
-            with contextlib.suppress(PortUnavailableError):
-                return await self._bind_both(stack, host, port)
-        return await self._bind_both(stack, host, 0)
-
-    async def _bind_both(self, stack: contextlib.AsyncExitStack, host: str, port: int) -> int:
-        chosen = self._transport.listen(host, port)
-        try:
-            await stack.enter_async_context(self.dht.open(host, chosen))
-        except PortUnavailableError:
-            self._transport.stop_listening()
-            raise
-        return chosen
-
-    def _last_port(self) -> list[int]:
-        match read_json(self._port_file) if self._port_file is not None else None:
-            case int(port) if 0 < port < 65536:
-                return [port]
-        return []
+    async def _bind_first(self, stack: contextlib.AsyncExitStack, host: str, ports: list[int]) -> int:
+        for port in ports:
+            try:
+                chosen = self._transport.listener.open(host, port)
+                await stack.enter_async_context(self.dht.open(host, chosen))
+                return chosen
+            except PortUnavailableError as error:
+                failure = error
+                await self._transport.listener.close()
+        raise failure
 
     async def _publish(self, addresses: list[PeerAddress], dialable: bool) -> None:
         """Publish this node's addresses, and put the DHT in client mode if the node is not dialable."""
+        self._transport.addresses = addresses
         self.dht.server_mode = self._transport.dialable = dialable
         texts = [str(address) for address in addresses]
         await self.dht.publish(PEER_PREFIX + self.peer_id, msgspec.msgpack.encode(texts), PEER_TTL)
 
-    def _direct_addresses(self) -> list[PeerAddress]:
-        """Return other peers' direct addresses: connected peers first, then the most recently seen."""
-        known = dict.fromkeys([*self.peers, *self._peerstore.peers()])
+    def _relay_candidates(self) -> list[PeerAddress]:
+        """Return direct addresses of connected peers, bootstrap peers and recently seen ones, in this order."""
+        recent = self._peerstore.peers()[:MAX_RELAY_CANDIDATES]  # older ones have mostly left, and would time out
+        known = dict.fromkeys([*self.peers, *(entry.peer_id for entry in self._bootstrap), *recent])
         return [address for peer in known for address in self._peerstore.get(peer) if address.relay is None]
 
     async def _connected(self, peer_id: PeerId, timeout: float) -> Connection:
@@ -351,14 +302,13 @@ class PeerNode:
         inbound = asyncio.create_task(self._transport.wait_connected(peer_id, timeout))
         try:
             await asyncio.wait([dialing, inbound], timeout=timeout, return_when=asyncio.FIRST_COMPLETED)
-            if found := self._transport.connection(peer_id):
-                return found
+            connection = self._transport.connection(peer_id)
+            if connection is not None:
+                return connection
             if dialing.done():
                 return dialing.result()
         finally:
-            dialing.cancel()
-            inbound.cancel()
-            await asyncio.gather(dialing, inbound, return_exceptions=True)
+            await cancel_all([dialing, inbound])
         raise PeerUnreachableError(
             f"connecting to peer {peer_id} timed out", expected=f"a connection within {timeout:g} s"
         )
@@ -386,25 +336,17 @@ class PeerNode:
                 return found
         return ()
 
-    async def _detect_duplicate_identity(self) -> None:
-        """Log one error if another process uses this node's key, for example from a copied data directory."""
-        while True:
-            if await self.dht.is_superseded(PEER_PREFIX + self.peer_id):
-                log.error(
-                    "another process runs with a copy of this node's key, so peers will keep disconnecting both; "
-                    "give one of them its own data directory and wallet"
-                )
-                return
-            await asyncio.sleep(DUPLICATE_CHECK_INTERVAL)
-
     async def _save_loop(self) -> None:
         while True:
             await asyncio.sleep(SAVE_INTERVAL)
             self._save_peerstore()
 
+    def _load_peerstore(self) -> None:
+        if self._state_dir is not None:
+            self._state_dir.mkdir(parents=True, exist_ok=True)
+            self._peerstore.add(read_addresses(self._state_dir / PEERSTORE_FILE))
+        self._peerstore.add(self._bootstrap)
+
     def _save_peerstore(self) -> None:
-        texts = self._peerstore.multiaddrs()
-        if self._peerstore_file is None or texts == self._peerstore_saved:
-            return
-        if try_write_json(self._peerstore_file, texts):
-            self._peerstore_saved = texts
+        if self._state_dir is not None:
+            save_state(self._state_dir / PEERSTORE_FILE, self._peerstore.multiaddrs())

@@ -21,12 +21,13 @@ import psutil
 
 from hydra_node.p2p.address import PeerAddress
 from hydra_node.p2p.dualstack import is_dualstack
-from hydra_node.p2p.errors import MalformedFrameError, PeerError, WrongPeerError
+from hydra_node.p2p.errors import PeerError
 from hydra_node.p2p.identity import PeerId
-from hydra_node.p2p.transport.frames import Message
+from hydra_node.p2p.transport.frames import Message, decode_body
 from hydra_node.p2p.transport.manager import Transport
 from hydra_node.p2p.transport.peerstore import MAX_ADDRESSES
-from hydra_node.p2p.transport.tls import client_context, peer_of_certificate
+from hydra_node.p2p.transport.tcp import connected_socket
+from hydra_node.p2p.transport.tls import TlsStream
 
 log = logging.getLogger(__name__)
 
@@ -36,6 +37,7 @@ RELAYS = 2
 DIAL_TIMEOUT = 3.0
 REQUEST_TIMEOUT = 3 * DIAL_TIMEOUT
 INITIAL_DELAY = 0.25
+CHECK_INTERVAL = 60.0
 
 
 class DialBack(msgspec.Struct, frozen=True, array_like=True):
@@ -52,10 +54,6 @@ class DialBackResult(msgspec.Struct, frozen=True, array_like=True):
     relays: bool
 
 
-_dial_back = msgspec.msgpack.Decoder(DialBack)
-_result = msgspec.msgpack.Decoder(DialBackResult)
-
-
 @dataclass(frozen=True, slots=True)
 class Observation:
     """A dial-back result and the address of the peer that reported it."""
@@ -64,23 +62,13 @@ class Observation:
     result: DialBackResult
 
 
-async def dial(address: PeerAddress) -> None:
-    """Check that the expected peer is listening at an address. Raises OSError, TimeoutError or WrongPeerError."""
-    async with asyncio.timeout(DIAL_TIMEOUT):
-        _, writer = await asyncio.open_connection(address.host, address.port, ssl=client_context())
-    try:
-        found = peer_of_certificate(writer.get_extra_info("ssl_object").getpeercert(binary_form=True))
-        if found != address.peer_id:
-            raise WrongPeerError(f"another peer answered: {found}", expected=address.peer_id)
-    finally:
-        writer.transport.abort()
-
-
 async def dial_error(address: PeerAddress) -> str:
     """Dial an address and return a description of the failure, or an empty string on success."""
     endpoint = f"{address.host}:{address.port}"
     try:
-        await dial(address)
+        async with asyncio.timeout(DIAL_TIMEOUT):
+            tls = await TlsStream.connect(await connected_socket(address.host, address.port), address.peer_id)
+        tls.abort()
     except TimeoutError:
         return f"{endpoint} did not respond within {DIAL_TIMEOUT:g} s"
     except ssl.SSLError:
@@ -138,24 +126,18 @@ class Reachability:
         announce: Callable[[list[PeerAddress], bool], Awaitable[None]],
         *,
         relays: bool,
-        interval: float,
     ) -> None:
         self._transport = transport
         self._candidates = candidates
         self._announce = announce
         self._relays = relays
-        self._interval = interval
         self._lost = asyncio.Event()
 
     async def serve(self, sender: PeerId, message: Message) -> Message:
         """Dial the requester back. Raises MalformedFrameError."""
-        try:
-            request = _dial_back.decode(message.body)
-        except (msgspec.DecodeError, RecursionError) as error:
-            raise MalformedFrameError(f"malformed dial-back request: {error}") from error
-        connection = self._transport.connection(sender)
-        host = connection.link.remote_host() if connection else None
-        if host is None:
+        request = decode_body(DialBack, message.body)
+        host = self._transport.host_of(sender)
+        if not host:
             return Message(msgspec.msgpack.encode(DialBackResult("", "the request came through a relay", self._relays)))
         failure = await dial_error(PeerAddress(host, request.port, sender))
         return Message(msgspec.msgpack.encode(DialBackResult(host, failure, self._relays)))
@@ -167,16 +149,15 @@ class Reachability:
 
     async def run(self, own: Sequence[PeerAddress]) -> None:
         """Check reachability periodically and maintain relay connections until canceled."""
-        delay, dialable = INITIAL_DELAY, True
+        delay = INITIAL_DELAY
         while True:
             self._lost.clear()
             reports = await self._observe(own[0].port)
-            found, before = addresses(own, reports), dialable
+            found = addresses(own, reports)
             dialable = not reports or any(not report.result.failure for report in reports)
-            if (found, dialable) != (self._transport.addresses, before):
-                self._transport.addresses = found
+            if found != self._transport.addresses or dialable != self._transport.dialable:
                 await self._announce(found, dialable)
-            delay = self._interval if len(found) > len(own) else min(2 * delay, self._interval)
+            delay = CHECK_INTERVAL if len(found) > len(own) else min(2 * delay, CHECK_INTERVAL)
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(delay):
                     await self._lost.wait()
@@ -185,10 +166,7 @@ class Reachability:
         """Ask the peer at `address` to dial back on `port`, connecting first if necessary. Raises PeerError."""
         connection = await self._transport.connect(address.peer_id, [address])
         response = await connection.request(PROTOCOL, Message(msgspec.msgpack.encode(DialBack(port))), REQUEST_TIMEOUT)
-        try:
-            return _result.decode(response.body)
-        except (msgspec.DecodeError, RecursionError) as error:
-            raise MalformedFrameError(f"malformed dial-back response: {error}") from error
+        return decode_body(DialBackResult, response.body)
 
     async def _observe(self, port: int) -> list[Observation]:
         """Collect up to MAX_OBSERVERS dial-back results, only from dialable peers, which can serve as relays."""

@@ -1,1 +1,5 @@
-"""Authenticated TLS connections between peers: framing, multiplexing, relays and the peer store."""
+"""Authenticated TLS connections between peers, direct or relayed.
+
+It imports only the top-level modules of `p2p`. Start reading at `manager`, which turns a socket into a `connection`
+with a `handshake`.
+"""

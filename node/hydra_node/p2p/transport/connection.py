@@ -1,22 +1,21 @@
-"""Multiplexed requests, responses and one-way messages over a link to an authenticated peer."""
+"""Concurrent requests, responses and one-way messages on the one connection between two peers."""
 
 import asyncio
+import contextlib
 import itertools
 import logging
+import time
 from collections import Counter
-from collections.abc import Awaitable, Callable, Coroutine, Mapping
-from dataclasses import dataclass, field
-from typing import Any
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 
 import msgspec
 
 from hydra_node.errors import HydraError
 from hydra_node.p2p.errors import (
+    FrameError,
     FrameTooLargeError,
-    MalformedFrameError,
     PeerBusyError,
     PeerDisconnectedError,
-    PeerError,
     RemoteError,
     RequestTimeoutError,
     TooManyStreamsError,
@@ -25,239 +24,229 @@ from hydra_node.p2p.errors import (
     public_name,
 )
 from hydra_node.p2p.identity import PeerId
-from hydra_node.p2p.transport.frames import Head, Limits, Message, MessageReceived, MessageType, encode_head
-from hydra_node.p2p.transport.link import Link
-from hydra_node.p2p.transport.send_queue import Outgoing
+from hydra_node.p2p.tasks import TaskOwner
+from hydra_node.p2p.transport import frames
+from hydra_node.p2p.transport.frames import CHUNK, Head, Kind, Message, MessageReceived, MessageType
+from hydra_node.p2p.transport.tls import TlsStream
 
 log = logging.getLogger(__name__)
 
 Handler = Callable[[PeerId, Message], Awaitable[Message | None]]
-Spawn = Callable[[Coroutine[Any, Any, None]], "asyncio.Task[None]"]
 
+LIMITS = frames.Limits()
+MAX_HANDLERS = 256
+"""Concurrent messages of one protocol that a peer may have handled."""
+MAX_LARGE = 3
+"""Large payloads interleaved at once. More would delay all of them and use more of the receiver's memory."""
 MAX_ERROR_TEXT = 1024
 
 
-@dataclass(frozen=True, slots=True)
-class ConnectionOptions:
-    """Per-connection limits on inbound messages and on the concurrent handlers of each protocol."""
-
-    limits: Limits = field(default_factory=Limits)
-    max_handlers: int = 256
-
-
-class Failure(msgspec.Struct, frozen=True, array_like=True):
-    """An error response: the exception's class name and message."""
-
-    name: str
-    text: str
-
-
-_failure_decoder = msgspec.msgpack.Decoder(Failure)
-
-
 class Connection:
-    """The single connection to a peer, inbound or outbound. `incarnation` changes when the peer restarts."""
+    """The connection to an authenticated peer. `receive` must be running for anything to arrive.
+
+    Attributes:
+        host: The peer's IP address, or "" if the connection is relayed.
+        dialed: If this node dialed, the incarnation of the peer that answered (see `handshake`).
+        last_received: The `time.monotonic()` at which the latest byte arrived.
+    """
 
     def __init__(
-        self,
-        link: Link,
-        *,
-        peer_id: PeerId,
-        incarnation: bytes,
-        outbound: bool,
-        handlers: Mapping[str, Handler],
-        spawn: Spawn,
-        on_closed: Callable[["Connection", PeerError], None],
-        options: ConnectionOptions,
+        self, tls: TlsStream, peer_id: PeerId, dialed: bytes | None, handlers: Mapping[str, Handler], tasks: TaskOwner
     ) -> None:
-        self.link = link
         self.peer_id = peer_id
-        self.incarnation = incarnation
-        self.outbound = outbound
+        self.host = tls.host
+        self.dialed = dialed
+        self.last_received = time.monotonic()
+        self.bytes_received = 0
+        self._tls = tls
         self._handlers = handlers
-        self._spawn = spawn
-        self._on_closed = on_closed
-        self._options = options
+        self._tasks = tasks
+        self._frames = frames.FrameReader(LIMITS)
         self._streams = itertools.count(1)
-        self._pending: dict[int, asyncio.Future[Message]] = {}
-        self._sending: set[asyncio.Future[None]] = set()
+        self._write_turn = asyncio.Lock()
+        self._large_payloads = asyncio.Semaphore(MAX_LARGE)
+        self._responses: dict[int, asyncio.Future[MessageReceived | None]] = {}
         self._handling: dict[int, asyncio.Task[None]] = {}
-        self._active = Counter[str]()  # handlers, by protocol
-        self._held = 0  # bytes of their requests
+        self._active = Counter[str]()  # running handlers, by protocol
+        self._held = 0  # bytes of the messages that are being handled or sent
+        self._abort_reason = ""
+
+    @property
+    def closing(self) -> bool:
+        return bool(self._abort_reason) or self._tls.writer.is_closing()
 
     @property
     def buffered(self) -> int:
-        """The bytes of incomplete, unhandled and unsent messages."""
-        return self._held + self.link.buffered
+        """The bytes of incomplete, unhandled and unsent messages on an open connection."""
+        return self._held + self._frames.buffered + self._tls.writer.transport.get_write_buffer_size()
 
     async def request(self, protocol: str, message: Message, timeout: float) -> Message:
-        """Send a request and wait up to `timeout` seconds for the response. Do not modify the payload meanwhile.
-
-        Raises RequestTimeoutError, PeerDisconnectedError, RemoteError or FrameTooLargeError.
-        """
-        stream = next(self._streams)
-        response: asyncio.Future[Message] = asyncio.get_running_loop().create_future()
-        outgoing = self._outgoing(stream, MessageType.REQUEST, protocol, message)
-        self._pending[stream] = response
-        try:
-            self.link.send(outgoing)
-            async with asyncio.timeout(timeout):
-                return await response
-        except TimeoutError as error:
-            raise RequestTimeoutError(
-                f"{public_name(protocol)} request to peer {self.peer_id} timed out",
-                expected=f"a response within {timeout:.2g} s",
-            ) from error
-        finally:
-            del self._pending[stream]
-            if not response.done() or response.cancelled():
-                self.link.abort_message(outgoing)
+        """Send a request and wait up to `timeout` seconds for the response. Raises like `PeerNode.request`."""
+        async with self._new_stream(protocol, timeout) as stream:
+            self._responses[stream] = asyncio.get_running_loop().create_future()
+            await self._write_message(stream, MessageType.REQUEST, protocol, message)
+            response = await self._responses[stream]
+        if response is None:
+            raise self._lost()
+        if response.head.type is MessageType.FAILURE:
+            name, text = frames.decode_body(tuple[str, str], response.head.body)
+            raise RemoteError(self.peer_id, protocol, name[:64], text[:MAX_ERROR_TEXT])
+        return Message(response.head.body, response.payload)
 
     async def send(self, protocol: str, message: Message, timeout: float) -> None:
-        """Send a one-way message and return once TLS has buffered it. Do not modify the payload meanwhile.
+        """Send a one-way message and return once TLS has buffered it. Raises like `PeerNode.send`."""
+        async with self._new_stream(protocol, timeout) as stream:
+            await self._write_message(stream, MessageType.ONE_WAY, protocol, message)
 
-        Raises RequestTimeoutError, PeerDisconnectedError or FrameTooLargeError.
-        """
-        sent: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+    def ping(self) -> None:
+        """Ask for a sign of life, which updates `last_received`."""
+        self._write(frames.encode_control(Kind.PING))
 
-        def mark_sent() -> None:
-            if not sent.done():
-                sent.set_result(None)
+    def close(self) -> None:
+        """Close the connection once its buffered data has been sent."""
+        if not self.closing:  # in Python 3.11.2, a TLS transport that was closed twice can no longer be aborted
+            self._tls.writer.close()
 
-        outgoing = self._outgoing(next(self._streams), MessageType.ONE_WAY, protocol, message, sent=mark_sent)
-        self._sending.add(sent)
-        try:
-            self.link.send(outgoing)
-            if sent.done():
-                return sent.result()
-            async with asyncio.timeout(timeout):
-                await sent
-        except TimeoutError as error:
-            raise RequestTimeoutError(
-                f"{public_name(protocol)} message to peer {self.peer_id} was not sent in time",
-                expected=f"within {timeout:.2g} s",
-            ) from error
-        finally:
-            self._sending.discard(sent)
-            if not sent.done() or sent.cancelled():
-                self.link.abort_message(outgoing)
-
-    # LinkHandler interface
-
-    def on_ready(self, link: Link) -> None:
-        """Do nothing: the link is ready before the connection is created."""
-
-    def on_message(self, link: Link, event: MessageReceived) -> None:
-        """Dispatch a response to its waiter, or a request to its handler."""
-        match event.head.type:
-            case MessageType.RESPONSE:
-                self._resolve(event, Message(event.head.body, event.payload))
-            case MessageType.FAILURE:
-                self._resolve(event, self._remote_error(event.head))
-            case MessageType.REQUEST | MessageType.ONE_WAY:
-                self._serve(event)
-
-    def on_reset(self, stream: int) -> None:
-        """Cancel the handler of the request on `stream`."""
-        task = self._handling.get(stream)
-        if task is not None:
-            task.cancel()
-
-    def on_closed(self, reason: PeerError) -> None:
-        """Fail pending calls, cancel running handlers and notify the owner."""
-        lost = PeerDisconnectedError(f"the connection with peer {self.peer_id} was lost: {reason.what}")
-        for response in self._pending.values():
+    def abort(self, reason: str) -> None:
+        """Close the connection at once, fail this node's pending requests and cancel the peer's."""
+        if self._abort_reason:
+            return
+        log.debug("connection with %s closed: %s", self.peer_id, reason)
+        self._abort_reason = reason
+        self._tls.abort()
+        for response in self._responses.values():
             if not response.done():
-                response.set_exception(lost)
-        for sent in self._sending:
-            if not sent.done():
-                sent.set_exception(lost)
+                response.set_result(None)
         for task in self._handling.values():
             task.cancel()
-        self._on_closed(self, reason)
 
-    # Internals
+    # Sending
 
-    def _outgoing(
-        self,
-        stream: int,
-        kind: MessageType,
-        protocol: str,
-        message: Message,
-        *,
-        reply_to: int = 0,
-        sent: Callable[[], None] = lambda: None,
-    ) -> Outgoing:
-        if self.link.closing:
-            raise PeerDisconnectedError(f"the connection with peer {self.peer_id} is closed")
-        payload = memoryview(message.payload).cast("B")
-        bound = self._options.limits.payload
-        if len(payload) > bound:
-            raise FrameTooLargeError(f"payload too large: {len(payload)} bytes", expected=f"at most {bound}")
-        head = Head(kind, protocol, reply_to, message.body, len(payload))
-        return Outgoing(stream, encode_head(stream, head), payload, sent)
-
-    def _resolve(self, event: MessageReceived, result: Message | RemoteError) -> None:
-        future = self._pending.get(event.head.reply_to)
-        if future is None or future.done():
-            return
-        if isinstance(result, Message):
-            future.set_result(result)
-        else:
-            future.set_exception(result)
-
-    def _remote_error(self, head: Head) -> RemoteError:
+    @contextlib.asynccontextmanager
+    async def _new_stream(self, protocol: str, timeout: float | None) -> AsyncIterator[int]:
+        """Yield the ID for a message. If the block times out or is canceled, tell the peer to forget the message."""
+        stream = next(self._streams)
         try:
-            failure = _failure_decoder.decode(head.body)
-        except (msgspec.DecodeError, RecursionError) as error:
-            raise MalformedFrameError("malformed error response") from error
-        return RemoteError(self.peer_id, head.protocol, failure.name[:64], failure.text[:MAX_ERROR_TEXT])
+            async with asyncio.timeout(timeout):
+                try:
+                    yield stream
+                except asyncio.CancelledError:
+                    self._write(frames.encode_control(Kind.RESET, stream))
+                    raise
+        except TimeoutError as error:
+            what = f"{public_name(protocol)} request to peer {self.peer_id} timed out"
+            raise RequestTimeoutError(what, expected=f"completion within {timeout:.2g} s") from error
+        finally:
+            self._responses.pop(stream, None)
 
-    def _serve(self, event: MessageReceived) -> None:
-        if event.stream in self._handling:
-            raise UnexpectedFrameError(f"duplicate request on stream {event.stream}")
+    async def _write_message(
+        self, stream: int, kind: MessageType, protocol: str, message: Message, reply_to: int = 0
+    ) -> None:
+        """Write a message chunk by chunk, in turn with the others, so that a small one overtakes a large one."""
+        payload = memoryview(message.payload).cast("B")
+        if len(payload) > LIMITS.payload:
+            raise FrameTooLargeError(f"payload too large: {len(payload)} bytes", expected=f"at most {LIMITS.payload}")
+        head = frames.encode_head(stream, Head(kind, protocol, reply_to, message.body, len(payload)))
+        admission = self._large_payloads if len(payload) > CHUNK else contextlib.nullcontext()
+        self._held += len(head) + len(payload)
+        try:
+            async with admission:
+                await self._write_chunk(stream, payload[:CHUNK], head)
+                for start in range(CHUNK, len(payload), CHUNK):
+                    await asyncio.sleep(0)  # on a fast link, writing alone never yields to other tasks
+                    await self._write_chunk(stream, payload[start : start + CHUNK])
+        finally:
+            self._held -= len(head) + len(payload)
+
+    async def _write_chunk(self, stream: int, chunk: memoryview, head: bytes = b"") -> None:
+        async with self._write_turn:
+            try:
+                await self._tls.writer.drain()
+            except OSError as error:
+                raise self._lost() from error
+            if self.closing:
+                raise self._lost()
+            prefix = frames.data_prefix(stream, len(chunk)) if chunk else b""
+            self._write(head + prefix + chunk)
+
+    def _write(self, data: bytes) -> None:
+        if not self.closing:
+            self._tls.writer.write(data)
+
+    def _lost(self) -> PeerDisconnectedError:
+        reason = self._abort_reason or "it closed"
+        return PeerDisconnectedError(f"the connection with peer {self.peer_id} was lost: {reason}")
+
+    # Receiving
+
+    async def receive(self) -> None:
+        """Dispatch what the peer sends, until the connection closes or the peer violates the protocol."""
+        try:
+            while data := await self._tls.reader.read(CHUNK):
+                self.last_received = time.monotonic()
+                self.bytes_received += len(data)
+                for event in self._frames.feed(data):
+                    if self._abort_reason:
+                        return
+                    self._dispatch(event)
+                    await asyncio.sleep(0)  # lets quick handlers finish, or a burst would exceed MAX_HANDLERS
+        except FrameError as error:
+            log.warning("closing connection after a protocol violation: %s", error)
+            self.abort(error.what)
+        except OSError as error:
+            self.abort(repr(error))
+
+    def _dispatch(self, event: frames.Event) -> None:
+        match event:
+            case MessageReceived(head=Head(type=MessageType.REQUEST | MessageType.ONE_WAY)):
+                self._start_handler(event)
+            case MessageReceived():
+                response = self._responses.get(event.head.reply_to)
+                if response is not None and not response.done():
+                    response.set_result(event)
+            case frames.Control(kind=Kind.PING):
+                self._write(frames.encode_control(Kind.PONG))
+            case frames.Control(kind=Kind.RESET) if event.stream in self._handling:
+                self._handling[event.stream].cancel()
+
+    def _start_handler(self, request: MessageReceived) -> None:
+        if request.stream in self._handling:
+            raise UnexpectedFrameError(f"duplicate request on stream {request.stream}")
         # Per protocol, or circuits that a third party has opened could block the other requests of this peer.
-        protocol = event.head.protocol if event.head.protocol in self._handlers else ""
-        if self._active[protocol] >= self._options.max_handlers:
-            if event.head.type == MessageType.ONE_WAY:
+        protocol = request.head.protocol if request.head.protocol in self._handlers else ""
+        if self._active[protocol] >= MAX_HANDLERS:
+            if request.head.type is MessageType.ONE_WAY:
                 raise TooManyStreamsError("too many concurrent one-way messages")
-            self._respond_error(event, PeerBusyError("too many concurrent requests", remedy="retry later"))
+            self._refuse(request, PeerBusyError("too many concurrent requests", remedy="retry later"))
             return
-        stream, size = event.stream, len(event.head.body) + len(event.payload)
+        size = len(request.head.body) + len(request.payload)
 
         def finished(_: object) -> None:
-            del self._handling[stream]
+            del self._handling[request.stream]
             self._active[protocol] -= 1
             self._held -= size
 
-        self._handling[stream] = task = self._spawn(self._handle(event))
         self._active[protocol] += 1
         self._held += size
-        task.add_done_callback(finished)
+        self._handling[request.stream] = self._tasks.start(self._handle(request))
+        self._handling[request.stream].add_done_callback(finished)
 
-    async def _handle(self, event: MessageReceived) -> None:
-        protocol = event.head.protocol
+    async def _handle(self, request: MessageReceived) -> None:
+        protocol = request.head.protocol
         try:
-            handler = self._handlers.get(protocol)
-            if handler is None:
+            if protocol not in self._handlers:
                 raise UnknownProtocolError(f"no handler for {public_name(protocol)!r}")
-            response = await handler(self.peer_id, Message(event.head.body, event.payload))
-            if event.head.type == MessageType.REQUEST:
-                self._respond(event, MessageType.RESPONSE, response or Message())
-        except PeerDisconnectedError:
-            log.debug("peer %s disconnected during its %s request", self.peer_id, public_name(protocol))
+            response = await self._handlers[protocol](self.peer_id, Message(request.head.body, request.payload))
+            if request.head.type is MessageType.REQUEST:
+                async with self._new_stream(protocol, None) as stream:
+                    await self._write_message(stream, MessageType.RESPONSE, "", response or Message(), request.stream)
         except HydraError as error:
-            self._respond_error(event, error)
-        except Exception as error:
-            # A bug in a handler must not stop the node.
+            self._refuse(request, error)
+        except Exception as error:  # a bug in a handler must not stop the node
             log.exception("the handler of %s failed", public_name(protocol))
-            self._respond_error(event, error)
+            self._refuse(request, error)
 
-    def _respond(self, event: MessageReceived, kind: MessageType, message: Message) -> None:
-        self.link.send(self._outgoing(next(self._streams), kind, event.head.protocol, message, reply_to=event.stream))
-
-    def _respond_error(self, event: MessageReceived, error: Exception) -> None:
-        if event.head.type != MessageType.REQUEST or self.link.closing:
-            return
-        failure = Failure(type(error).__name__, str(error)[:MAX_ERROR_TEXT])
-        self._respond(event, MessageType.FAILURE, Message(msgspec.msgpack.encode(failure)))
+    def _refuse(self, request: MessageReceived, error: Exception) -> None:
+        if request.head.type is MessageType.REQUEST:
+            body = msgspec.msgpack.encode((type(error).__name__, str(error)[:MAX_ERROR_TEXT]))
+            self._write(frames.encode_head(next(self._streams), Head(MessageType.FAILURE, "", request.stream, body, 0)))

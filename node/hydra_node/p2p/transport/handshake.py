@@ -1,4 +1,4 @@
-"""Mutual authentication on a new TLS link.
+"""Mutual authentication on a new TLS connection.
 
     server -> client   Challenge(nonce, incarnation)
     client -> server   Proof(peer ID, incarnation, addresses, signature)
@@ -10,8 +10,7 @@ replay and man-in-the-middle attacks. `incarnation` is random per run and tells 
 """
 
 import asyncio
-import secrets
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from typing import Annotated, TypeVar
 
 import msgspec
@@ -22,19 +21,17 @@ from hydra_node.p2p.errors import (
     InvalidAddressError,
     NotAdmittedError,
     PeerError,
-    UnsupportedVersionError,
-    WrongPeerError,
 )
 from hydra_node.p2p.identity import SIGNATURE_SIZE, Identity, PeerId, verify
-from hydra_node.p2p.transport.frames import MessageReceived
-from hydra_node.p2p.transport.link import Link
-from hydra_node.p2p.transport.tls import fingerprint, peer_of_certificate
+from hydra_node.p2p.transport.frames import decode_body
+from hydra_node.p2p.transport.peerstore import MAX_ADDRESSES
+from hydra_node.p2p.transport.tls import TlsStream
 
-PROTOCOL = "hydra/handshake/1"
 DOMAIN = "handshake/1"
 NONCE_SIZE = 32
 INCARNATION_SIZE = 16
-MAX_ADDRESSES = 8
+MAX_MESSAGE = 4096
+_LENGTH_SIZE = 4
 
 Incarnation = Annotated[bytes, msgspec.Meta(min_length=INCARNATION_SIZE, max_length=INCARNATION_SIZE)]
 AddressText = Annotated[str, msgspec.Meta(max_length=MAX_ADDRESS_TEXT)]
@@ -67,10 +64,6 @@ class DuplicateConnectionError(HandshakeFailedError):
     """Both peers dialed simultaneously, and the other connection won the tie-break."""
 
 
-_challenge = msgspec.msgpack.Decoder(Challenge)
-_proof = msgspec.msgpack.Decoder(Proof)
-_result = msgspec.msgpack.Decoder(HandshakeResult)
-_encode = msgspec.msgpack.encode
 Part = TypeVar("Part", Challenge, Proof, HandshakeResult)
 
 
@@ -110,120 +103,20 @@ def refusal_error(result: HandshakeResult, peer_id: PeerId) -> HandshakeFailedEr
     return kind(f"peer {peer_id} refused the connection: {result.text[:256]}")
 
 
-class ServerHandshake:
-    """Server side of the handshake. `accept` takes over the link, or raises to reject the client."""
-
-    def __init__(
-        self,
-        server: bytes,
-        *,
-        incarnation: bytes,
-        accept: Callable[[Link, PeerId, bytes, list[PeerAddress]], None],
-        done: Callable[[], None],
-        timeout: float,
-    ) -> None:
-        self._server = server
-        self._incarnation = incarnation
-        self._accept = accept
-        self._done = done
-        self._timeout = timeout
-        self._nonce = secrets.token_bytes(NONCE_SIZE)
-        self._timer: asyncio.TimerHandle | None = None
-
-    def on_ready(self, link: Link) -> None:
-        """Send the challenge and start the timeout."""
-        late = HandshakeFailedError("the client did not authenticate", expected=f"within {self._timeout:g} s")
-        self._timer = asyncio.get_running_loop().call_later(self._timeout, link.fail, late)
-        link.send_body(PROTOCOL, _encode(Challenge(self._nonce, self._incarnation)))
-
-    def on_message(self, link: Link, event: MessageReceived) -> None:
-        """Verify the proof and, on success, pass the link to its next handler."""
-        proof = _read(_proof, event)
-        try:
-            peer_id, addresses = check(proof, self._server, self._nonce)
-            self._accept(link, peer_id, proof.incarnation, addresses)
-        except PeerError as error:
-            link.send_body(PROTOCOL, _encode(refusal_of(error)))
-            # The client closes after reading the result; the timer aborts the link if it does not.
-            link.close()
-            return
-        link.send_body(PROTOCOL, _encode(HandshakeResult()))
-        self._finish()
-
-    def on_reset(self, stream: int) -> None:
-        """Do nothing: no streams are open during the handshake."""
-
-    def on_closed(self, reason: PeerError) -> None:
-        self._finish()
-
-    def _finish(self) -> None:
-        if self._timer is not None:
-            self._timer.cancel()
-        self._done()
+def write(tls: TlsStream, part: Part) -> None:
+    """Send a handshake message, preceded by its length."""
+    data = msgspec.msgpack.encode(part)
+    if tls.writer.is_closing():
+        raise HandshakeFailedError("the connection closed")
+    tls.writer.write(len(data).to_bytes(_LENGTH_SIZE) + data)
 
 
-class ClientHandshake:
-    """Client side of the handshake. `result` resolves once `establish` has taken over the link, or with the error."""
-
-    def __init__(
-        self,
-        identity: Identity,
-        *,
-        expected: PeerId,
-        incarnation: bytes,
-        addresses: Sequence[PeerAddress],
-        commit: Callable[[], None],
-        establish: Callable[[Link, bytes], None],
-    ) -> None:
-        self._identity = identity
-        self._expected = expected
-        self._incarnation = incarnation
-        self._addresses = addresses
-        self._commit = commit
-        self._establish = establish
-        self._server = b""
-        self._server_incarnation: bytes | None = None
-        self.result: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-
-    def on_ready(self, link: Link) -> None:
-        """Check the server's key against the expected peer ID."""
-        certificate = link.certificate()
-        found = peer_of_certificate(certificate)
-        if found != self._expected:
-            raise WrongPeerError(f"another peer answered: {found}", expected=self._expected)
-        assert certificate is not None
-        self._server = fingerprint(certificate)
-
-    def on_message(self, link: Link, event: MessageReceived) -> None:
-        """Handle the challenge, then the result."""
-        if self._server_incarnation is None:
-            challenge = _read(_challenge, event)
-            self._server_incarnation = challenge.incarnation
-            self._commit()
-            proof = prove(self._identity, self._server, challenge.nonce, self._incarnation, self._addresses)
-            link.send_body(PROTOCOL, _encode(proof))
-            return
-        result = _read(_result, event)
-        if result.refusal:
-            raise refusal_error(result, self._expected)
-        self._establish(link, self._server_incarnation)
-        if not self.result.done():
-            self.result.set_result(None)
-
-    def on_reset(self, stream: int) -> None:
-        """Do nothing: no streams are open during the handshake."""
-
-    def on_closed(self, reason: PeerError) -> None:
-        if not self.result.done():
-            failure = reason if isinstance(reason, HandshakeFailedError) else HandshakeFailedError(reason.what)
-            self.result.set_exception(failure)
-
-
-def _read(decoder: msgspec.msgpack.Decoder[Part], event: MessageReceived) -> Part:
-    """Decode a handshake message. Raises HandshakeFailedError or UnsupportedVersionError."""
-    if event.head.protocol != PROTOCOL:
-        raise UnsupportedVersionError(f"unsupported handshake protocol {event.head.protocol!r}", expected=PROTOCOL)
+async def read(tls: TlsStream, kind: type[Part]) -> Part:
+    """Receive a handshake message. Raises PeerError or OSError."""
     try:
-        return decoder.decode(event.head.body)
-    except (msgspec.DecodeError, RecursionError) as error:
-        raise HandshakeFailedError(f"malformed handshake message: {error}") from error
+        length = int.from_bytes(await tls.reader.readexactly(_LENGTH_SIZE))
+        if length > MAX_MESSAGE:
+            raise HandshakeFailedError("the other side speaks another protocol")
+        return decode_body(kind, await tls.reader.readexactly(length))
+    except asyncio.IncompleteReadError as error:
+        raise HandshakeFailedError("the connection closed") from error

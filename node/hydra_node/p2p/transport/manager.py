@@ -10,65 +10,45 @@ import ipaddress
 import logging
 import secrets
 import socket
+import time
 import weakref
 from collections import Counter
-from collections.abc import Callable, Iterable, Mapping
-from dataclasses import dataclass, field
+from collections.abc import Callable, Iterable
 
 from hydra_node.p2p.address import PeerAddress
 from hydra_node.p2p.backoff import Backoff
-from hydra_node.p2p.congestion import tune_tcp
 from hydra_node.p2p.dualstack import is_unicast_ip
 from hydra_node.p2p.errors import (
     HandshakeFailedError,
     NotAdmittedError,
-    PeerDisconnectedError,
     PeerError,
     PeerUnreachableError,
     reason,
 )
 from hydra_node.p2p.identity import Identity, PeerId
 from hydra_node.p2p.tasks import TaskOwner
-from hydra_node.p2p.transport.connection import Connection, ConnectionOptions, Handler
-from hydra_node.p2p.transport.frames import HANDSHAKE_LIMITS
+from hydra_node.p2p.transport import handshake, tcp
+from hydra_node.p2p.transport.connection import Connection, Handler
 from hydra_node.p2p.transport.handshake import (
-    INCARNATION_SIZE,
-    ClientHandshake,
     DuplicateConnectionError,
-    ServerHandshake,
 )
-from hydra_node.p2p.transport.link import Link
-from hydra_node.p2p.transport.listener import Listener
+from hydra_node.p2p.transport.peerstore import PeerStore
 from hydra_node.p2p.transport.rate_limit import subnet_of, subnet_to_evict
-from hydra_node.p2p.transport.tls import client_context, fingerprint, make_certificate, server_context
+from hydra_node.p2p.transport.tls import TlsStream, fingerprint, make_certificate, server_context
 from hydra_node.p2p.transport.tunnel import Tunnels
 
 log = logging.getLogger(__name__)
 
 MAX_DIAL_BACKS = 32
 """Concurrent dials that relays have asked for. Further peers stay on their circuits."""
-
+MAX_PEERS = 1024
+MAX_BUFFERED = 2 << 30
+"""Bytes that all connections together may buffer."""
+CONNECT_SECONDS = 3.0
+KEEPALIVE_SECONDS = 2.5
+IDLE_SECONDS = 10.0
+"""Silence after which a peer counts as gone."""
 SHUTDOWN_SECONDS = 1.0
-
-
-@dataclass(frozen=True, slots=True)
-class TransportOptions:
-    """Connection limits and timeouts, in seconds.
-
-    An idle peer is pinged every `keepalive` and dropped after `idle_timeout`. `connect` limits the TCP connect to each
-    address, and `handshake` the whole dial. `admit`, if set, gates inbound connections by peer ID.
-    Connections are dropped while together they buffer more than `max_buffered` bytes, checked every `keepalive`.
-    """
-
-    connect: float = 3.0
-    handshake: float = 10.0
-    keepalive: float = 2.5
-    idle_timeout: float = 10.0
-    max_pending: int = 128
-    max_peers: int = 1024
-    max_buffered: int = 2 << 30
-    connection: ConnectionOptions = field(default_factory=ConnectionOptions)
-    admit: Callable[[PeerId], bool] | None = None
 
 
 def _is_global(host: str) -> bool:
@@ -76,68 +56,51 @@ def _is_global(host: str) -> bool:
     return not is_unicast_ip(host) or ipaddress.ip_address(host).is_global
 
 
-async def connected_socket(host: str, port: int) -> socket.socket:
-    """Open a TCP connection to an IP literal. Raises OSError."""
-    family = socket.AF_INET6 if ":" in host else socket.AF_INET
-    sock = socket.socket(family, socket.SOCK_STREAM, socket.IPPROTO_TCP)
-    sock.setblocking(False)
-    tune_tcp(sock)
-    try:
-        await asyncio.get_running_loop().sock_connect(sock, (host, port))
-    except BaseException:
-        sock.close()
-        raise
-    return sock
-
-
 class Transport:
-    """All connections of one node. `handlers` is consulted on every request, so it may change later."""
+    """All connections of one node.
 
-    def __init__(
-        self,
-        identity: Identity,
-        handlers: Mapping[str, Handler],
-        tasks: TaskOwner,
-        options: TransportOptions,
-        on_addresses: Callable[[PeerId, list[PeerAddress]], None] = lambda peer, addresses: None,
-    ) -> None:
+    Args:
+        identity: The key that this node authenticates with.
+        peerstore: Learns the addresses that peers advertise, and those that worked.
+        admit: Decides which peers may connect. None admits all.
+
+    Attributes:
+        handlers: The handler of each protocol.
+        addresses: The addresses that this node advertises.
+        dialable: Whether peers can reach this node without a relay.
+    """
+
+    def __init__(self, identity: Identity, peerstore: PeerStore, admit: Callable[[PeerId], bool] | None) -> None:
         self._identity = identity
-        self._handlers = handlers
-        self._tasks = tasks
-        self._options = options
-        self._on_addresses = on_addresses
-        certificate = make_certificate(identity)
-        self._fingerprint = fingerprint(certificate)
-        self._client_tls = client_context()
-        self._incarnation = secrets.token_bytes(INCARNATION_SIZE)
-        self._listener = Listener(
-            server_context(identity, certificate),
-            self._make_link,
-            tasks,
-            capacity=options.max_pending,
-            timeout=options.handshake,
-            shutdown=SHUTDOWN_SECONDS,
-        )
-        self._links: weakref.WeakSet[Link] = weakref.WeakSet()
+        self._peerstore = peerstore
+        self._admit = admit
+        self._tasks = TaskOwner()
+        self._certificate = make_certificate(identity)
+        self._server_tls = server_context(identity, self._certificate)
+        self._incarnation = secrets.token_bytes(handshake.INCARNATION_SIZE)
+        self._receiving: set[asyncio.Task[None]] = set()
         self._connections: dict[PeerId, Connection] = {}
         self._committed: set[PeerId] = set()
-        self._connect_waiters: dict[PeerId, set[asyncio.Future[None]]] = {}
+        self._arrivals: weakref.WeakValueDictionary[PeerId, asyncio.Event] = weakref.WeakValueDictionary()
         self._dial_backs = asyncio.Semaphore(MAX_DIAL_BACKS)
         self._locks: weakref.WeakValueDictionary[PeerId, asyncio.Lock] = weakref.WeakValueDictionary()
         self._backoff = Backoff()
         self._disconnect_callbacks: list[Callable[[PeerId], None]] = []
         self.addresses: list[PeerAddress] = []
         self.dialable = False
-        self.tunnels = Tunnels(self.connection, tasks, self._listener.upgrade, self._reverse)
-
-    def listen(self, host: str, port: int) -> int:
-        """Start listening and return the port (chosen by the OS if 0). Raises PortUnavailableError."""
-        return self._listener.open(host, port)
+        self.handlers: dict[str, Handler] = {}
+        self.listener = tcp.Listener(self._authenticate_client)
+        self.tunnels = Tunnels(self.connection, self._tasks, self.listener.admit, self._reverse)
 
     def connection(self, peer_id: PeerId) -> Connection | None:
         """Return the open connection to a peer, if any."""
         connection = self._connections.get(peer_id)
-        return None if connection is None or connection.link.closing else connection
+        return None if connection is None or connection.closing else connection
+
+    def host_of(self, peer_id: PeerId) -> str:
+        """Return a peer's IP address, or "" unless it is directly connected."""
+        connection = self.connection(peer_id)
+        return "" if connection is None else connection.host
 
     @property
     def peers(self) -> tuple[PeerId, ...]:
@@ -161,9 +124,11 @@ class Transport:
         lock = self._locks.setdefault(peer_id, asyncio.Lock())
         asked_at = asyncio.get_running_loop().time()
         async with lock:
-            if found := self.connection(peer_id):
+            found = self.connection(peer_id)
+            if found is not None:
                 return found
-            if error := self._backoff.error_since(peer_id, asked_at):
+            error = self._backoff.error_since(peer_id, asked_at)
+            if error is not None:
                 raise error
             await self.wait_connected(peer_id, self._backoff.delay(peer_id, asyncio.get_running_loop().time()))
             return self.connection(peer_id) or await self._dial_any(peer_id, addresses)
@@ -172,135 +137,118 @@ class Transport:
         """Wait until the peer is connected, at most `timeout` seconds."""
         if timeout <= 0 or self.connection(peer_id) is not None:
             return
-        future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        waiting = self._connect_waiters.setdefault(peer_id, set())
-        waiting.add(future)
-        try:
-            await asyncio.wait([future], timeout=timeout)
-        finally:
-            waiting.discard(future)
-            if not waiting and self._connect_waiters.get(peer_id) is waiting:
-                del self._connect_waiters[peer_id]
+        arrival = self._arrivals.setdefault(peer_id, asyncio.Event())
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(timeout):
+                await arrival.wait()
 
     async def keep_alive(self) -> None:
-        """Ping idle peers and drop unresponsive ones until canceled."""
-        loop = asyncio.get_running_loop()
+        """Ping idle peers, and drop those that stay silent or hoard memory, until canceled."""
         while True:
-            due = loop.time() + self._options.keepalive
-            await asyncio.sleep(self._options.keepalive)
+            due = time.monotonic() + KEEPALIVE_SECONDS
+            await asyncio.sleep(KEEPALIVE_SECONDS)
             self._limit_memory()
-            if loop.time() - due > self._options.keepalive:
+            if time.monotonic() - due > KEEPALIVE_SECONDS:
                 # This process was suspended or starved, so data from live peers may still be unread.
                 continue
-            for connection in list(self._connections.values()):
-                self._check_alive(connection.link, loop.time())
+            for connection in self._connections.values():
+                idle = time.monotonic() - connection.last_received
+                if idle > IDLE_SECONDS:
+                    connection.abort(f"no data from the peer for {idle:.1f} s")
+                elif idle > KEEPALIVE_SECONDS:
+                    connection.ping()
 
     def _limit_memory(self) -> None:
         """Drop the largest consumers of the subnet that buffers most, since peer IDs are free to create."""
-        held = {each.link: each.buffered for each in self._connections.values() if not each.link.closing}
-        if sum(held.values()) <= self._options.max_buffered:
-            return
-        subnets, totals = {link: subnet_of(link.remote_host() or "") for link in held}, Counter[str]()
-        for link, size in held.items():
-            totals[subnets[link]] += size
-        while totals.total() > self._options.max_buffered:
-            link = max(held, key=lambda each: (totals[subnets[each]], held[each]))
-            totals[subnets[link]] -= held.pop(link)
-            link.fail(PeerDisconnectedError("too much of its data is buffered"))
-
-    def stop_listening(self) -> None:
-        self._listener.close()
+        held = {each: each.buffered for each in self._connections.values() if not each.closing}
+        totals = Counter[str]()
+        for connection, size in held.items():
+            totals[subnet_of(connection.host)] += size
+        while totals.total() > MAX_BUFFERED:
+            largest = max(held, key=lambda each: (totals[subnet_of(each.host)], held[each]))
+            totals[subnet_of(largest.host)] -= held.pop(largest)
+            largest.abort("too much of its data is buffered")
 
     async def close(self) -> None:
         """Close all connections gracefully, then abort the rest. Disconnect callbacks are not called."""
-        self.stop_listening()
         self._disconnect_callbacks.clear()
-        links = [link for link in self._links if link.connected]
-        for link in links:
-            link.close()
-        if links:
-            _, stuck = await asyncio.wait([link.closed for link in links], timeout=SHUTDOWN_SECONDS)
-            for link in links:
-                link.fail(PeerDisconnectedError("this node is stopping"))
-            if stuck:
-                await asyncio.wait(stuck, timeout=SHUTDOWN_SECONDS)
+        try:
+            await self.listener.close()
+            for connection in self._connections.values():
+                connection.close()
+            if self._receiving:
+                await asyncio.wait(self._receiving, timeout=SHUTDOWN_SECONDS)
+        finally:
+            await self._tasks.close()
 
     # Inbound connections
 
-    def _make_link(self, done: Callable[[], None]) -> Link:
-        handshake = ServerHandshake(
-            self._fingerprint,
-            incarnation=self._incarnation,
-            accept=self._accept,
-            done=done,
-            timeout=self._options.handshake,
-        )
-        link = Link(handshake, HANDSHAKE_LIMITS)
-        self._links.add(link)
-        return link
-
-    def _accept(self, link: Link, peer_id: PeerId, incarnation: bytes, addresses: list[PeerAddress]) -> None:
-        """Register an authenticated inbound link, or raise to reject it."""
-        self._check_inbound(peer_id, incarnation)
-        if peer_id not in self._connections and len(self._connections) >= self._options.max_peers:
-            self._evict_for(link)
-        self._establish(link, peer_id, incarnation, outbound=False)
-        self._on_addresses(peer_id, addresses)
+    async def _authenticate_client(self, sock: socket.socket) -> None:
+        """Run the server's side of the handshake, and keep the connection if the client may connect."""
+        tls = await TlsStream.accept(sock, self._server_tls)
+        with contextlib.ExitStack() as on_failure:
+            on_failure.callback(tls.abort)
+            nonce = secrets.token_bytes(handshake.NONCE_SIZE)
+            handshake.write(tls, handshake.Challenge(nonce, self._incarnation))
+            proof = await handshake.read(tls, handshake.Proof)
+            try:
+                peer_id, addresses = handshake.check(proof, fingerprint(self._certificate), nonce)
+                self._check_inbound(peer_id, proof.incarnation)
+                if peer_id not in self._connections and len(self._connections) >= MAX_PEERS:
+                    self._evict_for(tls.host)
+            except HandshakeFailedError as error:
+                handshake.write(tls, handshake.refusal_of(error))
+                tls.writer.close()
+                await tls.writer.wait_closed()
+                raise
+            handshake.write(tls, handshake.HandshakeResult())
+            on_failure.pop_all()
+        self._establish(tls, peer_id, dialed=None)
+        self._peerstore.update(addresses)
 
     def _check_inbound(self, peer_id: PeerId, incarnation: bytes) -> None:
         if peer_id == self._identity.peer_id:
             raise HandshakeFailedError("a node cannot connect to itself")
-        if self._options.admit is not None and not self._options.admit(peer_id):
+        if self._admit is not None and not self._admit(peer_id):
             raise NotAdmittedError("this peer is not admitted here")
         current = self._connections.get(peer_id)
         if self._identity.peer_id > peer_id:
             return
-        if current is not None and current.outbound and current.incarnation == incarnation and not current.link.closing:
-            current.link.ping()
+        if current is not None and current.dialed == incarnation and not current.closing:
+            current.ping()
             raise DuplicateConnectionError("an outbound connection is already established")
         if current is None and peer_id in self._committed:
             raise DuplicateConnectionError("an outbound dial is in progress")
 
-    def _evict_for(self, newcomer: Link) -> None:
+    def _evict_for(self, host: str) -> None:
         """Evict from the subnet with most connections (peer IDs are free to create), or raise NotAdmittedError."""
-        incoming = [each for each in self._connections.values() if not (each.outbound or each.link.closing)]
-        subnets = {each: subnet_of(each.link.remote_host() or "") for each in incoming}
-        victim = subnet_to_evict(Counter(subnets.values()), subnet_of(newcomer.remote_host() or ""))
+        incoming = [each for each in self._connections.values() if not (each.dialed or each.closing)]
+        victim = subnet_to_evict(Counter(subnet_of(each.host) for each in incoming), subnet_of(host))
         if not victim:
             raise NotAdmittedError("connection limit reached")
-        oldest = next(connection for connection, subnet in subnets.items() if subnet == victim)
-        oldest.link.fail(PeerDisconnectedError("evicted in favor of a peer from another subnet"))
+        oldest = next(each for each in incoming if subnet_of(each.host) == victim)
+        oldest.abort("evicted in favor of a peer from another subnet")
 
-    def _establish(self, link: Link, peer_id: PeerId, incarnation: bytes, *, outbound: bool) -> None:
-        connection = Connection(
-            link,
-            peer_id=peer_id,
-            incarnation=incarnation,
-            outbound=outbound,
-            handlers=self._handlers,
-            spawn=self._tasks.start,
-            on_closed=self._closed,
-            options=self._options.connection,
-        )
-        old = self._connections.pop(peer_id, None)
-        if old is not None:
-            old.link.fail(PeerDisconnectedError("the peer reconnected"))
-            self._notify_disconnected(peer_id)
-        link.set_limits(self._options.connection.limits)
-        link.handler = connection
-        self._connections[peer_id] = connection
+    def _establish(self, tls: TlsStream, peer_id: PeerId, dialed: bytes | None) -> None:
+        """Make an authenticated stream the connection to its peer, in place of any earlier one."""
+        if peer_id in self._connections:
+            self._drop(self._connections[peer_id], "the peer reconnected")
+        connection = self._connections[peer_id] = Connection(tls, peer_id, dialed, self.handlers, self._tasks)
+        receiving = self._tasks.start(connection.receive())
+        self._receiving.add(receiving)
+        receiving.add_done_callback(self._receiving.discard)
+        receiving.add_done_callback(lambda _: self._drop(connection, "the connection closed"))
         self._backoff.reset(peer_id)
-        for future in self._connect_waiters.pop(peer_id, ()):
-            if not future.done():
-                future.set_result(None)
+        arrival = self._arrivals.pop(peer_id, None)
+        if arrival is not None:
+            arrival.set()
 
-    def _closed(self, connection: Connection, reason: PeerError) -> None:
-        if self._connections.get(connection.peer_id) is connection:
-            del self._connections[connection.peer_id]
-            log.debug("connection with %s closed: %s", connection.peer_id, reason)
-            self._notify_disconnected(connection.peer_id)
-
-    def _notify_disconnected(self, peer_id: PeerId) -> None:
+    def _drop(self, connection: Connection, why: str) -> None:
+        connection.abort(why)
+        peer_id = connection.peer_id
+        if self._connections.get(peer_id) is not connection:
+            return
+        del self._connections[peer_id]
         self.tunnels.disconnected(peer_id)
         for callback in list(self._disconnect_callbacks):
             try:
@@ -320,9 +268,10 @@ class Transport:
                 way = "through " if address.relay else ""
                 why = reason(failure) if isinstance(failure, OSError) else failure
                 failures.append(f"{way}{address.host}:{address.port}: {why}")
-            if found := self.connection(peer_id):
+            found = self.connection(peer_id)
+            if found is not None:
                 # Try this address first next time.
-                self._on_addresses(peer_id, [address])
+                self._peerstore.update([address])
                 return found
         error = PeerUnreachableError(
             f"peer {peer_id} cannot be reached ({'; '.join(failures) or 'no address is known'})",
@@ -332,52 +281,47 @@ class Transport:
         raise error
 
     async def _dial(self, address: PeerAddress) -> None:
-        """Dial one address and register the connection. Raises HandshakeFailedError or OSError."""
-        peer_id = address.peer_id
-        handshake = ClientHandshake(
-            self._identity,
-            expected=peer_id,
-            incarnation=self._incarnation,
-            addresses=self.addresses,
-            commit=lambda: self._commit(peer_id),
-            establish=lambda link, incarnation: self._establish(link, peer_id, incarnation, outbound=True),
-        )
-        link = Link(handshake, self._options.connection.limits)
-        self._links.add(link)
+        """Dial one address and keep the connection. Raises PeerError or OSError."""
         try:
-            async with asyncio.timeout(self._options.handshake):
-                await self._open(link, address)
-                await handshake.result
+            async with asyncio.timeout(tcp.HANDSHAKE_SECONDS):
+                await self._authenticate_to(address.peer_id, await self._open(address))
         except DuplicateConnectionError:
-            # Simultaneous dial: wait for the peer's inbound connection.
-            await self.wait_connected(peer_id, self._options.handshake)
+            await self.wait_connected(address.peer_id, tcp.HANDSHAKE_SECONDS)  # the peer's own dial has won
         except TimeoutError as error:
-            raise HandshakeFailedError("no response", expected=f"within {self._options.handshake:g} s") from error
+            raise HandshakeFailedError("no response", expected=f"within {tcp.HANDSHAKE_SECONDS:g} s") from error
         finally:
-            self._committed.discard(peer_id)
-            if handshake.result.cancelled() or not handshake.result.done():
-                handshake.result.cancel()
-                link.fail(HandshakeFailedError("dial aborted"))
+            self._committed.discard(address.peer_id)
 
-    async def _open(self, link: Link, address: PeerAddress) -> None:
-        """Connect, directly or through a relay, and start TLS."""
+    async def _open(self, address: PeerAddress) -> socket.socket:
+        """Connect a socket, directly or through a relay."""
         if address.relay is None:
-            async with asyncio.timeout(self._options.connect):
-                sock = await connected_socket(address.host, address.port)
-        else:
-            await self.connect(address.relay, [PeerAddress(address.host, address.port, address.relay)])
-            port = self.addresses[0].port if self.dialable else 0
-            sock = await self.tunnels.open(address.relay, address.peer_id, port)
-            if self.connection(address.peer_id) is not None:
-                sock.close()
-                raise DuplicateConnectionError("the peer dialed back")
-        await asyncio.get_running_loop().create_connection(
-            lambda: link,
-            sock=sock,
-            ssl=self._client_tls,
-            server_hostname=address.host,
-            ssl_shutdown_timeout=SHUTDOWN_SECONDS,
-        )
+            async with asyncio.timeout(CONNECT_SECONDS):
+                return await tcp.connected_socket(address.host, address.port)
+        await self.connect(address.relay, [PeerAddress(address.host, address.port, address.relay)])
+        port = self.addresses[0].port if self.dialable else 0
+        sock = await self.tunnels.open(address.relay, address.peer_id, port)
+        if self.connection(address.peer_id) is not None:
+            sock.close()
+            raise DuplicateConnectionError("the peer dialed back")
+        return sock
+
+    async def _authenticate_to(self, peer_id: PeerId, sock: socket.socket) -> None:
+        """Run the client's side of the handshake, and keep the connection if the server accepts it."""
+        tls = await TlsStream.connect(sock, peer_id)
+        with contextlib.ExitStack() as on_failure:
+            on_failure.callback(tls.abort)
+            server = fingerprint(tls.certificate)
+            challenge = await handshake.read(tls, handshake.Challenge)
+            if self.connection(peer_id) is not None:
+                raise DuplicateConnectionError("an inbound connection was established first")
+            self._committed.add(peer_id)  # the server may accept from now on, so peer IDs must break a tie
+            proof = handshake.prove(self._identity, server, challenge.nonce, self._incarnation, self.addresses)
+            handshake.write(tls, proof)
+            result = await handshake.read(tls, handshake.HandshakeResult)
+            if result.refusal:
+                raise handshake.refusal_error(result, peer_id)
+            on_failure.pop_all()
+        self._establish(tls, peer_id, dialed=challenge.incarnation)
 
     async def _reverse(self, relay: PeerId, address: PeerAddress) -> None:
         """Try to dial a peer that asks for a circuit, so that the pair's traffic does not cross the relay.
@@ -390,21 +334,8 @@ class Transport:
             return
         lock = self._locks.setdefault(address.peer_id, asyncio.Lock())
         try:
-            async with self._dial_backs, asyncio.timeout(self._options.connect), lock:
+            async with self._dial_backs, asyncio.timeout(CONNECT_SECONDS), lock:
                 if self.connection(address.peer_id) is None:
                     await self._dial(address)
         except (PeerError, OSError) as error:
             log.debug("cannot dial back %s: %r", address, error)
-
-    def _commit(self, peer_id: PeerId) -> None:
-        """Mark a dial as pending just before its proof is sent. From then on, ties are broken by peer ID."""
-        if self.connection(peer_id) is not None:
-            raise DuplicateConnectionError("an inbound connection was established first")
-        self._committed.add(peer_id)
-
-    def _check_alive(self, link: Link, now: float) -> None:
-        idle = now - link.last_received
-        if idle > self._options.idle_timeout:
-            link.fail(PeerDisconnectedError(f"no data from the peer for {idle:.1f} s"))
-        elif idle > self._options.keepalive:
-            link.ping()

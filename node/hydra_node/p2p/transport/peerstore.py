@@ -1,13 +1,14 @@
 """Known peer addresses and their persistence across restarts."""
 
-import json
 import logging
 import os
 from collections import OrderedDict
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
-from ipaddress import ip_address
 from pathlib import Path
+from typing import TypeVar
+
+import msgspec
 
 from hydra_node.p2p.address import PeerAddress
 from hydra_node.p2p.errors import InvalidAddressError
@@ -18,6 +19,8 @@ log = logging.getLogger(__name__)
 PEERSTORE_FILE = "peers.json"
 MAX_PEERS = 4096
 MAX_ADDRESSES = 8
+
+T = TypeVar("T")
 
 
 class PeerStore:
@@ -36,17 +39,9 @@ class PeerStore:
     def update(self, own: Sequence[PeerAddress]) -> None:
         """Store a peer's self-reported addresses (best first), replacing those that differ only in port."""
         for address in reversed(own):
-            self.remove([old for old in self.get(address.peer_id) if old.route == address.route])
+            others = tuple(old for old in self.get(address.peer_id) if old.route != address.route)
+            self._peers[address.peer_id] = others
             self.add([address])
-
-    def remove(self, addresses: Iterable[PeerAddress]) -> None:
-        """Remove addresses, and any peer that has none left."""
-        for address in addresses:
-            left = tuple(other for other in self.get(address.peer_id) if other != address)
-            if left:
-                self._peers[address.peer_id] = left
-            else:
-                self._peers.pop(address.peer_id, None)
 
     def get(self, peer_id: PeerId) -> tuple[PeerAddress, ...]:
         """Return a peer's addresses, newest first."""
@@ -63,56 +58,37 @@ class PeerStore:
 
 def read_addresses(path: Path) -> list[PeerAddress]:
     """Load saved addresses. A missing or corrupt file yields an empty list."""
-    stored = read_json(path)
-    return parse_addresses(stored if isinstance(stored, list) else [])
+    return parse_addresses(read_state(path, list[str]) or [])
 
 
-def parse_addresses(values: Iterable[object]) -> list[PeerAddress]:
-    """Parse multiaddrs, skipping invalid values."""
-    found: list[PeerAddress] = []
-    for value in values:
-        if isinstance(value, str):
-            try:
-                found.append(PeerAddress.parse(value))
-            except InvalidAddressError:
-                continue
+def parse_addresses(texts: Iterable[str]) -> list[PeerAddress]:
+    """Parse multiaddrs, skipping invalid ones."""
+    found = []
+    for text in texts:
+        with suppress(InvalidAddressError):
+            found.append(PeerAddress.parse(text))
     return found
 
 
-def read_udp_addresses(values: Iterable[object]) -> list[tuple[str, int]]:
-    """Parse (IP literal, port) pairs, skipping invalid values."""
-    found: list[tuple[str, int]] = []
-    for value in values:
-        match value:
-            case [str(host), int(port)] if 0 < port < 65536:
-                with suppress(ValueError):
-                    found.append((str(ip_address(host)), port))
-    return found
-
-
-def write_json(path: Path, value: object) -> None:
-    """Replace a JSON file atomically. Assumes one writer, and overwrites a temporary file left by a crash."""
-    temp_path = path.with_name(f".{path.name}.new")
-    with temp_path.open("w", encoding="utf-8") as file:
-        json.dump(value, file)
-        file.flush()
-        os.fsync(file.fileno())
-    temp_path.replace(path)
-
-
-def try_write_json(path: Path, value: object) -> bool:
-    """Write a cache file. On failure, such as a full disk, log a warning and return False."""
+def read_state(path: Path, kind: type[T]) -> T | None:
+    """Read what an earlier run has saved, or return None if the file is missing or corrupt."""
     try:
-        write_json(path, value)
+        return msgspec.json.decode(path.read_bytes(), type=kind)
+    except (OSError, ValueError, msgspec.DecodeError, RecursionError):
+        return None
+
+
+def save_state(path: Path, value: object) -> None:
+    """Replace a JSON file atomically, if its content changes. A node can run without it, so a failure only warns."""
+    content = msgspec.json.encode(value)
+    temporary = path.with_name(f".{path.name}.new")  # a fixed name, so that crashes leave at most one
+    try:
+        if path.exists() and path.read_bytes() == content:
+            return
+        with temporary.open("wb") as file:
+            file.write(content)
+            file.flush()
+            os.fsync(file.fileno())
+        temporary.replace(path)
     except OSError as error:
         log.warning("cannot save %s: %s", path, error)
-        return False
-    return True
-
-
-def read_json(path: Path) -> object:
-    """Read a cache file, returning None if it is missing or corrupt."""
-    try:
-        return json.loads(path.read_text(encoding="utf-8"))
-    except (OSError, ValueError):
-        return None

@@ -2,8 +2,7 @@
 
 import hashlib
 import secrets
-from collections import Counter
-from collections.abc import Callable, Hashable, Mapping
+from collections.abc import Mapping
 from functools import lru_cache
 from ipaddress import IPv4Address, IPv6Address, ip_address
 
@@ -60,29 +59,6 @@ class Cookies:
         return hashlib.blake2b(address, key=self._secret, digest_size=COOKIE_SIZE).digest()
 
 
-class PendingConnections:
-    """A bounded set of unauthenticated connections.
-
-    On overflow, the subnet with the most connections loses its oldest, so a flood evicts only itself.
-    """
-
-    def __init__(self, capacity: int) -> None:
-        self._capacity = capacity
-        self._clients: dict[Hashable, tuple[str, Callable[[], object]]] = {}
-
-    def add(self, key: Hashable, host: str, evict: Callable[[], object]) -> None:
-        """Track a client from `host`. `evict` is called if the client is evicted."""
-        self._clients[key] = subnet_of(host), evict
-        if len(self._clients) > self._capacity:
-            victim, _ = Counter(subnet for subnet, _ in self._clients.values()).most_common(1)[0]
-            oldest = next(each for each, (subnet, _) in self._clients.items() if subnet == victim)
-            self._clients.pop(oldest)[1]()
-
-    def remove(self, key: Hashable) -> None:
-        """Stop tracking a client that authenticated or disconnected."""
-        self._clients.pop(key, None)
-
-
 class RateLimit:
     """One token bucket per source subnet. Private and loopback addresses are exempt."""
 
@@ -97,5 +73,7 @@ class RateLimit:
         left, at = self._buckets.pop(subnet, (BURST, now))
         left = min(BURST, left + (now - at) * REQUESTS_PER_SECOND)
         admitted = left >= 1
-        self._buckets[subnet] = (left - admitted, now)
+        if admitted:
+            left -= 1
+        self._buckets[subnet] = (left, now)
         return admitted

@@ -15,7 +15,7 @@ import msgspec
 from hydra_node.p2p.errors import MalformedFrameError, NotRelayedError
 from hydra_node.p2p.identity import PeerId
 from hydra_node.p2p.transport.connection import Connection
-from hydra_node.p2p.transport.frames import Message
+from hydra_node.p2p.transport.frames import Message, decode_body
 from hydra_node.p2p.transport.upload_scheduler import UploadScheduler
 
 HOP_PROTOCOL = "relay/1"
@@ -38,9 +38,6 @@ class RelayHeader(msgspec.Struct, frozen=True, array_like=True):
     host: Annotated[str, msgspec.Meta(max_length=45)] = ""
 
 
-_decoder = msgspec.msgpack.Decoder(RelayHeader)
-
-
 def encode(routing: RelayHeader) -> bytes:
     return msgspec.msgpack.encode(routing)
 
@@ -51,10 +48,7 @@ def decode(message: Message) -> RelayHeader:
         raise MalformedFrameError(
             f"relay chunk too large: {len(message.payload)} bytes", expected=f"at most {MAX_CHUNK}"
         )
-    try:
-        return _decoder.decode(message.body)
-    except (msgspec.DecodeError, RecursionError) as error:
-        raise MalformedFrameError(f"malformed relay header: {error}") from error
+    return decode_body(RelayHeader, message.body)
 
 
 class Relay:
@@ -62,12 +56,8 @@ class Relay:
 
     def __init__(self, connection: Callable[[PeerId], Connection | None], rate: float) -> None:
         self._connection = connection
-        self._rate = rate
+        self.enabled = rate > 0
         self._scheduler = UploadScheduler(rate or None)
-
-    @property
-    def enabled(self) -> bool:
-        return self._rate > 0
 
     async def serve(self, sender: PeerId, message: Message) -> Message:
         """Forward a chunk and return the response. Raises NotRelayedError, PeerBusyError or MalformedFrameError."""
@@ -79,6 +69,6 @@ class Relay:
         if connection is None or routing.peer == sender:
             raise NotRelayedError(f"peer {routing.peer} is not connected to this relay")
         source = self._connection(sender) if routing.port else None
-        host = (source and source.link.remote_host()) or ""
+        host = source.host if source else ""
         header = encode(RelayHeader(sender, routing.circuit, routing.number, routing.port, host))
         return await connection.request(STOP_PROTOCOL, Message(header, message.payload), CHUNK_TIMEOUT)

@@ -54,7 +54,8 @@ class _Endpoint:
         try:
             await self._send_all(reader)
         except* PeerError as errors:
-            log.debug("connection to %s via relay %s closed: %s", *self._circuit[1::-1], errors.exceptions[0])
+            relay, peer, _ = self._circuit
+            log.debug("connection to %s via relay %s closed: %s", peer, relay, errors.exceptions[0])
         finally:
             writer.close()
 

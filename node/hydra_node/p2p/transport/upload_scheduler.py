@@ -1,8 +1,7 @@
 """Fair scheduling of uploads among peers under a shared rate limit."""
 
 import asyncio
-from collections import OrderedDict, deque
-from dataclasses import dataclass, field
+from collections import OrderedDict
 
 from hydra_node.p2p.errors import PeerBusyError
 from hydra_node.p2p.identity import PeerId
@@ -15,14 +14,6 @@ BULK = PeerId("bulk")
 """The queue of all bulk transfers. Under contention it gets half of the rate, however many peers request blocks."""
 
 
-@dataclass(slots=True)
-class _Backlog:
-    """One peer's queued (size, ticket) requests, oldest first, and their total size in bytes."""
-
-    requests: deque[tuple[int, object]] = field(default_factory=deque)
-    size: int = 0
-
-
 class FairQueue:
     """Sans-IO round-robin queue over peers. `rate` is in bytes per second (None: unlimited), `now` in seconds."""
 
@@ -30,32 +21,25 @@ class FairQueue:
         self._rate = rate
         self._free_at = float("-inf")
         self._bulk_deficit = 0
-        self._waiting: OrderedDict[PeerId, _Backlog] = OrderedDict()
+        self._waiting: OrderedDict[PeerId, dict[object, int]] = OrderedDict()  # sizes by ticket, oldest first
 
     def __len__(self) -> int:
-        return sum(len(waiting.requests) for waiting in self._waiting.values())
+        return sum(map(len, self._waiting.values()))
 
     def add(self, peer: PeerId, size: int, ticket: object) -> None:
         """Queue a request for `size` bytes. Raises PeerBusyError if the peer's backlog exceeds MAX_QUEUE_DELAY."""
-        waiting = self._waiting.get(peer)
-        before = waiting.size if waiting else 0
-        turns = len(self._waiting) + (waiting is None)
-        if self._rate is not None and peer != BULK and before * turns / self._rate > MAX_QUEUE_DELAY:
+        waiting = self._waiting.setdefault(peer, {})
+        bytes_ahead = sum(waiting.values()) * len(self._waiting)  # every other peer gets as many turns
+        if self._rate is not None and peer != BULK and bytes_ahead / self._rate > MAX_QUEUE_DELAY:
             raise PeerBusyError("too many queued block requests", remedy="retry later")
-        if waiting is None:
-            waiting = self._waiting[peer] = _Backlog()
-        waiting.requests.append((size, ticket))
-        waiting.size += size
+        waiting[ticket] = size
 
     def remove(self, peer: PeerId, ticket: object) -> None:
         """Remove a request if it is still queued."""
-        waiting = self._waiting.get(peer)
-        if waiting is None:
-            return
-        waiting.requests = deque(entry for entry in waiting.requests if entry[1] is not ticket)
-        waiting.size = sum(size for size, _ in waiting.requests)
-        if not waiting.requests:
-            del self._waiting[peer]
+        waiting = self._waiting.get(peer, {})
+        waiting.pop(ticket, None)
+        if not waiting:
+            self._waiting.pop(peer, None)
 
     def delay(self, now: float) -> float:
         """Return the seconds until the next request may be served."""
@@ -69,11 +53,11 @@ class FairQueue:
         if contended:
             self._waiting.move_to_end(BULK, last=self._bulk_deficit < 0)
         peer, waiting = self._waiting.popitem(last=False)
-        size, ticket = waiting.requests.popleft()
+        ticket = next(iter(waiting))
+        size = waiting.pop(ticket)
         if contended:
             self._bulk_deficit += -size if peer == BULK else size
-        waiting.size -= size
-        if waiting.requests:
+        if waiting:
             self._waiting[peer] = waiting
         if self._rate is not None:
             self._free_at = max(self._free_at, now - BURST_SECONDS) + size / self._rate

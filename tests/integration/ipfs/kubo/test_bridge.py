@@ -12,7 +12,7 @@ from hydra_node.datasets import importing, sharded
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.ipfs.errors import ContentNotFoundError
 from hydra_node.ipfs.ipld.cid import Cid
-from hydra_node.p2p.errors import BlockUnavailableError
+from hydra_node.p2p.errors import RemoteError
 from hydra_node.p2p.host import Host
 from tests.support.ipfs.kubo import Kubo, needs_kubo
 from tests.support.validator.validators import eventually
@@ -41,7 +41,7 @@ async def test_peers_get_only_what_the_bridge_keeps(kubo: Kubo, tmp_path: Path, 
     ):
         with pytest.raises(ContentNotFoundError):
             await peer.fetch(cid, timeout=1)
-        with pytest.raises(BlockUnavailableError):
+        with pytest.raises(RemoteError, match="BlockUnavailableError"):
             await peer.exchange.request_block(bridge.peer_id, cid)
         assert not bridge.store.has(cid)
         await asyncio.to_thread(bridge.ipfs.pin, cid)

@@ -10,6 +10,7 @@ from hydra_node.ipfs.blockstore import maintenance
 from hydra_node.ipfs.blockstore.fetching import FetchingReader
 from hydra_node.ipfs.blockstore.store import BlockStore
 from hydra_node.ipfs.ipld.cid import Cid, Codec
+from hydra_node.p2p.tasks import race
 
 
 async def until(fact: Callable[[], bool]) -> None:
@@ -22,7 +23,7 @@ async def until(fact: Callable[[], bool]) -> None:
 @contextlib.asynccontextmanager
 async def running(store: BlockStore, reader: FetchingReader) -> AsyncIterator[None]:
     """Run maintenance around a body with a 30 s timeout, and check that it is still running afterward."""
-    task = asyncio.create_task(maintenance.Maintenance(store, reader).run())
+    task = asyncio.create_task(race(maintenance.complete_pins(store, reader), maintenance.collect_garbage(store)))
     try:
         async with asyncio.timeout(30):
             yield

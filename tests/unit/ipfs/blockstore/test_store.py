@@ -37,10 +37,9 @@ def _put(store: BlockStore, data: bytes) -> Cid:
 
 
 def _file(store: BlockStore, data: bytes, *, pin: bool) -> Cid:
-    with store.batch() as batch:
-        cid = unixfs.import_file(io.BytesIO(data), batch.put)
-        if pin:
-            batch.pin(cid)
+    cid = unixfs.import_file(io.BytesIO(data), store.put)
+    if pin:
+        store.pin(cid)
     return cid
 
 
@@ -53,16 +52,15 @@ def _corrupt(store: BlockStore, cid: Cid) -> None:
 
 def test_discard_preserves_blocks_shared_with_other_pins(tmp_path):
     store = BlockStore(tmp_path / "s")
-    with store.batch() as batch:
-        shared = unixfs.import_file(io.BytesIO(b"shared"), batch.put)
-        alone = unixfs.import_file(io.BytesIO(b"alone"), batch.put)
-        loose = unixfs.import_file(io.BytesIO(b"not pinned"), batch.put)
-        nodes = []
-        for members in ([shared, alone], [shared]):
-            data = dag.encode(members)
-            nodes.append(Cid.of(Codec.DAG_CBOR, data))
-            batch.put(nodes[-1], data)
-            batch.pin(nodes[-1])
+    shared = unixfs.import_file(io.BytesIO(b"shared"), store.put)
+    alone = unixfs.import_file(io.BytesIO(b"alone"), store.put)
+    loose = unixfs.import_file(io.BytesIO(b"not pinned"), store.put)
+    nodes = []
+    for members in ([shared, alone], [shared]):
+        data = dag.encode(members)
+        nodes.append(Cid.of(Codec.DAG_CBOR, data))
+        store.put(nodes[-1], data)
+        store.pin(nodes[-1])
     assert store.discard(nodes[0]) == store.size(nodes[1]) + 41 + len(b"alone")
     assert [store.has(cid) for cid in (nodes[0], alone, shared, nodes[1], loose)] == [False, False, True, True, True]
 
@@ -107,15 +105,6 @@ def test_two_incomplete_pins_can_both_be_discarded(store):
     assert store.pins() == set()
     store.gc()
     assert store.usage().blocks == 0
-
-
-def test_batch_with_an_incomplete_pin_is_not_committed(store):
-    blocks: dict[Cid, bytes] = {}
-    cid = unixfs.import_file(io.BytesIO(content(CHUNK + 1)), blocks.__setitem__)
-    with pytest.raises(BlockNotFoundError, match="incomplete"), store.batch() as batch:
-        batch.put(cid, blocks[cid])
-        batch.pin(cid)
-    assert (store.usage().blocks, store.pins()) == (0, set())
 
 
 def test_blocks_persist_after_reopening(store):
@@ -199,14 +188,6 @@ def test_corrupt_pin_is_treated_as_recursive(store):
         assert store.incomplete_pins() == []
 
 
-def test_failed_batch_is_not_committed(store):
-    with pytest.raises(RuntimeError), store.batch() as batch:
-        batch.put(_raw(b"one"), b"one")
-        raise RuntimeError
-    assert store.usage().blocks == 0
-    assert list((store.directory / "tmp").iterdir()) == []
-
-
 def test_gc_keeps_only_pinned_blocks(store):
     kept = _file(store, content(3 * CHUNK + 1), pin=True)
     dropped = _file(store, content(2 * CHUNK + 1), pin=False)
@@ -276,15 +257,6 @@ def test_pin_changes_are_visible_across_processes(store):
     assert other.pins() == set()
 
 
-def test_blocks_of_a_batch_in_progress_survive_gc(store):
-    _put(store, b"shared")
-    with store.batch() as batch:
-        batch.put(_raw(b"shared"), b"shared")
-        assert len(store.gc()) == 1
-        batch.pin(_raw(b"shared"))
-    assert store.get(_raw(b"shared")) == b"shared"
-
-
 def test_a_write_past_the_quota_changes_nothing(tmp_path):
     store = BlockStore(tmp_path)
     store.set_quota(CHUNK + 10)
@@ -292,11 +264,6 @@ def test_a_write_past_the_quota_changes_nothing(tmp_path):
     with pytest.raises(QuotaExceededError):
         store.put_all({_raw(data): data for data in (b"small", b"x" * CHUNK, b"y")})
     assert list((tmp_path / "tmp").iterdir()) == []
-    with pytest.raises(QuotaExceededError):
-        _file(store, content(CHUNK + 1), pin=True)
-    with pytest.raises(QuotaExceededError), store.batch() as batch:
-        unixfs.import_file(io.BytesIO(content(9 * CHUNK)), batch.put)
-        pytest.fail("it was written to the end")
     assert store.usage().size == 5
     assert store.pins() == set()
     _put(store, b"12345")
@@ -312,9 +279,8 @@ def test_threads_share_a_store(store):
 
     def put_only():
         for data in datas:
-            with store.batch() as batch:
-                batch.put(_raw(data), data)
-                batch.pin(_raw(data))
+            store.put(_raw(data), data)
+            store.pin(_raw(data))
 
     threads = [threading.Thread(target=put_only), threading.Thread(target=put_only)]
     for thread in threads:
@@ -329,29 +295,6 @@ def test_unusable_directory_raises(tmp_path):
     (tmp_path / "file").write_bytes(b"")
     with pytest.raises(StorageError, match="cannot create a block store"):
         BlockStore(tmp_path / "file" / "store")
-
-
-@pytest.mark.slow
-def test_a_store_can_be_opened_while_another_thread_writes(store):
-    done = threading.Event()
-
-    def write():
-        number = 0
-        while not done.is_set():
-            number += 1
-            data = str(number).encode()
-            with store.batch() as batch:
-                batch.put(Cid.of(Codec.RAW, data), data)
-
-    writer = threading.Thread(target=write)
-    writer.start()
-    try:
-        for _ in range(3000):
-            BlockStore(store.directory)
-    finally:
-        done.set()
-        writer.join()
-    assert corrupt_blocks(store) == []
 
 
 def _aliased_dag() -> tuple[Cid, Cid, dict[Cid, bytes]]:

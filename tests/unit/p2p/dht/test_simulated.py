@@ -13,7 +13,7 @@ from unittest.mock import patch
 import pytest
 
 from benchmarks.support.virtual_dht import Node, World
-from hydra_node.p2p.dht.lookup_state import Contact
+from hydra_node.p2p.dht.messages import Contact
 from hydra_node.p2p.dht.records import location_of
 
 NODES = int(os.environ.get("HYDRA_DHT_NODES", "1000"))
@@ -60,18 +60,18 @@ def test_lookups_survive_packet_loss_and_dead_nodes() -> None:
     World(seed=1).run(scenario)
 
 
-def test_publish_queries_each_known_neighbor_once() -> None:
+def test_publish_takes_one_lookup_and_one_store_per_replica() -> None:
     async def scenario(world: World) -> None:
         await grow(world, 12)
         await asyncio.sleep(60)
         before = world.network.carried
         assert await world.nodes[5].dht.publish("k", b"v", 600) == 8
-        assert world.network.carried - before < 3 * 8, "8 requests, 8 responses and background traffic"
+        assert world.network.carried - before < 5 * 8, "16 requests, 16 responses and background traffic"
 
     World(seed=4, loss=0).run(scenario)
 
 
-def test_clocks_may_differ_by_ten_minutes(caplog: pytest.LogCaptureFixture) -> None:
+def test_clocks_may_differ_by_ten_minutes() -> None:
     async def scenario(world: World) -> None:
         first = await world.start()
         nodes = [first, *[await world.start([first.address], ahead) for ahead in (-290, 300, 7200)]]
@@ -80,9 +80,7 @@ def test_clocks_may_differ_by_ten_minutes(caplog: pytest.LogCaptureFixture) -> N
             await node.dht.publish(f"short/{node.name}", node.name.encode(), 10)
         seen = [[len(await reader.dht.find(f"short/{node.name}")) for node in nodes] for reader in nodes[:3]]
         assert [row[:3] for row in seen] == [[1, 1, 1]] * 3
-        assert "clock" not in caplog.text
         assert not await nodes[3].dht.find(f"short/{first.name}")
-        assert "this machine's clock is 110 minutes or more ahead" in caplog.text
 
     World(seed=5, loss=0).run(scenario)
 

@@ -1,8 +1,7 @@
-"""Framing: round trips, interleaving, and bounded memory on arbitrary input."""
+"""Framing: round trips, and bounded memory on arbitrary input."""
 
 import contextlib
 from collections.abc import Iterable
-from functools import partial
 
 import pytest
 from hypothesis import given, settings
@@ -17,8 +16,6 @@ from hydra_node.p2p.errors import (
     UnsupportedVersionError,
 )
 from hydra_node.p2p.transport.frames import (
-    CHUNK,
-    HANDSHAKE_LIMITS,
     MAX_DATA,
     PREFIX,
     VERSION,
@@ -34,23 +31,13 @@ from hydra_node.p2p.transport.frames import (
     encode_control,
     encode_head,
 )
-from hydra_node.p2p.transport.send_queue import MAX_LARGE, Outgoing, SendQueue
 
 SMALL = Limits(header=1024, payload=4096, open_streams=4, open_bytes=8192)
 
 
 def feed(reader: FrameReader, data: bytes, step: int = 1 << 30) -> list[Event]:
     """Feed bytes to a reader, at most `step` per read."""
-    events: list[Event] = []
-    view = memoryview(data)
-    while view:
-        room = reader.buffer()
-        assert len(room), "the read buffer is never empty"
-        count = min(len(room), len(view), step)
-        room[:count] = view[:count]
-        events += reader.received(count)
-        view = view[count:]
-    return events
+    return [event for at in range(0, len(data), step) for event in reader.feed(data[at : at + step])]
 
 
 def head(size: int = 0, *, body: bytes = b"", protocol: str = "p/1") -> Head:
@@ -58,17 +45,13 @@ def head(size: int = 0, *, body: bytes = b"", protocol: str = "p/1") -> Head:
 
 
 def wire(messages: Iterable[tuple[int, bytes, bytes]]) -> bytes:
-    """Encode (stream, body, payload) messages as a SendQueue interleaves them."""
-    outbox = SendQueue()
+    """Encode (stream, body, payload) messages, one after another."""
+    out = b""
     for stream, body, payload in messages:
-        outbox.add(
-            Outgoing(stream, encode_head(stream, head(len(payload), body=body)), memoryview(payload), lambda: None)
-        )
-    out = bytearray()
-    while buffers := outbox.take():
-        for buffer in buffers:
-            out += buffer
-    return bytes(out)
+        out += encode_head(stream, head(len(payload), body=body))
+        if payload:
+            out += data_prefix(stream, len(payload)) + payload
+    return out
 
 
 @given(
@@ -82,39 +65,6 @@ def test_round_trip_with_any_fragmentation(bodies: list[tuple[bytes, bytes]], st
     assert got == messages
 
 
-def test_large_payloads_interleave_and_small_messages_overtake() -> None:
-    large = [(stream, b"", bytes([stream]) * (5 * CHUNK + 7)) for stream in (1, 2)]
-    events = feed(FrameReader(Limits()), wire([*large, (3, b"small", b"")]), 70_000)
-    assert [e.stream for e in events if isinstance(e, MessageReceived)] == [3, 1, 2]
-    assert all(
-        bytes(e.payload) == p for e in events if isinstance(e, MessageReceived) for s, _, p in large if s == e.stream
-    )
-
-
-def test_concurrent_large_payloads_stay_within_receiver_limit() -> None:
-    payload = bytes(2 * CHUNK)
-    limits = Limits(payload=2 * CHUNK, open_streams=MAX_LARGE, open_bytes=MAX_LARGE * 2 * CHUNK)
-    events = feed(FrameReader(limits), wire([(stream, b"", payload) for stream in range(8)]))
-    assert sorted(e.stream for e in events if isinstance(e, MessageReceived)) == list(range(8))
-
-
-def test_removing_a_message_activates_the_next() -> None:
-    outbox = SendQueue()
-    sent: list[int] = []
-    items = [
-        Outgoing(s, encode_head(s, head(3 * CHUNK)), memoryview(bytes(3 * CHUNK)), partial(sent.append, s))
-        for s in range(MAX_LARGE + 1)
-    ]
-    for item in items:
-        outbox.add(item)
-    outbox.take()
-    outbox.remove(items[0])
-    outbox.remove(items[0])
-    while outbox.take():
-        pass
-    assert sent == [1, 2, 3]
-
-
 @given(st.binary(max_size=3000), st.integers(1, 3000))
 @settings(max_examples=300)
 def test_random_bytes_parse_or_raise_frame_error(data: bytes, step: int) -> None:
@@ -123,7 +73,7 @@ def test_random_bytes_parse_or_raise_frame_error(data: bytes, step: int) -> None
         feed(reader, data, step)
     except FrameError:
         return
-    assert len(reader.buffer()) <= PREFIX.size + SMALL.header + 4096
+    assert reader.buffered <= PREFIX.size + SMALL.header + 4096
 
 
 @given(
@@ -187,11 +137,6 @@ def test_a_flipped_byte_never_crashes(data: st.DataObject) -> None:
 def test_each_violation_raises_its_specific_error(data: bytes, error: type[FrameError]) -> None:
     with pytest.raises(error):
         feed(FrameReader(SMALL), data)
-
-
-def test_unauthenticated_client_cannot_send_payload() -> None:
-    with pytest.raises(FrameTooLargeError):
-        feed(FrameReader(HANDSHAKE_LIMITS), encode_head(0, head(1)))
 
 
 def test_reset_frees_partial_message() -> None:

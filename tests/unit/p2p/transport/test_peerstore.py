@@ -6,15 +6,14 @@ from unittest.mock import patch
 import pytest
 
 from hydra_node.p2p.address import PeerAddress
+from hydra_node.p2p.dht.service import load_state
 from hydra_node.p2p.identity import Identity
 from hydra_node.p2p.transport.peerstore import (
     MAX_ADDRESSES,
     PeerStore,
     parse_addresses,
-    read_json,
-    read_udp_addresses,
-    try_write_json,
-    write_json,
+    read_state,
+    save_state,
 )
 
 PEER = Identity.from_seed(bytes(32)).peer_id
@@ -35,8 +34,8 @@ def test_newest_address_is_first_and_oldest_is_evicted() -> None:
 def test_file_round_trip(tmp_path: Path) -> None:
     peerstore, again = PeerStore(), PeerStore()
     peerstore.add([address(1), address(2)])
-    write_json(tmp_path / "peers.json", peerstore.multiaddrs())
-    stored = read_json(tmp_path / "peers.json")
+    save_state(tmp_path / "peers.json", peerstore.multiaddrs())
+    stored = read_state(tmp_path / "peers.json", list[str])
     assert isinstance(stored, list)
     again.add(parse_addresses(stored))
     assert again.get(PEER) == peerstore.get(PEER)
@@ -45,22 +44,21 @@ def test_file_round_trip(tmp_path: Path) -> None:
 
 def test_interrupted_write_keeps_old_file_and_leaks_no_temp_files(tmp_path: Path) -> None:
     path = tmp_path / "dht.json"
-    write_json(path, "old")
+    save_state(path, "old")
     with patch.object(Path, "replace", side_effect=KeyboardInterrupt), pytest.raises(KeyboardInterrupt):
-        write_json(path, "new")
-    assert read_json(path) == "old"
-    write_json(path, "newer")
-    assert [(each.name, read_json(each)) for each in tmp_path.iterdir()] == [("dht.json", "newer")]
+        save_state(path, "new")
+    assert read_state(path, str) == "old"
+    save_state(path, "newer")
+    assert [(each.name, read_state(each, str)) for each in tmp_path.iterdir()] == [("dht.json", "newer")]
 
 
 def test_corrupt_file_is_ignored(tmp_path: Path) -> None:
     path = tmp_path / "dht.json"
     path.write_text("{", encoding="utf-8")
-    assert read_json(path) is None
-    assert parse_addresses([1, None, "x", str(address(7))]) == [address(7)]
-    assert read_udp_addresses([["127.0.0.1", 5], ["evil.example", 5], ["127.0.0.1", 0], [1], "x", None]) == [
-        ("127.0.0.1", 5)
-    ]
+    assert read_state(path, str) is None
+    assert parse_addresses(["x", str(address(7))]) == [address(7)]
+    save_state(path, [[["127.0.0.1", 5], ["evil.example", 5], ["127.0.0.1", 0]], 0])
+    assert load_state(path)[0] == [("127.0.0.1", 5)]
 
 
 def test_new_port_replaces_old_ports_of_the_same_host() -> None:
@@ -71,15 +69,6 @@ def test_new_port_replaces_old_ports_of_the_same_host() -> None:
     assert peerstore.get(PEER) == (address(3), router)
 
 
-def test_peer_without_addresses_is_removed() -> None:
-    peerstore = PeerStore()
-    peerstore.add([address(1), address(2)])
-    peerstore.remove([address(1), address(7)])
-    assert peerstore.get(PEER) == (address(2),)
-    peerstore.remove([address(2)])
-    assert peerstore.peers() == []
-
-
 def test_failed_save_only_logs_a_warning(caplog: pytest.LogCaptureFixture) -> None:
-    assert not try_write_json(Path("/proc/port.json"), 4001)
+    save_state(Path("/proc/port.json"), 4001)
     assert "cannot save /proc/port.json" in caplog.text

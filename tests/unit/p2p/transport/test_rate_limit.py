@@ -1,13 +1,11 @@
 """Cookies, rate limits and routing table admission."""
 
 import os
-from functools import partial
 from types import SimpleNamespace
 
 import pytest
 
-from hydra_node.p2p.dht.lookup_state import Contact
-from hydra_node.p2p.dht.messages import Response, decode, encode, node_id_of, sign, verify_response
+from hydra_node.p2p.dht.messages import Contact, Response, decode, encode, node_id_of, sign, verify_response
 from hydra_node.p2p.dht.routing_table import MAX_IN_BUCKET, MAX_IN_TABLE, RoutingTable
 from hydra_node.p2p.errors import InvalidDatagramError
 from hydra_node.p2p.identity import Identity
@@ -16,7 +14,6 @@ from hydra_node.p2p.transport.rate_limit import (
     COOKIE_SECONDS,
     REQUESTS_PER_SECOND,
     Cookies,
-    PendingConnections,
     RateLimit,
     subnet_of,
 )
@@ -28,7 +25,7 @@ def table() -> RoutingTable:
     async def call_ping(node: object) -> None:
         raise AssertionError("no bucket is full")
 
-    return RoutingTable(HERE, SimpleNamespace(call_ping=call_ping), lambda: 0.0, 10.0)
+    return RoutingTable(HERE, SimpleNamespace(call_ping=call_ping), lambda: 0.0)
 
 
 def test_cookie_is_bound_to_address_and_expires() -> None:
@@ -48,17 +45,6 @@ def test_rate_limit_is_per_subnet() -> None:
     assert limit.allow("8.8.9.1", 0.0)
     assert sum(limit.allow("8.8.8.8", 1.0) for _ in range(int(BURST))) == REQUESTS_PER_SECOND
     assert all(limit.allow("127.0.0.1", 0.0) for _ in range(2 * int(BURST)))
-
-
-def test_connection_flood_evicts_its_own_subnet() -> None:
-    clients, gone = PendingConnections(3), []
-    clients.add("guest", "9.9.9.9", lambda: gone.append("guest"))
-    for n in range(5):
-        clients.add(n, f"8.8.8.{n}", partial(gone.append, n))
-    assert gone == [0, 1, 2]
-    clients.remove(3)
-    clients.add("another", "9.9.9.9", lambda: gone.append("another"))
-    assert gone == [0, 1, 2]
 
 
 @pytest.mark.parametrize(

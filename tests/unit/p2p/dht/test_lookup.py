@@ -5,7 +5,8 @@ import random
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from hydra_node.p2p.dht.lookup_state import Contact, LookupState
+from hydra_node.p2p.dht.lookup import LookupState
+from hydra_node.p2p.dht.messages import Contact
 
 ME = bytes(20)
 

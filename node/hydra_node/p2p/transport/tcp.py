@@ -1,0 +1,110 @@
+"""TCP sockets for the control and bulk connections: tuning, dialing, and accepting under a flood."""
+
+import asyncio
+import contextlib
+import logging
+import socket
+import sys
+from collections import Counter
+from collections.abc import Callable, Coroutine
+from typing import Any
+
+from hydra_node.p2p.dualstack import is_dualstack, unmap_ipv4
+from hydra_node.p2p.errors import PeerError, PortUnavailableError
+from hydra_node.p2p.tasks import TaskOwner
+from hydra_node.p2p.transport.rate_limit import subnet_of
+
+log = logging.getLogger(__name__)
+
+MAX_PENDING = 128
+HANDSHAKE_SECONDS = 10.0
+ACCEPT_RETRY_SECONDS = 0.1
+MAX_RETRANSMISSION_MS = 2000
+_TCP_RTO_MAX_MS = 44  # Linux 6.15 and later
+
+
+def tune_tcp(connection: socket.socket) -> None:
+    """Use BBR and cap the retransmission timeout, each if the kernel offers it to this user.
+
+    CUBIC and Reno repeat slow start after every idle period, which costs several round trips in each training step.
+    The timeout doubles during an outage, so a connection would stay silent for up to as long again, or two minutes.
+    """
+    if sys.platform == "linux":
+        with contextlib.suppress(OSError):
+            connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_CONGESTION, b"bbr")
+        with contextlib.suppress(OSError):
+            connection.setsockopt(socket.IPPROTO_TCP, _TCP_RTO_MAX_MS, MAX_RETRANSMISSION_MS)
+
+
+async def connected_socket(host: str, port: int) -> socket.socket:
+    """Open a TCP connection to an IP literal. Raises OSError."""
+    family = socket.AF_INET6 if ":" in host else socket.AF_INET
+    sock = socket.socket(family, socket.SOCK_STREAM, socket.IPPROTO_TCP)
+    sock.setblocking(False)
+    tune_tcp(sock)
+    try:
+        await asyncio.get_running_loop().sock_connect(sock, (host, port))
+    except BaseException:
+        sock.close()
+        raise
+    return sock
+
+
+class Listener:
+    """Accepts connections and passes each to `authenticate`, which keeps the socket or closes it.
+
+    Authentication is canceled after HANDSHAKE_SECONDS. Beyond MAX_PENDING unauthenticated connections, the subnet with
+    the most loses its oldest, so a flood evicts only itself.
+    """
+
+    def __init__(self, authenticate: Callable[[socket.socket], Coroutine[Any, Any, None]]) -> None:
+        self._authenticate = authenticate
+        self._tasks = TaskOwner()
+        self._pending: dict[asyncio.Timeout, str] = {}  # the deadline and subnet of each client, oldest first
+
+    def open(self, host: str, port: int) -> int:
+        """Start listening and return the port (chosen by the OS if 0). Raises PortUnavailableError."""
+        family = socket.AF_INET6 if ":" in host else socket.AF_INET
+        try:
+            listener = socket.create_server((host, port), family=family, dualstack_ipv6=is_dualstack(host))
+        except OSError as error:
+            raise PortUnavailableError.from_os_error(error, "TCP", host, port) from error
+        listener.setblocking(False)
+        tune_tcp(listener)  # accepted sockets inherit it
+        self._tasks.start(self._accept(listener)).add_done_callback(lambda _: listener.close())
+        return int(listener.getsockname()[1])
+
+    async def close(self) -> None:
+        """Stop listening and drop the unauthenticated connections."""
+        await self._tasks.close()
+
+    async def admit(self, client: socket.socket, host: str = "") -> None:
+        """Authenticate a client within the limits. `host` is empty for a relayed one."""
+        deadline = asyncio.timeout(HANDSHAKE_SECONDS)
+        try:
+            async with deadline:
+                self._pending[deadline] = subnet_of(host)
+                if len(self._pending) > MAX_PENDING:
+                    self._evict()
+                await self._authenticate(client)
+        except (PeerError, OSError) as error:
+            log.debug("a client from %s did not authenticate: %r", host or "a relay", error)
+        finally:
+            self._pending.pop(deadline, None)
+
+    def _evict(self) -> None:
+        crowded, _ = Counter(self._pending.values()).most_common(1)[0]
+        oldest = next(deadline for deadline, subnet in self._pending.items() if subnet == crowded)
+        del self._pending[oldest]
+        if not oldest.expired():
+            oldest.reschedule(0)
+
+    async def _accept(self, listener: socket.socket) -> None:
+        while True:
+            try:
+                client, address = await asyncio.get_running_loop().sock_accept(listener)
+            except OSError as error:  # for example, file descriptors have run out
+                log.warning("cannot accept connection: %s", error)
+                await asyncio.sleep(ACCEPT_RETRY_SECONDS)
+            else:
+                self._tasks.start(self.admit(client, unmap_ipv4(address[0])))
