@@ -35,7 +35,7 @@ from hydra_node.allreduce.tensor.vectors import DTYPE, MAX_CHUNKS, MIN_CHUNK
 from hydra_node.batching.planner import BatchPlanner
 from hydra_node.batching.telemetry import Telemetry
 from hydra_node.compute.spec import TrainingSpec
-from hydra_node.p2p.dht.record_store import MAX_PUBLISHERS
+from hydra_node.p2p.dht.records import MAX_PUBLISHERS
 from hydra_node.p2p.errors import FrameTooLargeError
 from hydra_node.p2p.transport.frames import Head, MessageType, encode_head
 from tests.simulators.allreduce.invariants import FakeKeys

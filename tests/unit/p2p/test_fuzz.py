@@ -14,8 +14,7 @@ import pytest
 
 from hydra_node.p2p.dht import messages, rpc
 from hydra_node.p2p.dht.messages import Contact, Find, Ping, Response, Retry, Store, node_id_of, sign
-from hydra_node.p2p.dht.record_store import RecordStore
-from hydra_node.p2p.dht.records import make_record
+from hydra_node.p2p.dht.records import RecordStore, make_record
 from hydra_node.p2p.errors import FrameError
 from hydra_node.p2p.identity import Identity
 from hydra_node.p2p.transport.frames import (

@@ -74,7 +74,7 @@ class KuboBridge:
         # Separate pools, so that searches for absent content do not delay what Kubo has.
         self._threads = {client: ThreadPoolExecutor(8, "kubo") for client in (self._local, self._network)}
         self._search_delay = SEARCH_DELAY
-        self._published: set[Cid] = set()
+        self._published: set[Cid] | None = None
         self._unavailable = False
         self._last_warning = ""
 

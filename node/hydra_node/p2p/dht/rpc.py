@@ -13,8 +13,7 @@ from kademlia.node import Node
 
 from hydra_node.p2p.dht import messages
 from hydra_node.p2p.dht.messages import Address, Contact, Find, Ping, Request, Response, Retry, Signed, Store
-from hydra_node.p2p.dht.record_store import RecordStore
-from hydra_node.p2p.dht.records import Record
+from hydra_node.p2p.dht.records import Record, RecordStore
 from hydra_node.p2p.dht.records import decode as decode_record
 from hydra_node.p2p.dht.records import encode as encode_record
 from hydra_node.p2p.dht.routing_table import RoutingTable

@@ -11,8 +11,18 @@ from pathlib import Path
 from hydra_node.p2p.dht.bootstrap import Bootstrapper
 from hydra_node.p2p.dht.lookup import REPLICAS, find_nearest
 from hydra_node.p2p.dht.messages import Address, Contact, Response
-from hydra_node.p2p.dht.record_store import RecordStore, newest
-from hydra_node.p2p.dht.records import CLOCK_SKEW, MAX_TTL, Record, check, decode, encode, location_of, make_record
+from hydra_node.p2p.dht.records import (
+    CLOCK_SKEW,
+    MAX_TTL,
+    Record,
+    RecordStore,
+    check,
+    decode,
+    encode,
+    location_of,
+    make_record,
+    newest,
+)
 from hydra_node.p2p.dht.rpc import REQUEST_SECONDS, DhtProtocol
 from hydra_node.p2p.dualstack import is_unicast_ip
 from hydra_node.p2p.errors import InvalidRecordError, PortUnavailableError

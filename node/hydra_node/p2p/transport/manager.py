@@ -34,8 +34,8 @@ from hydra_node.p2p.transport.handshake import (
 )
 from hydra_node.p2p.transport.peerstore import PeerStore
 from hydra_node.p2p.transport.rate_limit import subnet_of, subnet_to_evict
+from hydra_node.p2p.transport.relay import Tunnels
 from hydra_node.p2p.transport.tls import TlsStream, fingerprint, make_certificate, server_context
-from hydra_node.p2p.transport.tunnel import Tunnels
 
 log = logging.getLogger(__name__)
 

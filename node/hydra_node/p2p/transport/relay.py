@@ -3,26 +3,46 @@
     A -> relay   relay/1     RelayHeader(to B, circuit, number) + bytes
     relay -> B   relayed/1   RelayHeader(from A, circuit, number) + bytes
 
-The endpoints run their own TLS session (see `tunnel`), so the relay sees only ciphertext. It keeps no circuit state:
-the only flow control is that each chunk is acknowledged end to end. Peers share one rate limit, round-robin.
+Each endpoint has a local socket pair. One socket runs the usual TLS session and handshake, and the bytes on the other
+cross the relay in numbered chunks, so the relay sees only ciphertext. It keeps no state for a circuit: the only flow
+control is that each chunk is acknowledged end to end.
 """
 
-from collections.abc import Callable
-from typing import Annotated
+import asyncio
+import contextlib
+import itertools
+import logging
+import secrets
+import socket
+from collections.abc import Awaitable, Callable, Coroutine
+from typing import Annotated, Any
 
 import msgspec
 
-from hydra_node.p2p.errors import MalformedFrameError, NotRelayedError
+from hydra_node.p2p.address import PeerAddress
+from hydra_node.p2p.dualstack import is_unicast_ip
+from hydra_node.p2p.errors import MalformedFrameError, NotRelayedError, PeerBusyError, PeerError, UnexpectedFrameError
 from hydra_node.p2p.identity import PeerId
+from hydra_node.p2p.tasks import TaskOwner
 from hydra_node.p2p.transport.connection import Connection
-from hydra_node.p2p.transport.frames import Message, decode_body
+from hydra_node.p2p.transport.frames import Buffer, Message, decode_body
 from hydra_node.p2p.transport.upload_scheduler import UploadScheduler
+
+log = logging.getLogger(__name__)
 
 HOP_PROTOCOL = "relay/1"
 STOP_PROTOCOL = "relayed/1"
 MAX_CHUNK = 256 * 1024
 CHUNK_TIMEOUT = 30.0
 """Round-trip timeout of one chunk, in seconds."""
+CHUNK = 64 * 1024
+WINDOW = 8
+"""Maximum chunks in flight per direction."""
+MAX_TUNNELS = 256
+
+Send = Callable[["Circuit", int, Buffer], Awaitable[None]]
+Circuit = tuple[PeerId, str, bytes]
+"""(relay, remote peer, circuit ID)."""
 
 
 class RelayHeader(msgspec.Struct, frozen=True, array_like=True):
@@ -72,3 +92,145 @@ class Relay:
         host = source.host if source else ""
         header = encode(RelayHeader(sender, routing.circuit, routing.number, routing.port, host))
         return await connection.request(STOP_PROTOCOL, Message(header, message.payload), CHUNK_TIMEOUT)
+
+
+class _Endpoint:
+    """A circuit endpoint that writes inbound chunks to its socket in order and forwards outbound bytes."""
+
+    def __init__(self, send: Send, circuit: Circuit, far: socket.socket) -> None:
+        self._forward = send
+        self._circuit = circuit
+        self._far = far
+        self._writer: asyncio.Future[asyncio.StreamWriter] = asyncio.get_running_loop().create_future()
+        self._writing = asyncio.Lock()
+        self._reorder_buffer: dict[int, Buffer] = {}
+        self._next = 1
+
+    async def run(self) -> None:
+        """Forward outbound bytes until either side closes."""
+        reader, writer = await asyncio.open_connection(sock=self._far)
+        self._writer.set_result(writer)
+        try:
+            await self._send_all(reader)
+        except* PeerError as errors:
+            relay, peer, _ = self._circuit
+            log.debug("connection to %s via relay %s closed: %s", peer, relay, errors.exceptions[0])
+        finally:
+            writer.close()
+
+    async def on_message(self, number: int, chunk: Buffer) -> None:
+        """Accept a chunk and wait for the socket to drain. An empty chunk signals EOF."""
+        if not self._next <= number < self._next + 2 * WINDOW or number in self._reorder_buffer:
+            raise UnexpectedFrameError(f"unexpected relay chunk {number}", expected=f"chunk {self._next}")
+        self._reorder_buffer[number] = chunk
+        writer = await asyncio.shield(self._writer)
+        async with self._writing:
+            while (data := self._reorder_buffer.pop(self._next, None)) is not None:
+                self._next += 1
+                if data:
+                    writer.write(data)
+                else:
+                    writer.close()
+            with contextlib.suppress(ConnectionError):
+                await writer.drain()
+
+    async def _send_all(self, reader: asyncio.StreamReader) -> None:
+        window = asyncio.Semaphore(WINDOW)
+        async with asyncio.TaskGroup() as sending:
+            for number in itertools.count(1):
+                await window.acquire()
+                try:
+                    chunk = await reader.read(CHUNK)
+                except ConnectionError:
+                    chunk = b""
+                sending.create_task(self._send(number, chunk, window))
+                if not chunk:
+                    return
+
+    async def _send(self, number: int, chunk: bytes, window: asyncio.Semaphore) -> None:
+        await self._forward(self._circuit, number, chunk)
+        window.release()
+
+
+class Tunnels:
+    """All relayed connections that terminate at this node.
+
+    `connection` returns the open connection to a relay, if any. `accept` receives the socket of each inbound circuit.
+    Before that, `reverse(relay, address)` may connect to a source that can be dialed, which makes the circuit needless.
+    """
+
+    def __init__(
+        self,
+        connection: Callable[[PeerId], Connection | None],
+        tasks: TaskOwner,
+        accept: Callable[[socket.socket], Coroutine[Any, Any, None]],
+        reverse: Callable[[PeerId, PeerAddress], Coroutine[Any, Any, None]],
+    ) -> None:
+        self._connection = connection
+        self._tasks = tasks
+        self._accept = accept
+        self._reverse = reverse
+        self._endpoints: dict[Circuit, _Endpoint] = {}
+        self._running: dict[Circuit, asyncio.Task[None]] = {}
+
+    async def open(self, relay: PeerId, peer: PeerId, port: int = 0) -> socket.socket:
+        """Return a socket connected to `peer` via `relay`. Raises PeerError if either refuses.
+
+        If this node's `port` is given, the peer may have connected to it by then.
+        """
+        circuit = (relay, str(peer), secrets.token_bytes(16))
+        near = self._begin(circuit)
+        try:
+            await self._send(circuit, 0, b"", port)
+        except BaseException:
+            near.close()
+            raise
+        return near
+
+    async def on_message(self, relay: PeerId, message: Message) -> None:
+        """Handle `relayed/1`. Chunk 0 opens a circuit, and later chunks carry its data."""
+        routing = decode(message)
+        circuit = (relay, routing.peer, routing.circuit)
+        if routing.number == 0 and routing.port and is_unicast_ip(routing.host):
+            address = PeerAddress(routing.host, routing.port, PeerId(routing.peer))
+            # The source cancels its request once it has accepted the dial, possibly before this side learns of that.
+            await asyncio.shield(self._tasks.start(self._reverse(relay, address)))
+        end = self._endpoints.get(circuit)
+        if routing.number == 0:
+            if end is not None:
+                raise MalformedFrameError("relay circuit is already open")
+            # Accept in the background: TLS needs chunks that are sent only after this one is acknowledged.
+            self._tasks.start(self._accept(self._begin(circuit)))
+        elif end is None:
+            raise NotRelayedError("relay circuit is closed")
+        else:
+            await end.on_message(routing.number, message.payload)
+
+    def disconnected(self, relay: PeerId) -> None:
+        """Close all circuits through a disconnected relay."""
+        for circuit, task in list(self._running.items()):
+            if circuit[0] == relay:
+                task.cancel()
+
+    async def _send(self, circuit: Circuit, number: int, chunk: Buffer, port: int = 0) -> None:
+        relay, peer, name = circuit
+        connection = self._connection(relay)
+        if connection is None:
+            raise NotRelayedError(f"lost the connection to relay {relay}")
+        header = encode(RelayHeader(peer, name, number, port))
+        await connection.request(HOP_PROTOCOL, Message(header, chunk), CHUNK_TIMEOUT)
+
+    def _begin(self, circuit: Circuit) -> socket.socket:
+        """Start an endpoint and return the socket for its TLS side."""
+        if len(self._endpoints) >= MAX_TUNNELS:
+            raise PeerBusyError("too many relayed connections at once", expected=f"at most {MAX_TUNNELS}")
+        near, far = socket.socketpair()
+        for each in (near, far):
+            each.setblocking(False)
+        end = self._endpoints[circuit] = _Endpoint(self._send, circuit, far)
+        task = self._running[circuit] = self._tasks.start(end.run())
+        task.add_done_callback(lambda _: self._ended(circuit))
+        return near
+
+    def _ended(self, circuit: Circuit) -> None:
+        del self._endpoints[circuit], self._running[circuit]

@@ -5,9 +5,20 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from hydra_node.p2p.dht import record_store as storage_module
-from hydra_node.p2p.dht.record_store import MAX_PUBLISHERS, RecordStore, newest
-from hydra_node.p2p.dht.records import MAX_TTL, MAX_VALUE, Record, check, decode, encode, location_of, make_record
+from hydra_node.p2p.dht import records as storage_module
+from hydra_node.p2p.dht.records import (
+    MAX_PUBLISHERS,
+    MAX_TTL,
+    MAX_VALUE,
+    Record,
+    RecordStore,
+    check,
+    decode,
+    encode,
+    location_of,
+    make_record,
+    newest,
+)
 from hydra_node.p2p.errors import InvalidRecordError
 from hydra_node.p2p.identity import Identity
 

@@ -27,9 +27,9 @@ def test_bulk_transfers_and_blocks_get_half_of_the_rate_each(block: int) -> None
     queue = FairQueue(1000.0)
     for number in range(1000):
         queue.add(PeerId(str(number)), block, "block")
-        queue.add(BULK, 1000, "bulk")
+        queue.add(BULK, 1000, number)
     served = [queue.next(10.0 * turn) for turn in range(500)]
-    assert 1000 * served.count("bulk") == pytest.approx(block * served.count("block"), rel=0.05)
+    assert 1000 * (len(served) - served.count("block")) == pytest.approx(block * served.count("block"), rel=0.05)
 
 
 def test_rate_limit_is_shared_by_all_peers() -> None:
