@@ -7,8 +7,8 @@ import pytest
 
 from hydra_node.p2p.address import PeerAddress
 from hydra_node.p2p.errors import NotAdmittedError, PeerError, PeerUnreachableError
-from hydra_node.p2p.identity import Identity, PeerId
-from hydra_node.p2p.node.peer import NodeOptions, PeerNode
+from hydra_node.p2p.identity import Identity
+from hydra_node.p2p.node.peer import PeerNode
 from hydra_node.p2p.transport import tcp
 from hydra_node.p2p.transport.frames import Head, MessageType, encode_head
 from hydra_node.p2p.transport.handshake import Challenge, DuplicateConnectionError, refusal_error, refusal_of
@@ -142,20 +142,6 @@ async def test_older_tls_is_refused() -> None:
         at = address_of(node)
         with pytest.raises((ssl.SSLError, ConnectionError)):
             await asyncio.open_connection(at.host, at.port, ssl=old)
-
-
-async def test_gated_peer_receives_rejection() -> None:
-    friend = Identity.generate()
-
-    def admit(peer_id: PeerId) -> bool:
-        return peer_id == friend.peer_id
-
-    gated = NodeOptions(admit=admit)
-    async with peer(options=gated) as node, peer(node) as stranger, peer(node, identity=friend) as guest:
-        with pytest.raises(PeerUnreachableError, match="not admitted"):
-            await stranger.request(node.peer_id, "echo/1")
-        assert (await guest.request(node.peer_id, "echo/1", b"x")).body == b"x"
-        assert node.peers == (friend.peer_id,)
 
 
 async def test_client_cannot_advertise_other_peers_addresses() -> None:

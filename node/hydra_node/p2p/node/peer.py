@@ -47,13 +47,11 @@ class NodeOptions:
     """Settings of a `PeerNode`.
 
     Attributes:
-        admit: Decides by peer ID who may connect to this node. The default admits everyone.
         advertise: IP address for peers to dial. Defaults to the bound addresses.
         relay_limit: Bandwidth for relaying between other peers, in bytes per second; 0 disables relaying.
         client_mode: Advertise no addresses or content. Use it for short-lived nodes, which peers should not redial.
     """
 
-    admit: Callable[[PeerId], bool] | None = None
     advertise: str | None = None
     relay_limit: float = 2e6
     client_mode: bool = False
@@ -73,7 +71,7 @@ class PeerNode:
         self._bootstrap = list(bootstrap)
         self._state_dir = state_dir
         self._peerstore = PeerStore()
-        self._transport = Transport(identity, self._peerstore, options.admit)
+        self._transport = Transport(identity, self._peerstore)
         self._handlers = self._transport.handlers
         self._relay = Relay(self._transport.connection, options.relay_limit)
         self._reachability = Reachability(

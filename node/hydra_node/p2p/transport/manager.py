@@ -62,7 +62,6 @@ class Transport:
     Args:
         identity: The key that this node authenticates with.
         peerstore: Learns the addresses that peers advertise, and those that worked.
-        admit: Decides which peers may connect. None admits all.
 
     Attributes:
         handlers: The handler of each protocol.
@@ -70,10 +69,9 @@ class Transport:
         dialable: Whether peers can reach this node without a relay.
     """
 
-    def __init__(self, identity: Identity, peerstore: PeerStore, admit: Callable[[PeerId], bool] | None) -> None:
+    def __init__(self, identity: Identity, peerstore: PeerStore) -> None:
         self._identity = identity
         self._peerstore = peerstore
-        self._admit = admit
         self._tasks = TaskOwner()
         self._certificate = make_certificate(identity)
         self._server_tls = server_context(identity, self._certificate)
@@ -209,8 +207,6 @@ class Transport:
     def _check_inbound(self, peer_id: PeerId, incarnation: bytes) -> None:
         if peer_id == self._identity.peer_id:
             raise HandshakeFailedError("a node cannot connect to itself")
-        if self._admit is not None and not self._admit(peer_id):
-            raise NotAdmittedError("this peer is not admitted here")
         current = self._connections.get(peer_id)
         if self._identity.peer_id > peer_id:
             return
