@@ -2,7 +2,6 @@
 
 import asyncio
 import contextlib
-import secrets
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 
@@ -14,7 +13,7 @@ from hydra_node.ipfs.kubo.server import KuboRpcServer
 @contextlib.contextmanager
 def offline_ipfs(options: StoreOptions) -> Iterator[IpfsClient]:
     """Serve the local block store, without peers, from a thread. The caller can block, and Ctrl-C interrupts it."""
-    server = KuboRpcServer(options.block_store(), None, secret=secrets.token_hex(16))
+    server = KuboRpcServer(options.block_store())
     with asyncio.Runner() as runner, contextlib.ExitStack() as stack:
         runner.run(server.start())
         stack.callback(lambda: runner.run(server.close()))
