@@ -22,10 +22,11 @@ from hydra_node.protocol.jobs.registration import stake_up_to
 from hydra_node.protocol.jobs.segments import encode_segment
 from hydra_node.roles.adversaries.gradients import Adversary
 from hydra_node.roles.sponsor.options import AUDIT_RATE
-from hydra_validator.adversaries import DeadEvidence, FalseResult, Lazy
+from hydra_validator.adversaries import FalseResult
 from tests.attacks.accounts import close_accounts, first_false_step
 from tests.support.chain.committee import form_committee, make_move
 from tests.support.validator.audited_job import FEE, RATE, STAKE, Seat, audited_job
+from tests.support.validator.bad_voters import DeadEvidence, Lazy
 from tests.support.validator.coalition import coalition
 from tests.support.validator.scripted_swarm import Claim, negated
 from tests.support.validator.validators import HYDRA, World, running_world

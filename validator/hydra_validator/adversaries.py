@@ -13,8 +13,6 @@ from hydra_node.ipfs.ipld.cid import Cid
 from hydra_validator.committee.agent import JobAgent
 from hydra_validator.committee.judge import Inputs, Proposal
 
-DEAD_CID = "bafyrei" + "a" * 52
-
 
 class CopyCommitment(JobAgent):
     """Copies another validator's commitment, which it then cannot reveal."""
@@ -41,7 +39,8 @@ class FalseResult(JobAgent):
     """Awards all rewards to itself and accuses every trainer."""
 
     async def _ballot(self, inputs: Inputs, contested: Proposal | None) -> Ballot:
-        honest, ipfs = await super()._ballot(inputs, None), self._judge.services.host.ipfs
+        honest = await super()._ballot(inputs, None)
+        ipfs = self._judge.services.host.ipfs
         tree = RewardTree(
             self._job_id, [Reward(self._me.lower(), self._job.reward - self._job.validator_fee, bytes(32))]
         )
@@ -53,27 +52,7 @@ class FalseResult(JobAgent):
         return replace(honest, result=forged)
 
 
-class DeadEvidence(JobAgent):
-    """Votes for the correct rewards with an evidence document that does not exist."""
-
-    async def _ballot(self, inputs: Inputs, contested: Proposal | None) -> Ballot:
-        honest = await super()._ballot(inputs, contested)
-        return replace(honest, result=replace(honest.result, evidence_cid=DEAD_CID))
-
-
-class Lazy(JobAgent):
-    """Votes as if it had guessed the correct result, and therefore has to guess the witness."""
-
-    async def _ballot(self, inputs: Inputs, contested: Proposal | None) -> Ballot:
-        return replace(await super()._ballot(inputs, contested), witness=0)
-
-
-ADVERSARIES = {
-    "copy-commitment": CopyCommitment,
-    "false-result": FalseResult,
-    "dead-evidence": DeadEvidence,
-    "lazy": Lazy,
-}
+ADVERSARIES = {"copy-commitment": CopyCommitment, "false-result": FalseResult}
 
 
 def validator_class(name: str) -> type[JobAgent]:

@@ -12,20 +12,15 @@ from hydra_node.chain.bindings.events import Accepted, DrawRequested
 from hydra_node.chain.contracts import beacon
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.events.base import E, Event
-from hydra_node.chain.finality import finality_depth, poll_seconds
+from hydra_node.chain.finality import LOCAL_CHAINS, finality_depth, poll_seconds
 from hydra_node.chain.rpc.clock import chain_time
 from hydra_node.chain.rpc.errors import RpcError, RpcUnavailableError
-from hydra_node.errors import HydraError
 
 POLL_SECONDS = 0.4
 SEED_SECONDS = 20.0  # relays publish a round a little after its time, and a chain's clock may be ahead
 CHAIN_THREADS = 256  # a transaction occupies one until it is mined
 Report = Callable[[str, str, dict[str, Any]], None]
 T = TypeVar("T")
-
-
-class DeadlinePassedError(HydraError):
-    """An on-chain deadline passed before the awaited condition was met."""
 
 
 class Watch:
@@ -44,6 +39,11 @@ class Watch:
         """Run a blocking chain call in a pool that judges never use, so that no job can delay a vote."""
         run = partial(contextvars.copy_context().run, function, *args)
         return await asyncio.get_running_loop().run_in_executor(self._threads, run)
+
+    @property
+    def turn_seconds(self) -> int:
+        """How long a validator waits for each one ranked before it to send a transaction that any of them could."""
+        return 2 if self.client.deployment.chain_id in LOCAL_CHAINS else 30
 
     async def run(self) -> None:
         """Poll the chain until canceled, retrying during RPC outages."""
@@ -68,15 +68,10 @@ class Watch:
         draw = len(self.find(DrawRequested, job_id=job_id))
         return bool(self.find(Accepted, job_id=job_id, validator=self.client.address, draw=draw))
 
-    async def until(self, probe: Callable[[], T | None], what: str, deadline: int | None = None) -> T:
-        """Return the first non-None result of `probe`; raise DeadlinePassedError after `deadline` (chain time)."""
+    async def until(self, probe: Callable[[], T]) -> T:
+        """Return the first truthy result of `probe`, which is called now and after each poll."""
         async with self._updated:
-            while (found := probe()) is None:
-                if deadline is not None and self.now > deadline:
-                    message = f"too late for {what} at chain time {self.now}"
-                    raise DeadlinePassedError(message, expected=f"before {deadline}")
-                await self._updated.wait()
-            return found
+            return await self._updated.wait_for(probe)
 
     async def next_update(self) -> None:
         """Wait until the next poll has finished."""
@@ -85,7 +80,8 @@ class Watch:
 
     def finalized_time(self) -> int:
         """Return the timestamp of the latest block that no reorg can replace. Blocking."""
-        if not (depth := finality_depth(self.client.deployment.chain_id)):
+        depth = finality_depth(self.client.deployment.chain_id)
+        if not depth:
             return self.now
         eth = self.client.rpc.w3.eth
         final = max(self.client.deployment.block, eth.block_number - depth)
@@ -93,7 +89,7 @@ class Watch:
 
     async def until_time(self, timestamp: int) -> None:
         """Wait until chain time has reached `timestamp`."""
-        await self.until(lambda: self.now >= timestamp or None, "a time")
+        await self.until(lambda: self.now >= timestamp)
 
     async def seed_after(self, event: Event) -> bytes:
         """Wait for the beacon's seed that was unknown when `event` occurred. Raises SeedUnavailableError."""

@@ -1,25 +1,20 @@
 """Reward claims against each job's latest Merkle root and evidence document."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
 
 from hydra_node.chain.abi.reverts import RevertedError
 from hydra_node.chain.bindings.events import BondSettled, Committed, RoundSettled
+from hydra_node.chain.bindings.structs import Result
+from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.lifecycle import job_state
 from hydra_node.chain.events.store import EventStore
 from hydra_node.chain.rewards.tree import NO_ROOT, InvalidRewardsError, RewardTree, claim
 from hydra_node.chain.tx.transactions import UnconfirmedRevertError
 from hydra_node.ipfs.errors import StorageError
 from hydra_node.ipfs.ipld.cid import Cid
-
-if TYPE_CHECKING:
-    from hydra_node.chain.bindings.structs import Result
-    from hydra_node.chain.contracts.client import ChainClient
-    from hydra_node.ipfs.kubo.client import IpfsClient
+from hydra_node.ipfs.kubo.client import IpfsClient
 
 
 def final_result(history: EventStore, job_id: int) -> Result | None:
@@ -95,7 +90,8 @@ async def _fetch_trees(
     client: ChainClient, ipfs: IpfsClient, jobs: Iterable[int]
 ) -> tuple[dict[int, RewardTree], tuple[int, ...]]:
     """Return the reward trees and the unreadable jobs, fetching concurrently because each fetch may time out."""
-    trees, unreadable = {}, []
+    trees = {}
+    unreadable = []
 
     async def read(job: int) -> None:
         try:

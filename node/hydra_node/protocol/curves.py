@@ -83,7 +83,8 @@ def _append(series: tuple[Point, ...], values: Mapping[int, int | None], steps: 
     for step, value in values.items():
         if value is None:
             continue
-        total, count = value, 1
+        total = value
+        count = 1
         if points and interval(points[-1].step) == interval(step):
             last = points.pop()
             total += last.value * last.count

@@ -31,12 +31,12 @@ from hydra_node.chain.events.base import E, Event
 from hydra_node.chain.rpc.clock import chain_time
 from hydra_node.chain.wallet.secrets import SecretStore
 from hydra_node.ipfs.blockstore.store import BlockStore
-from hydra_validator.adversaries import Lazy
 from hydra_validator.committee.agent import JobAgent
 from hydra_validator.committee.judge import Check, Inputs, Judge, Proposal, Services
 from hydra_validator.committee.policy import Policy
 from hydra_validator.watch import Watch
 from tests.support.chain.committee import decide, form_committee, skip_time
+from tests.support.validator.bad_voters import Lazy
 from tests.support.validator.validators import HYDRA, POLL_SECONDS, World, eventually, running_world
 
 WINDOW, FEE, STAKE = 3000, 18 * HYDRA, 300 * HYDRA
@@ -113,7 +113,7 @@ class Scenario:
         async with asyncio.TaskGroup() as group:
             polling = group.create_task(watch.run())
             await watch.next_update()
-            agent = kind(judge(services, self.job), secrets, Policy(HYDRA_TOKEN, **policy), asyncio.Lock())
+            agent = kind(judge(services, self.job), secrets, Policy(HYDRA_TOKEN, **policy))
             running = group.create_task(agent.run())
             yield
             running.cancel()

@@ -2,7 +2,6 @@
 
 from collections.abc import Iterator
 from pathlib import Path
-from unittest.mock import MagicMock
 
 import pytest
 
@@ -13,9 +12,8 @@ from hydra_node.compute.engine.profiler import state_bytes
 from hydra_node.p2p.host import Host
 from hydra_validator.audit.judge import TrainingJudge
 from hydra_validator.campaign.judge import CampaignJudge
-from hydra_validator.committee import resources
+from hydra_validator.committee import funds, resources
 from hydra_validator.committee.judge import Services, UnsuitableJobError
-from hydra_validator.validator import Validator
 from tests.support.validator.audited_job import audited_job
 from tests.support.validator.campaigns import open_campaign
 from tests.support.validator.validators import HYDRA, World, quiet, running_world
@@ -51,10 +49,9 @@ async def test_a_small_machine_does_not_stake_but_keeps_serving_existing_stake(w
     async with Host.start(world.folder / "host") as host:
         host.store.set_quota(10**9)
         services = Services.create(host, client, lambda kind, _text, _fields: logged.append(kind))
-        validator = Validator(services, MagicMock(), 300 * HYDRA)
         with pytest.raises(resources.MachineTooSmallError):
-            validator._top_up()
+            funds.top_up(services, 300 * HYDRA)
         assert client.stakes.stake_of(Role.VALIDATOR, client.address) == 0
         actions.stake(client, Role.VALIDATOR, 300 * HYDRA)
-        validator._top_up()
+        funds.top_up(services, 300 * HYDRA)
         assert "machine_too_small" in logged

@@ -120,7 +120,7 @@ class RecordedJob:
 
     async def result(self, round_: Round, vote: Inputs | None = None) -> Result:
         """Compute a round's result, and store its document. By default, nobody has reported anything missing."""
-        inputs = await round_.inputs(vote or vote_of(round_), RATE)
+        inputs = await round_.inputs(vote or vote_of(round_))
         result, block = settlement.settle(inputs, settlement.rewards(inputs))
         self.ipfs.put_block(Cid.parse(result.evidence_cid), block)
         return result

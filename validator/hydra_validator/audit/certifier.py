@@ -56,6 +56,7 @@ class Certifier:
 
     Attributes:
         head: The latest head on chain.
+        trainers: What this member last saw of them.
         is_checking: Set while this member computes, because its own delay is not the trainers' fault.
     """
 
@@ -67,10 +68,11 @@ class Certifier:
         self._segment_seconds = terms.stall_seconds + duration * min(1.0, terms.segment_steps / terms.steps)
         self._checked: dict[int, Checked] = {}
         self._convicted: set[str] = set()
-        self._trainers = Trainers({})
+        self.trainers = Trainers({})
         self._target: int | None = None
         self._moved_at = self._checked_at = self._swarm_seen_at = self._too_few_at = now
-        self._segment_from, self._segment_began_at = 0, now
+        self._segment_from = 0
+        self._segment_began_at = now
 
     # observations
 
@@ -83,12 +85,15 @@ class Certifier:
             self._checked.clear()
             self._swarm_seen_at = now
         if is_new_attempt or head.step >= self._segment_from + self._terms.segment_steps:
-            self._segment_from, self._segment_began_at = head.step, now
+            self._segment_from = head.step
+            self._segment_began_at = now
         self._checked = {step: each for step, each in self._checked.items() if step >= head.step}
-        self.head, self._target, self._moved_at = head, None, now
+        self.head = head
+        self._target = None
+        self._moved_at = now
 
     def on_trainers(self, trainers: Trainers, now: float) -> None:
-        self._trainers = trainers
+        self.trainers = trainers
         if trainers.has_swarm:
             self._swarm_seen_at = now
         if len(trainers.online) < self._terms.min_trainers:
@@ -113,7 +118,7 @@ class Certifier:
     @property
     def culprits(self) -> list[str]:
         """The convicted trainers that no restart has expelled yet. While there are any, nothing is certified."""
-        return sorted(self._convicted - self.head.expelled - self._trainers.barred)[:MAX_EXPELLED]
+        return sorted(self._convicted - self.head.expelled - self.trainers.barred)[:MAX_EXPELLED]
 
     @property
     def is_on_head(self) -> bool:
@@ -143,7 +148,8 @@ class Certifier:
         return self._target
 
     def _choose_target(self, now: float) -> int | None:
-        tip, terms = self._tip, self._terms
+        tip = self._tip
+        terms = self._terms
         boundary = tip - tip % terms.segment_steps
         if tip == terms.steps:
             return tip
@@ -151,7 +157,7 @@ class Certifier:
             return boundary
         is_old = now >= self._moved_at + terms.stall_seconds
         # What is checked should be certified before a restart drops it.
-        is_abandoned = not self._trainers.has_swarm and not self.is_checking
+        is_abandoned = not self.trainers.has_swarm and not self.is_checking
         may_restart = is_abandoned or now >= self._checked_at + terms.stall_seconds / 2
         return tip if is_old or may_restart else None
 
@@ -172,8 +178,8 @@ class Certifier:
         if not self._is_restart_due(now):
             return None
         culprits = self.culprits
-        seen = self._trainers.online.union(also_online).difference(culprits)
-        candidates = {wallet: joined for wallet, joined in self._trainers.active.items() if wallet in seen}
+        seen = self.trainers.online.union(also_online).difference(culprits)
+        candidates = {wallet: joined for wallet, joined in self.trainers.active.items() if wallet in seen}
         if len(candidates) < (1 if self.head.attempt else self._terms.min_trainers):
             return None
         roster, opens_at = choose_roster(self.head, candidates, culprits, self._terms.segment_steps)
@@ -187,7 +193,7 @@ class Certifier:
         if self.head.step == self._terms.steps:
             return False
         if not self.head.attempt:
-            everyone_is_here = self._trainers.online.issuperset(self._trainers.active)
+            everyone_is_here = self.trainers.online.issuperset(self.trainers.active)
             return everyone_is_here or now >= self._too_few_at + GATHER_SECONDS
         if self.culprits:
             return True
@@ -225,7 +231,8 @@ def choose_roster(
         failures = failures + 1 if has_failed else 0
         if began.attempt.opens_at > began.step:
             failures = min(failures, FAILURES_BEFORE_TURNS - 1)  # one machine may be too slow where all are not
-            successful_turns += ended.step >= began.attempt.opens_at
+            if ended.step >= began.attempt.opens_at:
+                successful_turns += 1
             queued_in.update((wallet, number) for wallet in began.attempt.roster if wallet in queued_in)
     if failures < FAILURES_BEFORE_TURNS:
         return list(candidates)[:MAX_FIRST_VIEW], head.step

@@ -64,7 +64,8 @@ class Follower:
             raise InvalidStepError("a peer sent another step than the certified one")
         last = Entry(previous.record, previous.certificate)
         self._open_log([*views, last])
-        self.views, self._last = list(views), last
+        self.views = list(views)
+        self._last = last
 
     def check(
         self, new_views: Sequence[Entry], entry: Entry, trainers: Collection[str], rate: float
@@ -83,7 +84,8 @@ class Follower:
         Raises:
             InvalidStepError: The step cannot be certified, though nobody has provably lied. Nothing has changed.
         """
-        spec, record = self._job.spec, entry.record
+        spec = self._job.spec
+        record = entry.record
         if not isinstance(record, StepRecord):
             raise InvalidStepError("a peer sent a view in place of a step")
         log = self._extended_log(new_views, entry)
@@ -102,7 +104,8 @@ class Follower:
 
         self.state.apply(result, sampler)
         self.views += new_views
-        self._last, self._log = Entry(record, entry.certificate), log
+        self._last = Entry(record, entry.certificate)
+        self._log = log
         if self.state.step % spec.segment_steps and self.state.step < spec.steps:
             return step
         return SignedStep(record, step.chunks, self._evaluate())
@@ -110,7 +113,8 @@ class Follower:
     def _extended_log(self, new_views: Sequence[Entry], entry: Entry) -> Log:
         """Check that the step continues the swarm's log, so that no minority of trainers can take its work."""
         following = [*new_views, entry]
-        log, self._log = self._log, None  # appending changes it, and the step may yet be refused
+        log = self._log
+        self._log = None  # appending changes it, and the step may yet be refused
         if log is None:
             log = self._open_log([following.pop(0)] if self._last is None else [*self.views, self._last])
         try:

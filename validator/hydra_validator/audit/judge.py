@@ -4,16 +4,12 @@ import asyncio
 import contextlib
 import shutil
 from collections import Counter
-from collections.abc import Awaitable, Coroutine
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
-from typing import Any
-
-from rich.filesize import decimal
 
 from hydra_node.chain.amounts import pluralize
 from hydra_node.chain.bindings import events
-from hydra_node.chain.bindings.structs import Ballot, Result, TrainingTerms
+from hydra_node.chain.bindings.structs import Ballot, Result
 from hydra_node.chain.contracts.lifecycle import job_state
 from hydra_node.compute.engine.attachments import execution_hash
 from hydra_node.errors import HydraError
@@ -30,20 +26,19 @@ from hydra_validator.audit.member import CommitteeMember
 from hydra_validator.audit.rounds import Holdings, Round
 from hydra_validator.audit.settlement import RoundInputs
 from hydra_validator.audit.workbench import Workbench, journal_of
-from hydra_validator.committee.judge import LOST_INPUT_DIVISOR, Check, Inputs, Judge, Proposal, Services, reimburse
+from hydra_validator.committee.judge import Check, Inputs, Judge, Proposal, Services
 from hydra_validator.committee.retention import keep
 
 
 class TrainingJudge(Judge):
     """Judges a training job. A round pays for certified records and replays accusations, and does nothing else."""
 
-    member_class: type[CommitteeMember] = CommitteeMember
-
     def __init__(self, services: Services, job_id: int) -> None:
         super().__init__(services, job_id)
         self._watch = services.watch
         self._client = services.watch.client
-        self._loaded: tuple[Workbench, TrainingTerms] | None = None
+        self._bench: Workbench | None = None
+        self._report = partial(services.report_job, job_id)
         self._round: Round | None = None
         self._loading = ThreadPoolExecutor(2, "inputs")  # a sponsor can make these threads wait
 
@@ -56,18 +51,17 @@ class TrainingJudge(Judge):
                 await self._clean_up_round(settled[-1])
                 rounds = len(settled)
             await self._watch.next_update()
-        if self._loaded is not None:
-            bench, _ = self._loaded
-            bench.close()
-        self._loaded = self._round = None
+        if self._bench is not None:
+            self._bench.close()
+        self._bench = self._round = None
         await self._release_bonds()
         await asyncio.to_thread(self._delete_all)
 
     async def assess(self) -> float:
-        bench, terms = await self._load()
+        bench = await self._load()
         if job_state(self._client.history, self.job_id).started_at:
             return 0.0  # a juror needs the model only for accusations
-        seconds = await suitability.assess(self.services, bench.setting, terms, self._loading)
+        seconds = await suitability.assess(self.services, bench.setting, bench.terms, self._loading)
         # The stored blocks count, since a manifest can understate its size.
         inputs = [Cid.parse(cid) for cid in (bench.spec.dataset, bench.spec.program)]
         sizes = await asyncio.to_thread(self.services.host.store.present_sizes, inputs)
@@ -77,8 +71,8 @@ class TrainingJudge(Judge):
         return seconds
 
     async def follow(self) -> None:
-        bench, terms = await self._load()
-        await race(self.member_class(bench, terms).run(), self._keep_segments(bench))
+        bench = await self._load()
+        await race(CommitteeMember(bench).run(), self._keep_segments(bench))
 
     async def _keep_segments(self, bench: Workbench) -> None:
         """Keep every certified segment, including those that this member did not sign."""
@@ -96,9 +90,11 @@ class TrainingJudge(Judge):
         return any(event.timestamp >= since for event in (*find(events.Certified), *find(events.Accused)))
 
     async def holdings(self, opened: events.RoundOpened, deadline: int) -> bytes:
-        bench, _ = await self._load()
+        bench = await self._load()
         round_ = await self._round_of(opened)
-        segments, judged, states = 0, set[int](), []
+        segments = 0
+        judged: set[int] = set()
+        has_state = False
 
         async def fetch_segments() -> None:
             nonlocal segments
@@ -111,28 +107,33 @@ class TrainingJudge(Judge):
             judged.add(accused.number)
 
         async def fetch_state() -> None:
-            states.append(await round_.keep_state())
+            nonlocal has_state
+            await round_.keep_state()
+            has_state = True
             await round_.trace()  # so that the ballot need not wait for it
 
-        fetches = [fetch_segments(), fetch_state(), *map(fetch_accusation, round_.accusations)]
-        await race(self._gather(fetches), self._watch.until_time(deadline))
-        return Holdings(segments, frozenset(judged), bool(states)).encode()
+        async def fetch_all() -> None:
+            fetches = [fetch_segments(), fetch_state(), *map(fetch_accusation, round_.accusations)]
+            # What fails is missing, and never false. A stranger's input must not keep this validator from voting.
+            for error in await asyncio.gather(*fetches, return_exceptions=True):
+                if error is not None:
+                    self._report("input_missing", f"could not check an input: {error}")
+
+        await race(fetch_all(), self._watch.until_time(deadline))
+        return Holdings(segments, frozenset(judged), has_state).encode()
 
     async def ballot(self, inputs: Inputs, contested: Proposal | None) -> Ballot:
         round_ = await self._round_of(inputs.opened)
-        own = await self._inputs(round_, inputs)
-        pay, fault = settlement.rewards(own), False
-        if contested is not None:
+        own = await round_.inputs(inputs)
+        if contested is None:
+            ruling = settlement.Ruling(settlement.rewards(own))
+        else:
+            has_their_inputs = round_.included(inputs).covers(round_.included(contested.inputs))
+            theirs = await round_.inputs(contested.inputs) if has_their_inputs else None
             fee = job_state(self._client.history, self.job_id).validator_fee
-            if round_.included(inputs).covers(round_.included(contested.inputs)):
-                theirs = await self._inputs(round_, contested.inputs)
-                before = settlement.rewards(theirs)
-                fault = settlement.settle(theirs, before)[0] != contested.result
-            else:
-                before, fee = round_.previous.rewards(), fee // LOST_INPUT_DIVISOR
-            pay = reimburse(pay, before, contested.challenger, fee)
-        result = await self._publish(own, pay)
-        return Ballot(result, await self._witness(round_, inputs), fault)
+            ruling = settlement.rule_on_appeal(own, theirs, contested, fee)
+        result = await self._publish(own, ruling.pay)
+        return Ballot(result, await self._witness(round_, inputs), ruling.is_fault)
 
     async def check(self, proposal: Proposal, deadline: int) -> Check:
         async def too_late() -> Check:
@@ -144,7 +145,7 @@ class TrainingJudge(Judge):
     async def _check(self, proposal: Proposal) -> Check:
         round_ = await self._round_of(proposal.inputs.opened)
         try:
-            theirs = await self._inputs(round_, proposal.inputs)
+            theirs = await round_.inputs(proposal.inputs)
         except ContentNotFoundError:
             return Check.WITHHELD
         pay = settlement.rewards(theirs)
@@ -157,7 +158,7 @@ class TrainingJudge(Judge):
 
     async def _omits_available(self, round_: Round, vote: Inputs) -> bool:
         """Return whether the segments that a vote excluded can be fetched and are worth more than an appeal."""
-        _, terms = await self._load()
+        bench = await self._load()
         omitted = Counter[str]()
         first = round_.previous.segments + round_.included(vote).segments
         with contextlib.suppress(ContentNotFoundError):
@@ -167,11 +168,7 @@ class TrainingJudge(Judge):
                     break
                 omitted.update(segment.paid.samples)
         fee = job_state(self._client.history, self.job_id).validator_fee
-        return omitted.total() * terms.rate_per_sample > 2 * fee
-
-    async def _inputs(self, round_: Round, vote: Inputs) -> RoundInputs:
-        _, terms = await self._load()
-        return await round_.inputs(vote, terms.rate_per_sample)
+        return omitted.total() * bench.terms.rate_per_sample > 2 * fee
 
     async def _witness(self, round_: Round, vote: Inputs) -> int:
         """Return the ballot's hash of the common draw. A voter without it loses its fee, but still votes."""
@@ -185,43 +182,31 @@ class TrainingJudge(Judge):
         return int.from_bytes(execution_hash(trace, "validator", vote.vote_id)[:8], signed=True)
 
     async def _publish(self, inputs: RoundInputs, pay: dict[str, int]) -> Result:
-        bench, _ = await self._load()
+        bench = await self._load()
         result, block = settlement.settle(inputs, pay)
-        host, cid = self.services.host, Cid.parse(result.evidence_cid)
+        host = self.services.host
+        cid = Cid.parse(result.evidence_cid)
         await bench.transfer(lambda: keep(host, self.job_id, host.ipfs.put_block(cid, block)))
         steps = inputs.previous.steps + sum(len(segment.metrics) for segment in inputs.segments)
         text = f"{pluralize(steps, 'certified step')}, {pluralize(len(inputs.judgments), 'accusation')}"
         self._report("audited", text, steps=steps, penalties=len(result.penalties))
         return result
 
-    async def _gather(self, fetches: list[Coroutine[Any, Any, None]]) -> None:
-        """Run all fetches to their end. What fails is reported as missing, and never as false."""
-
-        async def attempt(fetch: Awaitable[None]) -> None:
-            try:
-                await fetch
-            except Exception as error:  # noqa: BLE001  a stranger's input must not keep this validator from voting
-                self._report("input_missing", f"could not check an input: {error}")
-
-        async with asyncio.TaskGroup() as group:
-            for fetch in fetches:
-                group.create_task(attempt(fetch))
-
-    async def _load(self) -> tuple[Workbench, TrainingTerms]:
-        def load() -> tuple[Workbench, TrainingTerms]:
+    async def _load(self) -> Workbench:
+        def load() -> Workbench:
             spec = suitability.checked_spec(self.services, self.job_id)
             terms = self._client.training.terms(self.job_id)
             window = job_state(self._client.history, self.job_id).window
-            return Workbench(self.services, self.job_id, spec, terms, window), terms
+            return Workbench(self.services, self.job_id, spec, terms, window)
 
-        if self._loaded is None:
+        if self._bench is None:
             loaded = await asyncio.get_running_loop().run_in_executor(self._loading, load)
-            self._loaded = self._loaded or loaded
-        return self._loaded
+            self._bench = self._bench or loaded
+        return self._bench
 
     async def _round_of(self, opened: events.RoundOpened) -> Round:
         if self._round is None or self._round.opened != opened:
-            self._round = await Round.load((await self._load())[0], opened)
+            self._round = await Round.load(await self._load(), opened)
         return self._round
 
     async def _clean_up_round(self, settled: events.RoundSettled) -> None:
@@ -239,7 +224,8 @@ class TrainingJudge(Judge):
 
     def _delete_all(self) -> None:
         """Delete the journal, and all files but the model. Segments and results are kept under another tag."""
-        host, prefix = self.services.host, f"audit/{self.job_id}/"
+        host = self.services.host
+        prefix = f"audit/{self.job_id}/"
         folder = journal_of(self.services, self.job_id).folder.parent
         if folder.exists():
             shutil.rmtree(folder)
@@ -247,9 +233,4 @@ class TrainingJudge(Judge):
             return
         rounds = settlements.settled_rounds(self._client.history, self.job_id)
         model = prefix + settlements.read(host.ipfs, rounds[-1]).model if rounds else ""
-        freed = tags.discard(host.store, lambda name: name.startswith(prefix) and name != model)
-        if freed:
-            self._report("evidence_deleted", f"freed {decimal(freed)}", bytes=freed, ended=True)
-
-    def _report(self, kind: str, text: str, /, **fields: object) -> None:
-        self.services.report(kind, f"job {self.job_id}: {text}", {"job": self.job_id, **fields})
+        tags.discard(host.store, lambda name: name.startswith(prefix) and name != model)

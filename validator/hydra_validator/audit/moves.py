@@ -1,28 +1,37 @@
-"""Collect the committee's signatures for a move of the head, and send it in one transaction."""
+"""Move a job's head as the `Certifier` decides: collect a quorum's signatures, and send them in one transaction."""
 
 import asyncio
 import contextlib
-from collections.abc import Awaitable, Callable, Iterator, Mapping
+import time
+from collections import Counter
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass, field
 from typing import Annotated
 
 import msgspec
 
+from hydra_node.allreduce.core import record as records
 from hydra_node.chain.abi.reverts import RevertedError
 from hydra_node.chain.bindings.events import Accepted, CommitteeDrawn
 from hydra_node.chain.bindings.structs import Attempt, Certificate
 from hydra_node.chain.contracts.moves import Move, move_digest, signer_of
+from hydra_node.errors import HydraError
 from hydra_node.p2p.errors import MalformedFrameError, PeerError
 from hydra_node.p2p.identity import PeerId
+from hydra_node.p2p.tasks import in_background
 from hydra_node.p2p.transport.frames import Message
 from hydra_node.protocol.jobs.admission import committee_peers
-from hydra_node.protocol.jobs.head import head_of
-from hydra_validator.committee.judge import Services
+from hydra_node.protocol.jobs.head import Head, head_of
+from hydra_node.protocol.jobs.segments import SignedStep, encode_segment, store_evidence
+from hydra_validator.audit.certifier import Certifier, Checked
+from hydra_validator.audit.workbench import Workbench
 
 ANSWER_SECONDS = 5.0
 MAX_NAMED_ONLINE = 1024
+MAX_DRAFTS = 4  # different certificates that one member may have this one store for one head
 
 
-class Proposal(msgspec.Struct, frozen=True):
+class _Proposal(msgspec.Struct, frozen=True):
     """A move to follow the one with the digest `link`. Exactly one of the other fields is set."""
 
     link: bytes
@@ -30,108 +39,162 @@ class Proposal(msgspec.Struct, frozen=True):
     attempt: Attempt | None = None
 
 
-class Answer(msgspec.Struct, frozen=True):
+class _Answer(msgspec.Struct, frozen=True):
     """A member's signature, which is empty if it refuses, and the trainers that it sees online."""
 
     signature: bytes = b""
     online: Annotated[tuple[str, ...], msgspec.Meta(max_length=MAX_NAMED_ONLINE)] = ()
 
 
-Endorse = Callable[[str, bytes, Move], Awaitable[bool]]
-"""Decides whether to sign a move, given the proposer's wallet and the link that the move follows."""
-
-
-class Moves:
-    """One member's part in the moves of one job.
-
-    Args:
-        services: The validator's services.
-        job_id: The job.
-        protocol: The name under which members exchange proposals.
+@dataclass
+class _NextMove:
+    """What a member has prepared since the head last moved.
 
     Attributes:
-        also_online: The trainers that other members have named since the head last moved.
+        drafts: The certificates whose segments it has stored, by step.
+        drafts_for: How many of them each other member has asked for.
+        also_online: The trainers that other members have named in their refusals.
+        due_at: The monotonic time of this member's turn to propose.
     """
 
-    def __init__(self, services: Services, job_id: int, protocol: str) -> None:
-        self.also_online: set[str] = set()
-        self._node = services.host.node
-        self._watch = services.watch
-        self._client = services.watch.client
-        self._job_id = job_id
-        self._protocol = protocol
-        self._link = self._digest = b""
+    drafts: dict[int, Certificate] = field(default_factory=dict)
+    drafts_for: Counter[str] = field(default_factory=Counter)
+    also_online: set[str] = field(default_factory=set)
+    due_at: float | None = None
+
+
+class HeadMover:
+    """Proposes and signs one member's certificates and restarts."""
+
+    def __init__(self, bench: Workbench, certifier: Certifier) -> None:
+        self._bench = bench
+        self._certifier = certifier
+        self._job_id = bench.job_id
+        self._node = bench.services.host.node
+        self._watch = bench.services.watch
+        self._client = self._watch.client
+        self._protocol = f"{bench.protocol}/moves"
+        self._steps: dict[int, SignedStep] = {}  # checked, but not certified yet
+        self._next = _NextMove()
+        self._digest = b""  # of the move that `_signatures` are for
         self._signatures: dict[str, bytes] = {}
 
+    def on_head(self, head: Head) -> None:
+        """Follow the chain."""
+        if head.link != self._certifier.head.link:
+            self._next = _NextMove()
+            self._steps = {number: step for number, step in self._steps.items() if number >= head.step}
+        self._certifier.on_head(head, time.monotonic())
+
+    def certify(self, step: SignedStep, state_digest: bytes) -> None:
+        """Agree to sign for a checked step and the state after it. One certificate covers a segment of such steps."""
+        self._steps[step.record.step] = step
+        position = Checked(step.record.step + 1, records.digest(step.record), state_digest)
+        self._certifier.on_checked(position, time.monotonic())
+
+    async def propose_if_due(self) -> None:
+        """Propose a restart or a certificate. Members wait their turn, so that usually only one pays the gas."""
+        head = self._certifier.head
+        prepared = self._next
+        now = time.monotonic()
+        move: Move | None = self._certifier.attempt_to_start(now, prepared.also_online)
+        if move is None:
+            step = self._certifier.step_to_certify(now)
+            move = None if step is None else await self._draft(step)
+        if move is None:
+            return
+        if prepared.due_at is None:
+            prepared.due_at = now + self._turn_seconds(head)
+        if now < prepared.due_at:
+            return
+        try:
+            signatures = await self._collect_signatures(head.link, move)
+            if signatures is not None and await self._watch.call(self._send, head.link, move, signatures):
+                self._announce(head, move)
+        except HydraError as error:
+            self._bench.report("move_failed", f"could not move the head: {error}")
+
     @contextlib.contextmanager
-    def answering(self, endorse: Endorse, online: Callable[[], frozenset[str]]) -> Iterator[None]:
+    def answering(self) -> Iterator[None]:
         """Answer the other members' proposals while the context is active."""
-
-        async def answer(peer: PeerId, message: Message) -> Message:
-            wallets = {bound: wallet for wallet, bound in committee_peers(self._client, self._job_id).items()}
-            if peer not in wallets:
-                raise MalformedFrameError("only members of the committee propose moves")
-            try:
-                proposal = msgspec.msgpack.decode(message.body, type=Proposal)
-            except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
-                raise MalformedFrameError(f"malformed proposal: {error}") from error
-            move, signature = proposal.certificate or proposal.attempt, b""
-            if move is not None and await endorse(wallets[peer], proposal.link, move):
-                signature = self._client.sign_message(self._digest_of(proposal.link, move))
-            return Message(msgspec.msgpack.encode(Answer(signature, tuple(online())[:MAX_NAMED_ONLINE])))
-
-        unregister = self._node.handle(self._protocol, answer)
+        unregister = self._node.handle(self._protocol, self._answer)
         try:
             yield
         finally:
             unregister()
 
-    def rank(self, moves: int) -> int:
-        """Return this member's place in the order in which members propose, after that many `moves`."""
-        members = sorted(self._weights())
-        return (members.index(self._client.address) + moves) % len(members)
+    async def _answer(self, peer: PeerId, message: Message) -> Message:
+        wallets = {bound: wallet for wallet, bound in committee_peers(self._client, self._job_id).items()}
+        if peer not in wallets:
+            raise MalformedFrameError("only members of the committee propose moves")
+        try:
+            proposal = msgspec.msgpack.decode(message.body, type=_Proposal)
+        except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
+            raise MalformedFrameError(f"malformed proposal: {error}") from error
+        move = proposal.certificate or proposal.attempt
+        follows_head = proposal.link == self._certifier.head.link
+        signature = b""
+        if move is not None and follows_head and await self._endorses(wallets[peer], move):
+            signature = self._client.sign_message(self._digest_of(proposal.link, move))
+        online = tuple(self._certifier.trainers.online)[:MAX_NAMED_ONLINE]
+        return Message(msgspec.msgpack.encode(_Answer(signature, online)))
 
-    async def propose(self, link: bytes, move: Move) -> bool:
-        """Ask the members that have not signed yet, and send the move if a quorum has. Return whether it was sent."""
-        digest = self._digest_of(link, move)
-        if link != self._link:
-            self._link, self.also_online = link, set()
-        if digest != self._digest:
-            self._digest, self._signatures = digest, {self._client.address: self._client.sign_message(digest)}
-        if self._quorum() is None:
-            await self._ask_all(link, move)
-        signatures = self._quorum()
-        if signatures is None:
+    async def _endorses(self, proposer: str, move: Move) -> bool:
+        if isinstance(move, Attempt):
+            return self._certifier.endorses(move, time.monotonic())
+        if self._certifier.certifiable(move.step) is None:
             return False
-        return await self._watch.call(self._send, link, move, signatures)
+        if move.step not in self._next.drafts:
+            self._next.drafts_for[proposer] += 1
+            if self._next.drafts_for[proposer] > MAX_DRAFTS:
+                return False
+        return move == await self._draft(move.step)
 
-    async def _ask_all(self, link: bytes, move: Move) -> None:
-        """Return as soon as a quorum has signed, so that an absent member delays nothing."""
-        proposal = Proposal(link, certificate=move) if isinstance(move, Certificate) else Proposal(link, attempt=move)
+    async def _draft(self, step: int) -> Certificate | None:
+        """Return the certificate up to `step`, after storing its segment: a signer must be able to serve it."""
+        position = self._certifier.certifiable(step)
+        if position is None:
+            return None
+        bench = self._bench
+        drafts = self._next.drafts
+        if step not in drafts or drafts[step].record != position.record:
+            data = encode_segment([self._steps[number] for number in range(self._certifier.head.step, step)])
+            cid = await bench.transfer(lambda: store_evidence(bench.services.host.ipfs, [memoryview(data)], bench.tag))
+            drafts[step] = Certificate(step, position.record, position.state, cid)
+        return drafts[step]
+
+    def _turn_seconds(self, head: Head) -> float:
+        """Return how long to wait for the members before this one. The order rotates, and no wait causes a stall."""
+        members = sorted(self._weights())
+        rank = (members.index(self._client.address) + len(head.restarts) + len(head.certifications)) % len(members)
+        return min(rank * self._watch.turn_seconds, self._bench.terms.stall_seconds / 4 * rank / (rank + 2))
+
+    async def _collect_signatures(self, link: bytes, move: Move) -> list[bytes] | None:
+        """Ask those that have not signed yet. Return as soon as a quorum has, so that no absent member delays it."""
+        digest = self._digest_of(link, move)
+        if digest != self._digest:
+            self._digest = digest
+            self._signatures = {self._client.address: self._client.sign_message(digest)}
+        proposal = _Proposal(link, certificate=move) if isinstance(move, Certificate) else _Proposal(link, attempt=move)
         body = msgspec.msgpack.encode(proposal)
         peers = committee_peers(self._client, self._job_id)
-        async with asyncio.TaskGroup() as group:
-            requests = [
-                group.create_task(self._ask(wallet, peer, body))
-                for wallet, peer in peers.items()
-                if wallet not in self._signatures
-            ]
-            pending = set(requests)
+        requests = [self._ask(wallet, peer, body) for wallet, peer in peers.items() if wallet not in self._signatures]
+        async with in_background(*requests) as tasks:
+            pending = set(tasks)
             while pending and self._quorum() is None:
                 _, pending = await asyncio.wait(pending, return_when=asyncio.FIRST_COMPLETED)
-            for request in pending:
-                request.cancel()
+        return self._quorum()
 
     async def _ask(self, wallet: str, peer: PeerId, body: bytes) -> None:
         try:
             response = await self._node.request(peer, self._protocol, body, timeout=ANSWER_SECONDS)
-            answer = msgspec.msgpack.decode(response.body, type=Answer)
+            answer = msgspec.msgpack.decode(response.body, type=_Answer)
         except (PeerError, msgspec.DecodeError, UnicodeDecodeError, RecursionError):
             return  # it is asked again with the next proposal
         if signer_of(self._digest, answer.signature) == wallet:
             self._signatures[wallet] = answer.signature
-        elif len(self.also_online) < MAX_NAMED_ONLINE**2:
-            self.also_online.update(name for name in answer.online if len(name) == len(wallet))
+        elif len(self._next.also_online) < MAX_NAMED_ONLINE**2:
+            self._next.also_online.update(name for name in answer.online if len(name) == len(wallet))
 
     def _quorum(self) -> list[bytes] | None:
         """Return the fewest signatures that make a quorum, in the contract's order, or None if they do not suffice."""
@@ -151,12 +214,12 @@ class Moves:
         return {event.validator: event.weight for event in self._watch.find(Accepted, job_id=self._job_id, draw=draw)}
 
     def _send(self, link: bytes, move: Move, signatures: list[bytes]) -> bool:
-        registry, history = self._client.training, self._client.history
+        history = self._client.history
         try:
             if isinstance(move, Certificate):
-                registry.certify(self._job_id, move, b"".join(signatures))
+                self._client.training.certify(self._job_id, move, b"".join(signatures))
             else:
-                registry.restart(self._job_id, move, b"".join(signatures))
+                self._client.training.restart(self._job_id, move, b"".join(signatures))
         except RevertedError:
             history.refresh()
             if head_of(history, self._job_id).link == link:
@@ -167,3 +230,11 @@ class Moves:
 
     def _digest_of(self, link: bytes, move: Move) -> bytes:
         return move_digest(self._client.deployment, self._job_id, link, move)
+
+    def _announce(self, head: Head, move: Move) -> None:
+        report = self._bench.report
+        if isinstance(move, Certificate):
+            report("certified", f"certified {move.step:,} of {self._bench.spec.steps:,} steps", steps=move.step)
+        else:
+            text = f"attempt {head.attempt + 1} begins at step {head.step:,}"
+            report("restarted", text, attempt=head.attempt + 1, roster=move.roster, expelled=move.expelled)

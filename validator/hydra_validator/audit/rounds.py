@@ -2,7 +2,7 @@
 
 import asyncio
 from collections import Counter
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import partial
 from typing import TypeVar
@@ -13,6 +13,7 @@ from hydra_node.allreduce.core import record as records
 from hydra_node.chain.bindings.events import RoundOpened, RoundSettled
 from hydra_node.ipfs.errors import ContentNotFoundError
 from hydra_node.protocol import settlements
+from hydra_node.protocol.jobs.accusation_outcome import open_accusations
 from hydra_node.protocol.jobs.accusations import Judgment
 from hydra_node.protocol.jobs.admission import committee_peers, enrollment_of
 from hydra_node.protocol.jobs.head import Certification, head_of
@@ -78,10 +79,9 @@ class Round:
         self.previous = previous
         self.head = head_of(client.history, bench.job_id, before=opened)
         self.certifications = self.head.certifications[previous.segments :]
-        self.accusations = bench.open_accusations(before=opened)
+        self.accusations = open_accusations(client.history, bench.job_id, before=opened)
         self._bench = bench
-        enrollment = enrollment_of(client, bench.job_id, before=opened)
-        self._wallets, self._slashed = enrollment.wallets, enrollment.slashed
+        self._enrollment = enrollment_of(client, bench.job_id, before=opened)
         self._segments: dict[int, Segment | None] = {}
         self._model: str | None = None
         self._trace: bytes | None = None
@@ -99,21 +99,19 @@ class Round:
         """Return the inputs of a vote: all, except those that a quorum has reported missing."""
         excluded = vote.exclusion(Holdings.decode)
 
-        def lacks_segment(index: int) -> Callable[[Holdings], bool]:
-            return lambda held: held.segments <= index
+        def has_segment(index: int) -> bool:
+            return not excluded(lambda held: held.segments <= index)
 
-        def lacks_accusation(number: int) -> Callable[[Holdings], bool]:
-            return lambda held: number not in held.accusations
+        def has_accusation(number: int) -> bool:
+            return not excluded(lambda held: number not in held.accusations)
 
         return Holdings(
-            segments=sum(not excluded(lacks_segment(index)) for index in range(len(self.certifications))),
-            accusations=frozenset(
-                each.number for each in self.accusations if not excluded(lacks_accusation(each.number))
-            ),
+            segments=sum(1 for index in range(len(self.certifications)) if has_segment(index)),
+            accusations=frozenset(each.number for each in self.accusations if has_accusation(each.number)),
             has_state=not excluded(lambda held: not held.has_state),
         )
 
-    async def inputs(self, vote: Inputs, rate: int) -> RoundInputs:
+    async def inputs(self, vote: Inputs) -> RoundInputs:
         """Read what a vote includes. A last resort runs no model, so that no accusation or state can hold up pay."""
         included = self.included(vote)
         segments = []
@@ -124,22 +122,24 @@ class Round:
             segments.append(segment.paid)
 
         judgments = {}
-        for accused in [] if vote.last_resort else self.accusations:
+        accusations = [] if vote.last_resort else self.accusations
+        for accused in accusations:
             is_included = accused.number in included.accusations
             judgments[accused.number] = await self._bench.judgment(accused) if is_included else Judgment()
 
         names_model = self.opened.closing and self.head.step and included.has_state and not vote.last_resort
+        paid_segments = self.previous.segments + len(segments)
         return RoundInputs(
             job_id=self._bench.job_id,
             steps=self._bench.spec.steps,
-            rate=rate,
-            wallets=self._wallets,
+            rate=self._bench.terms.rate_per_sample,
+            wallets=self._enrollment.wallets,
             previous=self.previous,
-            slashed=self._slashed,
+            slashed=self._enrollment.slashed,
             segments=segments,
             is_cut_short=len(segments) < len(self.certifications),
             judgments=judgments,
-            false_steps=await self._certified(list(judgments.values()), self.previous.segments + len(segments)),
+            false_steps=await self._certified_false_steps(list(judgments.values()), paid_segments),
             model=await self.keep_state() if names_model else "",
         )
 
@@ -160,7 +160,7 @@ class Round:
         for step in steps:
             record = step.record
             try:
-                check_signed(step, {swarm}, self._wallets, spec.parameters)
+                check_signed(step, {swarm}, self._enrollment.wallets, spec.parameters)
             except InvalidStepError:
                 return None
             if not record.has_assigned_samples() or sum(record.samples) > spec.global_batch:
@@ -169,7 +169,7 @@ class Round:
         paid = PaidSegment(samples, [step.metrics() for step in steps])
         return Segment(paid, frozenset(records.digest(step.record) for step in steps))
 
-    async def _certified(self, judgments: Sequence[Judgment], paid_segments: int) -> list[int]:
+    async def _certified_false_steps(self, judgments: Sequence[Judgment], paid_segments: int) -> list[int]:
         """Return the steps that were proved false although one of the first `paid_segments` segments holds them."""
         steps = []
         for judgment in (each for each in judgments if each.culprits):
@@ -183,7 +183,8 @@ class Round:
     async def keep_state(self) -> str:
         """Keep the state at the head for the other voters, and return the model's CID if the round is closing."""
         if self._model is None:
-            setting, head = self._bench.setting, self.head
+            setting = self._bench.setting
+            head = self.head
             call = partial(sandboxed.keep_state, setting, head.step, head.state, closing=self.opened.closing)
             self._model = await self._at_head("the state", call)
         return self._model
@@ -191,9 +192,9 @@ class Round:
     async def trace(self) -> bytes:
         """Return the trace of the round's draw. Only this needs the beacon, whose outage must not cost the model."""
         if self._trace is None:
-            bench, head = self._bench, self.head
+            bench = self._bench
             seed = await bench.services.watch.seed_after(self.opened)  # it did not exist when the head was certified
-            call = partial(sandboxed.trace, bench.setting, head.step, head.state, seed)
+            call = partial(sandboxed.trace, bench.setting, self.head.step, self.head.state, seed)
             self._trace = await self._at_head("the draw", call)
         return self._trace
 

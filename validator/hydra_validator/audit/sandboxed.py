@@ -21,14 +21,13 @@ from hydra_node.compute.engine.evaluate import checkpoint_buffers
 from hydra_node.compute.engine.model import FlatModel, check_first_gradient
 from hydra_node.compute.spec import TrainingSpec
 from hydra_node.errors import HydraError
-from hydra_node.ipfs.blockstore import tags
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.protocol.jobs import accusations, estimate
 from hydra_node.protocol.jobs.job import Job, open_program, open_samples
 from hydra_node.protocol.jobs.journal import Journal
 from hydra_node.protocol.jobs.journal_sync import checkpoint_interval
 from hydra_node.protocol.jobs.replay import Offence
-from hydra_node.protocol.jobs.segments import SignedStep
+from hydra_node.protocol.jobs.segments import SignedStep, store_evidence
 from hydra_validator.audit.follower import FalseStep, Follower, evaluated_samples
 from hydra_validator.committee.workers import Store
 
@@ -146,7 +145,8 @@ def _mean_operations(ipfs: IpfsClient, job: Job) -> float:
 
 def _evaluation_operations(job: Job) -> int:
     """Check the held-out samples, and return the counted operations of all of the job's evaluations."""
-    program, operations = job.program, 0
+    program = job.program
+    operations = 0
     for batch in evaluated_samples(job).batches(program.manifest.micro_batch):
         operations += sum(program.graphs[each.bucket].evaluation.operations for each in program.micro_batches(batch))
     return operations * math.ceil(job.spec.steps / job.spec.segment_steps)
@@ -247,7 +247,8 @@ def keep_state(setting: Setting, step: int, digest: bytes, *, closing: bool) -> 
         The CID of the stored model if the round is `closing`, and otherwise "". None if the journal lacks the state.
     """
     loaded = _load(setting)
-    program, journal = loaded.job.program, loaded.journal
+    program = loaded.job.program
+    journal = loaded.journal
     state = journal.rebuild(program, step, digest)
     if state is None:
         return None
@@ -255,15 +256,13 @@ def keep_state(setting: Setting, step: int, digest: bytes, *, closing: bool) -> 
         journal.add_state(state)
     if not closing:
         return ""
-    cid = loaded.ipfs.add(checkpoint_buffers(program, state.parameters, step), pin=False)
-    loaded.ipfs.put_node(tags.node(f"{setting.tag}/{cid}", cid))
-    return str(cid)
+    return store_evidence(loaded.ipfs, checkpoint_buffers(program, state.parameters, step), setting.tag)
 
 
 def trace(setting: Setting, step: int, digest: bytes, seed: bytes) -> bytes | None:
     """Return the trace of the samples that `seed` draws at a state, or None if the journal lacks the state."""
     loaded = _load(setting)
-    job, model = loaded.job, loaded.model
+    job = loaded.job
     state = loaded.journal.rebuild(job.program, step, digest)
     if state is None:
         return None
@@ -271,5 +270,5 @@ def trace(setting: Setting, step: int, digest: bytes, seed: bytes) -> bytes | No
     position = int.from_bytes(seed) % positions
     stop = min(position + job.program.manifest.micro_batch, positions)
     samples = job.samples.draw(Sampler(job.spec.seed, len(job.samples)), [(position, stop)])
-    model.load(state.parameters)
-    return model.gradient(samples).trace.tobytes()
+    loaded.model.load(state.parameters)
+    return loaded.model.gradient(samples).trace.tobytes()

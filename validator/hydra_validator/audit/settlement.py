@@ -1,8 +1,9 @@
-"""The result of a training job's round: who is paid, who is slashed, and which accusations fail. A pure function."""
+"""The result of a training job's round: who is paid, who is slashed, and which accusations fail. Pure functions."""
 
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
+from typing import NamedTuple
 
 import msgspec
 
@@ -12,11 +13,11 @@ from hydra_node.ipfs.ipld import dag
 from hydra_node.ipfs.ipld.cid import Cid, Codec
 from hydra_node.protocol.curves import StepMetrics
 from hydra_node.protocol.jobs.accusations import Judgment
-from hydra_node.protocol.settlements import SettlementDocument, TrainerStatement
+from hydra_node.protocol.settlements import Penalty, SettlementDocument, TrainerStatement
+from hydra_validator.committee.judge import LOST_INPUT_DIVISOR, Proposal, reimburse
 
 MAX_PENALTIES = 64  # that the contract accepts in one result
 MAX_FALSE_STEPS = 1024  # that a document names
-_ADDRESS_BITS = 160
 
 
 @dataclass(frozen=True, slots=True)
@@ -66,20 +67,21 @@ def rewards(inputs: RoundInputs) -> dict[str, int]:
     return dict(total)
 
 
-def penalties(judgments: Mapping[int, Judgment], slashed: frozenset[str] = frozenset()) -> list[int]:
+def penalties(judgments: Mapping[int, Judgment], slashed: frozenset[str] = frozenset()) -> list[Penalty]:
     """Return a result's penalties: each culprit with the first accusation that names it, then each dismissal."""
     accused_by: dict[str, int] = {}
     for number in sorted(judgments):
         for wallet in sorted(judgments[number].culprits.keys() - slashed):
             accused_by.setdefault(wallet, number)
-    convictions = [number << _ADDRESS_BITS | int(wallet, 16) for wallet, number in accused_by.items()]
-    dismissals = [number << _ADDRESS_BITS for number in sorted(judgments) if not judgments[number].culprits]
+    convictions = [Penalty(number, wallet) for wallet, number in accused_by.items()]
+    dismissals = [Penalty(number) for number in sorted(judgments) if not judgments[number].culprits]
     return (convictions + dismissals)[:MAX_PENALTIES]
 
 
 def settle(inputs: RoundInputs, pay: Mapping[str, int]) -> tuple[Result, bytes]:
     """Return a round's result and its dag-cbor document. `pay` is `rewards`, less what a challenger is reimbursed."""
-    previous, statements = inputs.previous, _statements(inputs)
+    previous = inputs.previous
+    statements = _statements(inputs)
     samples = {statement.account: statement.samples for statement in statements}
     leaves = (Reward(wallet, wei, samples.get(wallet, 0).to_bytes(32)) for wallet, wei in pay.items())
     tree = RewardTree(inputs.job_id, leaves)
@@ -95,8 +97,32 @@ def settle(inputs: RoundInputs, pay: Mapping[str, int]) -> tuple[Result, bytes]:
     )
     block = dag.encode(msgspec.msgpack.decode(msgspec.msgpack.encode(document)))
     cid = str(Cid.of(Codec.DAG_CBOR, block))
-    named = penalties(inputs.judgments, inputs.slashed)
+    named = [penalty.encode() for penalty in penalties(inputs.judgments, inputs.slashed)]
     return Result(tree.root, tree.total, inputs.is_cut_short, named, cid), block
+
+
+class Ruling(NamedTuple):
+    """A voter's decision: the cumulative `pay` in wei, and whether the backers of an appealed result are slashed."""
+
+    pay: dict[str, int]
+    is_fault: bool = False
+
+
+def rule_on_appeal(own: RoundInputs, theirs: RoundInputs | None, contested: Proposal, fee: int) -> Ruling:
+    """Decide an appeal. The committee is at fault only if its result is false on its own inputs.
+
+    Args:
+        own: The inputs of the jury's vote.
+        theirs: Those of the committee's vote, or None if the jury lacks some of them, which proves nothing.
+        contested: The committee's result and its challenger.
+        fee: The job's validator fee in wei, which is the most that the challenger is reimbursed.
+    """
+    if theirs is None:
+        return Ruling(reimburse(rewards(own), own.previous.rewards(), contested.challenger, fee // LOST_INPUT_DIVISOR))
+    their_pay = rewards(theirs)
+    true_result, _ = settle(theirs, their_pay)
+    pay = reimburse(rewards(own), their_pay, contested.challenger, fee)
+    return Ruling(pay, is_fault=true_result != contested.result)
 
 
 def _new_samples(inputs: RoundInputs) -> Counter[str]:

@@ -9,10 +9,7 @@ from functools import partial
 from hydra_node.chain.bindings.structs import TrainingTerms
 from hydra_node.chain.contracts.lifecycle import job_state
 from hydra_node.chain.rpc.errors import RpcError, RpcUnavailableError
-from hydra_node.compute.engine.profiler import (
-    check_memory,
-    state_bytes,
-)
+from hydra_node.compute.engine.profiler import check_memory, state_bytes
 from hydra_node.compute.spec import TrainingSpec
 from hydra_node.datasets.errors import INVALID_DATA
 from hydra_node.errors import HydraError
@@ -50,26 +47,31 @@ def checked_spec(services: Services, job_id: int) -> TrainingSpec:
     return load_spec(services.watch.client, services.host.ipfs, job_id, tag=input_tag(job_id))[0]
 
 
-def fetch_inputs(services: Services, job_id: int, spec: TrainingSpec) -> int:
-    """Download a job's inputs, unless they cannot fit this machine, and return their size in bytes."""
+def fetch_inputs(services: Services, job_id: int, spec: TrainingSpec) -> None:
+    """Download a job's inputs, unless they cannot fit this machine."""
     check_memory(spec, None)
-    ipfs, store = services.host.ipfs, services.host.store
-    size = input_bytes(ipfs, spec)
+    store = services.host.store
+    size = input_bytes(services.host.ipfs, spec)
     missing = {spec.dataset, spec.program} - {str(tags.read(store, pin)[1]) for pin in store.pins()}
     # The data of earlier jobs is never evicted for a new one.
     if missing and estimate.validator_disk_bytes(spec, 2 * size) > free_disk(store):
         raise UnsuitableJobError("not enough disk space")
-    pin_inputs(ipfs, spec, input_tag(job_id))
-    return size
+    pin_inputs(services.host.ipfs, spec, input_tag(job_id))
 
 
 async def assess(services: Services, setting: sandboxed.Setting, terms: TrainingTerms, thread: Executor) -> float:
     """Try a job before accepting it, and return the seconds to audit it. Downloads block `thread`."""
-    job_id, spec, workers = setting.job_id, setting.spec, services.workers
-    state, loop = job_state(services.watch.client.history, job_id), asyncio.get_running_loop()
+    job_id = setting.job_id
+    spec = setting.spec
+    workers = services.workers
+    state = job_state(services.watch.client.history, job_id)
+    loop = asyncio.get_running_loop()
     with _declining():
-        await loop.run_in_executor(thread, _check_size, services, job_id)
-        size = await loop.run_in_executor(thread, fetch_inputs, services, job_id, spec)
+        await loop.run_in_executor(thread, checked_spec, services, job_id)  # declining an earlier draw has unpinned it
+        ceilings = await loop.run_in_executor(thread, lambda: services.watch.client.ceilings)
+        size = await loop.run_in_executor(thread, input_bytes, services.host.ipfs, spec)
+        estimate.check_ceilings(ceilings, spec, size)
+        await loop.run_in_executor(thread, fetch_inputs, services, job_id, spec)
         if spec.steps * spec.global_batch * terms.rate_per_sample > state.reward - state.validator_fee:
             raise UnsuitableJobError("the reward does not cover the pay for all samples")
         deterrence.check(spec, terms.rate_per_sample, terms.stake, services.watch.client.currency)
@@ -79,19 +81,10 @@ async def assess(services: Services, setting: sandboxed.Setting, terms: Training
             limits = workers.limits(memory / _SLOWEST_LOADING, memory)
             call = partial(sandboxed.working_bytes, setting)
             working = await workers.run(f"the graphs of job {job_id}", call, limits)
-            await loop.run_in_executor(thread, _check_memory_ceiling, services, spec, working)
+            estimate.check_ceilings(ceilings, spec, 0, working)
 
             memory += state_bytes(spec) + working
             seconds = size / _SLOWEST_READING + memory / _SLOWEST_LOADING
             limits = workers.limits(min(seconds, state.window), memory)
             rehearsal = partial(sandboxed.rehearse, setting, state.window)
             return await workers.run(f"the model and the samples of job {job_id}", rehearsal, limits)
-
-
-def _check_size(services: Services, job_id: int) -> None:
-    spec = checked_spec(services, job_id)
-    estimate.check_ceilings(services.watch.client.ceilings, spec, input_bytes(services.host.ipfs, spec))
-
-
-def _check_memory_ceiling(services: Services, spec: TrainingSpec, working_bytes: int) -> None:
-    estimate.check_ceilings(services.watch.client.ceilings, spec, 0, working_bytes)

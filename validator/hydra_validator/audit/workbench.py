@@ -8,7 +8,7 @@ from typing import TypeVar
 
 import msgspec
 
-from hydra_node.chain.bindings.events import Accused, RoundOpened, RoundSettled
+from hydra_node.chain.bindings.events import Accused
 from hydra_node.chain.bindings.structs import TrainingTerms
 from hydra_node.chain.deployment import chain_name
 from hydra_node.compute.spec import TrainingSpec
@@ -48,6 +48,8 @@ class Workbench:
         self.services = services
         self.job_id = job_id
         self.spec = spec
+        self.terms = terms
+        self.report = partial(services.report_job, job_id)
         self.tag = f"audit/{job_id}"
         self.protocol = protocol_of(swarm_id(client, job_id, 0))
         self.journal = journal_of(services, job_id)
@@ -108,16 +110,6 @@ class Workbench:
                 return None
 
         return await self.transfer(fetch)
-
-    def open_accusations(self, before: RoundOpened | None = None) -> list[Accused]:
-        """Return the accusations that no final round has covered: now, or when the round `before` opened."""
-        find = partial(self.services.watch.find, job_id=self.job_id)
-        settled = [event.round for event in find(RoundSettled) if before is None or event.round < before.round]
-        accused = find(Accused)
-        if settled:
-            (covering,) = find(RoundOpened, round=settled[-1])
-            accused = [event for event in accused if event.position() > covering.position()]
-        return [event for event in accused if before is None or event.position() < before.position()]
 
     async def judgment(self, accused: Accused) -> Judgment:
         """Fetch, keep and replay an accusation. Raises StorageError or CouldNotCheckError."""

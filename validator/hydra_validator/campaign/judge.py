@@ -83,7 +83,7 @@ class CampaignJudge(Judge):
         self._scores: dict[tuple[bytes, frozenset[Reveal]], CampaignScore] = {}
 
     async def run(self) -> None:
-        await self._watch.until(lambda: self._find(JobEnded, final=True) or None, "the end of the campaign")
+        await self._watch.until(lambda: self._find(JobEnded, final=True))
         if self._loaded:
             self._loaded.payloads.close()
         await asyncio.to_thread(tags.discard, self._host.store, lambda name: name == fault_tag(self.job_id))
@@ -115,7 +115,7 @@ class CampaignJudge(Judge):
     async def follow(self) -> None:
         payloads = (await self._load()).payloads
         while True:
-            reveals = await self._watch.until(lambda: payloads.worth_fetching(self._reveals()) or None, "a reveal")
+            reveals = await self._watch.until(lambda: payloads.worth_fetching(self._reveals()))
             # Transfers resume, so restarting them keeps a slow one from delaying later reveals.
             seconds = len(reveals) / FETCHES_PER_SECOND + 2 * self._stall_seconds
             await self._fetch_until(reveals, self._watch.now + math.ceil(seconds))

@@ -1,5 +1,6 @@
 """The interface between the committee protocol and the code that scores a campaign or audits a training job."""
 
+import asyncio
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
@@ -35,6 +36,10 @@ class Check(Enum):
     CENSORED = "omits available work that is worth more than an appeal"
     UNKNOWN = "could not be checked"
 
+    @property
+    def warrants_appeal(self) -> bool:
+        return self not in {Check.HOLDS, Check.UNKNOWN}
+
 
 @dataclass(frozen=True, slots=True)
 class Inputs:
@@ -55,8 +60,9 @@ class Inputs:
 
     def exclusion(self, decode: Callable[[bytes], H | None]) -> Callable[[Callable[[H], bool]], bool]:
         """Return `excluded(lacks)`: whether a quorum lacks an input. `decode` returns None for a malformed report."""
-        decoded = [(weight, held) for weight, data in self.reports if (held := decode(data)) is not None]
-        return lambda lacks: sum(weight for weight, held in decoded if lacks(held)) >= self.quorum
+        decoded = [(weight, decode(data)) for weight, data in self.reports]
+        valid = [(weight, held) for weight, held in decoded if held is not None]
+        return lambda lacks: sum(weight for weight, held in valid if lacks(held)) >= self.quorum
 
 
 @dataclass(frozen=True, slots=True)
@@ -79,10 +85,16 @@ class Services:
     device: str = "cpu"
     cluster: str = ""
     workers: Workers = field(default_factory=Workers)
+    appealing: asyncio.Lock = field(default_factory=asyncio.Lock)
+    collecting: asyncio.Lock = field(default_factory=asyncio.Lock)
 
     @classmethod
     def create(cls, host: Host, client: ChainClient, report: Report, device: str = "cpu", cluster: str = "") -> Self:
         return cls(Watch(client, report), host, KeyExchange(host, client), report, device, cluster)
+
+    def report_job(self, job_id: int, kind: str, text: str, /, **fields: object) -> None:
+        """Tell the operator about a job."""
+        self.report(kind, f"job {job_id}: {text}", {"job": job_id, **fields})
 
 
 class Judge(ABC):
@@ -143,7 +155,8 @@ def reimburse(rewards: Mapping[str, int], before: Mapping[str, int], challenger:
     """Move up to `fee` wei to the challenger, from the rewards that its appeal raised above `before`."""
     accounts = sorted(rewards)
     gains = [max(0, rewards[account] - before.get(account, 0)) for account in accounts]
-    if not (amount := min(fee, sum(gains))):
-        return dict(rewards)
-    after = {account: rewards[account] - cut for account, cut in zip(accounts, split(amount, gains), strict=True)}
-    return after | {challenger: after.get(challenger, 0) + sum(rewards.values()) - sum(after.values())}
+    cuts = split(min(fee, sum(gains)), gains)
+    after = {account: rewards[account] - cut for account, cut in zip(accounts, cuts, strict=True)}
+    if fee and any(gains):
+        after[challenger] = after.get(challenger, 0) + sum(cuts)
+    return after

@@ -1,18 +1,36 @@
-"""A validator's economic decisions: which jobs to accept and how much to spend on appeals."""
+"""A validator's decisions about its own money: which jobs to accept, and when to appeal. They are all pure."""
 
 from dataclasses import dataclass
+from enum import Enum, auto
 
 from hydra_node.chain.amounts import Currency
 from hydra_node.chain.bindings.events import AppealDecided, Appealed
 from hydra_node.chain.contracts.lifecycle import RETENTION_DAYS
 from hydra_node.chain.enums import Review
 from hydra_node.chain.events.store import EventStore
-from hydra_validator.committee.judge import UnsuitableJobError
+from hydra_validator.committee.judge import Check, UnsuitableJobError
 
 YEAR_SECONDS = 365 * 86_400
 BUDGET_SECONDS = 30 * 86_400
 HOURLY_FEE_TOKENS = 0.1
 STORAGE_FEE_TOKENS = 0.02
+
+
+class StakeCover(Enum):
+    """Whether a validator's stake can back one more job."""
+
+    AVAILABLE = auto()
+    HELD_BY_OTHER_JOBS = auto()
+    TOO_SMALL = auto()
+
+
+def stake_cover(needed: int, active: int, allocated: int) -> StakeCover:
+    """Compare the wei that a job needs with the `active` stake, of which other jobs have `allocated` a part."""
+    if needed > active:
+        return StakeCover.TOO_SMALL
+    if needed > active - allocated:
+        return StakeCover.HELD_BY_OTHER_JOBS
+    return StakeCover.AVAILABLE
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,22 +64,30 @@ class Policy:
         # A job in which nobody takes part pays only half of its fee.
         rent = 2 * allocation * self.annual_return / 100 * duration / YEAR_SECONDS
         storage = storage_fee * stored / 1e9 * (duration / 86_400 + RETENTION_DAYS) / 30
-        if fee < (price := int(rent + storage + hourly_fee * compute_seconds / 3600)):
+        price = int(rent + storage + hourly_fee * compute_seconds / 3600)
+        if fee < price:
             raise UnsuitableJobError(
                 f"this validator's share of the fee is {self.currency.format(fee)}",
                 expected=f"at least {self.currency.format(price, 'up')}",
                 remedy="raise --validator-fee",
             )
 
-    def remaining_budget(self, history: EventStore, address: str, stake: int, now: int, reserve: int = 0) -> int:
-        """Return the wei left for appeals. It derives from the chain, so a restart does not reset it.
+    def affords_appeal(self, check: Check, fee: int, stake: int, spent: int) -> bool:
+        """Return whether the budget has room for an appeal that costs `fee`, after `spent` on others. All in wei."""
+        if self.appeal_budget is not None:
+            budget = self.appeal_budget
+        elif check is Check.FALSE:
+            budget = stake // 2 + fee  # otherwise a captured committee would be safe in a large job
+        else:
+            budget = stake // 2
+        return spent + fee <= budget
 
-        `reserve` wei are added to the default budget, but never to one that the operator has set.
-        """
-        spent: int = sum(
-            event.fee
-            for event in history.find(Appealed, challenger=address)
-            if event.timestamp > now - BUDGET_SECONDS
-            and not history.find(AppealDecided, job_id=event.job_id, round=event.round, review=Review.FAULTED)
-        )
-        return max(0, (stake // 2 + reserve if self.appeal_budget is None else self.appeal_budget) - spent)
+
+def spent_on_appeals(history: EventStore, address: str, now: int) -> int:
+    """Return the wei paid in 30 days for appeals that proved no fault. A restart does not reset it."""
+    return sum(
+        event.fee
+        for event in history.find(Appealed, challenger=address)
+        if event.timestamp > now - BUDGET_SECONDS
+        and not history.find(AppealDecided, job_id=event.job_id, round=event.round, review=Review.FAULTED)
+    )

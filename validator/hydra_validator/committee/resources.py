@@ -32,4 +32,5 @@ def check_machine(limits: Limits, store: BlockStore) -> None:
 def free_disk(store: BlockStore) -> int:
     """Return the bytes that the disk and the quota leave for new blocks."""
     free = shutil.disk_usage(store.directory).free
-    return free if (quota := store.quota) is None else min(free, quota - store.usage().size)
+    quota = store.quota
+    return free if quota is None else min(free, quota - store.usage().size)

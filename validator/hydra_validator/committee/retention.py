@@ -1,6 +1,7 @@
 """What a validator keeps of a job, and for how long.
 
-Anyone can open jobs, so none may occupy the disk for free. Everything is pinned by a tag that names its job.
+Anyone can open jobs, so none may occupy the disk for free. Everything is pinned by a tag that names its job. It is kept
+for the retention period if the job has paid this validator, and otherwise until the job ends.
 """
 
 import asyncio
@@ -47,10 +48,11 @@ def reserve(services: Services, job_id: int, size: int) -> None:
     Raises:
         UnsuitableJobError: The disk cannot hold this and the reservations of the other jobs that are running.
     """
-    client, folder, total = services.watch.client, _reservations(services), 0
+    folder = _reservations(services)
+    total = 0
     write_private(folder / str(job_id), b"%d" % size)
     for file in filter(lambda each: each.name.isdecimal(), folder.iterdir()):
-        job = job_state(client.history, int(file.name))
+        job = job_state(services.watch.client.history, int(file.name))
         if job.ended_at or (job.started_at and not services.watch.is_member(int(file.name))):
             file.unlink(missing_ok=True)
         else:
@@ -78,7 +80,8 @@ async def fetch_results(services: Services) -> None:
 
     It has computed most of them itself, but it may have missed the last vote or have been outvoted.
     """
-    watch, retry_at = services.watch, dict[int, float]()
+    watch = services.watch
+    retry_at = dict[int, float]()
     while True:
         await watch.next_update()
         for job_id in (event.job_id for event in watch.find(JobEnded, final=True)):
@@ -90,28 +93,32 @@ async def fetch_results(services: Services) -> None:
                     await _fetch_result(services, job_id)
             except (HydraError, OSError) as error:
                 retry_at[job_id] = watch.now + RETRY_SECONDS
-                services.report("result_not_kept", f"job {job_id}: {error}", {"job": job_id})
+                services.report_job(job_id, "result_not_kept", str(error))
 
 
 async def _fetch_result(services: Services, job_id: int) -> None:
-    client, ipfs, tag = services.watch.client, services.host.ipfs, input_tag(job_id)
+    client = services.watch.client
+    tag = input_tag(job_id)
     document = _final_document(services, job_id)
-    await asyncio.to_thread(pin, ipfs, Cid.parse(document), MAX_BLOCK_BYTES, tag, document)
+    await asyncio.to_thread(pin, services.host.ipfs, Cid.parse(document), MAX_BLOCK_BYTES, tag, document)
     if job_state(client.history, job_id).kind == Kind.TRAINING:
         try:
-            model = await pin_model(client, ipfs, job_id, tag=tag)
+            model = await pin_model(client, services.host.ipfs, job_id, tag=tag)
         except NoModelError:
             return
-        fields = {"job": job_id, "cid": str(model), "until_at": retained_until(client.history, job_id)}
-        services.report("model_kept", f"job {job_id}: keeping the model {model}", fields)
+        until = retained_until(client.history, job_id)
+        services.report_job(job_id, "model_kept", f"keeping the model {model}", cid=str(model), until_at=until)
 
 
 async def delete_expired(services: Services) -> None:
     """Delete expired data daily and whenever a job ends, until canceled."""
-    watch, checked = services.watch, (-1, -1)
+    watch = services.watch
+    checked = (-1, -1)
     while True:
         await watch.next_update()
-        if checked != (checked := (len(watch.find(JobEnded, final=True)), watch.now // DAY_SECONDS)):
+        current = (len(watch.find(JobEnded, final=True)), watch.now // DAY_SECONDS)
+        if current != checked:
+            checked = current
             try:
                 await asyncio.to_thread(_delete_expired, services)
             except (HydraError, OSError) as error:
@@ -119,29 +126,31 @@ async def delete_expired(services: Services) -> None:
 
 
 def _delete_expired(services: Services) -> None:
-    store, ring, expired = services.host.store, services.keys.ring, cache(partial(_has_expired, services))
+    expired = cache(partial(_has_expired, services))
 
     def matches(tag: str) -> bool:
         # Rewards can be claimed at any time, which needs the final document. It is a single block.
         found = _TAG.fullmatch(tag)
         return bool(found and expired(int(found[1])) and found[2] != _final_document(services, int(found[1])))
 
-    tags.discard(store, matches)
-    for record in ring.all():
+    tags.discard(services.host.store, matches)
+    for record in services.keys.ring.all():
         # If the operator has pinned the payload, as its contributor or sponsor, it needs the keys too.
-        if expired(record.job) and not store.has(record.payload):
-            ring.forget(record.payload, record.job)
+        if expired(record.job) and not services.host.store.has(record.payload):
+            services.keys.ring.forget(record.payload, record.job)
 
 
 def _has_expired(services: Services, job_id: int) -> bool:
     """Return whether a job has ended, and its retention period is over or this validator had no part in its fee."""
-    watch, me = services.watch, services.watch.client.address
+    watch = services.watch
+    me = services.watch.client.address
     find = partial(watch.find, job_id=job_id)
     if not find(JobEnded, final=True):
         return False
     voted = any(watch.find(BallotRevealed, vote_id=each.vote_id, validator=me) for each in find(VoteOpened))
     until = retained_until(watch.client.history, job_id) or 0
-    return not (find(RoundSettled) and (watch.is_member(job_id) or voted)) or watch.now > until
+    was_paid = find(RoundSettled) and (watch.is_member(job_id) or voted)
+    return not was_paid or watch.now > until
 
 
 def _final_document(services: Services, job_id: int) -> str:

@@ -24,9 +24,20 @@ def outcome_of(history: EventStore, accused: Accused) -> Outcome:
         return Outcome.DISMISSED
     if history.find(AccuserRewarded, job_id=job_id, number=accused.number):
         return Outcome.UPHELD
-    opened = history.find(RoundOpened, job_id=job_id)
-    later_rounds = {each.round for each in opened if each.position() > accused.position()}
-    is_covered = any(each.round in later_rounds for each in history.find(RoundSettled, job_id=job_id))
-    if is_covered or job_state(history, job_id).ended_at:
+    is_open = any(each.number == accused.number for each in open_accusations(history, job_id))
+    if not is_open or job_state(history, job_id).ended_at:
         return Outcome.CLOSED
     return Outcome.OPEN
+
+
+def open_accusations(history: EventStore, job_id: int, before: RoundOpened | None = None) -> list[Accused]:
+    """Return the accusations that no final round has covered: now, or when the round `before` opened."""
+    accused = history.find(Accused, job_id=job_id)
+    settled = history.find(RoundSettled, job_id=job_id)
+    if before is not None:
+        accused = [event for event in accused if event.position() < before.position()]
+        settled = [event for event in settled if event.round < before.round]
+    if not settled:
+        return accused
+    (covering,) = history.find(RoundOpened, job_id=job_id, round=settled[-1].round)
+    return [event for event in accused if event.position() > covering.position()]

@@ -13,7 +13,6 @@ from hydra_node.chain.enums import Role
 from hydra_node.compute.engine.model import FlatModel
 from hydra_node.compute.engine.state import InvalidStateError, TrainState, max_state_bytes
 from hydra_node.compute.spec import TrainingSpec
-from hydra_node.ipfs.blockstore import tags
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.protocol.jobs.admission import enrollment_of
 from hydra_node.protocol.jobs.head import head_of
@@ -27,6 +26,7 @@ from hydra_node.protocol.jobs.segments import (
     check_signed,
     decode_canonical,
     read_evidence,
+    store_evidence,
 )
 
 _LENGTH_BYTES = 8
@@ -80,9 +80,7 @@ def publish_evidence(ipfs: IpfsClient, step: SignedStep, state: TrainState, tag:
     """Store the file that proves a step false, keep it under `tag`, and return its CID. Blocking."""
     header = msgspec.msgpack.encode(SignedStep(step.record, step.chunks), order="deterministic")
     prefix = memoryview(len(header).to_bytes(_LENGTH_BYTES) + header)
-    cid = ipfs.add([prefix, *state.buffers()], pin=False)
-    ipfs.put_node(tags.node(f"{tag}/{cid}", cid))
-    return str(cid)
+    return store_evidence(ipfs, [prefix, *state.buffers()], tag)
 
 
 def accuse(client: ChainClient, job_id: int, role: Role, cid: str) -> Accused | None:

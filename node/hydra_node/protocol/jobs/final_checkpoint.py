@@ -21,9 +21,10 @@ class NoModelError(HydraError):
 async def final_checkpoint(client: ChainClient, ipfs: IpfsClient, job_id: int) -> Cid:
     """Return the CID of the certified model. Raises NoModelError, ResultUnavailableError, StorageError."""
     await asyncio.to_thread(client.history.refresh)
-    for settled in settlements.settled_rounds(client.history, job_id)[-1:]:
+    rounds = settlements.settled_rounds(client.history, job_id)
+    if rounds:
         with settlements.fetching_result(client.history, job_id, f"the result that would name job {job_id}'s model"):
-            document = await asyncio.to_thread(settlements.read, ipfs, settled)
+            document = await asyncio.to_thread(settlements.read, ipfs, rounds[-1])
         if document.model:
             return Cid.parse(document.model)
     if lifecycle.job_state(client.history, job_id).ended_at:
@@ -52,7 +53,8 @@ async def pin_model(client: ChainClient, ipfs: IpfsClient, job_id: int, *, tag: 
         ResultUnavailableError: No peer provided a part. Calling again resumes the download.
         StorageError: A part is larger than the spec warrants, or the local store failed.
     """
-    checkpoint, tag = await final_checkpoint(client, ipfs, job_id), tag or f"model/{job_id}"
+    checkpoint = await final_checkpoint(client, ipfs, job_id)
+    tag = tag or f"model/{job_id}"
     document = settlements.settled_rounds(client.history, job_id)[-1].result.evidence_cid
 
     def download() -> None:

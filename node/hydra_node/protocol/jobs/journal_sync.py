@@ -334,7 +334,8 @@ class Sources:
 
     async def _ranges(self, peer: str, name: str, limit: int) -> AsyncIterator[memoryview]:
         timeout = TIMEOUT_SECONDS + LINK_SHARE * min(limit, RANGE_BYTES) / self._spec.min_link_speed
-        offset, size = 0, 1
+        offset = 0
+        size = 1
         while offset < size:
             started = time.monotonic()
             try:

@@ -1,4 +1,7 @@
-"""On-chain peer discovery: staked peers publish their addresses, and new nodes bootstrap from them."""
+"""On-chain peer discovery: staked peers publish their addresses, and new nodes bootstrap from them.
+
+An address stays public for ever, so trainers opt in. Validators announce by default: pay must not depend on the DHT.
+"""
 
 import asyncio
 import contextlib
@@ -58,11 +61,10 @@ def validator_peers(client: ChainClient) -> list[PeerAddress]:
 
 
 def _addresses(client: ChainClient, wallets: set[str]) -> list[PeerAddress]:
-    history, deployment = client.history, client.deployment
-    newest = {event.wallet: event for event in history.find(PeerAnnounced)}
+    newest = {event.wallet: event for event in client.history.find(PeerAnnounced)}
     announced = wallets & newest.keys()
-    bindings = [event for event in history.find(PeerBound) if event.wallet in announced]
-    bound = bound_peers(bindings, deployment.chain_id, deployment.address("TrainingRegistry"))
+    bindings = [event for event in client.history.find(PeerBound) if event.wallet in announced]
+    bound = bound_peers(bindings, client.deployment.chain_id, client.deployment.address("TrainingRegistry"))
     return [
         PeerAddress(_unpack_ip(newest[wallet].host), newest[wallet].port, peer)
         for wallet, peer in bound.items()
@@ -92,12 +94,11 @@ async def _discover(node: PeerNode, client: ChainClient) -> None:
         await node.dht.wait_first_attempt()
         warning = ""
         try:
-            found = [
-                address for address in await asyncio.to_thread(announced_peers, client) if _is_dialable(node, address)
-            ]
+            announced = await asyncio.to_thread(announced_peers, client)
         except HydraError as error:
             warning = f"failed to read peer announcements from the chain: {error}"
         else:
+            found = [address for address in announced if _is_dialable(node, address)]
             # Sample randomly, so that flooding the list with Sybils cannot eclipse honest peers for long.
             node.set_extra_bootstrap(random.sample(found, min(MAX_BOOTSTRAP_PEERS, len(found))))
             if not found and not node.dht.contacts:

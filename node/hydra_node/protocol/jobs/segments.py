@@ -16,6 +16,7 @@ from hydra_node.allreduce.reduction import unsigned_shards
 from hydra_node.allreduce.tensor import vectors
 from hydra_node.allreduce.tensor.piece import measure
 from hydra_node.errors import HydraError
+from hydra_node.ipfs.blockstore import tags
 from hydra_node.ipfs.errors import InvalidCidError, MalformedNodeError, TooLargeError
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.ipld.unixfs import cid_of
@@ -161,6 +162,13 @@ def certified_samples(ipfs: IpfsClient, certifications: Iterable[Certification])
         for step in fetch_segment(ipfs, certification):
             samples.update(dict(zip(step.record.contributors, step.record.samples, strict=False)))
     return samples
+
+
+def store_evidence(ipfs: IpfsClient, parts: Sequence[memoryview], tag: str) -> str:
+    """Store a file that the chain will name, keep it under `tag`, and return its CID. Blocking."""
+    cid = ipfs.add(parts, pin=False)
+    ipfs.put_node(tags.node(f"{tag}/{cid}", cid))
+    return str(cid)
 
 
 def read_evidence(ipfs: IpfsClient, cid: str, limit: int, timeout: float | None = None) -> bytes:

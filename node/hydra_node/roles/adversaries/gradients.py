@@ -77,7 +77,8 @@ def _partial_batch(inputs: StepInputs) -> Gradient:
 
 def _skip_steps(inputs: StepInputs) -> Gradient:
     """Use zero gradients in the last tenth of the local steps, which momentum gives the least weight."""
-    model, calls = inputs.model, itertools.count()
+    model = inputs.model
+    calls = itertools.count()
     computed = len(inner_batches(model.program.spec, len(inputs.samples))) * 9 // 10
 
     def gradient(batch: Samples) -> Gradient:

@@ -46,7 +46,8 @@ def make_trainer(
     monkeypatch.setattr(JobMonitor, "_poll", AsyncMock())
     monkeypatch.setattr(JobMonitor, "until_ended", forever)
     monkeypatch.setattr(Trainer, "_join", AsyncMock())
-    chosen = ChosenJob(MagicMock(job_id=7, spec=digits_spec("x", seed=1, steps=9)), 100.0)
+    job: Any = SimpleNamespace(job_id=7, spec=digits_spec("x", seed=1, steps=9), program=None, samples=None)
+    chosen = ChosenJob(job, 100.0)
     trainer = Trainer(
         MagicMock(peer_id="me"), MagicMock(), options, lambda *event: events.put_nowait(event[:2]), chosen
     )

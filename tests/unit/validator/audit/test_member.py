@@ -24,7 +24,7 @@ async def follow(job: RecordedJob) -> CommitteeMember:
     """Start a member, as a new process would, and let it check steps until no more are available."""
     await job.bench.compute("forgetting", partial(forget_job))
     vars(job.bench.services.watch)["next_update"] = AsyncMock(side_effect=asyncio.CancelledError)
-    started = CommitteeMember(job.bench, job.job.terms)
+    started = CommitteeMember(job.bench)
     started._observe()
     with pytest.raises(asyncio.CancelledError):
         await started._follow()
@@ -68,7 +68,7 @@ async def test_a_false_step_that_crashed_its_replay_convicts_nobody_and_gets_no_
     offer, started = Offer(1, list(false.views), false.entry, is_stored=False), await follow(job)
     await job.bench.compute("sabotage", partial(crash_in, "hydra_validator.audit.follower.replay"))
     with pytest.raises(CouldNotCheckError):
-        await started._check(started._follower, EVE, offer)
+        await started._check(0, EVE, offer, rate=1.0)
     assert not started._certifier.culprits and not started._certifier.certifiable(1)
 
     job.bench.spec = job.bench.spec.model_copy(update={"audit_rate": 1e-12})

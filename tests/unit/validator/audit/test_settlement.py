@@ -52,12 +52,16 @@ def test_earlier_pay_and_offences_carry_over() -> None:
 
 def test_the_first_accusation_takes_the_reward_and_a_later_true_one_keeps_its_bond() -> None:
     judgments = {2: convicting(ANN, EVE), 0: Judgment(), 1: convicting(EVE), 3: convicting(EVE)}
-    assert penalties(judgments) == [1 << 160 | int(EVE, 16), 2 << 160 | int(ANN, 16), 0]
+    assert [penalty.encode() for penalty in penalties(judgments)] == [
+        1 << 160 | int(EVE, 16),
+        2 << 160 | int(ANN, 16),
+        0,
+    ]
 
 
 def test_a_flood_of_dismissals_displaces_no_conviction() -> None:
     judgments = dict.fromkeys(range(200), Judgment()) | {200: convicting(EVE)}
-    found = penalties(judgments)
+    found = [penalty.encode() for penalty in penalties(judgments)]
     assert len(found) == MAX_PENALTIES and found[0] == 200 << 160 | int(EVE, 16)
 
 
