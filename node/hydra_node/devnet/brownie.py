@@ -3,14 +3,12 @@
 Needs a checkout with its `.venv-contracts` and `node_modules`, which `make demo CHAIN=ganache` installs.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess
 from pathlib import Path
 
-from hydra_node.chain.contracts.deploy import Parameters
+from hydra_node.chain.contracts.plan import Parameters
 from hydra_node.chain.rpc.client import Rpc
 from hydra_node.errors import HydraError
 from hydra_node.system.processes import CHECKOUT, python_command

@@ -1,12 +1,12 @@
-"""Daemon processes, identified by PID and start time."""
-
-from __future__ import annotations
+"""Background processes that outlive the command which starts them. A PID and a start time identify each."""
 
 import contextlib
 import os
 import signal
+import subprocess
 import sys
 import time
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Self
 
@@ -59,7 +59,7 @@ class Daemon(BaseModel):
         """Stop the process recorded in `path` and delete the file. Return whether it ran. Raises ProcessStuckError."""
         record = cls.find(path)
         if record is not None:
-            _terminate(record.pid, record.started)
+            terminate(record.pid)
         path.unlink(missing_ok=True)
         return record is not None
 
@@ -67,9 +67,17 @@ class Daemon(BaseModel):
         write_private(path, self.model_dump_json(indent=2).encode())
 
 
+def spawn(command: Sequence[str], log: Path, environment: Mapping[str, str] | None = None) -> subprocess.Popen[bytes]:
+    """Start a process that outlives this one, with its output in `log`."""
+    with log.open("wb") as output:
+        return subprocess.Popen(  # noqa: S603  this package's own commands, no shell
+            command, env=environment, stdin=subprocess.DEVNULL, stdout=output, stderr=output, start_new_session=True
+        )
+
+
 def started_at(pid: int) -> str | None:
     """Return the start time of a process, which guards against PID reuse, or None if it is not running."""
-    if Path("/proc/self").exists():
+    if Path("/proc/self").exists():  # psutil's start time would change whenever the clock is set
         try:
             stat = Path(f"/proc/{pid}/stat").read_text(encoding="utf-8", errors="replace")
         except OSError:
@@ -82,8 +90,11 @@ def started_at(pid: int) -> str | None:
     return None
 
 
-def _terminate(pid: int, started: str) -> None:
+def terminate(pid: int) -> None:
     """Terminate a process, and kill it after STOP_SECONDS. Raises ProcessStuckError."""
+    started = started_at(pid)
+    if started is None:
+        return
     for number in (signal.SIGTERM, KILL):
         with contextlib.suppress(ProcessLookupError):
             os.kill(pid, number)

@@ -1,7 +1,5 @@
 """The rate limits of a shared devnet's faucet, as pure functions. Times are in Unix seconds."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import msgspec
@@ -34,7 +32,7 @@ def admit(earlier: Sequence[Grant], wanted: Grant) -> list[Grant] | None:
     recent = [grant for grant in earlier if wanted.at - grant.at < PERIOD_SECONDS]
     if any(grant.account == wanted.account for grant in recent):
         return None
-    if sum(grant.host == wanted.host for grant in recent) >= MAX_PER_HOST:
+    if [grant.host for grant in recent].count(wanted.host) >= MAX_PER_HOST:
         raise FaucetLimitError(f"the faucet funds {MAX_PER_HOST} accounts a day for each machine")
     if len(recent) >= MAX_TOTAL:
         raise FaucetLimitError(f"the faucet funds {MAX_TOTAL} accounts a day")

@@ -1,4 +1,5 @@
-// Runs Ganache 7.9.2, which is archived, with workarounds for two of its bugs (docs/decisions/0005).
+// Runs Ganache 7.9.2, which is archived, with workarounds for two of its bugs. With a block time, it never mines some
+// of an account's pipelined transactions. So it mines each on arrival, and a heartbeat makes chain time pass.
 //
 //     node ganache.cjs PACKAGE_DIRECTORY PORT BLOCK_SECONDS OPTIONS_AS_JSON
 "use strict";

@@ -5,28 +5,29 @@ addresses), `deployer/` (the deployer's nonces) and `mnemonic`. The mnemonic is 
 well-known one, anybody who can send a transaction would own all its funds.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterable, Iterator
 from dataclasses import replace
 from pathlib import Path
 
+from eth_account.hdaccount import generate_mnemonic
+from eth_account.types import Language
 from filelock import FileLock, Timeout
 
-from hydra_node.chain.bindings.hydra_token import HydraToken
+from hydra_node.chain.bindings.contracts import HydraToken
 from hydra_node.chain.contracts import deploy
 from hydra_node.chain.deployment import Deployment, InvalidDeploymentError
-from hydra_node.chain.files import private_directory
+from hydra_node.chain.files import private_directory, write_private
 from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.tx.sender import Sender
 from hydra_node.chain.wallet.keystore import Wallet
-from hydra_node.devnet.chains import ChainFailedError, ChainSpec, LocalChain, PortTakenError, launch
+from hydra_node.devnet.chains import ChainSpec, LocalChain, PortTakenError, launch
 from hydra_node.devnet.daemon import Daemon, DevnetCorruptError, started_at
-from hydra_node.devnet.embedded.accounts import stored_mnemonic
+from hydra_node.devnet.embedded.accounts import dev_accounts
 from hydra_node.errors import HydraError
 
-RECORD, LOG, DEPLOYMENT = "chain.json", "chain.log", "deployment.json"
+RECORD = "chain.json"
+DEPLOYMENT = "deployment.json"
 FUND_ETHER = 10**18
 DEFAULT_PORT = 8545
 _LOCK_SECONDS = 0.2
@@ -60,7 +61,7 @@ def up(directory: Path, kind: str = "embedded", *, block_time: int = 1, port: in
     this call started is stopped. Raises DevnetRunningError, DevnetBusyError, and launch or deployment errors.
     """
     with locked(directory):
-        mnemonic, record = _mnemonic(directory), running(directory)
+        record = running(directory)
         if record is not None:
             if port and not record.rpc.endswith(f":{port}"):
                 raise DevnetRunningError(
@@ -68,8 +69,8 @@ def up(directory: Path, kind: str = "embedded", *, block_time: int = 1, port: in
                 )
             _deploy_if_missing(directory, record)
             return record
-        spec = ChainSpec(kind, block_time, port=port or 0, data=directory / "data", mnemonic=mnemonic)
-        log = directory / LOG
+        spec = ChainSpec(kind, block_time, port=port or 0, data=directory / "data", mnemonic=_mnemonic(directory))
+        log = directory / "chain.log"
         chain = launch(spec, log) if port is not None else _launch_on_default_port(spec, log)
         try:
             record = _record(spec, chain)
@@ -141,13 +142,15 @@ def _launch_on_default_port(spec: ChainSpec, log: Path) -> LocalChain:
 
 def _mnemonic(directory: Path) -> str:
     path = directory / "mnemonic"
-    if (directory / "data").exists() and not path.exists():
-        raise DevnetCorruptError(f"{path} is missing", remedy=f"stop the devnet and delete {directory}")
-    return stored_mnemonic(path)
+    if not path.exists():
+        if (directory / "data").exists():
+            raise DevnetCorruptError(f"{path} is missing", remedy=f"stop the devnet and delete {directory}")
+        write_private(path, generate_mnemonic(12, Language.ENGLISH).encode())
+    return path.read_text(encoding="utf-8").strip()
 
 
 def _deployer(directory: Path, record: ChainRecord) -> Sender:
-    key = LocalChain(record.rpc, record.chain_id, mnemonic=_mnemonic(directory)).deployer_key()
+    key = dev_accounts(_mnemonic(directory), 1)[0].key
     rpc = Rpc(record.rpc, chain_id=record.chain_id)
     return Sender(rpc, Wallet.from_key(key), private_directory(directory / "deployer"))
 
@@ -163,13 +166,10 @@ def _deploy_if_missing(directory: Path, record: ChainRecord) -> None:
 
 def _record(spec: ChainSpec, chain: LocalChain) -> ChainRecord:
     assert chain.process is not None
-    started = started_at(chain.process.pid)
-    if started is None:
-        raise ChainFailedError("the chain exited immediately after starting", remedy="see its log")
     return ChainRecord(
         kind=spec.kind,
         pid=chain.process.pid,
-        started=started,
+        started=started_at(chain.process.pid) or "",
         rpc=chain.rpc_url,
         chain_id=chain.chain_id,
         block_time=spec.block_time,

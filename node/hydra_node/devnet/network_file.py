@@ -1,10 +1,8 @@
 """`network.json`: default connection settings for all commands, written by `hydra-node devnet up`."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
-from pydantic import BaseModel, ConfigDict, ValidationError
+from pydantic import BaseModel, ValidationError
 
 from hydra_node.chain.files import private_directory, write_private
 from hydra_node.errors import HydraError
@@ -16,10 +14,8 @@ class InvalidNetworkFileError(HydraError):
     """The network file is malformed."""
 
 
-class Network(BaseModel):
+class Network(BaseModel, frozen=True, extra="forbid"):
     """The chain's RPC URL and the bootstrap peer addresses."""
-
-    model_config = ConfigDict(frozen=True, extra="forbid")
 
     rpc: str
     bootstrap: tuple[str, ...] = ()

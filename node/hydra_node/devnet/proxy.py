@@ -8,8 +8,6 @@ Gas does not bound a development chain's time: a block's worth of one precompile
 cannot choose what code runs. They can call Hydra's contracts and transfer ether, and nothing else.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import json
@@ -27,23 +25,22 @@ import aiohttp
 import msgspec
 import rlp  # type: ignore[import-untyped]  # it ships no types
 from aiohttp import web
+from aiohttp.typedefs import Handler
+from eth_utils.address import to_canonical_address, to_checksum_address
+from eth_utils.hexadecimal import encode_hex
 
 from hydra_node.chain.deployment import Deployment
 from hydra_node.chain.events.logs import CHUNK_BLOCKS
 from hydra_node.chain.files import write_private
-from hydra_node.devnet import faucet, lifecycle
-from hydra_node.devnet.embedded import encoding
-from hydra_node.devnet.embedded.encoding import FAILED, RpcError, invalid
-from hydra_node.devnet.embedded.server import Handler, RpcServer
+from hydra_node.devnet import faucet, jsonrpc, lifecycle
+from hydra_node.devnet.jsonrpc import INVALID_PARAMS, Address, Data, LogFilter, Message, RefusalError
 from hydra_node.errors import HydraError
 from hydra_node.ipfs.http_listener import listen
 from hydra_node.p2p.host import parse_listen
 from hydra_node.p2p.transport.rate_limit import subnet_of
 
-MAX_BODY_BYTES = 512 << 10
 MAX_RESPONSE_BYTES = 8 << 20
 MAX_CALL_BYTES = 40 << 10  # fits the largest report of a validator, and bounds the contracts' loops over arguments
-MAX_BATCH = 8
 MAX_REQUESTS_PER_HOST = 16
 TIMEOUT = 30.0
 FORWARDED = (
@@ -52,18 +49,17 @@ FORWARDED = (
     *("eth_getTransactionByHash", "eth_getTransactionReceipt"),
 )
 """Methods whose parameters pass unchanged."""
-_CALL_FIELDS = ("from", "to", "value", "data", "input")
 _RECIPIENT_FIELD = {b"": 3, b"\x01": 4, b"\x02": 5}
 """Where a transaction has its recipient, value and data, by its type's prefix. Type 4 would give an account code."""
 _RLP_LIST = b"\xc0"  # the lowest first byte of a transaction without a type
 _host = ContextVar[str]("host")
 
 
-class Gateway:
+class ChainProxy:
     """A proxy for the chain at `url`, whose devnet is in `directory` and has the contracts of `deployment`."""
 
     def __init__(self, session: aiohttp.ClientSession, url: str, directory: Path, deployment: Deployment) -> None:
-        self._contracts = {encoding.parse_address(address) for address in deployment.addresses.values()}
+        self._contracts = {to_canonical_address(address) for address in deployment.addresses.values()}
         self._session = session
         self._url = url
         self._directory = directory
@@ -74,7 +70,7 @@ class Gateway:
         methods: dict[str, Callable[..., Any]] = {name: partial(self._forward, name) for name in FORWARDED}
         methods |= {name: partial(self._simulate, name) for name in ("eth_call", "eth_estimateGas")}
         methods |= {"eth_sendRawTransaction": self._send, "eth_getLogs": self._logs, faucet.METHOD: self._fund}
-        app = RpcServer(methods, max_batch=MAX_BATCH, max_body=MAX_BODY_BYTES).application()
+        app = jsonrpc.application(methods)
         app.middlewares.append(self._limit)
         return app
 
@@ -98,76 +94,75 @@ class Gateway:
                 async for chunk in response.content.iter_any():
                     body += chunk
                     if len(body) > MAX_RESPONSE_BYTES:
-                        raise RpcError(FAILED, f"the response exceeds {MAX_RESPONSE_BYTES} bytes")
+                        raise RefusalError(f"the response exceeds {MAX_RESPONSE_BYTES} bytes")
         except (aiohttp.ClientError, TimeoutError) as error:
             # Clients retry after an HTTP error, but would take a JSON-RPC error for the chain's verdict.
             raise web.HTTPBadGateway from error
         answer = msgspec.json.decode(body)
-        if failure := answer.get("error"):
-            raise RpcError(failure.get("code", FAILED), failure.get("message", ""), failure.get("data"))
+        failure = answer.get("error")
+        if failure:
+            raise RefusalError(failure.get("message", ""), failure.get("code", jsonrpc.FAILED), failure.get("data"))
         return answer.get("result")
 
-    async def _simulate(self, method: str, call: Any, block: Any = "latest") -> Any:
+    async def _simulate(self, method: str, call: Message, block: Any = "latest") -> Any:
         """Forward a call without its gas, which Anvil and Ganache would grant beyond the block's limit."""
-        fields = encoding.parse_object(call, "call")
-        recipient = encoding.parse_address(fields["to"]) if fields.get("to") else b""
-        for name in ("data", "input"):  # backends differ in which they prefer
-            self._check_call(recipient, encoding.parse_data(fields.get(name, "0x"), name))
-        return await self._forward(method, {name: fields[name] for name in _CALL_FIELDS if name in fields}, block)
+        recipient = call.to or b""
+        self._check_call(recipient, call.payload)
+        fields = {"from": encode_hex(call.sender), "to": encode_hex(recipient), "data": encode_hex(call.payload)}
+        return await self._forward(method, {**fields, "value": hex(call.value)}, block)
 
-    async def _send(self, transaction: Any) -> Any:
-        raw = encoding.parse_data(transaction, "transaction")
+    async def _send(self, raw: Data) -> Any:
         if len(raw) > 2 * MAX_CALL_BYTES:  # decoding a long access list takes seconds
-            raise invalid(f"a transaction may have at most {2 * MAX_CALL_BYTES} bytes")
+            raise RefusalError(f"a transaction may have at most {2 * MAX_CALL_BYTES} bytes")
         self._check_call(*_recipient_and_data(raw))
         return await self._forward("eth_sendRawTransaction", f"0x{raw.hex()}")
 
     def _check_call(self, recipient: bytes, data: bytes) -> None:
-        """Raise RpcError unless this is a call of one of Hydra's contracts, or a plain transfer."""
+        """Raise RefusalError unless this is a call of one of Hydra's contracts, or a plain transfer."""
         if not recipient or (data and recipient not in self._contracts):
-            raise RpcError(FAILED, "a shared devnet runs only Hydra's contracts; ask its operator to run other code")
+            raise RefusalError("a shared devnet runs only Hydra's contracts; ask its operator to run other code")
         if len(data) > MAX_CALL_BYTES:
             # In geth's words, by which clients tell this refusal from an outage.
-            raise invalid(f"oversized data: a call may have at most {MAX_CALL_BYTES} bytes of data")
+            raise RefusalError(f"oversized data: a call may have at most {MAX_CALL_BYTES} bytes of data")
 
-    async def _logs(self, query: Any) -> Any:
-        fields = encoding.parse_object(query, "filter")
-        first, last = (encoding.parse_quantity(fields.get(name), name, bits=63) for name in ("fromBlock", "toBlock"))
-        if not 0 <= last - first < CHUNK_BLOCKS:
-            raise invalid(f"a filter must span 1 to {CHUNK_BLOCKS} blocks")
-        wanted = {name: fields[name] for name in ("address", "topics") if name in fields}
-        return await self._forward("eth_getLogs", {**wanted, "fromBlock": hex(first), "toBlock": hex(last)})
+    async def _logs(self, query: LogFilter) -> Any:
+        if not 0 <= query.last - query.first < CHUNK_BLOCKS:
+            raise RefusalError(f"invalid params: a filter must span 1 to {CHUNK_BLOCKS} blocks", INVALID_PARAMS)
+        blocks = {"fromBlock": hex(query.first), "toBlock": hex(query.last)}
+        return await self._forward("eth_getLogs", {**blocks, "address": list(map(encode_hex, query.address))})
 
-    async def _fund(self, account: Any) -> None:
+    async def _fund(self, account: Address) -> None:
         """Fund an account unless it was funded in this period. A retry waits for the first request to finish."""
-        grant = faucet.Grant(encoding.address(encoding.parse_address(account)), _host.get(), time.time())
+        grant = faucet.Grant(to_checksum_address(account), _host.get(), time.time())
         async with self._funding:
             try:
                 await asyncio.to_thread(self._pay, grant)
             except HydraError as error:
-                raise RpcError(FAILED, str(error)) from error
+                raise RefusalError(str(error)) from error
 
     def _pay(self, grant: faucet.Grant) -> None:
         path = self._directory / "faucet.json"
         earlier = msgspec.json.decode(path.read_bytes(), type=list[faucet.Grant]) if path.exists() else []
-        if grants := faucet.admit(earlier, grant):
+        grants = faucet.admit(earlier, grant)
+        if grants:
             # Recorded first, so that neither a crash nor a provoked failure escapes the limits.
             write_private(path, msgspec.json.encode(grants))
             lifecycle.fund(self._directory, grant.account, faucet.TOKENS)
 
 
 def _recipient_and_data(raw: bytes) -> tuple[bytes, bytes]:
-    """Read a signed transaction. The recipient of a creation is empty. Raises RpcError."""
+    """Read a signed transaction. The recipient of a creation is empty. Raises RefusalError."""
     prefix = raw[:1] if raw[:1] < _RLP_LIST else b""
     if prefix not in _RECIPIENT_FIELD:
-        raise invalid("a shared devnet accepts only transactions of types 0, 1 and 2")
+        raise RefusalError("a shared devnet accepts only transactions of types 0, 1 and 2")
     try:
         fields = rlp.decode_lazy(raw.removeprefix(prefix))
-        recipient, data = fields[_RECIPIENT_FIELD[prefix]], fields[_RECIPIENT_FIELD[prefix] + 2]
+        recipient = fields[_RECIPIENT_FIELD[prefix]]
+        data = fields[_RECIPIENT_FIELD[prefix] + 2]
     except (rlp.DecodingError, IndexError) as error:
-        raise invalid("malformed transaction") from error
+        raise RefusalError("malformed transaction") from error
     if not isinstance(recipient, bytes) or not isinstance(data, bytes):
-        raise invalid("malformed transaction")
+        raise RefusalError("malformed transaction")
     return recipient, data
 
 
@@ -178,8 +173,8 @@ async def _serve(directory: Path, address: str) -> None:
     # A connection that the chain has closed in the meantime would fail a transaction, which clients cannot retry.
     connector = aiohttp.TCPConnector(force_close=True)
     async with aiohttp.ClientSession(connector=connector, timeout=aiohttp.ClientTimeout(TIMEOUT)) as session:
-        gateway = Gateway(session, chain.rpc, directory, deployment)
-        runner = web.AppRunner(gateway.application(), access_log=None, auto_decompress=False)
+        proxy = ChainProxy(session, chain.rpc, directory, deployment)
+        runner = web.AppRunner(proxy.application(), access_log=None, auto_decompress=False)
         await runner.setup()
         async with await listen(runner, *parse_listen(address)) as server:
             public = re.sub(r"\d+$", str(server.sockets[0].getsockname()[1]), address)

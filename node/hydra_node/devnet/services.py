@@ -1,19 +1,16 @@
-"""The daemons that run alongside a devnet's chain: its bootstrap peer and, if it is shared, its gateway."""
-
-from __future__ import annotations
+"""The daemons that run alongside a devnet's chain: its bootstrap peer and, if it is shared, its proxy."""
 
 import json
 import os
 import re
 import subprocess
 import time
-from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
 from hydra_node.chain.files import write_private
-from hydra_node.devnet.daemon import Daemon, started_at
+from hydra_node.devnet.daemon import Daemon, spawn, started_at
 from hydra_node.errors import HydraError
 from hydra_node.system.processes import python_command
 
@@ -68,25 +65,12 @@ class Service:
     def _start(self, wanted: str, listen: str) -> str:
         # The empty values keep the daemon out of this machine's default network.
         environment = {**os.environ, "HYDRA_HOME": str(self.directory), "HYDRA_BOOTSTRAP": "", "HYDRA_RPC": ""}
-        process = spawn((*self.arguments, "--listen", listen), environment, self._file("log"))
+        process = spawn(python_command("-m", *self.arguments, "--listen", listen), self._file("log"), environment)
         address = str(wait_for_event(self.name, process, self._file("log"), "serving", START_SECONDS)["address"])
         record = _Record(pid=process.pid, started=started_at(process.pid) or "", address=address, listen=wanted)
         record.save(self._file("json"))
         write_private(self._file("port"), re.findall(r"(?:/tcp/|:)(\d+)", address)[-1].encode())
         return address
-
-
-def spawn(arguments: Sequence[str], environment: Mapping[str, str], log: Path) -> subprocess.Popen[bytes]:
-    """Start `python -m ARGUMENTS` as a process that outlives this one, with its output in `log`."""
-    with log.open("wb") as output:
-        return subprocess.Popen(  # noqa: S603  this package's own command, no shell
-            python_command("-m", *arguments),
-            env=environment,
-            stdin=subprocess.DEVNULL,
-            stdout=output,
-            stderr=output,
-            start_new_session=True,
-        )
 
 
 def wait_for_event(name: str, process: subprocess.Popen[bytes], log: Path, kind: str, seconds: float) -> dict[str, Any]:
@@ -112,5 +96,5 @@ def peer(directory: Path) -> Service:
 
 
 def gateway(directory: Path) -> Service:
-    """Return the gateway of the devnet in `directory`. Its address is a URL."""
-    return Service(directory, "gateway", ("hydra_node.devnet.proxy", str(directory)))
+    """Return the proxy of the devnet in `directory`. Its address is a URL."""
+    return Service(directory, "proxy", ("hydra_node.devnet.proxy", str(directory)))

@@ -4,11 +4,8 @@ Each participant runs in its own session. Its stdout is parsed as JSON Lines eve
 The supervisor sends no input to participants: it only starts, monitors, kills and restarts them.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
-import ctypes
 import json
 import os
 import signal
@@ -17,6 +14,7 @@ import sys
 import time
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from dataclasses import dataclass, field
+from functools import partial
 from pathlib import Path
 from typing import Any, TypeVar
 
@@ -24,6 +22,7 @@ import psutil
 
 from hydra_node.devnet.daemon import KILL
 from hydra_node.errors import HydraError
+from hydra_node.system.processes import end_with_parent
 
 T = TypeVar("T")
 Event = Mapping[str, Any]
@@ -168,7 +167,8 @@ class Supervisor:
 
     async def event(self, name: str, kind: str) -> Event:
         """Wait until a participant has emitted an event of this kind, and return the latest."""
-        participant, what = self[name], f"{kind} from {name}"
+        participant = self[name]
+        what = f"{kind} from {name}"
 
         def emitted() -> Event | None:
             event = participant.last(kind)
@@ -191,7 +191,7 @@ class Supervisor:
                 stderr=log,
                 env={**os.environ, **_RESOURCE_LIMITS, **participant.env},
                 start_new_session=True,
-                preexec_fn=_PARENT_DEATH_HOOK,
+                preexec_fn=partial(end_with_parent, signal.SIGTERM) if sys.platform == "linux" else None,
                 limit=MAX_LINE_BYTES,
             )
         participant.reader = asyncio.create_task(self._read(participant))
@@ -231,19 +231,6 @@ _RESOURCE_LIMITS = {
     "MALLOC_ARENA_MAX": "2",
     "MALLOC_MMAP_THRESHOLD_": str(1 << 20),
 }
-
-_PR_SET_PDEATHSIG = 1
-
-
-def _parent_death_hook() -> Callable[[], None] | None:
-    """Return a `preexec_fn` that terminates the child when the supervisor dies, even by SIGKILL. Linux only."""
-    if sys.platform != "linux":
-        return None
-    prctl = ctypes.CDLL(None, use_errno=True).prctl
-    return lambda: prctl(_PR_SET_PDEATHSIG, signal.SIGTERM) and None
-
-
-_PARENT_DEATH_HOOK = _parent_death_hook()
 
 
 def _proportional_memory() -> int:

@@ -1,7 +1,5 @@
 """Fast-forwarding of chain time, so that campaign windows can be long enough for slow machines without idle waits."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Iterator
@@ -47,7 +45,8 @@ class TimeWarp:
         """Yield the end times of windows in which all expected actions have happened."""
         history = self._client.history
         for opened in history.find(CampaignOpened):
-            job = job_state(history, number := opened.job_id)
+            number = opened.job_id
+            job = job_state(history, number)
             if job.has_work and len(history.find(Committed, job_id=number)) == self._contributors:
                 yield job.work_end - opened.terms.reveal_seconds
                 if len(history.find(Revealed, job_id=number)) == self._contributors:

@@ -3,8 +3,6 @@
 They are the ordinary programs. Each has a home of its own, `workers/NAME`, with its wallet, blocks and log.
 """
 
-from __future__ import annotations
-
 import os
 import secrets
 import subprocess
@@ -15,7 +13,8 @@ from hydra_node.chain.amounts import HYDRA_TOKEN
 from hydra_node.chain.files import private_directory, write_private
 from hydra_node.chain.wallet.keystore import Kdf, WalletStore
 from hydra_node.devnet import lifecycle, services
-from hydra_node.devnet.daemon import Daemon, started_at
+from hydra_node.devnet.daemon import Daemon, spawn, started_at
+from hydra_node.system.processes import python_command
 
 TOKENS = 20_000
 """What the user's wallet and each worker receive. A worker stakes them."""
@@ -54,8 +53,8 @@ class _Worker:
             if name in _SHARED_SETTINGS or not name.startswith("HYDRA_")
         }
         own = {"HYDRA_HOME": str(self.home), "HYDRA_PASSWORD_FILE": str(self.home / "password")}
-        arguments = (*self.arguments, "--stake", str(TOKENS), "--yes", "--json")
-        process = services.spawn(arguments, inherited | network | own, self.home / "log")
+        command = python_command("-m", *self.arguments, "--stake", str(TOKENS), "--yes", "--json")
+        process = spawn(command, self.home / "log", inherited | network | own)
         _Record(pid=process.pid, started=started_at(process.pid) or "", network=network).save(self.home / _RECORD)
         return process
 

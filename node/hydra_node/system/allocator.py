@@ -1,7 +1,8 @@
 """glibc malloc tuning.
 
 Every training step allocates the same large buffers. By default glibc returns each one to the kernel when it is freed,
-so the next step faults in and zeroes new pages, which takes about 20% of the step time.
+so the next step faults in and zeroes new pages, which takes about 20% of the step time. The price of retaining
+them is that a process stays at its peak size.
 """
 
 import contextlib
@@ -32,8 +33,8 @@ def retain_freed_memory() -> None:
 def release_freed_memory() -> None:
     """Return unused memory to the kernel, after a model has been discarded."""
     gc.collect()
-    if sys.platform == "linux" and hasattr(library := ctypes.CDLL(None), "malloc_trim"):
-        library.malloc_trim(0)
+    if sys.platform == "linux" and hasattr(ctypes.CDLL(None), "malloc_trim"):
+        ctypes.CDLL(None).malloc_trim(0)
 
 
 @contextlib.contextmanager

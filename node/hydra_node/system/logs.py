@@ -1,7 +1,5 @@
 """Structured logging with job, round and step context: text on a terminal, JSON Lines otherwise."""
 
-from __future__ import annotations
-
 import json
 import logging
 from collections.abc import Callable, Mapping

@@ -5,12 +5,15 @@ and `python -c` import from the current directory first, so a file named `typer.
 wallet.
 """
 
+import ctypes
 import os
 import sys
 from pathlib import Path
 
 CHECKOUT = Path(__file__).resolve().parents[3]
 """The repository's root, if Hydra runs from one. Its tools are looked up here, never from the current directory."""
+_PR_SET_PDEATHSIG = 1
+_prctl = ctypes.CDLL(None).prctl if sys.platform == "linux" else None  # looking it up after a fork could deadlock
 
 
 def python_command(*arguments: str) -> list[str]:
@@ -27,3 +30,9 @@ def protect_descendants() -> None:
     os.environ["PYTHONSAFEPATH"] = "1"
     # Windows would otherwise prefer a program in the current directory to one on PATH.
     os.environ["NODEFAULTCURRENTDIRECTORYINEXEPATH"] = "1"
+
+
+def end_with_parent(signal: int) -> None:
+    """Have Linux send this process a signal when its parent dies, even by SIGKILL. Does nothing elsewhere."""
+    if _prctl is not None:
+        _prctl(_PR_SET_PDEATHSIG, signal)

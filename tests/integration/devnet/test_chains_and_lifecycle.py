@@ -13,7 +13,7 @@ import pytest
 import requests
 
 from hydra_node.chain.contracts.client import ChainClient
-from hydra_node.chain.contracts.deploy import HYDRA, Funds, Parameters, creation_address, deploy, fund
+from hydra_node.chain.contracts.deploy import Funds, Parameters, creation_address, deploy, fund
 from hydra_node.chain.contracts.verification import verify
 from hydra_node.chain.deployment import Deployment
 from hydra_node.chain.rpc.client import Rpc
@@ -36,6 +36,7 @@ from hydra_node.devnet.lifecycle import contracts, down, running, up
 from tests.support.chain.backends import BACKENDS
 from tests.support.chain.rpc import InterceptedRpc
 
+HYDRA = 10**18
 pytestmark = pytest.mark.slow
 
 
@@ -140,7 +141,7 @@ def test_concurrent_devnets_get_distinct_ports(tmp_path: Path) -> None:
 
 def test_startup_failure_reports_the_cause(tmp_path: Path) -> None:
     (tmp_path / "chain.sqlite").write_bytes(b"something else entirely, long enough to have a header" * 40)
-    with pytest.raises(ChainFailedError, match="is not a chain database"):
+    with pytest.raises(ChainFailedError, match="is not a database"):
         launch(ChainSpec("embedded", data=tmp_path), tmp_path / "log")
 
 

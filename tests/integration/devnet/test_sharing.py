@@ -1,4 +1,4 @@
-"""A shared devnet on each chain backend: what its gateway refuses, and `invite` and `join`."""
+"""A shared devnet on each chain backend: what its proxy refuses, and `invite` and `join`."""
 
 import json
 from collections.abc import Iterator
@@ -14,7 +14,7 @@ from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.rpc.errors import RpcError
 from hydra_node.chain.wallet.keystore import Wallet
 from hydra_node.cli.console.join_link import JoinLink
-from hydra_node.devnet import faucet, proxy
+from hydra_node.devnet import faucet, jsonrpc, proxy
 from hydra_node.devnet.chains import DEV_MNEMONIC, PROGRAMS
 from hydra_node.devnet.embedded.accounts import dev_accounts
 from tests.support.commands import run_in
@@ -49,18 +49,18 @@ def call(method: str, *params: object) -> dict[str, object]:
 def test_unsafe_methods_are_refused_alone_and_in_batches(link: JoinLink) -> None:
     for method in UNSAFE:
         assert requests.post(link.rpc, json=call(method)).json()["error"]["code"] == -32601
-        allowed, refused = requests.post(link.rpc, json=[call("eth_chainId"), call(method)]).json()
-        assert (allowed["result"], refused["error"]["code"]) == (hex(1337), -32601)
+        assert requests.post(link.rpc, json=[call("eth_chainId"), call(method)]).json()["error"]["code"] == -32600
 
 
 def test_requests_are_bounded(link: JoinLink) -> None:
     rpc = Rpc(link.rpc)
-    assert "error" in requests.post(link.rpc, json=[call("eth_chainId")] * (proxy.MAX_BATCH + 1)).json()
-    assert requests.post(link.rpc, data=b" " * (proxy.MAX_BODY_BYTES + 1)).status_code == 413
+    assert requests.post(link.rpc, data=b" " * (jsonrpc.MAX_BODY_BYTES + 1)).status_code == 413
     assert requests.post(link.rpc, json=call("eth_chainId"), headers={"Origin": "https://a.example"}).status_code == 403
     for last in ("latest", hex(10**6)):
         with pytest.raises(RpcError, match="invalid params"):
-            rpc.request("eth_getLogs", {"fromBlock": "0x0", "toBlock": last})
+            rpc.request(
+                "eth_getLogs", {"address": [link.deployment.address("JobEscrow")], "fromBlock": "0x0", "toBlock": last}
+            )
     supply = {"to": link.deployment.address("HydraToken"), "data": "0x18160ddd", "gas": "0x1"}
     assert int(rpc.request("eth_call", supply, "latest"), 16) > 0, "the client does not choose the gas"
     with pytest.raises(RpcError, match="invalid params"):

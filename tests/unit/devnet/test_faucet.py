@@ -8,9 +8,9 @@ import pytest
 from aiohttp import web
 
 from hydra_node.devnet import lifecycle
-from hydra_node.devnet.embedded.encoding import RpcError
 from hydra_node.devnet.faucet import MAX_PER_HOST, MAX_TOTAL, PERIOD_SECONDS, FaucetLimitError, Grant, admit
-from hydra_node.devnet.proxy import Gateway
+from hydra_node.devnet.jsonrpc import RefusalError
+from hydra_node.devnet.proxy import ChainProxy
 
 
 def test_an_account_is_funded_once_per_period() -> None:
@@ -35,13 +35,13 @@ async def test_a_public_subnet_counts_as_one_machine(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, pattern: str, funded: int
 ) -> None:
     monkeypatch.setattr(lifecycle, "fund", fund := MagicMock())
-    gateway = Gateway(MagicMock(), "", tmp_path, MagicMock())
+    proxy = ChainProxy(MagicMock(), "", tmp_path, MagicMock())
 
     async def handler(request: web.Request) -> web.Response:
-        with contextlib.suppress(RpcError):
-            await gateway._fund(request.path)
+        with contextlib.suppress(RefusalError):
+            await proxy._fund(request.path)
         return web.Response()
 
     for n in range(1, 6):
-        await gateway._limit(MagicMock(remote=pattern.format(n), path=f"0x{n:040x}"), handler)
+        await proxy._limit(MagicMock(remote=pattern.format(n), path=f"0x{n:040x}"), handler)
     assert fund.call_count == funded

@@ -1,5 +1,5 @@
-"""An Ethereum chain in one process: py-evm behind JSON-RPC over HTTP on loopback.
+"""An Ethereum chain in one process, so that trying Hydra needs no other program: py-evm behind JSON-RPC on loopback.
 
-Start it with `python -m hydra_node.devnet.embedded --port 0 --data DIR`. Multiple processes can share it through any
-Ethereum client library. Blocks are persisted before they become visible.
+It has the methods that Hydra and a browser's wallet need, and never reorganizes. Start reading at `api`, which puts
+transactions into the `pool`, from which the `producer` builds the blocks of `evm`. Only this package imports py-evm.
 """

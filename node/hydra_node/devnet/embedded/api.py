@@ -1,267 +1,157 @@
-"""The JSON-RPC methods. Plain methods run in worker threads, coroutine methods on the event loop."""
+"""The JSON-RPC methods of the embedded chain. They run in several threads."""
 
-from __future__ import annotations
-
-import asyncio
-import threading
 from collections.abc import Callable
-from typing import Any
+from functools import lru_cache
+from typing import Any, Literal
 
-from cachetools import LRUCache
-from eth.abc import BlockHeaderAPI, SignedTransactionAPI, StateAPI
+from eth.abc import SignedTransactionAPI, StateAPI
 from eth.constants import GAS_TX
 from eth.exceptions import UnrecognizedTransactionType
+from eth.vm.forks.prague import PragueVM
 from eth.vm.forks.prague.constants import STANDARD_TOKEN_COST, TOTAL_COST_FLOOR_PER_TOKEN
 from eth_keys.exceptions import BadSignature
-from eth_typing import Address
 from eth_utils.exceptions import ValidationError
+from eth_utils.hexadecimal import encode_hex
 from rlp.exceptions import RLPException  # type: ignore[import-untyped]  # it ships no types
 
+from hydra_node.devnet.chains import GAS_LIMIT
 from hydra_node.devnet.embedded import calls, views
-from hydra_node.devnet.embedded.encoding import (
-    FAILED,
-    RpcError,
-    data,
-    invalid,
-    parse_address,
-    parse_data,
-    parse_hash,
-    parse_object,
-    parse_quantity,
-    quantity,
-)
-from hydra_node.devnet.embedded.evm import EvmChain, Transaction
-from hydra_node.devnet.embedded.logs import LogFilter, check_size
-from hydra_node.devnet.embedded.pool import PoolError, TransactionPool
 from hydra_node.devnet.embedded.producer import BlockProducer
+from hydra_node.devnet.jsonrpc import Address, Data, Hash, LogFilter, Message, Quantity, RefusalError
 
-REVERTED = 3
 PRIORITY_FEE = 10**9
-_ZERO_ADDRESS = bytes(20)
-_CACHED_CALLS = 32
+MAX_LOGS = 10_000
+_BLOB_TRANSACTION = 3
+
+BlockTag = Literal["latest", "pending", "safe", "finalized"] | Quantity
+"""A block's number, or one of the names of the head."""
 
 
 class EthApi:
-    """The Ethereum JSON-RPC API. `methods` maps each name to a handler that takes positional parameters."""
+    """The part of Ethereum's JSON-RPC API that Hydra and wallets use, and two methods that skip time."""
 
-    def __init__(self, chain: EvmChain, pool: TransactionPool[SignedTransactionAPI], producer: BlockProducer) -> None:
-        self._chain = chain
-        self._pool = pool
+    def __init__(self, producer: BlockProducer) -> None:
         self._producer = producer
+        self._chain = producer.chain
         # Every participant polls the same views, and py-evm takes tens of milliseconds for each.
-        self._outputs = LRUCache[tuple[bytes, calls.Call], str](_CACHED_CALLS)
-        self._outputs_lock = threading.Lock()
-        self.methods: dict[str, Callable[..., Any]] = {
-            "net_version": lambda: str(chain.chain_id),
-            "eth_chainId": lambda: quantity(chain.chain_id),
-            "eth_blockNumber": lambda: quantity(chain.head.block_number),
-            "eth_getBalance": lambda account, tag="latest": quantity(
-                self._state(tag).get_balance(Address(parse_address(account)))
-            ),
-            "eth_getCode": lambda account, tag="latest": data(
-                self._state(tag).get_code(Address(parse_address(account)))
-            ),
+        self._cached_output = lru_cache(32)(self._output)
+
+    def methods(self) -> dict[str, Callable[..., Any]]:
+        return {
+            "net_version": lambda: str(self._chain.chain_id),
+            "eth_chainId": lambda: hex(self._chain.chain_id),
+            "eth_blockNumber": lambda: hex(self._chain.head.block_number),
+            "eth_gasPrice": lambda: hex(self._base_fee() + PRIORITY_FEE),
+            "eth_maxPriorityFeePerGas": lambda: hex(PRIORITY_FEE),
+            "eth_getBalance": self._balance,
+            "eth_getCode": self._code,
             "eth_getTransactionCount": self._transaction_count,
             "eth_call": self._call,
             "eth_estimateGas": self._estimate_gas,
-            "eth_gasPrice": lambda: quantity(self._base_fee() + PRIORITY_FEE),
-            "eth_maxPriorityFeePerGas": lambda: quantity(PRIORITY_FEE),
-            "eth_sendRawTransaction": self._send_raw_transaction,
-            "eth_getTransactionByHash": self._transaction_by_hash,
+            "eth_sendRawTransaction": self._send,
+            "eth_getTransactionByHash": self._transaction,
             "eth_getTransactionReceipt": self._receipt,
             "eth_getBlockByNumber": self._block_by_number,
             "eth_getBlockByHash": self._block_by_hash,
             "eth_getLogs": self._logs,
-            "evm_mine": self._mine,
+            "evm_mine": self._producer.mine,
             "evm_increaseTime": self._increase_time,
-            "evm_snapshot": self._snapshot,
-            "evm_revert": self._revert,
         }
 
-    # Blocks and state
+    def _balance(self, account: Address, tag: BlockTag = "latest") -> str:
+        return hex(self._state(tag).get_balance(account))
 
-    def _header(self, tag: Any) -> BlockHeaderAPI | None:
-        """Resolve a block parameter (tag, number or EIP-1898 object) to a header, or None if it is unknown."""
-        if isinstance(tag, dict):
-            if "blockHash" in tag:
-                return self._chain.header(parse_hash(tag["blockHash"], "blockHash"))
-            tag = tag.get("blockNumber")
-        if tag in (None, "latest", "safe", "finalized", "pending"):
-            return self._chain.head
-        if tag == "earliest":
-            return self._chain.header_at(0)
-        return self._chain.header_at(parse_quantity(tag, "block", bits=64))
+    def _code(self, account: Address, tag: BlockTag = "latest") -> str:
+        return encode_hex(self._state(tag).get_code(account))
 
-    def _known_header(self, tag: Any) -> BlockHeaderAPI:
-        header = self._header(tag)
-        if header is None:
-            raise RpcError(FAILED, f"header not found: block {str(tag)[:80]}")
-        return header
+    def _transaction_count(self, account: Address, tag: BlockTag = "latest") -> str:
+        nonce = self._state(tag).get_nonce(account)
+        return hex(self._producer.pool.next_nonce(account, nonce) if tag == "pending" else nonce)
 
-    def _state(self, tag: Any) -> StateAPI:
-        """Return a block's post-state. `pending` is the latest state in the context of the next block."""
-        if tag == "pending":
-            return self._chain.state(self._chain.next_header(self._producer.next_timestamp()))
-        return self._chain.state(self._known_header(tag))
+    def _call(self, message: Message, tag: BlockTag = "latest") -> str:
+        return self._cached_output(message, self._number(tag))
+
+    def _output(self, message: Message, number: int) -> str:
+        return f"0x{calls.execute(self._state(number), message).output.hex()}"
+
+    def _estimate_gas(self, message: Message, tag: BlockTag = "latest") -> str:
+        return hex(calls.estimate(self._state(tag), message))
+
+    def _send(self, raw: Data) -> str:
+        try:
+            transaction = PragueVM.get_transaction_builder().decode(raw)
+            transaction.validate()
+            self._check(transaction)
+        except (RLPException, UnrecognizedTransactionType, ValidationError, BadSignature) as error:
+            raise RefusalError(f"invalid transaction: {error}") from error
+        self._producer.submit(transaction)
+        return encode_hex(transaction.hash)
+
+    def _check(self, transaction: SignedTransactionAPI) -> None:
+        """Raise RefusalError for a transaction that no block could include."""
+        state = self._state("latest")
+        if transaction.type_id == _BLOB_TRANSACTION:
+            raise RefusalError("blob transactions are not supported")
+        if transaction.chain_id not in (None, self._chain.chain_id):
+            raise RefusalError("invalid chain id for signer")
+        if transaction.gas > GAS_LIMIT:
+            raise RefusalError("exceeds block gas limit")
+        if transaction.gas < _min_gas(transaction):
+            raise RefusalError("intrinsic gas too low")
+        if transaction.max_fee_per_gas < self._base_fee():
+            raise RefusalError("max fee per gas less than block base fee")
+        if transaction.nonce < state.get_nonce(transaction.sender):
+            raise RefusalError("nonce too low")
+        if transaction.gas * transaction.max_fee_per_gas + transaction.value > state.get_balance(transaction.sender):
+            raise RefusalError("insufficient funds for gas * price + value")
+
+    def _transaction(self, transaction_hash: Hash) -> views.Json | None:
+        waiting = self._producer.pool.get(transaction_hash)  # first, because it may be mined in between
+        mined = self._chain.find_transaction(transaction_hash)
+        if mined is not None:
+            return views.mined_transaction_view(*mined)
+        return None if waiting is None else views.transaction_view(waiting)
+
+    def _receipt(self, transaction_hash: Hash) -> views.Json | None:
+        mined = self._chain.find_transaction(transaction_hash)
+        return None if mined is None else views.receipt_view(*mined)
+
+    def _block_by_number(self, tag: BlockTag, full: bool = False) -> views.Json | None:
+        block = self._chain.block(self._number(tag))
+        return None if block is None else views.block_view(block, full=full)
+
+    def _block_by_hash(self, block_hash: Hash, full: bool = False) -> views.Json | None:
+        block = self._chain.find_block(block_hash)
+        return None if block is None else views.block_view(block, full=full)
+
+    def _logs(self, query: LogFilter) -> list[views.Json]:
+        wanted = set(map(encode_hex, query.address))
+        logs: list[views.Json] = []
+        for number in range(query.first, query.last + 1):
+            block = self._chain.block(number)
+            if block is None:
+                break
+            for index in range(len(block.receipts)):
+                logs += [log for log in views.log_views(block, index) if log["address"] in wanted]
+            if len(logs) > MAX_LOGS:
+                raise RefusalError(f"query returned more than {MAX_LOGS} results: use a smaller block range")
+        return logs
+
+    async def _increase_time(self, seconds: Quantity) -> int:
+        """This waits for no thread, because a client that times out would ask again and skip twice."""
+        return self._producer.advance(seconds)
 
     def _base_fee(self) -> int:
         return self._chain.head.base_fee_per_gas or 0
 
-    def _transaction_count(self, account: Any, tag: Any = "latest") -> str:
-        sender = parse_address(account)
-        nonce = self._state(tag).get_nonce(Address(sender))
-        return quantity(self._pool.next_nonce(sender, nonce) if tag == "pending" else nonce)
+    def _number(self, tag: BlockTag) -> int:
+        return tag if isinstance(tag, int) else self._chain.head.block_number
 
-    def _block_by_number(self, tag: Any, full: Any = False) -> views.Json | None:
-        header = self._header(tag)
-        return None if header is None else views.block_view(self._chain.block(header), full=bool(full))
-
-    def _block_by_hash(self, block_hash: Any, full: Any = False) -> views.Json | None:
-        header = self._chain.header(parse_hash(block_hash))
-        return None if header is None else views.block_view(self._chain.block(header), full=bool(full))
-
-    # Calls
-
-    def _parse_call(self, value: Any, gas_limit: int) -> calls.Call:
-        fields = parse_object(value, "call")
-        payload = fields.get("input", fields.get("data")) or "0x"
-        gas = parse_quantity(fields["gas"], "gas") if fields.get("gas") is not None else gas_limit
-        return calls.Call(
-            sender=parse_address(fields["from"], "from") if fields.get("from") else _ZERO_ADDRESS,
-            to=parse_address(fields["to"], "to") if fields.get("to") else None,
-            value=parse_quantity(fields.get("value") or 0, "value"),
-            data=parse_data(payload, "input"),
-            gas=min(gas, gas_limit),
-        )
-
-    def _run(self, work: Callable[[StateAPI, calls.Call], Any], call: Any, state: StateAPI) -> Any:
-        try:
-            return work(state, self._parse_call(call, self._chain.head.gas_limit))
-        except calls.CallFailedError as error:
-            if error.data is None:
-                raise RpcError(FAILED, str(error)) from error
-            raise RpcError(REVERTED, str(error), data(error.data)) from error
-        except ValidationError as error:
-            raise RpcError(FAILED, _standard_error(str(error))) from error
-
-    def _call(self, call: Any, tag: Any = "latest", overrides: Any = None) -> str:
-        if overrides:
-            raise invalid("state overrides are not supported by the embedded chain")
-        if tag == "pending":
-            return data(self._run(calls.execute, call, self._state(tag)))
-        header = self._known_header(tag)
-        key = header.hash, self._parse_call(call, header.gas_limit)
-        with self._outputs_lock:
-            output = self._outputs.get(key)
-        if output is None:
-            output = data(self._run(calls.execute, call, self._chain.state(header)))
-            with self._outputs_lock:
-                self._outputs[key] = output
-        return output
-
-    def _estimate_gas(self, call: Any, tag: Any = "latest") -> str:
-        return quantity(self._run(calls.estimate, call, self._state(tag)))
-
-    # Transactions
-
-    async def _send_raw_transaction(self, raw: Any) -> str:
-        transaction = await asyncio.to_thread(self._accept, raw)
-        self._producer.transaction_arrived()
-        if not self._producer.block_time:
-            await self._producer.mine_waiting()  # callers of an automining chain expect the block with the reply
-        return data(transaction.hash)
-
-    def _accept(self, raw: Any) -> Transaction:
-        transaction = self._decode(parse_data(raw, "transaction"))
-        head = self._chain.head
-        if transaction.body.chain_id not in (None, self._chain.chain_id):
-            raise RpcError(
-                FAILED,
-                f"invalid chain id for signer: have {transaction.body.chain_id} want {self._chain.chain_id}",
-            )
-        if transaction.gas > head.gas_limit:
-            raise RpcError(FAILED, f"exceeds block gas limit: {transaction.gas} > {head.gas_limit}")
-        if transaction.gas < (needed := _min_gas(transaction.body)):
-            raise RpcError(FAILED, f"intrinsic gas too low: have {transaction.gas}, want {needed}")
-        if transaction.max_fee < self._base_fee():
-            raise RpcError(
-                FAILED,
-                f"max fee per gas less than block base fee: {transaction.max_fee} < {self._base_fee()}",
-            )
-        state = self._chain.state(head)
-        sender = Address(transaction.sender)
-        try:
-            self._pool.add(transaction, account_nonce=state.get_nonce(sender), balance=state.get_balance(sender))
-        except PoolError as error:
-            raise RpcError(FAILED, str(error)) from error
-        return transaction
-
-    def _decode(self, raw: bytes) -> Transaction:
-        try:
-            transaction = self._chain.decode(raw)
-        except (RLPException, UnrecognizedTransactionType, ValidationError, BadSignature) as error:
-            raise RpcError(FAILED, _standard_error(f"invalid transaction: {error}")) from error
-        if transaction.body.type_id == 3:
-            raise RpcError(FAILED, "blob transactions are not supported by the embedded chain")
-        return transaction
-
-    def _transaction_by_hash(self, transaction_hash: Any) -> views.Json | None:
-        wanted = parse_hash(transaction_hash)
-        found = self._chain.find(wanted)
-        if found is not None:
-            return views.mined_transaction_view(*found)
-        waiting = self._pool.get(wanted)
-        return None if waiting is None else views.transaction_view(waiting.body)
-
-    def _receipt(self, transaction_hash: Any) -> views.Json | None:
-        found = self._chain.find(parse_hash(transaction_hash))
-        return None if found is None else views.receipt_view(*found)
-
-    def _logs(self, query: Any) -> list[views.Json]:
-        fields = parse_object(query, "filter")
-        wanted = LogFilter.parse(fields.get("address"), fields.get("topics"))
-        results: list[views.Json] = []
-        for header in self._filter_range(fields):
-            if wanted.may_match(header):
-                results.extend(wanted.select(self._chain.block(header)))
-                check_size(results)
-        return results
-
-    def _filter_range(self, fields: Any) -> list[BlockHeaderAPI]:
-        if fields.get("blockHash") is not None:
-            header = self._chain.header(parse_hash(fields["blockHash"], "blockHash"))
-            if header is None:
-                raise RpcError(FAILED, "unknown block")
-            return [header]
-        last = self._chain.head.block_number
-        first = self._filter_bound(fields.get("fromBlock", "latest"))
-        final = min(self._filter_bound(fields.get("toBlock", "latest")), last)
-        headers = (self._chain.header_at(number) for number in range(first, final + 1))
-        return [header for header in headers if header is not None]
-
-    def _filter_bound(self, tag: Any) -> int:
-        if isinstance(tag, str) and not tag.startswith("0x"):
-            return self._known_header(tag).block_number
-        return parse_quantity(tag, "block", bits=64)
-
-    # Time and snapshots, for tests
-
-    async def _mine(self, timestamp: Any = None) -> str:
-        try:
-            await self._producer.mine(None if timestamp is None else parse_quantity(timestamp, "timestamp", bits=62))
-        except ValueError as error:
-            raise invalid(str(error)) from error
-        return quantity(0)
-
-    async def _increase_time(self, seconds: Any) -> int:
-        self._producer.advance(parse_quantity(seconds, "seconds", bits=40))
-        return round(self._producer.clock.offset)
-
-    async def _snapshot(self) -> str:
-        return quantity(self._producer.snapshot())
-
-    async def _revert(self, number: Any) -> bool:
-        return await self._producer.revert(parse_quantity(number, "snapshot", bits=64))
+    def _state(self, tag: BlockTag) -> StateAPI:
+        block = self._chain.block(self._number(tag))
+        if block is None:
+            raise RefusalError(f"header not found: block {tag}")
+        return self._chain.state(block.header)
 
 
 def _min_gas(transaction: SignedTransactionAPI) -> int:
@@ -269,13 +159,3 @@ def _min_gas(transaction: SignedTransactionAPI) -> int:
     zeros = transaction.data.count(0)
     tokens = zeros + (len(transaction.data) - zeros) * STANDARD_TOKEN_COST
     return max(transaction.intrinsic_gas, GAS_TX + TOTAL_COST_FLOOR_PER_TOKEN * tokens)
-
-
-def _standard_error(message: str) -> str:
-    """Translate a py-evm error into the wording that Ethereum client libraries match on."""
-    lowered = message.lower()
-    if "afford" in lowered or "enough balance" in lowered or "insufficient funds" in lowered:
-        return f"insufficient funds for gas * price + value: {message}"
-    if "insufficient gas" in lowered or "gas cannot be negative" in lowered:
-        return f"intrinsic gas too low: {message}"
-    return message

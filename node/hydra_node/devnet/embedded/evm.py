@@ -1,264 +1,137 @@
-"""A wrapper around py-evm for a chain with a single block producer."""
+"""py-evm as a chain with a single block producer."""
 
-from __future__ import annotations
-
-import threading
+import logging
 import time
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from functools import lru_cache
+from typing import Any, Self
 
-import rlp  # type: ignore[import-untyped]  # it ships no types
-from cachetools import FIFOCache
 from eth.abc import BlockHeaderAPI, ReceiptAPI, SignedTransactionAPI, StateAPI
 from eth.chains.base import Chain
 from eth.constants import ZERO_HASH32
-from eth.db.schema import SchemaV1
+from eth.db.atomic import AtomicDB
 from eth.exceptions import HeaderNotFound, TransactionNotFound
-from eth.rlp.sedes import chain_gaps
 from eth.vm.chain_context import ChainContext
 from eth.vm.forks.prague import PragueVM
 from eth_typing import Address, BlockNumber, Hash32
 from eth_utils.crypto import keccak
 from eth_utils.exceptions import ValidationError
 
-from hydra_node.devnet.embedded.pool import PendingTransaction
-from hydra_node.devnet.embedded.store import BlockStore, PendingWrites, ReadView
-from hydra_node.errors import HydraError
+from hydra_node.devnet.chains import GAS_LIMIT
+from hydra_node.devnet.embedded.store import ChainDatabase, DatabaseUnusableError
 
-GAS_LIMIT = 30_000_000
 BASE_FEE = 7  # wei; EIP-1559 leaves this value unchanged while blocks are at most half full
 COINBASE = Address(bytes(12) + b"embedded")
 _CHAIN_ID_KEY = b"hydra:chain-id"
-_CACHED_BLOCKS = 512
-_CACHED_HEADERS = 8192
 
-Transaction = PendingTransaction[SignedTransactionAPI]
-
-
-class ChainMismatchError(HydraError):
-    """The data directory belongs to a different chain ID."""
-
-
-@dataclass(frozen=True, slots=True)
-class Genesis:
-    """Genesis block parameters. The timestamp is in Unix seconds, balances in wei."""
-
-    chain_id: int
-    timestamp: int
-    balances: Mapping[bytes, int]
-    gas_limit: int = GAS_LIMIT
+log = logging.getLogger(__name__)
 
 
 @dataclass(frozen=True, slots=True)
 class SealedBlock:
-    """A canonical block with its receipts."""
+    """A block with its receipts."""
 
     header: BlockHeaderAPI
-    transactions: tuple[SignedTransactionAPI, ...]
-    receipts: tuple[ReceiptAPI, ...]
-    size: int
-
-
-@dataclass(frozen=True, slots=True)
-class BuildResult:
-    """The new head block, and the rejected transactions with their reasons."""
-
-    block: SealedBlock
-    rejected: tuple[tuple[Transaction, str], ...]
-
-
-class _Chain(Chain):
-    vm_configuration = ((BlockNumber(0), PragueVM),)
+    transactions: Sequence[SignedTransactionAPI]
+    receipts: Sequence[ReceiptAPI]
 
 
 class EvmChain:
-    """The canonical chain. Calls to `build` and `rewind` must be serialized; other methods are thread-safe."""
+    """The blocks and their states. Calls to `build` must take turns; other methods are thread-safe.
 
-    def __init__(self, store: BlockStore, chain_id: int) -> None:
+    Readers ignore everything above `head`, so a block becomes visible only after it has been committed.
+    """
+
+    def __init__(self, database: ChainDatabase, chain: Chain, chain_id: int) -> None:
         self.chain_id = chain_id
-        self._store = store
-        self._chain_class: type[Chain] = _Chain.configure("EmbeddedChain", chain_id=chain_id)
-        self._reader = self._chain_class(ReadView(store))
-        self._header_by_hash = lru_cache(maxsize=_CACHED_HEADERS)(self._reader.chaindb.get_block_header_by_hash)
-        self._head = self._reader.get_canonical_head()
-        self._cache = FIFOCache[Hash32, SealedBlock](_CACHED_BLOCKS)
-        self._cache_lock = threading.Lock()
+        self.head = chain.get_canonical_head()
+        self._database = database
+        self._chain = chain
+        self._cached_block = lru_cache(4096)(self._read_block)
 
     @classmethod
-    def open(cls, store: BlockStore, genesis: Genesis) -> EvmChain:
-        """Open the chain in `store`, writing the genesis block if it is new. Raises ChainMismatchError."""
-        if _CHAIN_ID_KEY in store:
-            found = int.from_bytes(store[_CHAIN_ID_KEY], "big")
-            if found != genesis.chain_id:
-                raise ChainMismatchError(
-                    f"the data directory holds a chain with id {found}",
-                    expected=f"chain id {genesis.chain_id}",
-                    remedy=f"start with --chain-id {found} or choose another data directory",
-                )
-        else:
-            _write_genesis(store, genesis)
-        return cls(store, genesis.chain_id)
+    def open(cls, database: ChainDatabase, chain_id: int, timestamp: int, balances: Mapping[Address, int]) -> Self:
+        """Open a chain. A new one begins at `timestamp` with `balances` in wei. Raises DatabaseUnusableError."""
+        rules: Any = Chain.configure("EmbeddedChain", vm_configuration=((0, PragueVM),), chain_id=chain_id)
+        if _CHAIN_ID_KEY not in database:
+            header = {"difficulty": 0, "gas_limit": GAS_LIMIT, "timestamp": timestamp, "base_fee_per_gas": BASE_FEE}
+            state = {owner: {"balance": wei, "nonce": 0, "code": b"", "storage": {}} for owner, wei in balances.items()}
+            rules.from_genesis(AtomicDB(database), header, state)
+            database[_CHAIN_ID_KEY] = chain_id.to_bytes(8)
+            database.commit()
+        found = int.from_bytes(database[_CHAIN_ID_KEY])
+        if found != chain_id:
+            raise DatabaseUnusableError(f"the directory holds a chain with id {found}", expected=f"chain id {chain_id}")
+        return cls(database, rules(AtomicDB(database)), chain_id)
 
-    @property
-    def head(self) -> BlockHeaderAPI:
-        return self._head
+    def block(self, number: int) -> SealedBlock | None:
+        return self._cached_block(number) if number <= self.head.block_number else None
 
-    def hash_at(self, number: int) -> Hash32 | None:
-        if not 0 <= number <= self._head.block_number:
-            return None
-        return self._reader.chaindb.get_canonical_block_hash(BlockNumber(number))
-
-    def header(self, block_hash: bytes) -> BlockHeaderAPI | None:
-        """Return the block's header, or None if it is not canonical."""
+    def find_block(self, block_hash: bytes) -> SealedBlock | None:
         try:
-            header = self._header_by_hash(Hash32(block_hash))
+            return self.block(self._chain.get_block_header_by_hash(Hash32(block_hash)).block_number)
         except HeaderNotFound:
             return None
-        return header if self.hash_at(header.block_number) == header.hash else None
 
-    def header_at(self, number: int) -> BlockHeaderAPI | None:
-        block_hash = self.hash_at(number)
-        return None if block_hash is None else self._header_by_hash(block_hash)
-
-    def block(self, header: BlockHeaderAPI) -> SealedBlock:
-        with self._cache_lock:
-            cached = self._cache.get(header.hash)
-        if cached is not None:
-            return cached
-        block = self._reader.get_block_by_header(header)
-        receipts = tuple(block.get_receipts(self._reader.chaindb))
-        sealed = SealedBlock(header, tuple(block.transactions), receipts, len(rlp.encode(block)))
-        self._cache_block(sealed)
-        return sealed
-
-    def find(self, transaction_hash: bytes) -> tuple[SealedBlock, int] | None:
-        """Return the canonical block that contains a transaction, and the transaction's index."""
+    def find_transaction(self, transaction_hash: bytes) -> tuple[SealedBlock, int] | None:
+        """Return the block that contains a transaction, and the transaction's index."""
         try:
-            number, index = self._reader.chaindb.get_transaction_index(Hash32(transaction_hash))
+            number, index = self._chain.chaindb.get_transaction_index(Hash32(transaction_hash))
         except TransactionNotFound:
             return None
-        header = self.header_at(number)
-        return None if header is None else (self.block(header), index)
-
-    def decode(self, raw: bytes) -> Transaction:
-        """Decode a raw signed transaction. Raises ValidationError, rlp.DecodingError, BadSignature."""
-        body = PragueVM.get_transaction_builder().decode(raw)
-        body.validate()
-        return PendingTransaction(
-            hash=body.hash,
-            sender=body.sender,
-            nonce=body.nonce,
-            gas=body.gas,
-            max_fee=body.max_fee_per_gas,
-            tip=body.max_priority_fee_per_gas,
-            cost=body.gas * body.max_fee_per_gas + body.value,
-            body=body,
-        )
+        block = self.block(number)
+        return None if block is None else (block, index)
 
     def state(self, header: BlockHeaderAPI) -> StateAPI:
-        """Return the post-state of `header`, for reads and for calls in that block's context with a zero base fee."""
-        free = header.copy(base_fee_per_gas=0)
-        return PragueVM.build_state(
-            self._reader.chaindb.db,
-            free,
-            ChainContext(self.chain_id),
-            PragueVM.get_prev_hashes(header.parent_hash, self._reader.chaindb) or (),
-        )
+        """Return a scratch copy of the state after a block, in which calls pay no base fee."""
+        blocks = self._chain.chaindb
+        ancestors = PragueVM.get_prev_hashes(header.parent_hash, blocks) or ()
+        return PragueVM.build_state(blocks.db, header.copy(base_fee_per_gas=0), ChainContext(self.chain_id), ancestors)
 
-    def next_header(self, timestamp: int) -> BlockHeaderAPI:
-        """Return the initial header of the next block. PREVRANDAO is derived from the parent hash."""
-        parent = self._head
-        number = parent.block_number + 1
-        return self._reader.create_header_from_parent(
-            parent,
+    def build(self, candidates: Sequence[SignedTransactionAPI], timestamp: int, budget: float) -> set[bytes]:
+        """Execute candidates in order, seal a block, commit it, and make it the head.
+
+        Returns:
+            The hashes of those that were mined or are invalid. At least one is tried. The others exceed `budget`
+            seconds or the block's gas limit, and can go into the next block.
+        """
+        header = self._chain.create_header_from_parent(
+            self.head,
             timestamp=timestamp,
-            gas_limit=parent.gas_limit,
+            gas_limit=GAS_LIMIT,
             coinbase=COINBASE,
-            mix_hash=keccak(parent.hash + number.to_bytes(8, "big")),
+            mix_hash=keccak(self.head.hash),  # PREVRANDAO
             parent_beacon_block_root=ZERO_HASH32,
         )
-
-    def build(self, candidates: Sequence[Transaction], timestamp: int, budget: float) -> BuildResult:
-        """Execute candidates in order, seal a block, write it, and make it the head.
-
-        At least one candidate is tried. Those that exceed `budget` seconds or the block gas limit stay pending.
-        """
-        writes = PendingWrites(self._store)
-        chain = self._chain_class(writes)
-        header = self.next_header(timestamp)
-        vm = chain.get_vm(header)
-        taken: list[SignedTransactionAPI] = []
-        receipts: list[ReceiptAPI] = []
-        rejected: list[tuple[Transaction, str]] = []
-        blocked: set[bytes] = set()
+        vm = self._chain.get_vm(header)
         deadline = time.monotonic() + budget
+        tried: set[bytes] = set()
+        mined = []
+        receipts = []
         for transaction in candidates:
-            if transaction.sender in blocked:
+            follows_a_gap = transaction.nonce > vm.state.get_nonce(transaction.sender)
+            if follows_a_gap or header.gas_used + transaction.gas > GAS_LIMIT:
                 continue
-            if header.gas_used + transaction.gas > header.gas_limit:
-                blocked.add(transaction.sender)
-                continue
+            tried.add(transaction.hash)
             try:
-                receipt, _ = vm.apply_transaction(header, transaction.body)
+                receipt, _ = vm.apply_transaction(header, transaction)
             except ValidationError as error:
-                rejected.append((transaction, str(error)))
-                blocked.add(transaction.sender)
+                log.warning("dropped transaction 0x%s: %s", transaction.hash.hex(), error)
             else:
                 header = vm.add_receipt_to_header(header, receipt)
-                taken.append(transaction.body)
+                mined.append(transaction)
                 receipts.append(receipt)
             if time.monotonic() > deadline:
                 break
-        filled = vm.set_block_transactions_and_withdrawals(vm.get_block(), header, tuple(taken), tuple(receipts))
+
+        filled = vm.set_block_transactions_and_withdrawals(vm.get_block(), header, tuple(mined), tuple(receipts))
         block = vm.mine_block(filled).block
-        chain.chaindb.persist_block(block)
-        writes.commit()
-        sealed = SealedBlock(block.header, tuple(taken), tuple(receipts), len(rlp.encode(block)))
-        self._cache_block(sealed)
-        self._head = block.header
-        return BuildResult(sealed, tuple(rejected))
+        self._chain.chaindb.persist_block(block)
+        self._database.commit()
+        self.head = block.header
+        return tried
 
-    def rewind(self, block_hash: bytes) -> None:
-        """Reset the head to an earlier canonical block, discarding its descendants."""
-        target = self.header(block_hash)
-        if target is None:
-            raise ValueError("not a block of the canonical chain")
-        changes: dict[bytes, bytes | None] = {}
-        for number in range(target.block_number + 1, self._head.block_number + 1):
-            header = self.header_at(number)
-            assert header is not None
-            for transaction in self.block(header).transactions:
-                changes[SchemaV1.make_transaction_hash_to_block_lookup_key(transaction.hash)] = None
-            changes[SchemaV1.make_block_number_to_hash_lookup_key(BlockNumber(number))] = None
-        changes[SchemaV1.make_canonical_head_hash_lookup_key()] = target.hash
-        no_gaps = rlp.encode(((), target.block_number + 1), sedes=chain_gaps)
-        changes[SchemaV1.make_header_chain_gaps_lookup_key()] = no_gaps
-        changes[SchemaV1.make_chain_gaps_lookup_key()] = no_gaps
-        self._store.write(changes)
-        self._head = target
-
-    def _cache_block(self, block: SealedBlock) -> None:
-        with self._cache_lock:
-            self._cache[block.header.hash] = block
-
-
-def _write_genesis(store: BlockStore, genesis: Genesis) -> None:
-    writes = PendingWrites(store)
-    chain_class: type[Chain] = _Chain.configure("EmbeddedChain", chain_id=genesis.chain_id)
-    chain_class.from_genesis(
-        writes,
-        {
-            "difficulty": 0,
-            "gas_limit": genesis.gas_limit,
-            "timestamp": genesis.timestamp,
-            "base_fee_per_gas": BASE_FEE,
-            "coinbase": COINBASE,
-        },
-        {
-            Address(address): {"balance": balance, "nonce": 0, "code": b"", "storage": {}}
-            for address, balance in genesis.balances.items()
-        },
-    )
-    writes[_CHAIN_ID_KEY] = genesis.chain_id.to_bytes(8, "big")
-    writes.commit()
+    def _read_block(self, number: int) -> SealedBlock:
+        block = self._chain.get_canonical_block_by_number(BlockNumber(number))
+        return SealedBlock(block.header, block.transactions, block.get_receipts(self._chain.chaindb))

@@ -1,176 +1,89 @@
-"""Blocks, transactions, receipts and logs in the form of the Ethereum JSON-RPC specification."""
+"""Blocks, transactions, receipts and logs as JSON, with the fields that Hydra and wallets read."""
 
-from __future__ import annotations
-
-from functools import lru_cache
 from typing import Any
 
 from eth._utils.address import generate_contract_address
-from eth.abc import BlockHeaderAPI, LogAPI, SignedTransactionAPI
-from eth.constants import CREATE_CONTRACT_ADDRESS
-from eth.vm.forks.prague.blocks import PragueBlockHeader
-from eth_bloom.bloom import BloomFilter
-from eth_typing import Address
+from eth.abc import SignedTransactionAPI
+from eth_utils.hexadecimal import encode_hex
 
-from hydra_node.devnet.embedded.encoding import address, data, quantity
 from hydra_node.devnet.embedded.evm import SealedBlock
 
 Json = dict[str, Any]
 
 
-def contract_address(sender: bytes, nonce: int) -> bytes:
-    """Return the CREATE address for `sender` and `nonce`."""
-    return generate_contract_address(Address(sender), nonce)
-
-
-def header_view(header: BlockHeaderAPI) -> Json:
-    return {
-        "number": quantity(header.block_number),
-        "hash": data(header.hash),
-        "parentHash": data(header.parent_hash),
-        "nonce": data(header.nonce),
-        "mixHash": data(header.mix_hash),
-        "sha3Uncles": data(header.uncles_hash),
-        "logsBloom": data(header.bloom.to_bytes(256, "big")),
-        "transactionsRoot": data(header.transaction_root),
-        "stateRoot": data(header.state_root),
-        "receiptsRoot": data(header.receipt_root),
-        "miner": address(header.coinbase),
-        "difficulty": quantity(header.difficulty),
-        "totalDifficulty": quantity(0),
-        "extraData": data(header.extra_data),
-        "gasLimit": quantity(header.gas_limit),
-        "gasUsed": quantity(header.gas_used),
-        "timestamp": quantity(header.timestamp),
-        "baseFeePerGas": quantity(header.base_fee_per_gas or 0),
-        "withdrawalsRoot": data(header.withdrawals_root or b""),
-        "blobGasUsed": quantity(header.blob_gas_used),
-        "excessBlobGas": quantity(header.excess_blob_gas),
-        "parentBeaconBlockRoot": data(header.parent_beacon_block_root or b""),
-        "requestsHash": data(_requests_hash(header)),
-        "uncles": [],
-        "withdrawals": [],
-    }
-
-
 def block_view(block: SealedBlock, *, full: bool) -> Json:
-    transactions: list[Any]
+    header = block.header
+    transactions: list[Any] = [encode_hex(transaction.hash) for transaction in block.transactions]
     if full:
-        transactions = [mined_transaction_view(block, index) for index in range(len(block.transactions))]
-    else:
-        transactions = [data(transaction.hash) for transaction in block.transactions]
-    return {**header_view(block.header), "size": quantity(block.size), "transactions": transactions}
+        transactions = [mined_transaction_view(block, index) for index in range(len(transactions))]
+    return {
+        "number": hex(header.block_number),
+        "hash": encode_hex(header.hash),
+        "parentHash": encode_hex(header.parent_hash),
+        "logsBloom": encode_hex(header.bloom.to_bytes(256)),
+        "gasLimit": hex(header.gas_limit),
+        "gasUsed": hex(header.gas_used),
+        "timestamp": hex(header.timestamp),
+        "baseFeePerGas": hex(header.base_fee_per_gas or 0),
+        "transactions": transactions,
+    }
 
 
 def transaction_view(transaction: SignedTransactionAPI) -> Json:
-    """Format a transaction that has not been mined."""
-    kind = transaction.type_id or 0
-    view: Json = {
-        "hash": data(transaction.hash),
-        "blockHash": None,
+    return {
+        "hash": encode_hex(transaction.hash),
         "blockNumber": None,
-        "transactionIndex": None,
-        "type": quantity(kind),
-        "nonce": quantity(transaction.nonce),
-        "from": address(transaction.sender),
-        "to": None if transaction.to == CREATE_CONTRACT_ADDRESS else address(transaction.to),
-        "value": quantity(transaction.value),
-        "gas": quantity(transaction.gas),
-        "gasPrice": quantity(transaction.max_fee_per_gas),
-        "input": data(transaction.data),
-        "r": quantity(transaction.r),
-        "s": quantity(transaction.s),
-        "v": quantity(transaction.y_parity if kind else getattr(transaction, "v", transaction.y_parity)),
+        "nonce": hex(transaction.nonce),
+        "from": encode_hex(transaction.sender),
+        "to": encode_hex(transaction.to) if transaction.to else None,
+        "value": hex(transaction.value),
+        "gas": hex(transaction.gas),
+        "input": encode_hex(transaction.data),
     }
-    if kind:
-        view["chainId"] = quantity(transaction.chain_id or 0)
-        view["yParity"] = quantity(transaction.y_parity)
-        view["accessList"] = [
-            {"address": address(account), "storageKeys": [data(slot.to_bytes(32, "big")) for slot in slots]}
-            for account, slots in transaction.access_list
-        ]
-    elif transaction.chain_id is not None:
-        view["chainId"] = quantity(transaction.chain_id)
-    if kind >= 2:
-        view["maxFeePerGas"] = quantity(transaction.max_fee_per_gas)
-        view["maxPriorityFeePerGas"] = quantity(transaction.max_priority_fee_per_gas)
-    return view
 
 
 def mined_transaction_view(block: SealedBlock, index: int) -> Json:
-    transaction = block.transactions[index]
-    return {
-        **transaction_view(transaction),
-        "blockHash": data(block.header.hash),
-        "blockNumber": quantity(block.header.block_number),
-        "transactionIndex": quantity(index),
-        "gasPrice": quantity(_gas_price(block, transaction)),
-    }
+    return transaction_view(block.transactions[index]) | _position(block, index)
 
 
 def receipt_view(block: SealedBlock, index: int) -> Json:
-    transaction, receipt = block.transactions[index], block.receipts[index]
-    before = block.receipts[index - 1].gas_used if index else 0
-    created = transaction.to == CREATE_CONTRACT_ADDRESS
+    transaction = block.transactions[index]
+    receipt = block.receipts[index]
+    earlier_gas = block.receipts[index - 1].gas_used if index else 0
+    offered_price = (block.header.base_fee_per_gas or 0) + transaction.max_priority_fee_per_gas
+    created = generate_contract_address(transaction.sender, transaction.nonce)
     return {
-        "transactionHash": data(transaction.hash),
-        "transactionIndex": quantity(index),
-        "blockHash": data(block.header.hash),
-        "blockNumber": quantity(block.header.block_number),
-        "from": address(transaction.sender),
-        "to": None if created else address(transaction.to),
-        "contractAddress": address(contract_address(transaction.sender, transaction.nonce)) if created else None,
-        "cumulativeGasUsed": quantity(receipt.gas_used),
-        "gasUsed": quantity(receipt.gas_used - before),
-        "effectiveGasPrice": quantity(_gas_price(block, transaction)),
-        "type": quantity(transaction.type_id or 0),
-        "status": quantity(1 if receipt.state_root == b"\x01" else 0),
-        "logsBloom": data(receipt.bloom.to_bytes(256, "big")),
+        **_position(block, index),
+        "from": encode_hex(transaction.sender),
+        "to": encode_hex(transaction.to) if transaction.to else None,
+        "contractAddress": None if transaction.to else encode_hex(created),
+        "gasUsed": hex(receipt.gas_used - earlier_gas),
+        "effectiveGasPrice": hex(min(transaction.max_fee_per_gas, offered_price)),
+        "status": hex(int.from_bytes(receipt.state_root)),  # EIP-658 reuses that field
         "logs": log_views(block, index),
     }
 
 
 def log_views(block: SealedBlock, index: int) -> list[Json]:
-    """Format the logs of one transaction. Log indices are block-wide."""
+    """Format the logs of one transaction. They are numbered through the whole block."""
     first = sum(len(receipt.logs) for receipt in block.receipts[:index])
-    transaction = block.transactions[index]
+    position = _position(block, index)
     return [
         {
-            "address": address(log.address),
-            "topics": [data(topic) for topic in topics(log)],
-            "data": data(log.data),
-            "blockHash": data(block.header.hash),
-            "blockNumber": quantity(block.header.block_number),
-            "blockTimestamp": quantity(block.header.timestamp),
-            "transactionHash": data(transaction.hash),
-            "transactionIndex": quantity(index),
-            "logIndex": quantity(first + position),
-            "removed": False,
+            **position,
+            "address": encode_hex(log.address),
+            "topics": [f"0x{topic:064x}" for topic in log.topics],
+            "data": encode_hex(log.data),
+            "logIndex": hex(number),
         }
-        for position, log in enumerate(block.receipts[index].logs)
+        for number, log in enumerate(block.receipts[index].logs, first)
     ]
 
 
-def topics(log: LogAPI) -> list[bytes]:
-    return [topic.to_bytes(32, "big") for topic in log.topics]
-
-
-def may_contain(header: BlockHeaderAPI, value: bytes) -> bool:
-    """Return False if the header's Bloom filter rules out an address or topic."""
-    bits = _bloom_bits(value)
-    return header.bloom & bits == bits
-
-
-@lru_cache(maxsize=4096)
-def _bloom_bits(value: bytes) -> int:
-    return int(BloomFilter.from_iterable([value]))
-
-
-def _requests_hash(header: BlockHeaderAPI) -> bytes:
-    assert isinstance(header, PragueBlockHeader)
-    return bytes(header.requests_hash)
-
-
-def _gas_price(block: SealedBlock, transaction: SignedTransactionAPI) -> int:
-    base_fee = block.header.base_fee_per_gas or 0
-    return min(transaction.max_fee_per_gas, base_fee + transaction.max_priority_fee_per_gas)
+def _position(block: SealedBlock, index: int) -> Json:
+    return {
+        "blockHash": encode_hex(block.header.hash),
+        "blockNumber": hex(block.header.block_number),
+        "transactionHash": encode_hex(block.transactions[index].hash),
+        "transactionIndex": hex(index),
+    }

@@ -1,7 +1,6 @@
 """The child's side of a sandbox. It answers the requests on its standard input until that is closed."""
 
 import contextlib
-import ctypes
 import faulthandler
 import os
 import pkgutil
@@ -12,9 +11,9 @@ from pathlib import Path
 
 from hydra_node.errors import HydraError, printable
 from hydra_node.system import allocator, logs
+from hydra_node.system.processes import end_with_parent
 from hydra_node.system.sandbox import wire
 
-_PR_SET_PDEATHSIG = 1
 _GRACE_SECONDS = 10
 
 
@@ -40,7 +39,7 @@ def _confine(parent: int) -> None:
     if sys.platform == "linux":
         import resource
 
-        ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
+        end_with_parent(signal.SIGKILL)
         if os.getppid() != parent:  # it ended before that call
             sys.exit(1)
         resource.setrlimit(resource.RLIMIT_CORE, (0, 0))  # dumps would fill the disk, and may hold sealed data

@@ -169,7 +169,8 @@ class Sandbox:
 
     def close(self, *, reuse: bool = True) -> None:
         """Give up the child, unless a call is running. With `reuse`, a small one is kept for another sandbox."""
-        child, self._child = self._child, None
+        child = self._child
+        self._child = None
         if child is None:
             return
         if reuse and len(_idle) < MAX_IDLE_CHILDREN and child.memory() <= MAX_IDLE_BYTES:

@@ -1,4 +1,4 @@
-"""The embedded chain in memory: blocks, times, state, calls, rewinding."""
+"""The embedded chain in memory: blocks, times, state, calls."""
 
 from __future__ import annotations
 
@@ -6,14 +6,16 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from eth._utils.address import generate_contract_address
+from eth.vm.forks.prague import PragueVM
 from eth_account import Account
 from eth_account.signers.local import LocalAccount
 from eth_typing import Address
 
 from hydra_node.devnet.embedded import calls
-from hydra_node.devnet.embedded.evm import ChainMismatchError, EvmChain, Genesis, Transaction
-from hydra_node.devnet.embedded.store import BlockStore, DatabaseUnusableError, DataDirLockedError, PendingWrites
-from hydra_node.devnet.embedded.views import contract_address
+from hydra_node.devnet.embedded.evm import EvmChain
+from hydra_node.devnet.embedded.store import ChainDatabase, DatabaseUnusableError
+from hydra_node.devnet.jsonrpc import Message, RefusalError
 
 START = 1_700_000_000
 ETHER = 10**18
@@ -40,14 +42,22 @@ def alice() -> LocalAccount:
 
 @pytest.fixture
 def chain(alice: LocalAccount) -> EvmChain:
-    return EvmChain.open(BlockStore(None), genesis(alice))
+    return opened(ChainDatabase.open(None), alice)
 
 
-def genesis(owner: LocalAccount, chain_id: int = CHAIN_ID) -> Genesis:
-    return Genesis(chain_id, START, {bytes.fromhex(owner.address[2:]): 100 * ETHER})
+def opened(store: ChainDatabase, owner: LocalAccount, chain_id: int = CHAIN_ID) -> EvmChain:
+    return EvmChain.open(store, chain_id, START, {bytes.fromhex(owner.address[2:]): 100 * ETHER})
 
 
-def signed(chain: EvmChain, owner: LocalAccount, nonce: int, **fields: Any) -> Transaction:
+def latest(chain: EvmChain) -> Any:
+    return chain.block(chain.head.block_number)
+
+
+def message(sender: bytes, to: bytes | None, value: int, data: bytes) -> Message:
+    return Message.model_construct(sender=sender, to=to, value=value, data=data)
+
+
+def signed(chain: EvmChain, owner: LocalAccount, nonce: int, **fields: Any) -> Any:
     transaction = {
         "type": 2,
         "chainId": CHAIN_ID,
@@ -61,7 +71,7 @@ def signed(chain: EvmChain, owner: LocalAccount, nonce: int, **fields: Any) -> T
     }
     if transaction["to"] is None:
         del transaction["to"]
-    return chain.decode(bytes(owner.sign_transaction(transaction).raw_transaction))
+    return PragueVM.get_transaction_builder().decode(bytes(owner.sign_transaction(transaction).raw_transaction))
 
 
 def balance(chain: EvmChain, account: bytes) -> int:
@@ -74,42 +84,42 @@ def deployed(chain: EvmChain, owner: LocalAccount, runtime: str) -> bytes:
     chain.build(
         [signed(chain, owner, nonce, to=None, value=0, data=code, gas=200_000)], chain.head.timestamp + 1, budget=5
     )
-    return contract_address(bytes.fromhex(owner.address[2:]), nonce)
+    return generate_contract_address(bytes.fromhex(owner.address[2:]), nonce)
 
 
 def call(chain: EvmChain, to: bytes) -> bytes:
-    return calls.execute(chain.state(chain.head), calls.Call(SINK, to, 0, b"", 100_000))
+    return calls.execute(chain.state(chain.head), message(SINK, to, 0, b"")).output
 
 
 def test_a_block_runs_transactions_in_order_and_carries_the_given_time(chain: EvmChain, alice: LocalAccount) -> None:
-    built = chain.build([signed(chain, alice, nonce) for nonce in range(5)], START + 7, budget=5)
-    assert [receipt.state_root for receipt in built.block.receipts] == [b"\x01"] * 5
+    tried = chain.build([signed(chain, alice, nonce) for nonce in range(5)], START + 7, budget=5)
+    assert [receipt.state_root for receipt in latest(chain).receipts] == [b"\x01"] * 5
     assert (chain.head.block_number, chain.head.timestamp) == (1, START + 7)
     assert balance(chain, SINK) == 5
-    assert built.rejected == ()
+    assert len(tried) == 5
 
 
-def test_invalid_transaction_is_rejected_and_blocks_its_sender(chain: EvmChain, alice: LocalAccount) -> None:
+def test_invalid_transaction_is_rejected_and_blocks_its_sender(caplog, chain: EvmChain, alice: LocalAccount) -> None:
     bob = Account.from_key(b"\x02" * 32)
     pauper = signed(chain, bob, 0)
-    built = chain.build([pauper, signed(chain, bob, 1), signed(chain, alice, 0)], START + 1, budget=5)
-    assert [transaction.hash for transaction, _ in built.rejected] == [pauper.hash]
-    assert "afford" in built.rejected[0][1]
-    assert len(built.block.transactions) == 1
+    tried = chain.build([pauper, signed(chain, bob, 1), signed(chain, alice, 0)], START + 1, budget=5)
+    assert tried == {pauper.hash, signed(chain, alice, 0).hash}
+    assert "afford" in caplog.text
+    assert len(latest(chain).transactions) == 1
 
 
 def test_a_full_block_leaves_the_rest_for_the_next(chain: EvmChain, alice: LocalAccount) -> None:
     half = chain.head.gas_limit * 2 // 3
     candidates = [signed(chain, alice, nonce, gas=gas) for nonce, gas in enumerate((half, chain.head.gas_limit))]
-    first = chain.build(candidates, START + 1, budget=5)
-    assert [transaction.hash for transaction in first.block.transactions] == [candidates[0].hash]
-    second = chain.build(candidates[1:], START + 2, budget=5)
-    assert [transaction.hash for transaction in second.block.transactions] == [candidates[1].hash]
+    chain.build(candidates, START + 1, budget=5)
+    assert [transaction.hash for transaction in latest(chain).transactions] == [candidates[0].hash]
+    chain.build(candidates[1:], START + 2, budget=5)
+    assert [transaction.hash for transaction in latest(chain).transactions] == [candidates[1].hash]
 
 
 def test_zero_budget_still_runs_one_transaction(chain: EvmChain, alice: LocalAccount) -> None:
-    built = chain.build([signed(chain, alice, nonce) for nonce in range(3)], START + 1, budget=0)
-    assert len(built.block.transactions) == 1
+    chain.build([signed(chain, alice, nonce) for nonce in range(3)], START + 1, budget=0)
+    assert len(latest(chain).transactions) == 1
 
 
 def test_timestamps_must_increase(chain: EvmChain) -> None:
@@ -142,104 +152,78 @@ def test_call_sees_the_latest_timestamp(chain: EvmChain, alice: LocalAccount) ->
 
 def test_a_revert_keeps_its_data(chain: EvmChain, alice: LocalAccount) -> None:
     contract = deployed(chain, alice, REVERT)
-    with pytest.raises(calls.CallFailedError, match="execution reverted") as failure:
+    with pytest.raises(RefusalError, match="execution reverted") as failure:
         call(chain, contract)
-    assert failure.value.data == bytes.fromhex("deadbeef")
+    assert failure.value.data == "0xdeadbeef"
 
 
 def test_gas_estimate_is_tight(chain: EvmChain, alice: LocalAccount) -> None:
     sender = bytes.fromhex(alice.address[2:])
     for wanted in (
-        calls.Call(sender, SINK, 1, b"", 1_000_000),
-        calls.Call(sender, None, 0, creation(TIMESTAMP), 1_000_000),
+        message(sender, SINK, 1, b""),
+        message(sender, None, 0, creation(TIMESTAMP)),
     ):
         state = chain.state(chain.head)
         gas = calls.estimate(state, wanted)
-        calls.execute(state, calls.Call(wanted.sender, wanted.to, wanted.value, wanted.data, gas))
+        calls.execute(state, wanted, gas)
         with pytest.raises(Exception, match=r"OutOfGas|gas cannot be negative"):
-            calls.execute(state, calls.Call(wanted.sender, wanted.to, wanted.value, wanted.data, gas - 1))
+            calls.execute(state, wanted, gas - 1)
 
 
 def test_estimate_has_no_side_effects(chain: EvmChain, alice: LocalAccount) -> None:
     sender = bytes.fromhex(alice.address[2:])
     state = chain.state(chain.head)
     before = state.get_balance(Address(sender))
-    calls.estimate(state, calls.Call(sender, SINK, ETHER, b"", 1_000_000))
+    calls.estimate(state, message(sender, SINK, ETHER, b""))
     assert state.get_balance(Address(sender)) == before
     assert state.get_nonce(Address(sender)) == 0
 
 
-def test_rewind_restores_state_and_drops_later_blocks(chain: EvmChain, alice: LocalAccount) -> None:
-    chain.build([signed(chain, alice, 0)], START + 1, budget=5)
-    kept = chain.head
-    lost = chain.build([signed(chain, alice, 1, value=50)], START + 2, budget=5).block
-    chain.build([], START + 3, budget=5)
-    chain.rewind(kept.hash)
-    assert (chain.head.hash, balance(chain, SINK)) == (kept.hash, 1)
-    assert chain.find(lost.transactions[0].hash) is None
-    assert chain.header(lost.header.hash) is None
-    assert chain.hash_at(2) is None
-
-
-def test_rewound_chain_can_fork(chain: EvmChain, alice: LocalAccount) -> None:
-    start = chain.head.hash
-    for round_number in range(3):
-        again = signed(chain, alice, 0, value=10 + round_number)
-        chain.build([again], START + 1, budget=5)
-        chain.build([], START + 2, budget=5)
-        found = chain.find(again.hash)
-        assert found is not None and found[0].header.block_number == 1
-        assert balance(chain, SINK) == 10 + round_number
-        chain.rewind(start)
-
-
 def test_chain_is_reopened_from_disk(tmp_path: Path, alice: LocalAccount) -> None:
-    path = tmp_path / "chain.sqlite"
-    store = BlockStore(path)
-    chain = EvmChain.open(store, genesis(alice))
+    store = ChainDatabase.open(tmp_path)
+    chain = opened(store, alice)
     transaction = signed(chain, alice, 0)
-    head = chain.build([transaction], START + 1, budget=5).block.header.hash
+    chain.build([transaction], START + 1, budget=5)
+    head = chain.head.hash
     store.close()
-    store = BlockStore(path)
-    again = EvmChain.open(store, genesis(alice))
+    store = ChainDatabase.open(tmp_path)
+    again = opened(store, alice)
     assert again.head.hash == head
-    found = again.find(transaction.hash)
+    found = again.find_transaction(transaction.hash)
     assert found is not None and found[0].transactions[0].hash == transaction.hash
     assert balance(again, SINK) == 1
     store.close()
 
 
 def test_chain_id_mismatch_is_rejected(tmp_path: Path, alice: LocalAccount) -> None:
-    store = BlockStore(tmp_path / "chain.sqlite")
-    EvmChain.open(store, genesis(alice))
-    with pytest.raises(ChainMismatchError, match="id 99"):
-        EvmChain.open(store, genesis(alice, chain_id=7))
+    store = ChainDatabase.open(tmp_path)
+    opened(store, alice)
+    with pytest.raises(DatabaseUnusableError, match="id 99"):
+        opened(store, alice, chain_id=7)
     store.close()
 
 
 def test_database_is_locked_exclusively(tmp_path: Path) -> None:
-    store = BlockStore(tmp_path / "chain.sqlite")
-    with pytest.raises(DataDirLockedError, match="in use"):
-        BlockStore(tmp_path / "chain.sqlite")
+    store = ChainDatabase.open(tmp_path)
+    with pytest.raises(DatabaseUnusableError, match="locked"):
+        ChainDatabase.open(tmp_path)
     store.close()
-    BlockStore(tmp_path / "chain.sqlite").close()
+    ChainDatabase.open(tmp_path).close()
 
 
 def test_non_database_file_is_reported(tmp_path: Path) -> None:
     path = tmp_path / "chain.sqlite"
     path.write_bytes(b"not a database, but long enough to have a header " * 40)
-    with pytest.raises(DatabaseUnusableError, match="not a chain database"):
-        BlockStore(path)
+    with pytest.raises(DatabaseUnusableError, match="not a database"):
+        ChainDatabase.open(tmp_path)
 
 
-def test_uncommitted_writes_are_isolated() -> None:
-    store = BlockStore(None)
-    store.write({b"kept": b"1", b"gone": b"1"})
-    writes = PendingWrites(store)
-    writes[b"new"] = b"2"
-    del writes[b"gone"]
-    assert b"new" in writes and b"gone" not in writes
-    assert b"new" not in store and b"gone" in store
-    writes.commit()
-    assert store[b"new"] == b"2"
-    assert b"gone" not in store
+def test_uncommitted_writes_are_lost_together(tmp_path: Path) -> None:
+    store = ChainDatabase.open(tmp_path)
+    store[b"kept"] = b"1"
+    store.commit()
+    store[b"new"] = b"2"
+    del store[b"kept"]
+    store.close()
+    store = ChainDatabase.open(tmp_path)
+    assert b"kept" in store and b"new" not in store

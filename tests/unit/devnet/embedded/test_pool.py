@@ -2,27 +2,30 @@
 
 from __future__ import annotations
 
+from types import SimpleNamespace
+
 import pytest
 
-from hydra_node.devnet.embedded.pool import PendingTransaction, PoolError, TransactionPool
+from hydra_node.devnet.embedded.pool import TransactionPool
+from hydra_node.devnet.jsonrpc import RefusalError
 
 ALICE, BOB = b"a" * 20, b"b" * 20
-RICH = 10**30
+POOL = "hydra_node.devnet.embedded.pool"
 
 
-def transaction(sender: bytes, nonce: int, *, fee: int = 100, tip: int = 10, cost: int = 1) -> PendingTransaction[None]:
+def transaction(sender: bytes, nonce: int, *, fee: int = 100, tip: int = 10) -> SimpleNamespace:
     identity = b"%s/%d/%d" % (sender[:1], nonce, fee)
-    return PendingTransaction(identity, sender, nonce, gas=21_000, max_fee=fee, tip=tip, cost=cost, body=None)
+    return SimpleNamespace(hash=identity, sender=sender, nonce=nonce, max_fee_per_gas=fee, max_priority_fee_per_gas=tip)
 
 
-def filled(*transactions: PendingTransaction[None]) -> TransactionPool[None]:
-    pool: TransactionPool[None] = TransactionPool()
+def filled(*transactions: SimpleNamespace) -> TransactionPool:
+    pool = TransactionPool()
     for each in transactions:
-        pool.add(each, account_nonce=0, balance=RICH)
+        pool.add(each)
     return pool
 
 
-def order(pool: TransactionPool[None], nonces: dict[bytes, int] | None = None) -> list[tuple[bytes, int]]:
+def order(pool: TransactionPool, nonces: dict[bytes, int] | None = None) -> list[tuple[bytes, int]]:
     known = nonces or {}
     return [(each.sender[:1], each.nonce) for each in pool.executable(lambda sender: known.get(sender, 0))]
 
@@ -41,7 +44,7 @@ def test_nonce_gap_blocks_until_filled() -> None:
     pool = filled(transaction(ALICE, 0), transaction(ALICE, 2))
     assert order(pool) == [(b"a", 0)]
     assert pool.next_nonce(ALICE, 0) == 1
-    pool.add(transaction(ALICE, 1), account_nonce=0, balance=RICH)
+    pool.add(transaction(ALICE, 1))
     assert order(pool) == [(b"a", 0), (b"a", 1), (b"a", 2)]
     assert pool.next_nonce(ALICE, 0) == 3
 
@@ -51,53 +54,47 @@ def test_stale_nonces_are_dropped() -> None:
     pool = filled(stale, transaction(ALICE, 1))
     assert order(pool, {ALICE: 1}) == [(b"a", 1)]
     assert pool.get(stale.hash) is None
-    assert len(pool) == 1
+    assert len(pool._waiting) == 1
 
 
 def test_duplicate_is_rejected() -> None:
     pool = filled(transaction(ALICE, 0))
-    with pytest.raises(PoolError, match="already known"):
-        pool.add(transaction(ALICE, 0), account_nonce=0, balance=RICH)
-
-
-def test_used_nonce_is_rejected() -> None:
-    with pytest.raises(PoolError, match="nonce too low: next nonce 3, tx nonce 2"):
-        filled().add(transaction(ALICE, 2), account_nonce=3, balance=RICH)
-
-
-def test_insufficient_funds_are_rejected() -> None:
-    with pytest.raises(PoolError, match="insufficient funds"):
-        filled().add(transaction(ALICE, 0, cost=11), account_nonce=0, balance=10)
+    with pytest.raises(RefusalError, match="already known"):
+        pool.add(transaction(ALICE, 0))
 
 
 def test_replacement_requires_a_10_percent_fee_bump() -> None:
     first = transaction(ALICE, 0, fee=100, tip=10)
     pool = filled(first)
     for fee, tip in ((109, 11), (110, 10)):
-        with pytest.raises(PoolError, match="replacement transaction underpriced"):
-            pool.add(transaction(ALICE, 0, fee=fee, tip=tip), account_nonce=0, balance=RICH)
+        with pytest.raises(RefusalError, match="replacement transaction underpriced"):
+            pool.add(transaction(ALICE, 0, fee=fee, tip=tip))
     better = transaction(ALICE, 0, fee=111, tip=11)
-    pool.add(better, account_nonce=0, balance=RICH)
+    pool.add(better)
     assert pool.executable(lambda _: 0) == [better]
     assert pool.get(first.hash) is None
 
 
-def test_pool_is_bounded_globally_and_per_sender() -> None:
-    pool: TransactionPool[None] = TransactionPool(capacity=3, per_sender=2)
-    pool.add(transaction(ALICE, 0), account_nonce=0, balance=RICH)
-    pool.add(transaction(ALICE, 1), account_nonce=0, balance=RICH)
-    with pytest.raises(PoolError, match="full for this account"):
-        pool.add(transaction(ALICE, 2), account_nonce=0, balance=RICH)
-    pool.add(transaction(BOB, 0), account_nonce=0, balance=RICH)
-    with pytest.raises(PoolError, match="txpool is full"):
-        pool.add(transaction(BOB, 1), account_nonce=0, balance=RICH)
-    pool.discard([transaction(ALICE, 0)])
-    pool.add(transaction(BOB, 1), account_nonce=0, balance=RICH)
+def test_pool_is_bounded_globally_and_per_sender(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(f"{POOL}.MAX_TRANSACTIONS", 3)
+    monkeypatch.setattr(f"{POOL}.MAX_PER_SENDER", 2)
+    pool = TransactionPool()
+    pool.add(transaction(ALICE, 0))
+    pool.add(transaction(ALICE, 1))
+    with pytest.raises(RefusalError, match="full for this account"):
+        pool.add(transaction(ALICE, 2))
+    pool.add(transaction(BOB, 0))
+    with pytest.raises(RefusalError, match="txpool is full"):
+        pool.add(transaction(BOB, 1))
+    pool.discard([transaction(ALICE, 0).hash])
+    pool.add(transaction(BOB, 1))
 
 
-def test_a_refused_transaction_leaves_no_trace() -> None:
-    pool: TransactionPool[None] = TransactionPool(capacity=0)
-    with pytest.raises(PoolError):
-        pool.add(transaction(ALICE, 0), account_nonce=0, balance=RICH)
+def test_a_refused_transaction_leaves_no_trace(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(f"{POOL}.MAX_TRANSACTIONS", 0)
+    monkeypatch.setattr(f"{POOL}.MAX_PER_SENDER", 2)
+    pool = TransactionPool()
+    with pytest.raises(RefusalError):
+        pool.add(transaction(ALICE, 0))
     assert order(pool) == []
     assert pool.next_nonce(ALICE, 0) == 0
