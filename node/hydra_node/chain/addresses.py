@@ -1,7 +1,5 @@
 """Parsing of user-supplied account addresses."""
 
-from __future__ import annotations
-
 from eth_utils.address import is_checksum_address, is_hex_address, to_checksum_address
 
 from hydra_node.errors import HydraError

@@ -4,8 +4,7 @@ An amount is always an `int` of its currency's smallest unit, which the code cal
 10^18 wei, and 1 USDC is 10^6. Only a `Currency` converts between wei and what people read and type.
 """
 
-from __future__ import annotations
-
+import contextlib
 import math
 import re
 from dataclasses import dataclass
@@ -23,16 +22,6 @@ _NEGLIGIBLE = "0.000001"
 SYMBOL = re.compile(r"[A-Za-z]{2}[A-Za-z0-9._+-]{0,14}")
 """Symbols that are safe in a terminal, a shell and a page, and cannot pass for part of a number, as "e6" or "k" can."""
 _AMOUNT = re.compile(rf"([0-9]{{1,78}})(?:\.([0-9]{{1,78}}))?\s*({SYMBOL.pattern})?", re.ASCII)
-_WEI = re.compile(r"([0-9]{1,78})\s*wei", re.IGNORECASE | re.ASCII)
-_GAS_PRICE = re.compile(r"([0-9]{1,18})(?:\.([0-9]{1,9}))?\s*gwei", re.IGNORECASE | re.ASCII)
-WEI_PER_GWEI = 10**9
-
-
-class InvalidGasPriceError(HydraError):
-    """The string is not a valid gas price."""
-
-    def __init__(self, text: str) -> None:
-        super().__init__(f"{text[:80]!r} is not a valid gas price", expected='a number such as "30 gwei", or "250 wei"')
 
 
 class InvalidAmountError(HydraError):
@@ -117,6 +106,7 @@ HYDRA_TOKEN = Currency("HYDRA", 18)
 """The token of devnets and demos. Code that can meet other deployments uses `ChainClient.currency`."""
 BASE_UNITS = Currency("base units", 0)
 """Shows wei as they are, where no deployment is at hand."""
+_GWEI = Currency("gwei", 9)
 
 
 def split_amount(text: str) -> tuple[str, str, str]:
@@ -130,19 +120,17 @@ def split_amount(text: str) -> tuple[str, str, str]:
 
 
 def parse_gas_price(text: str) -> int:
-    """Parse "30 gwei", "1.5 gwei" or "250 wei" to wei per gas. Raises `InvalidGasPriceError`."""
-    text = text.strip()
-    if wei := _WEI.fullmatch(text):
-        return int(wei[1])
-    if gwei := _GAS_PRICE.fullmatch(text):
-        return int(gwei[1]) * WEI_PER_GWEI + int((gwei[2] or "").ljust(9, "0"))
-    raise InvalidGasPriceError(text)
+    """Parse "30 gwei", "1.5 gwei" or "250 wei" to wei per gas. Raises `InvalidAmountError`."""
+    for unit in (_GWEI, Currency("wei", 0)):
+        if text.strip().lower().endswith(unit.symbol):
+            with contextlib.suppress(InvalidAmountError):
+                return unit.parse(text)
+    raise InvalidAmountError(f"{text[:80]!r} is not a valid gas price", expected='a number such as "30 gwei"')
 
 
 def format_gas_price(wei: int) -> str:
     """Format wei per gas exactly, as in "1.5 gwei"."""
-    whole, fraction = divmod(wei, WEI_PER_GWEI)
-    return f"{whole}{f'.{fraction:09d}'.rstrip('0').rstrip('.')} gwei"
+    return _GWEI.format(wei, "exact")
 
 
 def format_coin(wei: int, rounding: Rounding = "down") -> str:

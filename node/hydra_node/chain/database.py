@@ -1,11 +1,21 @@
-"""Shared SQLite helpers."""
+"""SQLite files that several threads and processes share."""
 
 import sqlite3
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
+from pathlib import Path
 
+_BUSY_SECONDS = 30.0
 _RETRY_SECONDS = 0.01
+
+
+def open_database(path: Path | None, schema: str) -> sqlite3.Connection:
+    """Open a file, or a database in memory, and run the script that creates its tables."""
+    db = sqlite3.connect(path or ":memory:", timeout=_BUSY_SECONDS, isolation_level=None, check_same_thread=False)
+    enable_wal(db)
+    db.executescript(schema)
+    return db
 
 
 def enable_wal(db: sqlite3.Connection) -> None:
@@ -26,11 +36,5 @@ def enable_wal(db: sqlite3.Connection) -> None:
 def transaction(db: sqlite3.Connection) -> Iterator[sqlite3.Connection]:
     """Run the block in one write transaction. `db` must have `isolation_level=None`."""
     db.execute("BEGIN IMMEDIATE")
-    try:
+    with db:
         yield db
-    except BaseException:
-        # SQLite has already rolled back on a full disk, and a second ROLLBACK would mask that error.
-        if db.in_transaction:
-            db.execute("ROLLBACK")
-        raise
-    db.execute("COMMIT")

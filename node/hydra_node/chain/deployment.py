@@ -1,19 +1,15 @@
 """The deployment file: the contract addresses on one chain, as JSON."""
 
-from __future__ import annotations
-
 import hashlib
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated
+from typing import Annotated, Self
 
-from pydantic import AfterValidator, BaseModel, ConfigDict, Field, ValidationError
+from pydantic import AfterValidator, BaseModel, Field, ValidationError
 
 from hydra_node.chain.files import private_directory, write_private
 from hydra_node.chain.finality import LOCAL_CHAINS
+from hydra_node.chain.rpc.client import Rpc
 from hydra_node.errors import HydraError
-
-if TYPE_CHECKING:
-    from hydra_node.chain.rpc.client import Rpc
 
 MAX_FILE = 64 * 1024
 
@@ -41,19 +37,15 @@ def _checksummed(address: str) -> str:
 Address = Annotated[str, AfterValidator(_checksummed)]
 
 
-class Origin(BaseModel):
+class Origin(BaseModel, frozen=True, extra="forbid"):
     """How the contracts were created, from which `contracts.plan` derives their addresses."""
-
-    model_config = ConfigDict(frozen=True, extra="forbid")
 
     factory: Address
     parameters: dict[str, int | str] = Field(max_length=64)
 
 
-class Deployment(BaseModel):
+class Deployment(BaseModel, frozen=True, extra="forbid"):
     """The contract addresses on one chain. `block` is the first deployment block, where event scans start."""
-
-    model_config = ConfigDict(frozen=True, extra="forbid")
 
     chain_id: int = Field(ge=1)
     block: int = Field(ge=0)
@@ -61,7 +53,7 @@ class Deployment(BaseModel):
     origin: Origin | None = None
 
     @classmethod
-    def load(cls, path: Path) -> Deployment:
+    def load(cls, path: Path) -> Self:
         """Read a deployment file. Raises `InvalidDeploymentError`."""
         try:
             with path.open("rb") as file:
@@ -100,7 +92,7 @@ class Deployment(BaseModel):
         """Verify the chain ID and that every address has code. Raises `WrongChainError`, `InvalidDeploymentError`."""
         rpc.check_chain(self.chain_id)
         for name, address in self.addresses.items():
-            if rpc.request("eth_getCode", address, "latest") in {None, "", "0x", "0x0"}:
+            if rpc.request("eth_getCode", address, "latest") == "0x":
                 raise InvalidDeploymentError(
                     f"there is no {name} at {address} on chain {self.chain_id}",
                     remedy="if the chain was reset, get its new deployment file or deploy again",

@@ -1,7 +1,5 @@
 """The enumerations of the contracts, in the order of their Solidity declarations."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from enum import IntEnum
 

@@ -1,7 +1,5 @@
 """Atomic, durable writes of small files that only their owner can read."""
 
-from __future__ import annotations
-
 import os
 import tempfile
 from collections.abc import Iterator

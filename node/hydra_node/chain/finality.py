@@ -1,7 +1,5 @@
 """Confirmation depths and polling intervals by chain ID."""
 
-from __future__ import annotations
-
 # Development chains have a single block producer.
 LOCAL_CHAINS = frozenset({1337, 31337})
 # Maximum expected reorg depth of known public chains.

@@ -115,7 +115,7 @@ class World:
 
 @pytest.fixture(scope="module")
 def public_chain(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalChain]:
-    with launch(ChainSpec("embedded", block_time=0, chain_id=8453), tmp_path_factory.mktemp("chain") / "log") as chain:
+    with launch(ChainSpec("anvil", block_time=0, chain_id=8453), tmp_path_factory.mktemp("chain") / "log") as chain:
         yield chain
 
 
@@ -170,7 +170,7 @@ def test_any_exception_leaves_the_call_resumable_in_the_same_process(world: Worl
     with pytest.raises(ZeroDivisionError):
         sender.send(world.gift)
     world.provider.response = None
-    sender.outbox._db.execute("UPDATE entries SET created = 0")  # however long ago that was
+    sender.outbox._db.execute("UPDATE entries SET attempts = json_set(attempts, '$[0].signed_at', 0)")  # however old
     sender.send(world.gift)
     assert (world.gifts(), world.count()) == (1, 1)
 

@@ -8,8 +8,7 @@ from pathlib import Path
 import pytest
 from eth_utils.address import to_checksum_address
 
-from hydra_node.chain.abi.artifacts import names
-from hydra_node.chain.abi.codec import encode_deployment
+from hydra_node.chain.abi.artifacts import load, names
 from hydra_node.chain.abi.reverts import RevertedError
 from hydra_node.chain.bindings.events import CampaignOpened, JobOpened, JobUpdated, Staked, Transfer, WithdrawRequested
 from hydra_node.chain.contracts.base import NotAContractError, NoWalletError
@@ -45,8 +44,8 @@ def test_creation_receipt_has_a_checksummed_address(network: Network) -> None:
     """Ganache returns lowercase addresses, which other APIs reject."""
     client = network.client()
     assert client.sender is not None
-    code = encode_deployment("HydraToken", (client.address, HYDRA))
-    created = client.send(ContractCall("creation of HydraToken", None, code)).contract
+    code = bytes.fromhex(load("Factory").bytecode.removeprefix("0x"))
+    created = client.send(ContractCall("creation of Factory", None, code)).contract
     assert created is not None
     assert created == to_checksum_address(created)
     assert int(network.rpc.request("eth_getCode", created, "latest"), 16)

@@ -20,7 +20,7 @@ from hydra_node.chain.enums import Role
 from hydra_node.chain.events.ranges import RECENT_BLOCKS, RangeReader
 from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.rpc.errors import RpcUnavailableError
-from hydra_node.chain.tx.rollups import OP_FEE_ORACLE
+from hydra_node.chain.tx.fees import OP_FEE_ORACLE
 from hydra_node.chain.tx.sender import Sender
 from hydra_node.chain.tx.transactions import ContractCall, InsufficientFundsError, UnconfirmedRevertError
 from hydra_node.chain.wallet.keystore import Kdf, Wallet, WalletStore

@@ -8,7 +8,7 @@ from hydra_node.chain.bindings.structs import Attempt, Certificate, Result, Trai
 from hydra_node.chain.contracts.actions import open_job, stake
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.lifecycle import advance
-from hydra_node.chain.contracts.moves import FIRST_LINK, move_digest, signer_of
+from hydra_node.chain.contracts.moves import move_digest, signer_of
 from hydra_node.chain.contracts.phases import current_phase
 from hydra_node.chain.enums import Role
 from tests.support.chain.committee import JOB, decide, form_committee, make_move, skip_time
@@ -43,13 +43,13 @@ def test_the_digest_of_each_move_becomes_the_link(validator: ChainClient, job: i
     certified = make_move(validator, job, certificate(5)).event(Certified)
     assert (restarted.number, restarted.step, restarted.attempt) == (1, 0, attempt)
     assert (certified.attempt, certified.certificate, certified.signers) == (1, certificate(5), 1)
-    assert restarted.link == move_digest(validator.deployment, job, FIRST_LINK, attempt)
+    assert restarted.link == move_digest(validator.deployment, job, bytes(32), attempt)
     assert certified.link == move_digest(validator.deployment, job, restarted.link, certificate(5))
 
 
 def test_a_signature_has_a_signer_only_if_the_contract_accepts_it(validator: ChainClient, job: int) -> None:
     attempt = Attempt([validator.address], [], opens_at=0)
-    digest = move_digest(validator.deployment, job, FIRST_LINK, attempt)
+    digest = move_digest(validator.deployment, job, bytes(32), attempt)
     signature = validator.sign_message(digest)
     r, s, v = signature[:32], signature[32:64], signature[64]
     mirrored = r + (CURVE_ORDER - int.from_bytes(s)).to_bytes(32) + bytes([55 - v])

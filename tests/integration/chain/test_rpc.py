@@ -13,7 +13,7 @@ import pytest
 from eth_abi.abi import encode
 
 from hydra_node.chain.abi.reverts import RevertedError
-from hydra_node.chain.bindings.hydra_token import HydraToken
+from hydra_node.chain.bindings.contracts import HydraToken
 from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.rpc.clock import chain_time
 from hydra_node.chain.rpc.errors import RpcError, RpcUnavailableError, UnknownEndpointError, WrongChainError

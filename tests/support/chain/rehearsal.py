@@ -6,7 +6,7 @@ import threading
 from collections.abc import Iterator
 from pathlib import Path
 
-from hydra_node.chain.bindings.hydra_token import HydraToken
+from hydra_node.chain.bindings.contracts import HydraToken
 from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.tx.sender import Sender
 from hydra_node.chain.wallet.keystore import Wallet, WalletStore

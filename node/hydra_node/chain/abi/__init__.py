@@ -1,1 +1,1 @@
-"""Contract artifacts, value conversion and revert reasons."""
+"""Translation between the EVM's bytes and Python. Start reading at `codec`. May import `rpc`, but sends nothing."""

@@ -1,7 +1,5 @@
 """The compiled contracts that ship with the package."""
 
-from __future__ import annotations
-
 import json
 import keyword
 import re
@@ -9,8 +7,6 @@ from dataclasses import dataclass
 from functools import cache
 from pathlib import Path
 from typing import Any
-
-from eth_utils.abi import abi_to_signature
 
 from hydra_node.errors import HydraError
 
@@ -22,7 +18,7 @@ class UnknownContractError(HydraError):
 
 
 class UnknownFunctionError(HydraError):
-    """The function does not exist, or its name is ambiguous."""
+    """The contract has no function of this name."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,12 +34,11 @@ class Artifact:
         return [entry for entry in self.abi if entry["type"] == kind]
 
     def function(self, name: str) -> Any:
-        """Return the ABI entry for a function name or canonical signature. Raises `UnknownFunctionError`."""
-        found = [each for each in self.entries("function") if name in (each["name"], abi_to_signature(each))]
-        if len(found) != 1:
-            reason = "has no function" if not found else "has several functions"
-            raise UnknownFunctionError(f"{self.name} {reason} {name[:80]!r}", expected="a full signature from its ABI")
-        return found[0]
+        """Return a function's ABI entry. Raises `UnknownFunctionError`."""
+        for entry in self.entries("function"):
+            if entry["name"] == name:
+                return entry
+        raise UnknownFunctionError(f"{self.name} has no function {name[:80]!r}", expected="a name from its ABI")
 
 
 def names() -> list[str]:

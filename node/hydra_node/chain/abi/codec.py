@@ -1,4 +1,4 @@
-"""ABI encoding through web3.py, with the bindings' types: structs are dataclasses and enums are `IntEnum`s."""
+"""Conversion between ABI values and the bindings' types, in which structs are dataclasses and enums are `IntEnum`s."""
 
 from __future__ import annotations
 
@@ -7,7 +7,8 @@ from collections.abc import Mapping, Sequence
 from functools import cache
 from typing import TYPE_CHECKING, Any
 
-from eth_utils.abi import collapse_if_tuple
+from eth_abi.abi import encode, is_encodable
+from eth_utils.abi import collapse_if_tuple, function_abi_to_4byte_selector
 from eth_utils.address import to_checksum_address
 
 from hydra_node.chain.abi.artifacts import array_element, load, type_name
@@ -25,23 +26,16 @@ class InvalidArgumentError(HydraError):
 
 @cache
 def offline_web3() -> Web3:
-    """Return a shared `Web3` that only encodes and decodes."""
+    """Return a shared `Web3` that only decodes."""
     from hydra_node.chain.rpc.provider import create_web3
 
     return create_web3()
 
 
-@cache
-def _factory(contract: str, function: str) -> Any:
-    # web3.py searches the whole ABI on every call, so it gets only the entry that it needs.
-    return offline_web3().eth.contract(abi=[load(contract).function(function)])
-
-
 def encode_call(contract: str, function: str, args: Sequence[Any]) -> bytes:
-    """Return the calldata for a function name or signature. Raises `InvalidArgumentError`, `UnknownFunctionError`."""
-    factory = _factory(contract, function)
-    (abi,) = factory.abi
-    return bytes.fromhex(factory.encode_abi(abi["name"], to_abi(abi["inputs"], args, function))[2:])
+    """Return the calldata for a function. Raises `InvalidArgumentError`, `UnknownFunctionError`."""
+    abi = load(contract).function(function)
+    return function_abi_to_4byte_selector(abi) + encode_params(abi["inputs"], args, function)
 
 
 def encode_values(prefix: Sequence[str], contract: str, function: str, values: Sequence[Any]) -> bytes:
@@ -52,15 +46,7 @@ def encode_values(prefix: Sequence[str], contract: str, function: str, values: S
 
 def encode_params(params: Sequence[Any], values: Sequence[Any], where: str) -> bytes:
     """Return `abi.encode` of values for ABI parameters. Raises `InvalidArgumentError`, prefixed with `where`."""
-    return offline_web3().codec.encode([collapse_if_tuple(each) for each in params], to_abi(params, values, where))
-
-
-def encode_deployment(contract: str, args: Sequence[Any]) -> bytes:
-    """Return the creation bytecode followed by the constructor arguments. Raises `InvalidArgumentError`."""
-    abi = load(contract).entries("constructor")
-    values = to_abi(abi[0]["inputs"] if abi else [], args, f"the constructor of {contract}")
-    factory = offline_web3().eth.contract(abi=abi, bytecode=load(contract).bytecode)
-    return bytes.fromhex(factory.constructor(*values).data_in_transaction[2:])
+    return encode([collapse_if_tuple(each) for each in params], to_abi(params, values, where))
 
 
 def to_abi(params: Sequence[Any], args: Sequence[Any], where: str) -> tuple[Any, ...]:
@@ -71,14 +57,15 @@ def to_abi(params: Sequence[Any], args: Sequence[Any], where: str) -> tuple[Any,
 
 
 def _convert(param: Any, value: Any, where: str) -> Any:
-    kind, label = param["type"], f"{where}: {param['name']}"
+    kind = param["type"]
+    label = f"{where}: {param['name']}"
     if kind.endswith("]") and kind.endswith(("[]", f"[{len(value)}]")):
         return [_convert(array_element(param), each, where) for each in value]
     if kind == "tuple":
         if dataclasses.is_dataclass(value):
             value = [getattr(value, field.name) for field in dataclasses.fields(value)]
         return to_abi(param["components"], value, label)
-    valid = not kind.endswith("]") and offline_web3().is_encodable(kind, value)
+    valid = not kind.endswith("]") and is_encodable(kind, value)
     # The encoder would silently pad a bytesN value that is too short.
     if not valid or (kind.startswith("bytes") and kind not in ("bytes", f"bytes{len(value)}")):
         raise InvalidArgumentError(f"{label} is not a valid {kind}")

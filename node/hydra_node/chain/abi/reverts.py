@@ -1,12 +1,12 @@
 """Decoding of revert data into custom errors with readable messages."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
+from dataclasses import dataclass
 from enum import IntEnum
 from functools import cache
+from string import Formatter
 from typing import Any
 
 from eth_abi.exceptions import DecodingError
@@ -16,7 +16,7 @@ from hydra_node.chain.abi.artifacts import load, names
 from hydra_node.chain.abi.codec import from_abi, offline_web3
 from hydra_node.chain.amounts import BASE_UNITS, Currency
 from hydra_node.chain.rpc.clock import format_timestamp
-from hydra_node.chain.rpc.errors import RpcError
+from hydra_node.chain.rpc.errors import REVERTED, RpcError
 from hydra_node.errors import HydraError
 
 _BUILTIN_ERRORS: list[Any] = [
@@ -31,9 +31,10 @@ _PANICS = {
     0x32: "an index is out of range",
 }
 
+_AMOUNT_OUT_OF_RANGE = "{name} is {value:exact}; this deployment allows {min:up} to {max:down}"
 _TEMPLATES = {
-    "ERC20InsufficientBalance": "{sender} has {balance:held} and {needed:needed} are needed",
-    "ERC20InsufficientAllowance": "{spender} may spend {allowance:held} and {needed:needed} are needed: approve first",
+    "ERC20InsufficientBalance": "{sender} has {balance:down} and {needed:up} are needed",
+    "ERC20InsufficientAllowance": "{spender} may spend {allowance:down} and {needed:up} are needed: approve first",
     "ERC20InvalidReceiver": "{receiver} cannot receive tokens",
     "ERC2612ExpiredSignature": "the permit expired at {deadline}",
     "ERC2612InvalidSigner": "the permit is signed by {signer}, not by {owner}",
@@ -41,14 +42,14 @@ _TEMPLATES = {
     "AccusationsClosed": "job {jobId} accepts accusations from its first attempt until its closing round is final",
     "AlreadyVoted": "{validator} has already acted in this phase",
     "BallotMismatch": "the ballot does not match the commitment of {validator}",
-    "BelowMinimumStake": "a stake of {active:held} is under the minimum of {minimum:needed}",
+    "BelowMinimumStake": "a stake of {active:down} is under the minimum of {minimum:up}",
     "BondNotReleasable": "the bond of accusation {number} awaits a final round, or is already released or forfeited",
     "CampaignFull": "the campaign has reached its limit of {limit} submissions",
     "CommitClosed": "campaign {jobId} is not accepting submissions",
     "CommitmentMismatch": "the revealed values do not match the commitment",
     "Paused": "the guardian has paused new jobs until {until:time}",
     "InexactTransfer": "the token takes a fee on transfers, which Hydra does not support",
-    "InsufficientStake": "the unallocated {role} stake is {unallocated:held} and {requested:needed} are needed",
+    "InsufficientStake": "the unallocated {role} stake is {unallocated:down} and {requested:up} are needed",
     "InvalidProof": "the proof does not match the published rewards",
     "NoAttempt": "training has not begun in job {jobId}",
     "NoPeerBound": "{wallet} has not bound a peer identity",
@@ -58,7 +59,7 @@ _TEMPLATES = {
     "NotMember": "{validator} is not on the committee of job {jobId}, or another move came first",
     "NotSponsor": "{caller} is not the job's sponsor",
     "NotTrainer": "{account} has not joined the job, has left it or is banned",
-    "NothingToClaim": "{account} has nothing to claim: {claimed:held} of {cumulative:held} are paid",
+    "NothingToClaim": "{account} has nothing to claim: {claimed:down} of {cumulative:down} are paid",
     "OutOfRange": "{name} is {value}; this deployment allows {min} to {max}",
     "OutsideRevealWindow": "reveals are accepted from {commitEnd:time} to {revealEnd:time}",
     "QuotaExhausted": "job {jobId} accepts no more accusations from {accuser} until its next round is final",
@@ -154,14 +155,9 @@ def _format_reason(name: str, args: Mapping[str, Any], currency: Currency) -> st
     if name == "Panic":
         return _PANICS.get(args["code"], f"the contract panicked (code {args['code']:#x})")
     if name == "OutOfRange" and args["name"].lower().endswith(("bond", "fee", "reward", "stake")):
-        value, low, high = (
-            currency.format(args["value"], "exact"),
-            currency.format(args["min"], "up"),
-            currency.format(args["max"]),
-        )
-        args = {**args, "value": value, "min": low, "max": high}
+        return _Wording(currency).format(_AMOUNT_OUT_OF_RANGE, **args)
     try:
-        return _TEMPLATES[name].format_map({key: _TemplateArg(value, currency) for key, value in args.items()})
+        return _Wording(currency).format(_TEMPLATES[name], **args)
     except KeyError:
         # There is no template, or it belongs to an error with the same name and different arguments.
         pass
@@ -180,36 +176,28 @@ def revert_data(error: RpcError) -> bytes | None:
     data = _find_hex(error.data)
     if data is not None:
         return data
-    return b"" if error.code == 3 or "revert" in error.message.lower() else None
+    return b"" if error.code == REVERTED or "revert" in error.message.lower() else None
 
 
 def _find_hex(data: Any) -> bytes | None:
     if isinstance(data, str) and re.fullmatch(r"(Reverted )?0x([0-9a-fA-F]{2})*", data):  # Nethermind adds the word
         return bytes.fromhex(data.partition("0x")[2])
-    if isinstance(data, dict):
-        for key in ("data", "result", "output", "return"):
-            if (found := _find_hex(data.get(key))) is not None:
-                return found
-    return None
+    if not isinstance(data, dict):
+        return None
+    nested = (_find_hex(data.get(key)) for key in ("data", "result", "output", "return"))
+    return next((found for found in nested if found is not None), None)
 
 
-class _TemplateArg:
-    """A template argument. The format specs `held` and `needed` round wei down and up; `time` renders timestamps."""
+@dataclass
+class _Wording(Formatter):
+    """Fills in a template. A field's format is `time` for a timestamp, or the `Rounding` of an amount."""
 
-    def __init__(self, value: Any, currency: Currency) -> None:
-        self._currency = currency
-        self._value = value
+    currency: Currency
 
-    def __format__(self, spec: str) -> str:
-        if spec in ("held", "needed"):
-            return self._currency.format(self._value, "up" if spec == "needed" else "down")
-        return _date(self._value) if spec == "time" else _plain(self._value)
-
-
-def _date(seconds: int) -> str:
-    if seconds > _MAX_TIMESTAMP:
-        return f"second {seconds}"
-    return format_timestamp(seconds)
+    def format_field(self, value: Any, format_spec: Any) -> str:
+        if format_spec == "time":
+            return format_timestamp(value) if value <= _MAX_TIMESTAMP else f"second {value}"
+        return self.currency.format(value, format_spec) if format_spec else _plain(value)
 
 
 def _plain(value: Any) -> str:

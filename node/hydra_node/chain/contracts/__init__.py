@@ -1,1 +1,4 @@
-"""The contract client, deployment, and state projected from events."""
+"""What the rest of Hydra does with the contracts. Start reading at `client`. May import all of `chain` but `rewards`.
+
+`actions` pays, `lifecycle` follows a job, and `plan`, `deploy` and `verification` create and check a deployment.
+"""

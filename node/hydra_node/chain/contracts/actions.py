@@ -1,14 +1,12 @@
 """Contract calls that move tokens: deposits, which need an approval first, and the collection of credits."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 
 from hydra_node.chain.abi.reverts import TokenRefusedError
 from hydra_node.chain.bindings.events import Collected, Committed, JobOpened, Transfer
 from hydra_node.chain.bindings.structs import CampaignTerms, JobTerms, TrainingTerms
-from hydra_node.chain.contracts.base import NoWalletError
+from hydra_node.chain.contracts.base import require_sender
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.enums import Role
 from hydra_node.chain.tx.transactions import Receipt
@@ -19,9 +17,7 @@ CONCURRENT_COMMITS = 16
 @contextmanager
 def ensure_allowance(client: ChainClient, spender: str, amount: int) -> Iterator[None]:
     """Approve `amount` wei if needed and hold the allowance lock. Raises `NoWalletError`, `AccountBusyError`."""
-    if client.sender is None:
-        raise NoWalletError("paying needs a wallet", remedy="select one with --wallet")
-    with client.sender.lock_allowances():
+    with require_sender(client.sender, "paying").lock_allowances():
         for _ in range(2):  # the first call may only resume a crashed process's approval, which has been spent
             if client.token.allowance(client.address, spender) >= amount:
                 break

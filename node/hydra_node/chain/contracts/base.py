@@ -1,9 +1,7 @@
 """The base class of the generated contract bindings."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, ClassVar
+from typing import Any, ClassVar
 
 from eth_utils.address import to_checksum_address
 
@@ -13,11 +11,9 @@ from hydra_node.chain.abi.reverts import decode_revert, explaining_reverts, reve
 from hydra_node.chain.amounts import BASE_UNITS, Currency
 from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.rpc.errors import RpcError
+from hydra_node.chain.tx.sender import Sender
 from hydra_node.chain.tx.transactions import ContractCall, Receipt
 from hydra_node.errors import HydraError
-
-if TYPE_CHECKING:
-    from hydra_node.chain.tx.sender import Sender
 
 
 class NoWalletError(HydraError):
@@ -30,6 +26,13 @@ class NotAContractError(HydraError):
 
 class InvalidReturnDataError(HydraError):
     """Return data does not match the ABI, usually because a different contract is at the address."""
+
+
+def require_sender(sender: Sender | None, action: str) -> Sender:
+    """Return the sender, or raise NoWalletError on behalf of a read-only client."""
+    if sender is None:
+        raise NoWalletError(f"{action} needs a wallet", remedy="select one with --wallet")
+    return sender
 
 
 class Contract:
@@ -50,9 +53,6 @@ class Contract:
         self._currency = currency  # for the amounts in reverts
         self._views: dict[str, Any] = {}
 
-    def __repr__(self) -> str:
-        return f"{self.NAME}({self.address})"
-
     def call(self, function: str, *args: Any, gas: int | None = None) -> ContractCall:
         """Encode a call by function name, for `Sender.send`."""
         title = f"{self.NAME}.{function}"
@@ -64,9 +64,8 @@ class Contract:
 
     def next_key(self, series: str) -> str:
         """Wait for the earlier calls of a series, and return the key for the next one. See `Sender.next_key`."""
-        if self._sender is None:
-            raise NoWalletError(f"{self.NAME} needs a wallet", remedy="select one with --wallet")
-        return self._sender.next_key(self._scoped(series)).removeprefix(self._scoped(""))
+        sender = require_sender(self._sender, self.NAME)
+        return sender.next_key(self._scoped(series)).removeprefix(self._scoped(""))
 
     def _scoped(self, key: str) -> str:
         # IDs restart in every deployment, and an account may use several.
@@ -81,7 +80,8 @@ class Contract:
             abi = load(self.NAME).function(name)
             self._views[name] = eth.contract(to_checksum_address(self.address), abi=[abi]).functions[name]
         function = self._views[name]
-        title, outputs = f"{self.NAME}.{name}", function.abi["outputs"]
+        title = f"{self.NAME}.{name}"
+        outputs = function.abi["outputs"]
         try:
             result = function(*to_abi(function.abi["inputs"], args, name)).call(block_identifier=at)
         except RpcError as error:
@@ -100,8 +100,7 @@ class Contract:
 
     def send(self, name: str, *args: Any, key: str | None = None) -> Receipt:
         """Send a transaction, at most once per idempotency `key`, and wait until it is mined. See `Sender.send`."""
-        if self._sender is None:
-            raise NoWalletError(f"{self.NAME}.{name} needs a wallet", remedy="select one with --wallet")
+        sender = require_sender(self._sender, f"{self.NAME}.{name}")
         scoped_key = None if key is None else self._scoped(key)
         with explaining_reverts(self._currency):
-            return self._sender.send(self.call(name, *args), key=scoped_key)
+            return sender.send(self.call(name, *args), key=scoped_key)

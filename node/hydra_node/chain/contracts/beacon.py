@@ -3,8 +3,6 @@
 A deployment without that contract is a devnet, and uses block hashes.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import ssl
@@ -15,7 +13,7 @@ import msgspec
 from requests.utils import DEFAULT_CA_BUNDLE_PATH
 
 from hydra_node.chain.abi.reverts import RevertedError
-from hydra_node.chain.bindings.drand_beacon import DrandBeacon
+from hydra_node.chain.bindings.contracts import DrandBeacon
 from hydra_node.chain.bindings.events import DrawRequested
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.events.base import Event

@@ -1,7 +1,5 @@
 """`ChainClient`, the entry point to all contracts of a deployment."""
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Mapping
 from functools import cached_property
@@ -10,15 +8,17 @@ from typing import Any, TypeVar
 
 from hydra_node.chain.abi.reverts import explaining_reverts
 from hydra_node.chain.amounts import Currency
-from hydra_node.chain.bindings.committees import Committees
-from hydra_node.chain.bindings.hydra_token import HydraToken
-from hydra_node.chain.bindings.job_escrow import JobEscrow
-from hydra_node.chain.bindings.settlements import Settlements
-from hydra_node.chain.bindings.stake_manager import StakeManager
-from hydra_node.chain.bindings.submission_registry import SubmissionRegistry
-from hydra_node.chain.bindings.training_registry import TrainingRegistry
-from hydra_node.chain.bindings.voting import Voting
-from hydra_node.chain.contracts.base import Contract, NoWalletError
+from hydra_node.chain.bindings.contracts import (
+    Committees,
+    HydraToken,
+    JobEscrow,
+    Settlements,
+    StakeManager,
+    SubmissionRegistry,
+    TrainingRegistry,
+    Voting,
+)
+from hydra_node.chain.contracts.base import Contract, require_sender
 from hydra_node.chain.contracts.ceilings import Ceilings
 from hydra_node.chain.contracts.erc20 import read_currency
 from hydra_node.chain.contracts.plan import Parameters, Profile, parse_values
@@ -71,22 +71,22 @@ class ChainClient:
         self.events = EventLog(rpc, deployment, with_transfers=with_transfers)
         self.sender = sender
         if sender is not None:
-            sender.set_decoder(LogDecoder(rpc, deployment))
+            sender.tracker.decoder = LogDecoder(rpc, deployment.addresses)
 
     @property
     def address(self) -> str:
         """The sender's address. Raises `NoWalletError` on a read-only client."""
-        return self._require_sender().address
+        return require_sender(self.sender, "this operation").address
 
     def command(self, arguments: str) -> str:
         """Return a `hydra-node` command line with the sender's `--wallet` option appended."""
-        name = self.sender.wallet_name if self.sender else ""
+        name = self.sender.wallet.name if self.sender else ""
         return f"hydra-node {arguments}" + (f" --wallet {name}" if name else "")
 
     def send(self, call: ContractCall, *, key: str | None = None) -> Receipt:
         """Send a call and wait until it is mined. Raises `NoWalletError` and the errors of `Sender.send`."""
         with explaining_reverts(lambda: self.currency):
-            return self._require_sender().send(call, key=key)
+            return require_sender(self.sender, "this operation").send(call, key=key)
 
     def sign_message(self, message: bytes) -> bytes:
         """Return the 65-byte signature of an EIP-191 personal message.
@@ -94,7 +94,7 @@ class ChainClient:
         Raises:
             NoWalletError: The client is read-only.
         """
-        return self._require_sender().sign_message(message)
+        return require_sender(self.sender, "signing").wallet.sign_message(message)
 
     def sign_typed_data(self, typed: Mapping[str, Any]) -> bytes:
         """Return the 65-byte signature of a full EIP-712 message.
@@ -102,7 +102,7 @@ class ChainClient:
         Raises:
             NoWalletError: The client is read-only.
         """
-        return self._require_sender().sign_typed_data(typed)
+        return require_sender(self.sender, "signing").wallet.sign_typed_data(typed)
 
     @cached_property
     def history(self) -> EventStore:
@@ -154,11 +154,6 @@ class ChainClient:
     @cached_property
     def settlements(self) -> Settlements:
         return self._at(Settlements)
-
-    def _require_sender(self) -> Sender:
-        if self.sender is None:
-            raise NoWalletError("this operation needs a wallet", remedy="select one with --wallet")
-        return self.sender
 
     def _at(self, kind: type[C]) -> C:
         return kind(self.rpc, self.deployment.address(kind.NAME), self.sender, lambda: self.currency)

@@ -4,8 +4,6 @@ All transactions are sent before any receipt is awaited. This works because all 
 nonce and the parameters, and an account's transactions execute in nonce order.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
@@ -15,22 +13,21 @@ import rlp  # type: ignore[import-untyped]  # it ships no types
 from eth_hash.auto import keccak
 from eth_utils.address import to_canonical_address, to_checksum_address
 
-from hydra_node.chain.abi.codec import encode_call, encode_deployment
+from hydra_node.chain.abi.artifacts import load
+from hydra_node.chain.abi.codec import encode_call
 from hydra_node.chain.abi.reverts import RevertedError
-from hydra_node.chain.bindings.hydra_token import HydraToken
 from hydra_node.chain.contracts import plan
-from hydra_node.chain.contracts.base import InvalidReturnDataError, NotAContractError
+from hydra_node.chain.contracts.erc20 import read_currency
 from hydra_node.chain.contracts.plan import InvalidPlanError, Parameters
 from hydra_node.chain.contracts.verification import check_window
 from hydra_node.chain.deployment import Deployment, Origin
 from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.tx.sender import Sender
-from hydra_node.chain.tx.simulation import Simulation
+from hydra_node.chain.tx.simulation import simulate
 from hydra_node.chain.tx.transactions import TIMEOUT, ContractCall, Receipt
 
-__all__ = ["HYDRA", "Funds", "Parameters", "check_parameters", "creation_address", "deploy", "fund"]
+__all__ = ["Funds", "Parameters", "check_parameters", "creation_address", "deploy", "fund"]
 
-HYDRA = 10**18
 _TOKEN_DECIMALS = range(3, 19)  # so that the smallest fee is above zero, and amounts fit into 96 bits
 # Gas cannot be estimated before a transaction's dependencies are mined, so these are upper bounds.
 _CREATION_GAS = 1_500_000
@@ -53,7 +50,7 @@ def check_parameters(rpc: Rpc, deployer: str, parameters: Parameters) -> None:
     check_window(rpc, int(values["min_window"]))
     for contract in plan.contracts_of(deployer, values):
         try:
-            Simulation(rpc, deployer).run(ContractCall(f"creation of {contract.name}", None, contract.code))
+            simulate(rpc, deployer, ContractCall(f"creation of {contract.name}", None, contract.code))
         except RevertedError as error:
             reason = error.reason if error.error_name else "one is too large"
             raise InvalidPlanError(f"{contract.name} refuses its parameters: {reason}") from error
@@ -75,7 +72,8 @@ def deploy(
         def submit(call: ContractCall) -> int:
             return sender.submit(batch, replace(call, title=f"{call.title} (deployment {label})")).nonce
 
-        nonce = submit(ContractCall("creation of Factory", None, encode_deployment("Factory", ()), gas=_CREATION_GAS))
+        code = bytes.fromhex(load("Factory").bytecode.removeprefix("0x"))
+        nonce = submit(ContractCall("creation of Factory", None, code, gas=_CREATION_GAS))
         factory = creation_address(sender.address, nonce)
         for call in _calls(factory, plan.contracts_of(factory, values)):
             submit(call)
@@ -91,9 +89,7 @@ def deploy(
     return deployment
 
 
-def fund(
-    sender: Sender, deployment: Deployment, grants: Mapping[str, Funds], *, timeout: float = TIMEOUT
-) -> list[Receipt]:
+def fund(sender: Sender, deployment: Deployment, grants: Mapping[str, Funds]) -> list[Receipt]:
     """Send ether and tokens to several accounts and wait for all receipts."""
     token = deployment.address("HydraToken")
     calls: list[ContractCall] = []
@@ -103,7 +99,7 @@ def fund(
         if funds.tokens:
             payload = encode_call("HydraToken", "transfer", (account, funds.tokens))
             calls.append(ContractCall("HydraToken.transfer", token, payload, gas=_TRANSFER_GAS))
-    return sender.send_all(calls, timeout=timeout)
+    return sender.send_all(calls)
 
 
 def creation_address(deployer: str, nonce: int) -> str:
@@ -114,10 +110,7 @@ def creation_address(deployer: str, nonce: int) -> str:
 def _values(rpc: Rpc, deployer: str, parameters: Parameters) -> dict[str, int | str]:
     if not parameters.token:
         return parameters.values(deployer)
-    try:
-        decimals = HydraToken(rpc, parameters.token).view("decimals")
-    except (RevertedError, NotAContractError, InvalidReturnDataError) as error:
-        raise InvalidPlanError(f"{parameters.token} has no decimals()", expected="an ERC-20 on this chain") from error
+    decimals = read_currency(rpc, parameters.token).decimals
     if decimals not in _TOKEN_DECIMALS:
         expected = f"{_TOKEN_DECIMALS[0]} to {_TOKEN_DECIMALS[-1]}"
         raise InvalidPlanError(f"the token has {decimals} decimals", expected=expected)

@@ -41,7 +41,8 @@ def job_state(history: EventStore, job_id: int) -> Job:
 
 def retained_until(history: EventStore, job_id: int) -> int | None:
     """Return the chain time at which validators delete a job's data, or None until it ends. Raises UnknownJobError."""
-    if not (ended_at := job_state(history, job_id).ended_at):
+    ended_at = job_state(history, job_id).ended_at
+    if not ended_at:
         return None
     return ended_at + (RETENTION_DAYS * 86_400 if history.find(RoundSettled, job_id=job_id) else 0)
 
@@ -69,18 +70,21 @@ async def wait_for(client: ChainClient, job_id: int, probe: Callable[[Job], T | 
         JobEndedError: The job ended first. It always ends by its expiry, so there is no timeout.
     """
     clock = asyncio.get_running_loop().time
-    checked, was_due = clock(), False
+    checked = clock()
+    was_due = False
     while True:
         await asyncio.to_thread(client.history.refresh)
         job = job_state(client.history, job_id)
-        if found := probe(job):
+        found = probe(job)
+        if found:
             return found
         if job.ended_at:
             raise JobEndedError(f"job {job_id} ended before {what}: {end_reason(client.history, job_id)}")
         if client.sender is not None and clock() > checked + ADVANCE_SECONDS / 2:
             if was_due:
                 await asyncio.to_thread(advance, client, job_id)
-            checked, was_due = clock(), await asyncio.to_thread(client.settlements.is_due, job_id)
+            checked = clock()
+            was_due = await asyncio.to_thread(client.settlements.is_due, job_id)
         await asyncio.sleep(poll_seconds(client.deployment.chain_id, POLL_SECONDS))
 
 
@@ -98,6 +102,7 @@ def end_reason(history: EventStore, job_id: int) -> str:
 
 
 def _latest(history: EventStore, kind: type[E], job_id: int) -> E:
-    if not (events := history.find(kind, job_id=job_id)):
+    events = history.find(kind, job_id=job_id)
+    if not events:
         raise UnknownJobError(f"there is no campaign or job {job_id}", remedy="see: hydra-node job list")
     return events[-1]

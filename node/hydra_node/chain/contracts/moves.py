@@ -7,17 +7,16 @@ move's digest covers. So two moves that follow the same link cannot both succeed
 
 from enum import IntEnum
 
+from eth_abi.abi import encode
 from eth_hash.auto import keccak
 
 from hydra_node.chain.abi.artifacts import load
-from hydra_node.chain.abi.codec import encode_params, offline_web3
+from hydra_node.chain.abi.codec import encode_params
 from hydra_node.chain.bindings.structs import Attempt, Certificate
 from hydra_node.chain.deployment import Deployment
 from hydra_node.chain.wallet.signatures import SIGNATURE_BYTES, recover_signer
 
 Move = Certificate | Attempt
-FIRST_LINK = bytes(32)
-"""The link of a job before its first move."""
 
 _REGISTRY = "TrainingRegistry"
 _DIGEST_TYPES = ("uint256", "address", "uint256", "bytes32", "uint8", "bytes32")
@@ -33,7 +32,7 @@ class _Kind(IntEnum):
 
 
 def move_digest(deployment: Deployment, job_id: int, link: bytes, move: Move) -> bytes:
-    """Return what members sign to make `move` directly after the move whose digest is `link`.
+    """Return what members sign to make `move` directly after the move whose digest is `link`, at first zero.
 
     Raises:
         InvalidArgumentError: A field of the move does not fit its Solidity type.
@@ -43,7 +42,7 @@ def move_digest(deployment: Deployment, job_id: int, link: bytes, move: Move) ->
     _, struct, _ = load(_REGISTRY).function(function)["inputs"]
     content = keccak(encode_params([struct], [move], function))
     values = (deployment.chain_id, deployment.address(_REGISTRY), job_id, link, int(kind), content)
-    return keccak(offline_web3().codec.encode(_DIGEST_TYPES, values))
+    return keccak(encode(_DIGEST_TYPES, values))
 
 
 def signer_of(digest: bytes, signature: bytes) -> str | None:

@@ -1,17 +1,12 @@
 """Display names and phases of campaigns and training jobs."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
 
+from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.lifecycle import opening
 from hydra_node.chain.contracts.projection import Projection, project_events
 from hydra_node.chain.enums import Kind, Stage, State
 from hydra_node.chain.rpc.clock import chain_time, format_timestamp
-
-if TYPE_CHECKING:
-    from hydra_node.chain.contracts.client import ChainClient
 
 TRAINING = "training"
 UNDER_APPEAL = "under appeal"

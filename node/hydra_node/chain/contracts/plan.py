@@ -5,15 +5,13 @@ created with CREATE2, so their addresses follow from all of this. Deploying and 
 The brownie scripts import this module too, so it needs only packages that brownie's environment has.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass
 from enum import StrEnum
 from functools import cache
-from typing import Any
+from typing import Any, Self
 
 from eth_hash.auto import keccak
 from eth_utils.address import to_canonical_address, to_checksum_address
@@ -72,7 +70,7 @@ class Parameters:
         return f"Parameters({self.profile}, {self.overrides})"
 
     @classmethod
-    def nearest(cls, values: Values, decimals: int = DECIMALS) -> Parameters:
+    def nearest(cls, values: Values, decimals: int = DECIMALS) -> Self:
         """Return the profile that needs the fewest overrides to give these values."""
         candidates = []
         for profile in Profile:
@@ -154,7 +152,8 @@ def _plan() -> Any:
 
 
 def _parse(name: str, value: int | str) -> int | str:
-    unit, text = Unit(_plan()["parameters"][name]["unit"]), str(value)
+    unit = Unit(_plan()["parameters"][name]["unit"])
+    text = str(value)
     if unit is Unit.ADDRESS:
         return "" if name == "token" and not text else parse_address(text)
     if unit is Unit.KEY:

@@ -1,7 +1,5 @@
 """Contract state reconstructed from events, as a pure function. Amounts are in wei and times in chain seconds."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import dataclass, field, replace
 
@@ -109,7 +107,8 @@ def _round(state: Projection, event: Event) -> None:
         case events.VoteOpened():
             state.votes[event.vote_id] = event.vote
             current = state.rounds.setdefault(event.job_id, Round())
-            current.stage, current.vote_id = Stage.VOTING, event.vote_id
+            current.stage = Stage.VOTING
+            current.vote_id = event.vote_id
         case events.VoteRescheduled():
             vote = state.votes[event.vote_id]
             state.votes[event.vote_id] = replace(
@@ -117,12 +116,14 @@ def _round(state: Projection, event: Event) -> None:
             )
         case events.ResultProposed():
             current = state.rounds.get(event.job_id, Round())
-            current.stage, current.appeal_end = Stage.APPEALABLE, event.appeal_end
+            current.stage = Stage.APPEALABLE
+            current.appeal_end = event.appeal_end
         case events.AppealDecided() if event.review < Review.REPLACED:
             state.rounds.get(event.job_id, Round()).stage = Stage.APPEALABLE
         case events.AppealDecided() | events.RoundSettled() | events.RoundFailed():
             current = state.rounds.get(event.job_id, Round())
-            current.stage, current.appeal_end = Stage.IDLE, 0
+            current.stage = Stage.IDLE
+            current.appeal_end = 0
     if isinstance(event, events.RoundSettled):
         state.rewards[event.job_id] = event.result
 

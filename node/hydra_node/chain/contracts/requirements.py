@@ -3,8 +3,6 @@
 Each returns a summary, or raises a `HydraError` that says what is missing.
 """
 
-from __future__ import annotations
-
 from hydra_node.chain.amounts import format_gas_price
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.events.logs import EventLog
@@ -12,8 +10,7 @@ from hydra_node.chain.events.ranges import RECENT_BLOCKS, Log, RangeReader
 from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.rpc.errors import NoResponseError, RpcError, RpcUnavailableError
 from hydra_node.chain.rpc.schema import to_int
-from hydra_node.chain.tx.fees import market_fees
-from hydra_node.chain.tx.rollups import data_fee, data_gas
+from hydra_node.chain.tx.fees import data_fee, data_gas, market_fees
 from hydra_node.errors import HydraError
 
 _PROBED_BLOCKS = 64

@@ -1,7 +1,5 @@
 """Verification of a deployment that comes from an untrusted source, and what remains a matter of trust."""
 
-from __future__ import annotations
-
 from itertools import pairwise
 from statistics import median_low
 
@@ -57,7 +55,8 @@ def verify(rpc: Rpc, deployment: Deployment) -> None:
 
 def check_window(rpc: Rpc, window: int) -> None:
     """Raise InvalidDeploymentError if nobody could vote in time, since voters wait until the last phase is final."""
-    depth, latest = finality_depth(rpc.chain_id), rpc.w3.eth.block_number
+    depth = finality_depth(rpc.chain_id)
+    latest = rpc.w3.eth.block_number
     if not depth or latest < _SAMPLED_BLOCKS:
         return
     times = [rpc.w3.eth.get_block(latest - age)["timestamp"] for age in range(_SAMPLED_BLOCKS)]
@@ -72,7 +71,7 @@ def check_window(rpc: Rpc, window: int) -> None:
 def trusted_parties(client: ChainClient) -> list[str]:
     """Return a sentence for each party or choice on which a user of a verified deployment still depends."""
     values = plan.parse_values(_origin_of(client.deployment).parameters)
-    decimals = client.token.view("decimals")
+    decimals = client.currency.decimals
     deployer = str(values["deployer"])
     nearest = plan.Parameters.nearest(values, decimals)
     usual = plan.Parameters(nearest.profile).values(deployer, decimals)

@@ -1,1 +1,1 @@
-"""Contract event logs and their reorg-aware local store."""
+"""A local copy of the contracts' history that follows reorgs. Start reading at `store`. May import `abi` and `rpc`."""

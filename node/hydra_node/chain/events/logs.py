@@ -1,7 +1,5 @@
 """Fetching and decoding of a deployment's event logs."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from functools import cache, lru_cache, partial
@@ -44,7 +42,7 @@ class LogRecord:
 
 
 @dataclass(frozen=True, slots=True)
-class Batch:
+class LogRange:
     """All logs of blocks `first` to `last` inclusive, in chain order."""
 
     first: int
@@ -52,31 +50,24 @@ class Batch:
     records: Sequence[LogRecord]
 
 
-class BlockTimes:
-    """An LRU cache of block timestamps. `at(block_hash)` raises `BlockReplacedError` for an unknown block."""
+class LogDecoder:
+    """Turns raw logs into the bindings' events, given the contracts' addresses by name."""
 
-    def __init__(self, rpc: Rpc) -> None:
+    def __init__(self, rpc: Rpc, addresses: Mapping[str, str]) -> None:
         self._rpc = rpc
-        self.at = lru_cache(_TIMESTAMP_CACHE_SIZE)(self._fetch)
+        self._contracts = {address.lower(): load(name) for name, address in addresses.items()}
+        self.time_of = lru_cache(_TIMESTAMP_CACHE_SIZE)(self._fetch_time)
 
-    def _fetch(self, block_hash: bytes) -> int:
+    def _fetch_time(self, block_hash: bytes) -> int:
         block = self._rpc.find_block(Hash32(block_hash))
         if block is None:
             raise BlockReplacedError(f"block 0x{block_hash.hex()} is unknown to the node")
         return block["timestamp"]
 
-
-class LogDecoder:
-    """A decoder for the logs of a deployment's contracts."""
-
-    def __init__(self, rpc: Rpc, deployment: Deployment) -> None:
-        self.times = BlockTimes(rpc)
-        self._contracts = {address.lower(): load(name) for name, address in deployment.addresses.items()}
-
     def records(self, logs: Iterable[Mapping[str, Any]]) -> list[LogRecord]:
         """Keep only the deployment's logs and add their timestamps. Raises `BlockReplacedError`."""
         ours = (log for log in logs if str(log["address"]).lower() in self._contracts and not log.get("removed"))
-        return [LogRecord(log, self.times.at(_to_bytes(log["blockHash"]))) for log in ours]
+        return [LogRecord(log, self.time_of(_to_bytes(log["blockHash"]))) for log in ours]
 
     def decode(self, logs: Iterable[Mapping[str, Any]]) -> list[Event]:
         """Return the deployment's events in `logs`. Raises `UndecodableLogError`, `BlockReplacedError`."""
@@ -122,7 +113,7 @@ class EventLog:
     ) -> None:
         self._rpc = rpc
         self.first = deployment.block
-        self._decoder = LogDecoder(rpc, deployment)
+        self._decoder = LogDecoder(rpc, deployment.addresses)
         addresses = [
             address.lower() for name, address in deployment.addresses.items() if with_transfers or name != _ERC20
         ]
@@ -146,7 +137,7 @@ class EventLog:
         """Make later reads at least as new as a block that another process has stored."""
         self._rpc.observe(block)
 
-    def batches(self, from_block: int, head: int) -> Iterator[Batch]:
+    def batches(self, from_block: int, head: int) -> Iterator[LogRange]:
         """Yield all logs from a block up to and including `head`, in batches. Raises `RpcUnavailableError`."""
         start = max(from_block, self.first)
         while start <= head:
@@ -154,15 +145,15 @@ class EventLog:
             yield batch
             start = batch.last + 1
 
-    def _longest_batch(self, start: int, head: int) -> Batch:
+    def _longest_batch(self, start: int, head: int) -> LogRange:
         last_old = head - RECENT_BLOCKS
-        read: Callable[[int, int], list[Log]]
+        limit = head
+        read: Callable[[int, int], list[Log]] = self._ranges.witnessed
         if self._rpc.is_local:
-            read, limit = self._ranges.once, head
+            read = self._ranges.once
         elif start <= last_old:
-            read, limit = self._ranges.twice, last_old
-        else:
-            read, limit = self._ranges.witnessed, head
+            read = self._ranges.twice
+            limit = last_old
         while True:
             end = min(limit, start + self._chunk - 1)
             try:
@@ -174,7 +165,7 @@ class EventLog:
             else:
                 longer = (end - start + 1) * 5 // 4 + 1
                 self._chunk = min(self._max_chunk, max(self._chunk, longer))
-                return Batch(start, end, self._decoder.records(logs))
+                return LogRange(start, end, self._decoder.records(logs))
 
 
 @cache

@@ -11,8 +11,6 @@ Anyone can fill a block with more logs than an endpoint returns at once. So if n
 its witness, the block is read from its receipts.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Mapping, Sequence
 from functools import lru_cache

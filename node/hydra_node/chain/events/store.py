@@ -8,9 +8,8 @@ above the anchor are read again after a reorg, and before the anchor passes them
 store resyncs from the start.
 """
 
-from __future__ import annotations
-
 import json
+import math
 import sqlite3
 import threading
 from collections import deque
@@ -20,26 +19,17 @@ from dataclasses import dataclass, fields
 from pathlib import Path
 from typing import Any, cast
 
-from hydra_node.chain.database import enable_wal, transaction
+from hydra_node.chain.database import open_database, transaction
 from hydra_node.chain.events.base import E, Event, JobEvent
-from hydra_node.chain.events.logs import Batch, EventLog, LogRecord
+from hydra_node.chain.events.logs import EventLog, LogRange, LogRecord
 from hydra_node.chain.files import private_directory
+from hydra_node.chain.rpc.schema import LOG_FIELDS
 from hydra_node.errors import HydraError
 
 DEPTH = 64
 _REMEMBERED_TIPS = 4
-BUSY_SECONDS = 30.0
-_STORED_FIELDS = (
-    "address",
-    "topics",
-    "data",
-    "blockNumber",
-    "blockHash",
-    "transactionHash",
-    "transactionIndex",
-    "logIndex",
-)
 _SCHEMA = """
+PRAGMA synchronous = NORMAL;
 CREATE TABLE IF NOT EXISTS logs (
     block INTEGER NOT NULL, position INTEGER NOT NULL, timestamp INTEGER NOT NULL, raw TEXT NOT NULL,
     PRIMARY KEY (block, position)
@@ -48,6 +38,7 @@ CREATE TABLE IF NOT EXISTS progress (
     only INTEGER PRIMARY KEY CHECK (only = 1), next INTEGER NOT NULL, generation INTEGER NOT NULL,
     anchor INTEGER NOT NULL, anchor_hash TEXT NOT NULL
 );
+INSERT OR IGNORE INTO progress VALUES (1, {first}, 0, 0, '');
 """
 
 
@@ -86,7 +77,9 @@ class EventStore:
         self._may_lag = may_lag or finality > 0
         self._depth = max(depth, finality)
         self._lock = threading.Lock()
-        self._db = self._open()
+        with self._translate_errors():
+            schema = _SCHEMA.format(first=log.first)
+            self._db = _open_file(path, schema) if path else open_database(None, schema)
         self._events: list[Event] = []
         # Events by type and job (None: any), and the last final block. Replaced as a whole, so that queries never
         # wait for a refresh.
@@ -116,7 +109,8 @@ class EventStore:
         Raises:
             TypeError: The event has no such field.
         """
-        if unknown := values.keys() - {field.name for field in fields(kind)}:
+        unknown = values.keys() - {field.name for field in fields(kind)}
+        if unknown:
             raise TypeError(f"{kind.__name__} has no field {', '.join(sorted(unknown))}")
         index, last = self._index
         return [
@@ -164,9 +158,10 @@ class EventStore:
         synced = self._progress().next - 1
         self._log.observe(synced)
         tip = self._log.tip()
-        if tip[0] < synced and not self._may_lag and (block_hash := self._log.block_hash(synced)):
-            return synced, block_hash
-        return tip
+        if tip[0] >= synced or self._may_lag:
+            return tip
+        synced_hash = self._log.block_hash(synced)
+        return (synced, synced_hash) if synced_hash else tip
 
     def _is_same_chain(self) -> bool:
         """Return whether the anchor block is still canonical."""
@@ -191,17 +186,16 @@ class EventStore:
                     (anchor, anchor_hash, anchor),
                 )
 
-    def _replace(self, batch: Batch) -> None:
+    def _replace(self, batch: LogRange) -> None:
         """Overwrite the batch's block range, and load it before another process can change it."""
         # On a development chain, blocks beyond the head were rolled back.
         to_the_end = not self._may_lag and batch.last == self._head
-        where = "block >= ?" if to_the_end else "block BETWEEN ? AND ?"
-        bounds = (batch.first,) if to_the_end else (batch.first, batch.last)
+        bounds = (batch.first, math.inf if to_the_end else batch.last)
         rows = [_row(record) for record in batch.records]
         with transaction(self._db) as db:
-            stored = db.execute(f"SELECT * FROM logs WHERE {where} ORDER BY block, position", bounds).fetchall()  # noqa: S608  constant SQL
-            if stored != rows:
-                db.execute(f"DELETE FROM logs WHERE {where}", bounds)  # noqa: S608
+            stored = db.execute("SELECT * FROM logs WHERE block BETWEEN ? AND ? ORDER BY block, position", bounds)
+            if stored.fetchall() != rows:
+                db.execute("DELETE FROM logs WHERE block BETWEEN ? AND ?", bounds)
                 db.executemany("INSERT INTO logs VALUES (?, ?, ?, ?)", rows)
             known = self._progress().next
             reached = batch.last + 1 if to_the_end else max(known, batch.last + 1)
@@ -248,43 +242,29 @@ class EventStore:
         row = self._db.execute("SELECT next, generation, anchor, anchor_hash FROM progress").fetchone()
         return _Progress(*row)
 
-    def _open(self) -> sqlite3.Connection:
-        if self._path is None:
-            return self._connect(":memory:")
-        private_directory(self._path.parent)
-        try:
-            return self._connect(str(self._path))
-        except sqlite3.OperationalError as error:
-            raise self._database_error(error) from None
-        except sqlite3.DatabaseError:
-            # The file is only a cache, so rebuild it.
-            for suffix in ("", "-wal", "-shm"):
-                self._path.with_name(self._path.name + suffix).unlink(missing_ok=True)
-            return self._connect(str(self._path))
-
-    def _connect(self, name: str) -> sqlite3.Connection:
-        db = sqlite3.connect(name, timeout=BUSY_SECONDS, isolation_level=None, check_same_thread=False)
-        enable_wal(db)
-        db.execute("PRAGMA synchronous = NORMAL")
-        db.executescript(_SCHEMA)
-        db.execute("INSERT OR IGNORE INTO progress VALUES (1, ?, 0, 0, '')", (self._log.first,))
-        return db
-
     @contextmanager
     def _translate_errors(self) -> Iterator[None]:
         try:
             yield
         except sqlite3.DatabaseError as error:
-            raise self._database_error(error) from None
+            raise EventStoreCorruptError(
+                f"cannot access the event store {self._path} ({error})",
+                remedy="check the disk, or delete the file; it is rebuilt from the chain",
+            ) from None
 
-    def _database_error(self, error: sqlite3.DatabaseError) -> EventStoreCorruptError:
-        return EventStoreCorruptError(
-            f"cannot access the event store {self._path} ({error})",
-            remedy="check the disk, or delete the file; it is rebuilt from the chain",
-        )
+
+def _open_file(path: Path, schema: str) -> sqlite3.Connection:
+    private_directory(path.parent)
+    try:
+        return open_database(path, schema)
+    except sqlite3.OperationalError:
+        raise
+    except sqlite3.DatabaseError:  # the file is corrupt, but it is only a cache
+        for suffix in ("", "-wal", "-shm"):
+            path.with_name(path.name + suffix).unlink(missing_ok=True)
+        return open_database(path, schema)
 
 
 def _row(record: LogRecord) -> tuple[int, int, int, str]:
-    raw = record.raw
-    kept = json.dumps({field: raw[field] for field in _STORED_FIELDS}, separators=(",", ":"))
-    return int(raw["blockNumber"], 16), int(raw["logIndex"], 16), record.timestamp, kept
+    log = {name: value for name, value in record.raw.items() if name in LOG_FIELDS}
+    return int(log["blockNumber"], 16), int(log["logIndex"], 16), record.timestamp, json.dumps(log)

@@ -5,8 +5,6 @@ hashed, so that a proof needs no directions. Source: OpenZeppelin `merkle-tree` 
 `contracts/utils/cryptography/MerkleProof.sol`. Everything here is pure.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from eth_hash.auto import keccak

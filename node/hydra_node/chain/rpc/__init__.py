@@ -1,1 +1,4 @@
-"""JSON-RPC with retries and endpoint failover."""
+"""A reliable connection over unreliable endpoints. Start reading at `client`. Imports nothing about contracts.
+
+A request passes through `provider` (failover), `freshness` (lag) and `transport` (HTTP), and `outages` repeats it.
+"""

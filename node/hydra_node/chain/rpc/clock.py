@@ -1,7 +1,5 @@
 """Chain time: the latest block's timestamp. On-chain deadlines are never compared with the wall clock."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from datetime import datetime

@@ -1,7 +1,5 @@
 """JSON-RPC errors. Their messages never contain endpoint credentials."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any
 

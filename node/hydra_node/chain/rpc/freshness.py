@@ -4,8 +4,6 @@ The connection remembers the highest block that it has seen, as a head, in a rec
 head is not an answer. A read of the "latest" state names the head by number, so a node that lacks it must fail.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Sequence
 from typing import Any

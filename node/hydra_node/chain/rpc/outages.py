@@ -1,7 +1,5 @@
 """The one retry loop of the chain client: how long an outage is waited for, and how it is reported."""
 
-from __future__ import annotations
-
 import logging
 import math
 import random

@@ -9,8 +9,6 @@ A signed transaction that may have arrived is never retried here, because Ganach
 while the original is being mined. `Sender` first checks whether the node has it.
 """
 
-from __future__ import annotations
-
 import logging
 import threading
 import time

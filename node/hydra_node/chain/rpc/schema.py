@@ -76,6 +76,7 @@ class FullBlock(msgspec.Struct, frozen=True):
         return None
 
 
+LOG_FIELDS = _Log.__required_keys__
 STATE_READS = frozenset({"eth_call", "eth_estimateGas", "eth_getBalance", "eth_getCode", "eth_getTransactionCount"})
 RESULTS: dict[str, Any] = {
     **dict.fromkeys(("eth_blockNumber", "eth_chainId", "eth_getBalance", "eth_getTransactionCount"), _Quantity),

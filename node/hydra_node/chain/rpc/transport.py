@@ -3,8 +3,6 @@
 The body decides what a response means, because providers send the same JSON-RPC error under many HTTP statuses.
 """
 
-from __future__ import annotations
-
 import itertools
 import json
 import logging

@@ -10,47 +10,39 @@ to the caller that waits for it. If that caller stops before it has the outcome,
 identical call takes it over.
 """
 
-from __future__ import annotations
-
 import sqlite3
 import threading
 import uuid
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from enum import StrEnum
 from pathlib import Path
 from typing import Any
 
+import msgspec
 from filelock import FileLock, Timeout
 
-from hydra_node.chain.database import enable_wal, transaction
+from hydra_node.chain.database import open_database
 from hydra_node.chain.files import private_directory
 from hydra_node.chain.tx.fees import Fees
 from hydra_node.chain.tx.transactions import ContractCall
 from hydra_node.errors import HydraError
 
-BUSY_SECONDS = 30.0
-SCHEMA_VERSION = 2
+SCHEMA_VERSION = 3
 _SCHEMA = """
 CREATE TABLE IF NOT EXISTS entries (
     number INTEGER PRIMARY KEY AUTOINCREMENT,
-    key TEXT, title TEXT NOT NULL, target TEXT, data BLOB NOT NULL, value TEXT NOT NULL, gas INTEGER NOT NULL,
-    state TEXT NOT NULL, nonce INTEGER NOT NULL, reason TEXT, block INTEGER, owner TEXT, created REAL NOT NULL
+    key TEXT, state TEXT NOT NULL, nonce INTEGER NOT NULL, reason TEXT, block INTEGER, owner TEXT,
+    call TEXT NOT NULL, attempts TEXT NOT NULL  -- both are JSON
 );
 CREATE UNIQUE INDEX IF NOT EXISTS keys ON entries (key) WHERE state NOT IN ('failed', 'replaced');
 CREATE INDEX IF NOT EXISTS states ON entries (state);
 CREATE INDEX IF NOT EXISTS nonces ON entries (nonce);
 CREATE INDEX IF NOT EXISTS unreported ON entries (number) WHERE owner IS NOT NULL;
-CREATE TABLE IF NOT EXISTS attempts (
-    entry INTEGER NOT NULL REFERENCES entries (number), hash BLOB NOT NULL, raw BLOB NOT NULL,
-    fee TEXT NOT NULL, tip TEXT, signed_at REAL NOT NULL, signed_block INTEGER NOT NULL, cancels INTEGER NOT NULL
-);
-CREATE INDEX IF NOT EXISTS attempts_by_entry ON attempts (entry);
 """
 
 _MAX_SQLITE_INTEGER = 2**63 - 1
-_UNSETTLED = "state IN ('sent', 'mined')"
 
 
 class OutboxCorruptError(HydraError):
@@ -115,7 +107,10 @@ class Entry:
     reason: str | None
     block: int | None
     owner: str | None
-    created: float
+
+    @property
+    def created(self) -> float:
+        return self.attempts[0].signed_at
 
     @property
     def latest(self) -> TxAttempt:
@@ -133,11 +128,9 @@ class Outbox:
         private_directory(path.parent)
         self._lock = threading.Lock()
         with self._translate_errors():
-            self._db = sqlite3.connect(path, timeout=BUSY_SECONDS, isolation_level=None, check_same_thread=False)
-            path.chmod(0o600)
-            self._db.row_factory = sqlite3.Row
-            enable_wal(self._db)
-            self._db.executescript(_SCHEMA)
+            self._db = open_database(path, _SCHEMA)
+        path.chmod(0o600)
+        self._db.row_factory = sqlite3.Row
 
     def entry(self, number: int) -> Entry:
         """Return an entry by number. Raises `NoSuchEntryError`."""
@@ -151,12 +144,11 @@ class Outbox:
 
     def unsettled(self) -> list[Entry]:
         """Return the entries whose state can still change."""
-        return self._select(_UNSETTLED)
+        return self._select("state IN ('sent', 'mined')")
 
     def last_block(self) -> int:
         """Return the highest block in which a transaction was seen, or 0."""
-        with self._lock, self._translate_errors():
-            return int(self._db.execute("SELECT MAX(block) FROM entries").fetchone()[0] or 0)
+        return int(self._execute("SELECT MAX(block) FROM entries")[0][0] or 0)
 
     def by_key(self, key: str) -> Entry | None:
         """Return the entry with this idempotency key, unless it failed or was replaced."""
@@ -171,53 +163,42 @@ class Outbox:
 
         The caller must hold the account lock, because two concurrent probes would take each other for the owner.
         """
-        if call is None:
-            owned = self._select("owner IS NOT NULL")
-        else:
-            same_call = "owner IS NOT NULL AND title = ? AND target IS ? AND data = ? AND value = ?"
-            owned = self._select(same_call, call.title, call.address, call.data, str(call.value))
+        owned = self._select("owner IS NOT NULL")
+        if call is not None:
+            owned = [entry for entry in owned if replace(entry.call, gas=call.gas) == call]
         left = [entry for entry in owned if entry.owner is not None and not self._is_present(entry.owner)]
         # Read again, because an owner may have received its outcome just before it left.
         return [entry for entry in left if self.entry(entry.number).owner is not None]
 
     def add(self, call: ContractCall, key: str | None, owner: str, nonce: int, attempt: TxAttempt) -> Entry:
-        """Fsync a newly signed call. This must happen before it is broadcast."""
-        what = (call.title, call.address, call.data, str(call.value), call.gas)
-        with self._transaction(durable=True) as db:
-            number = db.execute(
-                "INSERT INTO entries (key, title, target, data, value, gas, state, nonce, owner, created) "
-                "VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?)",
-                (key, *what, TxState.SENT, nonce, owner if key is None else None, attempt.signed_at),
-            ).lastrowid
-            assert number is not None
-            _insert_attempt(db, number, attempt)
-        return self.entry(number)
+        """Fsync a newly signed call, under the account lock. This must happen before it is broadcast."""
+        insert = "INSERT INTO entries (key, state, nonce, owner, call, attempts) VALUES (?, 'sent', ?, ?, ?, ?)"
+        self._execute(
+            insert, key, nonce, owner if key is None else None, _to_json(call), _to_json([attempt]), sync=True
+        )
+        return self.by_nonce(nonce)[-1]
 
     def add_attempt(self, number: int, attempt: TxAttempt) -> None:
-        """Fsync a signed replacement. This must happen before it is broadcast."""
-        with self._transaction(durable=True) as db:
-            _insert_attempt(db, number, attempt)
+        """Fsync a signed replacement, under the account lock. This must happen before it is broadcast."""
+        attempts = _to_json([*self.entry(number).attempts, attempt])
+        self._execute("UPDATE entries SET attempts = ? WHERE number = ?", attempts, number, sync=True)
 
     def set_state(self, number: int, state: TxState, block: int | None, reason: str | None = None) -> None:
         """Record what the chain shows, unless the entry is already settled."""
-        update = f"UPDATE entries SET state = ?, block = ?, reason = ? WHERE number = ? AND {_UNSETTLED}"  # noqa: S608
-        with self._transaction() as db:
-            db.execute(update, (state, block, reason, number))
+        update = "UPDATE entries SET state = ?, block = ?, reason = ? WHERE number = ? AND state IN ('sent', 'mined')"
+        self._execute(update, state, block, reason, number)
 
     def set_reason(self, number: int, reason: str) -> None:
         """Record why an unsettled entry is delayed."""
-        update = f"UPDATE entries SET reason = ? WHERE number = ? AND {_UNSETTLED}"  # noqa: S608
-        with self._transaction() as db:
-            db.execute(update, (reason, number))
+        self._execute("UPDATE entries SET reason = ? WHERE number = ? AND state IN ('sent', 'mined')", reason, number)
 
     def set_owner(self, number: int, owner: str) -> None:
-        with self._transaction() as db:
-            db.execute("UPDATE entries SET owner = ? WHERE number = ?", (owner, number))
+        self._execute("UPDATE entries SET owner = ? WHERE number = ?", owner, number)
 
     def mark_reported(self, numbers: Sequence[int]) -> None:
         """Record that the caller has the outcome of these entries, so that an identical call is a new one."""
-        with self._transaction() as db:
-            db.executemany("UPDATE entries SET owner = NULL WHERE number = ?", [(number,) for number in numbers])
+        update = "UPDATE entries SET owner = NULL WHERE number IN (SELECT value FROM json_each(?))"
+        self._execute(update, _to_json(numbers))
 
     @contextmanager
     def new_owner(self) -> Iterator[str]:
@@ -258,29 +239,15 @@ class Outbox:
                 remedy="keep the file; free some space, or check the disk and the directory's permissions",
             ) from None
 
-    @contextmanager
-    def _transaction(self, *, durable: bool = False) -> Iterator[sqlite3.Connection]:
-        """Run a database transaction that survives a process crash, and with `durable` also a power failure."""
+    def _execute(self, statement: str, *values: Any, sync: bool = False) -> list[sqlite3.Row]:
+        """Run one statement atomically. It survives a crash of the process, and with `sync` also a power failure."""
         with self._lock, self._translate_errors():
-            self._db.execute(f"PRAGMA synchronous = {'FULL' if durable else 'NORMAL'}")
-            with transaction(self._db):
-                yield self._db
+            self._db.execute(f"PRAGMA synchronous = {'FULL' if sync else 'NORMAL'}")
+            return self._db.execute(statement, values).fetchall()
 
     def _select(self, condition: str, *values: Any) -> list[Entry]:
         query = f"SELECT * FROM entries WHERE {condition} ORDER BY number"  # noqa: S608  constant SQL
-        attempts = "SELECT * FROM attempts WHERE entry = ? ORDER BY rowid"
-        with self._lock, self._translate_errors():
-            rows = self._db.execute(query, values).fetchall()
-            return [_entry(row, self._db.execute(attempts, (row["number"],)).fetchall()) for row in rows]
-
-
-def _insert_attempt(db: sqlite3.Connection, number: int, attempt: TxAttempt) -> None:
-    fee = str(attempt.fees.limit)
-    tip = None if attempt.fees.tip is None else str(attempt.fees.tip)
-    db.execute(
-        "INSERT INTO attempts VALUES (?, ?, ?, ?, ?, ?, ?, ?)",
-        (number, attempt.tx_hash, attempt.raw, fee, tip, attempt.signed_at, attempt.signed_block, attempt.cancels),
-    )
+        return [_entry(row) for row in self._execute(query, *values)]
 
 
 def _remove(lock: FileLock) -> None:
@@ -288,26 +255,10 @@ def _remove(lock: FileLock) -> None:
     lock.release()
 
 
-def _entry(row: sqlite3.Row, attempts: Sequence[sqlite3.Row]) -> Entry:
-    return Entry(
-        number=row["number"],
-        key=row["key"],
-        call=ContractCall(row["title"], row["target"], row["data"], int(row["value"]), row["gas"]),
-        state=TxState(row["state"]),
-        nonce=row["nonce"],
-        attempts=tuple(
-            TxAttempt(
-                tx_hash=attempt["hash"],
-                raw=attempt["raw"],
-                fees=Fees(int(attempt["fee"]), None if attempt["tip"] is None else int(attempt["tip"])),
-                signed_at=attempt["signed_at"],
-                signed_block=attempt["signed_block"],
-                cancels=bool(attempt["cancels"]),
-            )
-            for attempt in attempts
-        ),
-        reason=row["reason"],
-        block=row["block"],
-        owner=row["owner"],
-        created=row["created"],
-    )
+def _to_json(value: object) -> str:
+    return msgspec.json.encode(value, enc_hook=bytes).decode()  # the hook is for web3.py's HexBytes
+
+
+def _entry(row: sqlite3.Row) -> Entry:
+    decoded = {name: msgspec.json.decode(row[name]) for name in ("call", "attempts")}
+    return msgspec.convert(dict(row) | decoded, Entry)

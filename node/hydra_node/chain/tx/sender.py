@@ -8,29 +8,27 @@ The response to a broadcast decides nothing. Even an error such as "nonce too lo
 a copy that a proxy has already delivered. Outcomes come from blocks alone; see `Tracker`.
 """
 
-from __future__ import annotations
-
 import logging
 import time
-from collections.abc import Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from collections.abc import Iterator, Sequence
+from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass, field, replace
+from functools import partial
 from pathlib import Path
-from typing import Any
+
+from eth_hash.auto import keccak
 
 from hydra_node.chain.abi.reverts import RevertedError
 from hydra_node.chain.amounts import format_gas_price
 from hydra_node.chain.deployment import chain_name
-from hydra_node.chain.events.logs import LogDecoder
 from hydra_node.chain.finality import poll_seconds
 from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.rpc.clock import format_timestamp
 from hydra_node.chain.rpc.errors import RpcError, RpcUnavailableError, WrongChainError
-from hydra_node.chain.tx.fees import Fees, market_fees
-from hydra_node.chain.tx.nonces import AccountBusyError, NonceManager, lock_account
+from hydra_node.chain.tx.fees import TRANSFER_GAS, Fees, data_fee, data_gas, market_fees
+from hydra_node.chain.tx.nonces import AccountBusyError, lock_account, next_nonce
 from hydra_node.chain.tx.outbox import SCHEMA_VERSION, Entry, Outbox, TxAttempt, TxState
-from hydra_node.chain.tx.rollups import TRANSFER_GAS, data_fee, data_gas
-from hydra_node.chain.tx.simulation import MAX_TRANSACTION_GAS, Simulation
+from hydra_node.chain.tx.simulation import MAX_TRANSACTION_GAS, simulate
 from hydra_node.chain.tx.tracking import Tracker
 from hydra_node.chain.tx.transactions import (
     TIMEOUT,
@@ -49,6 +47,7 @@ POLL_SECONDS = 0.1
 RESEND_SECONDS = 1.0
 BUMP_SECONDS = 8.0
 BUMP_BLOCKS = 4
+LOCK_SECONDS = 60.0
 ALLOWANCE_SECONDS = 4 * TIMEOUT
 _RECENT_SECONDS = 24 * 3600
 _MAX_OVERBID = 10  # times the market rate; beyond it, fees are not what holds a transaction back
@@ -59,7 +58,7 @@ log = logging.getLogger(__name__)
 
 
 @dataclass(frozen=True, slots=True)
-class Batch:
+class TxBatch:
     """The transactions that one caller waits for, in order. `owner` marks them in the outbox."""
 
     owner: str
@@ -91,43 +90,21 @@ class Sender:
         finality: int | None = None,
     ) -> None:
         self._rpc = rpc
-        self._wallet = wallet
+        self.wallet = wallet
+        self.address = wallet.address
         self._bump_seconds = bump_seconds
         self._bump_blocks = bump_blocks
         self._max_fee = max_fee
         self._chain = chain_name(rpc)
         path = outbox_path(self._chain, wallet.address, state_dir)
         self.outbox = Outbox(path)
-        self._tracker = Tracker(rpc, wallet.address, self.outbox, finality=finality)
-        self._simulation = Simulation(rpc, wallet.address)
-        self._nonces = NonceManager(rpc, wallet.address, self.outbox, path.with_suffix(".lock"))
+        self.tracker = Tracker(rpc, wallet.address, self.outbox, finality=finality)
+        self._locked = partial(lock_account, path.with_suffix(".lock"), self.address, LOCK_SECONDS, rpc.outages)
         self._allowances = path.with_suffix(".allowances.lock")
 
-    @property
-    def address(self) -> str:
-        return self._wallet.address
-
-    @property
-    def wallet_name(self) -> str:
-        return self._wallet.name
-
-    def sign_message(self, message: bytes) -> bytes:
-        """Sign an EIP-191 personal message."""
-        return self._wallet.sign_message(message)
-
-    def sign_typed_data(self, typed: Mapping[str, Any]) -> bytes:
-        """Sign a full EIP-712 message."""
-        return self._wallet.sign_typed_data(typed)
-
-    def set_decoder(self, decoder: LogDecoder) -> None:
-        """Set the decoder for the events of future receipts. Without one, receipts have no events."""
-        self._tracker.set_decoder(decoder)
-
-    @contextmanager
-    def lock_allowances(self) -> Iterator[None]:
+    def lock_allowances(self) -> AbstractContextManager[None]:
         """Lock the account's token allowances against other local senders. Raises `AccountBusyError`."""
-        with lock_account(self._allowances, self.address, ALLOWANCE_SECONDS, self._rpc.outages):
-            yield
+        return lock_account(self._allowances, self.address, ALLOWANCE_SECONDS, self._rpc.outages)
 
     def send(self, call: ContractCall, *, key: str | None = None, timeout: float = TIMEOUT) -> Receipt:
         """Simulate a call, send it and wait until it is mined.
@@ -188,10 +165,10 @@ class Sender:
             number += 1
 
     @contextmanager
-    def batch(self) -> Iterator[Batch]:
+    def batch(self) -> Iterator[TxBatch]:
         """Open a batch for `submit` and `wait`. Identical calls resume it if the block ends before `wait` does."""
         with self.outbox.new_owner() as owner:
-            batch = Batch(owner)
+            batch = TxBatch(owner)
             try:
                 yield batch
             except TransactionStatusUnknownError:
@@ -201,7 +178,7 @@ class Sender:
                     raise
                 raise TransactionStatusUnknownError(batch.entries[-1].call.title, error.what) from error
 
-    def submit(self, batch: Batch, call: ContractCall, *, key: str | None = None) -> Entry:
+    def submit(self, batch: TxBatch, call: ContractCall, *, key: str | None = None) -> Entry:
         """Add a call to a batch: resume its earlier transaction, or else sign and broadcast it without simulation.
 
         Args:
@@ -216,21 +193,25 @@ class Sender:
         fees = market_fees(self._rpc)
         if self._max_fee is not None:
             fees = fees.capped(self._max_fee)
-        with self._nonces.locked():
+
+        with self._locked():  # no other thread or process may decide about the same call, or take the same nonce
             entry = self._find_earlier(call, key)
             if entry is None:
                 self._require_funds(call, fees)
-                nonce = self._nonces.next()
-                entry = self.outbox.add(call, key, batch.owner, nonce, self._sign(call, nonce, fees))
+                nonce = next_nonce(self._rpc, self.address, self.outbox)
+                signed = self._sign(call, nonce, fees)
+                # From here on the call has its nonce for good: after any crash, `_find_earlier` finds it.
+                entry = self.outbox.add(call, key, batch.owner, nonce, signed)
                 self._broadcast(entry)
             elif key is None:
+                # Its caller stopped before it had the outcome, so this is a rerun and not a second payment.
                 sent_at = format_timestamp(int(entry.created))
                 log.warning("resuming %s of %s instead of sending it again", call.title, sent_at)
                 self.outbox.set_owner(entry.number, batch.owner)
         batch.entries.append(entry)
         return entry
 
-    def wait(self, batch: Batch, *, timeout: float = TIMEOUT) -> list[Receipt]:
+    def wait(self, batch: TxBatch, *, timeout: float = TIMEOUT) -> list[Receipt]:
         """Wait up to `timeout` seconds for each transaction of a batch. See `send` for the errors."""
         receipts: list[Receipt] = []
         failures: list[HydraError] = []
@@ -247,11 +228,11 @@ class Sender:
 
     def refresh(self) -> None:
         """Update the status of all transactions that are not final, without sending anything."""
-        self._tracker.refresh_all()
+        self.tracker.refresh_all()
 
     def recently_interrupted(self) -> list[Entry]:
         """Return the transactions that a user may be about to repeat: interrupted, and pending or under a day old."""
-        with self._nonces.locked():
+        with self._locked():
             entries = [entry for entry in self.outbox.interrupted() if not entry.state.has_failed]
         since = time.time() - _RECENT_SECONDS
         return [entry for entry in entries if entry.state is TxState.SENT or entry.created > since]
@@ -263,7 +244,7 @@ class Sender:
             NotPendingError: The transaction is not pending.
             FeeTooLowError: The replacement would exceed the fee cap.
         """
-        with self._nonces.locked():
+        with self._locked():
             entry = self.outbox.entry(number)
             if entry.state is not TxState.SENT:
                 raise NotPendingError(f"transaction number {number} is {entry.state}", expected="a pending transaction")
@@ -271,13 +252,13 @@ class Sender:
 
     def _prepare(self, call: ContractCall, key: str | None) -> ContractCall:
         """Return the call with its gas limit. An earlier transaction is not simulated, since it may have been mined."""
-        with self._nonces.locked():
+        with self._locked():
             earlier = self._find_earlier(call, key)
             if earlier is not None and not earlier.state.has_failed:
                 return replace(call, gas=earlier.call.gas)
             if earlier is not None:
                 self.outbox.mark_reported([earlier.number])  # it had no effect, so the call can be sent again
-        return replace(call, gas=self._simulation.run(call))
+        return replace(call, gas=simulate(self._rpc, self.address, call))
 
     def _find_earlier(self, call: ContractCall, key: str | None) -> Entry | None:
         """Return the transaction that this call repeats, if any. The caller must hold the account lock."""
@@ -302,7 +283,7 @@ class Sender:
         interval = min(RESEND_SECONDS, self._bump_seconds)
         next_push = time.monotonic() + interval
         while True:
-            receipt = self._tracker.outcome(number)
+            receipt = self.tracker.outcome(number)
             if receipt is not None:
                 return receipt
             if time.monotonic() >= next_push:
@@ -319,24 +300,24 @@ class Sender:
     def _push(self, waiting: Entry) -> None:
         """Help a transaction without an outcome along, and with it the lower nonces that must be mined first."""
         self._require_same_chain()
-        next_nonce = self._tracker.transaction_count("latest")
-        if next_nonce > waiting.nonce:
-            self._tracker.refresh(waiting)
+        due_nonce = self.tracker.transaction_count("latest")
+        if due_nonce > waiting.nonce:
+            self.tracker.refresh(waiting)
             return
         for entry in self.outbox.unsettled():
-            if next_nonce <= entry.nonce <= waiting.nonce:
+            if due_nonce <= entry.nonce <= waiting.nonce:
                 is_rejected = self._rebroadcast(entry)
-                if entry.nonce == next_nonce:
+                if entry.nonce == due_nonce:
                     self._replace_if_stuck(entry, blocks_others=is_rejected and entry.nonce < waiting.nonce)
 
     def _rebroadcast(self, entry: Entry) -> bool:
         """Resend the latest attempt if the node lacks it, and return whether the node rejected it."""
-        if self._tracker.node_has(entry.latest):
+        if self.tracker.node_has(entry.latest):
             return False
-        with self._nonces.locked():
+        with self._locked():
             # Ganache executes a duplicate twice, so check again: another thread may just have resent it.
             entry = self.outbox.entry(entry.number)
-            return not self._tracker.node_has(entry.latest) and self._broadcast(entry)
+            return not self.tracker.node_has(entry.latest) and self._broadcast(entry)
 
     def _replace_if_stuck(self, entry: Entry, *, blocks_others: bool) -> None:
         """Raise the fees of an overdue transaction, or cancel it if the node rejects it and others wait behind it."""
@@ -345,7 +326,7 @@ class Sender:
             return
         # Fees cannot be the obstacle if they match the market and the node still does not keep the transaction.
         market = market_fees(self._rpc).limit
-        needs_higher_fees = self._tracker.node_has(latest) or latest.fees.limit < market
+        needs_higher_fees = self.tracker.node_has(latest) or latest.fees.limit < market
         if needs_higher_fees:
             if latest.fees.limit > _MAX_OVERBID * market:
                 return
@@ -356,7 +337,7 @@ class Sender:
             cancels = True
         else:
             return
-        with self._nonces.locked():
+        with self._locked():
             if self.outbox.entry(entry.number).latest != latest:
                 return  # another caller has just replaced it
             try:
@@ -380,18 +361,9 @@ class Sender:
         self._broadcast(self.outbox.entry(entry.number))
 
     def _sign(self, call: ContractCall, nonce: int, fees: Fees) -> TxAttempt:
-        transaction: dict[str, Any] = {
-            "chainId": self._rpc.chain_id,
-            "nonce": nonce,
-            "gas": call.gas,
-            "value": call.value,
-            "data": call.data,
-            **fees.fields(),
-        }
-        if call.address is not None:
-            transaction["to"] = call.address
-        signed = self._wallet.sign_transaction(transaction)
-        return TxAttempt(bytes(signed.hash), bytes(signed.raw), fees, time.time(), self._rpc.w3.eth.block_number)
+        fields = {"chainId": self._rpc.chain_id, "nonce": nonce, "gas": call.gas, **call.fields(), **fees.fields()}
+        raw = self.wallet.sign_transaction(fields)
+        return TxAttempt(keccak(raw), raw, fees, time.time(), self._rpc.w3.eth.block_number)
 
     def _broadcast(self, entry: Entry) -> bool:
         """Send an entry's latest attempt once, and return whether the node rejected it. It may be mined either way."""

@@ -8,18 +8,19 @@ transaction with its nonce.
 from __future__ import annotations
 
 import contextlib
+from bisect import bisect_right
 from typing import TYPE_CHECKING
 
 from eth_typing import Hash32
 from eth_utils.address import to_checksum_address
 
 from hydra_node.chain.abi.reverts import RevertedError
-from hydra_node.chain.events.logs import BlockReplacedError, BlockTimes, LogDecoder
+from hydra_node.chain.events.logs import BlockReplacedError, LogDecoder
 from hydra_node.chain.finality import finality_depth
 from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.rpc.errors import RpcError
 from hydra_node.chain.tx.outbox import Entry, Outbox, TxAttempt, TxState
-from hydra_node.chain.tx.simulation import Simulation
+from hydra_node.chain.tx.simulation import explain_failure
 from hydra_node.chain.tx.transactions import Receipt, TransactionReplacedError, UnconfirmedRevertError
 
 if TYPE_CHECKING:
@@ -27,18 +28,14 @@ if TYPE_CHECKING:
 
 
 class Tracker:
-    """An updater of the outbox entries of `address`. See `Sender` for `finality`."""
+    """Brings the outbox of `address` up to date with the chain. See `Sender` for `finality`."""
 
     def __init__(self, rpc: Rpc, address: str, outbox: Outbox, *, finality: int | None = None) -> None:
         self._rpc = rpc
         self._address = to_checksum_address(address)
         self._outbox = outbox
         self._finality = finality_depth(rpc.chain_id) if finality is None else finality
-        self._decoder: LogDecoder | None = None
-        self._times = BlockTimes(rpc)
-
-    def set_decoder(self, decoder: LogDecoder) -> None:
-        self._decoder, self._times = decoder, decoder.times
+        self.decoder = LogDecoder(rpc, {})  # receipts have no events until a client sets that of its deployment
 
     def transaction_count(self, block: BlockIdentifier) -> int:
         """Return how many of the account's transactions were mined up to a block."""
@@ -92,12 +89,12 @@ class Tracker:
 
     def _record(self, entry: Entry, mined: TxReceipt) -> Receipt | None:
         """Record a receipt and return the outcome, as `outcome` does."""
-        block, block_hash = mined["blockNumber"], bytes(mined["blockHash"])
+        block = mined["blockNumber"]
         self._rpc.observe(block)
         is_canceled = any(each.cancels and each.tx_hash == mined["transactionHash"] for each in entry.attempts)
         if mined["status"] == 1 and not is_canceled:
             return self._record_success(entry, mined)
-        if not self._is_final(block, block_hash):
+        if not self._is_final(block, mined["blockHash"]):
             # A reorg could still replace this block with one in which the call succeeds.
             what = "was canceled" if is_canceled else "reverted"
             reason = f"it {what} in block {block}, which is not final"
@@ -105,13 +102,13 @@ class Tracker:
             if is_canceled:
                 return None
             # Finality can take a quarter of an hour, and whoever lost a race has other things to send meanwhile.
-            cause = Simulation(self._rpc, self._address).failure(entry.call, mined)
+            cause = explain_failure(self._rpc, self._address, entry.call, mined)
             raise UnconfirmedRevertError(entry.call.title, reason, cause.error_name)
         if is_canceled:
             reason = f"{entry.call.title} was canceled"
             self._outbox.set_state(entry.number, TxState.REPLACED, block, reason)
             raise TransactionReplacedError(reason)
-        failure = Simulation(self._rpc, self._address).failure(entry.call, mined)
+        failure = explain_failure(self._rpc, self._address, entry.call, mined)
         self._outbox.set_state(entry.number, TxState.FAILED, block, str(failure))
         raise failure
 
@@ -121,11 +118,9 @@ class Tracker:
                 tx_hash=bytes(mined["transactionHash"]),
                 block=mined["blockNumber"],
                 block_hash=bytes(mined["blockHash"]),
-                tx_index=mined["transactionIndex"],
-                timestamp=self._times.at(mined["blockHash"]),
-                gas_used=mined["gasUsed"],
+                timestamp=self.decoder.time_of(mined["blockHash"]),
                 contract=mined.get("contractAddress"),
-                events=tuple(self._decoder.decode(mined["logs"])) if self._decoder else (),
+                events=tuple(self.decoder.decode(mined["logs"])),
             )
         except BlockReplacedError:
             return None  # a reorg removed the block, or this node does not have it yet
@@ -158,20 +153,14 @@ class Tracker:
 
     def _find_block_of(self, nonce: int) -> int | None:
         """Return the number of the block that used a nonce, or None if it is unused. Searches back from the head."""
-        used_at: int = self._rpc.w3.eth.block_number
-        if self.transaction_count(used_at) <= nonce:
+        head: int = self._rpc.w3.eth.block_number
+        if self.transaction_count(head) <= nonce:
             return None
         distance = 1
-        while distance < used_at and self.transaction_count(used_at - distance) > nonce:
+        while distance < head and self.transaction_count(head - distance) > nonce:
             distance *= 2
-        unused_at = max(0, used_at - distance)
-        while used_at - unused_at > 1:
-            middle = (unused_at + used_at) // 2
-            if self.transaction_count(middle) > nonce:
-                used_at = middle
-            else:
-                unused_at = middle
-        return used_at
+        earliest = max(1, head - distance + 1)
+        return bisect_right(range(head), nonce, lo=earliest, key=self.transaction_count)
 
     def _is_buried(self, receipt: Receipt) -> bool:
         """Return whether a success is final. A daemon leaves too many old ones to trace block by block."""

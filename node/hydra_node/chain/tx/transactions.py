@@ -1,8 +1,8 @@
 """A call, its receipt, and the errors that can come between them."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
+
+from eth_utils.address import to_checksum_address
 
 from hydra_node.chain.events.base import E, Event
 from hydra_node.chain.finality import LOCAL_CHAINS
@@ -77,6 +77,11 @@ class ContractCall:
     value: int = 0
     gas: int | None = None
 
+    def fields(self) -> dict[str, object]:
+        """Return the recipient, data and value as the fields of a transaction."""
+        recipient = {} if self.address is None else {"to": to_checksum_address(self.address)}
+        return {**recipient, "data": self.data, "value": self.value}
+
 
 @dataclass(frozen=True, slots=True)
 class Receipt:
@@ -85,9 +90,7 @@ class Receipt:
     tx_hash: bytes
     block: int
     block_hash: bytes
-    tx_index: int
     timestamp: int
-    gas_used: int
     contract: str | None
     events: tuple[Event, ...]
 
@@ -96,8 +99,4 @@ class Receipt:
         for event in self.events:
             if isinstance(event, kind):
                 return event
-        seen = ", ".join(type(event).__name__ for event in self.events) or "none"
-        raise EventMissingError(
-            f"transaction 0x{self.tx_hash.hex()} did not emit {kind.__name__}",
-            expected=f"that event; it emitted {seen}",
-        )
+        raise EventMissingError(f"transaction 0x{self.tx_hash.hex()} did not emit {kind.__name__}")

@@ -1,1 +1,1 @@
-"""Keystores, passwords, signatures and commit-reveal secrets."""
+"""Keys, passwords and the salts of commitments. Start reading at `keystore`. Imports nothing that reaches a chain."""

@@ -4,8 +4,6 @@ Keystores use Web3 Secret Storage version 3, like geth and MetaMask. Keys and pa
 or traceback: exceptions from the signing library are replaced by errors that do not reference its frames.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import re
@@ -13,13 +11,13 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import Enum
 from pathlib import Path
-from typing import Any, Literal, NoReturn
+from typing import Any, NoReturn, Self, cast
 
 from eth_account import Account
 from eth_account.hdaccount import key_from_seed, seed_from_mnemonic
 from eth_account.messages import encode_defunct, encode_typed_data
 from eth_account.signers.local import LocalAccount
-from eth_utils.address import to_checksum_address
+from eth_utils.address import is_hex_address, to_checksum_address
 
 from hydra_node.chain.files import create_private, private_directory
 from hydra_node.chain.wallet.password import Password
@@ -52,25 +50,11 @@ class SigningFailedError(HydraError):
 
 
 class Kdf(Enum):
-    """The cost of the key derivation function."""
+    """A key derivation function and its cost."""
 
-    STANDARD = "standard"
-    LIGHT = "light"
+    STANDARD = ("scrypt", 2**18)
+    LIGHT = ("pbkdf2", 1_000)
     """Fast but easy to brute-force. For development chains only."""
-
-
-_KDF_PARAMS: dict[Kdf, tuple[Literal["scrypt", "pbkdf2"], int]] = {
-    Kdf.STANDARD: ("scrypt", 2**18),
-    Kdf.LIGHT: ("pbkdf2", 1_000),
-}
-
-
-@dataclass(frozen=True, slots=True)
-class SignedTransaction:
-    """An encoded, signed transaction and its hash."""
-
-    raw: bytes
-    hash: bytes
 
 
 @dataclass(frozen=True, slots=True)
@@ -87,12 +71,12 @@ class Wallet:
     name: str = field(default="", compare=False)
 
     @classmethod
-    def create(cls) -> Wallet:
+    def create(cls) -> Self:
         """Create an in-memory wallet with a random key."""
-        return cls._of(Account.create())
+        return cls.from_key(Account.create().key)
 
     @classmethod
-    def from_key(cls, key: bytes | str) -> Wallet:
+    def from_key(cls, key: bytes | str) -> Self:
         """Create a wallet from a 32-byte private key, as bytes or hex.
 
         Raises:
@@ -102,13 +86,9 @@ class Wallet:
         del key
         if account is None:
             raise InvalidWalletError("this is not a private key", expected="32 bytes or 64 hex digits")
-        return cls._of(account)
+        return cls(account.address, account)
 
-    @classmethod
-    def _of(cls, account: LocalAccount, name: str = "") -> Wallet:
-        return cls(address=to_checksum_address(account.address), _account=account, name=name)
-
-    def sign_transaction(self, transaction: Mapping[str, Any]) -> SignedTransaction:
+    def sign_transaction(self, transaction: Mapping[str, Any]) -> bytes:
         """Sign and encode a transaction.
 
         Args:
@@ -118,11 +98,9 @@ class Wallet:
             SigningFailedError: A field is missing or invalid.
         """
         try:
-            signed = self._account.sign_transaction(dict(transaction))
+            return bytes(self._account.sign_transaction(dict(transaction)).raw_transaction)
         except Exception as error:  # noqa: BLE001  the library's frames hold the key
             reason = f"{type(error).__name__}: {error}"
-        else:
-            return SignedTransaction(raw=bytes(signed.raw_transaction), hash=bytes(signed.hash))
         raise SigningFailedError(f"the transaction cannot be signed ({reason[:200]})")
 
     def sign_message(self, message: bytes | str) -> bytes:
@@ -176,11 +154,12 @@ class WalletStore:
             WalletExistsError: The name is in use.
             InvalidWalletError: The key or name is invalid, or the password is empty.
         """
-        account, password = _account(key), Password(password)
+        password = Password(password)
+        account = _account(key)
         del key
         if account is None:
             raise InvalidWalletError("this is not a private key", expected="32 bytes or 64 hex digits")
-        return self._store(name, Wallet._of(account), password)
+        return self._store(name, Wallet(account.address, account), password)
 
     def import_mnemonic(self, name: str, mnemonic: str, password: str, *, index: int = 0) -> Wallet:
         """Derive, store and return a wallet from a recovery phrase.
@@ -197,19 +176,16 @@ class WalletStore:
         """
         if not 0 <= index <= MAX_INDEX:
             raise InvalidWalletError(f"a recovery phrase has no account {index}", expected=f"0 to {MAX_INDEX}")
-        key, password = _derive_key(mnemonic, index), Password(password)
+        password = Password(password)
+        account = _derive_account(mnemonic, index)
         del mnemonic
-        if key is None:
+        if account is None:
             raise InvalidWalletError(
                 "this is not a recovery phrase",
                 expected="12, 15, 18, 21 or 24 words of one BIP-39 list",
                 remedy="check each word's spelling and their order",
             )
-        account = _account(key)
-        del key
-        if account is None:
-            raise InvalidWalletError(f"account {index} of this phrase has no key", remedy="use another account")
-        return self._store(name, Wallet._of(account), password)
+        return self._store(name, Wallet(account.address, account), password)
 
     def import_keystore(self, name: str, file: Path, password: str) -> Wallet:
         """Import the version 3 keystore `file`, keeping its password.
@@ -236,15 +212,12 @@ class WalletStore:
 
     def require(self, name: str) -> WalletEntry:
         """Return a wallet's metadata without decrypting it. Raises `WalletNotFoundError`, `InvalidWalletError`."""
-        path = self._path(name)
         try:
-            keystore = _read_keystore(path)
+            return _entry(self._path(name))
         except WalletNotFoundError as error:
             known = ", ".join(entry.name for entry in self.list())
-            raise WalletNotFoundError(
-                error.what, expected=f"one of {known}" if known else "", remedy=error.remedy
-            ) from None
-        return WalletEntry(name=name, address=_address_in(keystore, path), path=path)
+            error.expected = f"one of {known}" if known else ""
+            raise
 
     def check_free(self, name: str) -> None:
         """Raise `WalletExistsError` if the name is in use, or `InvalidWalletError` if it is invalid."""
@@ -257,7 +230,7 @@ class WalletStore:
         entries = []
         for path in self._files():
             with contextlib.suppress(InvalidWalletError):
-                entries.append(WalletEntry(name=path.stem, address=_address_in(_read_keystore(path), path), path=path))
+                entries.append(_entry(path))
         return entries
 
     def list_corrupt(self) -> Sequence[Path]:
@@ -277,11 +250,10 @@ class WalletStore:
 
     def _store(self, name: str, wallet: Wallet, password: Password) -> Wallet:
         path = self._path(name)
-        self.check_free(name)
         if not password:
             raise InvalidWalletError("a wallet needs a password", expected="at least one character")
-        kdf, work = _KDF_PARAMS[self._kdf]
-        keystore = wallet._account.encrypt(password, kdf=kdf, iterations=work)
+        kdf, work = self._kdf.value
+        keystore = wallet._account.encrypt(password, kdf=cast(Any, kdf), iterations=work)
         private_directory(self._directory)
         try:
             create_private(path, json.dumps(keystore).encode())
@@ -294,21 +266,13 @@ def _decrypt(path: Path, password: Password) -> Wallet:
     keystore = _read_keystore(path)
     try:
         account = Account.from_key(Account.decrypt(keystore, password))
-    except ValueError as error:
-        # eth-keyfile reports a wrong password as a MAC mismatch, a ValueError like any other.
-        failure: HydraError = (
-            WrongPasswordError(
-                f"wrong password for {path}",
-                remedy="try again; --password-file, HYDRA_PASSWORD_FILE and HYDRA_PASSWORD override the prompt",
-            )
-            if "MAC" in str(error)
-            else InvalidWalletError(f"the keystore {path} is corrupt")
-        )
+        return Wallet(account.address, account, path.stem)
     except Exception as error:  # noqa: BLE001  corruption raises many types, whose frames hold secrets
-        failure = InvalidWalletError(f"the keystore {path} is corrupt ({type(error).__name__})")
-    else:
-        return Wallet._of(account, path.stem)
-    raise failure
+        is_wrong_password = isinstance(error, ValueError) and "MAC" in str(error)
+    if is_wrong_password:
+        remedy = "try again; --password-file, HYDRA_PASSWORD_FILE and HYDRA_PASSWORD override the prompt"
+        raise WrongPasswordError(f"wrong password for {path}", remedy=remedy)
+    raise InvalidWalletError(f"the keystore {path} is corrupt")
 
 
 def _exists_error(name: str, path: Path) -> WalletExistsError:
@@ -331,11 +295,11 @@ def read_secret(path: Path) -> str:
     return text.strip()
 
 
-def _derive_key(mnemonic: str, index: int) -> bytes | None:
-    """Return the BIP-44 key of an account, or None if the BIP-39 phrase is invalid."""
+def _derive_account(mnemonic: str, index: int) -> LocalAccount | None:
+    """Return a BIP-44 account, or None if the BIP-39 phrase is invalid."""
     words = " ".join(mnemonic.lower().split())
     try:
-        return bytes(key_from_seed(seed_from_mnemonic(words, ""), f"m/44'/60'/0'/0/{index}"))
+        return _account(key_from_seed(seed_from_mnemonic(words, ""), f"m/44'/60'/0'/0/{index}"))
     except Exception:  # noqa: BLE001  the library raises several types, whose messages and frames hold the phrase
         return None
 
@@ -371,11 +335,9 @@ def _read_keystore(path: Path) -> dict[str, Any]:
     return keystore
 
 
-def _address_in(keystore: Mapping[str, Any], path: Path) -> str:
-    try:
-        return to_checksum_address("0x" + str(keystore.get("address")).removeprefix("0x"))
-    except ValueError:
-        raise InvalidWalletError(
-            f"{path} has no valid address",
-            remedy="import it again: hydra-node wallet import NAME --key-file FILE",
-        ) from None
+def _entry(path: Path) -> WalletEntry:
+    address = str(_read_keystore(path).get("address"))
+    if not is_hex_address(address):
+        remedy = "import it again: hydra-node wallet import NAME --key-file FILE"
+        raise InvalidWalletError(f"{path} has no valid address", remedy=remedy)
+    return WalletEntry(path.stem, to_checksum_address(address), path)

@@ -1,12 +1,9 @@
 """Keystore passwords from a file, the environment or a prompt, but never from the command line."""
 
-from __future__ import annotations
-
 import contextlib
 import getpass
 import os
 import sys
-from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Any, NoReturn
 
@@ -44,35 +41,28 @@ def withhold_from_descendants() -> None:
         _withheld_variables[PASSWORD_VARIABLE] = Password(os.environ.pop(PASSWORD_VARIABLE))
 
 
-def read_password(
-    file: Path | None = None,
-    *,
-    prompt: str = "Wallet password: ",
-    confirm: bool = False,
-    environment: Mapping[str, str] | None = None,
-    ask: Callable[[str], str] | None = None,
-) -> Password:
+def read_password(file: Path | None = None, *, prompt: str = "Wallet password: ", confirm: bool = False) -> Password:
     """Return the password from the first of `file`, HYDRA_PASSWORD_FILE, HYDRA_PASSWORD and a prompt.
 
-    `ask` prompts without echo (default: `getpass`, if there is a terminal), twice with `confirm`. One trailing newline
-    is stripped from a file; the file `-` is standard input. Raises `PasswordMissingError`.
+    The prompt asks twice with `confirm`. One trailing newline is stripped from a file; the file `-` is standard input.
+    Raises `PasswordMissingError`.
     """
-    if environment is None:
-        environment = {**_withheld_variables, **os.environ}
+    environment = {**_withheld_variables, **os.environ}
     if file is None and environment.get(PASSWORD_FILE_VARIABLE):
         file = Path(environment[PASSWORD_FILE_VARIABLE])
     if file is not None:
         return _from_file(file)
     if environment.get(PASSWORD_VARIABLE):
         return _checked(Password(environment[PASSWORD_VARIABLE]), f"the variable {PASSWORD_VARIABLE}")
-    if ask is None and sys.stdin is not None and sys.stdin.isatty():
-        ask = getpass.getpass
-    if ask is None:
+    if sys.stdin is None or not sys.stdin.isatty():
         raise PasswordMissingError(
             "no wallet password was provided and there is no terminal to prompt on",
             remedy=f"set {PASSWORD_FILE_VARIABLE} to a file that holds it, or {PASSWORD_VARIABLE}",
         )
-    return _from_prompt(ask, prompt, confirm)
+    password = _checked(Password(getpass.getpass(prompt)), "the prompt")
+    if confirm and getpass.getpass("Confirm password: ") != password:
+        raise PasswordMissingError("the passwords do not match", remedy="try again")
+    return password
 
 
 def _from_file(path: Path) -> Password:
@@ -86,13 +76,6 @@ def _from_file(path: Path) -> Password:
     except UnicodeDecodeError:
         raise PasswordMissingError(f"the password file {path} is not UTF-8 text") from None
     return _checked(Password(text.removesuffix("\n").removesuffix("\r")), f"the file {path}")
-
-
-def _from_prompt(ask: Callable[[str], str], prompt: str, confirm: bool) -> Password:
-    password = _checked(Password(ask(prompt)), "the prompt")
-    if confirm and Password(ask("Confirm password: ")) != password:
-        raise PasswordMissingError("the passwords do not match", remedy="try again")
-    return password
 
 
 def _checked(password: Password, source: str) -> Password:

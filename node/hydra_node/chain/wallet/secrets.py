@@ -4,13 +4,12 @@ A record is fsynced before the commitment is sent and deleted once the reveal is
 mode 0600 in a directory with mode 0700.
 """
 
-from __future__ import annotations
-
-import json
 import os
 import re
 from collections.abc import Mapping
 from pathlib import Path
+
+import msgspec
 
 from hydra_node.chain.files import create_private, private_directory
 from hydra_node.errors import HydraError
@@ -31,6 +30,12 @@ class SecretExistsError(HydraError):
     """The key holds a different record. Overwriting it could make a reveal impossible."""
 
 
+class _Binary(msgspec.Struct):
+    """Tells bytes from text in JSON."""
+
+    base64: bytes
+
+
 class SecretStore:
     """One participant's secrets, under keys such as `round-12` or `job-3-submission`."""
 
@@ -43,7 +48,8 @@ class SecretStore:
 
     def put(self, key: str, record: Mapping[str, Value]) -> None:
         """Store a record durably and idempotently. Raises `SecretExistsError`, `InvalidSecretError`."""
-        data = json.dumps({name: _pack(name, value) for name, value in record.items()}).encode()
+        packed = {name: _Binary(bytes(value)) if isinstance(value, bytes) else value for name, value in record.items()}
+        data = msgspec.json.encode(packed)
         if len(data) > MAX_RECORD:
             raise InvalidSecretError(f"the secret {key!r} is too large", expected=f"at most {MAX_RECORD} bytes")
         private_directory(self._directory)
@@ -60,13 +66,12 @@ class SecretStore:
         path = self._path(key)
         try:
             with path.open("rb") as file:
-                raw = file.read(MAX_RECORD + 1)
+                packed = msgspec.json.decode(file.read(MAX_RECORD), type=dict[str, int | str | _Binary])
         except FileNotFoundError:
             return None
-        try:
-            return {str(name): _unpack(value) for name, value in json.loads(raw).items()}
-        except (ValueError, AttributeError, TypeError, KeyError):
+        except (msgspec.DecodeError, UnicodeDecodeError):
             raise InvalidSecretError(f"the secret file {path} is corrupt", remedy="restore it from a backup") from None
+        return {name: value.base64 if isinstance(value, _Binary) else value for name, value in packed.items()}
 
     def delete(self, key: str) -> None:
         """Delete a record if it exists. Call this only after the reveal is mined."""
@@ -86,19 +91,3 @@ class SecretStore:
                 f"{key[:140]!r} is not a valid secret name", expected="a letter or digit, then letters, digits or . _ -"
             )
         return self._directory / f"{key}{_SUFFIX}"
-
-
-def _pack(name: str, value: Value) -> int | str | dict[str, str]:
-    if isinstance(value, bytes):
-        return {"hex": value.hex()}
-    if isinstance(value, bool) or not isinstance(value, int | str):
-        raise InvalidSecretError(f"the field {name!r} is a {type(value).__name__}", expected="int, str or bytes")
-    return value
-
-
-def _unpack(value: object) -> Value:
-    if isinstance(value, dict):
-        return bytes.fromhex(value["hex"])
-    if isinstance(value, bool) or not isinstance(value, int | str):
-        raise TypeError(value)
-    return value

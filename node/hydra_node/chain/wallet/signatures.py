@@ -1,7 +1,5 @@
 """Signer recovery for personal messages (EIP-191) and typed data (EIP-712)."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

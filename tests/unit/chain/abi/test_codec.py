@@ -8,10 +8,9 @@ from hypothesis import strategies as st
 
 from hydra_node.chain.abi.artifacts import UnknownContractError, UnknownFunctionError, load, names, type_name
 from hydra_node.chain.abi.codec import InvalidArgumentError, encode_call, from_abi, offline_web3, to_abi
-from hydra_node.chain.bindings.hydra_token import HydraToken
+from hydra_node.chain.bindings.contracts import HydraToken
 from hydra_node.chain.bindings.structs import CampaignTerms
 from hydra_node.chain.contracts.base import InvalidReturnDataError
-from hydra_node.chain.deployment import Deployment
 from hydra_node.chain.enums import ENUMS, Kind, Role, State
 from hydra_node.chain.events.logs import LogDecoder, LogRecord, UndecodableLogError
 from tests.support.chain.committee import JOB
@@ -123,6 +122,6 @@ def test_the_enums_are_complete() -> None:
 def test_malformed_log_raises_a_named_error(topic_count: int) -> None:
     staked = next(each for each in load("StakeManager").entries("event") if each["name"] == "Staked")
     topics = [event_abi_to_log_topic(staked), bytes(32), bytes(32)][:topic_count]
-    decoder = LogDecoder(InterceptedRpc(), Deployment(chain_id=1, block=0, addresses={"StakeManager": ACCOUNT}))
+    decoder = LogDecoder(InterceptedRpc(), {"StakeManager": ACCOUNT})
     with pytest.raises(UndecodableLogError, match="block 7"):
         decoder.event(LogRecord({"address": ACCOUNT, "topics": topics, "data": "0x", "blockNumber": "0x7"}, 0))

@@ -14,7 +14,7 @@ from hypothesis import strategies as st
 
 from hydra_node.chain.bindings.events import JobOpened
 from hydra_node.chain.events.base import Event
-from hydra_node.chain.events.logs import Batch, EventLog, LogRecord
+from hydra_node.chain.events.logs import EventLog, LogRange, LogRecord
 from hydra_node.chain.events.store import EventStore
 
 DEPTH = 4
@@ -78,14 +78,14 @@ class Chain:
     def observe(self, block: int) -> None:
         """Let the node lag all the same."""
 
-    def batches(self, from_block: int, to_block: int) -> Iterator[Batch]:
+    def batches(self, from_block: int, to_block: int) -> Iterator[LogRange]:
         for start in range(max(from_block, FIRST), to_block + 1, self.chunk):
             if self.dies_after is not None:
                 self.dies_after -= 1
                 if self.dies_after < 0:
                     raise ConnectionError
             end = min(to_block, start + self.chunk - 1)
-            yield Batch(start, end, self.records(start, end))
+            yield LogRange(start, end, self.records(start, end))
 
     def event(self, record: LogRecord) -> Event:
         raw = record.raw

@@ -4,12 +4,11 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any, cast
+from typing import Any
 
 import pytest
 
-from hydra_node.chain.rpc.client import Rpc
-from hydra_node.chain.tx.nonces import NonceManager
+from hydra_node.chain.tx.nonces import next_nonce
 from hydra_node.chain.tx.outbox import Outbox, TxState
 from tests.support.chain.outbox import ADDRESS, add_entry
 from tests.support.chain.rpc import InterceptedRpc
@@ -43,46 +42,42 @@ def outbox(tmp_path: Path) -> Outbox:
     return Outbox(tmp_path / "outbox" / "account.sqlite")
 
 
-def nonce_manager(node: Node, outbox: Outbox, tmp_path: Path) -> NonceManager:
-    return NonceManager(cast(Rpc, node), ADDRESS, outbox, tmp_path / "account.lock")
-
-
-def test_pending_nonce_is_skipped(outbox: Outbox, tmp_path: Path) -> None:
+def test_pending_nonce_is_skipped(outbox: Outbox) -> None:
     add_entry(outbox, 0)
     add_entry(outbox, 1)
-    assert nonce_manager(Node(), outbox, tmp_path).next() == 2
+    assert next_nonce(Node(), ADDRESS, outbox) == 2
 
 
-def test_mined_nonce_is_skipped_when_the_node_lags(outbox: Outbox, tmp_path: Path) -> None:
+def test_mined_nonce_is_skipped_when_the_node_lags(outbox: Outbox) -> None:
     number = add_entry(outbox, 0).number
     outbox.set_state(number, TxState.MINED, 7)
-    assert nonce_manager(Node(), outbox, tmp_path).next() == 1
+    assert next_nonce(Node(), ADDRESS, outbox) == 1
 
 
-def test_nonce_finalized_during_the_query_is_skipped(outbox: Outbox, tmp_path: Path) -> None:
+def test_nonce_finalized_during_the_query_is_skipped(outbox: Outbox) -> None:
     """Reusing it would produce identical bytes, and the second transaction would appear to be mined already."""
     number = add_entry(outbox, 0).number
     outbox.set_state(number, TxState.FINAL, 7)
-    assert nonce_manager(Node(counted=0, mined={0}), outbox, tmp_path).next() == 1
+    assert next_nonce(Node(counted=0, mined={0}), ADDRESS, outbox) == 1
 
 
-def test_reverted_transaction_uses_its_nonce(outbox: Outbox, tmp_path: Path) -> None:
+def test_reverted_transaction_uses_its_nonce(outbox: Outbox) -> None:
     number = add_entry(outbox, 0).number
     outbox.set_state(number, TxState.FAILED, 7, "it ran out of gas")
-    assert nonce_manager(Node(counted=0, mined={0}), outbox, tmp_path).next() == 1
+    assert next_nonce(Node(counted=0, mined={0}), ADDRESS, outbox) == 1
 
 
-def test_rolled_back_nonce_is_reused(outbox: Outbox, tmp_path: Path) -> None:
+def test_rolled_back_nonce_is_reused(outbox: Outbox) -> None:
     number = add_entry(outbox, 0).number
     outbox.set_state(number, TxState.FINAL, 7)
-    assert nonce_manager(Node(), outbox, tmp_path).next() == 0
+    assert next_nonce(Node(), ADDRESS, outbox) == 0
 
 
-def test_external_transactions_are_counted(outbox: Outbox, tmp_path: Path) -> None:
+def test_external_transactions_are_counted(outbox: Outbox) -> None:
     add_entry(outbox, 0)
-    assert nonce_manager(Node(counted=5), outbox, tmp_path).next() == 5
+    assert next_nonce(Node(counted=5), ADDRESS, outbox) == 5
 
 
-def test_final_nonce_is_never_reused_on_a_public_chain(outbox: Outbox, tmp_path: Path) -> None:
+def test_final_nonce_is_never_reused_on_a_public_chain(outbox: Outbox) -> None:
     outbox.set_state(add_entry(outbox, 0).number, TxState.FINAL, 7)
-    assert nonce_manager(Node(chain=8453), outbox, tmp_path).next() == 1
+    assert next_nonce(Node(chain=8453), ADDRESS, outbox) == 1

@@ -111,7 +111,7 @@ def test_stake_hint_includes_the_wallet_name(name: str, command: str) -> None:
     client: Any = ChainClient.__new__(ChainClient)
     client.__dict__ |= {
         "currency": HYDRA_TOKEN,
-        "sender": SimpleNamespace(address="0x", wallet_name=name),
+        "sender": SimpleNamespace(address="0x", wallet=SimpleNamespace(name=name)),
         "stakes": SimpleNamespace(account_of=lambda *_: SimpleNamespace(active=0, allocated=0)),
         "training": SimpleNamespace(terms=lambda _number: SimpleNamespace(stake=100 * 10**18)),
     }
