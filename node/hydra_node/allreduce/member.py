@@ -29,7 +29,7 @@ from hydra_node.allreduce.recovery.state_transfer import StateTransfer
 from hydra_node.allreduce.replication.catch_up import CatchUp, CatchUpMessage
 from hydra_node.allreduce.replication.formation import Formation, FormationMessage
 from hydra_node.allreduce.replication.replica import Replica
-from hydra_node.allreduce.replication.status_exchange import StatusExchange
+from hydra_node.allreduce.replication.heartbeats import StatusExchange
 
 log = logging.getLogger(__name__)
 

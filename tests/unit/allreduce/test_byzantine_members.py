@@ -16,7 +16,7 @@ from hydra_node.allreduce.core.record import Ranges, Record, StepRecord
 from hydra_node.allreduce.member import Member
 from hydra_node.allreduce.options import Options
 from hydra_node.allreduce.reduction import Round, SignedSum, sum_message
-from hydra_node.allreduce.replication.status_exchange import StatusExchange
+from hydra_node.allreduce.replication.heartbeats import StatusExchange
 from hydra_node.allreduce.tensor.piece import measure
 from tests.simulators.allreduce.schedule import Crash, Schedule
 from tests.simulators.allreduce.simulator import SWARM, Simulator
