@@ -17,22 +17,40 @@ import numpy as np
 from safetensors.numpy import load_file
 
 from benchmarks.support import result
+from hydra_node.batching.arrays import BoolArray, FloatArray, IntArray
 from hydra_node.batching.hedge import Hedge
-from hydra_node.batching.policy import BatchPolicy, Equal, Throughput, WaterFill
+from hydra_node.batching.policy import BatchPolicy, Equal, WaterFill
 from hydra_node.batching.residual import Residual
-from hydra_node.batching.water_filling import (
-    ABSENT,
-    BoolArray,
-    FloatArray,
-    IntArray,
-    round_sizes,
-    water_fill_fractional,
-)
+from hydra_node.batching.water_filling import ABSENT, round_sizes, water_fill_fractional
 from tests.simulators.batching.cluster import SCENARIOS, Cluster, Costs
 
 STEPS = 400
 WARMUP_STEPS = 20
 MICRO_BATCH = 8
+THROUGHPUT_DECAY = 0.9
+
+
+class Throughput(BatchPolicy):
+    """Local batches proportional to recent throughput, overhead included. Unobserved workers get the mean."""
+
+    def __init__(self, shape: tuple[int, ...]) -> None:
+        super().__init__(shape)
+        self._samples = np.zeros(shape)
+        self._seconds = np.zeros(shape)
+
+    def observe(self, samples: IntArray, compute: FloatArray, overhead: FloatArray, send: FloatArray) -> None:
+        super().observe(samples, compute, overhead, send)
+        seconds = compute + overhead + np.nan_to_num(send)
+        worked = (samples > 0) & (seconds > 0)
+        self._samples = np.where(worked, THROUGHPUT_DECAY * self._samples + samples, self._samples)
+        self._seconds = np.where(worked, THROUGHPUT_DECAY * self._seconds + seconds, self._seconds)
+
+    def propose(self, total: int, present: BoolArray) -> IntArray:
+        known = self._seconds > 0
+        speed = self._samples / np.where(known, self._seconds, 1.0)
+        counts = known.sum(axis=-1, keepdims=True)
+        average = np.where(counts > 0, speed.sum(axis=-1, keepdims=True) / np.maximum(counts, 1), 1.0)
+        return round_sizes(total, np.where(present, np.where(known, speed, average), 0.0))
 
 
 class StaticProfile(WaterFill):

@@ -22,11 +22,23 @@ import numpy as np
 import torch
 from safetensors.numpy import save_file
 
-from hydra_node.batching import policy_network
-from hydra_node.batching.features import MIN_SIZE
-from hydra_node.batching.residual import Residual, apply_corrections
-from hydra_node.batching.water_filling import FloatArray, round_sizes
+from hydra_node.batching.arrays import FloatArray
+from hydra_node.batching.features import FEATURES, MIN_SIZE
+from hydra_node.batching.residual import EXCLUDE_THRESHOLD, Residual, apply_corrections, corrections
+from hydra_node.batching.water_filling import round_sizes
 from tests.simulators.batching.cluster import CLIFF, SCENARIOS, Cluster
+
+HIDDEN = 32
+SHAPES = {
+    "own": (FEATURES, HIDDEN),
+    "own_bias": (HIDDEN,),
+    "mixed": (HIDDEN, HIDDEN),
+    "others": (HIDDEN, HIDDEN),
+    "mixed_bias": (HIDDEN,),
+    "out": (HIDDEN, 2),
+    "direct": (FEATURES, 2),
+    "out_bias": (2,),
+}
 
 FIRST_SEED = 2**32
 """Training uses cluster seeds from this value up; lower seeds are reserved for evaluation."""
@@ -79,7 +91,7 @@ def collect(
         costs = cluster.costs
         best = costs.best_seconds(total)
         observation = policy.observation(total, costs.present)
-        change, exclude = policy_network.corrections(weights, observation.features, costs.present.astype(np.float64))
+        change, exclude = corrections(weights, observation.features, costs.present.astype(np.float64))
         if 0 < step < EARLY_STEPS or step % SUBSAMPLE == 1:
             draws = [costs, *(cluster.resample_costs(rng) for _ in range(COST_SAMPLES - 1))]
             kept.append(
@@ -114,11 +126,11 @@ def collect(
 def loss(weights: Mapping[str, torch.Tensor], steps: Rollouts, chosen: torch.Tensor) -> torch.Tensor:
     """Return the minibatch's mean step time relative to the oracle, with the policy gradient attached."""
     present, baseline = steps.present[chosen], steps.baseline[chosen]
-    change, exclude = policy_network.corrections(weights, steps.features[chosen], present)
+    change, exclude = corrections(weights, steps.features[chosen], present)
     excludable = steps.excludable[chosen] * present
     bounded = change.clip(steps.low[chosen], steps.high[chosen])
     targets = ((baseline + MIN_SIZE) * bounded.exp() - MIN_SIZE).clip(0.0) * present
-    exclusion = torch.distributions.Bernoulli(logits=LOGIT_SCALE * (exclude - policy_network.EXCLUDE_THRESHOLD))
+    exclusion = torch.distributions.Bernoulli(logits=LOGIT_SCALE * (exclude - EXCLUDE_THRESHOLD))
     excluded = exclusion.sample((ACTION_SAMPLES,))
     kept = targets * (1.0 - excluded * excludable)
     kept = torch.where(kept.sum(-1, keepdim=True) >= 1.0, kept, targets)
@@ -175,9 +187,9 @@ def train(weights: Mapping[str, torch.Tensor], data: Sequence[Rollouts], epochs:
 
 def init_weights() -> dict[str, torch.Tensor]:
     """Initialize hidden layers randomly and output layers to zero, so that the initial policy is water-filling."""
-    weights = {name: torch.zeros(shape) for name, shape in policy_network.SHAPES.items()}
+    weights = {name: torch.zeros(shape) for name, shape in SHAPES.items()}
     for name in ("own", "mixed", "others"):
-        weights[name] = torch.randn(policy_network.SHAPES[name]) / policy_network.SHAPES[name][0] ** 0.5
+        weights[name] = torch.randn(SHAPES[name]) / SHAPES[name][0] ** 0.5
     return {name: value.requires_grad_() for name, value in weights.items()}
 
 

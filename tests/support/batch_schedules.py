@@ -4,9 +4,9 @@ from dataclasses import dataclass
 
 import numpy as np
 
+from hydra_node.batching.arrays import BoolArray, FloatArray, IntArray
 from hydra_node.batching.planner import BatchPlanner
 from hydra_node.batching.telemetry import Telemetry
-from hydra_node.batching.water_filling import BoolArray, FloatArray, IntArray
 from tests.simulators.batching.cluster import recorded_noise
 
 COMPUTE, OVERHEAD, SEND = range(3)

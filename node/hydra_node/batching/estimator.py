@@ -2,17 +2,16 @@
 
 import numpy as np
 
+from hydra_node.batching.arrays import BoolArray, FloatArray, IntArray, WorkerIndexed, quantile
 from hydra_node.batching.fixed_cost import FixedCost, log_cost_at
-from hydra_node.batching.quantile import quantile
-from hydra_node.batching.water_filling import BoolArray, FloatArray, IntArray
-from hydra_node.batching.worker_index import WorkerIndexed
 
 WINDOW = 60  # steps of history
 
 _MIN_COST = 1e-8  # seconds per sample
 _ERROR_PER_DEVIATION = 0.4
 _MIN_GAIN = 0.3
-_MIN_CHANGE, _MAX_CHANGE = 0.08, 0.6
+_MIN_CHANGE = 0.08
+_MAX_CHANGE = 0.6
 _MAX_JUMP = np.log(3.5)
 _FEW_WORKERS = 3
 _UNEQUAL = np.log(1.15)
@@ -79,8 +78,10 @@ class CostEstimator(WorkerIndexed):
         self._unconverted = np.where(learns, unconverted, self._unconverted)
 
         row = self.steps % WINDOW
-        self._samples[..., row, :], self._computes[..., row, :] = samples, np.where(learns, compute, np.nan)
-        self._overheads[..., row, :], self._sends[..., row, :] = overhead, send
+        self._samples[..., row, :] = samples
+        self._computes[..., row, :] = np.where(learns, compute, np.nan)
+        self._overheads[..., row, :] = overhead
+        self._sends[..., row, :] = send
         reporting = (worked | (overhead >= 0)).sum(axis=-1, keepdims=True).clip(min=1)
         share = samples.sum(axis=-1, keepdims=True).clip(min=1) / reporting
         likely, largest = self._fixed_cost.estimates()

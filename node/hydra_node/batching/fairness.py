@@ -12,9 +12,11 @@ Arrays about pairs have the shape (..., workers, workers). Entry (i, j) describe
 
 import numpy as np
 
+from hydra_node.batching.arrays import BoolArray, FloatArray, IntArray, WorkerIndexed
 from hydra_node.batching.estimator import CostEstimator
-from hydra_node.batching.water_filling import BoolArray, FloatArray, IntArray, round_sizes, scale_sizes
-from hydra_node.batching.worker_index import WorkerIndexed
+from hydra_node.batching.water_filling import round_sizes, scale_sizes
+
+MAX_IDLE_STEPS = 3
 
 _SHORT_RUN = 4  # steps, of which a slower worker is slower in each
 _LONG_RUN = 16  # steps, of which it is slower in most
@@ -28,10 +30,36 @@ _HEAVY_NOISE = (0.05, 0.1)  # standard errors, from none of that allowance to al
 _MIN_MEASUREMENTS = 4  # until then, a worker gets a sample in every step
 
 _AVERAGING_ROUNDS = 3
-_SIMILAR, _DIFFERENT = 1.4, 2.0  # ratios of two workers' costs per sample
+_SIMILAR = 1.4
+_DIFFERENT = 2.0
 _REPAYMENT_RATE = 0.5  # of the deficit, per step
 _MAX_DEFICIT = 10.0  # of the two workers' mean batch
 _DEFICIT_DECAY = 0.995
+
+
+def take_turns(sizes: IntArray, present: BoolArray, idle_steps: IntArray) -> IntArray:
+    """Return `sizes` with a sample for each worker that has been idle for `MAX_IDLE_STEPS` steps.
+
+    An idle worker earns nothing and produces no measurement, so a wrong estimate of it would never be corrected.
+    The samples come from the largest batches. If there are too few, the workers that have waited longest go first.
+
+    Args:
+        sizes: The local batch sizes that a policy proposes, with shape (..., workers).
+        present: Mask of the available workers.
+        idle_steps: The steps since each worker last had samples.
+    """
+    sizes = sizes.copy()
+    overdue = present & (sizes == 0) & (idle_steps >= MAX_IDLE_STEPS)
+    for *swarm, worker in np.argwhere(overdue):
+        batches = sizes[*swarm]
+        waited = idle_steps[*swarm]
+        can_give = (batches > 1) | ((batches == 1) & (waited < waited[worker]))
+        if can_give.any():
+            # Of equal batches, that of the worker that has waited least. Otherwise a turn could be lost again.
+            donor = np.lexsort((-waited, batches, can_give))[-1]
+            batches[donor] -= 1
+            batches[worker] += 1
+    return sizes
 
 
 class Fairness(WorkerIndexed):

@@ -4,10 +4,11 @@ from dataclasses import dataclass
 
 import numpy as np
 
+from hydra_node.batching.arrays import BoolArray, FloatArray
 from hydra_node.batching.estimator import CostEstimator
 from hydra_node.batching.forecast import Forecast
 from hydra_node.batching.hedge import Hedge
-from hydra_node.batching.water_filling import ABSENT, BoolArray, FloatArray, water_fill_fractional
+from hydra_node.batching.water_filling import ABSENT, water_fill_fractional
 
 FEATURES = 17
 MIN_SIZE = 0.5  # a fractional batch below this rounds to zero
@@ -23,8 +24,6 @@ class Observation:
         total: Global batch size.
         present: Mask of the available workers.
         limit: Largest allowed local batch.
-        log_cost: Forecast log seconds per sample.
-        ahead: Water-filling batch sizes for that forecast.
         baseline: Water-filling batch sizes for the current costs.
         low: Smallest allowed log correction.
         high: Largest allowed log correction.
@@ -35,8 +34,6 @@ class Observation:
     total: int
     present: BoolArray
     limit: FloatArray
-    log_cost: FloatArray
-    ahead: FloatArray
     baseline: FloatArray
     low: FloatArray
     high: FloatArray
@@ -87,8 +84,6 @@ def build_observation(
         total=total,
         present=present,
         limit=costs.limit,
-        log_cost=expected,
-        ahead=ahead,
         baseline=baseline,
         low=np.min(plans, axis=0, initial=0.0) - _MARGIN,
         high=np.max(plans, axis=0, initial=0.0) + _MARGIN,

@@ -6,9 +6,7 @@ of that appearance can be believed.
 
 import numpy as np
 
-from hydra_node.batching.quantile import quantile
-from hydra_node.batching.water_filling import FloatArray, IntArray
-from hydra_node.batching.worker_index import WorkerIndexed
+from hydra_node.batching.arrays import FloatArray, IntArray, WorkerIndexed, quantile
 
 _CANDIDATES = np.geomspace(0.1, 1e6, 48)[:, None]  # fixed costs, in samples
 _MARGIN = 7.0  # the excess loss at which a candidate is ruled out
@@ -40,7 +38,8 @@ class FixedCost(WorkerIndexed):
         # Under the Cauchy loss, a pause counts against all candidates almost alike.
         loss = np.log1p((residual / _NOISE) ** 2)
         self._loss = _DECAY * self._loss + np.nan_to_num(loss)
-        self._samples, self._compute = samples, compute
+        self._samples = samples
+        self._compute = compute
 
     def estimates(self) -> tuple[FloatArray, FloatArray]:
         """Return the fixed cost that fits the swarm's times best, and the largest that they allow.

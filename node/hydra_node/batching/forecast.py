@@ -7,8 +7,7 @@ expert predicts no change and is preferred unless another is clearly better.
 
 import numpy as np
 
-from hydra_node.batching.water_filling import BoolArray, FloatArray
-from hydra_node.batching.worker_index import WorkerIndexed
+from hydra_node.batching.arrays import BoolArray, FloatArray, WorkerIndexed
 
 LAGS = 40  # longest detectable period, in steps
 

@@ -10,8 +10,8 @@ from dataclasses import dataclass
 
 import numpy as np
 
-from hydra_node.batching.water_filling import ABSENT, BoolArray, FloatArray, water_fill_fractional
-from hydra_node.batching.worker_index import WorkerIndexed
+from hydra_node.batching.arrays import BoolArray, FloatArray, WorkerIndexed
+from hydra_node.batching.water_filling import ABSENT, water_fill_fractional
 
 _STEP_SIZE = 0.1
 

@@ -8,7 +8,8 @@ from enum import StrEnum
 import numpy as np
 
 STEPS = 10
-_LOW, _RECOVERED = 0.5, 0.8  # of an equal share
+_LOW = 0.5
+_RECOVERED = 0.8
 
 
 class Reason(StrEnum):

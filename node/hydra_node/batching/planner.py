@@ -7,22 +7,21 @@ from dataclasses import dataclass
 
 import numpy as np
 
-from hydra_node.batching.policy import BatchPolicy, Equal, Throughput, WaterFill
+from hydra_node.batching.arrays import FloatArray, IntArray
+from hydra_node.batching.policy import BatchPolicy, Equal, WaterFill
 from hydra_node.batching.residual import Residual
 from hydra_node.batching.telemetry import MAX_SAMPLES, MAX_SECONDS, Telemetry
 from hydra_node.batching.telemetry_check import TelemetryCheck, median
-from hydra_node.batching.water_filling import FloatArray, IntArray
 from hydra_node.errors import HydraError
 
-POLICIES: dict[str, Callable[[tuple[int, ...]], BatchPolicy]] = {
-    "equal": Equal,
-    "throughput": Throughput,
-    "waterfill": WaterFill,
-    "rl": Residual,
-}
+POLICIES: dict[str, Callable[[tuple[int, ...]], BatchPolicy]] = {"equal": Equal, "waterfill": WaterFill, "rl": Residual}
 
 MAX_SPEEDUP = 64.0
 MAX_HEAD_START = 0.4  # of the median compute time
+_FIELDS = operator.attrgetter("samples", "compute_seconds", "overhead_seconds", "wait_seconds", "send_seconds")
+_FIRST_SHARE = 0.125  # of an equal share, for a newcomer: the whole swarm would wait if it turned out to be slow
+_MIN_SECONDS = 1e-6
+_NO_REPORT = Telemetry(0, math.nan, math.nan, math.nan)
 
 
 class UnknownPolicyError(HydraError):
@@ -41,7 +40,7 @@ class BatchPlanner:
     """A planner of local batch sizes for one swarm with changing membership.
 
     Args:
-        name: The policy: `equal`, `throughput`, `waterfill` or `rl`.
+        name: The policy: `equal`, `waterfill` or `rl`.
 
     Raises:
         UnknownPolicyError: `name` is none of these.
@@ -98,9 +97,8 @@ class BatchPlanner:
             return
         self._latest.update(new)
         reported = np.array([_FIELDS(new.get(member, _NO_REPORT)) for member in self._members], dtype=np.float64)
-        compute, overhead, wait, send = np.where(
-            (reported[:, 1:] >= 0) & (reported[:, 1:] <= MAX_SECONDS), reported[:, 1:], np.nan
-        ).T
+        seconds = reported[:, 1:]
+        compute, overhead, wait, send = np.where((seconds >= 0) & (seconds <= MAX_SECONDS), seconds, np.nan).T
         usable = (reported[:, 0] > 0) & (reported[:, 0] <= MAX_SAMPLES) & (compute >= _MIN_SECONDS)
         samples = np.where(usable, reported[:, 0], 0.0).astype(np.int64)
         flagged = self._check.check(np.where(usable, compute, 0.0), overhead, wait, send)
@@ -110,16 +108,10 @@ class BatchPlanner:
         compute = _clamp_speed(samples, np.minimum(compute * self._check.factor, MAX_SECONDS))
         # Where communication dominates, a false claim of a fast link would take all samples and barely delay the step.
         head_start = MAX_HEAD_START * np.nan_to_num(median(compute))
-        overhead, send = (
-            np.maximum(times, median(times) - head_start) for times in (overhead, np.where(send > 0, send, np.nan))
-        )
+        overhead = np.maximum(overhead, median(overhead) - head_start)
+        send = np.where(send > 0, send, np.nan)
+        send = np.maximum(send, median(send) - head_start)
         self._policy.observe(samples, compute, overhead, send)
-
-
-_FIELDS = operator.attrgetter("samples", "compute_seconds", "overhead_seconds", "wait_seconds", "send_seconds")
-_FIRST_SHARE = 0.125  # of an equal share, for a newcomer: the whole swarm would wait if it turned out to be slow
-_MIN_SECONDS = 1e-6
-_NO_REPORT = Telemetry(0, math.nan, math.nan, math.nan)
 
 
 def _clamp_speed(samples: IntArray, compute: FloatArray) -> FloatArray:

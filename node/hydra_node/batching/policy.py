@@ -1,18 +1,15 @@
 """The batch policy interface and the analytic policies."""
 
-import math
 from abc import ABC, abstractmethod
 from typing import final
 
 import numpy as np
 
+from hydra_node.batching.arrays import BoolArray, FloatArray, IntArray, WorkerIndexed
 from hydra_node.batching.estimator import CostEstimator
-from hydra_node.batching.fairness import Fairness
-from hydra_node.batching.turns import take_turns
-from hydra_node.batching.water_filling import BoolArray, CostModel, FloatArray, IntArray, round_sizes, water_fill
-from hydra_node.batching.worker_index import WorkerIndexed
+from hydra_node.batching.fairness import Fairness, take_turns
+from hydra_node.batching.water_filling import ABSENT, water_fill
 
-_DECAY = 0.9
 _SURPLUS_DECAY = 0.99
 
 
@@ -78,29 +75,6 @@ class Equal(BatchPolicy):
         return sizes
 
 
-class Throughput(BatchPolicy):
-    """Local batches proportional to recent throughput, overhead included. Unobserved workers get the mean."""
-
-    def __init__(self, shape: tuple[int, ...]) -> None:
-        super().__init__(shape)
-        self._samples = np.zeros(shape)
-        self._seconds = np.zeros(shape)
-
-    def observe(self, samples: IntArray, compute: FloatArray, overhead: FloatArray, send: FloatArray) -> None:
-        super().observe(samples, compute, overhead, send)
-        seconds = compute + overhead + np.nan_to_num(send)
-        worked = (samples > 0) & (seconds > 0)
-        self._samples = np.where(worked, _DECAY * self._samples + samples, self._samples)
-        self._seconds = np.where(worked, _DECAY * self._seconds + seconds, self._seconds)
-
-    def propose(self, total: int, present: BoolArray) -> IntArray:
-        known = self._seconds > 0
-        speed = self._samples / np.where(known, self._seconds, 1.0)
-        counts = known.sum(axis=-1, keepdims=True)
-        average = np.where(counts > 0, speed.sum(axis=-1, keepdims=True) / np.maximum(counts, 1), 1.0)
-        return round_sizes(total, np.where(present, np.where(known, speed, average), 0.0))
-
-
 class WaterFill(BatchPolicy):
     """Local batches that equalize predicted finish times, within the memory limits if the global batch fits."""
 
@@ -120,10 +94,4 @@ class WaterFill(BatchPolicy):
 
     def propose(self, total: int, present: BoolArray) -> IntArray:
         log_cost, overhead, _ = self.costs.expected()
-        sizes = np.zeros(present.shape, dtype=np.int64)
-        for swarm in np.ndindex(present.shape[:-1]):
-            active = np.flatnonzero(present[swarm])
-            models = [CostModel(float(overhead[swarm][index]), math.exp(log_cost[swarm][index])) for index in active]
-            limits = np.minimum(self.costs.limit[swarm][active], total).astype(int).tolist()
-            sizes[swarm][active] = water_fill(total, models, limits if sum(limits) >= total else None)
-        return sizes
+        return water_fill(total, np.where(present, overhead, ABSENT), np.exp(log_cost), self.costs.limit)

@@ -4,8 +4,7 @@ import math
 
 import numpy as np
 
-from hydra_node.batching.water_filling import BoolArray, FloatArray
-from hydra_node.batching.worker_index import WorkerIndexed
+from hydra_node.batching.arrays import BoolArray, FloatArray, WorkerIndexed
 
 _UNEXPLAINED = 0.25  # of the step time
 _MIN_CAP = 1.1

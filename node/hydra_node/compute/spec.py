@@ -148,7 +148,7 @@ class TrainingSpec(FrozenConfig):
     min_trainers: int = Field(default=2, ge=1, le=64)
     audit_rate: float = Field(ge=0.0, le=1.0, allow_inf_nan=False)
     min_link_speed: int = Field(default=625_000, ge=10_000, le=10**11)
-    shares: Literal["equal", "throughput", "waterfill", "rl"] = "rl"
+    shares: Literal["equal", "waterfill", "rl"] = "rl"
     validation_split: Fraction = 0.0
     codec: CodecName = "fp32"
     max_grad_norm: Annotated[float, Field(ge=0.0, le=1e6, allow_inf_nan=False)] = 0.0

@@ -21,7 +21,7 @@ class SwarmJob:
         seed: Seed for shuffling the dataset. It does not seed torch.
         min_trainers: Members required to start; more can join later. With less than two thirds of the members, a
             network partition at launch can form two separate swarms.
-        shares: Policy that sizes the local batches: "equal", "throughput" (proportional to samples per second),
+        shares: Policy that sizes the local batches: "equal",
             "waterfill" (all members finish at the same time) or "rl" (learned).
         bootstrap: `Swarm.address` of peers that are usually online; empty for the first member. A member with bootstrap
             peers never starts training alone.

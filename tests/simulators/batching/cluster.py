@@ -13,7 +13,8 @@ from importlib import resources
 
 import numpy as np
 
-from hydra_node.batching.water_filling import ABSENT, BoolArray, FloatArray, IntArray
+from hydra_node.batching.arrays import BoolArray, FloatArray, IntArray
+from hydra_node.batching.water_filling import ABSENT
 
 CLIFF = 5.0  # slowdown when a local batch does not fit in memory
 

@@ -6,9 +6,9 @@ from dataclasses import dataclass, replace
 import numpy as np
 import pytest
 
+from hydra_node.batching.arrays import FloatArray, IntArray
 from hydra_node.batching.planner import BatchPlanner
 from hydra_node.batching.telemetry import Telemetry
-from hydra_node.batching.water_filling import FloatArray, IntArray
 from tests.simulators.batching.cluster import recorded_noise
 
 STEPS = 20

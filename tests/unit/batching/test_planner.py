@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from hydra_node.batching.planner import POLICIES, BatchPlanner, UnknownPolicyError
 from hydra_node.batching.telemetry import Telemetry
 from hydra_node.batching.telemetry_check import TelemetryCheck
-from hydra_node.batching.water_filling import CostModel, water_fill
+from tests.unit.batching.costs import CostModel, split
 
 BATCH = 256
 
@@ -58,7 +58,7 @@ class Swarm:
         }
         self._waited = {name: seconds - (own[name] or self.costs[name].overhead) for name in self.costs}
         models = list(self.costs.values())
-        best = max(model.seconds(size) for model, size in zip(models, water_fill(BATCH, models), strict=True) if size)
+        best = max(model.seconds(size) for model, size in zip(models, split(BATCH, models), strict=True) if size)
         return seconds / best
 
 
@@ -134,7 +134,7 @@ def test_telemetry_msgpack_round_trip() -> None:
 
 
 def test_an_unknown_policy_names_the_known_ones() -> None:
-    with pytest.raises(UnknownPolicyError, match="equal, throughput, waterfill, rl"):
+    with pytest.raises(UnknownPolicyError, match="equal, waterfill, rl"):
         BatchPlanner("luck")
 
 

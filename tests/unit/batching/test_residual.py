@@ -3,17 +3,20 @@
 import numpy as np
 import pytest
 
-from hydra_node.batching import policy_network
 from hydra_node.batching.estimator import CostEstimator
 from hydra_node.batching.features import FEATURES
 from hydra_node.batching.forecast import Forecast
 from hydra_node.batching.hedge import Hedge
 from hydra_node.batching.policy import BatchPolicy, WaterFill
-from hydra_node.batching.residual import Residual, pretrained_weights
+from hydra_node.batching.residual import Residual, corrections, pretrained_weights
 from tests.simulators.batching.cluster import SCENARIOS, Cluster
 
 WORKERS, BATCH = 8, 512
 UNMEASURED = np.full(1, np.nan)
+
+
+def zero_weights() -> dict[str, np.ndarray]:
+    return {name: np.zeros_like(value) for name, value in pretrained_weights().items()}
 
 
 def mean_seconds(policy: BatchPolicy, scenario: str, seeds: range, steps: int) -> np.ndarray:
@@ -39,7 +42,7 @@ def test_pretrained_policy_beats_water_filling_on_predictable_load(scenario: str
 
 def test_zero_weights_reproduce_water_filling() -> None:
     seeds = range(5)
-    zero = mean_seconds(Residual((len(seeds), WORKERS), policy_network.zeros()), "mix", seeds, 100)
+    zero = mean_seconds(Residual((len(seeds), WORKERS), zero_weights()), "mix", seeds, 100)
     plain = mean_seconds(WaterFill((len(seeds), WORKERS)), "mix", seeds, 100)
     assert zero == pytest.approx(plain, rel=0.01)
 
@@ -48,8 +51,8 @@ def test_network_is_permutation_equivariant() -> None:
     luck = np.random.default_rng(1)
     features, present = luck.normal(size=(12, FEATURES)), np.ones(12)
     order = luck.permutation(12)
-    change, exclude = policy_network.corrections(pretrained_weights(), features, present)
-    again, again_out = policy_network.corrections(pretrained_weights(), features[order], present)
+    change, exclude = corrections(pretrained_weights(), features, present)
+    again, again_out = corrections(pretrained_weights(), features[order], present)
     assert np.abs(change).max() > 0.01
     assert again == pytest.approx(change[order])
     assert again_out == pytest.approx(exclude[order])
@@ -60,7 +63,7 @@ def test_parameter_count_is_small() -> None:
 
 
 def test_fallback_triggers_only_for_a_bad_policy() -> None:
-    bad = dict(policy_network.zeros())
+    bad = zero_weights()
     # Invert the baseline: slow workers get the largest batches.
     bad["direct"][12, 0] = -2.0
     seeds = range(5)

@@ -5,12 +5,12 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from hydra_node.batching.arrays import BoolArray, IntArray
+from hydra_node.batching.fairness import MAX_IDLE_STEPS
 from hydra_node.batching.low_share import STEPS, LowShare, LowShareMonitor, Reason
 from hydra_node.batching.planner import POLICIES, BatchPlanner
 from hydra_node.batching.policy import BatchPolicy, WaterFill
 from hydra_node.batching.telemetry import Telemetry
-from hydra_node.batching.turns import MAX_IDLE_STEPS
-from hydra_node.batching.water_filling import BoolArray, IntArray
 from tests.support.batch_schedules import pay_spread, random_schedule, run
 
 

@@ -2,11 +2,10 @@
 
 import itertools
 
-import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from hydra_node.batching.water_filling import CostModel, InfeasibleBatchError, water_fill
+from tests.unit.batching.costs import CostModel, split
 
 costs = st.builds(
     CostModel,
@@ -19,29 +18,16 @@ def slowest(models: list[CostModel], sizes: tuple[int, ...] | list[int]) -> floa
     return max(model.seconds(size) for model, size in zip(models, sizes, strict=True) if size)
 
 
-def allowed(total: int, caps: list[int], quantum: int) -> list[tuple[int, ...]]:
-    rest = total % quantum
-    return [
-        sizes
-        for sizes in itertools.product(*(range(min(cap, total) + 1) for cap in caps))
-        if sum(sizes) == total and sorted(size % quantum for size in sizes) == [0] * (len(sizes) - 1) + [rest]
-    ]
-
-
 @settings(max_examples=150, deadline=None)
 @given(
     st.lists(st.tuples(costs, st.integers(0, 9)), min_size=1, max_size=4),
     st.integers(1, 10),
-    st.integers(1, 4),
 )
-def test_makespan_is_optimal(workers: list[tuple[CostModel, int]], total: int, quantum: int) -> None:
+def test_makespan_is_optimal(workers: list[tuple[CostModel, int]], total: int) -> None:
     models, caps = [model for model, _ in workers], [cap for _, cap in workers]
-    choices = allowed(total, caps, quantum)
-    if not choices:
-        with pytest.raises(InfeasibleBatchError):
-            water_fill(total, models, caps, quantum)
-        return
-    sizes = water_fill(total, models, caps, quantum)
+    binding = caps if sum(caps) >= total else [total] * len(caps)
+    choices = [sizes for sizes in itertools.product(*(range(cap + 1) for cap in binding)) if sum(sizes) == total]
+    sizes = split(total, models, caps)
     assert tuple(sizes) in choices
     assert slowest(models, sizes) == min(slowest(models, choice) for choice in choices)
 
@@ -49,7 +35,7 @@ def test_makespan_is_optimal(workers: list[tuple[CostModel, int]], total: int, q
 @settings(max_examples=100, deadline=None)
 @given(st.lists(costs, min_size=1, max_size=12), st.integers(1, 100_000))
 def test_large_batch_is_split_exactly(models: list[CostModel], total: int) -> None:
-    sizes = water_fill(total, models)
+    sizes = split(total, models)
     assert sum(sizes) == total
     assert min(sizes) >= 0
     level = slowest(models, sizes)
@@ -58,21 +44,9 @@ def test_large_batch_is_split_exactly(models: list[CostModel], total: int) -> No
 
 
 def test_equal_workers_differ_by_one_and_the_earlier_ones_take_more() -> None:
-    assert water_fill(11, [CostModel(0.1, 0.01)] * 3) == [4, 4, 3]
+    assert split(11, [CostModel(0.1, 0.01)] * 3) == [4, 4, 3]
 
 
 def test_a_machine_at_a_third_of_the_speed_takes_a_third_of_the_samples() -> None:
     models = [CostModel(0.0, 0.001)] * 3 + [CostModel(0.0, 0.003)]
-    assert water_fill(100, models) == [30, 30, 30, 10]
-
-
-@pytest.mark.parametrize("total", [0, -1])
-def test_empty_batch_is_rejected(total: int) -> None:
-    with pytest.raises(InfeasibleBatchError):
-        water_fill(total, [CostModel(0.0, 1.0)])
-
-
-@pytest.mark.parametrize("cost", [CostModel(float("nan"), 1.0), CostModel(0.0, 0.0), CostModel(0.0, float("inf"))])
-def test_invalid_cost_is_rejected(cost: CostModel) -> None:
-    with pytest.raises(InfeasibleBatchError, match="invalid cost"):
-        water_fill(4, [cost, CostModel(0.0, 1.0)])
+    assert split(100, models) == [30, 30, 30, 10]

@@ -1,0 +1,21 @@
+"""Workers with known costs."""
+
+from typing import NamedTuple
+
+import numpy as np
+
+from hydra_node.batching.water_filling import water_fill
+
+
+class CostModel(NamedTuple):
+    overhead: float
+    per_sample: float
+
+    def seconds(self, samples: int) -> float:
+        return self.overhead + self.per_sample * samples
+
+
+def split(total: int, models: list[CostModel], caps: list[int] | None = None) -> list[int]:
+    """Return the water-filling batch sizes."""
+    overhead, per_sample = np.array(models).T
+    return water_fill(total, overhead, per_sample, np.array(caps or [np.inf] * len(models))).tolist()
