@@ -21,8 +21,8 @@ from benchmarks.support.virtual_swarm import INCARNATION, OVERHEAD, SIZE, SWARM,
 from hydra_node.allreduce.core import aliases
 from hydra_node.allreduce.core import messages as msg
 from hydra_node.allreduce.core.record import Ranges, StepRecord, View
-from hydra_node.allreduce.membership.heartbeats import MAX_MESH
 from hydra_node.allreduce.options import Options
+from hydra_node.allreduce.replication.heartbeats import MAX_MESH
 from hydra_node.allreduce.tensor.sharding import MAX_OWNERS, LinkSpeeds
 
 STEP = 1000

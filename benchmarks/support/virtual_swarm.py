@@ -21,6 +21,7 @@ from benchmarks.support.devices import Device
 from hydra_node.allreduce.core import events as ev
 from hydra_node.allreduce.core import messages as msg
 from hydra_node.allreduce.core.certificate import Certificate, founding_ballot
+from hydra_node.allreduce.core.context import Context
 from hydra_node.allreduce.core.log import Entry
 from hydra_node.allreduce.core.record import Ranges, digest, genesis
 from hydra_node.allreduce.core.workload import Contribution
@@ -187,7 +188,7 @@ class Swarm:
         grace = Options().straggler_factor * job.samples * device.per_sample + job.size / (MIN_LINK_SPEED / 2)
         # Without history a newcomer needs a snapshot, as it would late in a job.
         options = Options(min_members=self._members, history_bytes=0, grace=grace)
-        member = Member(name, INCARNATION, SWARM, FakeKeys(name), options)
+        member = Member(Context(name, INCARNATION, SWARM, FakeKeys(name), options))
         machine = self.machines[name] = Machine(name, device, member, Link(device.up), Link(device.down))
         self.at(
             0.0, lambda: self._feed(machine, ev.Discovered(tuple(each.name for each in self.present[:MAX_PUBLISHERS])))
@@ -381,13 +382,13 @@ def _digest(step: int) -> bytes:
 
 def _outdated(part: msg.Part, member: Member) -> bool:
     """Return whether the sender has moved past the part's attempt."""
-    if member.log is None or member.slot is None or member.slot.round is None or part.height != member.log.height:
+    if member.log is None or member.slot is None or member.slot.reduction is None or part.height != member.log.height:
         return member.log is None or part.view != member.log.view.number
-    return part.attempt < member.slot.round.plan.attempt
+    return part.attempt < member.slot.reduction.plan.attempt
 
 
 def _key(message: msg.Message, to: str) -> object:
-    """Return the key that deduplicates in-flight messages, as in `collective.runtime.send_queue`."""
+    """Return the key that deduplicates in-flight messages, as in `allreduce.runtime.send_queue`."""
     match message:
         case msg.Shard():
             return to, message.commitment.step, message.start

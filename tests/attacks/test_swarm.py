@@ -3,7 +3,6 @@
 import asyncio
 import shutil
 from collections.abc import Callable, Iterator
-from dataclasses import replace
 from pathlib import Path
 from typing import Any
 from unittest import mock
@@ -11,9 +10,7 @@ from unittest import mock
 import numpy as np
 import pytest
 
-from hydra_node.allreduce.core.keys import Keys
 from hydra_node.allreduce.member import Member
-from hydra_node.allreduce.options import Options
 from hydra_node.chain.bindings.events import JobEnded, Restarted, Slashed
 from hydra_node.p2p.identity import Identity
 from hydra_node.protocol.jobs.admission import committee_peers
@@ -94,19 +91,15 @@ async def test_of_two_rival_branches_at_most_one_is_paid(world: World, outcome: 
     assert min(accounts.profit["eve"], accounts.profit["sybil"]) == 0
 
 
-class LoyalCensor(Adversary):
-    """Leaves out the contributions of `victim` when it leads, and never deposes a leader that does so."""
+class Censor(Adversary):
+    """Leaves out the contributions of `victim` when it leads."""
 
     def __init__(self, victim: str) -> None:
         super().__init__("censor")
         self.victim = victim
 
     def member_class(self) -> type[Member]:
-        class Loyal(censor(0, self.victim)):  # type: ignore[misc]
-            def __init__(self, me: str, incarnation: int, swarm: bytes, keys: Keys, options: Options, **rest: Any):
-                super().__init__(me, incarnation, swarm, keys, replace(options, grace=0.0), **rest)
-
-        return Loyal
+        return censor(0, self.victim)
 
 
 async def test_a_censoring_majority_is_paid_only_for_its_own_work(world: World, outcome: Outcome) -> None:
@@ -118,7 +111,7 @@ async def test_a_censoring_majority_is_paid_only_for_its_own_work(world: World, 
         for name, file in zip(TRAINERS, ranked, strict=True):
             (world.folder / name / "data").mkdir()
             file.rename(world.folder / name / "data" / "peer.key")
-        censors = (job.train(name, LoyalCensor(victim)) for name in ("eve", "sybil"))
+        censors = (job.train(name, Censor(victim)) for name in ("eve", "sybil"))
         with mock.patch.object(TrainingSession, "_observe", autospec=True, side_effect=TrainingSession._observe) as spy:
             await asyncio.gather(*censors, job.train("ann"))
             accounts = await close_accounts(job, "eve", "sybil")

@@ -1,10 +1,10 @@
-"""Exceptions raised by the collective."""
+"""Exceptions raised by the all-reduce."""
 
 from hydra_node.errors import HydraError
 
 
 class CollectiveError(HydraError):
-    """Base class for collective errors."""
+    """Base class for the errors of the all-reduce."""
 
 
 class MalformedMessageError(CollectiveError):
@@ -17,14 +17,6 @@ class InvalidRecordError(CollectiveError):
 
 class InvalidCertificateError(CollectiveError):
     """A certificate does not prove that a majority of the view voted for the record."""
-
-
-class InvalidContributionError(CollectiveError):
-    """The workload returned an invalid vector or sample count."""
-
-
-class InvalidPlannedRangesError(CollectiveError):
-    """The workload's plan contains invalid sample ranges."""
 
 
 class UnknownStateError(CollectiveError):

@@ -1,4 +1,4 @@
-"""Configuration of a collective."""
+"""Configuration of the all-reduce."""
 
 from dataclasses import dataclass
 from typing import Literal
@@ -25,9 +25,7 @@ class Options:
         encrypted: If False on all members, large payloads are sent in plaintext. Disable only on a trusted network.
         codec: Wire format, identical on all members. `int8` and `int4` are lossy and send 1/4 and 1/8 of the bytes.
         grace: Seconds that the slowest acceptable member needs to compute and send one vector. No timeout for a vector
-            is shorter, and a connected member may be silent this long, up to twice `failure_timeout`. If it is set, a
-            leader that stalls or censors is replaced.
-        trusted: Whether members trust each other, so that the founder of an epoch needs no signatures as proof.
+            is shorter, and a connected member may be silent this long, up to twice `failure_timeout`.
     """
 
     min_members: int = 1
@@ -41,7 +39,6 @@ class Options:
     encrypted: bool = True
     codec: CodecName = "fp32"
     grace: float = 0.0
-    trusted: bool = False
 
     def straggler_timeout(self, elapsed: float) -> float:
         """Return the seconds to wait for stragglers after a phase that took `elapsed` seconds."""

@@ -1,9 +1,13 @@
-"""One all-reduce attempt: collect, validate, reduce and assemble shards. Sends no messages."""
+"""The data of one attempt at an all-reduce: its shards, reports and parts, and how long to wait for each.
+
+The algorithm is a reduce-scatter followed by an all-gather. Each *owner* receives one *shard* of every contribution,
+sums them, and sends this *part* of the result to all members. This module sends nothing; `consensus.slot` does.
+"""
 
 import dataclasses
 import math
 from collections import Counter
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from typing import NamedTuple, TypeVar
 
@@ -53,7 +57,8 @@ def sum_message(swarm: bytes, step: int, spec_id: bytes, start: int, digests: Se
 
 def sum_messages(record: StepRecord, digests: Sequence[bytes]) -> dict[str, bytes]:
     """Return what each owner of a non-empty shard must sign, given the chunk `digests` of the whole result."""
-    spec_id, chunk = ReduceSpec.of(record).id, vectors.chunk_length(record.size)
+    spec_id = ReduceSpec.of(record).id
+    chunk = vectors.chunk_length(record.size)
     return {
         owner: sum_message(record.swarm, record.step, spec_id, start, digests[start // chunk : -(-stop // chunk)])
         for owner, (start, stop) in record.shards.items()
@@ -77,7 +82,7 @@ class SignedSum(NamedTuple):
     signature: bytes
 
 
-class Round:
+class Reduction:
     """State of one all-reduce attempt.
 
     An owner collects `shards`. The leader collects `reports`, and notes the contributors that all owners have
@@ -108,13 +113,9 @@ class Round:
         for peer in plan.participants:
             self.gather(peer)
 
-    def bounds(self, size: int) -> Mapping[str, Range]:
-        """Return the non-empty shards of a vector of `size` elements, by owner."""
-        return vectors.shards(size, self.plan.owners, self.plan.shares)
-
     def shard(self, owner: str, size: int) -> Range:
         """Return the range that `owner` reduces in a vector of `size` elements."""
-        return self.bounds(size).get(owner, (0, 0))
+        return vectors.shards(size, self.plan.owners, self.plan.shares).get(owner, (0, 0))
 
     # shard owner
 
@@ -127,18 +128,21 @@ class Round:
         # A reported shard may be in the proposal, so its sender must not be able to take it back.
         if held is None or (peer in self.shards and (peer in self.reported or not held.fault)):
             return
-        if (shard := self.receive_shard(held, self._context.me)) is not None:
+        shard = self.receive_shard(held, self._context.me)
+        if shard is not None:
             self.shards[peer] = shard
 
     def accept_relayed(self, message: Shard) -> bool:
         """Replace this owner's shard of a contribution by a valid one from the leader; return whether it was."""
-        context, peer = self._context, message.commitment.peer
+        context = self._context
+        peer = message.commitment.peer
         if self.record is not None or context.me not in self.plan.owners or peer not in self.plan.participants:
             return False
         buffer = ContributionBuffer(context.swarm, context.keys)
         buffer.put(message.commitment, message.start, message.payload)
         held = buffer.find(self.plan.step, peer, self._view.incarnation(peer), self.plan.ranges.get(peer, ()))
-        if held is None or held.fault or (shard := self.receive_shard(held, context.me)) is None:
+        shard = None if held is None or held.fault else self.receive_shard(held, context.me)
+        if shard is None:
             return False
         self.shards[peer] = shard
         return True
@@ -147,7 +151,8 @@ class Round:
         """Return the receipt and the chunks of an owner's shard of a contribution, or None if it is incomplete."""
         if held.fault:
             return ShardReceipt.of(held.commitment, 0.0, held.fault), ()
-        if (chunks := held.part(*self.shard(owner, held.commitment.size))) is None:
+        chunks = held.part(*self.shard(owner, held.commitment.size))
+        if chunks is None:
             return None
         norm = sum(norm for _, norm in chunks)
         fault = "" if math.isfinite(norm) else "values are not finite"
@@ -155,15 +160,16 @@ class Round:
 
     def straggler_deadline(self, now: float) -> float:
         """Return the time at which this owner stops waiting for contributions. Call whenever one may have arrived."""
-        context, plan = self._context, self.plan
+        context = self._context
+        plan = self.plan
         # The local contribution says nothing about network latency.
-        others = len(self.shards) - (context.me in self.shards)
+        others = len(context.others(self.shards))
         if self.half_at is None and others and 2 * others >= len(plan.participants) - 1:
             self.half_at = now
         missing = [peer for peer in plan.participants if peer not in self.shards and peer not in context.down]
         if not missing:
             return now
-        if not any(start < stop for peer in missing for start, stop in plan.ranges.get(peer, ())):
+        if not any(count_samples(plan.ranges.get(peer, ())) for peer in missing):
             # Members without samples have no pay to lose, and the slowest links are among them.
             self._working_done_at = min(self._working_done_at, now)
         half = math.inf if self.half_at is None else self.half_at
@@ -186,7 +192,7 @@ class Round:
         return ReduceSpec(senders, tuple(received.digest for received in held), weights, *sizes)
 
     def matches(self, record: StepRecord) -> bool:
-        """Return whether a proposal has this round's shards."""
+        """Return whether a proposal has this attempt's shards."""
         return (record.owners, record.shares) == (self.plan.owners, self.plan.shares)
 
     def adopt(self, record: StepRecord, now: float) -> None:
@@ -200,31 +206,26 @@ class Round:
 
     def add_part(self, owner: str, part: SignedSum) -> bool:
         """Store an owner's sum; return False if it is a duplicate or conflicts with the proposal."""
-        held, spec = self.parts.get(owner), part.spec_id
+        held = self.parts.get(owner)
+        spec = part.spec_id
         if (held is not None and held.spec_id in {spec, self.spec_id}) or (self.spec_id and spec != self.spec_id):
             return False
         self.parts[owner] = part
         return True
 
-    def build_sum(self, spec: ReduceSpec, order: Sequence[str]) -> Sum | None:
+    def build_sum(self, spec: ReduceSpec) -> Sum | None:
         """Build the reduction of this member's shard; return None if the shard is empty or an input is missing."""
         start, stop = self.shard(self._context.me, spec.size)
         if start == stop:
             return None
-        weights = dict(zip(spec.contributors, spec.weights, strict=True))
-        digests = dict(zip(spec.contributors, spec.digests, strict=True))
-        for peer in order:
-            held = self.shards.get(peer)
-            if held is None or held[0].fault or (held[0].digest, held[0].size) != (digests[peer], spec.size):
+        inputs = []
+        for peer, digest in zip(spec.contributors, spec.digests, strict=True):
+            receipt, chunks = self.shards.get(peer, (None, ()))
+            if receipt is None or receipt.fault or (receipt.digest, receipt.size) != (digest, spec.size):
                 return None
-        return Sum(
-            spec.id,
-            ResultPosition(self.plan.height, self.plan.view, self.plan.attempt, spec.size, start),
-            self.plan.step,
-            stop - start,
-            tuple(self.shards[peer][1] for peer in order),
-            tuple(weights[peer] for peer in order),
-        )
+            inputs.append(chunks)
+        position = ResultPosition(self.plan.height, self.plan.view, self.plan.attempt, spec.size, start)
+        return Sum(spec.id, position, self.plan.step, stop - start, tuple(inputs), spec.weights)
 
     # all members
 
@@ -268,7 +269,8 @@ class Round:
         If the links are measured, the slower half of the owners is held to their speeds. A retry moves shards but
         excludes no contribution, so `Options.grace` protects only the later attempts, and with them liveness.
         """
-        options, half = self._context.options, self._parts_half_at(now)
+        options = self._context.options
+        half = self._parts_half_at(now)
         allowed = options.straggler_factor * self.transfer_seconds
         if half is not None and self.plan.gather_seconds and not self.plan.attempt:
             return half + max(options.min_timeout, allowed, options.straggler_factor * (half - self.decided_at))
@@ -318,8 +320,10 @@ class Round:
             self.reports_half_at = now
 
     def observe_owners(self, now: float) -> None:
-        """Measure the owners that delayed this round, so that one that overstates its speed loses its share."""
-        record, half, speeds = self.record, self._parts_half_at(now), self._context.speeds
+        """Measure the owners that delayed this attempt, so that one that overstates its speed loses its share."""
+        record = self.record
+        half = self._parts_half_at(now)
+        speeds = self._context.speeds
         if record is None or half is None or self.reports_half_at is None:
             return
         slack = max(self.transfer_seconds, self._context.options.min_timeout / 2)
@@ -346,19 +350,16 @@ class Round:
             state = context.state_digest
         else:
             return None
-        for peer in list(arrived):
-            if reason := self._objection(arrived[peer], state):
-                rejected[peer] = reason
-                del arrived[peer]
-        sizes = (held.size for report in self.reports.values() for held in report.received)
         size = context.constraints.size if context.constraints is not None else 0
-        size = size or _most_common((held.size for held in arrived.values()), log.size) or _most_common(sizes, 0)
-        for peer in list(arrived):
-            if arrived[peer].size != size:
-                rejected[peer] = "vector size mismatch"
-                del arrived[peer]
+        reported_sizes = (held.size for report in self.reports.values() for held in report.received)
+        size = size or _most_common(reported_sizes, log.size)
         if size == 0:
             return None
+        for peer in list(arrived):
+            reason = self._objection(arrived[peer], state, size)
+            if reason:
+                rejected[peer] = reason
+                del arrived[peer]
         signed = list(arrived.values())
         samples = tuple(received.samples for received in signed)
         norms = tuple(received.norm for received in signed)
@@ -387,14 +388,14 @@ class Round:
             previous_digest=log.head,
         )
 
-    def _objection(self, receipt: ShardReceipt, state: bytes) -> str:
+    def _objection(self, receipt: ShardReceipt, state: bytes, size: int) -> str:
         """Return why voters would refuse a step from `state` with this contribution, or an empty string."""
         is_strict = self._context.roster is not None
         if receipt.state != state and (receipt.state or is_strict):
             return "computed from a different state"
         if is_strict and receipt.samples != count_samples(self.plan.ranges.get(receipt.peer, ())):
             return "not the assigned number of samples"
-        return ""
+        return "" if receipt.size == size else "vector size mismatch"
 
     def _arrived(self, view: View) -> tuple[dict[str, ShardReceipt], dict[str, str]]:
         """Return a signed receipt per fully delivered contribution in view order, and the rejection reasons."""
@@ -404,13 +405,15 @@ class Round:
         for peer in view.members:
             held = [table[peer] for table in tables.values() if peer in table]
             faults = [received.fault for received in held if received.fault]
+            norm = math.sqrt(sum(received.squared_norm for received in held))
+            signed = next(filter(self.is_signed, held), None)
             if faults:
                 rejected[peer] = faults[0][:64]
             elif len({received.digest for received in held}) > 1:
                 rejected[peer] = "equivocation: two different contributions"
-            elif not math.isfinite(norm := math.sqrt(sum(received.squared_norm for received in held))):
+            elif not math.isfinite(norm):
                 rejected[peer] = "values are not finite"
-            elif (signed := next(filter(self.is_signed, held), None)) is None:
+            elif signed is None:
                 continue  # voters would remove the leader for proposing what an owner has forged
             elif not norm / vectors.NORM_SLACK <= signed.norm < math.inf:
                 rejected[peer] = "the norm is larger than declared"
@@ -420,7 +423,8 @@ class Round:
 
     def is_signed(self, receipt: ShardReceipt) -> bool:
         """Return whether the contributor has signed what an owner's receipt says about its contribution."""
-        peer, context = receipt.peer, self._context
+        peer = receipt.peer
+        context = self._context
         work = (self._view.incarnation(peer) or 0, self.plan.ranges.get(peer, ()), receipt.samples, receipt.digest)
         message = commitment_message(
             context.swarm, self.plan.step, peer, *work, receipt.state, norm=receipt.norm, attachment=receipt.attachment
@@ -430,22 +434,27 @@ class Round:
 
 def sign_contribution(context: Context, done: Contributed, waited: float) -> SignedContribution:
     """Sign this member's contribution; `waited` is its idle time in the previous step, in seconds."""
-    step, ranges, work, vector = done.step, done.ranges, done.contribution, done.measured
+    work = done.contribution
+    vector = done.measured
     telemetry = dataclasses.replace(work.telemetry, wait_seconds=waited, send_seconds=context.send_seconds)
     bare = Commitment(
-        context.swarm, step, context.me, context.incarnation, ranges, work.samples, len(vector), vector.digests
+        context.swarm,
+        done.step,
+        context.me,
+        context.incarnation,
+        done.ranges,
+        work.samples,
+        len(vector),
+        vector.digests,
     )
     bare = msgspec.structs.replace(
         bare, state=done.state_digest, norm=math.sqrt(sum(vector.norms)), attachment=work.attachment
     )
     commitment = msgspec.structs.replace(bare, signature=context.keys.sign(bare.message()))
-    return SignedContribution(step, ranges, commitment, vector, telemetry)
+    return SignedContribution(done.step, done.ranges, commitment, vector, telemetry)
 
 
 def _most_common(values: Iterable[T], default: T) -> T:
     """Return the most frequent value, or `default` if it ties for first place or there are no values."""
     counts = Counter(values)
-    best = max(counts.values(), default=0)
-    if counts.get(default, 0) == best:
-        return default
-    return next(value for value, count in counts.items() if count == best)
+    return max((default, *counts), key=counts.__getitem__)

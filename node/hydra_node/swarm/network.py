@@ -53,7 +53,7 @@ class NetworkThread:
         # A member that knows of peers must wait for one, or it would start alone before discovering them.
         members = max(job.min_trainers, 2 if known_hosts else 1)
         # Clipping contributions protects against liars, but would change the gradient of members that trust each other.
-        self._options = Options(min_members=members, codec=job.codec, clip_slack=0, trusted=True)
+        self._options = Options(min_members=members, codec=job.codec, clip_slack=0)
         self._until = 1 + job.all_reduces  # step 0 broadcasts the initial parameters
         self._started: Future[None] = Future()
         self._ready: Future[tuple[LoopWorkload, Setup]] = Future()

@@ -14,7 +14,6 @@ import numpy as np
 import pytest
 
 from hydra_node.allreduce.core import record as records
-from hydra_node.allreduce.tensor.vectors import weighted_mean
 from hydra_node.compute.data.sampler import Sampler
 from hydra_node.compute.data.samples import Samples
 from hydra_node.compute.engine.model import FlatModel
@@ -23,6 +22,7 @@ from hydra_node.compute.optim.optimizers import Vector
 from hydra_node.compute.spec import TrainingSpec
 from hydra_node.p2p.host import Host
 from hydra_node.protocol.jobs.journal import Journal, step_file
+from tests.support.allreduce.mean import weighted_mean
 from tests.support.paths import ROOT
 from tests.support.training.digits import digits_samples, digits_spec
 from tests.support.training.programs import digits_program, write_folder

@@ -13,11 +13,12 @@ from hydra_node.allreduce.core import record as records
 from hydra_node.allreduce.core.log import Log
 from hydra_node.allreduce.core.record import EPOCH_VIEWS, Ranges, StepRecord, View
 from hydra_node.allreduce.core.workload import CommittedStep, StepConstraints
-from hydra_node.allreduce.errors import InvalidCertificateError, InvalidPlannedRangesError
+from hydra_node.allreduce.errors import InvalidCertificateError, InvalidRecordError
 from hydra_node.allreduce.tensor.codec import BLOCK, Codec
 from hydra_node.allreduce.tensor.packing import quantize, rounding_key
-from hydra_node.allreduce.tensor.vectors import Vector, from_bytes, raw, vector_digest, weighted_mean
+from hydra_node.allreduce.tensor.vectors import Vector, from_bytes, raw, vector_digest
 from tests.simulators.allreduce.schedule import Schedule
+from tests.support.allreduce.mean import weighted_mean
 
 BATCH = 32
 SIZE = 2100
@@ -35,7 +36,7 @@ class BatchConstraints(StepConstraints):
         given = sorted(part for parts in ranges.values() for part in parts)
         edges = [self.step * BATCH, *(edge for part in given for edge in part), (self.step + 1) * BATCH]
         if edges != sorted(edges):
-            raise InvalidPlannedRangesError(
+            raise InvalidRecordError(
                 f"step {self.step} has ranges {given}", expected=f"disjoint ranges within its batch of {BATCH}"
             )
         return BatchConstraints(self.size, self.step + 1)

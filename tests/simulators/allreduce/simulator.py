@@ -20,6 +20,7 @@ import numpy as np
 
 from hydra_node.allreduce.core import events as ev
 from hydra_node.allreduce.core import messages as msg
+from hydra_node.allreduce.core.context import Context
 from hydra_node.allreduce.core.events import Action, Event, Role
 from hydra_node.allreduce.core.record import Ranges, View
 from hydra_node.allreduce.core.roster import Roster
@@ -181,15 +182,17 @@ class Simulator:
     def _start(self, index: int) -> None:
         name, incarnation = self._name(index), next(self.incarnations)
         member = self._member_class(
-            name,
-            incarnation,
-            SWARM,
-            FakeKeys(name),
-            self.options,
-            until=self.schedule.steps,
-            roster=self.roster,
-            may_start=partial(self._may_start, name),
-            constraints=BatchConstraints(SIZE),
+            Context(
+                name,
+                incarnation,
+                SWARM,
+                FakeKeys(name),
+                self.options,
+                until=self.schedule.steps,
+                roster=self.roster,
+                may_start=partial(self._may_start, name),
+                constraints=BatchConstraints(SIZE),
+            )
         )
         machine = Machine(name, index, member, self.schedule.steps)
         if self.roster is not None:
@@ -273,18 +276,20 @@ class Simulator:
             case ev.RequestSnapshot():
                 state = machine.step.to_bytes(8, "big") + raw(machine.parameters)
                 event = ev.SnapshotTaken(machine.step, state)
-            case ev.Restore(_, state) if len(state) != 8 + 4 * SIZE:
-                machine.restore_failed = True
-                event = ev.RestoreFailed()
             case ev.Restore(step, state):
-                machine.restore_failed = False
-                machine.step, machine.parameters = step, np.array(from_bytes(memoryview(state)[8:]))
-                event = ev.Restored(step, machine.digest(), machine.constraints)
+                event = self._restore(machine, step, memoryview(state))
             case ev.Send() | ev.Sum():
                 return
         if isinstance(event, ev.Applied | ev.Restored):
             machine.reported_digest = event.state_digest
         self._feed(machine, event)
+
+    def _restore(self, machine: Machine, step: int, state: memoryview) -> Event:
+        machine.restore_failed = len(state) != 8 + 4 * SIZE
+        if machine.restore_failed:
+            return ev.RestoreFailed()
+        machine.step, machine.parameters = step, np.array(from_bytes(state[8:]))
+        return ev.Restored(step, machine.digest(), machine.constraints)
 
     def _reduce_shard(self, work: ev.Sum) -> Event:
         return ev.Summed(work, reduce_shard(work, np.empty(work.length, DTYPE), self._codec))

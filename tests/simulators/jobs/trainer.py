@@ -9,6 +9,7 @@ import numpy as np
 
 from hydra_node.allreduce.core import events as ev
 from hydra_node.allreduce.core import messages as msg
+from hydra_node.allreduce.core.context import Context
 from hydra_node.allreduce.core.log import Entry
 from hydra_node.allreduce.core.record import Ranges, count_samples
 from hydra_node.allreduce.core.roster import Roster
@@ -109,18 +110,20 @@ class Trainer(Node):
             return
         state = at_head if head.step == head.first_step else None
         member = self.member_class(
-            self.name,
-            int(self.world.now * 1e9),
-            swarm_id(head.attempt),
-            FakeKeys(self.name),
-            OPTIONS,
-            is_banned=self._is_banned,
-            until=self.world.schedule.terms.steps,
-            roster=Roster(frozenset(head.roster), head.first_step),
-            may_start=self._may_start,
-            constraints=BatchConstraints(SIZE, head.step),
-            state_digest=state.digest if state is not None else b"",
-            has_state=state is not None,
+            Context(
+                self.name,
+                int(self.world.now * 1e9),
+                swarm_id(head.attempt),
+                FakeKeys(self.name),
+                OPTIONS,
+                is_banned=self._is_banned,
+                until=self.world.schedule.terms.steps,
+                roster=Roster(frozenset(head.roster), head.first_step),
+                may_start=self._may_start,
+                constraints=BatchConstraints(SIZE, head.step) if state is not None else None,
+                state_digest=state.digest if state is not None else b"",
+                synced=state is not None,
+            )
         )
         session = self.session = Session(head.attempt, member, state, is_founding, head.step)
         proof = self._proof(head)
@@ -232,7 +235,8 @@ class Trainer(Node):
         entry = Entry(record, committed.certificate, committed.result)
         self.journal.steps[session.attempt, record.step] = StoredStep(tuple(local_log.lineage[: record.view]), entry)
         self.journal.states[state.digest] = state
-        if committed.contribution and count_samples(record.ranges.get(self.name, ())):
+        is_own = session.member.context.incarnation in record.incarnations
+        if self.name in record.contributors and is_own and count_samples(record.ranges.get(self.name, ())):
             self._ledger[session.attempt].add(committed.certificate.digest)
         return ev.Applied(record.step, state.digest, state.constraints)
 

@@ -5,9 +5,10 @@ from collections.abc import Collection, Mapping
 from hydra_node.allreduce.core.certificate import Certificate
 from hydra_node.allreduce.core.record import StepRecord
 from hydra_node.allreduce.core.workload import CommittedStep, Contribution
-from hydra_node.allreduce.tensor.vectors import raw, vector_digest, weighted_mean
+from hydra_node.allreduce.tensor.vectors import raw, vector_digest
 from hydra_node.batching.telemetry import Telemetry
 from hydra_node.compute.engine.workload import TrainingWorkload
+from tests.support.allreduce.mean import weighted_mean
 
 
 async def one_step(
@@ -23,7 +24,7 @@ async def one_step(
         peer: await workload.contribute(step, ranges[peer]) for peer, workload in peers.items() if peer not in missing
     }
     telemetry.update({peer: contribution.telemetry for peer, contribution in given.items()})
-    return {await peers[peer].apply(committed(step, members, ranges, given, peer)) for peer in members}
+    return {await peers[peer].apply(committed(step, members, ranges, given)) for peer in members}
 
 
 def committed(
@@ -31,7 +32,6 @@ def committed(
     members: tuple[str, ...],
     ranges: Mapping[str, tuple[tuple[int, int], ...]],
     given: Mapping[str, Contribution],
-    me: str,
 ) -> CommittedStep:
     samples = tuple(contribution.samples for contribution in given.values())
     result = weighted_mean([contribution.vector for contribution in given.values()], samples, [1.0] * len(given))
@@ -56,5 +56,4 @@ def committed(
         previous_digest=b"",
         result_digest=vector_digest(result),
     )
-    own = raw(given[me].vector) if me in given else memoryview(b"")
-    return CommittedStep(record, Certificate(b"", step + 1, 1, 0, {}), raw(result), own)
+    return CommittedStep(record, Certificate(b"", step + 1, 1, 0, {}), raw(result))

@@ -9,7 +9,6 @@ from blake3 import blake3
 
 from hydra_node.allreduce.tensor.codec import CODECS
 from hydra_node.allreduce.tensor.packing import quantize, rounding_key
-from hydra_node.allreduce.tensor.vectors import weighted_mean
 from hydra_node.compute.data.sampler import Sampler
 from hydra_node.compute.data.samples import Samples
 from hydra_node.compute.engine.contribution import contribution, local_batch
@@ -19,6 +18,7 @@ from hydra_node.compute.engine.state import TrainState
 from hydra_node.compute.optim import optimizers
 from hydra_node.compute.optim.optimizers import Vector
 from hydra_node.compute.spec import AdamWSpec, SgdSpec, make, parse
+from tests.support.allreduce.mean import weighted_mean
 
 SPEC_FILE = "spec.json"
 SCHEDULE = {"weight_decay": 1e-2, "schedule": "linear", "warmup": 5}

@@ -11,6 +11,7 @@ from msgspec.structs import replace
 from hydra_node.allreduce.core import certificate, record
 from hydra_node.allreduce.core import events as ev
 from hydra_node.allreduce.core import messages as msg
+from hydra_node.allreduce.core.context import Context
 from hydra_node.allreduce.core.keys import IdentityKeys
 from hydra_node.allreduce.core.log import Entry
 from hydra_node.allreduce.core.record import Commitment, Record, StepRecord, View, ViewRecord
@@ -62,14 +63,16 @@ class HostileView:
         self.workload.swarm = SWARM
         start = TrainState.initial(self._program)
         self.member = Member(
-            self.victim,
-            1,
-            SWARM,
-            IdentityKeys(MEMBERS[2]),
-            Options(),
-            roster=Roster(frozenset(PEERS)),
-            constraints=self.workload.constraints,
-            state_digest=start.digest(),
+            Context(
+                self.victim,
+                1,
+                SWARM,
+                IdentityKeys(MEMBERS[2]),
+                Options(),
+                roster=Roster(frozenset(PEERS)),
+                constraints=self.workload.constraints,
+                state_digest=start.digest(),
+            )
         )
         self._inbox: list[ev.Send] = []
         self._signed: list[tuple[Commitment, Vector]] = []

@@ -14,6 +14,7 @@ import numpy as np
 
 from hydra_node.allreduce.core import events as ev
 from hydra_node.allreduce.core import messages as msg
+from hydra_node.allreduce.core.context import Context
 from hydra_node.allreduce.core.events import Action, Event
 from hydra_node.allreduce.core.keys import DOMAIN, IdentityKeys
 from hydra_node.allreduce.core.log import Entry
@@ -125,15 +126,17 @@ class VirtualSwarm:
             digest = self._loop.run(workload.resume(copy.deepcopy(state)))
             kind = adversary.member_class() if adversary is not None else Member
             member = kind(
-                peer,
-                1,
-                SWARM,
-                SharedKeys(key),
-                Options(clip_slack=spec.clip, codec=spec.codec),
-                until=spec.steps,
-                roster=self.roster,
-                constraints=workload.constraints,
-                state_digest=digest,
+                Context(
+                    peer,
+                    1,
+                    SWARM,
+                    SharedKeys(key),
+                    Options(clip_slack=spec.clip, codec=spec.codec),
+                    until=spec.steps,
+                    roster=self.roster,
+                    constraints=workload.constraints,
+                    state_digest=digest,
+                )
             )
             self.trainers[peer] = Trainer(member, workload, adversary)
         for peer in self.trainers:

@@ -9,14 +9,14 @@ import pytest
 
 from hydra_node.allreduce.consensus.proposer import Proposal, Proposer
 from hydra_node.allreduce.consensus.slot import MAX_BALLOTS, Slot
-from hydra_node.allreduce.consensus.validity import INVALID_PROPOSAL
+from hydra_node.allreduce.consensus.validity import Removal
 from hydra_node.allreduce.core import messages as msg
 from hydra_node.allreduce.core.events import Action, Contributed, Event, Send, SnapshotTaken, Tick
 from hydra_node.allreduce.core.record import Ranges, Record, StepRecord
 from hydra_node.allreduce.member import Member
 from hydra_node.allreduce.options import Options
-from hydra_node.allreduce.reduction import Round, SignedSum, sum_message
-from hydra_node.allreduce.replication.heartbeats import StatusExchange
+from hydra_node.allreduce.reduction import Reduction, SignedSum, sum_message
+from hydra_node.allreduce.replication.heartbeats import Heartbeats
 from hydra_node.allreduce.tensor.piece import measure
 from tests.simulators.allreduce.schedule import Crash, Schedule
 from tests.simulators.allreduce.simulator import SWARM, Simulator
@@ -55,7 +55,7 @@ def check_replaced(sim: Simulator) -> None:
     sim.run()
     log = sim.machines["peer01"].member.log
     assert log is not None and log.step == 6 and log.view.members[0] != LEADER
-    assert any(getattr(entry.record, "removed", {}).get(LEADER) == INVALID_PROPOSAL for entry in log.lineage)
+    assert any(getattr(entry.record, "removed", {}).get(LEADER) == Removal.INVALID_PROPOSAL for entry in log.lineage)
 
 
 @pytest.mark.parametrize("bad", BAD_PLANS)
@@ -127,7 +127,7 @@ def test_invalid_squared_norm_does_not_halt_the_swarm(norm: float) -> None:
 
 def test_owner_that_splits_the_votes_loses_its_shard() -> None:
     class Splits(Slot):
-        def _send_part(self, current: Round, owner: str, size: int, to: Iterable[str]) -> None:
+        def _send_part(self, current: Reduction, owner: str, size: int, to: Iterable[str]) -> None:
             if owner != OTHER or self.context.me != OTHER:
                 return super()._send_part(current, owner, size, to)
             spec_id, total, _ = true = current.parts[owner]
@@ -162,10 +162,10 @@ def test_sender_of_a_message_that_raises_is_ignored(monkeypatch: pytest.MonkeyPa
 
 
 def test_exception_outside_message_handling_propagates(monkeypatch: pytest.MonkeyPatch) -> None:
-    def raise_error(statuses: StatusExchange, now: float) -> None:
+    def raise_error(statuses: Heartbeats, now: float) -> None:
         raise ZeroDivisionError
 
-    monkeypatch.setattr(StatusExchange, "beat", raise_error)
+    monkeypatch.setattr(Heartbeats, "beat", raise_error)
     with pytest.raises(ZeroDivisionError):
         Simulator(Schedule(seed=1, peers=3, steps=3)).run()
 
@@ -300,13 +300,13 @@ def finish_under_the_first_leader(sim: Simulator) -> None:
 
 def test_junk_votes_do_not_hide_an_owner_that_signs_different_sums() -> None:
     class Splitting(Slot):
-        def _send_part(self, current: Round, owner: str, size: int, to: Iterable[str]) -> None:
+        def _send_part(self, current: Reduction, owner: str, size: int, to: Iterable[str]) -> None:
             if not owner == self.context.me == OTHER or self.log.step < FIRST:
                 return super()._send_part(current, owner, size, to)
             for attempt in range(10**6, 10**6 + 2 * MAX_BALLOTS):
                 junk = {"height": self.log.height, "view": self.view.number, "attempt": attempt, "digest": b""}
                 signature = self.context.keys.sign(self._ballot(attempt, b""))
-                self.context.send(self._others(), msg.Vote(**junk, signature=signature))
+                self.context.send(self.context.others(self.view.members), msg.Vote(**junk, signature=signature))
             spec_id, total, _ = true = current.parts[owner]
             for number, peer in enumerate(to, 1):
                 false = measure(total.values + number, size)
@@ -328,7 +328,7 @@ def test_an_owner_cannot_depose_the_leader_with_forged_receipts() -> None:
             super()._send(to, message)
 
     class Forging(Slot):
-        def _report(self, current: Round) -> None:
+        def _report(self, current: Reduction) -> None:
             for peer, (receipt, chunks) in current.shards.items() if self.context.me == OTHER else ():
                 current.shards[peer] = msgspec.structs.replace(receipt, signature=bytes(64)), chunks
             super()._report(current)
@@ -339,20 +339,20 @@ def test_an_owner_cannot_depose_the_leader_with_forged_receipts() -> None:
 def test_a_contributor_cannot_take_back_a_reported_shard_to_make_its_owners_late(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(Round, "predict_spec", lambda _: None)  # as when another member is late
+    monkeypatch.setattr(Reduction, "predict_spec", lambda _: None)  # as when another member is late
     attempts = set()
 
     class Retracting(Slot):
         def _on_accept(self, sender: str, message: msg.Accept, now: float) -> None:
             attempts.add(message.attempt)
             held = self.context.contributions.find(self.log.step, OTHER, self.view.incarnation(OTHER), self._ranges())
-            if held is not None and self.round is not None:
+            if held is not None and self.reduction is not None:
                 held.fault = "shard has the wrong length"  # as after a malformed retransmission
-                self.round.gather(OTHER)
+                self.reduction.gather(OTHER)
             super()._on_accept(sender, message, now)
 
         def _ranges(self) -> Ranges:
-            return self.round.plan.ranges.get(OTHER, ()) if self.round is not None else ()
+            return self.reduction.plan.ranges.get(OTHER, ()) if self.reduction is not None else ()
 
     finish_under_the_first_leader(simulator_with(slot=Retracting))
     assert attempts == {0}
@@ -366,7 +366,7 @@ def test_resend_requests_are_answered_once_per_heartbeat() -> None:
             super()._propose(proposal, record)
             with mock.patch.object(self, "_send") as send:
                 for _ in range(10):
-                    self.resend(OTHER, msg.Resend(**self._fence(proposal), plan=False))
+                    self.resend(OTHER, msg.Resend(**self.slot.fence(proposal.attempt), plan=False))
             answers.append(send.call_count)
 
     finish_under_the_first_leader(simulator_with(Flooded))

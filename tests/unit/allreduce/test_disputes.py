@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from hydra_node.allreduce.consensus.slot import Slot
 from hydra_node.allreduce.core import events as ev
 from hydra_node.allreduce.core import messages as msg
-from hydra_node.allreduce.core.context import SignedContribution
+from hydra_node.allreduce.core.context import Context, SignedContribution
 from hydra_node.allreduce.core.record import Range, StepRecord
 from hydra_node.allreduce.member import Member
 from hydra_node.allreduce.options import Options
@@ -34,6 +34,17 @@ VETOES: dict[str, Receipts] = {
 }
 
 
+class Tampering(Member):
+    """Passes all its messages through `_send`."""
+
+    def __init__(self, context: Context) -> None:
+        super().__init__(context)
+        context.send = self._send
+
+    def _send(self, to: Iterable[str], message: msg.Message) -> None:
+        Context.send(self.context, to, message)
+
+
 def commit(kind: type[Member], peers: int, byzantine: set[str], seed: int = 1) -> tuple[list[StepRecord], float]:
     """Return the committed steps and the duration of a job."""
     schedule = Schedule(seed=seed, peers=peers, steps=STEPS, limit=200.0)
@@ -47,7 +58,7 @@ def commit(kind: type[Member], peers: int, byzantine: set[str], seed: int = 1) -
 def vetoing(veto: Receipts, vetoes: Callable[[str, msg.Report, str], bool]) -> type[Member]:
     """Return a member that falsifies a receipt if `vetoes(owner, report, contributor)`."""
 
-    class Vetoing(Member):
+    class Vetoing(Tampering):
         def _send(self, to: Iterable[str], message: msg.Message) -> None:
             if isinstance(message, msg.Report):
                 me = self.context.me
@@ -141,11 +152,11 @@ DECOYS = {LEADER, ACCOMPLICE, "peer04", "peer05"}
 def conceding(omits: Callable[[set[str], set[str]], set[str]], delay: float = 0.0) -> type[Member]:
     """Return a member that omits `omits(conceded, members)`, and concedes each relayed shard after `delay` seconds."""
 
-    class Conceding(Member):
+    class Conceding(Tampering):
         def handle(self, event: ev.Event, now: float) -> list[ev.Action]:
             self.now, self.due = now, getattr(self, "due", {})
             actions = super().handle(event, now)
-            if self.context.me == ATTACKER and self.slot is not None and (current := self.slot.round) is not None:
+            if self.context.me == ATTACKER and self.slot is not None and (current := self.slot.reduction) is not None:
                 if isinstance(getattr(event, "message", None), msg.Shard) and event.message.relayed:
                     self.due.setdefault((current, event.message.commitment.peer), now + delay)
                 if current.reported and (isinstance(event, ev.Tick) or not delay):
@@ -154,7 +165,7 @@ def conceding(omits: Callable[[set[str], set[str]], set[str]], delay: float = 0.
 
         def _send(self, to: Iterable[str], message: msg.Message) -> None:
             if self.context.me == ATTACKER and isinstance(message, msg.Report):
-                conceded = {peer for (of, peer), at in self.due.items() if of is self.slot.round and at <= self.now}
+                conceded = {peer for (of, peer), at in self.due.items() if of is self.slot.reduction and at <= self.now}
                 omitted = omits(conceded, set(self.slot.view.members))
                 message = replace(message, received=tuple(r for r in message.received if r.peer not in omitted))
             super()._send(to, message)
@@ -182,7 +193,7 @@ def test_owner_cannot_open_one_dispute_after_another() -> None:
 
 
 def test_leader_does_not_relay_an_oversized_vector() -> None:
-    class Oversized(Member):
+    class Oversized(Tampering):
         def handle(self, event: ev.Event, now: float) -> list[ev.Action]:
             if self.context.me == ATTACKER and isinstance(event, ev.Contributed):
                 event = dataclasses.replace(event, measured=measure(np.ones(100 * SIZE, "<f4"), 100 * SIZE))
@@ -198,7 +209,7 @@ def test_leader_does_not_relay_an_oversized_vector() -> None:
 
 @pytest.mark.parametrize("field", [{"samples": -1}, {"samples": 2**62}, {"state": bytes(500_000)}], ids=range(3))
 def test_commitment_cannot_make_an_honest_report_malformed(field: dict[str, object]) -> None:
-    class Poisoning(Member):
+    class Poisoning(Tampering):
         def _send(self, to: Iterable[str], message: msg.Message) -> None:
             if self.context.me == ATTACKER and isinstance(message, msg.Shard) and tuple(to) == (VICTIM,):
                 message = replace(message, commitment=replace(message.commitment, **field))

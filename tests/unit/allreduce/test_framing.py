@@ -58,10 +58,10 @@ def test_no_member_votes_for_a_sum_that_its_owner_did_not_sign(forged: str) -> N
         """Receives the leader's forgeries along with its first proposal."""
 
         def _on_accept(self, sender: str, message: msg.Accept, now: float) -> None:
-            made, current = message.record, self.round
+            made, current = message.record, self.reduction
             if not (isinstance(made, StepRecord) and current and self.context.me != LEADER and not message.attempt):
                 return super()._on_accept(sender, message, now)
-            false, fence = np.full(made.size, 7, np.float32), self._fence(current)
+            false, fence = np.full(made.size, 7, np.float32), self.fence(current.plan.attempt)
             whole = replace(made, result_digest=vectors.vector_digest(false))
             if forged == "result":
                 super()._on_accept(sender, replace(message, record=whole), now)

@@ -55,6 +55,17 @@ def test_brief_stall_does_not_evict_a_member() -> None:
     assert SlowGradients(schedule, {}).contributors() == [3]
 
 
+def test_slow_links_and_long_steps_replace_nobody() -> None:
+    class SlowLinks(SlowGradients):
+        def _deliver(self, source: str, target: str, message: msg.Message) -> None:
+            self._at(
+                25.0 * isinstance(message, msg.VectorMessage), lambda: Simulator._deliver(self, source, target, message)
+            )
+
+    report = SlowLinks(Schedule(seed=1, peers=3, steps=2, limit=400.0), {"peer00": 30.0}).run()
+    assert report.steps == 2 and report.views == 1
+
+
 class SlowCatchUp(SlowGradients):
     """A result takes 8 s to reach a learner, and a snapshot several steps."""
 

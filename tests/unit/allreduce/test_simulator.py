@@ -18,9 +18,9 @@ from hydra_node.allreduce.core.log import Log
 from hydra_node.allreduce.core.record import StepRecord, ViewRecord
 from hydra_node.allreduce.core.workload import CommittedStep
 from hydra_node.allreduce.member import Member
-from hydra_node.allreduce.membership import heartbeats
 from hydra_node.allreduce.options import Options
-from hydra_node.allreduce.reduction import ReduceSpec, Round
+from hydra_node.allreduce.reduction import Reduction
+from hydra_node.allreduce.replication import heartbeats
 from hydra_node.allreduce.replication.replica import Replica
 from hydra_node.allreduce.tensor import sharding, vectors
 from hydra_node.allreduce.tensor.vectors import raw
@@ -339,14 +339,22 @@ class AppliesEarly(Member):
             for record, result in self.slot.staged.values():
                 if isinstance(record, StepRecord) and record.step == self.log.step:
                     proof = certificates.Certificate(b"", 0, 0, 0, {})
-                    self._actions.append(Apply(CommittedStep(record, proof, raw(result), memoryview(b""))))
+                    self.context.actions.append(Apply(CommittedStep(record, proof, raw(result))))
 
 
 class ArrivalOrder(Slot):
     """Sums in arrival order."""
 
-    def _summation_order(self, current: Round, spec: ReduceSpec) -> tuple[str, ...]:
-        return tuple(peer for peer in current.shards if peer in spec.contributors)
+    def _order(self, current: Reduction, contributors: tuple[str, ...]) -> list[int]:
+        return [contributors.index(peer) for peer in current.shards if peer in contributors]
+
+    def _sum_shard(self, current: Reduction) -> None:
+        super()._sum_shard(current)
+        if current.summing:
+            work = self.context.actions.pop()
+            order = self._order(current, current.record.contributors if current.record else current.plan.participants)
+            inputs = {name: [getattr(work, name)[index] for index in order] for name in ("contributions", "weights")}
+            self.context.actions.append(replace(work, **inputs))
 
 
 class TwoLeaders(Proposer):
@@ -370,11 +378,11 @@ class HidesVote(Slot):
         super()._on_prepare(sender, message)
 
 
-class OwnSet(Slot):
+class OwnSet(ArrivalOrder):
     """Omits locally late contributions from its shard, regardless of the proposal."""
 
-    def _summation_order(self, current: Round, spec: ReduceSpec) -> tuple[str, ...]:
-        order = super()._summation_order(current, spec)
+    def _order(self, current: Reduction, contributors: tuple[str, ...]) -> list[int]:
+        order = list(range(len(contributors)))
         return order[1:] if self.context.me == self.view.members[-1] and len(order) > 2 else order
 
 

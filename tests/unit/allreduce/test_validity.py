@@ -10,6 +10,7 @@ from hydra_node.allreduce.consensus.proposer import Proposal, Proposer
 from hydra_node.allreduce.consensus.slot import Slot
 from hydra_node.allreduce.core import events as ev
 from hydra_node.allreduce.core import record as records
+from hydra_node.allreduce.core.context import Context
 from hydra_node.allreduce.core.record import Record, StepRecord
 from hydra_node.allreduce.core.workload import CommittedStep
 from hydra_node.allreduce.member import Member
@@ -27,8 +28,8 @@ class Validated(Simulator):
     """Checks each step that an honest member applies as a validator does. `attacker` runs `member_class`."""
 
     def __init__(self, schedule: Schedule, attacker: str, member_class: type[Member], options: Options = PAID) -> None:
-        def create(name: str, *arguments: object, **keywords: object) -> Member:
-            return (member_class if name == attacker else Member)(name, *arguments, **keywords)
+        def create(context: Context) -> Member:
+            return (member_class if context.me == attacker else Member)(context)
 
         super().__init__(dataclasses.replace(schedule, has_roster=True), create, options)
         self.byzantine.add(attacker)
@@ -36,7 +37,7 @@ class Validated(Simulator):
 
     def _apply(self, machine: Machine, committed: CommittedStep) -> ev.Event:
         record = self.records[committed.step] = committed.record
-        assert record.state_digest == machine.digest() or not machine.member.in_view
+        assert record.state_digest == machine.digest() or not machine.member.replica.is_member
         assert records.validly_signed(record, FakeKeys("").verify) == set(record.contributors)
         assert record.has_assigned_samples() and record.is_clipped_correctly(PAID.clip_slack)
         return super()._apply(machine, committed)

@@ -10,7 +10,6 @@ import torch
 from torch import optim
 from torch.optim import lr_scheduler as schedulers
 
-from hydra_node.allreduce.tensor.vectors import weighted_mean
 from hydra_node.compute.engine.serialization import save
 from hydra_node.compute.engine.state import InvalidStateError
 from hydra_node.swarm import state_dict
@@ -18,6 +17,7 @@ from hydra_node.swarm.accumulator import Accumulator
 from hydra_node.swarm.errors import UnsupportedLoopError
 from hydra_node.swarm.model import MONITOR, LoopModel
 from hydra_node.swarm.update import UpdateRule
+from tests.support.allreduce.mean import weighted_mean
 from tests.support.training.loops import BATCH, IMAGES, JOB, LABELS, STEPS, Loop, distance
 
 OPTIMIZERS = [

@@ -1,1 +1,1 @@
-"""Single-decree Paxos for each slot of the replicated log."""
+"""Single-decree Paxos for each slot of the log. Start with `slot`. It may import `reduction`, `core` and `tensor`."""

@@ -1,4 +1,4 @@
-"""The leader's check of contributions that shard owners omit or reject (docs/decisions/0091).
+"""The leader's check of contributions that shard owners omit or reject.
 
 An owner's report does not show whether the contributor withheld its shard or the owner discarded it. So the leader asks
 the contributor for the whole vector, and relays the right shard to each owner whose receipt disagrees with that copy.
@@ -15,8 +15,8 @@ from blake3 import blake3
 from hydra_node.allreduce.core.context import Context
 from hydra_node.allreduce.core.contribution_buffer import BufferedContribution
 from hydra_node.allreduce.core.messages import ContributionRequest, Shard, ShardReceipt
-from hydra_node.allreduce.core.record import StepRecord
-from hydra_node.allreduce.reduction import Round
+from hydra_node.allreduce.core.record import StepRecord, count_samples
+from hydra_node.allreduce.reduction import Reduction
 from hydra_node.allreduce.tensor.vectors import NORM_SLACK
 
 MAX_DISPUTES = 4
@@ -39,10 +39,10 @@ class Disputes:
         suspects: Owners that may have used up the checks with omissions that they then withdrew, to hide others.
     """
 
-    def __init__(self, context: Context, current: Round) -> None:
+    def __init__(self, context: Context, current: Reduction) -> None:
         self.suspects: list[str] = []
         self._context = context
-        self._round = current
+        self._reduction = current
         self._is_open = True
         self._requested_at: dict[str, float] = {}
         self._relayed_at: dict[str, float] = {}
@@ -51,12 +51,13 @@ class Disputes:
 
     def drive(self, draft: StepRecord, now: float) -> Delay | None:
         """Check the members that `draft` would leave unpaid; return None once nothing is left to wait for."""
-        context, current = self._context, self._round
+        context = self._context
+        current = self._reduction
         omitted = [
             peer
             for peer in current.plan.participants
             if peer not in draft.contributors and not context.should_remove(peer)
-            if any(start < stop for start, stop in draft.ranges.get(peer, ()))
+            if count_samples(draft.ranges.get(peer, ()))
         ]
         computed = [peer for peer in omitted if peer in current.reports and current.reports[peer].telemetry is not None]
         # The order changes with every step, so that an owner's accomplices cannot always take all places.
@@ -92,7 +93,8 @@ class Disputes:
         return self._check_owners(peer, self._copies[peer], now)
 
     def _check_owners(self, peer: str, copy: BufferedContribution, now: float) -> Delay | None:
-        current, disputing = self._round, []
+        current = self._reduction
+        disputing = []
         for owner in current.plan.owners:
             expected = current.receive_shard(copy, owner)
             assert expected is not None
@@ -113,7 +115,7 @@ class Disputes:
         return Delay(self._relayed_at[peer] + self._context.options.grace, tuple(disputing))
 
     def _request(self, peer: str) -> None:
-        plan = self._round.plan
+        plan = self._reduction.plan
         self._context.send((peer,), ContributionRequest(height=plan.height, view=plan.view, attempt=plan.attempt))
 
 

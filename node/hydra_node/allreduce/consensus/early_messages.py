@@ -5,7 +5,8 @@ from collections.abc import Collection
 
 from hydra_node.allreduce.core import messages as msg
 
-MAX_MESSAGES, MAX_VECTORS = 32, 2
+MAX_MESSAGES = 32
+MAX_VECTORS = 2
 """Per sender. What exceeds them is retransmitted once it is due."""
 
 
@@ -26,7 +27,8 @@ class EarlyMessages:
 
     def drain(self) -> list[tuple[str, msg.Fenced]]:
         """Remove and return all messages with their senders, in order of arrival."""
-        messages, self._messages = self._messages, []
+        messages = self._messages
+        self._messages = []
         self._counts.clear()
         return messages
 

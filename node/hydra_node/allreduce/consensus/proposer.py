@@ -4,6 +4,7 @@ Attempt a belongs to member a mod n of the view. Attempt 0 is the leader's and s
 exist. Later attempts first collect promises from a quorum and re-propose the latest value that may have been chosen.
 """
 
+import math
 import operator
 from collections import Counter
 from collections.abc import Collection, Iterable, Mapping
@@ -11,19 +12,17 @@ from dataclasses import dataclass, field
 
 from hydra_node.allreduce.consensus.acceptor import MAX_ATTEMPT_GAP
 from hydra_node.allreduce.consensus.disputes import MAX_UNPROVEN_RETRIES, Disputes
-from hydra_node.allreduce.consensus.probation import next_members
 from hydra_node.allreduce.consensus.slot import Slot
-from hydra_node.allreduce.consensus.validity import BANNED, DOWN, IDLE, INVALID_PROPOSAL, LEFT
+from hydra_node.allreduce.consensus.validity import Removal
 from hydra_node.allreduce.core import aliases
 from hydra_node.allreduce.core import record as records
 from hydra_node.allreduce.core.context import Context
 from hydra_node.allreduce.core.events import RequestPlan
 from hydra_node.allreduce.core.messages import Accept, Plan, Prepare, Promise, Report, Resend, Status
 from hydra_node.allreduce.core.record import Ranges, Record, StepRecord, View, ViewRecord
-from hydra_node.allreduce.reduction import Round
+from hydra_node.allreduce.reduction import Reduction
 from hydra_node.batching.telemetry import MAX_SECONDS
 
-INFINITY = float("inf")
 MAX_ATTEMPT_JUMP = MAX_ATTEMPT_GAP // 16
 """Small enough that an acceptor that missed some attempts still finds the next one plausible."""
 
@@ -50,7 +49,7 @@ class Proposer:
         self.view: View = slot.view
         self.rank = self.view.members.index(self.context.me)
         self.proposal: Proposal | None = None
-        self.wake_at = INFINITY
+        self.wake_at = math.inf
         self._outbid = -1
         self._peer_attempts: dict[str, int] = {}
         self._outbid_peers: set[str] = set()
@@ -61,42 +60,37 @@ class Proposer:
         self._planned: Mapping[str, Ranges] | None = None
 
     def receive(self, sender: str, message: Promise | Report, now: float) -> None:
-        """Handle a response to this member's attempt. Late reports still update telemetry."""
-        if sender not in self.view.members:
-            return
-        if isinstance(message, Report) and message.telemetry is not None:
-            self.context.telemetry[sender] = message.telemetry
+        """Handle a member's response to this member's attempt."""
         proposal = self.proposal
         if proposal is None or message.attempt != proposal.attempt:
             return
         if isinstance(message, Promise):
             proposal.promises[sender] = message
-        elif proposal.plan is not None and self.slot.round is not None:
-            self.slot.round.record_report(sender, message, now)
+        elif proposal.plan is not None and self.slot.reduction is not None:
+            self.slot.reduction.record_report(sender, message, now)
             proposal.draft = None
 
     def resend(self, peer: str, request: Resend) -> None:
         """Retransmit this attempt's plan and proposal to a member that has lost them."""
         proposal = self.proposal
-        if proposal is None or request.attempt != proposal.attempt or peer not in self.view.members:
-            return
-        if peer in self._answered:
+        if proposal is None or request.attempt != proposal.attempt or peer in self._answered:
             return
         self._answered.add(peer)
         if request.plan and proposal.plan is not None:
             self._send((peer,), proposal.plan)
         if proposal.record is not None:
-            self._send((peer,), Accept(**self._fence(proposal), record=proposal.record))
+            self._send((peer,), Accept(**self.slot.fence(proposal.attempt), record=proposal.record))
 
     def on_status(self, peer: str, status: Status) -> None:
         """Have an owner repeat a lost report, and outbid a member's promised attempt if it is higher.
 
         Each peer can force the latter only once: it may be lying, and a quorum without it need not wait.
         """
-        attempt, current = status.promised, self.slot.round
+        attempt = status.promised
+        current = self.slot.reduction
         plan = self.proposal.plan if self.proposal is not None else None
         if plan is not None and current is not None and status.reported == plan.attempt and peer not in current.reports:
-            self.resend(peer, Resend(height=plan.height, view=plan.view, attempt=plan.attempt, plan=True))
+            self.resend(peer, Resend(**self.slot.fence(plan.attempt), plan=True))
         self._peer_attempts[peer] = attempt
         if attempt > self._highest_attempt() and peer not in self._outbid_peers:
             self._outbid_peers.add(peer)
@@ -113,12 +107,11 @@ class Proposer:
             self._planned = {peer: ranges.get(peer, ()) for peer in self.view.members}
 
     def drive(self, now: float) -> None:
-        self.wake_at = INFINITY
+        """Take the next step as a leader: begin an attempt, choose its value, or see the proposal through."""
+        self.wake_at = math.inf
         if not self._is_leader() or self._count_alive() < self.view.majority:
             return
-        proposal = self.proposal
-        if proposal is None:
-            proposal = self._begin(now)
+        proposal = self.proposal or self._begin(now)
         if proposal.record is not None:
             self._watch_proposal(proposal, now)
         elif proposal.attempt == 0 or (self._has_quorum(proposal) and self._has_enough_promises(proposal, now)):
@@ -136,7 +129,7 @@ class Proposer:
             proposal.disputes.repeat_requests()
         if proposal.record is None and proposal.plan is None and proposal.attempt > 0:
             silent = (peer for peer in self.view.members if peer != self.context.me and peer not in proposal.promises)
-            self.context.send(silent, Prepare(**self._fence(proposal)))
+            self.context.send(silent, Prepare(**self.slot.fence(proposal.attempt)))
 
     # leadership and quorum
 
@@ -147,9 +140,9 @@ class Proposer:
     def _count_alive(self) -> int:
         """Count the live voters, including a stand-in in a two-member view (`Replica.stands_in`)."""
         down = self.context.down
-        if len(self.view.members) == 2:
+        if len(self.view.members) == records.STAND_IN_VIEW:
             down = down - set(self.context.joining)
-        return sum(peer not in down for peer in self.view.members)
+        return len(set(self.view.members) - down)
 
     def _begin(self, now: float) -> Proposal:
         """Start this member's next attempt."""
@@ -157,7 +150,7 @@ class Proposer:
         attempt = self._next_attempt(highest)
         self.proposal = Proposal(attempt, now)
         if attempt > 0:
-            self.context.send(self.view.members, Prepare(**self._fence(self.proposal)))
+            self.context.send(self.view.members, Prepare(**self.slot.fence(self.proposal.attempt)))
         return self.proposal
 
     def _highest_attempt(self) -> int:
@@ -187,7 +180,8 @@ class Proposer:
         A single member may know the step's plan and be working on it. More promises also help to rule out that a lone
         vote was committed.
         """
-        step, promises = self.slot.log.step, proposal.promises.values()
+        step = self.slot.log.step
+        promises = proposal.promises.values()
         reported = any(each.step == step and each.ranges for each in promises)
         planned = reported or self.context.ranges_of(step) is not None
         if proposal.plan is not None or (planned and all(each.voted is None for each in promises)):
@@ -206,13 +200,14 @@ class Proposer:
         if adopted is not None:
             self._propose(proposal, adopted)
         elif proposal.plan is not None:
-            self._watch_round(proposal, proposal.plan, now)
-        elif self.context.finished(self.slot.log):
-            return
-        elif (change := self._build_view_change(proposal)) is not None:
-            self._propose(proposal, change)
-        elif self.rank == 0 and self.context.may_start(self.slot.log.step):
-            self._plan(proposal)
+            self._watch_reports(proposal, proposal.plan, now)
+        elif not self.context.finished(self.slot.log):
+            self._adopt_assignment(proposal)
+            change = self._build_view_change(proposal)
+            if change is not None:
+                self._propose(proposal, change)
+            elif self.rank == 0 and self.context.may_start(self.slot.log.step):
+                self._plan(proposal)
 
     def _voted_value(self, proposal: Proposal) -> StepRecord | ViewRecord | None:
         """Return the value that must be re-proposed because an earlier attempt may have committed it.
@@ -224,23 +219,22 @@ class Proposer:
         votes = [(promise.voted_attempt, promise.voted) for promise in proposal.promises.values() if promise.voted]
         counts = Counter(records.digest(record) for _, record in votes)
         silent = len(self.view.members) - len(proposal.promises)
-        needed = self.view.majority - silent if len(self.view.members) > 2 else 1
+        needed = self.view.majority - silent if len(self.view.members) > records.STAND_IN_VIEW else 1
         possible = [vote for vote in votes if counts[records.digest(vote[1])] >= needed]
         return max(possible, key=operator.itemgetter(0))[1] if possible else None
 
     def _build_view_change(self, proposal: Proposal) -> ViewRecord | None:
         """Build the next view if any peer is down, leaving, banned or joining."""
-        context, view = self.context, self.view
-        self._adopt_assignment(proposal)
-        removed = {peer: self._removal_reason(peer) for peer in view.members if context.should_remove(peer)}
+        context = self.context
+        view = self.view
+        removed = {peer: self._removal_reason(peer).value for peer in view.members if context.should_remove(peer)}
         joining = {
             peer: incarnation
             for peer, incarnation in context.joining.items()
             if not context.is_banned(peer) and view.incarnation(peer) != incarnation
         }
         remaining = [peer for peer in view.members if peer not in removed and peer not in joining]
-        members = next_members(context, self.slot.log, remaining, list(joining))
-        removed |= {peer: IDLE for peer in remaining if peer not in members}
+        members = (*remaining, *sorted(joining))[: context.options.max_members]
         incarnations = tuple(joining[peer] if peer in joining else view.incarnation(peer) or 0 for peer in members)
         if not members or (members, incarnations) == (view.members, view.incarnations):
             return None
@@ -255,12 +249,12 @@ class Proposer:
             previous_digest=self.slot.log.head,
         )
 
-    def _removal_reason(self, peer: str) -> str:
+    def _removal_reason(self, peer: str) -> Removal:
         if self.context.is_banned(peer):
-            return BANNED
+            return Removal.BANNED
         if peer in self.context.faulty_proposers:
-            return INVALID_PROPOSAL
-        return LEFT if peer in self.context.leaving else DOWN
+            return Removal.INVALID_PROPOSAL
+        return Removal.LEFT if peer in self.context.leaving else Removal.DOWN
 
     def _adopt_assignment(self, proposal: Proposal) -> None:
         """Recover the previous leader's sample assignment from the promises, so that no work is repeated."""
@@ -272,8 +266,8 @@ class Proposer:
                 self.context.assignment = (promise.step, reported)
 
     def _plan(self, proposal: Proposal) -> None:
-        context, step = self.context, self.slot.log.step
-        self._adopt_assignment(proposal)
+        context = self.context
+        step = self.slot.log.step
         ranges = context.ranges_of(step)
         if ranges is None:
             ranges = self._planned
@@ -281,7 +275,7 @@ class Proposer:
             if context.synced and not self._plan_requested:
                 self._plan_requested = True
                 known = {peer: context.telemetry[peer] for peer in self.view.members if peer in context.telemetry}
-                context.request(RequestPlan(step, self.view.members, known))
+                context.actions.append(RequestPlan(step, self.view.members, known))
             return
         participants = tuple(peer for peer in self.view.members if peer not in context.down)
         candidates = tuple(peer for peer in participants if peer not in self._late)
@@ -289,7 +283,7 @@ class Proposer:
             self._late.clear()
         shards = context.speeds.assign(candidates or participants, len(self.view.members))
         proposal.plan = Plan(
-            **self._fence(proposal),
+            **self.slot.fence(proposal.attempt),
             step=step,
             participants=participants,
             owners=shards.owners,
@@ -304,20 +298,20 @@ class Proposer:
         # Owners come first, since they may have to sum their shards again.
         owners = proposal.plan.owners if proposal.plan is not None else ()
         members = sorted(self.view.members, key=lambda peer: peer not in owners)
-        self._send(members, Accept(**self._fence(proposal), record=record))
+        self._send(members, Accept(**self.slot.fence(proposal.attempt), record=record))
 
     def _send(self, to: Iterable[str], message: Plan | Accept) -> None:
         self.context.send(to, aliases.shorten(message, self.view))
 
     # timeouts and retries
 
-    def _watch_round(self, proposal: Proposal, plan: Plan, now: float) -> None:
+    def _watch_reports(self, proposal: Proposal, plan: Plan, now: float) -> None:
         """Propose once every owner has reported; retry without owners that are down or too slow."""
-        current = self.slot.round
+        current = self.slot.reduction
         if current is not None and current.plan.attempt != proposal.attempt:
             current = None
         ready = current is not None and all(owner in current.reports for owner in plan.owners)
-        # Propose a complete round even if a member claims a higher attempt: the rest may form a quorum.
+        # Propose a complete step even if a member claims a higher attempt: the rest may form a quorum.
         if self._highest_attempt() > proposal.attempt and not ready:
             self._retry_at(proposal.started + self.context.options.min_timeout, now, ())
             return
@@ -330,7 +324,8 @@ class Proposer:
             self._propose_step(proposal, current, now)
             return
         silent = [owner for owner in plan.owners if owner not in current.reports]
-        if preempted := [owner for owner in silent if self._peer_attempts.get(owner, -1) > proposal.attempt]:
+        preempted = [owner for owner in silent if self._peer_attempts.get(owner, -1) > proposal.attempt]
+        if preempted:
             # They ignore this attempt, and after an outage the deadline below can be minutes away.
             self._retry_at(proposal.started + self.context.options.min_timeout, now, preempted)
         elif current.reports_half_at is not None:
@@ -339,14 +334,15 @@ class Proposer:
             deadline = current.reports_half_at + options.straggler_timeout(elapsed) + options.min_timeout
             self._retry_at(deadline, now, silent)
 
-    def _propose_step(self, proposal: Proposal, current: Round, now: float) -> None:
+    def _propose_step(self, proposal: Proposal, current: Reduction, now: float) -> None:
         """Propose the record that the owners' reports yield, once no contribution in it is disputed."""
-        if (draft := proposal.draft or current.build_record(self.slot.log)) is None:
+        draft = proposal.draft = proposal.draft or current.build_record(self.slot.log)
+        if draft is None:
             return
-        disputes = proposal.disputes or Disputes(self.context, current)
-        proposal.draft, proposal.disputes = draft, disputes
+        disputes = proposal.disputes = proposal.disputes or Disputes(self.context, current)
         current.confirmed.update(draft.contributors)
-        if self.context.options.grace and (delay := disputes.drive(draft, now)) is not None:
+        delay = disputes.drive(draft, now) if self.context.options.grace else None
+        if delay is not None:
             self._retry_at(delay.until, now, delay.owners)
         elif disputes.suspects and self._unproven_retries < MAX_UNPROVEN_RETRIES:
             self._unproven_retries += 1
@@ -356,7 +352,8 @@ class Proposer:
 
     def _watch_proposal(self, proposal: Proposal, now: float) -> None:
         """Retry if the result is incomplete at the deadline or a higher attempt preempted this one."""
-        options, current = self.context.options, self.slot.round
+        options = self.context.options
+        current = self.slot.reduction
         if self._highest_attempt() > proposal.attempt:
             self._retry_at(proposal.started + options.min_timeout, now, ())
         elif isinstance(proposal.record, StepRecord) and not proposal.record.result_digest and current is not None:
@@ -365,8 +362,10 @@ class Proposer:
                 self._begin(now)
             elif missing:
                 self._retry_at(current.parts_deadline(now), now, missing)
-            elif now >= current.parts_deadline(now) and (equivocating := self.slot.find_equivocating_owners(now)):
-                self._retry_at(now, now, equivocating)
+            elif now >= current.parts_deadline(now):
+                equivocating = self.slot.find_equivocating_owners(now)
+                if equivocating:
+                    self._retry_at(now, now, equivocating)
         else:
             self._retry_at(proposal.started + options.failure_timeout, now, ())
 
@@ -379,13 +378,3 @@ class Proposer:
             self._begin(now)
         else:
             self.wake_at = min(self.wake_at, deadline)
-
-    def _fence(self, proposal: Proposal) -> dict[str, int]:
-        return {"height": self.slot.log.height, "view": self.view.number, "attempt": proposal.attempt}
-
-
-class PassiveProposer(Proposer):
-    """Never proposes. Used by a stand-in, which only votes for its previous incarnation."""
-
-    def _is_leader(self) -> bool:
-        return False

@@ -5,7 +5,10 @@ missing data in heartbeats, and `retransmit` resends it. Shards are resent until
 """
 
 import logging
+import math
 from collections.abc import Iterable, Mapping
+
+import msgspec
 
 from hydra_node.allreduce.consensus import validity
 from hydra_node.allreduce.consensus.acceptor import Acceptor
@@ -20,7 +23,7 @@ from hydra_node.allreduce.core.events import RequestContribution, Sum
 from hydra_node.allreduce.core.log import Entry, Log
 from hydra_node.allreduce.core.record import Range, Ranges, Record, StepRecord, ViewRecord
 from hydra_node.allreduce.errors import InvalidRecordError
-from hydra_node.allreduce.reduction import ReduceSpec, Round, SignedSum, sum_message, unsigned_shards
+from hydra_node.allreduce.reduction import ReduceSpec, Reduction, SignedSum, sum_message, unsigned_shards
 from hydra_node.allreduce.tensor import vectors
 from hydra_node.allreduce.tensor.piece import EMPTY_PIECE, Piece, unmeasured
 from hydra_node.allreduce.tensor.vectors import Vector
@@ -31,29 +34,59 @@ MAX_BALLOTS = 64
 
 
 class Slot:
-    """Holds the Paxos `acceptor`, the latest attempt's all-reduce `round`, and fully received values in `staged`."""
+    """Holds the Paxos `acceptor`, the latest attempt's `reduction`, and fully received values in `staged`."""
 
     def __init__(self, context: Context, log: Log) -> None:
         self.context = context
         self.log = log
         self.view = log.view
         self.acceptor = Acceptor()
-        self.round: Round | None = None
+        self.reduction: Reduction | None = None
         self.staged: dict[bytes, tuple[Record, Vector]] = {}
         self.wanted = b""
         self.proposal: tuple[int, Record] | None = None
-        self.wake_at = float("inf")
+        self.wake_at = math.inf
         self._votes: dict[tuple[int, bytes], dict[str, bytes]] = {}
         self._own_vote: msg.Vote | None = None
         self._early = EarlyMessages()
         self._deferred_prepare: tuple[str, msg.Prepare] | None = None
 
+    def drive(self, now: float) -> Entry | None:
+        """Take this member through one step, as far as the messages so far allow. Return the entry once committed.
+
+        It is called after every event, so each stage does nothing if it is done or still lacks its input.
+        """
+        self.wake_at = math.inf
+        self._handle_deferred_prepare()
+        self._check_state()
+
+        # The leader's plan has assigned samples and shards. A view change has no plan, and goes straight to the vote.
+        current = self.reduction
+        if current is not None and self.context.may_start(self.log.step):
+            # Reduce-scatter: compute a gradient, sign it, and send each owner its shard.
+            self._contribute(current, now)
+
+            if self.context.me in current.plan.owners:
+                # Tell the leader whose shards have arrived. From these reports it proposes the step's record.
+                if current.record is None:
+                    self._report_when_due(current, now)
+                # All-gather: sum the shards in the record's order. `summed` sends this part to everyone.
+                if not current.summing:
+                    self._sum_shard(current)
+
+            # Join the owners' signed parts into the result, whose digest completes the record.
+            self._stage(current)
+
+        # Vote only for a valid record whose result is here, so that every voter can supply it after a crash.
+        self._vote()
+
+        # The votes of a majority are the certificate. Nothing is applied without it.
+        return self._committed()
+
     # message handlers
 
     def receive(self, sender: str, message: msg.Fenced, now: float) -> None:
-        """Handle a message for this height and view, dropping those of stale attempts."""
-        if sender not in self.view.members:
-            return
+        """Handle a member's message for this height and view, dropping those of stale attempts."""
         match message:
             case msg.Vote():
                 self._on_vote(sender, message)
@@ -71,32 +104,31 @@ class Slot:
                 self._on_part(sender, message)
             case msg.ContributionRequest():
                 self._on_contribution_request(sender, message, now)
-            case msg.Report() | msg.Promise() | msg.Resend():
-                """Handled by `proposer.Proposer`."""
 
-    def reset_round(self) -> None:
+    def reset(self) -> None:
         """Discard the all-reduce state, which retransmission rebuilds. Promises and votes are preserved."""
-        self.round = self.proposal = None
+        self.reduction = self.proposal = None
         self._early.drain()
 
     def _is_stale(self, attempt: int) -> bool:
         return attempt < self.acceptor.promised or not self.acceptor.is_plausible(attempt)
 
     def _on_plan(self, sender: str, plan: msg.Plan, now: float) -> None:
-        if sender != self.view.members[0] or sender != self.view.proposer(plan.attempt) or plan.step != self.log.step:
+        if sender != self.view.leader or sender != self.view.proposer(plan.attempt) or plan.step != self.log.step:
             return
         if not records.are_valid_owners(plan.owners, plan.shares, self.view.members):
             return
         self.acceptor.promise(plan.attempt)
-        if self.round is not None and self.round.plan.attempt == plan.attempt:
-            if self.round.reported:
-                self._report(self.round)
+        if self.reduction is not None and self.reduction.plan.attempt == plan.attempt:
+            if self.reduction.reported:
+                self._report(self.reduction)
             return
         if self._reject_invalid(sender, plan.ranges):
             return
-        self.round = Round(plan, self.context, self.view, now)
+        self.reduction = Reduction(plan, self.context, self.view, now)
         self.context.assignment = (plan.step, plan.ranges)
-        self._replay(now)
+        for early_sender, message in self._early.drain():
+            self.receive(early_sender, message, now)
 
     def _reject_invalid(self, sender: str, ranges: Mapping[str, Ranges], size: int = 0) -> bool:
         """Return whether a proposal violates the known constraints; if so, mark its proposer for removal."""
@@ -112,7 +144,7 @@ class Slot:
 
     def _on_part(self, sender: str, part: msg.Part) -> None:
         """Store a reduced shard. Any member may relay one that its owner has signed."""
-        current = self.round
+        current = self.reduction
         if current is None or part.attempt > current.plan.attempt:
             self._early.add(sender, part, self.view.members)
             return
@@ -124,8 +156,9 @@ class Slot:
             current.add_part(part.owner, SignedSum(part.spec_id, part.payload, part.signature))
 
     def _on_contribution_request(self, sender: str, request: msg.ContributionRequest, now: float) -> None:
-        signed, current = self.context.contribution, self.round
-        if sender != self.view.members[0] or signed is None or current is None or not current.shards_sent:
+        signed = self.context.contribution
+        current = self.reduction
+        if sender != self.view.leader or signed is None or current is None or not current.shards_sent:
             return
         if request.attempt == current.plan.attempt:
             unsent = signed.upload.start((sender, self.view.incarnation(sender)), (0, len(signed.vector)), now)
@@ -133,29 +166,18 @@ class Slot:
 
     def on_relayed_shard(self, sender: str, shard: msg.Shard) -> None:
         """Report again after the leader has supplied a shard that this owner lacked or had rejected."""
-        if sender == self.view.members[0] and self.round is not None and self.round.accept_relayed(shard):
-            self._report(self.round)
+        if sender == self.view.leader and self.reduction is not None and self.reduction.accept_relayed(shard):
+            self._report(self.reduction)
 
     def _on_accept(self, sender: str, message: msg.Accept, now: float) -> None:
         record = message.record
         if sender != self.view.proposer(message.attempt):
             return
         fresh = isinstance(record, StepRecord) and not record.result_digest
-        if fresh and (self.round is None or self.round.plan.attempt < message.attempt):
+        if fresh and (self.reduction is None or self.reduction.plan.attempt < message.attempt):
             self._early.add(sender, aliases.shorten(message, self.view), self.view.members)
             return
-        try:
-            records.check_well_formed(record)
-        except InvalidRecordError:
-            self._distrust(sender)
-        try:
-            self.log.check_follows(record)
-        except InvalidRecordError:
-            return
-        if isinstance(record, StepRecord) and self._reject_invalid(sender, record.ranges, record.size):
-            return
-        if isinstance(record, StepRecord) and not validity.is_faithful(self.context, record, message.attempt):
-            self._distrust(sender)
+        if not self._is_valid(sender, record, message.attempt):
             return
         self.acceptor.promise(message.attempt)
         if self.proposal is not None and self.proposal[0] == message.attempt:
@@ -165,8 +187,25 @@ class Slot:
             self.staged[records.digest(record)] = (record, EMPTY_PIECE.values)
         elif not fresh:
             self._request_value(records.digest(record))
-        elif self.round is not None and self.round.record is None and self.round.matches(record):
-            self.round.adopt(record, now)
+        elif self.reduction is not None and self.reduction.record is None and self.reduction.matches(record):
+            self.reduction.adopt(record, now)
+
+    def _is_valid(self, sender: str, record: Record, attempt: int) -> bool:
+        """Return whether a proposal may extend the log. Distrust its sender if no honest member could have made it."""
+        try:
+            records.check_well_formed(record)
+        except InvalidRecordError:
+            self._distrust(sender)
+        try:
+            self.log.check_follows(record)
+        except InvalidRecordError:
+            return False
+        if isinstance(record, ViewRecord):
+            return True
+        if not validity.is_faithful(self.context, record, attempt):
+            self._distrust(sender)
+            return False
+        return not self._reject_invalid(sender, record.ranges, record.size)
 
     def _on_prepare(self, sender: str, message: msg.Prepare) -> None:
         if sender != self.view.proposer(message.attempt):
@@ -177,9 +216,7 @@ class Slot:
         self.acceptor.promise(message.attempt)
         ranges = self.context.ranges_of(self.log.step)
         promise = msg.Promise(
-            height=self.log.height,
-            view=self.view.number,
-            attempt=message.attempt,
+            **self.fence(message.attempt),
             voted_attempt=self.acceptor.voted_attempt,
             voted=self.acceptor.voted,
             step=self.log.step,
@@ -191,7 +228,8 @@ class Slot:
         """Answer a deferred Prepare, whose sender detected the leader's failure before this member did."""
         if self._deferred_prepare is None or not self._may_follow(self._deferred_prepare[0]):
             return
-        (sender, message), self._deferred_prepare = self._deferred_prepare, None
+        sender, message = self._deferred_prepare
+        self._deferred_prepare = None
         if not self._is_stale(message.attempt):
             self._on_prepare(sender, message)
 
@@ -202,17 +240,20 @@ class Slot:
 
     def _on_vote(self, sender: str, vote: msg.Vote) -> None:
         """Count one vote per sender and attempt. The limit is per sender, so that junk displaces no other's vote."""
-        key, cast = (vote.attempt, vote.digest), [each for each, votes in self._votes.items() if sender in votes]
+        key = (vote.attempt, vote.digest)
+        cast = [each for each, votes in self._votes.items() if sender in votes]
         if vote.attempt in dict(cast) or not self.context.keys.verify(sender, self._ballot(*key), vote.signature):
             return
         if len(cast) >= MAX_BALLOTS:
-            del self._votes[oldest := min(cast)][sender]
+            oldest = min(cast)
+            del self._votes[oldest][sender]
             if not self._votes[oldest]:
                 del self._votes[oldest]
         self._votes.setdefault(key, {})[sender] = vote.signature
 
     def _on_value(self, value: msg.Value) -> None:
-        record, result = value.record, value.payload
+        record = value.record
+        result = value.payload
         digest = records.digest(record)
         if digest != self.wanted or len(result) != record.size:
             return
@@ -221,35 +262,20 @@ class Slot:
             self.staged[digest] = (record, result.values)
             self.wanted = b""
 
-    def _replay(self, now: float) -> None:
-        for sender, message in self._early.drain():
-            self.receive(sender, message, now)
+    # the stages of a step
 
-    # state transitions
-
-    def drive(self, now: float) -> Entry | None:
-        """Advance the slot and return its entry once committed."""
-        self.wake_at = float("inf")
-        self._handle_deferred_prepare()
-        self._check_state()
-        if self.round is not None and self.context.may_start(self.log.step):
-            self._contribute(self.round, now)
-            self._reduce_shard(self.round, now)
-            self._stage(self.round)
-        self._vote()
-        return self._committed()
-
-    def _contribute(self, current: Round, now: float) -> None:
-        plan, context = current.plan, self.context
+    def _contribute(self, current: Reduction, now: float) -> None:
+        plan = current.plan
+        context = self.context
         if context.me not in plan.participants or not context.synced or current.shards_sent:
             return
         ranges = plan.ranges.get(context.me, ())
         signed = context.contribution
         if signed is None or (signed.step, signed.ranges) != (plan.step, ranges):
             # Validate a plan that arrived while the constraints were unknown.
-            if context.requested != (plan.step, ranges) and not self._reject_invalid(self.view.members[0], plan.ranges):
+            if context.requested != (plan.step, ranges) and not self._reject_invalid(self.view.leader, plan.ranges):
                 context.requested = (plan.step, ranges)
-                context.request(RequestContribution(plan.step, ranges))
+                context.actions.append(RequestContribution(plan.step, ranges))
             return
         current.shards_sent = True
         for owner in plan.owners:
@@ -263,33 +289,29 @@ class Slot:
             payload = signed.vector.part(start, stop)
             self.context.send((owner,), msg.Shard(commitment=signed.commitment, start=start, payload=payload))
 
-    def _reduce_shard(self, current: Round, now: float) -> None:
-        if self.context.me not in current.plan.owners:
-            return
-        if current.record is None:
-            self._report_when_due(current, now)
-        if current.summing:
-            return
+    def _sum_shard(self, current: Reduction) -> None:
         spec = ReduceSpec.of(current.record) if current.record is not None else current.predict_spec()
-        work = current.build_sum(spec, self._summation_order(current, spec)) if spec is not None else None
+        work = current.build_sum(spec) if spec is not None else None
         if work is not None:
             current.summing = work.spec_id
-            self.context.request(work)
+            self.context.actions.append(work)
 
     def summed(self, work: Sum, total: Piece) -> None:
         """Distribute this member's reduced shard."""
-        current, position, me = self.round, work.position, self.context.me
+        current = self.reduction
+        position = work.position
+        me = self.context.me
         if current is None or (position.height, position.attempt) != (self.log.height, current.plan.attempt):
             return
         message = sum_message(self.context.swarm, work.step, work.spec_id, position.start, total.digests)
         part = SignedSum(work.spec_id, total, self.context.keys.sign(message))
         if work.spec_id == current.summing and current.add_part(me, part):
-            self._send_part(current, me, position.size, self._others())
+            self._send_part(current, me, position.size, self.context.others(self.view.members))
 
-    def _send_part(self, current: Round, owner: str, size: int, to: Iterable[str]) -> None:
+    def _send_part(self, current: Reduction, owner: str, size: int, to: Iterable[str]) -> None:
         spec, total, signature = current.parts[owner]
         part = msg.Part(
-            **self._fence(current),
+            **self.fence(current.plan.attempt),
             owner=owner,
             spec_id=spec,
             start=current.shard(owner, size)[0],
@@ -299,11 +321,7 @@ class Slot:
         )
         self.context.send(to, part)
 
-    def _summation_order(self, current: Round, spec: ReduceSpec) -> tuple[str, ...]:
-        """Return the record's order, which every owner uses regardless of arrival order."""
-        return spec.contributors
-
-    def _report_when_due(self, current: Round, now: float) -> None:
+    def _report_when_due(self, current: Reduction, now: float) -> None:
         deadline = current.straggler_deadline(now)
         if len(current.shards) == len(current.reported):
             return
@@ -312,18 +330,18 @@ class Slot:
         else:
             self.wake_at = min(self.wake_at, deadline)
 
-    def _report(self, current: Round) -> None:
+    def _report(self, current: Reduction) -> None:
         signed = self.context.contribution
         current.reported = tuple(current.shards)
         report = msg.Report(
-            **self._fence(current),
+            **self.fence(current.plan.attempt),
             received=tuple(received for received, _ in current.shards.values()),
             state_digest=self.context.state_digest,
             telemetry=signed.telemetry if signed is not None and signed.step == current.plan.step else None,
         )
-        self.context.send((self.view.members[0],), report)
+        self.context.send((self.view.leader,), report)
 
-    def _stage(self, current: Round) -> None:
+    def _stage(self, current: Reduction) -> None:
         if current.record is None or current.staged:
             return
         result = current.result()
@@ -344,19 +362,14 @@ class Slot:
         if isinstance(record, StepRecord) and not record.result_digest:
             return
         digest = records.digest(record)
-        if digest not in self.staged or not self._acceptable(record) or not self.acceptor.vote(attempt, record):
+        if digest not in self.staged or not validity.may_vote(self.context, self.log, record):
+            return
+        if not self.acceptor.vote(attempt, record):
             return
         signature = self.context.keys.sign(self._ballot(attempt, digest))
-        self._own_vote = msg.Vote(
-            height=self.log.height, view=self.view.number, attempt=attempt, digest=digest, signature=signature
-        )
+        self._own_vote = msg.Vote(**self.fence(attempt), digest=digest, signature=signature)
         self._votes.setdefault((attempt, digest), {})[self.context.me] = signature
-        self.context.send(self._others(), self._own_vote)
-
-    def _acceptable(self, record: Record) -> bool:
-        if isinstance(record, StepRecord):
-            return validity.may_vote_for_step(self.context, self.log, record)
-        return validity.may_vote_for_view(self.context, self.view, record)
+        self.context.send(self.context.others(self.view.members), self._own_vote)
 
     def _check_state(self) -> None:
         """Give up on a proposer that names another state. With a roster, honest voters all hold the same one."""
@@ -382,7 +395,7 @@ class Slot:
 
     def find_equivocating_owners(self, now: float) -> list[str]:
         """Return the owners that split this attempt's votes by signing different sums; fetch the proof if needed."""
-        current = self.round
+        current = self.reduction
         if current is None or current.record is None or not current.staged:
             return []
         completed = (record for record, _ in self.staged.values() if isinstance(record, StepRecord))
@@ -399,7 +412,7 @@ class Slot:
             if not self._certified(len(votes)):
                 continue
             if digest not in self.staged:
-                if not self.wanted and (self.round is None or self.round.plan.attempt != attempt):
+                if not self.wanted and (self.reduction is None or self.reduction.plan.attempt != attempt):
                     self._request_value(digest)
                 continue
             record, result = self.staged[digest]
@@ -412,29 +425,31 @@ class Slot:
 
     # retransmission
 
-    def status_fields(self, now: float) -> dict[str, object]:
-        """Return the `Status` fields that describe what this member has and is waiting for."""
-        current = self.round
-        return {
-            "promised": self.acceptor.promised,
-            "planned": current.plan.attempt if current is not None else -1,
-            "reported": current.plan.attempt if current is not None and current.reported else -1,
-            "proposed": self.proposal[0] if self.proposal is not None else -1,
-            "parts": current.missing_parts() if current is not None and now >= current.overdue_at else (),
-            "suspects": tuple(sorted(self.context.suspects)),
-            "down": tuple(sorted(self.context.down)) if self.context.me == self.view.members[0] else (),
-            "value": self.wanted,
-            "pace": self.context.pace,
-        }
+    def describe(self, status: msg.Status, now: float) -> msg.Status:
+        """Add to a heartbeat what this member has and what it is waiting for."""
+        current = self.reduction
+        return msgspec.structs.replace(
+            status,
+            promised=self.acceptor.promised,
+            planned=current.plan.attempt if current is not None else -1,
+            reported=current.plan.attempt if current is not None and current.reported else -1,
+            proposed=self.proposal[0] if self.proposal is not None else -1,
+            parts=current.missing_parts() if current is not None and now >= current.overdue_at else (),
+            down=tuple(sorted(self.context.down)) if self.context.me == self.view.leader else (),
+            value=self.wanted,
+            pace=self.context.pace,
+        )
 
     def resend_shards(self, now: float) -> None:
         """Resend the shards that are unacknowledged after twice the time that this member's link should need."""
-        current, signed, options = self.round, self.context.contribution, self.context.options
+        current = self.reduction
+        signed = self.context.contribution
+        options = self.context.options
         if current is None or signed is None or not current.shards_sent:
             return
         timeout = max(options.heartbeat_interval, 2 * self.context.pace or options.grace / options.straggler_factor)
         limit = max(options.failure_timeout, options.grace)
-        for owner in dict.fromkeys((*current.plan.owners, self.view.members[0])):
+        for owner in dict.fromkeys((*current.plan.owners, self.view.leader)):
             due = signed.upload.overdue((owner, self.view.incarnation(owner)), now, timeout, limit)
             self._send_shards(signed, owner, due)
 
@@ -443,30 +458,24 @@ class Slot:
         attempt = max(status.planned, status.proposed)
         if attempt < 0 or peer != self.view.proposer(attempt) or self._is_stale(attempt):
             return
-        plan = status.planned == attempt and (self.round is None or self.round.plan.attempt < attempt)
+        plan = status.planned == attempt and (self.reduction is None or self.reduction.plan.attempt < attempt)
         if plan or (status.proposed == attempt and (self.proposal is None or self.proposal[0] < attempt)):
-            fence = {"height": self.log.height, "view": self.view.number, "attempt": attempt}
-            self.context.send((peer,), msg.Resend(**fence, plan=plan))
+            self.context.send((peer,), msg.Resend(**self.fence(attempt), plan=plan))
 
     def retransmit(self, peer: str, status: msg.Status, now: float) -> None:
         """Resend the data that a member at the same height reports missing."""
-        current, me = self.round, self.context.me
+        current = self.reduction
+        me = self.context.me
         # The offsets of early parts are unknown until the proposal arrives.
         if current is not None and current.record is not None and status.promised == current.plan.attempt:
             # Parts are large, so the leader relays those of a live owner only after the owner has had its turn.
-            relays = me == self.view.members[0] and now >= current.relay_at
+            relays = me == self.view.leader and now >= current.relay_at
             for owner in status.parts:
                 if owner in current.parts and (owner == me or relays or owner in self.context.down):
                     self._send_part(current, owner, current.record.size, (peer,))
         record, result = self.staged.get(status.value, (None, EMPTY_PIECE.values))
         if isinstance(record, StepRecord):
-            value = msg.Value(
-                height=self.log.height,
-                view=self.view.number,
-                attempt=self.acceptor.promised if self.acceptor.promised >= 0 else 0,
-                record=record,
-                payload=unmeasured(result),
-            )
+            value = msg.Value(**self.fence(max(0, self.acceptor.promised)), record=record, payload=unmeasured(result))
             self.context.send((peer,), value)
         if self._own_vote is not None:
             self.context.send((peer,), self._own_vote)
@@ -476,11 +485,9 @@ class Slot:
             self.wanted = digest
             self.context.needs_repair = True
 
-    def _others(self) -> tuple[str, ...]:
-        return tuple(peer for peer in self.view.members if peer != self.context.me)
-
-    def _fence(self, current: Round) -> dict[str, int]:
-        return {"height": self.log.height, "view": self.view.number, "attempt": current.plan.attempt}
+    def fence(self, attempt: int) -> dict[str, int]:
+        """Return the fields that tie a message to this slot and to one attempt."""
+        return {"height": self.log.height, "view": self.view.number, "attempt": attempt}
 
     def _ballot(self, attempt: int, digest: bytes) -> bytes:
         return certificates.ballot(self.context.swarm, self.view.number, self.log.height, attempt, digest)

@@ -4,16 +4,20 @@ With a roster, validators check every step again. A step that they refuse stalls
 apply the same rules first.
 """
 
+from enum import StrEnum
+
 from hydra_node.allreduce.core.context import Context
 from hydra_node.allreduce.core.log import Log
-from hydra_node.allreduce.core.record import StepRecord, View, ViewRecord, validly_signed
+from hydra_node.allreduce.core.record import Record, StepRecord, View, ViewRecord, validly_signed
 
-# Reasons for which a view removes a member.
-BANNED = "banned"
-DOWN = "gone"
-IDLE = "idle"
-INVALID_PROPOSAL = "invalid proposal"
-LEFT = "left"
+
+class Removal(StrEnum):
+    """Why a view removes a member."""
+
+    BANNED = "banned"
+    DOWN = "gone"
+    INVALID_PROPOSAL = "invalid proposal"
+    LEFT = "left"
 
 
 def is_faithful(context: Context, record: StepRecord, attempt: int) -> bool:
@@ -28,14 +32,7 @@ def is_faithful(context: Context, record: StepRecord, attempt: int) -> bool:
         return False
     if context.roster is not None and not record.has_assigned_samples():
         return False
-
-    def verify(peer: str, message: bytes, signature: bytes) -> bool:
-        incarnation = record.incarnations[record.members.index(peer)]
-        held = context.contributions.find(record.step, peer, incarnation, record.ranges.get(peer, ()))
-        verified = (held.commitment.message(), held.commitment.signature) if held and not held.fault else None
-        return verified == (message, signature) or context.keys.verify(peer, message, signature)
-
-    signers = validly_signed(record, verify, allow_unknown_state=context.roster is None)
+    signers = validly_signed(record, context.keys.verify, allow_unknown_state=context.roster is None)
     return len(signers) == len(record.contributors) and record.is_clipped_correctly(context.options.clip_slack)
 
 
@@ -48,8 +45,10 @@ def state_differs(context: Context, record: StepRecord) -> bool:
     return record.state_digest != context.state_digest
 
 
-def may_vote_for_step(context: Context, log: Log, record: StepRecord) -> bool:
-    """Return whether this member can vouch for a step now. It may be able to later, once it has applied the last."""
+def may_vote(context: Context, log: Log, record: Record) -> bool:
+    """Return whether this member can vouch for a record now. It may be able to once it has applied the last step."""
+    if isinstance(record, ViewRecord):
+        return _may_vote_for_view(context, log.view, record)
     if context.roster is not None and (not context.synced or context.finished(log)):
         return False
     return (
@@ -59,9 +58,9 @@ def may_vote_for_step(context: Context, log: Log, record: StepRecord) -> bool:
     )
 
 
-def may_vote_for_view(context: Context, view: View, record: ViewRecord) -> bool:
+def _may_vote_for_view(context: Context, view: View, record: ViewRecord) -> bool:
     """Return whether a successor of `view` agrees with this member's options and ban list."""
-    banned = [peer for peer, reason in record.removed.items() if reason == BANNED]
+    banned = [peer for peer, reason in record.removed.items() if reason == Removal.BANNED]
     return (
         all(context.is_banned(peer) for peer in banned)
         and not any(context.is_banned(peer) for peer in record.next.members)

@@ -1,1 +1,1 @@
-"""Records, messages, events and shared state of the sans-IO protocol."""
+"""The protocol's records, messages, events and shared state. Start with `record`. It may import `tensor`."""

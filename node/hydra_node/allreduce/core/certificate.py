@@ -23,9 +23,6 @@ class Certificate(msgspec.Struct, frozen=True):
     votes: dict[str, bytes]
 
 
-_decoder = msgspec.msgpack.Decoder(Certificate)
-
-
 def ballot(swarm: bytes, view: int, height: int, attempt: int, digest: bytes) -> bytes:
     """Return the bytes a voter signs. Two signed ballots that differ only in `digest` prove a double vote."""
     return _encoder.encode(("hydra-vote/1", swarm, view, height, attempt, digest))
@@ -36,53 +33,27 @@ def founding_ballot(record: ViewRecord) -> bytes:
     return ballot(record.swarm, record.view, record.height, record.attempt, record_digest(record))
 
 
-def sign_takeover(record: ViewRecord, founder: str, keys: Keys) -> Certificate:
-    """Return the certificate of a takeover record, signed with the founder's `keys`."""
-    signature = keys.sign(founding_ballot(record))
-    return Certificate(record_digest(record), record.height, record.view, record.attempt, {founder: signature})
+def check(certificate: Certificate, record: Record, view: View, keys: Keys, *, has_roster: bool = False) -> None:
+    """Raise InvalidCertificateError unless a majority of `view` signed `record`.
 
-
-def encode(certificate: Certificate) -> bytes:
-    """Serialize a certificate as msgpack with sorted keys."""
-    return _encoder.encode(certificate)
-
-
-def decode(raw: bytes) -> Certificate:
-    """Deserialize a certificate, or raise InvalidCertificateError."""
-    try:
-        return _decoder.decode(raw)
-    except (msgspec.DecodeError, RecursionError) as error:
-        raise InvalidCertificateError(f"cannot decode certificate: {error}") from error
-
-
-def check(
-    certificate: Certificate,
-    record: Record,
-    view: View,
-    keys: Keys,
-    *,
-    founder_signs: bool = False,
-    has_roster: bool = False,
-) -> None:
-    """Raise InvalidCertificateError unless a quorum of `view` signed `record`.
-
-    The genesis entry needs all members, unless the swarm `has_roster`. So does a takeover (`quorum_recovery`), unless
-    members trust each other and only its `founder_signs`.
+    A swarm without a roster has two exceptions: all members sign its genesis, and only the founder signs a takeover.
     """
     wanted = record_digest(record)
     if (certificate.digest, certificate.height, certificate.view) != (wanted, record.height, record.view):
         raise InvalidCertificateError(f"certificate does not match the record at height {record.height}")
-    voters, needed = view.members, view.majority
-    if isinstance(record, ViewRecord):
+    voters = view.members
+    needed = view.majority
+    if isinstance(record, ViewRecord) and not has_roster:
         if record.view == GENESIS_VIEW:
-            needed = needed if has_roster else len(voters)
+            needed = len(voters)
         elif record.takes_over:
-            voters, needed = (record.next.members, 1) if founder_signs else (voters, len(voters))
+            voters = record.next.members
+            needed = 1
     if record.view not in {GENESIS_VIEW, view.number}:
         raise InvalidCertificateError(f"certificate is for view {record.view}", expected=f"view {view.number}")
     message = ballot(record.swarm, record.view, record.height, certificate.attempt, wanted)
     votes = certificate.votes
-    valid = sum(peer in votes and keys.verify(peer, message, votes[peer]) for peer in voters)
+    valid = sum(1 for peer in voters if peer in votes and keys.verify(peer, message, votes[peer]))
     if valid < needed:
         raise InvalidCertificateError(
             f"only {valid} valid votes for height {record.height}", expected=f"{needed} of view {view.number}"

@@ -4,29 +4,19 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 
 from hydra_node.allreduce.core.contribution_buffer import ContributionBuffer
-from hydra_node.allreduce.core.events import Action
+from hydra_node.allreduce.core.events import Action, Send
 from hydra_node.allreduce.core.keys import Keys
 from hydra_node.allreduce.core.log import Entry, Log
 from hydra_node.allreduce.core.messages import Message
 from hydra_node.allreduce.core.record import Commitment, Ranges
 from hydra_node.allreduce.core.roster import Roster
 from hydra_node.allreduce.core.upload import Upload
-from hydra_node.allreduce.core.workload import StepConstraints
+from hydra_node.allreduce.core.workload import UNCONSTRAINED, StepConstraints
 from hydra_node.allreduce.options import Options
 from hydra_node.allreduce.tensor.piece import Piece
 from hydra_node.allreduce.tensor.sharding import LinkSpeeds
 from hydra_node.batching.telemetry import MAX_SECONDS, Telemetry
 from hydra_node.errors import HydraError
-
-
-def always(step: int) -> bool:
-    """Let every step start: the default for `may_start`."""
-    return True
-
-
-def never() -> bool:
-    """Keep waiting for absent members: the default for `absent_are_gone`."""
-    return False
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,58 +31,69 @@ class SignedContribution:
     upload: Upload = field(default_factory=Upload)
 
 
-@dataclass(slots=True)
+@dataclass
 class Context:
-    """This member's identity and the state that outlives a slot.
+    """What the parts of a member share: its identity, what it knows of its peers and its workload, and its output.
 
-    `request` hands work to the driver.
-
-    Peers are `down` if suspected, `joining` (with their incarnation) if caught up and awaiting admission, `leaving` if
-    they asked to leave, `distrusted` if they served invalid data, and `faulty_proposers` if they violated the next
-    step's `constraints` (None if unknown). `assignment` is the latest plan: (step, ranges by peer). `synced` means that
-    the workload is at the log's step, with `state_digest` (empty if unknown). `needs_repair` triggers anti-entropy.
-    `contributors` have had samples in a step that this member applied. `suspects` seem to stall or censor.
-    `send_seconds` is the measured upload time of the latest contribution. `may_start` and `absent_are_gone` are the
-    callbacks of `Collective`. `is_state_confirmed` is false from a snapshot until a committed step names the state.
+    `Collective` explains the callbacks.
     """
 
     me: str
-    incarnation: int
+    incarnation: int  # increases with every restart
     swarm: bytes
     keys: Keys
     options: Options
-    is_banned: Callable[[str], bool]
-    send: Callable[[Iterable[str], Message], None]
-    request: Callable[[Action], None]
-    contributions: ContributionBuffer
+    until: int | None = None  # the number of steps to run
+    roster: Roster | None = None
+    is_banned: Callable[[str], bool] = lambda peer: False
+    may_start: Callable[[int], bool] = lambda step: True
+    absent_are_gone: Callable[[], bool] = lambda: False
+
+    # the workload
+    synced: bool = True  # whether it has a state, and has applied the whole log
+    state_digest: bytes = b""  # empty if unknown
+    is_state_confirmed: bool = True  # false from a snapshot until a committed step names the same state
+    constraints: StepConstraints | None = UNCONSTRAINED  # on the next step; None if unknown
+
+    # the peers
     discovered: set[str] = field(default_factory=set)
     down: set[str] = field(default_factory=set)
-    joining: dict[str, int] = field(default_factory=dict)
+    joining: dict[str, int] = field(default_factory=dict)  # the incarnations that await admission
     leaving: set[str] = field(default_factory=set)
-    distrusted: set[str] = field(default_factory=set)
-    faulty_proposers: set[str] = field(default_factory=set)
-    contributors: set[str] = field(default_factory=set)
-    suspects: set[str] = field(default_factory=set)
+    distrusted: set[str] = field(default_factory=set)  # donors that served invalid data
+    faulty_proposers: set[str] = field(default_factory=set)  # at the current height
     telemetry: dict[str, Telemetry] = field(default_factory=dict)
     speeds: LinkSpeeds = field(default_factory=LinkSpeeds)
-    send_seconds: float = 0.0
-    assignment: tuple[int, Mapping[str, Ranges]] | None = None
+
+    # the current step, whose work outlives attempts and views
+    assignment: tuple[int, Mapping[str, Ranges]] | None = None  # the step and its plan
+    requested: tuple[int, Ranges] | None = None  # what the workload was last asked to compute
     contribution: SignedContribution | None = None
-    requested: tuple[int, Ranges] | None = None
-    constraints: StepConstraints | None = None
-    state_digest: bytes = b""
-    synced: bool = True
-    is_state_confirmed: bool = True
-    needs_repair: bool = False
-    until: int | None = None
-    roster: Roster | None = None
-    may_start: Callable[[int], bool] = always
-    absent_are_gone: Callable[[], bool] = never
+    send_seconds: float = 0.0  # the upload time of the latest contribution
+
+    # the output
+    actions: list[Action] = field(default_factory=list)
+    loopback: list[Message] = field(default_factory=list)
+    needs_repair: bool = False  # whether to send a heartbeat early, because data is missing
+
+    def __post_init__(self) -> None:
+        self.contributions = ContributionBuffer(self.swarm, self.keys)
+
+    def send(self, to: Iterable[str], message: Message) -> None:
+        """Send a message to some peers, which may include this one."""
+        for peer in to:
+            if peer == self.me:
+                self.loopback.append(message)
+            else:
+                self.actions.append(Send(peer, message))
+
+    def others(self, peers: Iterable[str]) -> tuple[str, ...]:
+        """Return `peers` without this one."""
+        return tuple(peer for peer in peers if peer != self.me)
 
     def log_from_proof(self, proof: Sequence[Entry]) -> Log:
         """Return the log that `proof` leads to; raise InvalidRecordError or InvalidCertificateError."""
-        options = self.options
-        return Log.from_proof(self.swarm, self.keys, options.history_bytes, proof, self.roster, trusted=options.trusted)
+        return Log.from_proof(self.swarm, self.keys, self.options.history_bytes, proof, self.roster)
 
     @property
     def pace(self) -> float:

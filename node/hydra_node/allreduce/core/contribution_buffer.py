@@ -36,7 +36,8 @@ class BufferedContribution:
 
     def piece(self, start: int, stop: int) -> Piece:
         """Return a copy of the elements between two chunk boundaries, which must all have arrived."""
-        chunk, chunks = vectors.chunk_length(self.commitment.size), self.part(start, stop) or ()
+        chunk = vectors.chunk_length(self.commitment.size)
+        chunks = self.part(start, stop) or ()
         values = np.concatenate([EMPTY_PIECE.values, *(each for each, _ in chunks)])
         digests = self.commitment.chunks[start // chunk :][: len(chunks)]
         return Piece(values, chunk, digests, tuple(norm for _, norm in chunks))

@@ -11,7 +11,7 @@ from hydra_node.allreduce.core import certificate as certificates
 from hydra_node.allreduce.core import record as records
 from hydra_node.allreduce.core.certificate import Certificate
 from hydra_node.allreduce.core.keys import Keys
-from hydra_node.allreduce.core.record import EPOCH_VIEWS, TAKEOVER_ATTEMPT, StepRecord, View, ViewRecord
+from hydra_node.allreduce.core.record import EPOCH_VIEWS, TAKEOVER_ATTEMPT, Record, StepRecord, View, ViewRecord
 from hydra_node.allreduce.core.roster import Roster
 from hydra_node.allreduce.errors import InvalidRecordError
 from hydra_node.allreduce.tensor.vectors import from_bytes, vector_digest
@@ -28,7 +28,7 @@ TAKEN_OVER = "taken over"
 class Entry(msgspec.Struct, frozen=True):
     """A committed record, its certificate and its result bytes (empty for a view change)."""
 
-    record: StepRecord | ViewRecord
+    record: Record
     certificate: Certificate
     result: memoryview = memoryview(b"")
 
@@ -57,25 +57,16 @@ class Log:
     entries. `genesis`, the digest of the first, distinguishes swarms with the same ID.
     `needed_from` is the lowest height that a learner still needs.
 
-    With a `roster`, views are numbered 1, 2, 3 and so on. Without one, a takeover may start a new epoch: all members
-    must sign it, or only its founder if they are `trusted`.
+    With a `roster`, views are numbered 1, 2, 3 and so on. Without one, a takeover may start a new epoch.
     """
 
     def __init__(
-        self,
-        swarm: bytes,
-        keys: Keys,
-        history_bytes: int,
-        first: Entry,
-        roster: Roster | None = None,
-        *,
-        trusted: bool = False,
+        self, swarm: bytes, keys: Keys, history_bytes: int, first: Entry, roster: Roster | None = None
     ) -> None:
         self._swarm = swarm
         self._keys = keys
         self._budget = history_bytes
         self._roster = roster
-        self._trusted = trusted
         self._retained: deque[Entry] = deque()
         self._retained_bytes = 0
         self._commit_points: dict[int, CommitPoint] = {}
@@ -85,8 +76,8 @@ class Log:
         records.check_well_formed(record)
         if not is_genesis(record, swarm, roster):
             raise InvalidRecordError("the first log entry is not a genesis record of this swarm")
-        certificates.check(first.certificate, record, record.next, keys, has_roster=roster is not None)
         self.view: View = record.next
+        self._check_proof(first)
         self.height = 1
         self.step = record.step
         self.head = records.digest(record)
@@ -106,20 +97,10 @@ class Log:
                 workers.update(before.record.next.members)
         return workers
 
-    def check(self, entry: Entry) -> None:
-        """Validate an entry's position, certificate and result; raise InvalidRecordError or InvalidCertificateError."""
-        record = entry.record
-        self.check_follows(record)
-        self._check_proof(entry)
-        if isinstance(record, StepRecord):
-            result = from_bytes(entry.result) if len(entry.result) == 4 * record.size else None
-            if result is None or vector_digest(result) != record.result_digest:
-                raise InvalidRecordError(f"result of step {record.step} does not match the digest in its record")
-
     def _check_proof(self, entry: Entry) -> None:
-        certificates.check(entry.certificate, entry.record, self.view, self._keys, founder_signs=self._trusted)
+        certificates.check(entry.certificate, entry.record, self.view, self._keys, has_roster=self._roster is not None)
 
-    def check_follows(self, record: StepRecord | ViewRecord) -> None:
+    def check_follows(self, record: Record) -> None:
         """Raise InvalidRecordError unless the record extends the log."""
         records.check_well_formed(record)
         if (record.swarm, record.height, record.view) != (self._swarm, self.height, self.view.number):
@@ -161,7 +142,13 @@ class Log:
 
     def append(self, entry: Entry) -> None:
         """Validate and append an entry; raise InvalidRecordError or InvalidCertificateError."""
-        self.check(entry)
+        record = entry.record
+        self.check_follows(record)
+        self._check_proof(entry)
+        if isinstance(record, StepRecord):
+            result = from_bytes(entry.result) if len(entry.result) == 4 * record.size else None
+            if result is None or vector_digest(result) != record.result_digest:
+                raise InvalidRecordError(f"result of step {record.step} does not match the digest in its record")
         self.append_checked(entry)
 
     def append_checked(self, entry: Entry) -> None:
@@ -186,7 +173,8 @@ class Log:
         """Return up to `budget` bytes of entries from `height` (at least one), or None if they were compacted."""
         oldest = self._retained[0]
         # A log restored from a snapshot has the preceding step's certificate but not its result.
-        if height < oldest.record.height + (isinstance(oldest.record, StepRecord) and not oldest.result):
+        lacks_result = isinstance(oldest.record, StepRecord) and not oldest.result
+        if height < oldest.record.height or (height == oldest.record.height and lacks_result):
             return None
         chosen: list[Entry] = []
         for entry in self._retained:
@@ -209,19 +197,12 @@ class Log:
 
     @classmethod
     def from_proof(
-        cls,
-        swarm: bytes,
-        keys: Keys,
-        history_bytes: int,
-        proof: Sequence[Entry],
-        roster: Roster | None = None,
-        *,
-        trusted: bool = False,
+        cls, swarm: bytes, keys: Keys, history_bytes: int, proof: Sequence[Entry], roster: Roster | None = None
     ) -> "Log":
         """Rebuild a log from a snapshot's proof; raise InvalidRecordError or InvalidCertificateError."""
         if not proof:
             raise InvalidRecordError("snapshot proof is empty")
-        log = cls(swarm, keys, history_bytes, proof[0], roster, trusted=trusted)
+        log = cls(swarm, keys, history_bytes, proof[0], roster)
         for entry in proof[1:]:
             record = entry.record
             if record.swarm != swarm or record.view != log.view.number or record.height < log.height:
@@ -243,7 +224,7 @@ class Log:
         last = proof[-1].record
         if len(proof) > 1 and isinstance(last, ViewRecord) and not last.takes_over:
             raise InvalidRecordError("snapshot proof must end with a step or a takeover")
-        log.step = last.step + isinstance(last, StepRecord)
+        log.step = last.step + 1 if isinstance(last, StepRecord) else last.step
         log._retained.clear()
         log._retain(proof[-1])
         log._commit_points = {log.step: CommitPoint(log.height, log.head, proof[-1])}

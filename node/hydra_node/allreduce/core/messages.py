@@ -32,7 +32,6 @@ Names = Annotated[tuple[Name, ...], msgspec.Meta(max_length=256)]
 MAX_BODY = MAX_HEADER - 1024
 """Leaves room for the transport's own fields."""
 MAX_LONG_BODY = 512 * 1024
-ANY_STEP = -1
 Buffers = tuple[memoryview, ...]
 
 
@@ -40,7 +39,7 @@ class _Message(msgspec.Struct, frozen=True, tag=True, kw_only=True):
     pass
 
 
-class _Fenced(_Message, frozen=True, tag=True, kw_only=True):
+class _Fenced(_Message, frozen=True, kw_only=True):
     """A message that is valid only for one height, view and attempt."""
 
     height: Count
@@ -51,83 +50,75 @@ class _Fenced(_Message, frozen=True, tag=True, kw_only=True):
 # bootstrap and catch-up
 
 
-class Hello(_Message, frozen=True, tag=True, kw_only=True):
-    """Announces a peer looking for the swarm; also the response to a peer with a different `codec`."""
+class Hello(_Message, frozen=True, kw_only=True):
+    """Announces a peer looking for the swarm."""
 
     incarnation: Count
-    codec: Name
 
 
-class Genesis(_Message, frozen=True, tag=True, kw_only=True):
+class Genesis(_Message, frozen=True, kw_only=True):
     """Proposes the first view of a swarm, or of an epoch in quorum recovery."""
 
     record: Record
 
 
-class GenesisVote(_Message, frozen=True, tag=True, kw_only=True):
-    """A signature over a `Genesis` proposal."""
+class GenesisVote(_Message, frozen=True, kw_only=True):
+    """Supports a `Genesis` proposal."""
 
     digest: bytes
-    signature: bytes
+    signature: bytes = b""  # not needed for a takeover
 
 
-class Welcome(_Message, frozen=True, tag=True, kw_only=True):
+class Welcome(_Message, frozen=True, kw_only=True):
     """Announces an existing swarm by its genesis entry."""
 
     entry: Entry
 
 
-class Status(_Message, frozen=True, tag=True, kw_only=True, omit_defaults=True):
-    """Heartbeat with the sender's log position and retransmission requests.
+class Status(_Message, frozen=True, kw_only=True, omit_defaults=True):
+    """A heartbeat: the sender's position in the log, and what it is missing.
 
-    `promised` is its current attempt. `planned`, `reported` and `proposed` are the latest attempts in which it has
-    the plan, has reported as an owner and has the proposal (-1 if none). A heartbeat follows these messages on the same
-    connection, so a receiver that lacks one knows that it is lost. The sender is missing `parts` from these owners, and
-    the result of the record with digest `value`. `ask` requests missing entries, `follow` subscribes to new ones, and
-    `ready` requests admission after catch-up. `suspects` are leaders that seem to stall or censor. `pace` is the
-    measured time to send one vector. `ping` requests a status from a peer that would otherwise send none. A leader
-    lists the members that it considers `down`.
+    It follows the sender's plan, report and proposal on the same connection. A receiver that lacks one of those
+    therefore knows that it is lost, and not merely slow.
     """
 
     incarnation: Count
     genesis: bytes
     height: Count
     view: Count
+    # The latest attempts that the sender has promised, has the plan of, has reported in, and has the proposal of.
     promised: int = -1
     planned: int = -1
     reported: int = -1
     proposed: int = -1
-    parts: Names = ()
-    value: bytes = b""
-    follow: bool = False
-    ask: bool = False
-    ready: bool = False
-    suspects: Names = ()
-    down: Names = ()
-    pace: Seconds = 0.0
-    ping: bool = False
+    parts: Names = ()  # the owners whose parts are overdue
+    value: bytes = b""  # the digest of a record whose result is wanted
+    ask: bool = False  # requests the entries from `height`
+    follow: bool = False  # subscribes to new entries
+    ready: bool = False  # requests admission to the view
+    ping: bool = False  # requests a status from a peer that would otherwise send none
+    down: Names = ()  # the members that a leader considers down
+    pace: Seconds = 0.0  # the measured time to send one vector
 
 
-class Committed(_Message, frozen=True, tag=True, kw_only=True):
+class Committed(_Message, frozen=True, kw_only=True):
     """Committed entries in the payload; the sender's log reaches `height`."""
 
     height: Count
     payload: Buffers = ()
 
 
-class Behind(_Message, frozen=True, tag=True, kw_only=True):
+class Behind(_Message, frozen=True, kw_only=True):
     """The entries that the receiver needs were compacted; it must request a snapshot."""
 
     height: Count
 
 
-class StateRequest(_Message, frozen=True, tag=True, kw_only=True):
-    """Requests the snapshot before `step`, if still available, or by default at the latest commit point."""
-
-    step: Annotated[int, msgspec.Meta(ge=-1, lt=2**62)] = ANY_STEP
+class StateRequest(_Message, frozen=True, kw_only=True):
+    """Requests a snapshot of the latest state."""
 
 
-class StateOffer(_Message, frozen=True, tag=True, kw_only=True):
+class StateOffer(_Message, frozen=True, kw_only=True):
     """Offers a `size`-byte snapshot of the state before `step`; the payload proves its commit point."""
 
     step: Count
@@ -135,7 +126,7 @@ class StateOffer(_Message, frozen=True, tag=True, kw_only=True):
     payload: Buffers = ()
 
 
-class ChunkRequest(_Message, frozen=True, tag=True, kw_only=True):
+class ChunkRequest(_Message, frozen=True, kw_only=True):
     """Requests bytes `start` to `stop` of an offered snapshot."""
 
     step: Count
@@ -143,7 +134,7 @@ class ChunkRequest(_Message, frozen=True, tag=True, kw_only=True):
     stop: Count
 
 
-class Chunk(_Message, frozen=True, tag=True, kw_only=True):
+class Chunk(_Message, frozen=True, kw_only=True):
     """Snapshot bytes at offset `start`."""
 
     step: Count
@@ -151,20 +142,20 @@ class Chunk(_Message, frozen=True, tag=True, kw_only=True):
     payload: Buffers = ()
 
 
-class StateRelease(_Message, frozen=True, tag=True, kw_only=True):
+class StateRelease(_Message, frozen=True, kw_only=True):
     """Releases the sender's hold on the snapshot before `step`."""
 
     step: Count
 
 
-class Leave(_Message, frozen=True, tag=True, kw_only=True):
+class Leave(_Message, frozen=True, kw_only=True):
     """The sender asks the leader for a view without it."""
 
 
 # consensus on one slot
 
 
-class Plan(_Fenced, frozen=True, tag=True, kw_only=True):
+class Plan(_Fenced, frozen=True, kw_only=True):
     """The leader starts an attempt at a step by assigning samples and shard owners.
 
     `shares` are as in `StepRecord`. `gather_seconds` is the expected duration of the all-gather, or 0 if unknown.
@@ -178,13 +169,13 @@ class Plan(_Fenced, frozen=True, tag=True, kw_only=True):
     gather_seconds: Seconds = 0.0
 
 
-class Resend(_Fenced, frozen=True, tag=True, kw_only=True):
+class Resend(_Fenced, frozen=True, kw_only=True):
     """Asks the proposer for this attempt's lost `Accept`, and for its `Plan` if `plan` is set."""
 
     plan: bool
 
 
-class Shard(_Message, frozen=True, tag=True, kw_only=True, omit_defaults=True):
+class Shard(_Message, frozen=True, kw_only=True, omit_defaults=True):
     """Reduce-scatter: a contribution slice at offset `start`, sent to its owner. Valid in every attempt at the step.
 
     A `relayed` one comes from the leader, and replaces what the owner has reported in the current attempt.
@@ -201,11 +192,11 @@ class Shard(_Message, frozen=True, tag=True, kw_only=True, omit_defaults=True):
         return self.commitment.size
 
 
-class ContributionRequest(_Fenced, frozen=True, tag=True, kw_only=True):
+class ContributionRequest(_Fenced, frozen=True, kw_only=True):
     """The leader asks for a whole contribution, because an owner has omitted or rejected it."""
 
 
-class ShardAck(_Message, frozen=True, tag=True, kw_only=True):
+class ShardAck(_Message, frozen=True, kw_only=True):
     """The sender's `incarnation` holds elements `start` to `stop` of the contribution with this `signature`."""
 
     incarnation: Count
@@ -234,7 +225,7 @@ class ShardReceipt(msgspec.Struct, frozen=True, array_like=True):
         return cls(*signed, squared_norm, commitment.state, commitment.norm, fault, commitment.attachment)
 
 
-class Report(_Fenced, frozen=True, tag=True, kw_only=True):
+class Report(_Fenced, frozen=True, kw_only=True):
     """Sends the leader a member's telemetry and, if it is an owner, its shard receipts."""
 
     received: Annotated[tuple[ShardReceipt, ...], msgspec.Meta(max_length=256)]
@@ -242,16 +233,16 @@ class Report(_Fenced, frozen=True, tag=True, kw_only=True):
     telemetry: Telemetry | None = None
 
 
-class Accept(_Fenced, frozen=True, tag=True, kw_only=True):
+class Accept(_Fenced, frozen=True, kw_only=True):
     """Paxos phase 2a. Proposes a new step (result pending), a previously accepted step (with result) or a view."""
 
     record: Record
 
 
-class Part(_Fenced, frozen=True, tag=True, kw_only=True, omit_defaults=True):
+class Part(_Fenced, frozen=True, kw_only=True, omit_defaults=True):
     """All-gather: the shard reduced by `owner` under `spec_id`, at offset `start` of a vector of `size` elements.
 
-    The owner's `signature` covers `allreduce.sum_message`, so any member may relay a part.
+    The owner's `signature` covers `reduction.sum_message`, so any member may relay a part.
     """
 
     owner: Name
@@ -262,18 +253,18 @@ class Part(_Fenced, frozen=True, tag=True, kw_only=True, omit_defaults=True):
     payload: Piece = EMPTY_PIECE
 
 
-class Vote(_Fenced, frozen=True, tag=True, kw_only=True):
+class Vote(_Fenced, frozen=True, kw_only=True):
     """Paxos phase 2b. The sender holds the record's full result and accepts the record."""
 
     digest: bytes
     signature: bytes
 
 
-class Prepare(_Fenced, frozen=True, tag=True, kw_only=True):
+class Prepare(_Fenced, frozen=True, kw_only=True):
     """Paxos phase 1a. Requests promises to reject all earlier attempts."""
 
 
-class Promise(_Fenced, frozen=True, tag=True, kw_only=True):
+class Promise(_Fenced, frozen=True, kw_only=True):
     """Paxos phase 1b. `voted` is the latest record that the sender accepted at this height, if any."""
 
     voted_attempt: int = -1
@@ -282,7 +273,7 @@ class Promise(_Fenced, frozen=True, tag=True, kw_only=True):
     ranges: dict[Name, Ranges] | None = None
 
 
-class Value(_Fenced, frozen=True, tag=True, kw_only=True, omit_defaults=True):
+class Value(_Fenced, frozen=True, kw_only=True, omit_defaults=True):
     """An accepted step and its result, retransmitted on request."""
 
     record: StepRecord
@@ -299,40 +290,16 @@ class Value(_Fenced, frozen=True, tag=True, kw_only=True, omit_defaults=True):
         return 0
 
 
-class LongBody(_Message, frozen=True, tag=True, kw_only=True):
+class LongBody(_Message, frozen=True, kw_only=True):
     """Replaces a body that exceeds a frame's header. The payload begins with the `length` bytes of that body."""
 
     length: Annotated[int, msgspec.Meta(ge=0, le=MAX_LONG_BODY)]
 
 
-Message = (
-    Hello
-    | Genesis
-    | GenesisVote
-    | Welcome
-    | Status
-    | Committed
-    | Behind
-    | StateRequest
-    | StateOffer
-    | ChunkRequest
-    | Chunk
-    | StateRelease
-    | Leave
-    | Plan
-    | Resend
-    | Shard
-    | ShardAck
-    | ContributionRequest
-    | Report
-    | Accept
-    | Part
-    | Vote
-    | Prepare
-    | Promise
-    | Value
-)
+FormationMessage = Hello | Genesis | GenesisVote | Welcome
+CatchUpMessage = Committed | Behind | StateRequest | StateOffer | ChunkRequest | Chunk | StateRelease
 Fenced = Plan | Resend | ContributionRequest | Report | Accept | Part | Vote | Prepare | Promise | Value
+Message = FormationMessage | CatchUpMessage | Fenced | Status | Leave | Shard | ShardAck
 BytesMessage = Committed | StateOffer | Chunk
 VectorMessage = Shard | Part | Value
 
@@ -428,9 +395,9 @@ def _unpack_result(record: Record, packed: memoryview) -> memoryview:
     """Return a result as float32 bytes, in place if it was sent as such; raise MalformedMessageError."""
     if not isinstance(record, StepRecord) or not packed:
         return packed
-    if (codec := CODECS.get(record.codec)) is None:
+    if record.codec not in CODECS:
         raise MalformedMessageError(f"unknown codec {record.codec[:32]!r} in a committed entry")
-    return vectors.raw(VectorFormat(record.size, codec).unpack(packed))
+    return vectors.raw(VectorFormat(record.size, CODECS[record.codec]).unpack(packed))
 
 
 def unpack_entries(payload: Buffers) -> list[Entry]:

@@ -29,7 +29,8 @@ STAND_IN_VIEW = 2
 NO_DIGEST = b""
 MAX_ATTACHMENT_BYTES = 64
 _SIGNATURE_BYTES = 64
-_BASE_BYTES, _MEMBER_BYTES = 8192, 704  # bound a record, so that a leader cannot make segments arbitrarily large
+_BASE_BYTES = 8192
+_MEMBER_BYTES = 704
 
 
 class View(msgspec.Struct, frozen=True, array_like=True):
@@ -46,6 +47,11 @@ class View(msgspec.Struct, frozen=True, array_like=True):
     def epoch(self) -> int:
         """The epoch of this view, which only quorum recovery increases."""
         return self.number // EPOCH_VIEWS
+
+    @property
+    def leader(self) -> str:
+        """The member that plans the steps."""
+        return self.members[0]
 
     @property
     def majority(self) -> int:
@@ -69,7 +75,7 @@ class StepRecord(msgspec.Struct, frozen=True, tag="step", kw_only=True):
     gives the reason for each rejection. `state_digest` identifies the state before the step (empty if unknown).
     `norms` holds the signed L2 norm of each contribution, from which the clip factors follow; if empty, all are zero.
     `shares` holds the relative size of each owner's shard; if empty, all are equal. `sum_signatures` holds the
-    owners' signatures of the result's `shards`, in order (see `allreduce.unsigned_shards`).
+    owners' signatures of the result's `shards`, in order (see `reduction.unsigned_shards`).
     """
 
     swarm: bytes
@@ -180,7 +186,9 @@ def check_well_formed(record: Record) -> None:
     else:
         _check_view(record.next)
         peers = len(record.next.members) + min(len(record.removed), 64)
-    if (size := len(encode(record))) > (limit := _BASE_BYTES + _MEMBER_BYTES * peers):
+    size = len(encode(record))
+    limit = _BASE_BYTES + _MEMBER_BYTES * peers
+    if size > limit:
         raise InvalidRecordError(f"a record has {size:,} bytes", expected=f"at most {limit:,}")
 
 
@@ -302,7 +310,8 @@ def validly_signed(
     for index, peer in enumerate(record.contributors):
         incarnation = record.incarnations[record.members.index(peer)]
         work = (record.ranges.get(peer, ()), record.samples[index], record.contribution_digests[index])
-        norm, attachment = record.norm_of(peer), record.attachments[index]
+        norm = record.norm_of(peer)
+        attachment = record.attachments[index]
         for state in states:
             message = commitment_message(
                 record.swarm, record.step, peer, incarnation, *work, state, norm=norm, attachment=attachment

@@ -31,7 +31,8 @@ class Upload:
             # Send even an empty shard: it carries the signed commitment.
             missing = [shard]
         else:
-            missing, at = [], shard[0]
+            missing = []
+            at = shard[0]
             for start, stop in [*sorted(sent), (shard[1], shard[1])]:
                 if at < min(start, shard[1]):
                     missing.append((at, min(start, shard[1])))
@@ -52,7 +53,8 @@ class Upload:
         due = []
         for piece, transfer in self._transfers.get(owner, {}).items():
             if transfer.seconds is None and now >= transfer.sent_at + min(limit, timeout * 2**transfer.retries):
-                transfer.sent_at, transfer.retries = now, min(transfer.retries + 1, 16)
+                transfer.sent_at = now
+                transfer.retries = min(transfer.retries + 1, 16)
                 due.append(piece)
         return due
 

@@ -1,11 +1,9 @@
-"""Interface between the collective and the training code."""
+"""Interface between the all-reduce and the training code."""
 
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
 from typing import Protocol
 
-from hydra_node.allreduce.core import certificate as certificates
-from hydra_node.allreduce.core import record as records
 from hydra_node.allreduce.core.certificate import Certificate
 from hydra_node.allreduce.core.record import Ranges, StepRecord
 from hydra_node.allreduce.tensor.vectors import Vector, from_bytes
@@ -38,13 +36,11 @@ class CommittedStep:
         record: Log record with the contributors, weights and digests.
         certificate: Quorum certificate over the record.
         result: Weighted mean of the contributions, as little-endian float32 bytes.
-        contribution: This member's contribution in the same format; empty if it was excluded.
     """
 
     record: StepRecord
     certificate: Certificate
     result: memoryview
-    contribution: memoryview
 
     @property
     def step(self) -> int:
@@ -57,16 +53,6 @@ class CommittedStep:
         vector = from_bytes(self.result)
         vector.flags.writeable = False
         return vector
-
-    @property
-    def record_bytes(self) -> bytes:
-        """The record's canonical encoding."""
-        return records.encode(self.record)
-
-    @property
-    def certificate_bytes(self) -> bytes:
-        """The certificate's encoding."""
-        return certificates.encode(self.certificate)
 
 
 @dataclass(frozen=True, slots=True)
@@ -100,7 +86,7 @@ UNCONSTRAINED = StepConstraints()
 
 
 class Workload(Protocol):
-    """Training callbacks invoked by the collective. Calls never overlap, except `state` with `contribute`."""
+    """Training callbacks invoked by the all-reduce. Calls never overlap, except `state` with `contribute`."""
 
     @property
     def constraints(self) -> StepConstraints:

@@ -1,1 +1,1 @@
-"""Failure detection, the first view, and recovery from loss of quorum."""
+"""The first view, failure detection and quorum recovery. Start with `bootstrap`. It may import `core`."""

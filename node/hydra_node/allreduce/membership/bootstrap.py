@@ -12,7 +12,6 @@ signatures suffices after a timeout. A restarted member could then help to found
 also waits for those answers before it signs, and never signs if it lacks the state at the roster's first step.
 """
 
-import logging
 from collections.abc import Iterable, Sequence
 
 from hydra_node.allreduce.core import record as records
@@ -22,8 +21,6 @@ from hydra_node.allreduce.core.log import Entry, is_genesis
 from hydra_node.allreduce.core.messages import Genesis, GenesisVote, Hello, Welcome
 from hydra_node.allreduce.core.record import GENESIS_VIEW, ViewRecord
 from hydra_node.allreduce.core.roster import Roster
-
-log = logging.getLogger(__name__)
 
 ANSWER_TIMEOUTS = 6
 """How long a discovered peer that is reachable but silent delays a proposal, in multiples of `failure_timeout`."""
@@ -41,30 +38,19 @@ class Bootstrap:
         self._last_seen: dict[str, tuple[int, float]] = {}
         self._awaited: dict[str, float] = {}  # when each peer that has not answered yet was discovered
         self._looked_up = False
-        self._incompatible: set[str] = set()
-        self._proposed: tuple[ViewRecord, float] | None = None
+        self._proposed: ViewRecord | None = None
+        self._proposed_at = 0.0
         self._votes: dict[str, bytes] = {}
         self._attempt = 0
         self._quorum_since: float | None = None
-        self._signed: tuple[str, float] | None = None
+        self._signed_for: str | None = None
+        self._signed_at = 0.0
         self._signed_digest = b""
         self._abandoned: set[bytes] = set()
         self.entry: Entry | None = None
 
     def make_hello(self) -> Hello:
-        return Hello(incarnation=self._context.incarnation, codec=self._options.codec)
-
-    def is_compatible(self, sender: str, message: Hello) -> bool:
-        """Return whether a peer uses the same codec, warning once per peer if not."""
-        if message.codec != self._options.codec and sender not in self._incompatible:
-            self._incompatible.add(sender)
-            log.warning(
-                "%s cannot join: it uses codec %s, this peer uses %s; start all peers with the same Options(codec=)",
-                sender,
-                message.codec,
-                self._options.codec,
-            )
-        return message.codec == self._options.codec
+        return Hello(incarnation=self._context.incarnation)
 
     def on_discovered(self, peers: Sequence[str], now: float) -> None:
         """Greet the new peers that a lookup has found, which may be none."""
@@ -86,10 +72,10 @@ class Bootstrap:
     def on_peer_down(self, peer: str) -> None:
         self._last_seen.pop(peer, None)
         self._awaited.pop(peer, None)
-        if self._proposed is not None and peer in self._proposed[0].next.members:
+        if self._proposed is not None and peer in self._proposed.next.members:
             self._proposed = None
-        if self._signed is not None and self._signed[0] == peer:
-            self._signed = None
+        if self._signed_for == peer:
+            self._signed_for = None
 
     def on_genesis(self, sender: str, message: Genesis, now: float) -> None:
         """Sign a genesis view that includes this member, unless it recently signed for another proposer."""
@@ -99,23 +85,24 @@ class Bootstrap:
         busy = self._signed_for_other(sender, now)
         records.check_well_formed(record)
         view = record.next
-        if busy or view.members[0] != sender or view.incarnation(self._me) != self._context.incarnation:
+        if busy or view.leader != sender or view.incarnation(self._me) != self._context.incarnation:
             return
         if not is_genesis(record, self._context.swarm, self._context.roster):
             return
         if self._context.roster is not None and not self._may_found(now):
             return
-        self._signed = (sender, now)
-        digest = self._signed_digest = records.digest(record)
-        signature = self._context.keys.sign(founding_ballot(record))
-        self._context.send((sender,), GenesisVote(digest=digest, signature=signature))
+        self._context.send((sender,), GenesisVote(digest=records.digest(record), signature=self._sign(record, now)))
+
+    def _sign(self, record: ViewRecord, now: float) -> bytes:
+        self._signed_for = record.next.leader
+        self._signed_at = now
+        self._signed_digest = records.digest(record)
+        return self._context.keys.sign(founding_ballot(record))
 
     def on_vote(self, sender: str, message: GenesisVote) -> None:
         """Collect a signature, and announce the genesis entry once all members have signed."""
-        if self._proposed is None:
-            return
-        record = self._proposed[0]
-        if message.digest != records.digest(record) or sender not in record.next.members:
+        record = self._proposed
+        if record is None or message.digest != records.digest(record) or sender not in record.next.members:
             return
         if self._context.keys.verify(sender, founding_ballot(record), message.signature):
             self._votes[sender] = message.signature
@@ -128,7 +115,8 @@ class Bootstrap:
 
     def has_abandoned(self, record: ViewRecord) -> bool:
         """Return whether this incarnation is in `record` but has since left it or signed a different genesis view."""
-        digest, named = records.digest(record), record.next.incarnation(self._me) == self._context.incarnation
+        digest = records.digest(record)
+        named = record.next.incarnation(self._me) == self._context.incarnation
         return named and (digest != self._signed_digest or digest in self._abandoned)
 
     def on_heartbeat(self, discovered: Iterable[str], now: float) -> None:
@@ -136,11 +124,11 @@ class Bootstrap:
         self._context.send(tuple(discovered), self.make_hello())
         stale = now - self._options.failure_timeout
         self._last_seen = {peer: known for peer, known in self._last_seen.items() if known[1] >= stale}
-        if self._proposed is not None and self._proposed[1] < stale:
-            self._complete(self._proposed[0], majority=self._context.roster is not None)
+        if self._proposed is not None and self._proposed_at < stale:
+            self._complete(self._proposed, majority=self._context.roster is not None)
             self._proposed = None
         if self._proposed is not None:
-            self._context.send(self._others(self._proposed[0]), Genesis(record=self._proposed[0]))
+            self._context.send(self._context.others(self._proposed.next.members), Genesis(record=self._proposed))
         self._propose(now)
 
     def _propose(self, now: float) -> None:
@@ -157,17 +145,16 @@ class Bootstrap:
         first_step = 0 if roster is None else roster.first_step
         record = records.genesis(self._context.swarm, chosen, incarnations, self._attempt, first_step)
         self._attempt += 1
-        self._proposed = (record, now)
-        self._signed = (self._me, now)
-        self._signed_digest = records.digest(record)
-        self._votes = {self._me: self._context.keys.sign(founding_ballot(record))}
-        self._context.send(self._others(record), Genesis(record=record))
+        self._proposed = record
+        self._proposed_at = now
+        self._votes = {self._me: self._sign(record, now)}
+        self._context.send(self._context.others(record.next.members), Genesis(record=record))
         self._complete(record)
 
     def _may_found(self, now: float) -> bool:
         """Return whether this peer has the first state, and has given everyone time to tell it of a running swarm."""
         since = now - ANSWER_TIMEOUTS * self._options.failure_timeout
-        silent = {peer for peer, found in self._awaited.items() if found > since} - self._incompatible
+        silent = {peer for peer, found in self._awaited.items() if found > since}
         return self._context.synced and self._looked_up and not silent
 
     def _choose_lowest(self, present: set[str]) -> tuple[str, ...]:
@@ -189,15 +176,11 @@ class Bootstrap:
         return (*members[first:], *members[:first])
 
     def _signed_for_other(self, proposer: str, now: float) -> bool:
-        signed = self._signed
-        return signed is not None and signed[0] != proposer and now < signed[1] + self._options.failure_timeout
+        return self._signed_for not in {None, proposer} and now < self._signed_at + self._options.failure_timeout
 
     def _complete(self, record: ViewRecord, *, majority: bool = False) -> None:
         if len(self._votes) < (record.next.majority if majority else len(record.next.members)):
             return
         proof = Certificate(records.digest(record), 0, GENESIS_VIEW, record.attempt, dict(self._votes))
         self.entry = Entry(record, proof)
-        self._context.send(self._others(record), Welcome(entry=self.entry))
-
-    def _others(self, record: ViewRecord) -> tuple[str, ...]:
-        return tuple(peer for peer in record.next.members if peer != self._me)
+        self._context.send(self._context.others(record.next.members), Welcome(entry=self.entry))

@@ -2,14 +2,14 @@
 
 Nobody can declare a peer permanently failed. But once every member of the view reports its incarnation, all can see
 that the view will never reach a quorum again. The most up-to-date peer then starts an epoch, in which old votes do
-not count. This *takeover* is certified by the signatures of all members.
+not count. It asks all members before this *takeover*, but signs it alone, since they trust each other.
 """
 
 from collections.abc import Iterable
 from dataclasses import dataclass
 
 from hydra_node.allreduce.core import record as records
-from hydra_node.allreduce.core.certificate import Certificate, founding_ballot, sign_takeover
+from hydra_node.allreduce.core.certificate import Certificate, founding_ballot
 from hydra_node.allreduce.core.context import Context
 from hydra_node.allreduce.core.log import Entry, Log
 from hydra_node.allreduce.core.messages import Genesis, GenesisVote, Status
@@ -31,15 +31,17 @@ class _PeerStatus:
 
 
 class QuorumRecovery:
-    """Tracks peers' progress and collects their signatures if this member is to found the next epoch."""
+    """Tracks peers' progress and collects their votes if this member is to found the next epoch."""
 
     def __init__(self, context: Context) -> None:
         self._context = context
         self._statuses: dict[str, _PeerStatus] = {}
         self._started: float | None = None
-        self._proposed: tuple[ViewRecord, float] | None = None
-        self._votes: dict[str, bytes] = {}
-        self._last_vote = (0, b"")
+        self._proposed: ViewRecord | None = None
+        self._proposed_at = 0.0
+        self._voters: set[str] = set()
+        self._voted_epoch = 0
+        self._voted_digest = b""
         self._excused: tuple[str, ...] = ()
 
     def observe(self, peer: str, status: Status, now: float) -> None:
@@ -57,7 +59,8 @@ class QuorumRecovery:
         With `excuse_absent`, the members that are absent count as gone for good.
         """
         self._started = now if self._started is None else self._started
-        context, view = self._context, log.view
+        context = self._context
+        view = log.view
         absent = self.absent(log, now)
         self._excused = absent if excuse_absent else ()
         if context.roster is not None or not context.synced or absent != self._excused:
@@ -77,16 +80,18 @@ class QuorumRecovery:
     def propose(self, log: Log, now: float) -> None:
         """Propose a new epoch to all members of the view, moving to a higher epoch after a timeout."""
         members = log.view.members
-        record = None if self._proposed is None else self._proposed[0]
-        fresh = self._proposed is not None and now < self._proposed[1] + self._context.options.failure_timeout
+        record = self._proposed
+        fresh = now < self._proposed_at + self._context.options.failure_timeout
         if record is None or record.previous_digest != log.head or not fresh:
             # All peers may have forgotten an earlier proposal; clock-derived epoch numbers avoid reuse.
-            epoch = max(log.view.epoch + 1, self._last_vote[0] + 1, self._context.incarnation // MINUTE)
+            epoch = max(log.view.epoch + 1, self._voted_epoch + 1, self._context.incarnation // MINUTE)
             if self._excused and self._context.me in members:
                 # Both sides of a partition may do this, and only a higher epoch makes one of them yield.
                 epoch += (members.index(self._context.me) - epoch) % len(members)
             record = log.takeover(epoch, self._context.me, self._context.incarnation)
-            self._proposed, self._votes = (record, now), {}
+            self._proposed = record
+            self._proposed_at = now
+            self._voters = set()
         self._context.send(members, Genesis(record=record))
 
     def on_proposal(self, sender: str, record: Record, log: Log) -> GenesisVote | None:
@@ -94,30 +99,28 @@ class QuorumRecovery:
         if self._context.roster is not None or not isinstance(record, ViewRecord) or not record.takes_over:
             return None
         records.check_well_formed(record)
-        view, digest = record.next, records.digest(record)
+        view = record.next
+        digest = records.digest(record)
         first = view.epoch * EPOCH_VIEWS
         alone = record.swarm == self._context.swarm and (view.number, view.members) == (first, (sender,))
         behind = (record.view, record.height) < (log.view.number, log.height)
-        if not alone or behind or (view.epoch <= self._last_vote[0] and digest != self._last_vote[1]):
+        if not alone or behind or (view.epoch <= self._voted_epoch and digest != self._voted_digest):
             return None
-        self._last_vote = (view.epoch, digest)
-        return GenesisVote(digest=digest, signature=self._context.keys.sign(founding_ballot(record)))
+        self._voted_epoch = view.epoch
+        self._voted_digest = digest
+        return GenesisVote(digest=digest)
 
-    def on_vote(self, sender: str, message: GenesisVote, log: Log) -> Entry | None:
-        """Collect a signature, and return the epoch's first entry once all members have signed."""
-        if self._proposed is None:
+    def on_vote(self, sender: str, vote: GenesisVote, log: Log) -> Entry | None:
+        """Count a vote, and return the epoch's first entry once all members have agreed."""
+        record = self._proposed
+        if record is None or record.previous_digest != log.head or vote.digest != records.digest(record):
             return None
-        record, members = self._proposed[0], log.view.members
-        if record.previous_digest != log.head or message.digest != records.digest(record) or sender not in members:
-            return None
-        if self._context.keys.verify(sender, founding_ballot(record), message.signature):
-            self._votes[sender] = message.signature
-        if not set(members) <= {*self._votes, *self._excused}:
+        self._voters.add(sender)
+        if not set(log.view.members) <= {*self._voters, *self._excused}:
             return None
         self._proposed = None
-        if self._context.options.trusted:
-            return Entry(record, sign_takeover(record, self._context.me, self._context.keys))
-        return Entry(record, Certificate(message.digest, record.height, record.view, record.attempt, self._votes))
+        signed = {self._context.me: self._context.keys.sign(founding_ballot(record))}
+        return Entry(record, Certificate(vote.digest, record.height, record.view, record.attempt, signed))
 
     def _present(self, now: float) -> dict[str, _PeerStatus]:
         since = now - self._context.options.failure_timeout

@@ -1,1 +1,1 @@
-"""Catch-up for lagging members: log replay, anti-entropy and state transfer."""
+"""Catch-up by log entries or by a snapshot. Start with `learner`. It may import `core`."""

@@ -32,16 +32,16 @@ class Learner:
         self._timeout = self._min_timeout = MIN_TIMEOUT_HEARTBEATS * context.options.heartbeat_interval
         self._head: int | None = None
         self._sent_ready = False
-        self._announced_at = 0
         self._result_seconds = math.inf
         self._epoch = 0
         self._receiving: set[str] = set()
 
-    def on_heartbeat(self, log: Log, discovered: Iterable[str], status: Status, now: float) -> None:
+    def on_heartbeat(self, log: Log, status: Status, now: float) -> None:
         """Poll the donor, which renews the subscription, and switch donors after a timeout."""
         if log.view.epoch != self._epoch:
             # A new epoch has an active member, so reset the backoff.
-            self._epoch, self._previous, self._donor = log.view.epoch, None, None
+            self._epoch = log.view.epoch
+            self._previous = self._donor = None
             self._timeout = self._min_timeout
         receiving = self._donor in self._receiving
         # The donor's uplink is shared with its transfers to every other member.
@@ -50,7 +50,7 @@ class Learner:
         if overdue:
             self._timeout = min(2 * self._timeout, MAX_TIMEOUT_HEARTBEATS * self._context.options.heartbeat_interval)
         if overdue or self._donor is None:
-            self._choose_donor(log, discovered)
+            self._choose_donor(log)
         elif receiving:
             self._context.send((self._donor,), msgspec.structs.replace(status, follow=True))
         self._sent_ready = False
@@ -123,19 +123,16 @@ class Learner:
         self.on_peer_down(peer)
 
     def _leaders(self, log: Log) -> set[str]:
-        """Return the leader and, if it is suspected (perhaps wrongly), its successor.
-
-        If the members watch their leader for censorship, all of them are told once per height.
-        """
-        others = [peer for peer in log.view.members if peer != self._context.me]
+        """Return the leader and, if it is suspected (perhaps wrongly), its successor."""
+        others = self._context.others(log.view.members)
         present = [peer for peer in others if peer not in self._context.down]
-        announced, self._announced_at = self._announced_at == log.height, log.height
-        return set(others) if self._context.options.grace and not announced else {*others[:1], *present[:1]}
+        return {*others[:1], *present[:1]}
 
-    def _choose_donor(self, log: Log, discovered: Iterable[str]) -> None:
+    def _choose_donor(self, log: Log) -> None:
         """Rotate to the next donor: followers in the latest known view, then its leader, then non-members."""
-        me, (leader, *others) = self._context.me, log.view.members
-        non_members = set(discovered) - set(log.view.members)
+        me = self._context.me
+        leader, *others = log.view.members
+        non_members = self._context.discovered - set(log.view.members)
         order = [*shuffle_peers(me, others), leader, *shuffle_peers(me, non_members)]
         order = [peer for peer in order if peer not in self._context.distrusted and peer != me]
         order = [peer for peer in order if peer not in self._context.down] or order

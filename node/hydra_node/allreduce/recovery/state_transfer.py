@@ -1,27 +1,55 @@
-"""Divergence detection and snapshot fetching."""
+"""Notices when the workload's state is missing or differs from the log, and downloads a snapshot to replace it."""
 
 import logging
+import math
 from collections.abc import Iterable
+from dataclasses import dataclass, field
+
+import numpy as np
 
 from hydra_node.allreduce.core import messages as msg
 from hydra_node.allreduce.core.context import Context
 from hydra_node.allreduce.core.log import Log
-from hydra_node.allreduce.errors import InvalidCertificateError, InvalidRecordError, MalformedMessageError
+from hydra_node.allreduce.errors import CollectiveError
+from hydra_node.allreduce.recovery.donor import MAX_CHUNK
 from hydra_node.allreduce.recovery.learner import shuffle_peers
-from hydra_node.allreduce.recovery.state_download import StateDownload
 
 log = logging.getLogger(__name__)
 
 SNAPSHOT_TIMEOUT_HEARTBEATS = 20
 CHUNK_TIMEOUT_HEARTBEATS = 8
 """Heartbeats without a chunk before requests are retried."""
-MAX_SOURCES = 4
+CHUNKS = 16  # per snapshot, unless they would be smaller than MIN_CHUNK or larger than MAX_CHUNK
+MIN_CHUNK = 4 * 1024
+WINDOW = 4  # chunks in flight
+
+
+@dataclass(slots=True)
+class _Download:
+    """The snapshot at the head of `log`, as it arrives in `state`."""
+
+    log: Log
+    state: memoryview
+    started: float
+    active_at: float
+    requested_bytes: int = 0
+    pending: dict[int, msg.ChunkRequest] = field(default_factory=dict)  # by offset
+
+    def next_requests(self) -> list[msg.ChunkRequest]:
+        """Return the requests that fill the window. Even an empty snapshot has one chunk."""
+        size = len(self.state)
+        length = min(MAX_CHUNK, max(MIN_CHUNK, size // CHUNKS))
+        starts = range(self.requested_bytes, max(1, size), length)[: WINDOW - len(self.pending)]
+        for start in starts:
+            self.pending[start] = msg.ChunkRequest(step=self.log.step, start=start, stop=min(size, start + length))
+            self.requested_bytes += length
+        return [self.pending[start] for start in starts]
 
 
 class StateTransfer:
     """Tracks the workload's state and fetches one snapshot at a time; the last took `duration` seconds.
 
-    Only solicited offers are accepted. After a bad snapshot a single donor is used, so that faults are attributable.
+    A snapshot comes from a single donor that was asked for it, so it is clear who is to blame for a bad one.
     """
 
     def __init__(self, context: Context) -> None:
@@ -30,17 +58,14 @@ class StateTransfer:
         self._pending_updates = 0
         self._epoch = 0
         self._committed_digests: dict[int, bytes] = {}
-        self._requested = False
-        self._deadline = float("-inf")
+        self._asked: str | None = None  # the donor of the current request
+        self._deadline = -math.inf
         self._timeout = self._min_timeout = SNAPSHOT_TIMEOUT_HEARTBEATS * context.options.heartbeat_interval
         self._peers: tuple[str, ...] = ()
         self._tried: set[str] = set()
-        self._invited: set[str] = set()
-        self._download: StateDownload | None = None
-        self._last_chunk_at = 0.0
-        self._multi_source = False
-        self._donor: str | None = None
-        self._diverged = self._restore_failed = self._donors_conflict = False
+        self._download: _Download | None = None
+        self._donor: str | None = None  # of the installed snapshot
+        self._diverged = self._restore_failed = False
 
     def begin_update(self) -> None:
         """Record that the workload was asked to apply a step or restore a snapshot."""
@@ -55,10 +80,11 @@ class StateTransfer:
         self._restore_failed = False
 
     def fail_update(self) -> str | None:
-        """Record a failed update. Return the snapshot's donor, once, if there was only one."""
+        """Record a failed update. Return the snapshot's donor the first time."""
         self._pending_updates -= 1
         self._diverged = self._restore_failed = True
-        donor, self._donor = self._donor, None
+        donor = self._donor
+        self._donor = None
         return donor
 
     def record_digest(self, step: int, digest: bytes) -> None:
@@ -91,8 +117,10 @@ class StateTransfer:
     def change_epoch(self, epoch: int, peer: str, now: float) -> None:
         """Request a snapshot from the peers seen in a newer epoch, resetting the backoff once per epoch."""
         if epoch > self._epoch:
-            self._epoch, self._peers = epoch, ()
-            self._deadline, self._timeout = float("-inf"), self._min_timeout
+            self._epoch = epoch
+            self._peers = ()
+            self._deadline = -math.inf
+            self._timeout = self._min_timeout
         # Retries need alternatives: the first peer to report the epoch may be a learner, which serves no snapshot.
         self._peers = tuple(dict.fromkeys((*self._peers, peer)))
         self.request(self._peers, now)
@@ -102,47 +130,52 @@ class StateTransfer:
 
         Repeated `Behind` messages do not shorten the backoff after an unusable snapshot.
         """
-        if now < self._deadline and (self._requested or not self._diverged):
+        if now < self._deadline and (self._asked is not None or not self._diverged):
             return
-        self._peers = self._eligible(peers)
+        self._peers = tuple(peer for peer in self._context.others(peers) if peer not in self._context.distrusted)
         if not self._peers:
             return
-        self._requested = True
         self._deadline = now + self._timeout
         self._timeout *= 2
-        self._release_sources()
+        self._end_download()
         if self._tried >= set(self._peers):
             self._tried.clear()
         donor = shuffle_peers(self._context.me, set(self._peers) - self._tried, int(now))[0]
         self._tried.add(donor)
-        self._invited = {donor}
+        self._asked = donor
         self._context.send((donor,), msg.StateRequest())
 
     def on_heartbeat(self, members: Iterable[str], now: float) -> None:
-        """Retry timed-out requests, also with the current `members`, and add donors to a slow download."""
-        if (self._requested or self._restore_failed) and now >= self._deadline:
+        """Repeat a request that has timed out, also with the current `members`, or the requests for overdue chunks."""
+        download = self._download
+        patience = CHUNK_TIMEOUT_HEARTBEATS * self._context.options.heartbeat_interval
+        if (self._asked is not None or self._restore_failed) and now >= self._deadline:
             self.request(dict.fromkeys((*self._peers, *members)) if self._restore_failed else self._peers, now)
-        elif self._download is not None:
-            self._speed_up(self._download, now)
+        elif download is not None and now >= download.active_at + patience:
+            download.active_at = now
+            self._tell_donor(*download.pending.values())
 
     def on_offer(self, sender: str, offer: msg.StateOffer, local_log: Log, now: float) -> None:
-        """Accept an offer if its snapshot is usable or already being downloaded; otherwise release it."""
-        offered = self._verify_offer(offer) if self._requested and sender in self._invited else None
-        if offered is not None and offered.genesis == local_log.genesis and offered.step == offer.step:
-            download = self._download
-            if download is None or (not download.sources and not download.matches(offered.head, offer.size)):
-                if self._select_log(offered, local_log) is not None:
-                    self._download = self._begin(sender, offered, offer.size, now)
-                self._requested = self._download is not None
-            elif offered.head == download.log.head and not download.matches(offered.head, offer.size):
-                log.warning("%s and %s offer conflicting snapshots for step %d", sender, download.sources, offered.step)
-                self._release_sources()
-                self._download, self._donors_conflict, self._deadline = None, True, float("-inf")
-        if offered is None or self._download is None or not self._download.matches(offered.head, offer.size):
+        """Start to download a snapshot if it was requested and is usable. Otherwise release it."""
+        if sender == self._asked and self._download is None:
+            self._begin_download(sender, offer, local_log, now)
+        if sender != self._asked or self._download is None:
             self._context.send((sender,), msg.StateRelease(step=offer.step))
+
+    def _begin_download(self, donor: str, offer: msg.StateOffer, local_log: Log, now: float) -> None:
+        try:
+            offered = self._context.log_from_proof(msg.unpack_entries(offer.payload))
+            state = np.empty(offer.size, np.uint8).data
+        except (CollectiveError, MemoryError, ValueError) as error:
+            self._reject(donor, str(error))
             return
-        self._download.add(sender)
-        self._request_chunks(self._download, now)
+        if offered.genesis != local_log.genesis or offered.step != offer.step:
+            return
+        if self._select_log(offered, local_log) is None:
+            self._asked = None
+            return
+        self._download = _Download(offered, state, started=now, active_at=now)
+        self._tell_donor(*self._download.next_requests())
 
     def on_chunk(self, sender: str, chunk: msg.Chunk, local_log: Log, now: float) -> tuple[Log, memoryview] | None:
         """Store a chunk. After the last, return the log to continue with (the local one if it matches) and the state.
@@ -151,95 +184,53 @@ class StateTransfer:
         spans several steps, none can ever arrive in time, so the member rolls back and replays the log.
         """
         download = self._download
-        if download is None or chunk.step != download.log.step:
+        if download is None or sender != self._asked or chunk.step != download.log.step:
             return None
-        sources = download.sources
-        if not download.on_chunk(sender, chunk.start, chunk.payload[0], now):
-            if download.sources != sources:
-                self._reject(sender, "invalid chunk offset or length")
+        request = download.pending.pop(chunk.start, None)
+        if request is None:
             return None
-        self._last_chunk_at = now
+        if len(chunk.payload[0]) != request.stop - request.start:
+            self._reject(sender, "a chunk has the wrong length")
+            return None
+        download.state[request.start : request.stop] = chunk.payload[0]
+        download.active_at = now
         self._deadline = now + self._timeout
-        if not download.done:
-            self._request_chunks(download, now)
+        self._tell_donor(*download.next_requests())
+        if download.pending:
             return None
-        self._context.send(download.sources, msg.StateRelease(step=chunk.step))
-        self._requested, self._download = False, None
+
+        self._end_download()
+        self._asked = None
         self.duration = now - download.started
         selected = self._select_log(download.log, local_log)
         if selected is None:
             return None
-        self._donor = sender if download.suppliers == {sender} else None
-        self._context.is_state_confirmed = False
-        self._tried.clear()
-        self._diverged = self._donors_conflict = False
-        self._deadline, self._timeout = float("-inf"), self._min_timeout
-        return selected, download.state.data
+        self._donor = sender
+        self._context.is_state_confirmed = self._diverged = False
+        self._deadline = -math.inf
+        self._timeout = self._min_timeout
+        return selected, download.state
 
     def on_peer_down(self, peer: str) -> None:
-        """Drop a donor; its outstanding chunks are reassigned at the next heartbeat."""
-        if self._download is not None and peer in self._download.sources:
-            self._download.drop(peer)
-            if not self._download.sources:
-                self._deadline = float("-inf")
+        """If `peer` was sending a snapshot, ask another donor at the next heartbeat."""
+        if self._download is not None and peer == self._asked:
+            self._deadline = -math.inf
 
-    def _release_sources(self) -> None:
-        """Release all donors. Keep the partial download for resumption unless it may be corrupt."""
-        if self._download is None:
-            return
-        self._context.send(self._download.sources, msg.StateRelease(step=self._download.log.step))
-        for source in self._download.sources:
-            self._download.drop(source)
-        if self._diverged:
+    def _reject(self, donor: str, reason: str) -> None:
+        log.warning("rejected a snapshot from %s: %s", donor, reason)
+        self._context.distrusted.add(donor)
+        self._end_download()
+        self._deadline = -math.inf
+
+    def _end_download(self) -> None:
+        if self._download is not None:
+            self._tell_donor(msg.StateRelease(step=self._download.log.step))
             self._download = None
 
-    def _begin(self, sender: str, offered: Log, size: int, now: float) -> StateDownload | None:
-        try:
-            self._last_chunk_at, self._multi_source = now, False
-            return StateDownload(offered, size, now)
-        except (MemoryError, ValueError):
-            self._reject(sender, f"cannot allocate {size} bytes")
-            return None
-
-    def _reject(self, sender: str, reason: str) -> None:
-        """Distrust `sender`, and retry at the next heartbeat if no donor remains."""
-        log.warning("rejected a snapshot from %s: %s", sender, reason)
-        self._context.distrusted.add(sender)
-        if self._download is None or not self._download.sources:
-            self._deadline = float("-inf")
-
-    def _request_chunks(self, download: StateDownload, now: float) -> None:
-        for source, start, stop in download.next_requests(now):
-            self._context.send((source,), msg.ChunkRequest(step=download.log.step, start=start, stop=stop))
-
-    def _speed_up(self, download: StateDownload, now: float) -> None:
-        """Retry overdue chunks and, once per download, invite more donors of the same snapshot."""
-        interval = self._context.options.heartbeat_interval
-        if now >= self._last_chunk_at + CHUNK_TIMEOUT_HEARTBEATS * interval:
-            self._last_chunk_at = now
-            download.retry()
-        self._request_chunks(download, now)
-        slow = now >= download.started + interval and download.seconds_left(now) >= interval
-        if self._diverged or self._donors_conflict or self._multi_source or not slow:
-            return
-        self._multi_source = True
-        others = set(self._eligible((*self._peers, *download.log.view.members))) - set(download.sources)
-        helpers = shuffle_peers(self._context.me, others)[: MAX_SOURCES - 1]
-        self._invited |= set(helpers)
-        self._context.send(helpers, msg.StateRequest(step=download.log.step))
-
-    def _eligible(self, peers: Iterable[str]) -> tuple[str, ...]:
-        excluded = {self._context.me, *self._context.distrusted}
-        return tuple(peer for peer in peers if peer not in excluded)
-
-    def _verify_offer(self, offer: msg.StateOffer) -> Log | None:
-        """Return the log proven by an offer, or None if the proof is invalid."""
-        try:
-            proof = msg.unpack_entries(offer.payload)
-            return self._context.log_from_proof(proof)
-        except (InvalidRecordError, InvalidCertificateError, MalformedMessageError) as error:
-            log.warning("rejected a snapshot proof: %s", error)
-            return None
+    def _tell_donor(self, *messages: msg.Message) -> None:
+        assert self._asked is not None
+        for message in messages:
+            self._context.send((self._asked,), message)
 
     def _select_log(self, offered: Log, local_log: Log) -> Log | None:
         """Return the log to continue with after installing a snapshot, or None if the snapshot is unusable."""

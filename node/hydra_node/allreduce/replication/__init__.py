@@ -1,1 +1,1 @@
-"""The parts of a `Member`: its replica of the log, and how it joins, catches up and exchanges heartbeats."""
+"""The parts of a `Member`. Start with `replica`. It may import all of `allreduce` but `member` and `runtime`."""

@@ -10,21 +10,17 @@ from hydra_node.allreduce.core.record import ViewRecord
 from hydra_node.allreduce.errors import InvalidCertificateError, InvalidRecordError
 from hydra_node.allreduce.membership.bootstrap import Bootstrap
 from hydra_node.allreduce.membership.quorum_recovery import QuorumRecovery
-from hydra_node.allreduce.recovery.state_transfer import StateTransfer
 from hydra_node.allreduce.replication.replica import Replica
 
 log = logging.getLogger(__name__)
-
-FormationMessage = msg.Hello | msg.Genesis | msg.GenesisVote | msg.Welcome
 
 
 class Formation:
     """Runs `bootstrap` until the replica has a log, and `recovery` from then on."""
 
-    def __init__(self, replica: Replica, transfer: StateTransfer) -> None:
+    def __init__(self, replica: Replica) -> None:
         self._replica = replica
         self._context = replica.context
-        self._transfer = transfer
         self.bootstrap = Bootstrap(replica.context)
         self.recovery = QuorumRecovery(replica.context)
         self._warned_of_restart = False
@@ -35,7 +31,7 @@ class Formation:
         if self._replica.log is None:
             self.bootstrap.on_discovered(sorted(new), now)
 
-    def receive(self, sender: str, message: FormationMessage, now: float) -> None:
+    def receive(self, sender: str, message: msg.FormationMessage, now: float) -> None:
         if isinstance(message, msg.Hello):
             self._on_hello(sender, message, now)
         elif self._replica.log is not None:
@@ -46,11 +42,12 @@ class Formation:
             self.bootstrap.on_vote(sender, message)
             self._finish_bootstrap(now)
         elif self._start_log(message.entry, now):
-            self._transfer.fetch_first_state(sender, now)
+            self._replica.transfer.fetch_first_state(sender, now)
 
     def on_heartbeat(self, now: float) -> None:
         """Repeat greetings and proposals while there is no log; with one, propose a takeover if it is due."""
-        context, local_log = self._context, self._replica.log
+        context = self._context
+        local_log = self._replica.log
         if local_log is None:
             self.bootstrap.on_heartbeat(sorted(context.discovered), now)
             self._finish_bootstrap(now)
@@ -72,11 +69,6 @@ class Formation:
 
     def _on_hello(self, sender: str, message: msg.Hello, now: float) -> None:
         local_log = self._replica.log
-        if not self.bootstrap.is_compatible(sender, message):
-            if local_log is not None:
-                # Respond so that the peer also logs the codec mismatch.
-                self._context.send((sender,), self.bootstrap.make_hello())
-            return
         self._context.discovered.add(sender)
         if local_log is None:
             self.bootstrap.on_hello(sender, message, now)
@@ -102,7 +94,7 @@ class Formation:
         self._replica.adopt(new_log, now)
         return True
 
-    def _on_recovery_message(self, sender: str, message: FormationMessage, local_log: Log, now: float) -> None:
+    def _on_recovery_message(self, sender: str, message: msg.FormationMessage, local_log: Log, now: float) -> None:
         """Vote for the founder of a new epoch, or collect such votes, after a provable loss of quorum."""
         if isinstance(message, msg.Genesis) and self._replica.role is not Role.MEMBER:
             vote = self.recovery.on_proposal(sender, message.record, local_log)

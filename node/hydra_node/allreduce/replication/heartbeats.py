@@ -1,18 +1,27 @@
-"""Heartbeats. A `Status` signals liveness, tells peers what its sender is missing, and asks for admission."""
+"""Heartbeats. A `Status` signals liveness, tells peers what its sender is missing, and asks for admission.
+
+They repair message loss: peers compare positions and resend the difference (anti-entropy, Demers et al. 1987).
+"""
 
 import msgspec
 
+from hydra_node.allreduce.consensus.proposer import Proposer
 from hydra_node.allreduce.core import messages as msg
-from hydra_node.allreduce.core.events import Role
 from hydra_node.allreduce.core.log import Log
 from hydra_node.allreduce.core.record import EPOCH_VIEWS
-from hydra_node.allreduce.membership.heartbeats import watched_peers
 from hydra_node.allreduce.replication.catch_up import CatchUp
 from hydra_node.allreduce.replication.formation import Formation
 from hydra_node.allreduce.replication.replica import Replica
 
+MAX_MESH = 8
+"""In a larger view, the followers watch only the leader, so that their traffic does not grow with the view."""
+IDLE_HEARTBEATS = 6
+"""Heartbeats at one height before a member probes peers outside its view."""
+PROBE_HEARTBEATS = 20
+"""Heartbeats between unconditional probes in a swarm without a roster, where a new epoch may have begun."""
 
-class StatusExchange:
+
+class Heartbeats:
     """Sends this peer's status, runs the periodic tasks, and hands what others report to the part that needs it."""
 
     def __init__(self, replica: Replica, formation: Formation, catch_up: CatchUp) -> None:
@@ -20,72 +29,101 @@ class StatusExchange:
         self._context = replica.context
         self._formation = formation
         self._catch_up = catch_up
-        self._anti_entropy = catch_up.anti_entropy
-        self._reported_down: tuple[str, ...] = ()
+        self.heights: dict[str, int] = {}  # as the peers last reported them
+        self._reported_down: tuple[str, ...] = ()  # by the leader; they are checked, not believed
+        self._beats = self._idle_beats = self._last_height = 0
+        self._has_asked = False  # for missing data, since the last heartbeat
+        self._grace_height = 0
+        self._grace = self._ask_at = 0.0
 
     # sending
 
     def beat(self, now: float) -> None:
         """Do everything that is due once per heartbeat."""
-        replica, local_log = self._replica, self._replica.log
+        replica = self._replica
         replica.heartbeat_at = now + self._context.options.heartbeat_interval
-        self._anti_entropy.on_heartbeat()
-        if local_log is None:
+        self._has_asked = False
+        if replica.log is None:
             self._formation.on_heartbeat(now)
             return
-        replica.watchdog.on_heartbeat(replica.voter.slot if replica.role is Role.MEMBER else None, now)
-        self._context.faulty_proposers |= replica.watchdog.deposed(local_log.view)
-        has_advanced = self._anti_entropy.has_advanced(local_log.height)
-        if replica.is_member:
-            self._beat_as_member(local_log, has_advanced, now)
+        self._beats += 1
+        self._idle_beats = self._idle_beats + 1 if replica.log.height == self._last_height else 0
+        self._last_height = replica.log.height
+        if replica.is_member and replica.proposer is not None:
+            self._beat_as_member(replica.proposer, replica.log, now)
         elif replica.is_learner:
-            self._beat_as_learner(local_log, now)
+            self._beat_as_learner(replica.log, now)
         self._formation.on_heartbeat(now)
-        self._catch_up.transfer.on_heartbeat(replica.peers, now)
-        self._catch_up.snapshots.on_heartbeat(now)
+        replica.transfer.on_heartbeat(replica.peers, now)
+        replica.donor.on_heartbeat(now)
 
-    def _beat_as_member(self, local_log: Log, has_advanced: bool, now: float) -> None:
-        context, voter = self._context, self._replica.voter
-        watches_all = self.send_status(local_log, now)
-        if voter.slot is not None:
-            voter.slot.resend_shards(now)
-        if not has_advanced and voter.proposer is not None:
-            voter.proposer.on_heartbeat()
+    def repair(self, local_log: Log, now: float) -> None:
+        """Send a status early if this member knows that it is missing data, at most once per heartbeat."""
+        if self._context.needs_repair and not self._has_asked:
+            self._has_asked = True
+            self._send_status(local_log, now)
+        self._context.needs_repair = False
+
+    def _beat_as_member(self, proposer: Proposer, local_log: Log, now: float) -> None:
+        context = self._context
+        self._send_status(local_log, now)
+        proposer.slot.resend_shards(now)
+        if self._idle_beats:
+            proposer.on_heartbeat()
         if self._replica.is_leaving:
             context.send(local_log.view.members, msg.Leave())
-        if watches_all and self._anti_entropy.should_probe:
-            context.send(sorted(context.discovered - set(local_log.view.members)), self._catch_up.status(local_log))
+        seeks_new_epoch = context.roster is None and self._beats % PROBE_HEARTBEATS == 0
+        if (self._idle_beats >= IDLE_HEARTBEATS or seeks_new_epoch) and self._watches_everyone(local_log):
+            context.send(sorted(context.discovered - set(local_log.view.members)), self._replica.status(local_log))
 
     def _beat_as_learner(self, local_log: Log, now: float) -> None:
-        context, status = self._context, self._catch_up.status(local_log)
-        self._catch_up.learner.on_heartbeat(local_log, context.discovered, status, now)
-        if self._anti_entropy.is_idle and context.synced and context.roster is None:
+        context = self._context
+        status = self._replica.status(local_log)
+        self._catch_up.learner.on_heartbeat(local_log, status, now)
+        if self._idle_beats >= IDLE_HEARTBEATS and context.synced and context.roster is None:
             # Quorum recovery needs to hear from everyone.
             context.send(sorted(context.discovered | set(self._replica.peers)), status)
 
-    def send_status(self, local_log: Log, now: float) -> bool:
-        """Send a heartbeat to the watched members and the owners of lost parts; return whether all are watched."""
+    def _send_status(self, local_log: Log, now: float) -> None:
+        """Ping the members that this one watches, and tell the owners of lost parts."""
         context = self._context
-        watched = watched_peers(context, local_log, {*self._reported_down, *self._replica.watchdog.accusers})
+        watched = self._replica.peers
+        if not self._watches_everyone(local_log):
+            relevant = {local_log.view.leader, *context.down, *self._reported_down}
+            watched = tuple(peer for peer in watched if peer in relevant)
         self._replica.detector.watch(watched, now)
-        status = self._catch_up.status(local_log)
+        status = self._replica.status(local_log)
         context.send(watched, msgspec.structs.replace(status, ping=True))
-        context.send((owner for owner in status.parts if owner not in {*watched, context.me}), status)
-        return len(watched) == len(local_log.view.members) - 1
+        context.send((owner for owner in context.others(status.parts) if owner not in watched), status)
+
+    def _watches_everyone(self, local_log: Log) -> bool:
+        """Return whether the view is small, or this member leads it or may have to act without its leader."""
+        context = self._context
+        view = local_log.view
+        return (
+            len(view.members) <= MAX_MESH
+            or view.leader == context.me
+            or context.should_remove(view.leader)
+            or len(view.members) - len(context.down) < view.majority
+            or context.finished(local_log)  # each member waits until the others have the last step
+        )
 
     def on_shard_ack(self, sender: str, ack: msg.ShardAck, now: float) -> None:
         """Report a finished upload at once, because the leader may plan the next step before the next heartbeat."""
-        context, slot = self._context, self._replica.voter.slot
+        context = self._context
+        slot = self._replica.slot
         signed = context.contribution
         if slot is None or signed is None or ack.signature != signed.commitment.signature:
             return
         if signed.upload.acknowledge((sender, ack.incarnation), (ack.start, ack.stop), now):
             context.measure_upload(now)
-            context.send({slot.view.members[0]} - {context.me}, self._catch_up.status(slot.log))
+            context.send({slot.view.leader} - {context.me}, self._replica.status(slot.log))
 
     # receiving
 
     def receive(self, sender: str, status: msg.Status, local_log: Log, now: float) -> None:
+        if status.incarnation == local_log.view.incarnation(sender):
+            self._replica.saw_active_member(now)
         if status.genesis != local_log.genesis:
             self._formation.on_rival_genesis(status, local_log)
             if self._context.roster is not None and status.height == 1 < local_log.height:
@@ -98,25 +136,23 @@ class StatusExchange:
             return
         self._observe(sender, status, local_log, now)
         self._compare_logs(sender, status, local_log, now)
-        slot, proposer = self._replica.voter.slot, self._replica.voter.proposer
-        is_in_step = status.height == local_log.height and sender in local_log.view.members
-        if is_in_step and slot is not None and proposer is not None:
+        proposer = self._replica.proposer
+        if proposer is not None and status.height == local_log.height and sender in local_log.view.members:
             proposer.on_status(sender, status)
-            slot.request_lost(sender, status)
-            slot.retransmit(sender, status, now)
+            proposer.slot.request_lost(sender, status)
+            proposer.slot.retransmit(sender, status, now)
 
     def _observe(self, sender: str, status: msg.Status, local_log: Log, now: float) -> None:
         """Note what a peer reports about itself and others."""
         view = local_log.view
         self._replica.detector.observe_incarnation(view, sender, status.incarnation)
-        self._anti_entropy.observe(sender, status.height)
+        self.heights[sender] = status.height
         if status.view == view.number and sender in view.members:
-            self._replica.watchdog.observe(sender, status.suspects)
             self._context.speeds.report(sender, status.pace)
-            if sender == view.members[0]:
+            if sender == view.leader:
                 self._reported_down = status.down
         if status.follow:
-            self._catch_up.donor.follow(sender, now)
+            self._replica.donor.follow(sender, now)
         if status.ready and view.incarnation(sender) != status.incarnation:
             self._context.joining[sender] = status.incarnation
 
@@ -128,8 +164,31 @@ class StatusExchange:
         if status.height < local_log.height or (status.ping and self._owes_answer(sender, status, local_log)):
             self._answer(sender, local_log)
         # A learner that is ready for admission may retain too little history to respond.
-        if status.height > local_log.height and self._replica.is_member and not status.ready:
-            self._anti_entropy.request_entries(sender, status.height, local_log, self._replica.voter.slot, now)
+        if status.height > local_log.height and self._replica.is_member and not status.ready and not self._has_asked:
+            self._request_entries(sender, status.height, local_log, now)
+
+    def _request_entries(self, peer: str, height: int, local_log: Log, now: float) -> None:
+        """Ask a peer at `height` for the entries that this member has missed."""
+        if height == local_log.height + 1:
+            # A step that was just committed is probably still in flight, and a duplicate would delay it.
+            if self._grace_height != local_log.height:
+                self._grace_height = local_log.height
+                self._grace = max(self._context.options.heartbeat_interval, self._seconds_in_flight(now))
+                self._ask_at = now + self._grace
+            if now < self._ask_at:
+                return
+            self._ask_at = now + self._grace
+        self._has_asked = True
+        self._context.send((peer,), msgspec.structs.replace(self._replica.status(local_log), ask=True))
+
+    def _seconds_in_flight(self, now: float) -> float:
+        """Return twice the expected all-gather or, without measurements, the duration of the attempt so far."""
+        slot = self._replica.slot
+        if slot is None or slot.reduction is None:
+            return 0.0
+        return (
+            2 * slot.reduction.transfer_seconds if slot.reduction.plan.gather_seconds else now - slot.reduction.started
+        )
 
     def _owes_answer(self, sender: str, ping: msg.Status, local_log: Log) -> bool:
         """Return whether the sender of a ping would otherwise hear nothing from this peer, and suspect it."""
@@ -145,11 +204,11 @@ class StatusExchange:
         """
         epoch = status.view // EPOCH_VIEWS
         if epoch > local_log.view.epoch:
-            self._catch_up.transfer.change_epoch(epoch, sender, now)
+            self._replica.transfer.change_epoch(epoch, sender, now)
         elif status.ask:
             self._context.send((sender,), msg.Behind(height=local_log.height))
         else:
             self._answer(sender, local_log)
 
     def _answer(self, peer: str, local_log: Log) -> None:
-        self._context.send((peer,), self._catch_up.status(local_log))
+        self._context.send((peer,), self._replica.status(local_log))

@@ -3,26 +3,25 @@
 import logging
 from collections.abc import Callable
 
-from hydra_node.allreduce.consensus.proposer import PassiveProposer, Proposer
-from hydra_node.allreduce.consensus.voter_state import VoterState
+from hydra_node.allreduce.consensus.early_messages import EarlyMessages
+from hydra_node.allreduce.consensus.proposer import Proposer
+from hydra_node.allreduce.consensus.slot import Slot
 from hydra_node.allreduce.core import events as ev
 from hydra_node.allreduce.core import messages as msg
 from hydra_node.allreduce.core.context import Context
 from hydra_node.allreduce.core.events import Role
 from hydra_node.allreduce.core.log import Entry, Log
-from hydra_node.allreduce.core.record import STAND_IN_VIEW, StepRecord, ViewRecord, validly_signed
+from hydra_node.allreduce.core.record import STAND_IN_VIEW, StepRecord, ViewRecord
 from hydra_node.allreduce.core.workload import CommittedStep
-from hydra_node.allreduce.membership.cold_restart import ColdRestart
 from hydra_node.allreduce.membership.failure_detector import FailureDetector
-from hydra_node.allreduce.membership.leader_watchdog import LeaderWatchdog
 from hydra_node.allreduce.recovery.donor import Donor
 from hydra_node.allreduce.recovery.state_transfer import StateTransfer
 from hydra_node.allreduce.reduction import sign_contribution
-from hydra_node.allreduce.tensor.vectors import raw
 from hydra_node.errors import HydraError
 
 log = logging.getLogger(__name__)
 
+EARLY_HEIGHTS = 2  # how far ahead of the log a message may be and still be kept
 INCARNATION_MODULUS = 2**40
 """Incarnations are start times in nanoseconds, so their remainders still distinguish restarts."""
 
@@ -35,28 +34,33 @@ class Replica:
 
     Attributes:
         log: None until a swarm is formed or found.
+        proposer: That of the current slot; None if this peer is not a voter.
+        swarm_seen_at: After a restart from a checkpoint, when an active member was last heard from.
         is_leaving: Whether the operator has asked this member to leave.
         heartbeat_at: When the next heartbeat is due. A peer that stops being a voter sends one at once.
     """
 
-    def __init__(
-        self, context: Context, transfer: StateTransfer, donor: Donor, create_proposer: Callable[[Log], Proposer]
-    ) -> None:
+    def __init__(self, context: Context, create_proposer: Callable[[Log], Proposer]) -> None:
         self.context = context
         self.log: Log | None = None
-        self.voter = VoterState(context)
+        self.proposer: Proposer | None = None
         self.detector = FailureDetector(context)
-        self.watchdog = LeaderWatchdog(context)
-        self.cold_restart = ColdRestart(context)
+        self.transfer = StateTransfer(context)
+        self.donor = Donor(context)
+        self.swarm_seen_at: float | None = None
         self.is_leaving = False
         self.heartbeat_at = float("-inf")
-        self._transfer = transfer
-        self._donor = donor
+        self._early = EarlyMessages()
         self._create_proposer = create_proposer
         self._contributed_at = 0.0
         self._waited = 0.0
 
     # standing
+
+    @property
+    def slot(self) -> Slot | None:
+        """The slot at the log's height, or None if this peer is not a voter."""
+        return None if self.proposer is None else self.proposer.slot
 
     @property
     def role(self) -> Role:
@@ -68,8 +72,10 @@ class Replica:
         if self.is_leaving and (not self.is_member or len(self.log.view.members) == 1):
             return Role.LEFT
         if not self.is_member:
-            return Role.RESTARTED if self.cold_restart.is_alone(self.detector.now) else Role.LEARNING
-        alive = sum(peer not in context.down for peer in self.log.view.members)
+            seen_at = self.swarm_seen_at
+            is_alone = seen_at is not None and self.detector.now >= seen_at + context.options.failure_timeout
+            return Role.RESTARTED if is_alone else Role.LEARNING
+        alive = len(set(self.log.view.members) - context.down)
         return Role.MEMBER if alive >= self.log.view.majority else Role.WAITING
 
     @property
@@ -97,11 +103,25 @@ class Replica:
     @property
     def peers(self) -> tuple[str, ...]:
         """The other members of the current view."""
-        members = self.log.view.members if self.log is not None else ()
-        return tuple(peer for peer in members if peer != self.context.me)
+        return self.context.others(self.log.view.members) if self.log is not None else ()
 
     def has_in_view(self, peer: str) -> bool:
         return self.log is not None and peer in self.log.view.members
+
+    def status(self, local_log: Log) -> msg.Status:
+        """Return a heartbeat with this peer's position in the log, and what it is missing."""
+        status = msg.Status(
+            incarnation=self.context.incarnation,
+            genesis=local_log.genesis,
+            height=local_log.height,
+            view=local_log.view.number,
+        )
+        return status if self.slot is None else self.slot.describe(status, self.detector.now)
+
+    def saw_active_member(self, now: float) -> None:
+        """Note that the swarm is running, so that a peer that has restarted from a checkpoint need not revive it."""
+        if self.swarm_seen_at is not None:
+            self.swarm_seen_at = now
 
     # the log
 
@@ -112,23 +132,50 @@ class Replica:
 
     def abandon(self) -> None:
         """Discard the log and all votes."""
-        self.log = None
-        self.voter.close()
+        self.log = self.proposer = None
+
+    def receive(self, sender: str, message: msg.Fenced, local_log: Log, now: float) -> None:
+        """Route a member's message to the current slot. Keep those for the next heights, and drop stale ones."""
+        if local_log.height < message.height <= local_log.height + EARLY_HEIGHTS:
+            self._early.add(sender, message, {*local_log.view.members, *self.context.joining})
+            return
+        if sender not in local_log.view.members:
+            return
+        if isinstance(message, msg.Report) and message.telemetry is not None:
+            self.context.telemetry[sender] = message.telemetry  # even from a late report
+        if self.proposer is None or (message.height, message.view) != (local_log.height, local_log.view.number):
+            return
+        if isinstance(message, msg.Promise | msg.Report):
+            self.proposer.receive(sender, message, now)
+        elif isinstance(message, msg.Resend):
+            self.proposer.resend(sender, message)
+        else:
+            self.proposer.slot.receive(sender, message, now)
+
+    def forget(self, peer: str) -> None:
+        """Discard whatever `peer` has sent at this height, and abandon the current attempt."""
+        self.context.contributions.drop(peer)
+        self._early.forget(peer)
+        if self.proposer is not None:
+            self.proposer.slot.reset()
+            self.proposer.abandon()
 
     def drive(self, now: float) -> bool:
         """Let the current slot and its proposer act, and return whether that committed an entry."""
-        slot, proposer = self.voter.slot, self.voter.proposer
-        if slot is None or proposer is None:
+        if self.proposer is None:
             return False
+        slot = self.proposer.slot
         entry = slot.drive(now)
         if entry is not None:
             slot.log.append_checked(entry)
             self.advance(slot.log, entry, now)
             return True
-        if voters := slot.outvoted_by():
-            self._transfer.resync(voters, now)
-        if not (self.is_leaving and len(slot.view.members) == 1):
-            proposer.drive(now)
+        voters = slot.outvoted_by()
+        if voters:
+            self.transfer.resync(voters, now)
+        is_last_to_leave = self.is_leaving and len(slot.view.members) == 1
+        if self.is_member and not is_last_to_leave:  # a stand-in only votes
+            self.proposer.drive(now)
         return False
 
     def advance(self, local_log: Log, entry: Entry, now: float) -> None:
@@ -137,39 +184,42 @@ class Replica:
             self._apply_step(entry.record, entry, now)
         else:
             self._enter_view(entry.record)
-        self._donor.forward(local_log, entry, now)
+        self.donor.forward(local_log, entry)
         self._open_slot(local_log, now)
 
     def _enter_view(self, record: ViewRecord) -> None:
         for peer in record.next.members:
             self.context.joining.pop(peer, None)
-        self.watchdog.enter(record.next)
         self.context.leaving &= set(record.next.members)
         log.info("view %d: %d members", record.next.number, len(record.next.members))
 
     def _apply_step(self, record: StepRecord, entry: Entry, now: float) -> None:
-        context, slot = self.context, self.voter.slot
-        self.watchdog.on_step(record, slot, now)
+        context = self.context
+        slot = self.slot
         context.measure_upload(now)
         context.speeds.on_step(set(record.members))
-        if slot is not None and slot.round is not None:
-            slot.round.observe_owners(now)
-        own = self._take_contribution(record, now)
+        if slot is not None and slot.reduction is not None:
+            slot.reduction.observe_owners(now)
+        if context.me in record.rejected:
+            log.warning("contribution to step %d was rejected: %s", record.step, record.rejected[context.me])
+        if context.me in record.contributors and context.contribution is not None:
+            self._waited = now - self._contributed_at
+        context.contribution = None
         if context.constraints is not None:
             try:
                 context.constraints = context.constraints.after(record.ranges, record.contributors)
             except HydraError:
                 # The local state diverged from the quorum's: the workload will raise or restore their snapshot.
                 context.constraints = None
-        self._transfer.record_digest(record.step, record.state_digest)
-        self._transfer.check(record.step, self.peers, now)
-        self._transfer.begin_update()
-        context.request(ev.Apply(CommittedStep(record, entry.certificate, entry.result, own)))
+        self.transfer.record_digest(record.step, record.state_digest)
+        self.transfer.check(record.step, self.peers, now)
+        self.transfer.begin_update()
+        context.actions.append(ev.Apply(CommittedStep(record, entry.certificate, entry.result)))
 
     def _open_slot(self, local_log: Log, now: float) -> None:
         """Open the slot at the log's height if this peer is a voter."""
         context = self.context
-        context.faulty_proposers = self.watchdog.deposed(local_log.view)
+        context.faulty_proposers = set()
         context.contributions.prune(local_log.step)
         self.detector.enter(local_log.view, now)
         known = local_log.view.incarnation(context.me)
@@ -177,19 +227,17 @@ class Replica:
             # The clock moved backward since the last start, but incarnations must increase. They must also be unique,
             # or a later process would vote without knowing the votes of an earlier one.
             context.incarnation = known + 1 + context.incarnation % INCARNATION_MODULUS
-        if self.voter.slot is None:
+        if self.slot is None:
             self.detector.reset(now)
-        self.voter.close()
+        self.proposer = self._create_proposer(local_log) if self.is_member or self.stands_in else None
         if self.is_member:
             context.down.discard(context.me)
-            self.voter.open(self._create_proposer(local_log))
         else:
             self.heartbeat_at = now
         if self.stands_in:
             context.down.add(context.me)
-            self.voter.open(PassiveProposer(self._create_proposer(local_log).slot))
-        for sender, message in self.voter.early.drain():
-            self.voter.receive(sender, message, local_log, now)
+        for sender, message in self._early.drain():
+            self.receive(sender, message, local_log, now)
 
     # contributions
 
@@ -199,22 +247,10 @@ class Replica:
             self.context.contribution = sign_contribution(self.context, event, self._waited)
             self._contributed_at = now
 
-    def _take_contribution(self, record: StepRecord, now: float) -> memoryview:
-        """Forget this member's contribution, and return its vector if the committed step includes it."""
-        me, signed = self.context.me, self.context.contribution
-        self.context.contribution = None
-        if me in record.rejected:
-            log.warning("contribution to step %d was rejected: %s", record.step, record.rejected[me])
-        if me in record.contributors and signed is not None and signed.step == record.step:
-            sent = (me, signed.commitment.message(), signed.commitment.signature)
-            if validly_signed(record, lambda *claim: claim == sent, allow_unknown_state=True):
-                self._waited = max(0.0, now - self._contributed_at)
-                return raw(signed.vector.values)
-        return memoryview(b"")
-
     def on_shard(self, sender: str, message: msg.Shard) -> None:
         """Buffer a shard for the current step, or for the next one if its sender is ahead."""
-        context, slot = self.context, self.voter.slot
+        context = self.context
+        slot = self.slot
         if message.relayed:
             if slot is not None:
                 slot.on_relayed_shard(sender, message)
@@ -224,8 +260,9 @@ class Replica:
             return
         if 0 <= message.commitment.step - self.log.step <= 1:
             context.contributions.put(message.commitment, message.start, message.payload)
-            start, stop, signature = message.start, message.start + len(message.payload), message.commitment.signature
-            ack = msg.ShardAck(incarnation=context.incarnation, signature=signature, start=start, stop=stop)
+            stop = message.start + len(message.payload)
+            signature = message.commitment.signature
+            ack = msg.ShardAck(incarnation=context.incarnation, signature=signature, start=message.start, stop=stop)
             context.send((sender,), ack)
-            if slot is not None and slot.round is not None:
-                slot.round.gather(sender)
+            if slot is not None and slot.reduction is not None:
+                slot.reduction.gather(sender)

@@ -1,1 +1,1 @@
-"""The asyncio driver that connects the sans-IO member to sockets and a workload."""
+"""Connects a `Member` to sockets, timers and a workload. Start with `driver`. It may import all of `allreduce`."""

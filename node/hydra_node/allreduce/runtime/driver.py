@@ -16,17 +16,16 @@ import msgspec
 
 from hydra_node.allreduce.core import events as ev
 from hydra_node.allreduce.core import messages as msg
-from hydra_node.allreduce.core.context import always, never
+from hydra_node.allreduce.core.context import Context
 from hydra_node.allreduce.core.events import Role
 from hydra_node.allreduce.core.keys import IdentityKeys
-from hydra_node.allreduce.core.log import Entry, Log
+from hydra_node.allreduce.core.log import Entry
 from hydra_node.allreduce.core.record import View
 from hydra_node.allreduce.core.roster import Roster
 from hydra_node.allreduce.core.workload import CommittedStep, Workload
 from hydra_node.allreduce.errors import EjectedError, MalformedMessageError, UnknownStateError
 from hydra_node.allreduce.member import Member
 from hydra_node.allreduce.options import Options
-from hydra_node.allreduce.runtime import validation
 from hydra_node.allreduce.runtime.rendezvous import Rendezvous
 from hydra_node.allreduce.runtime.result_buffer import ResultBuffer, reduce_shard
 from hydra_node.allreduce.runtime.send_queue import SendQueue
@@ -83,26 +82,29 @@ class Collective:
         *,
         on_commit: OnCommit | None = None,
         roster: Roster | None = None,
-        may_start: Callable[[int], bool] = always,
-        absent_are_gone: Callable[[], bool] = never,
+        may_start: Callable[[int], bool] = lambda step: True,
+        absent_are_gone: Callable[[], bool] = lambda: False,
         uploads: UploadScheduler | None = None,
         member_class: type[Member] = Member,
     ) -> None:
         self._node = node
-        self._identity = identity
-        self._swarm = swarm_id
         self._workload = workload
         self._options = options or Options()
         self._on_commit = on_commit
-        self._roster = roster
-        self._may_start = may_start
-        self._absent_are_gone = absent_are_gone
         self._uploads = uploads
-        self._member_class = member_class
         self._rendezvous = Rendezvous(node, swarm_id)
         self._protocol = self._rendezvous.protocol
-        self._eject: Callable[[str], bool] = lambda peer: False
-        self._member: Member | None = None
+        self._context = Context(
+            node.peer_id,
+            time.time_ns(),
+            swarm_id,
+            IdentityKeys(identity),
+            self._options,
+            roster=roster,
+            may_start=may_start,
+            absent_are_gone=absent_are_gone,
+        )
+        self._member = member_class(self._context)
         self._send_queue: SendQueue | None = None
         self._work: asyncio.Queue[ev.Action] = asyncio.Queue()
         self._results = ResultBuffer()
@@ -114,23 +116,18 @@ class Collective:
         self._timer_at = float("inf")
         self._changed = asyncio.Event()
         self._role = Role.FORMING
-        self._stopped = False
         # Only the task that runs the workload changes these, so they describe the state that its next call will see.
         self._has_state = True
         self._state_digest = b""
         self._status_log = StatusLog()
-        self._context = copy_context()
-
-    @property
-    def _log(self) -> Log | None:
-        return None if self._member is None else self._member.log
+        self._log_context = copy_context()
 
     # public API
 
     @property
     def lineage(self) -> Sequence[Entry]:
         """All committed views since genesis with their certificates, as needed to verify later certificates."""
-        return () if self._log is None else tuple(self._log.lineage)
+        return () if self._member.log is None else tuple(self._member.log.lineage)
 
     @property
     def role(self) -> Role:
@@ -140,7 +137,7 @@ class Collective:
     @property
     def view(self) -> View | None:
         """The current view, or None before bootstrap."""
-        return None if self._log is None else self._log.view
+        return None if self._member.log is None else self._member.log.view
 
     async def checkpoint(self) -> msg.Buffers | None:
         """Serialize the workload's state with the proof of its commit point.
@@ -150,15 +147,14 @@ class Collective:
         """
         async with self._state_lock:
             step, state = await self._workload.state()
-        commit_point = None if self._log is None else self._log.commit_point(step)
-        if self._log is None or commit_point is None:
+        commit_point = None if self._member.log is None else self._member.log.commit_point(step)
+        if self._member.log is None or commit_point is None:
             return None
-        return msg.pack_state(self._log.proof(commit_point), state)
+        return msg.pack_state(self._member.log.proof(commit_point), state)
 
     def leave(self) -> None:
         """Leave after the current step. `run` returns once a view without this member is committed."""
-        if self._member is not None:
-            self._feed(ev.LeaveRequested())
+        self._feed(ev.LeaveRequested())
 
     async def run(
         self,
@@ -184,29 +180,16 @@ class Collective:
             EjectedError: If `eject` returns True for this peer.
             UnknownStateError: If the swarm has a roster and the initial state has no `state_digest`.
         """
-        if self._roster is not None and has_state and not state_digest:
+        context = self._context
+        if context.roster is not None and has_state and not state_digest:
             raise UnknownStateError("the initial state has no digest", remedy="pass state_digest or has_state=False")
-        self._state_digest = state_digest
-        self._has_state = has_state
-        self._eject = eject
-        bind_context(step=lambda: self._log.step if self._log else None)
-        self._context = copy_context()
-        me = self._node.peer_id
-        self._member = self._member_class(
-            me,
-            time.time_ns(),
-            self._swarm,
-            IdentityKeys(self._identity),
-            self._options,
-            is_banned=eject,
-            until=until_step,
-            roster=self._roster,
-            may_start=self._may_start,
-            absent_are_gone=self._absent_are_gone,
-            constraints=self._workload.constraints,
-            state_digest=state_digest,
-            has_state=has_state,
-        )
+        context.until = until_step
+        context.is_banned = eject
+        context.state_digest = self._state_digest = state_digest
+        context.synced = self._has_state = has_state
+        context.constraints = self._workload.constraints if has_state else None
+        bind_context(step=lambda: self._member.log.step if self._member.log else None)
+        self._log_context = copy_context()
         undo = [self._node.handle(self._protocol, self._receive), self._node.on_disconnect(self._disconnected)]
         self._loop = asyncio.get_running_loop()
         payloads = BulkTransport.start(
@@ -228,6 +211,7 @@ class Collective:
                 try:
                     await self._until_done(until_step)
                 finally:
+                    self._tasks = None
                     for task in running:
                         task.cancel()
                     self._send_queue.close()
@@ -236,7 +220,6 @@ class Collective:
                 raise group.exceptions[0] from None
             raise
         finally:
-            self._stopped = True
             for each in undo:
                 each()
             if self._timer is not None:
@@ -246,18 +229,16 @@ class Collective:
     # state machine and timers
 
     def _feed(self, event: ev.Event) -> None:
-        if self._member is None or self._stopped or self._send_queue is None:
+        if self._tasks is None or self._send_queue is None:  # not running
             return
         now = asyncio.get_running_loop().time()
         # Use the contextvars of `run` for every event source, so that log lines carry the job and step.
-        for action in self._context.run(self._member.handle, event, now):
+        for action in self._log_context.run(self._member.handle, event, now):
             if isinstance(action, ev.Send):
                 self._send_queue.send(PeerId(action.to), action.message)
             elif isinstance(action, ev.Sum):
-                assert self._tasks is not None
                 self._tasks.create_task(self._reduce_shard(action))
             elif isinstance(action, ev.RequestSnapshot):
-                assert self._tasks is not None
                 self._tasks.create_task(self._take_snapshot())
             else:
                 self._work.put_nowait(action)
@@ -285,7 +266,7 @@ class Collective:
         loop = asyncio.get_running_loop()
         deadline: float | None = None
         member = self._member
-        assert member is not None and self._send_queue is not None
+        assert self._send_queue is not None
         while True:
             self._changed.clear()
             if self._role is Role.LEFT:
@@ -294,16 +275,16 @@ class Collective:
                 return
             if self._role is Role.EJECTED:
                 # Keep voting for the view change that removes this member: the quorum may depend on it.
-                deadline = deadline if deadline is not None else loop.time() + EJECTION_GRACE_SECONDS
-                if loop.time() >= deadline or not member.in_view:
+                deadline = deadline or loop.time() + EJECTION_GRACE_SECONDS
+                if loop.time() >= deadline or not member.replica.is_member:
                     await self._send_queue.flush(self._options.failure_timeout)
                     raise EjectedError(
                         f"this peer was ejected from the swarm after step {member.log.step if member.log else 0}",
                         remedy="see the job's events for the reason",
                     )
             elif member.done:
-                deadline = deadline if deadline is not None else loop.time() + LINGER_SECONDS + self._options.grace
-                if loop.time() >= deadline or not member.needed_by(loop.time()):
+                deadline = deadline or loop.time() + LINGER_SECONDS + self._options.grace
+                if loop.time() >= deadline or not member.is_needed:
                     log.info("finished %d steps", until_step)
                     return
             with contextlib.suppress(TimeoutError):
@@ -314,7 +295,7 @@ class Collective:
 
     async def _receive(self, peer: PeerId, message: Message) -> None:
         """Handle a message from the node. A MalformedMessageError is reported back to the sender."""
-        if self._eject(peer):
+        if self._context.is_banned(peer):
             bare, _ = msg.decode_body(message.body, len(message.payload), io.BytesIO(message.payload).readinto)
             # The view change that removes a peer may need its vote.
             if not isinstance(bare, msg.Vote | msg.Promise):
@@ -333,10 +314,11 @@ class Collective:
         """Read a large payload into its final buffer, hashing each chunk on arrival. Runs in a worker thread."""
         assert self._loop is not None
         message, used = msg.decode_body(header, payload.size, payload.read_into)
-        if self._eject(peer):
+        if self._context.is_banned(peer):
             return
         if isinstance(message, msg.VectorMessage):
-            if 0 < (size := self._workload.constraints.size) < message.size:
+            size = self._workload.constraints.size
+            if 0 < size < message.size:
                 raise MalformedMessageError(f"a vector has {message.size} elements", expected=f"at most {size}")
             length = count_packed(payload.size - used, message.start, message.size, self._codec)
             if isinstance(message, msg.Part):
@@ -374,14 +356,14 @@ class Collective:
         """Announce this peer in the DHT and poll for other members, unless the swarm needs no lookups from it."""
         backoff = MIN_DISCOVERY_SECONDS
         while True:
-            if self._rendezvous.is_announced and self._member is not None and self._member.is_settled:
+            if self._rendezvous.is_announced and self._member.is_settled:
                 await asyncio.sleep(self._options.heartbeat_interval)
                 continue
-            allowed = tuple(peer for peer in await self._rendezvous.find() if not self._eject(peer))
+            allowed = tuple(peer for peer in await self._rendezvous.find() if not self._context.is_banned(peer))
             self._feed(ev.Discovered(allowed))
             await asyncio.sleep(backoff)
             backoff = min(MAX_DISCOVERY_SECONDS, 1.5 * backoff)
-            if backoff == MAX_DISCOVERY_SECONDS and self._member is not None:
+            if backoff == MAX_DISCOVERY_SECONDS:
                 self._status_log.explain_wait(self._member, len(allowed))
 
     # workload
@@ -407,17 +389,19 @@ class Collective:
             log.warning("failed to restore the snapshot before step %d", step, exc_info=True)
             self._has_state = False
             return ev.RestoreFailed()
-        self._has_state, self._state_digest = True, digest
+        self._has_state = True
+        self._state_digest = digest
         return ev.Restored(step, digest, self._workload.constraints)
 
     async def _perform(self, action: ev.Action) -> ev.Event:
         workload = self._workload
         match action:
             case ev.RequestPlan(step, members, telemetry):
-                return ev.Planned(step, validation.validate_plan(workload.plan(step, members, telemetry), step))
+                return ev.Planned(step, workload.plan(step, members, telemetry))
             case ev.RequestContribution(step, ranges):
-                contribution = validation.validate_contribution(await workload.contribute(step, ranges), step)
-                vector, key = contribution.vector, rounding_key(step, ranges)
+                contribution = await workload.contribute(step, ranges)
+                vector = contribution.vector
+                key = rounding_key(step, ranges)
                 self._results.size = len(vector)
                 measured = await asyncio.to_thread(lambda: measure(quantize(vector, self._codec, key), len(vector)))
                 return ev.Contributed(step, ranges, contribution, measured, self._state_digest)

@@ -23,14 +23,16 @@ class Rendezvous:
     """
 
     def __init__(self, node: PeerNode, secret: bytes) -> None:
-        self._node, self._secret = node, secret
+        self._node = node
+        self._secret = secret
         self.protocol = f"collective/2#{self._tag('protocol').hex()}"
         self.key = f"swarm/{self._tag('key').hex()}"
         self.is_announced = False
 
     async def find(self) -> list[PeerId]:
         """Announce this peer if necessary, and return the others. Their addresses become known to the node."""
-        node, found = self._node, []
+        node = self._node
+        found = []
         try:
             if not self.is_announced:
                 await node.dht.publish(self.key, self._tag(node.peer_id) + str(node.address).encode(), ANNOUNCE_TTL)
@@ -40,13 +42,14 @@ class Rendezvous:
             log.warning("member discovery failed: %s", error)
             return []
         for record in records:
-            if record.publisher != node.peer_id and hmac.compare_digest(
-                record.value[:_TAG_BYTES], self._tag(record.publisher)
-            ):
-                with contextlib.suppress(PeerError, UnicodeDecodeError):
-                    if (where := PeerAddress.parse(record.value[_TAG_BYTES:].decode())).peer_id == record.publisher:
-                        node.add_addresses([where])
-                        found.append(where.peer_id)
+            tag, address = record.value[:_TAG_BYTES], record.value[_TAG_BYTES:]
+            if record.publisher == node.peer_id or not hmac.compare_digest(tag, self._tag(record.publisher)):
+                continue
+            with contextlib.suppress(PeerError, UnicodeDecodeError):
+                where = PeerAddress.parse(address.decode())
+                if where.peer_id == record.publisher:
+                    node.add_addresses([where])
+                    found.append(where.peer_id)
         return found
 
     def withdraw(self) -> None:

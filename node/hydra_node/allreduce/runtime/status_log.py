@@ -18,7 +18,7 @@ class StatusLog:
     def role_changed(self, member: Member) -> None:
         if member.role is Role.WAITING and not self._stalled and not member.done:
             self._stalled = True
-            hint = "; if they are gone for good, see Swarm.take_over" * member.context.options.trusted
+            hint = "; if they are gone for good, see Swarm.take_over" if member.context.roster is None else ""
             log.warning("quorum lost: training is paused; missing: %s%s", ", ".join(member.missing), hint)
         elif member.role is Role.MEMBER and self._stalled:
             self._stalled = False
@@ -33,7 +33,7 @@ class StatusLog:
         elif member.role is Role.FORMING:
             required = member.context.options.min_members
             text = "no swarm yet: found %d other peers with the same settings; %d members are required to start"
-            hint = ". Check the name, invitation and bootstrap of the job" * member.context.options.trusted
+            hint = ". Check the name, invitation and bootstrap of the job"
             log.warning(text + hint, found, required)
         elif member.role is Role.RESTARTED and member.missing:
             missing = ", ".join(member.missing)

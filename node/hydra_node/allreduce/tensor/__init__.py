@@ -1,1 +1,1 @@
-"""Deterministic vector arithmetic, sharding and quantization."""
+"""Deterministic sums, digests, sharding and quantization. Start with `vectors`. It imports only `errors`."""

@@ -34,7 +34,8 @@ class VectorFormat(NamedTuple):
             raise MalformedMessageError(f"a packed vector has {len(data):,} bytes", expected=f"{self.width:,}")
         if isinstance(self.codec, Fp32):
             return vectors.from_bytes(data)
-        values, fill = np.empty(self.size, vectors.DTYPE), make_unpacker(io.BytesIO(data).readinto, self.codec)
+        values = np.empty(self.size, vectors.DTYPE)
+        fill = make_unpacker(io.BytesIO(data).readinto, self.codec)
         for part in _chunks(self.size):
             fill(values[part], part.start)
         return values
@@ -65,7 +66,8 @@ def pack(values: Vector, size: int, codec: Codec) -> memoryview:
 
 def packed_size(count: int, size: int, codec: Codec) -> int:
     """Return the packed bytes of a slice of `count` elements of a vector of `size`."""
-    whole, rest = divmod(count, chunk := vectors.chunk_length(size))
+    chunk = vectors.chunk_length(size)
+    whole, rest = divmod(count, chunk)
     return whole * codec.size(chunk) + codec.size(rest)
 
 

@@ -13,7 +13,8 @@ MAX_OWNERS = 32
 """Bounds the number of peers with which a member exchanges vectors."""
 MIN_PACE = 0.25
 """Shorter transfers measure latency and scheduling instead of bandwidth."""
-MEDIAN_SHARE, MAX_SHARE = 2, 8
+MEDIAN_SHARE = 2
+MAX_SHARE = 8
 """Shares are powers of two, so that noise rarely moves a shard. The cap limits the effect of a false report."""
 MAX_PENALTY = 16
 """Bounds an observed pace, in multiples of the median. An owner that missed its deadline is assigned this value."""
@@ -61,7 +62,7 @@ class LinkSpeeds:
 
         A member owns no shard if it is about three times slower than the median, or if only the others are measured.
         """
-        measured = 2 * sum(peer in self._reported for peer in candidates) > len(candidates)
+        measured = 2 * len(self._reported.keys() & candidates) > len(candidates)
         claims = (self._reported.get(peer, math.inf) if measured else MIN_PACE for peer in candidates)
         paces = {peer: max(pace, self._observed.get(peer, 0.0)) for peer, pace in zip(candidates, claims, strict=True)}
         median = statistics.median_low(paces.values())
@@ -69,7 +70,7 @@ class LinkSpeeds:
         shares = {peer: _share(median / paces[peer]) for peer in candidates if peer in fastest}
         shares = {peer: share for peer, share in shares.items() if share}
         slowest = max(paces[peer] * share for peer, share in shares.items()) / sum(shares.values())
-        return Assignment(tuple(shares), tuple(shares.values()), measured * (members - 1) * slowest)
+        return Assignment(tuple(shares), tuple(shares.values()), (members - 1) * slowest if measured else 0.0)
 
 
 def _share(speed: float) -> int:

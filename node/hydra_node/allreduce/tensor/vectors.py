@@ -118,13 +118,6 @@ def sum_into(out: Vector, parts: Sequence[Vector], weights: Sequence[float], ini
             np.add(block, product, out=block)
 
 
-def weighted_mean(parts: Sequence[Vector], samples: Sequence[int], clips: Sequence[float]) -> Vector:
-    """Return sum(samples x clip x part) / sum(samples), summed in order; zeros if there are no samples."""
-    result = np.empty(len(parts[0]), DTYPE)
-    sum_into(result, parts, weights(samples, clips))
-    return result
-
-
 def clip_factors(norms: Sequence[float], samples: Sequence[int], slack: float) -> tuple[float, ...]:
     """Return each contribution's clip factor, min(1, radius / norm).
 

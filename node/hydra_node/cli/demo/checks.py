@@ -4,7 +4,7 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from hydra_node.batching.turns import MAX_IDLE_STEPS
+from hydra_node.batching.fairness import MAX_IDLE_STEPS
 
 Report = Mapping[str, Any]
 

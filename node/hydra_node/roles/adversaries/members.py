@@ -13,7 +13,7 @@ from hydra_node.allreduce.core.messages import Promise, Report
 from hydra_node.allreduce.core.record import Range
 from hydra_node.allreduce.core.workload import Contribution
 from hydra_node.allreduce.member import Member
-from hydra_node.allreduce.reduction import Round, sign_contribution
+from hydra_node.allreduce.reduction import Reduction, sign_contribution
 from hydra_node.allreduce.tensor.piece import Piece, measure
 
 
@@ -57,7 +57,7 @@ def censor(first: int, victim: str = "") -> type[Member]:
                 message = msgspec.structs.replace(message, received=seen)
             super().receive(sender, message, now)
 
-        def _propose_step(self, proposal: Proposal, current: Round, now: float) -> None:
+        def _propose_step(self, proposal: Proposal, current: Reduction, now: float) -> None:
             if self.slot.log.step < first:
                 super()._propose_step(proposal, current, now)
             elif (record := current.build_record(self.slot.log)) is not None:

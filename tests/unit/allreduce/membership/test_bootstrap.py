@@ -4,13 +4,14 @@ import pytest
 
 from hydra_node.allreduce.core import events as ev
 from hydra_node.allreduce.core import messages as msg
+from hydra_node.allreduce.core.context import Context
 from hydra_node.allreduce.member import Member
 from hydra_node.allreduce.options import Options
 from tests.simulators.allreduce.invariants import FakeKeys
 
 
-def member(name: str, codec: str, count: int) -> Member:
-    return Member(name, 1, b"swarm", FakeKeys(name), Options(min_members=count, codec=codec))
+def member(name: str, count: int) -> Member:
+    return Member(Context(name, 1, b"swarm", FakeKeys(name), Options(min_members=count)))
 
 
 def responses(to: Member, sender: Member, message: msg.Message) -> list[msg.Message]:
@@ -19,25 +20,12 @@ def responses(to: Member, sender: Member, message: msg.Message) -> list[msg.Mess
     return [action.message for action in actions if isinstance(action, ev.Send) and action.to == sender.context.me]
 
 
-@pytest.mark.parametrize("count", [1, 2], ids=["existing swarm", "forming swarm"])
-def test_codec_mismatch_prevents_joining_and_warns_on_both_sides(count: int, caplog: pytest.LogCaptureFixture) -> None:
-    inside, outside = member("a", "fp32", count), member("b", "int8", 2)
-    inside.handle(ev.Discovered(()), 0.0)
-    hello = outside.formation.bootstrap.make_hello()
-    answers = responses(inside, outside, hello) + responses(inside, outside, hello)
-    assert all(isinstance(answer, msg.Hello) for answer in answers)
-    assert responses(outside, inside, inside.formation.bootstrap.make_hello()) == []
-    assert outside.log is None and (inside.log is None) == (count == 2)
-    warnings = [record.getMessage() for record in caplog.records if "codec" in record.getMessage()]
-    assert [text.split()[0] for text in warnings] == ["b", "a"], "each side warns once"
-
-
 def proposals(actions: list[ev.Action]) -> list[msg.Message]:
     return [each.message for each in actions if isinstance(each, ev.Send) and isinstance(each.message, msg.Genesis)]
 
 
 def test_a_slow_first_member_joins_the_swarm_that_formed_without_it() -> None:
-    first, second, third = member("a", "fp32", 1), member("b", "fp32", 2), member("c", "fp32", 2)
+    first, second, third = member("a", 1), member("b", 2), member("c", 2)
     second.handle(ev.Discovered(("c",)), 0.0)
     (proposal,) = proposals(second.handle(ev.Received("c", third.formation.bootstrap.make_hello()), 0.0))
     responses(second, third, *responses(third, second, proposal))
@@ -54,7 +42,7 @@ def test_a_slow_first_member_joins_the_swarm_that_formed_without_it() -> None:
 
 @pytest.mark.parametrize(("event", "time"), [(ev.PeerDown("a"), 21.0), (ev.Tick(), 31.0)], ids=["down", "silent"])
 def test_newcomers_wait_for_a_discovered_peer_until_it_is_gone(event: ev.Event, time: float) -> None:
-    second, hello = member("b", "fp32", 2), member("c", "fp32", 2).formation.bootstrap.make_hello()
+    second, hello = member("b", 2), member("c", 2).formation.bootstrap.make_hello()
     second.handle(ev.Discovered(("a", "c")), 0.0)
     assert not proposals(second.handle(ev.Received("c", hello), 20.0)), "a may be training already"
     assert proposals(second.handle(event, time) + second.handle(ev.Received("c", hello), time))

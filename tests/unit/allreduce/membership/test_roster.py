@@ -4,11 +4,13 @@ import dataclasses
 import os
 import subprocess
 import sys
+from typing import Any
 
 import pytest
 
 from hydra_node.allreduce.core import events as ev
 from hydra_node.allreduce.core import messages as msg
+from hydra_node.allreduce.core.context import Context
 from hydra_node.allreduce.core.events import Role
 from hydra_node.allreduce.core.log import Log
 from hydra_node.allreduce.core.record import Ranges, StepRecord
@@ -60,7 +62,7 @@ def test_the_only_roster_member_rejoins_those_who_joined_it() -> None:
 
 def test_a_restarted_peer_signs_no_genesis_until_everyone_has_answered() -> None:
     roster = Roster(frozenset("ab"))
-    first, second = (Member(name, 1, b"swarm", FakeKeys(name), PAID, roster=roster) for name in "ab")
+    first, second = (Member(Context(name, 1, b"swarm", FakeKeys(name), PAID, roster=roster)) for name in "ab")
     first.handle(ev.Discovered(("b",)), 0.0)
     sent = first.handle(ev.Received("b", second.formation.bootstrap.make_hello()), 0.0)
     proposal = next(ev.Received("a", each.message) for each in sent if isinstance(each.message, msg.Genesis))
@@ -76,8 +78,22 @@ def test_a_restarted_peer_signs_no_genesis_until_everyone_has_answered() -> None
     assert signs(1.0)
 
 
+@pytest.mark.parametrize("defector", ["peer00", "peer02"])
+@pytest.mark.parametrize("sent", [msg.Hello, ()], ids=["greets", "silent"])
+def test_a_roster_member_cannot_block_the_genesis(defector: str, sent: Any) -> None:
+    class Defects(Member):
+        def handle(self, event: ev.Event, now: float) -> list[ev.Action]:
+            actions = super().handle(event, now)
+            return [a for a in actions if self.context.me != defector or isinstance(getattr(a, "message", 0), sent)]
+
+    sim = Simulator(Schedule(seed=1, peers=3, steps=2, has_roster=True, limit=200.0), Defects, PAID)
+    sim.byzantine.add(defector)
+    assert sim.run().steps == 2
+    assert len(log_of(sim, "peer01").lineage[0].record.next.members) == 3
+
+
 def test_a_peer_without_a_state_founds_nothing() -> None:
-    alone = Member("a", 1, b"swarm", FakeKeys("a"), PAID, roster=Roster(frozenset("a")), has_state=False)
+    alone = Member(Context("a", 1, b"swarm", FakeKeys("a"), PAID, roster=Roster(frozenset("a")), synced=False))
     alone.handle(ev.Discovered(()), 0.0)
     alone.handle(ev.Tick(), 100.0)
     assert alone.role is Role.FORMING

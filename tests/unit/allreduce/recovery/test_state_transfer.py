@@ -1,63 +1,24 @@
-"""Snapshots download from several donors in parallel and survive donor failures."""
+"""A snapshot arrives although its donor fails, and a donor serves several readers."""
 
 import heapq
 import random
 from collections import Counter
 
 import msgspec
-import numpy as np
 import pytest
-from hypothesis import given
-from hypothesis import strategies as st
 
-from hydra_node.allreduce.core import certificate as certificates
 from hydra_node.allreduce.core import events as ev
 from hydra_node.allreduce.core import messages as msg
-from hydra_node.allreduce.core import record as records
-from hydra_node.allreduce.core.certificate import Certificate
-from hydra_node.allreduce.core.log import Entry, Log
 from hydra_node.allreduce.options import Options
-from hydra_node.allreduce.recovery import state_download, state_transfer
-from hydra_node.allreduce.recovery.state_download import MIN_CHUNK, RangeRequest, StateDownload
-from tests.simulators.allreduce.invariants import FakeKeys
+from hydra_node.allreduce.recovery import state_transfer
 from tests.simulators.allreduce.schedule import Crash, Schedule
 from tests.simulators.allreduce.simulator import Simulator
-
-
-def some_log() -> Log:
-    record = records.genesis(b"swarm", ("a",), (1,), 0)
-    digest = records.digest(record)
-    vote = FakeKeys("a").sign(certificates.ballot(b"swarm", record.view, 0, 0, digest))
-    return Log(b"swarm", FakeKeys("a"), 0, Entry(record, Certificate(digest, 0, record.view, 0, {"a": vote})))
-
-
-@given(st.integers(0, 40 * MIN_CHUNK), st.integers(0, 2**32))
-def test_download_completes_under_donor_churn(size: int, seed: int) -> None:
-    rng = random.Random(seed)
-    state = np.random.default_rng(seed).integers(0, 256, size, np.uint8)
-    download = StateDownload(some_log(), size, 0.0)
-    under_way: list[RangeRequest] = []
-    for turn in range(10_000):
-        if not download.sources or rng.random() < 0.1:
-            download.add(f"source {turn}")
-        elif rng.random() < 0.1:
-            download.drop(rng.choice(download.sources))
-        under_way += download.next_requests(turn)
-        if not under_way:
-            continue
-        source, start, stop = under_way.pop(rng.randrange(len(under_way)))
-        wrong = rng.random() < 0.05
-        download.on_chunk(source, start + wrong, state[start:stop].data, turn)
-        if download.done:
-            break
-    assert download.done
-    assert np.array_equal(download.state, state)
 
 
 @pytest.fixture
 def many_chunks(monkeypatch: pytest.MonkeyPatch) -> None:
     """Split the simulator's small state into a few dozen chunks."""
-    monkeypatch.setattr(state_download, "MIN_CHUNK", 256)
+    monkeypatch.setattr(state_transfer, "MIN_CHUNK", 256)
 
 
 class LongSteps(Simulator):
@@ -88,19 +49,7 @@ def returning(kind: type[LongSteps] = LongSteps) -> LongSteps:
 
 
 @pytest.mark.usefixtures("many_chunks")
-def test_slow_download_uses_several_donors() -> None:
-    assert len(returning().chunks) > 1
-
-
-@pytest.mark.usefixtures("many_chunks")
-def test_download_resumes_after_its_donor_crashes(monkeypatch: pytest.MonkeyPatch) -> None:
-    begun: list[StateDownload] = []
-
-    class Counted(StateDownload):
-        def __init__(self, given: Log, size: int, now: float) -> None:
-            super().__init__(given, size, now)
-            begun.append(self)
-
+def test_another_donor_replaces_one_that_crashes() -> None:
     class Dying(LongSteps):
         """The first donor crashes once its chunk is delivered."""
 
@@ -109,18 +58,16 @@ def test_download_resumes_after_its_donor_crashes(monkeypatch: pytest.MonkeyPatc
                 self._at(1.1, lambda: self._kill(self.machines[source], Crash(0, 0, False, None)))
             super()._deliver(source, target, message)
 
-    monkeypatch.setattr(state_transfer, "StateDownload", Counted)
     assert len(returning(Dying).chunks) > 1
-    assert len(begun) == 1
 
 
 @pytest.mark.usefixtures("many_chunks")
-def test_corrupt_snapshot_falls_back_to_one_donor_without_distrusting_honest_peers() -> None:
+def test_corrupt_snapshot_is_replaced_without_distrusting_honest_peers() -> None:
     class Poisoned(LongSteps):
-        """Every donor after the first sends corrupt chunks."""
+        """The first donor sends corrupt chunks."""
 
         def _deliver(self, source: str, target: str, message: msg.Message) -> None:
-            if isinstance(message, msg.Chunk) and self.chunks and source not in self.chunks and not self.byzantine:
+            if isinstance(message, msg.Chunk) and not self.byzantine:
                 self.byzantine.add(source)
             if isinstance(message, msg.Chunk) and source in self.byzantine:
                 message = msgspec.structs.replace(message, payload=(memoryview(b"\xff" * len(message.payload[0])),))
@@ -130,6 +77,19 @@ def test_corrupt_snapshot_falls_back_to_one_donor_without_distrusting_honest_pee
     assert sim.byzantine
     for machine in sim.machines.values():
         assert machine.member.context.distrusted <= sim.byzantine
+
+
+@pytest.mark.usefixtures("many_chunks")
+def test_lost_chunks_are_requested_again() -> None:
+    rng = random.Random(1)
+
+    class Lossy(LongSteps):
+        def _deliver(self, source: str, target: str, message: msg.Message) -> None:
+            copies = rng.choice((0, 1, 1, 2)) if isinstance(message, msg.Chunk) else 1
+            for _ in range(copies):
+                super()._deliver(source, target, message)
+
+    assert len(returning(Lossy).chunks) == 1
 
 
 def run_until(sim: Simulator, step: int) -> None:

@@ -3,8 +3,7 @@
 import numpy as np
 
 from hydra_node.allreduce.core.events import ResultPosition
-from hydra_node.allreduce.runtime.result_buffer import ResultBuffer
-from hydra_node.allreduce.tensor.buffer_pool import BufferPool
+from hydra_node.allreduce.runtime.result_buffer import BufferPool, ResultBuffer
 from hydra_node.allreduce.tensor.piece import join, measure
 from hydra_node.allreduce.tensor.vectors import raw
 

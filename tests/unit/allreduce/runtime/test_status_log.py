@@ -10,7 +10,7 @@ from hydra_node.allreduce.runtime.status_log import StatusLog
 
 
 def member(role: Role, *, done: bool = False, synced: bool = True) -> Any:
-    context = SimpleNamespace(synced=synced, options=SimpleNamespace(min_members=2, trusted=False), roster=None)
+    context = SimpleNamespace(synced=synced, options=SimpleNamespace(min_members=2), roster=None)
     log = SimpleNamespace(view=SimpleNamespace(members=("ada", "bob")))
     return SimpleNamespace(role=role, done=done, missing=("bob",), context=context, log=log)
 
@@ -23,7 +23,7 @@ def test_quorum_loss_and_recovery_are_logged_once(caplog: pytest.LogCaptureFixtu
         "quorum lost",
         "quorum restored",
     ]
-    assert caplog.messages[0].endswith("missing: bob")
+    assert caplog.messages[0].endswith("missing: bob; if they are gone for good, see Swarm.take_over")
 
 
 def test_finished_member_does_not_report_quorum_loss(caplog: pytest.LogCaptureFixture) -> None:

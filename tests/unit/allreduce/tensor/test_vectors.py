@@ -10,6 +10,7 @@ from hypothesis import strategies as st
 
 from hydra_node.allreduce.tensor import vectors
 from hydra_node.allreduce.tensor.piece import join, measure
+from tests.support.allreduce.mean import weighted_mean
 
 
 @given(st.integers(1, 300_000), st.integers(1, 40))
@@ -60,14 +61,14 @@ def test_split_sum_is_bit_identical(samples: list[int], seed: int, data: st.Data
     half, whole = np.empty(50, "<f4"), np.empty(50, "<f4")
     vectors.sum_into(half, parts[:cut], weights[:cut])
     vectors.sum_into(whole, parts[cut:], weights[cut:], half)
-    assert whole.tobytes() == vectors.weighted_mean(parts, samples, [1.0] * len(samples)).tobytes()
+    assert whole.tobytes() == weighted_mean(parts, samples, [1.0] * len(samples)).tobytes()
 
 
 @given(st.lists(st.integers(0, 100), min_size=1, max_size=9), st.integers(0, 2**32))
 def test_mean_matches_the_float64_reference(samples: list[int], seed: int) -> None:
     rng = np.random.default_rng(seed)
     parts = [rng.standard_normal(50).astype("<f4") for _ in samples]
-    got = vectors.weighted_mean(parts, samples, [1.0] * len(samples))
+    got = weighted_mean(parts, samples, [1.0] * len(samples))
     total = sum(samples)
     want = sum((p.astype(float) * n for p, n in zip(parts, samples, strict=True)), np.zeros(50)) / (total or 1)
     assert np.allclose(got, want, rtol=1e-6, atol=1e-7)

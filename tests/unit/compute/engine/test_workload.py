@@ -130,7 +130,7 @@ async def test_rejects_out_of_order_and_repeated_steps(make: Make) -> None:
     with pytest.raises(StepMismatchError):
         await workload.contribute(1, ((0, 10),))
     ranges = workload.plan(0, ("a",), {})
-    step = committed(0, ("a",), ranges, {"a": await workload.contribute(0, ranges["a"])}, "a")
+    step = committed(0, ("a",), ranges, {"a": await workload.contribute(0, ranges["a"])})
     await workload.apply(step)
     with pytest.raises(StepMismatchError):
         await workload.apply(step)
@@ -202,7 +202,7 @@ async def test_canceled_step_is_atomic(make: Make) -> None:
     journaled: list[int] = []
     workload.on_applied = lambda step, _state: journaled.append(step.step)
     ranges = workload.plan(0, ("a",), {})
-    step = committed(0, ("a",), ranges, {"a": await workload.contribute(0, ranges["a"])}, "a")
+    step = committed(0, ("a",), ranges, {"a": await workload.contribute(0, ranges["a"])})
     task = asyncio.ensure_future(workload.apply(step))
     await asyncio.sleep(0)
     task.cancel()
@@ -238,7 +238,7 @@ async def test_only_computed_samples_count_as_omitted(make: Make) -> None:
     assert peers["b"].omitted == 0
     ranges = peers["a"].plan(1, ("a", "b"), {})
     wasted = await peers["b"].contribute(1, ranges["b"])
-    await peers["b"].apply(committed(1, ("a", "b"), ranges, {"a": await peers["a"].contribute(1, ranges["a"])}, "b"))
+    await peers["b"].apply(committed(1, ("a", "b"), ranges, {"a": await peers["a"].contribute(1, ranges["a"])}))
     assert peers["b"].omitted == wasted.samples > 0
 
 
@@ -258,7 +258,7 @@ async def test_state_is_never_copied_mid_step(make: Make, monkeypatch: pytest.Mo
     monkeypatch.setattr(kind, "update", slowly)
     ranges = workload.plan(0, ("a",), {})
     given = {"a": await workload.contribute(0, ranges["a"])}
-    taking = asyncio.create_task(workload.apply(committed(0, ("a",), ranges, given, "a")))
+    taking = asyncio.create_task(workload.apply(committed(0, ("a",), ranges, given)))
     await asyncio.to_thread(half.wait)
     taking.cancel()
     step, state = await workload.state()

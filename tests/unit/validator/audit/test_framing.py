@@ -41,7 +41,7 @@ def test_a_planted_snapshot_is_not_blamed_on_the_member_that_installed_it(view: 
     view.announce()
     view.tick()
     if pretext == "any other":
-        view.member.replica._transfer.resync([view.leader], 1)
+        view.member.replica.transfer.resync([view.leader], 1)
     view.falsify()
     view.serve_snapshot()
     view.work()
