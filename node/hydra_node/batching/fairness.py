@@ -87,11 +87,11 @@ class Fairness(WorkerIndexed):
         for _ in range(_AVERAGING_ROUNDS):
             targets += _transfer(np.maximum(_shortfall(targets), 0.0), entitled)
 
-        self._deficit *= ~_are_different(costs)
+        self._deficit[_are_different(costs)] = 0.0
         repayment = np.clip(_REPAYMENT_RATE * self._deficit, 0.0, _max_repayment(costs, targets))
         targets += _transfer(repayment, entitled)
 
-        least = present & (costs.measurements < _MIN_MEASUREMENTS)
+        least = np.where(present & (costs.measurements < _MIN_MEASUREMENTS), 1.0, 0.0)
         targets = np.maximum(targets, least)
         return round_sizes(total, scale_sizes(total, targets, np.maximum(costs.limit, sizes)))
 
@@ -100,7 +100,7 @@ class Fairness(WorkerIndexed):
         assigned = sizes.astype(np.float64)
         deficit = _DEFICIT_DECAY * self._deficit + _shortfall(assigned)
         bound = _MAX_DEFICIT * np.maximum(_pair_mean(assigned), 1.0)
-        self._deficit = np.clip(deficit, -bound, bound) * _both(present)
+        self._deficit = np.where(_both(present), np.clip(deficit, -bound, bound), 0.0)
 
     def _reindex(self, indices: IntArray, fresh: WorkerIndexed) -> None:
         # A newcomer's index, -1, selects the row and the column of zeros.
@@ -155,7 +155,7 @@ def _transfer(claims: FloatArray, entitled: BoolArray) -> FloatArray:
     """
     linked = entitled & ((claims > 0) | entitled.swapaxes(-1, -2))
     degree = (linked | linked.swapaxes(-1, -2)).sum(axis=-1).clip(min=1)
-    moved = entitled * claims / np.maximum(degree[..., :, None], degree[..., None, :])
+    moved = np.where(entitled, claims, 0.0) / np.maximum(degree[..., :, None], degree[..., None, :])
     gain: FloatArray = moved.sum(axis=-1) - moved.sum(axis=-2)
     return gain
 

@@ -39,7 +39,7 @@ class Tampering(Member):
 
     def __init__(self, context: Context) -> None:
         super().__init__(context)
-        context.send = self._send
+        context.send = self._send  # type: ignore[method-assign]
 
     def _send(self, to: Iterable[str], message: msg.Message) -> None:
         Context.send(self.context, to, message)

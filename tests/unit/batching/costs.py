@@ -18,4 +18,4 @@ class CostModel(NamedTuple):
 def split(total: int, models: list[CostModel], caps: list[int] | None = None) -> list[int]:
     """Return the water-filling batch sizes."""
     overhead, per_sample = np.array(models).T
-    return water_fill(total, overhead, per_sample, np.array(caps or [np.inf] * len(models))).tolist()
+    return water_fill(total, overhead, per_sample, np.array(caps or [total] * len(models), float)).tolist()

@@ -72,6 +72,13 @@ def test_the_honest_trainer_gets_a_turn_without_a_stalling_majority(attack: Atta
     assert ["trainer2"] in [restart.attempt.roster for restart in head.restarts] and not head.expelled
 
 
+def test_the_committee_gets_past_a_leader_that_only_sends_heartbeats() -> None:
+    trainers = {"trainer0": Attack.IDLE, "trainer1": None, "trainer2": None}
+    schedule = dataclasses.replace(job_with(None), trainers=trainers)
+    head = simulate(schedule).head
+    assert head.attempt > 1 and head.step == schedule.terms.steps
+
+
 def job_on_a_rival_branch() -> JobSchedule:
     return dataclasses.replace(job_with(Attack.RIVAL, steps=40), validators={"validator0": None}, attacks_from=3)
 

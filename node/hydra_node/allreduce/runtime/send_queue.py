@@ -25,6 +25,9 @@ MAX_CHUNKS = 8
 RETRANSMIT_SECONDS = 2.0
 """Retransmissions are suppressed for this long, because data reported missing is probably still in flight."""
 
+_Key = tuple[object, ...]
+"""Identifies duplicates. It starts with the type of the message, and is empty if duplicates are harmless."""
+
 
 @dataclass(slots=True)
 class _Lane:
@@ -35,8 +38,8 @@ class _Lane:
     """
 
     queue: asyncio.Queue[msg.Message] = field(default_factory=lambda: asyncio.Queue(MAX_QUEUED))
-    keys: dict[object, float] = field(default_factory=dict)
-    sent_at: dict[object, float] = field(default_factory=dict)
+    keys: dict[_Key, float] = field(default_factory=dict)
+    sent_at: dict[_Key, float] = field(default_factory=dict)
     newest: tuple[int, int, int] = (0, 0, 0)
     step: int = 0
 
@@ -49,7 +52,7 @@ class _Lane:
             return
         if isinstance(message, msg.Chunk) and self._exceeds_chunk_limit(message):
             return
-        if key is not None:
+        if key:
             self.keys[key] = now
         if isinstance(message, msg.Part):
             self.newest = max(self.newest, (message.view, message.height, message.attempt))
@@ -59,7 +62,7 @@ class _Lane:
 
     def _exceeds_chunk_limit(self, chunk: msg.Chunk) -> bool:
         """Return whether a chunk must be dropped; the receiver will request it again."""
-        steps = [key[1] for key in self.keys if isinstance(key, tuple) and key[0] is msg.Chunk]
+        steps = [key[1] for key in self.keys if key[0] is msg.Chunk]
         return len(steps) >= MAX_CHUNKS or any(step != chunk.step for step in steps)
 
     def is_outdated(self, message: msg.Message) -> bool:
@@ -71,8 +74,9 @@ class _Lane:
         view, height, attempt = self.newest
         if message.view < view or (message.height == height and message.attempt < attempt):
             return True
-        key = _part_key(message)
-        return [each for each in self.keys if isinstance(each, tuple) and each[:-1] == key[:-1]][-1] != key
+        key = _key(message)
+        sums_of_this_shard = [each for each in self.keys if each[:-1] == key[:-1]]
+        return sums_of_this_shard[-1] != key
 
     def done(self, message: msg.Message) -> None:
         """Stop tracking a message that was sent or dropped."""
@@ -167,7 +171,7 @@ class SendQueue:
         Stop waiting for a shard that takes twice as long as the previous one, since its receiver may be down.
         """
         lanes = list(self._lanes.values())
-        ahead = [(lane, key, at) for lane in lanes for key, at in lane.keys.items() if _is_shard(key)]
+        ahead = [(lane, key, at) for lane in lanes for key, at in lane.keys.items() if key[0] is msg.Shard]
         while since := [at for lane, key, at in ahead if lane.keys.get(key) == at]:
             self._done.clear()
             try:
@@ -193,16 +197,7 @@ def _size(message: msg.Message) -> int:
     return sum(map(len, message.payload)) if isinstance(message, msg.BytesMessage) else 0
 
 
-def _is_shard(key: object) -> bool:
-    return isinstance(key, tuple) and key[0] is msg.Shard
-
-
-def _part_key(part: msg.Part) -> tuple[object, ...]:
-    return msg.Part, part.height, part.view, part.attempt, part.owner, part.spec_id
-
-
-def _key(message: msg.Message) -> object:
-    """Return a message's deduplication key, or None if it is not deduplicated."""
+def _key(message: msg.Message) -> _Key:
     match message:
         case msg.Shard():
             return msg.Shard, message.commitment.signature, message.start, len(message.payload), message.relayed
@@ -210,10 +205,10 @@ def _key(message: msg.Message) -> object:
             # Ignore the requesting attempt: on a slow link one transfer outlasts several attempts.
             return msg.Value, message.height, message.view, message.record.attempt
         case msg.Part():
-            return _part_key(message)
+            return msg.Part, message.height, message.view, message.attempt, message.owner, message.spec_id
         case msg.Chunk():
             return msg.Chunk, message.step, message.start
         case msg.Committed():
-            return msg.Committed
+            return (msg.Committed,)
         case _:
-            return None
+            return ()
