@@ -14,7 +14,6 @@ from hydra_node.cli.console.campaigns import ScoringOptions, load_located, locat
 from hydra_node.cli.console.data_options import FORMATS, SchemaOptions
 from hydra_node.cli.console.jobs import appeal_round, confirm_stake
 from hydra_node.cli.console.node_options import SwarmOptions, WorkerNodeOptions
-from hydra_node.cli.console.options import check_positive
 from hydra_node.cli.console.output import InteractiveOutput, Output, waiting_for
 from hydra_node.protocol.campaigns.wants import parse_wants
 from hydra_validator import validator
@@ -59,7 +58,6 @@ def run(
     if node.announce and no_announce:
         raise typer.BadParameter("pass either --announce or --no-announce")
     device = _resolve(device)
-    check_positive(stake)  # before asking for a password
     client = node.client(daemon=True)
     hourly = client.currency.parse(hourly_fee) if hourly_fee else None
     storage = client.currency.parse(storage_fee) if storage_fee else None

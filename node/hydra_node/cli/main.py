@@ -4,9 +4,8 @@ import ast
 import importlib
 import re
 from collections import UserDict
-from collections.abc import Mapping
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Any
 
 import typer
 from typer.core import TyperGroup
@@ -15,72 +14,74 @@ from hydra_node.cli.console import entry
 from hydra_node.cli.console.groups import Commands
 from hydra_node.system.allocator import without_garbage_collection
 
-CommandTable = Mapping[str, "str | Group"]
-"""By command name, either `module.function` in `hydra_node.cli.commands` or further commands."""
-
-
-class Group(NamedTuple):
-    """A command that has subcommands."""
-
-    summary: str
-    commands: CommandTable
-
-
-def _group(summary: str, module: str, *functions: str, **others: str) -> Group:
-    """Return a group of commands that are named like functions of `module`, and of `others`."""
-    return Group(summary, others | {name: f"{module}.{name}" for name in functions})
-
-
-_JOB = _group(
-    "Create and manage training jobs.",
-    "job",
-    "show",
-    "wait",
-    "export",
-    "cancel",
-    "leave",
-    create="job_create.create",
-    list="listing.list_jobs",
-    verify="job_verify.verify",
-)
-_CAMPAIGN = _group(
-    "Create and manage data campaigns.",
-    "campaign",
-    "create",
-    "show",
-    "wait",
-    "cancel",
-    "appeal",
-    list="listing.list_campaigns",
-)
-_COMMANDS: CommandTable = {
+_COMMANDS = {
     "balance": "tokens.balance",
-    "campaign": _CAMPAIGN,
+    "campaign appeal": "campaign.appeal",
+    "campaign cancel": "campaign.cancel",
+    "campaign create": "campaign.create",
+    "campaign list": "listing.list_campaigns",
+    "campaign show": "campaign.show",
+    "campaign wait": "campaign.wait",
     "claim": "tokens.claim",
-    "config": _group("View and change default settings.", "config", "show", "unset", set="config.set_"),
+    "config set": "config.set_",
+    "config show": "config.show",
+    "config unset": "config.unset",
     "dashboard": "dashboard.dashboard",
-    "data": _group(
-        "Submit and store data.", "data", "submit", "status", "forget", "keep", "remove", "limit", list="data.list_"
-    ),
-    "dataset": _group(
-        "Create and download datasets.", "dataset", "create", "show", "pull", "renew", open="dataset.open_"
-    ),
+    "data forget": "data.forget",
+    "data keep": "data.keep",
+    "data limit": "data.limit",
+    "data list": "data.list_",
+    "data remove": "data.remove",
+    "data status": "data.status",
+    "data submit": "data.submit",
+    "dataset create": "dataset.create",
+    "dataset open": "dataset.open_",
+    "dataset pull": "dataset.pull",
+    "dataset renew": "dataset.renew",
     "demo": "demo.demo",
     "demo-finetune": "demo.demo_finetune",
     "deploy": "network.deploy",
-    "devnet": _group("Manage a local network.", "devnet", "up", "down", "status", "fund", data="demo.sample_data"),
+    "devnet data": "demo.sample_data",
+    "devnet down": "devnet.down",
+    "devnet fund": "devnet.fund",
+    "devnet status": "devnet.status",
+    "devnet up": "devnet.up",
     "doctor": "doctor.doctor",
     "gateway": "gateway.gateway",
     "invite": "network.invite",
-    "job": _JOB,
+    "job cancel": "job.cancel",
+    "job create": "job_create.create",
+    "job export": "job.export",
+    "job leave": "job.leave",
+    "job list": "listing.list_jobs",
+    "job show": "job.show",
+    "job verify": "job_verify.verify",
+    "job wait": "job.wait",
     "join": "network.join",
-    "node": _group("Manage the node that serves a wallet's jobs.", "node", "start", "stop", "status"),
+    "node start": "node.start",
+    "node status": "node.status",
+    "node stop": "node.stop",
     "stake": "tokens.stake",
     "stake-and-train": "train.stake_and_train",
     "transfer": "tokens.transfer",
-    "tx": _group("List transactions and cancel a pending one.", "tx", "cancel", list="tx.list_"),
+    "tx cancel": "tx.cancel",
+    "tx list": "tx.list_",
     "unstake": "tokens.unstake",
-    "wallet": Group("Manage wallets.", {"new": "wallet.new", "list": "wallet.list_", "import": "wallet.import_"}),
+    "wallet import": "wallet.import_",
+    "wallet list": "wallet.list_",
+    "wallet new": "wallet.new",
+}
+"""The module and function in `hydra_node.cli.commands` behind each command."""
+_GROUPS = {
+    "campaign": "Create and manage data campaigns.",
+    "config": "View and change default settings.",
+    "data": "Submit and store data.",
+    "dataset": "Create and download datasets.",
+    "devnet": "Manage a local network.",
+    "job": "Create and manage training jobs.",
+    "node": "Manage the node that serves a wallet's jobs.",
+    "tx": "List transactions and cancel a pending one.",
+    "wallet": "Manage wallets.",
 }
 _SECTIONS = {
     "Get started": ("demo", "devnet", "join", "doctor"),
@@ -91,13 +92,13 @@ _SECTIONS = {
 
 
 class _LazyCommands(UserDict[str, Any]):
-    """A command table that imports a command when it is looked up."""
+    """Maps a name such as "list" to its full name, "job list", and imports that command when it is looked up."""
 
     def __getitem__(self, name: str) -> Any:
-        target = self.data[name]
-        if isinstance(target, Group):
-            return _LazyGroup(target.commands, name=name, help=target.summary, no_args_is_help=True)
-        module_name, function = target.split(".")
+        full_name = self.data[name]
+        if full_name in _GROUPS:
+            return _LazyGroup(f"{name} ", name=name, help=_GROUPS[name], no_args_is_help=True)
+        module_name, function = _COMMANDS[full_name].split(".")
         with without_garbage_collection():  # which would only slow the import down
             module = importlib.import_module(f"hydra_node.cli.commands.{module_name}")
         settings = getattr(module, "TYPER_SETTINGS", {}).get(function, {})
@@ -106,36 +107,37 @@ class _LazyCommands(UserDict[str, Any]):
         return typer.main.get_command(single)
 
 
-def _summary(target: str | Group) -> str:
+def _summary(full_name: str) -> str:
     """Return the first sentence of a command's help. It is read from the source, because importing takes seconds."""
-    if isinstance(target, Group):
-        return target.summary
-    module, function = target.split(".")
+    if full_name in _GROUPS:
+        return _GROUPS[full_name]
+    module, function = _COMMANDS[full_name].split(".")
     source = (Path(__file__).with_name("commands") / f"{module}.py").read_bytes()
     functions = {each.name: each for each in ast.parse(source).body if isinstance(each, ast.FunctionDef)}
     return re.split(r"(?<=\.)\s", ast.get_docstring(functions[function]) or "")[0]
 
 
 class _LazyGroup(TyperGroup):
-    """The commands of a table, by default the whole program's."""
+    """The commands whose full names begin with `prefix`."""
 
-    def __init__(self, table: CommandTable = _COMMANDS, **settings: Any) -> None:
+    def __init__(self, prefix: str = "", **settings: Any) -> None:
         super().__init__(**settings)
-        self.commands = _LazyCommands(table)
+        names = [each.removeprefix(prefix).split()[0] for each in _COMMANDS if each.startswith(prefix)]
+        self.commands = _LazyCommands({name: prefix + name for name in names})
         self.rich_markup_mode = None
-        self._table = table
+        self._prefix = prefix
 
     def list_commands(self, ctx: Any) -> list[str]:
-        return list(self._table)
+        return list(self.commands)
 
     def format_commands(self, ctx: Any, formatter: Any) -> None:
         """Describe the commands. The program's own help sorts the main ones by role, and only names the others."""
-        sections = _SECTIONS if self._table is _COMMANDS else {"Commands": tuple(self._table)}
-        width = max(len(name) for name in self._table)
+        sections = {"Commands": tuple(self.commands)} if self._prefix else _SECTIONS
+        width = max(len(name) for name in self.commands)
         for heading, names in sections.items():
             with formatter.section(heading):
-                formatter.write_dl([(name.ljust(width), _summary(self._table[name])) for name in names])
-        others = set(self._table).difference(*sections.values())
+                formatter.write_dl([(name.ljust(width), _summary(self._prefix + name)) for name in names])
+        others = set(self.commands).difference(*sections.values())
         if others:
             with formatter.section("More commands"):
                 formatter.write_text(", ".join(sorted(others)))

@@ -55,9 +55,7 @@ def run_json(home: Path, *arguments: str) -> list[dict[str, Any]]:
     return [json.loads(line) for line in done.stdout.splitlines()]
 
 
-def test_show_pull_and_remove(tmp_path: Path, dataset: str) -> None:
-    assert run_json(tmp_path, "dataset", "show", dataset)[0]["items"] == 3
-
+def test_pull_and_remove(tmp_path: Path, dataset: str) -> None:
     run_json(tmp_path, "dataset", "pull", dataset, "--out", str(tmp_path / "pulled.npz"))
     again = run_in(tmp_path, "dataset", "pull", dataset, "--out", str(tmp_path / "pulled.npz"))
     assert "pulled.npz exists; choose another path" in again.stderr

@@ -28,12 +28,11 @@ from hydra_node.protocol.campaigns.scores import submission_bit
 from hydra_node.roles.contributor.commitment import prepare_items
 from hydra_node.roles.contributor.submit import Submitter, forget_submission
 
-CampaignOption = Annotated[int, typer.Option("--campaign", min=1, help="Campaign ID.")]
 ContentArgument = Annotated[str, typer.Argument(help="CID of a dataset, a document or a file.")]
 
 
 def submit(
-    campaign: CampaignOption,
+    campaign: Annotated[int, typer.Option(min=1, help="Campaign ID.")],
     file: Annotated[Path, typer.Option(help=f"Data to submit: {FORMATS}.")],
     *,
     columns: ColumnOptions,

@@ -1,11 +1,11 @@
-"""`hydra-node dataset`: create, inspect and download datasets."""
+"""`hydra-node dataset`: create and download datasets."""
 
 import asyncio
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
-from typing import Annotated, Any, TypeVar
+from typing import Annotated, TypeVar
 
 import typer
 
@@ -80,26 +80,7 @@ def create(
 
     data = _with_peers(node, store)
     text = f"dataset {data.cid}: {pluralize(len(data), 'item')}, {data.nbytes:,} bytes"
-    output.event("created", text, **_summary(data))
-
-
-def _summary(data: Dataset) -> dict[str, Any]:
-    return {
-        "cid": str(data.cid),
-        "items": len(data),
-        "bytes": data.nbytes,
-        "columns": [f"{column.name!r}: {column.role}, {column.describe()}" for column in data.declared_columns],
-        "licence": data.license_name,
-    }
-
-
-def show(dataset: DatasetArgument, node: GuestOptions, output: Output) -> None:
-    """Show a dataset's size, columns and license.
-
-    Example: hydra-node dataset show bafyrei...
-    """
-    data = _with_peers(node, lambda ipfs: open_dataset(ipfs, Cid.parse(dataset)))
-    output.details("dataset", _summary(data))
+    output.event("created", text, cid=str(data.cid), items=len(data), bytes=data.nbytes)
 
 
 def pull(

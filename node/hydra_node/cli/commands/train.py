@@ -11,20 +11,15 @@ from hydra_node.chain.tx.transactions import funding_remedy
 from hydra_node.cli.console import session
 from hydra_node.cli.console.jobs import confirm_stake, require_job
 from hydra_node.cli.console.node_options import WorkerNodeOptions
-from hydra_node.cli.console.options import InvalidOptionError, check_positive, positive_amount
+from hydra_node.cli.console.options import InvalidOptionError, positive_amount
 from hydra_node.cli.console.output import InteractiveOutput, TrainingLog
 from hydra_node.compute.engine.workload import WorkerOptions
 from hydra_node.compute.exact.self_test import choose_device
-from hydra_node.errors import HydraError
 from hydra_node.protocol.campaigns.terms import usual_stake
 from hydra_node.protocol.jobs.registration import require_open
 from hydra_node.roles.trainer.availability import Availability, TimeRange
 from hydra_node.roles.trainer.options import TrainerOptions
 from hydra_node.roles.trainer.scheduler import train
-
-
-class SeveralRanksError(HydraError):
-    """A paid trainer was started by a launcher of distributed programs."""
 
 
 def stake_and_train(
@@ -58,7 +53,6 @@ def stake_and_train(
     number = None if job == "auto" else int(job)
     if follow and number:
         raise InvalidOptionError("--job cannot be used with --follow", remedy="remove one of them")
-    check_positive(stake, min_pay)  # before asking for a password
     client = node.client(daemon=True)
     attack = session.load_adversary(client, "trainer", adversary) if adversary else None
     if number:
@@ -105,10 +99,10 @@ def _warn_if_unfunded(client: ChainClient, planned_stake: int, output: Interacti
 
 
 def _require_one_process() -> None:
-    """Raise SeveralRanksError under a launcher such as torchrun, whose ranks would all train with one wallet."""
+    """Raise InvalidOptionError under a launcher such as torchrun, whose ranks would all train with one wallet."""
     ranks = os.environ.get("WORLD_SIZE", "1")
     if ranks != "1":
-        raise SeveralRanksError(
+        raise InvalidOptionError(
             f"stake-and-train was started as one of several processes (WORLD_SIZE={ranks})",
             expected="one process per wallet",
             remedy="without torchrun, start one trainer per GPU, each with its own --wallet and --device cuda:N",

@@ -28,7 +28,7 @@ def _default_wallet(context: typer.Context, name: str) -> str:
 
 WalletOption = Annotated[
     str,
-    typer.Option("--wallet", "-w", envvar="HYDRA_WALLET", callback=_default_wallet, help="Optional with one wallet."),
+    typer.Option("--wallet", "-w", envvar="HYDRA_WALLET", callback=_default_wallet, help="Name of the wallet."),
 ]
 PasswordFileOption = Annotated[
     Path | None, typer.Option(help="File with the wallet password. Default: HYDRA_PASSWORD_FILE, or prompt.")

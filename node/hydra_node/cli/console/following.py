@@ -94,7 +94,7 @@ async def follow(sponsor: Sponsor, node: NodeOptions, output: Output, number: in
     client = sponsor.client
     job = await asyncio.to_thread(client.escrow.job, number)
     noun = NOUN[job.kind]
-    if job.kind == Kind.TRAINING and job.sponsor == client.address and not job.ended_at:
+    if job.kind == Kind.TRAINING and job.sponsor == client.address:
         await asyncio.to_thread(publish_inputs, client, sponsor.host.ipfs, number)
     with output.if_interrupted(f"resume with: {client.command(f'{noun} wait {number}')}", **{noun: number}):
         if not wait:

@@ -51,7 +51,7 @@ BootstrapOption = Annotated[
     list[str], typer.Option(envvar="HYDRA_BOOTSTRAP", help="Multiaddr of a bootstrap peer. Repeatable.")
 ]
 ListenOption = Annotated[
-    str, typer.Option(envvar="HYDRA_LISTEN", help="HOST:PORT for peers. Default: any port, on loopback if they are.")
+    str, typer.Option(envvar="HYDRA_LISTEN", help="HOST:PORT for peers. Default: loopback if all peers are local.")
 ]
 
 

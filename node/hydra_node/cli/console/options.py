@@ -2,7 +2,7 @@
 
 import typer
 
-from hydra_node.chain.amounts import Currency, split_amount
+from hydra_node.chain.amounts import Currency
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.tx.transactions import funding_remedy
 from hydra_node.errors import HydraError
@@ -16,7 +16,7 @@ def reject_conflicts(context: typer.Context, option: str, *parameters: str) -> N
     """Raise InvalidOptionError if any of `parameters`, which `option` overrides, was given by the user."""
     for name in parameters:
         source = context.get_parameter_source(name)
-        if source is not None and source.name in ("COMMANDLINE", "DEFAULT_MAP"):
+        if source is not None and source.name in ("COMMANDLINE", "DEFAULT_MAP") and context.params[name] is not False:
             given = next(each.opts[0] for each in context.command.params if each.name == name)
             raise InvalidOptionError(f"{given} cannot be used with {option}", remedy=f"remove {given} or {option}")
 
@@ -33,18 +33,9 @@ def require_tokens(client: ChainClient, wei: int) -> None:
         )
 
 
-def check_positive(*amounts: str) -> None:
-    """Reject what is a positive amount in no currency, before a command asks for a password or does slow work.
-
-    Empty texts stand for options that were left out. Raises InvalidAmountError, InvalidOptionError.
-    """
-    for text in filter(None, amounts):
-        whole, fraction, _ = split_amount(text)
-        if not int(whole + fraction):
-            raise InvalidOptionError(f"invalid amount {text!r}", expected="an amount above 0")
-
-
 def positive_amount(text: str, currency: Currency) -> int:
     """Parse a positive token amount into wei. Raises InvalidAmountError, InvalidOptionError."""
-    check_positive(text)
-    return currency.parse(text)
+    wei = currency.parse(text)
+    if not wei:
+        raise InvalidOptionError(f"invalid amount {text!r}", expected="an amount above 0")
+    return wei

@@ -64,7 +64,8 @@ def model_options(model: str, given: Sequence[str], note: Note, *, full: bool) -
     options = ["--model", model, "--reward", "100 HYDRA"]
     if name in modeling_auto.MODEL_FOR_IMAGE_CLASSIFICATION_MAPPING_NAMES:
         kind = ModelKind.VISION
-        options += ["--image-size", "112"] if name.startswith(_ANY_IMAGE_SIZE) else []
+        if name.startswith(_ANY_IMAGE_SIZE):
+            options += ["--image-size", "112"]
     elif config.get("is_encoder_decoder") or name not in modeling_auto.MODEL_FOR_MASKED_LM_MAPPING_NAMES:
         kind = ModelKind.DECODER
         options += ["--max-length", "384"]
@@ -104,9 +105,12 @@ def _schedule(cluster: Cluster, plan: Event, given: argparse.Namespace, seconds:
     split = given.validation_split or min(0.2, max(16, samples / 6) / rows)
     if given.epochs:
         samples = given.epochs * rows * (1 - split)
-    batch = given.batch or min(MAX_DEFAULT_BATCH, max(min_batch, int(samples / (given.steps or max(MIN_STEPS, limit)))))
-    steps = math.ceil(samples / batch if given.epochs else max(MIN_STEPS, min(limit, samples / batch)))
-    return Schedule(given.steps or steps, batch, split)
+    planned_steps = given.steps or max(MIN_STEPS, limit)
+    batch = given.batch or min(MAX_DEFAULT_BATCH, max(min_batch, int(samples / planned_steps)))
+    steps = samples / batch
+    if not given.epochs:
+        steps = max(MIN_STEPS, min(limit, steps))
+    return Schedule(given.steps or math.ceil(steps), batch, split)
 
 
 async def export_and_read(cluster: Cluster, outcome: Outcome, read: Callable[[IpfsClient, TrainingSpec], T]) -> T:

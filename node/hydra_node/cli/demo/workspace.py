@@ -15,16 +15,8 @@ from hydra_node.errors import HydraError
 MARKER = ".made-by-hydra-demo"
 
 
-class ForeignDirectoryError(HydraError):
-    """The workspace path exists but was not created by the demo."""
-
-
-class DemoRunningError(HydraError):
-    """Another demo holds the workspace lock."""
-
-
-class InvalidReportPathError(HydraError):
-    """The report path is a directory."""
+class WorkspaceError(HydraError):
+    """The demo cannot use the directory that `--out` names."""
 
 
 def path_for(report: Path) -> Path:
@@ -36,19 +28,19 @@ def path_for(report: Path) -> Path:
 def locked(report: Path) -> Iterator[Path]:
     """Lock the workspace of `report`, and delete what the previous run left in it.
 
-    Raises InvalidReportPathError, ForeignDirectoryError, DemoRunningError.
+    Raises WorkspaceError.
     """
     if report.is_dir():
-        raise InvalidReportPathError(f"{report} is a directory", expected="a file path for the report")
+        raise WorkspaceError(f"{report} is a directory", expected="a file path for the report")
     folder = path_for(report)
     if folder.exists() and not (folder / MARKER).is_file():
-        raise ForeignDirectoryError(f"{folder} was not created by the demo", remedy="move it, or choose another --out")
+        raise WorkspaceError(f"{folder} was not created by the demo", remedy="move it, or choose another --out")
     try:
         folder.mkdir(parents=True, exist_ok=True)
         lock = FileLock(folder / MARKER)
         lock.acquire(timeout=0)
     except Timeout:
-        raise DemoRunningError(f"another demo is using {folder}", remedy="wait, or choose another --out") from None
+        raise WorkspaceError(f"another demo is using {folder}", remedy="wait, or choose another --out") from None
     try:
         _clear(folder)
         yield folder

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import re
 import shlex
 from collections.abc import Iterator
@@ -29,6 +30,7 @@ COMMANDS = [
     *commands_of(typer.main.get_command(node), ("hydra-node",)),
     *commands_of(typer.main.get_command(validator), ("hydra-validator",)),
 ]
+gc.unfreeze()  # loading a command froze all objects, including those of other tests
 
 
 @pytest.mark.parametrize(("path", "command"), COMMANDS, ids=[" ".join(path) for path, _ in COMMANDS])

@@ -26,7 +26,7 @@ def test_foreign_directory_is_rejected(tmp_path: Path) -> None:
     report = tmp_path / "report.json"
     workspace.path_for(report).mkdir()
     (workspace.path_for(report) / "thesis.txt").write_text("years of work")
-    with pytest.raises(workspace.ForeignDirectoryError, match="was not created by the demo"), workspace.locked(report):
+    with pytest.raises(workspace.WorkspaceError, match="was not created by the demo"), workspace.locked(report):
         pass
     assert (workspace.path_for(report) / "thesis.txt").exists()
 
@@ -39,12 +39,12 @@ def test_concurrent_demo_is_rejected(tmp_path: Path) -> None:
     report = tmp_path / "report.json"
     with workspace.locked(report) as folder:
         (folder / "in use").touch()
-        with pytest.raises(workspace.DemoRunningError, match="another demo"), workspace.locked(report):
+        with pytest.raises(workspace.WorkspaceError, match="another demo"), workspace.locked(report):
             pass
         assert (folder / "in use").exists()
 
 
 def test_report_path_must_not_be_a_directory(tmp_path: Path) -> None:
-    with pytest.raises(workspace.InvalidReportPathError, match="is a directory"), workspace.locked(tmp_path):
+    with pytest.raises(workspace.WorkspaceError, match="is a directory"), workspace.locked(tmp_path):
         pass
     assert list(tmp_path.iterdir()) == []
