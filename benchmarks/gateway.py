@@ -34,7 +34,7 @@ from hydra_node.compute.optim import optimizers
 from hydra_node.compute.spec import TrainingSpec
 from hydra_node.protocol.jobs import deterrence
 from hydra_node.protocol.jobs.head import LEAD_SEGMENTS
-from hydra_node.web.gateway.ledger import BrowserId, Ledger, LedgerState, ledger_path
+from hydra_node.web.gateway.ledger import BrowserId, LedgerState, WageLedger, ledger_path
 from hydra_node.web.gateway.protocol import result_digest
 
 SAMPLES_PER_WORKER = 16
@@ -74,7 +74,7 @@ class Lie(NamedTuple):
     gateways_loss: float
 
 
-def best_lie(ledger: Ledger, terms: Terms) -> Lie:
+def best_lie(ledger: WageLedger, terms: Terms) -> Lie:
     """Return the outcome for the browser that has the most pay at stake, and so is checked the least."""
     accounts = ledger.state.accounts
     liar = max(accounts, key=lambda each: accounts[each].samples, default=BrowserId("", ""))
@@ -169,7 +169,7 @@ async def measure(workers: int, steps: int, stake: int, folder: Path) -> Metrics
                 used = time.thread_time()
                 different.append(result_digest(found) != result_digest(model.gradient(batch)))
                 native.append(time.thread_time() - used)
-            lies.append(best_lie(Ledger(path, LedgerState.read(path), certified), terms))
+            lies.append(best_lie(WageLedger(path, LedgerState.read(path), certified), terms))
             optimizer.update(step, model.parameters, found.vector)
     await asyncio.to_thread(process.join)
     state = LedgerState.read(path)

@@ -97,11 +97,11 @@ def score(
 
     Example: hydra-validator score --reference clean-photos my-photos
     """
-    from hydra_validator.campaign.local import DryRun
+    from hydra_validator.campaign.local import LocalCampaign
 
     options = columns.read_options(drop=())  # --drop applies to the reference only
     if reference and not campaign:
-        dry_run = DryRun.from_file(reference, columns.read_options(), output.note)
+        dry_run = LocalCampaign.from_file(reference, columns.read_options(), output.note)
         dry_run = replace(dry_run, wants=parse_wants(scoring.want or (), dry_run.schema))
         campaigns.note_duplicates(output, dry_run.reference)
         campaigns.note_wants(output, dry_run.schema, dry_run.wants, dry_run.reference)
@@ -112,7 +112,7 @@ def score(
         dry_run = replace(dry_run, models=load_located(located, dry_run.schema))
     elif campaign and not (reference or columns.drop) and scoring == ScoringOptions():
         with waiting_for("the campaign's reference and models"):
-            dry_run = session.run(DryRun.fetch(chain.reader(), swarm, campaign, output.note))
+            dry_run = session.run(LocalCampaign.fetch(chain.reader(), swarm, campaign, output.note))
         lots = dry_run.read(submissions or (), options, output.note)
     else:
         raise typer.BadParameter("pass either --reference, or --campaign without options that its policy decides")

@@ -23,7 +23,7 @@ from hydra_node.cli.console.options import InvalidOptionError, require_tokens
 from hydra_node.devnet.chains import LocalChain
 from hydra_node.protocol.campaigns.terms import InvalidTermsError, Offer, check_campaign, default_bond
 from hydra_node.web.gateway import payouts, permits
-from hydra_node.web.gateway.ledger import BrowserId, Ledger, LedgerState, ledger_path
+from hydra_node.web.gateway.ledger import BrowserId, LedgerState, WageLedger, ledger_path
 from hydra_validator.committee.policy import Policy
 from tests.support.chain.committee import skip_time
 from tests.support.chain.stablecoin import USDC, deploy_stablecoin, set_blocked
@@ -112,7 +112,7 @@ def test_a_public_chain_gets_neither_the_devnets_reward_nor_its_advice(client: C
 
 def test_a_blocked_browser_holds_up_nobody_and_is_paid_once_unblocked(client: ChainClient, tmp_path: Path) -> None:
     browsers = [Wallet.create().address.lower() for _ in range(3)]
-    ledger = Ledger.open(ledger_path(tmp_path, 1), LedgerState(str(USDC), str(100 * USDC), 0), lambda: 0)
+    ledger = WageLedger.open(ledger_path(tmp_path, 1), LedgerState(str(USDC), str(100 * USDC), 0), lambda: 0)
     for address in browsers:
         ledger.credit(BrowserId(address, address), "", 1)
     ledger.save()

@@ -47,7 +47,6 @@ async def test_validators_decrypt_all_items_and_the_sponsor_only_accepted_ones(w
     files = digits_files(world.folder)
     node = world.folder / "sponsor" / "node"
     client = world.client("sponsor")
-    # The node of the command line, which is what serves the keys that a sponsor grants.
     async with NodeOptions(wallet="sponsor", data_dir=node).node(client) as host, world.time_warp(contributors=1):
         bootstrap = [str(host.address)]
         for name in ("validator-a", "validator-b"):
@@ -88,9 +87,6 @@ async def test_validators_decrypt_all_items_and_the_sponsor_only_accepted_ones(w
             exchange = KeyExchange(other, world.client("stranger"))
             with pytest.raises(KeyMissingError):
                 await exchange.obtain(campaign, entry.payload, 3, AsyncMock(return_value=b""))
-            ring.grant(entry.payload, world.client("stranger").address)
-            assert await exchange.unlock(manifest, 30) == 1
-            assert exchange.ring.get_keys(entry.payload) == keys
 
         skip_time(contributor, contributor.escrow.job(campaign).notice_seconds)
         key_stores = [SecretStore(world.folder / name / "data" / "keys") for name in ("validator-a", "validator-b")]

@@ -12,7 +12,7 @@ import pytest
 from typer.testing import CliRunner
 
 from hydra_node.datasets.readers import ReadOptions
-from hydra_validator.campaign.local import DryRun
+from hydra_validator.campaign.local import LocalCampaign
 from hydra_validator.cli import app
 from hydra_validator.scoring.rows import find_faults
 from tests.support.commands import save
@@ -107,7 +107,7 @@ def test_unlabeled_texts_are_scored(tmp_path: Path) -> None:
 def test_a_table_row_has_only_one_encoding(tmp_path: Path, size: float, color: bytes) -> None:
     """Otherwise copies could differ in ways that vanish from the dataset."""
     (tmp_path / "a.csv").write_text("size,color,label\n0.1,red,cat\n,blue,dog\n0.6,,dog\n")
-    found = DryRun.from_file(tmp_path / "a.csv", ReadOptions(), print)
+    found = LocalCampaign.from_file(tmp_path / "a.csv", ReadOptions(), print)
     forged = replace(found.reference[0], features=struct.pack("<f64s", size, color))
     assert find_faults([*found.reference, forged], found.schema) == ["", "", "", "not-canonical"]
 

@@ -19,7 +19,7 @@ from hydra_node.ipfs.ipld.unixfs import cid_of
 from hydra_node.protocol.campaigns.coverage import Coverage, describe_groups, distinct
 from hydra_node.protocol.campaigns.policy import ADVISED_REFERENCE, CampaignPolicy, ItemSchema
 from hydra_node.protocol.campaigns.reading import infer_schema, read_items, to_items
-from hydra_node.protocol.campaigns.wants import Want
+from hydra_node.protocol.campaigns.wants import WantedGroup
 from hydra_node.protocol.scoring_models.catalog import DEFAULTS, Models, in_folder
 from hydra_node.roles.contributor.submit import fetch_policy
 from hydra_validator.campaign.sandboxed import load_models, load_reference
@@ -31,13 +31,13 @@ _HELD_OUT = 5  # every fifth item
 
 
 @dataclass(frozen=True)
-class DryRun:
+class LocalCampaign:
     """What a campaign scores against. It knows neither the final seed nor other contributors' items."""
 
     schema: ItemSchema
     reference: Sequence[Item]
     models: Models = NO_MODELS
-    wants: Sequence[Want] = ()
+    wants: Sequence[WantedGroup] = ()
     max_items_each: int | None = None
 
     @classmethod

@@ -14,9 +14,9 @@ import numpy as np
 
 from hydra_node.datasets.items import Item
 from hydra_node.errors import HydraError
-from hydra_node.protocol.campaigns.coverage import Group, count_reference, distinct
+from hydra_node.protocol.campaigns.coverage import GroupCounts, count_reference, distinct
 from hydra_node.protocol.campaigns.policy import MIN_REFERENCE, ItemSchema
-from hydra_node.protocol.campaigns.wants import Want, find_groups
+from hydra_node.protocol.campaigns.wants import WantedGroup, find_groups
 from hydra_node.protocol.scoring_models.catalog import Models
 from hydra_validator.scoring.pieces import map_pieces
 from hydra_validator.scoring.rows import Rows, find_faults
@@ -76,7 +76,7 @@ class CampaignScore:
     """The scores of all submissions, in chain order, and what they mean for each group."""
 
     submissions: tuple[SubmissionScore, ...]
-    groups: tuple[Group, ...] = ()
+    groups: tuple[GroupCounts, ...] = ()
 
     @property
     def score(self) -> int:
@@ -96,7 +96,7 @@ def score_campaign(
     *,
     seed: int,
     models: Models = NO_MODELS,
-    wants: Sequence[Want] = (),
+    wants: Sequence[WantedGroup] = (),
     max_items_each: int | None = None,
 ) -> CampaignScore:
     """Score a campaign. Bad submissions get reasons, not exceptions.
@@ -193,7 +193,7 @@ def _unscored(entry: Submission) -> SubmissionScore:
 class Tally:
     """Applies a policy's limit and extra pay to scored submissions in commit order, and counts them by group."""
 
-    def __init__(self, schema: ItemSchema, wants: Sequence[Want], max_items_each: int | None) -> None:
+    def __init__(self, schema: ItemSchema, wants: Sequence[WantedGroup], max_items_each: int | None) -> None:
         self._schema = schema
         self._wants = wants
         self._limit = max_items_each
@@ -223,10 +223,10 @@ class Tally:
         # Rounding each item instead would turn +2% of a typical bucket into nothing.
         return replace(score, buckets=tuple(buckets), reasons=tuple(reasons), extra=hundredths // 100)
 
-    def groups(self, reference: Sequence[Item]) -> tuple[Group, ...]:
+    def groups(self, reference: Sequence[Item]) -> tuple[GroupCounts, ...]:
         """Return the counts of every wanted group, and of every class that occurs."""
         return tuple(
-            Group(number, known, self._submitted[number], self._accepted[number])
+            GroupCounts(number, known, self._submitted[number], self._accepted[number])
             for number, known in enumerate(count_reference(self._schema, self._wants, reference))
             if known or self._submitted[number] or number in self._extra_percent
         )

@@ -36,7 +36,7 @@ from hydra_node.datasets.readers.table import open_table
 from hydra_node.errors import HydraError
 from hydra_node.p2p.host import Host
 from hydra_node.protocol.campaigns.capacity import Capacity, default_max_items
-from hydra_node.protocol.campaigns.coverage import Group, campaign_coverage, count_reference
+from hydra_node.protocol.campaigns.coverage import GroupCounts, campaign_coverage, count_reference
 from hydra_node.protocol.campaigns.documents import download_scores
 from hydra_node.protocol.campaigns.policy import CampaignPolicy
 from hydra_node.protocol.campaigns.reading import infer_schema, to_items
@@ -258,7 +258,7 @@ def _describe_policy(policy: CampaignPolicy) -> dict[str, Any]:
     return fields
 
 
-async def _fetch_groups(client: ChainClient, host: Host, number: int, output: Output) -> tuple[Group, ...]:
+async def _fetch_groups(client: ChainClient, host: Host, number: int, output: Output) -> tuple[GroupCounts, ...]:
     """Return the validators' counts by group, or nothing if there is no final result or no peer has it."""
     result = final_result(client.history, number)
     if result is None:

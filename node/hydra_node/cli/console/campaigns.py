@@ -18,7 +18,7 @@ from hydra_node.protocol.campaigns.policy import (
     ItemSchema,
     check_roles,
 )
-from hydra_node.protocol.campaigns.wants import Want, is_editable
+from hydra_node.protocol.campaigns.wants import WantedGroup, is_editable
 from hydra_node.protocol.scoring_models import catalog
 from hydra_node.protocol.scoring_models.catalog import Models
 
@@ -116,7 +116,7 @@ def check_size(output: Output, reference: Sequence[Item]) -> None:
         output.note(f"WARNING: {size}; with fewer than {ADVISED_REFERENCE}, bad items are harder to recognize")
 
 
-def note_wants(output: Output, schema: ItemSchema, wants: Sequence[Want], reference: Sequence[Item]) -> None:
+def note_wants(output: Output, schema: ItemSchema, wants: Sequence[WantedGroup], reference: Sequence[Item]) -> None:
     """Say how each `--want` was understood, what it pays, and how it can be abused."""
     counts = count_reference(schema, wants, reference)[schema.classes :]
     abuse = "contributors can meet this by degrading or editing ordinary items"

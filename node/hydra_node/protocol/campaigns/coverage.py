@@ -7,10 +7,10 @@ from typing import NamedTuple
 
 from hydra_node.datasets.items import Item
 from hydra_node.protocol.campaigns.policy import CampaignPolicy, ItemSchema
-from hydra_node.protocol.campaigns.wants import Want, find_groups
+from hydra_node.protocol.campaigns.wants import WantedGroup, find_groups
 
 
-class Group(NamedTuple):
+class GroupCounts(NamedTuple):
     """How many items of a group the reference has, were submitted, and were accepted. See `find_groups` for numbers."""
 
     number: int
@@ -44,22 +44,22 @@ def distinct(reference: Iterable[Item]) -> list[Item]:
     return list(first.values())
 
 
-def count_reference(schema: ItemSchema, wants: Sequence[Want], reference: Sequence[Item]) -> tuple[int, ...]:
+def count_reference(schema: ItemSchema, wants: Sequence[WantedGroup], reference: Sequence[Item]) -> tuple[int, ...]:
     """Return how many distinct items of a reference set are in each group, by its number."""
     counts = Counter(chain.from_iterable(find_groups(schema, wants, distinct(reference))))
     return tuple(counts[number] for number in range(schema.classes + len(wants)))
 
 
-def campaign_coverage(policy: CampaignPolicy, scored: Sequence[Group] = ()) -> list[Coverage]:
+def campaign_coverage(policy: CampaignPolicy, scored: Sequence[GroupCounts] = ()) -> list[Coverage]:
     """Describe a campaign's groups by the validators' counts if it was `scored`, and otherwise by the sponsor's."""
     declared = [(number, count, None, None) for number, count in enumerate(policy.reference_counts)]
     return describe_groups(policy.item_schema, policy.wants, scored or declared)
 
 
 def describe_groups(
-    schema: ItemSchema, wants: Sequence[Want], counts: Iterable[tuple[int, int, int | None, int | None]]
+    schema: ItemSchema, wants: Sequence[WantedGroup], counts: Iterable[tuple[int, int, int | None, int | None]]
 ) -> list[Coverage]:
-    """Give names and pay to counts in the form of `Group`.
+    """Give names and pay to counts in the form of `GroupCounts`.
 
     Args:
         schema: The form of the campaign's items.

@@ -1,4 +1,4 @@
-"""Local storage of decryption keys and access grants for sealed submissions."""
+"""Local storage of decryption keys for sealed submissions."""
 
 from dataclasses import dataclass
 
@@ -10,7 +10,7 @@ from hydra_node.ipfs.ipld.cid import Cid
 
 KEYS_FOLDER = "keys"
 """Location of the key ring, relative to the node's directory."""
-_KEYS, _GRANT = "sealed-", "grant-"
+_KEYS = "sealed-"
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,23 +57,12 @@ class KeyRing:
         return [_decode(name, record) for name, record in self._secrets.pending(_KEYS + prefix).items()]
 
     def forget(self, payload: Cid, job: int | None = None) -> bool:
-        """Destroy the payload's grants and its keys for campaign `job`, or for all. Return whether keys existed."""
+        """Destroy the payload's keys for campaign `job`, or for all. Return whether keys existed."""
         stored = self._secrets.pending(f"{_KEYS}{payload}-")
         names = [name for name in stored if job is None or name.endswith(f"-{job}")]
-        for name in (*names, *self._secrets.pending(f"{_GRANT}{payload}-")):
+        for name in names:
             self._secrets.delete(name)
         return bool(names)
-
-    def grant(self, payload: Cid, wallet: str) -> None:
-        """Allow `wallet` to request the payload's keys."""
-        self._secrets.put(_grant(payload, wallet), {"wallet": wallet.lower()})
-
-    def revoke(self, payload: Cid, wallet: str) -> None:
-        """Remove a grant. The wallet retains any keys it has already received."""
-        self._secrets.delete(_grant(payload, wallet))
-
-    def has_granted(self, payload: Cid, wallet: str) -> bool:
-        return self._secrets.get(_grant(payload, wallet)) is not None
 
 
 def _decode(name: str, record: dict[str, Value]) -> KeyRecord:
@@ -82,7 +71,3 @@ def _decode(name: str, record: dict[str, Value]) -> KeyRecord:
     if not isinstance(job, int) or not isinstance(root, bytes) or not isinstance(keys, bytes):
         raise InvalidSecretError(f"the key file for {payload} is corrupt", remedy="restore it from a backup")
     return KeyRecord(payload, job, msgspec.msgpack.decode(keys, type=Keys), root)
-
-
-def _grant(payload: Cid, wallet: str) -> str:
-    return f"{_GRANT}{payload}-{wallet.lower()}"

@@ -2,7 +2,7 @@
 
 A request carries a payload CID and an ephemeral X25519 key, signed by the requester's wallet. The response is an
 envelope encrypted to that key. Any provider of the payload can respond, including validators that already hold the
-keys, so a contributor cannot disclose its data selectively. Access comes from the chain (access.py) or a local grant.
+keys, so a contributor cannot disclose its data selectively. Access comes from the chain (access.py).
 """
 
 import asyncio
@@ -133,9 +133,9 @@ class KeyExchange:
         now = chain_time(self._client.rpc)
         for record in self.ring.all():
             if is_revoked(self._history, record, now):
-                self.forget(record.payload, record.job)
+                self._forget(record.payload, record.job)
 
-    def forget(self, payload: Cid, job: int | None = None) -> None:
+    def _forget(self, payload: Cid, job: int) -> None:
         """Destroy a payload's keys, and unpin it unless another campaign needs it (blocking)."""
         self.ring.forget(payload, job)
         if self.ring.get(payload):
@@ -220,7 +220,7 @@ class KeyExchange:
         # Before the reveal, a validator could still submit the data as its own.
         reveals = self._history.find(Revealed, job_id=record.job, cid=str(record.payload))
         access = get_access(self._client, record.job, wallet) if reveals else Access.NONE
-        if access is Access.ALL or self.ring.has_granted(record.payload, wallet):
+        if access is Access.ALL:
             return record.keys
         result = final_result(self._history, record.job)
         if access is Access.ACCEPTED and result:
@@ -228,7 +228,7 @@ class KeyExchange:
             ids = {event.submission_id for event in reveals}
             accepted = [index for entry in scores.submissions if entry.id in ids for index in entry.accepted]
             return record.keys.only(accepted)
-        raise AccessDeniedError(f"{wallet} is not authorized to decrypt {record.payload}", remedy="request access")
+        raise AccessDeniedError(f"{wallet} is not authorized to decrypt {record.payload}", remedy="ask its sponsor")
 
     def _signing_context(self, job: int, payload: Cid, recipient: bytes) -> bytes:
         """Return the message that the wallet signs, which is also the envelope's HPKE `info`."""

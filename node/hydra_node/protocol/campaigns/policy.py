@@ -14,7 +14,7 @@ from hydra_node.datasets import items, records
 from hydra_node.datasets.columns import Column
 from hydra_node.datasets.features import encoded_columns
 from hydra_node.errors import HydraError, first_validation_error
-from hydra_node.protocol.campaigns.wants import MAX_WANTS, Want, check_wants
+from hydra_node.protocol.campaigns.wants import MAX_WANTS, WantedGroup, check_wants
 
 MAX_POLICY_BYTES = 1024 * 1024
 MIN_PICTURE_SIDE = 24
@@ -129,7 +129,7 @@ class CampaignPolicy(BaseModel):
         gt=0,
         description="maximum wei for a top-scoring item, before extra pay; none: distribute the entire reward",
     )
-    wants: tuple[Want, ...] = Field(
+    wants: tuple[WantedGroup, ...] = Field(
         default=(), max_length=MAX_WANTS, fail_fast=True, description="groups to count and to pay more for"
     )
     models: dict[Literal["encoder", "language", "safety"], PinnedModel] = Field(

@@ -7,7 +7,7 @@ from typing import Annotated, Self
 from pydantic import BaseModel, BeforeValidator, ConfigDict, Field, PlainSerializer, ValidationError
 
 from hydra_node.errors import HydraError, first_validation_error
-from hydra_node.protocol.campaigns.coverage import Group
+from hydra_node.protocol.campaigns.coverage import GroupCounts
 from hydra_node.protocol.campaigns.wants import MAX_GROUPS
 
 MAX_SUBMISSIONS = 4096
@@ -67,7 +67,7 @@ class Scores(BaseModel):
         default=(), max_length=MAX_REASONS, fail_fast=True
     )
     submissions: tuple[ScoredSubmission, ...] = Field(max_length=MAX_SUBMISSIONS, fail_fast=True)
-    groups: tuple[Group, ...] = Field(default=(), max_length=MAX_GROUPS, fail_fast=True)
+    groups: tuple[GroupCounts, ...] = Field(default=(), max_length=MAX_GROUPS, fail_fast=True)
 
     @classmethod
     def read(cls, document: object) -> Self:

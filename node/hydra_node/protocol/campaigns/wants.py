@@ -61,7 +61,7 @@ class Condition(BaseModel):
         return f"{self.subject}{self.comparison}{self.value}"
 
 
-class Want(BaseModel):
+class WantedGroup(BaseModel):
     """The items that meet all `conditions`, and how much more each accepted one earns."""
 
     model_config = ConfigDict(frozen=True, extra="forbid")
@@ -93,7 +93,7 @@ _TEXT_MEASURES = (_Subject.WORDS, _Subject.MENTIONS)
 _NUMERIC = (_Subject.NUMBER, _Subject.BRIGHTNESS, _Subject.WORDS)
 
 
-def parse_wants(options: Sequence[str], schema: ItemSchema) -> tuple[Want, ...]:
+def parse_wants(options: Sequence[str], schema: ItemSchema) -> tuple[WantedGroup, ...]:
     """Parse the values of `--want`.
 
     Args:
@@ -111,7 +111,7 @@ def parse_wants(options: Sequence[str], schema: ItemSchema) -> tuple[Want, ...]:
     return tuple(_parse(option, schema) for option in options)
 
 
-def check_wants(wants: Sequence[Want], schema: ItemSchema) -> None:
+def check_wants(wants: Sequence[WantedGroup], schema: ItemSchema) -> None:
     """Raise InvalidWantError or InvalidDataError unless every condition can be tested on a campaign's items."""
     subjects = _subjects(schema)
     class_names = schema.class_names
@@ -138,13 +138,13 @@ def check_wants(wants: Sequence[Want], schema: ItemSchema) -> None:
             raise InvalidWantError(invalid, expected="a word or phrase")
 
 
-def is_editable(want: Want, schema: ItemSchema) -> bool:
+def is_editable(want: WantedGroup, schema: ItemSchema) -> bool:
     """Return whether an item could join the group by being darkened, cut short, padded or the like."""
     subjects = _subjects(schema)
     return any(subjects[condition.subject] in _PHOTO_MEASURES + _TEXT_MEASURES for condition in want.conditions)
 
 
-def find_groups(schema: ItemSchema, wants: Sequence[Want], found: Sequence[items.Item]) -> Iterator[list[int]]:
+def find_groups(schema: ItemSchema, wants: Sequence[WantedGroup], found: Sequence[items.Item]) -> Iterator[list[int]]:
     """Yield the groups of each item.
 
     Args:
@@ -173,7 +173,7 @@ def find_groups(schema: ItemSchema, wants: Sequence[Want], found: Sequence[items
         yield groups
 
 
-def _parse(option: str, schema: ItemSchema) -> Want:
+def _parse(option: str, schema: ItemSchema) -> WantedGroup:
     invalid = f"invalid --want {option[:200]!r}"
     example = 'a group such as "Older women: sex=Female,age>65 +50%"'
     parts = _WANT.fullmatch(option.strip())
@@ -188,9 +188,9 @@ def _parse(option: str, schema: ItemSchema) -> Want:
         conditions.append({"subject": match[1].strip(), "comparison": match[2], "value": value})
     fields = {"title": parts["title"] or "", "conditions": conditions, "extra_percent": parts["extra"] or 0}
     try:
-        want = Want.model_validate(fields)
+        want = WantedGroup.model_validate(fields)
     except ValidationError as error:
-        where, what = first_validation_error(error, Want.model_fields)
+        where, what = first_validation_error(error, WantedGroup.model_fields)
         raise InvalidWantError(f"{invalid}: {where}: {what}", expected=example) from error
     check_wants([want], schema)
     if parts["extra"] or is_editable(want, schema):

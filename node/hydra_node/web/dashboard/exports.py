@@ -4,6 +4,7 @@ import asyncio
 import logging
 import shutil
 import zipfile
+from enum import StrEnum, auto
 from pathlib import Path
 from typing import Any
 
@@ -17,6 +18,13 @@ log = logging.getLogger(__name__)
 
 class ExportUnavailableError(HydraError):
     """Another export is running, or this one is not ready."""
+
+
+class _State(StrEnum):
+    NONE = auto()
+    RUNNING = auto()
+    FAILED = auto()
+    READY = auto()
 
 
 class Exporter:
@@ -38,20 +46,20 @@ class Exporter:
         await asyncio.to_thread(shutil.rmtree, self._folder, ignore_errors=True)
 
     def status(self, job: int) -> dict[str, Any]:
-        """Return a job's `state` (none, running, failed or ready), with the `error` or the `size` and `metrics`."""
-        return self._status if job == self._job and self._status else {"state": "none"}
+        """Return a job's `state`, with the `error` or the `size` and `metrics`."""
+        return self._status if job == self._job and self._status else {"state": _State.NONE}
 
     def start(self, job: int) -> None:
         """Begin an export. Raises ExportUnavailableError."""
-        if self._status.get("state") == "running":
+        if self._status.get("state") == _State.RUNNING:
             raise ExportUnavailableError(f"the model of job {self._job} is being prepared", remedy="wait for it")
         self._job = job
-        self._status = {"state": "running"}
+        self._status = {"state": _State.RUNNING}
         self._task = asyncio.create_task(self._run(job), name="export")
 
     def archive(self, job: int) -> Path:
         """Return a job's finished archive. Raises ExportUnavailableError."""
-        if self.status(job)["state"] != "ready":
+        if self.status(job)["state"] != _State.READY:
             raise ExportUnavailableError(f"the model of job {job} is not prepared", remedy="open the job's page")
         return self._folder / f"hydra-job-{job}.zip"
 
@@ -59,10 +67,10 @@ class Exporter:
         try:
             self._status = await asyncio.to_thread(self._export, job)
         except (HydraError, OSError) as error:
-            self._status = {"state": "failed", "error": str(error)[:500]}
+            self._status = {"state": _State.FAILED, "error": str(error)[:500]}
         except Exception:
             log.exception("failed to export job %d", job)
-            self._status = {"state": "failed", "error": "an unexpected error occurred; see the dashboard's log"}
+            self._status = {"state": _State.FAILED, "error": "an unexpected error occurred; see the dashboard's log"}
 
     def _export(self, job: int) -> dict[str, Any]:
         from hydra_node.roles.sponsor import export  # imports torch, which would block the event loop for seconds
@@ -78,4 +86,4 @@ class Exporter:
         shutil.rmtree(files)
         size = files.with_suffix(".zip").stat().st_size
         release_freed_memory()
-        return {"state": "ready", "size": size, "metrics": metrics, "warnings": trained.warnings}
+        return {"state": _State.READY, "size": size, "metrics": metrics, "warnings": trained.warnings}

@@ -22,9 +22,9 @@ from hydra_node.p2p.transport.rate_limit import subnet_to_evict
 from hydra_node.protocol.jobs.job import Job
 from hydra_node.web.gateway import protocol
 from hydra_node.web.gateway.download import Download, check_fits, prepare_download
-from hydra_node.web.gateway.ledger import BrowserId, Ledger, LedgerState, ledger_path, saved_jobs
+from hydra_node.web.gateway.ledger import BrowserId, LedgerState, WageLedger, ledger_path, saved_jobs
 from hydra_node.web.gateway.payouts import read_transfers
-from hydra_node.web.gateway.pool import Assignment, Browser, BrowserPool
+from hydra_node.web.gateway.pool import Browser, BrowserAssignment, BrowserPool
 from hydra_node.web.server import client_subnet
 
 MAX_BROWSERS = 256
@@ -62,7 +62,7 @@ class _Connection:
 
     subnet: str
     browser: Browser | None = None
-    outbox: asyncio.Queue[Assignment] = field(default_factory=asyncio.Queue)
+    outbox: asyncio.Queue[BrowserAssignment] = field(default_factory=asyncio.Queue)
     answered: asyncio.Event = field(default_factory=asyncio.Event)
     reason: asyncio.Future[tuple[int, str]] = field(default_factory=asyncio.Future)
 
@@ -121,7 +121,7 @@ class ComputeService:
         path = ledger_path(self._folder, job.job_id)
         terms = LedgerState(str(job.terms.rate_per_sample), str(job.terms.stake), self._options.commission)
         certified_samples = partial(self._certified_samples, job.job_id)
-        ledger = await asyncio.to_thread(Ledger.open, path, terms, certified_samples, self._options.check_rate)
+        ledger = await asyncio.to_thread(WageLedger.open, path, terms, certified_samples, self._options.check_rate)
         download = await asyncio.to_thread(prepare_download, job.program)
         offer = self._offer = _Offer(job, download, BrowserPool(job.spec, ledger))
         try:

@@ -21,7 +21,7 @@ from hydra_node.datasets.features import encoded_columns
 from hydra_node.protocol.campaigns.coverage import campaign_coverage
 from hydra_node.protocol.campaigns.policy import MIN_ITEMS, CampaignPolicy
 from hydra_node.web.gateway.budget import RelayRefusedError, fits_share
-from hydra_node.web.gateway.relayer import Relayer, Upload
+from hydra_node.web.gateway.relayer import Relayer, UnsignedUpload
 from hydra_node.web.server import IDLE_SECONDS, client_subnet
 
 MAX_UPLOAD_BYTES = 8 * 2**20
@@ -55,7 +55,7 @@ class DataApi:
 
     def __init__(self, relayer: Relayer) -> None:
         self._relayer = relayer
-        self._drafts = TTLCache[str, Upload](MAX_BUFFERED_BYTES, DRAFT_SECONDS, getsizeof=_footprint)
+        self._drafts = TTLCache[str, UnsignedUpload](MAX_BUFFERED_BYTES, DRAFT_SECONDS, getsizeof=_footprint)
         self._requests: Counter[str] = Counter()
         self._buffered: Counter[str] = Counter()
         self._workers = asyncio.Semaphore(MAX_WORKERS)
@@ -127,7 +127,7 @@ class DataApi:
         self._hold(draft)
         return web.json_response({"id": draft.submission.id, **draft.authorization["message"]})
 
-    def _hold(self, draft: Upload) -> None:
+    def _hold(self, draft: UnsignedUpload) -> None:
         """Keep an upload until it is signed. It replaces its subnet's oldest, but never another subnet's."""
         subnet = draft.submission.subnet
         used = Counter[str]()
@@ -206,7 +206,7 @@ def _split_items(body: bytearray, size: int) -> list[items.Item]:
     return [items.Item(each[LABEL_BYTES:], int.from_bytes(each[:LABEL_BYTES], "little")) for each in records]
 
 
-def _footprint(draft: Upload) -> int:
+def _footprint(draft: UnsignedUpload) -> int:
     """Estimate a draft's memory in bytes, including its fixed part."""
     return len(draft.payload) + 8192
 

@@ -41,7 +41,7 @@ class BrowserAccount(msgspec.Struct):
 
 
 class LedgerState(msgspec.Struct):
-    """The stored form of a `Ledger`. Amounts are decimal wei, because MessagePack's integers are too small.
+    """The stored form of a `WageLedger`. Amounts are decimal wei, because MessagePack's integers are too small.
 
     Attributes:
         rate: The job's pay per sample.
@@ -89,7 +89,7 @@ class LedgerState(msgspec.Struct):
         return dict(due)
 
 
-class Ledger:
+class WageLedger:
     """Updates a `LedgerState`. Not thread-safe.
 
     Args:

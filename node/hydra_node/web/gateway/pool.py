@@ -16,7 +16,7 @@ from hydra_node.compute.engine.model import FlatModel, Gradient, add_gradients, 
 from hydra_node.compute.engine.program import MicroBatch
 from hydra_node.compute.optim.optimizers import Vector
 from hydra_node.compute.spec import TrainingSpec
-from hydra_node.web.gateway.ledger import BrowserId, Ledger
+from hydra_node.web.gateway.ledger import BrowserId, WageLedger
 from hydra_node.web.gateway.protocol import result_digest
 
 PROBATION_SHARE = 0.25  # of the micro-batches, because the gateway pays for those and also computes them
@@ -25,7 +25,7 @@ _CANCEL_SECONDS = 0.2
 _log = logging.getLogger(__name__)
 
 
-class Assignment(NamedTuple):
+class BrowserAssignment(NamedTuple):
     """A micro-batch that was sent to a browser.
 
     Attributes:
@@ -54,9 +54,9 @@ class Browser:
 
     id: BrowserId
     subnet: str
-    send: Callable[[Assignment], object]
+    send: Callable[[BrowserAssignment], object]
     reject: Callable[[str], object]
-    assignment: Assignment | None = None
+    assignment: BrowserAssignment | None = None
     result: Gradient | None = None
 
 
@@ -89,7 +89,7 @@ class BrowserPool:
         draws: Selects the results to check. Defaults to the system's generator, which browsers cannot predict.
     """
 
-    def __init__(self, spec: TrainingSpec, ledger: Ledger, draws: random.Random | None = None) -> None:
+    def __init__(self, spec: TrainingSpec, ledger: WageLedger, draws: random.Random | None = None) -> None:
         self.browsers: dict[BrowserId, Browser] = {}
         self.ledger = ledger
         self._spec = spec
@@ -173,7 +173,7 @@ class BrowserPool:
 
     def _send(self, work: _Step, browser: Browser, batch: MicroBatch, expected: str | None) -> None:
         browser.result = None
-        browser.assignment = Assignment(next(self._numbers), batch, work.parameters, expected)
+        browser.assignment = BrowserAssignment(next(self._numbers), batch, work.parameters, expected)
         self._busy.append(browser)
         browser.send(browser.assignment)
 

@@ -1,6 +1,6 @@
 """The messages between a gateway and the browsers that compute for it; static/worker.js is the other side.
 
-The gateway opens a WebSocket with a nonce, and the browser answers with a signed `Hello`. Then binary assignments and
+The gateway opens a WebSocket with a nonce, and the browser answers with a signed `_Hello`. Then binary assignments and
 results alternate. Signatures are EIP-191 personal messages, and numbers are little-endian.
 """
 
@@ -29,7 +29,7 @@ class InvalidMessageError(HydraError):
     """A browser's message is malformed or not signed by its key."""
 
 
-class Hello(msgspec.Struct):
+class _Hello(msgspec.Struct):
     """A browser's lowercase payout address, and its signature of the `session` text."""
 
     payout: Annotated[str, msgspec.Meta(pattern=r"^0x[0-9a-f]{40}\Z")]
@@ -42,9 +42,9 @@ def session(gateway: str, job_id: int, nonce: str, payout: str) -> str:
 
 
 def read_hello(data: str, gateway: str, job_id: int, nonce: str) -> BrowserId:
-    """Return the browser that signed a `Hello`. Raises InvalidMessageError."""
+    """Return the browser that signed a `_Hello`. Raises InvalidMessageError."""
     try:
-        hello = msgspec.json.decode(data[:MAX_HELLO_BYTES], type=Hello)
+        hello = msgspec.json.decode(data[:MAX_HELLO_BYTES], type=_Hello)
     except (msgspec.DecodeError, RecursionError) as error:
         raise InvalidMessageError(f"invalid greeting: {error}") from None
     text = session(gateway, job_id, nonce, hello.payout)

@@ -105,7 +105,7 @@ class Relayed(Opening):
 
 
 @dataclass(frozen=True, slots=True)
-class Upload:
+class UnsignedUpload:
     """An upload that awaits the contributor's signature of `authorization`."""
 
     submission: Relayed
@@ -239,7 +239,7 @@ class Relayer:
 
     def draft(
         self, campaign: int, found: Sequence[items.Item], licence: str, *, account: str, payout: str, subnet: str
-    ) -> Upload:
+    ) -> UnsignedUpload:
         """Validate and pack an upload, without storing anything. Raises HydraError with the reason for a refusal."""
         policy = self.open_campaigns().get(campaign)
         if policy is None:
@@ -265,9 +265,9 @@ class Relayer:
             created_at=self.now,
         )
         authorization = commit_authorization(self.client, campaign, account, opening.commitment)
-        return Upload(self._admit(submission), payload, keys, authorization)
+        return UnsignedUpload(self._admit(submission), payload, keys, authorization)
 
-    def accept(self, draft: Upload, signature: bytes, permit: bytes) -> None:
+    def accept(self, draft: UnsignedUpload, signature: bytes, permit: bytes) -> None:
         """Store a signed draft durably, which commits the gateway to complete it. Raises RelayRefusedError."""
         new = replace(draft.submission, signature=signature, permit=permit, created_at=self.now)
         if recover_typed_data_signer(draft.authorization, signature) != new.account:

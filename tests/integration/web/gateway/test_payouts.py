@@ -15,7 +15,7 @@ from hydra_node.chain.contracts.client import ChainClient, connect
 from hydra_node.chain.tx.outbox import Entry
 from hydra_node.chain.tx.sender import Sender
 from hydra_node.web.gateway import payouts
-from hydra_node.web.gateway.ledger import BrowserId, Ledger, LedgerState, ledger_path
+from hydra_node.web.gateway.ledger import BrowserId, LedgerState, WageLedger, ledger_path
 from tests.support.validator.validators import HYDRA, World, quiet, running_world
 
 pytestmark = pytest.mark.slow
@@ -59,7 +59,7 @@ def pay_until_killed(url: str, folder: Path, *, after_broadcast: bool) -> None:
 def test_each_browser_is_paid_once_although_the_gateway_is_killed_twice(world: World) -> None:
     world.fund("gateway")
     client, folder = world.client("gateway"), world.folder / "ledgers"
-    ledger = Ledger.open(ledger_path(folder, JOB), LedgerState(str(HYDRA), str(100 * HYDRA), 5000), lambda: 0)
+    ledger = WageLedger.open(ledger_path(folder, JOB), LedgerState(str(HYDRA), str(100 * HYDRA), 5000), lambda: 0)
     for address, samples in (SAMPLES | {LIAR: 50, DUST: 1}).items():
         ledger.credit(BrowserId(address, address), "", samples)
     ledger.ban(BrowserId(LIAR, LIAR))

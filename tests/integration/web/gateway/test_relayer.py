@@ -17,7 +17,7 @@ from hydra_node.datasets.items import Item
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.p2p.host import Host
 from hydra_node.web.gateway.budget import DAY_SECONDS, Cost, RelayRefusedError
-from hydra_node.web.gateway.relayer import Relayer, Upload
+from hydra_node.web.gateway.relayer import Relayer, UnsignedUpload
 from tests.support.browser import sponsored
 from tests.support.chain.committee import form_committee, skip_time
 from tests.support.validator.campaigns import commit_for
@@ -34,7 +34,7 @@ class Scene:
     client: ChainClient
     campaign: int
 
-    def draft(self, relayer: Relayer, number: int, *, data: int = 0, payout: str = "") -> Upload:
+    def draft(self, relayer: Relayer, number: int, *, data: int = 0, payout: str = "") -> UnsignedUpload:
         found = [Item(bytes([data or number, index] * 32), 0) for index in range(12)]
         return relayer.draft(self.campaign, found, "CC0-1.0", account=phone(number).address, payout=payout, subnet="a")
 
@@ -51,7 +51,7 @@ def phone(number: int) -> Wallet:
     return Wallet.from_key(bytes([number]) * 32)
 
 
-def accept(relayer: Relayer, draft: Upload, signer: int) -> None:
+def accept(relayer: Relayer, draft: UnsignedUpload, signer: int) -> None:
     relayer.accept(draft, phone(signer).sign_typed_data(draft.authorization), b"")
 
 

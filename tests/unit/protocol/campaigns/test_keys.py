@@ -118,12 +118,8 @@ def test_key_ring_persists_keys_until_destroyed(tmp_path: Path) -> None:
     ring = KeyRing(SecretStore(tmp_path))
     assert ring.get(PAYLOAD) == held
     assert ring.all() == [held]
-    ring.grant(PAYLOAD, VALIDATOR)
-    assert ring.has_granted(PAYLOAD, VALIDATOR.lower())
-    assert not ring.has_granted(PAYLOAD, STRANGER)
     assert ring.forget(PAYLOAD)
     assert ring.get(PAYLOAD) is None
-    assert not ring.has_granted(PAYLOAD, VALIDATOR)
     assert not ring.forget(PAYLOAD)
     assert not list(tmp_path.glob("*.secret"))
 

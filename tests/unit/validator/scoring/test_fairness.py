@@ -20,7 +20,7 @@ from hydra_node.datasets.readers import ReadOptions
 from hydra_node.protocol.campaigns.policy import ItemSchema
 from hydra_node.protocol.campaigns.reading import read_items
 from hydra_node.protocol.scoring_models import catalog
-from hydra_validator.campaign.local import DryRun
+from hydra_validator.campaign.local import LocalCampaign
 from hydra_validator.scoring.score import Submission, score_campaign
 from tests.support.data import require_data
 from tests.support.hub import require_model
@@ -138,7 +138,9 @@ def test_one_rejection_does_not_void_the_smallest_lot(tables: Tables) -> None:
 def test_duplicates_in_the_reference_change_nothing(tables: Tables) -> None:
     reference, lot = patients(300, 1), patients(100, 2)
     assert tables.score(reference * 2, lot) == tables.score(reference, lot)
-    assert DryRun.from_file(tables.write(reference * 2), ReadOptions(), print).assess()["advice"] == "large enough"
+    assert (
+        LocalCampaign.from_file(tables.write(reference * 2), ReadOptions(), print).assess()["advice"] == "large enough"
+    )
 
 
 def test_the_declared_scale_of_pixels_changes_nothing() -> None:

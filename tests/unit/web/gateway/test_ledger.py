@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from hydra_node.web.gateway.ledger import MAX_ACCOUNTS, BrowserId, Ledger, LedgerState
+from hydra_node.web.gateway.ledger import MAX_ACCOUNTS, BrowserId, LedgerState, WageLedger
 
 RATE, STAKE, WAGE = 10, 1000, 5
 PLENTY = 10**9
@@ -16,8 +16,8 @@ def identity(number: int) -> BrowserId:
     return BrowserId(f"0x{number:040x}", f"0x{number:040x}")
 
 
-def ledger_with(certified: int, check_rate: float = 0.0) -> Ledger:
-    return Ledger(Path("unsaved"), LedgerState(str(RATE), str(STAKE), 5000), lambda: certified, check_rate)
+def ledger_with(certified: int, check_rate: float = 0.0) -> WageLedger:
+    return WageLedger(Path("unsaved"), LedgerState(str(RATE), str(STAKE), 5000), lambda: certified, check_rate)
 
 
 @given(st.integers(0, 10**5), st.integers(0, 10**5), st.integers(0, 10**5), st.integers(1, 1024))
@@ -62,11 +62,11 @@ def test_browsers_are_paid_before_the_gateway_but_only_out_of_its_earnings(
 
 def test_a_reopened_ledger_keeps_its_commission_and_its_bans(tmp_path: Path) -> None:
     path = tmp_path / "ledgers" / "1"
-    ledger = Ledger.open(path, LedgerState(str(10**30), str(10**30), 1000), lambda: 0)
+    ledger = WageLedger.open(path, LedgerState(str(10**30), str(10**30), 1000), lambda: 0)
     ledger.credit(identity(1), "", 5)
     ledger.ban(identity(1))
     ledger.save()
-    reopened = Ledger.open(path, LedgerState("1", "1", 9000), lambda: 0)
+    reopened = WageLedger.open(path, LedgerState("1", "1", 9000), lambda: 0)
     assert reopened.state == ledger.state
     assert not reopened.admits(identity(1), "")
 

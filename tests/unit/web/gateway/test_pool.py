@@ -14,8 +14,8 @@ from hydra_node.compute.engine.contribution import contribution
 from hydra_node.compute.engine.model import FlatModel, Gradient, cancellation_check
 from hydra_node.compute.spec import MAX_BROWSER_WAIT
 from hydra_node.roles.sponsor.links import with_local_steps
-from hydra_node.web.gateway.ledger import PROBATION, BrowserAccount, BrowserId, Ledger, LedgerState
-from hydra_node.web.gateway.pool import Assignment, Browser, BrowserPool
+from hydra_node.web.gateway.ledger import PROBATION, BrowserAccount, BrowserId, LedgerState, WageLedger
+from hydra_node.web.gateway.pool import Browser, BrowserAssignment, BrowserPool
 from hydra_node.web.gateway.protocol import result_digest
 from tests.support.browser_job import program, samples
 
@@ -44,7 +44,7 @@ class Phone:
     def samples(self) -> int:
         return 0 if self.account.banned else self.account.samples
 
-    def _receive(self, assignment: Assignment) -> None:
+    def _receive(self, assignment: BrowserAssignment) -> None:
         self.sizes.append(assignment.batch.samples)
         self.swarm.remote_model.load(assignment.parameters)
         computed = self.swarm.remote_model.micro_gradient(assignment.batch)
@@ -65,7 +65,7 @@ class Gateway:
         made = program(**{"browser_wait": 0.05, "steps": 1000, **changes})
         self.path, self.rng, self.step = folder / "ledger", np.random.default_rng(1), 0
         self.model, self.remote_model = (FlatModel.of(made) for _ in range(2))
-        ledger = Ledger.open(self.path, LedgerState(str(RATE), str(STAKE), 1000), lambda: self.step * BATCH)
+        ledger = WageLedger.open(self.path, LedgerState(str(RATE), str(STAKE), 1000), lambda: self.step * BATCH)
         self.pool = BrowserPool(made.spec, ledger, random.Random(1))
         self.phones = [Phone(self, number + 1) for number in range(phones)]
 
