@@ -5,7 +5,7 @@ from collections.abc import Sequence
 
 from hydra_node.compute.exact.builder import Kind, Value, concat, equal, where
 from hydra_node.compute.exact.graph import Operator
-from hydra_node.compute.exact.lowering.pointwise import power
+from hydra_node.compute.exact.lowering.pointwise import maximum, minimum, power
 from hydra_node.compute.exact.lowering.registry import lowers
 
 Axes = int | Sequence[int] | None
@@ -111,14 +111,18 @@ def argmin(values: Value, axis: int | None = None, keepdim: bool = False) -> Val
 
 
 @lowers("max")
-def largest(values: Value, axis: int | None = None, keepdim: bool = False) -> Value | tuple[Value, Value]:
+def largest(values: Value, axis: int | Value | None = None, keepdim: bool = False) -> Value | tuple[Value, Value]:
+    if isinstance(axis, Value):
+        return maximum(values, axis)
     if axis is None:
         return amax(values)
     return amax(values, axis, keepdim), argmax(values, axis, keepdim)
 
 
 @lowers("min")
-def smallest(values: Value, axis: int | None = None, keepdim: bool = False) -> Value | tuple[Value, Value]:
+def smallest(values: Value, axis: int | Value | None = None, keepdim: bool = False) -> Value | tuple[Value, Value]:
+    if isinstance(axis, Value):
+        return minimum(values, axis)
     if axis is None:
         return amin(values)
     return amin(values, axis, keepdim), argmin(values, axis, keepdim)
