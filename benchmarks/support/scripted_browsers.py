@@ -22,7 +22,7 @@ from hydra_node.compute.data.samples import Samples
 from hydra_node.compute.engine.model import FlatModel
 from hydra_node.compute.engine.program import MicroBatch, Program
 from hydra_node.compute.engine.workload import RemoteGradient
-from hydra_node.protocol.jobs.job import Job
+from hydra_node.protocol.jobs.job import TrainingJob
 from hydra_node.web.gateway import protocol
 from hydra_node.web.gateway.compute import ComputeOptions, ComputeService
 from hydra_node.web.gateway.server import Gateway
@@ -104,7 +104,7 @@ async def served(
         escrow=SimpleNamespace(address="0xe5c0"),
     )
     service = ComputeService(cast(ChainClient, client), folder, ComputeOptions(), lambda _: certified_samples())
-    job = Job(JOB_ID, program, TrainingTerms(rate, stake, program.spec.steps, 1, 1, 1), samples, samples)
+    job = TrainingJob(JOB_ID, program, TrainingTerms(rate, stake, program.spec.steps, 1, 1, 1), samples, samples)
     server = Gateway(service.routes(), behind_proxy=True)
     async with server.running("127.0.0.1", 0) as port, service.serving(job) as remote:
         yield Served(f"http://127.0.0.1:{port}", remote)

@@ -14,10 +14,10 @@ from hydra_node.allreduce.member import Member
 from hydra_node.chain.bindings.events import JobEnded, Restarted, Slashed
 from hydra_node.p2p.identity import Identity
 from hydra_node.protocol.jobs.admission import committee_peers
-from hydra_node.roles.adversaries.gradients import Adversary
-from hydra_node.roles.adversaries.members import censor
 from hydra_node.roles.trainer.session import OMITTED_FRACTION, TrainingSession
 from tests.attacks.accounts import close_accounts
+from tests.support.allreduce.byzantine_members import censor
+from tests.support.training.cheats import Cheat
 from tests.support.validator.audited_job import RATE, STAKE, Seat, audited_job
 from tests.support.validator.coalition import coalition
 from tests.support.validator.validators import World, running_world
@@ -91,7 +91,7 @@ async def test_of_two_rival_branches_at_most_one_is_paid(world: World, outcome: 
     assert min(accounts.profit["eve"], accounts.profit["sybil"]) == 0
 
 
-class Censor(Adversary):
+class Censor(Cheat):
     """Leaves out the contributions of `victim` when it leads."""
 
     def __init__(self, victim: str) -> None:

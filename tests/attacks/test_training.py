@@ -25,6 +25,7 @@ from hydra_node.roles.sponsor.options import AUDIT_RATE
 from hydra_validator.adversaries import FalseResult
 from tests.attacks.accounts import close_accounts, first_false_step
 from tests.support.chain.committee import form_committee, make_move
+from tests.support.training.cheats import Cheat
 from tests.support.validator.audited_job import FEE, RATE, STAKE, Seat, audited_job
 from tests.support.validator.bad_voters import DeadEvidence, Lazy
 from tests.support.validator.coalition import coalition
@@ -65,7 +66,7 @@ async def test_false_gradients_and_lazy_votes_cost_only_their_authors(world: Wor
 async def test_copied_gradients_and_false_sums_are_slashed(world: World, outcome: Outcome) -> None:
     """The model has enough chunks for every member to own a shard."""
     async with audited_job(world, {"val": Seat()}, "ann", "copier", "owner", hidden=(200,), min_trainers=3) as job:
-        cheats = {"ann": None, "copier": Adversary("copy", first=5), "owner": Adversary("false-sum")}
+        cheats = {"ann": None, "copier": Adversary("copy", first=5), "owner": Cheat("false-sum")}
         await asyncio.gather(*(job.train(name, cheat) for name, cheat in cheats.items()))
         accounts = await close_accounts(job, "copier", "owner")
     outcome("a trainer signs true gradients that it has only copied", **accounts.row("copier"))

@@ -14,7 +14,6 @@ from hydra_node.allreduce.tensor.piece import measure
 from hydra_node.allreduce.tensor.vectors import Vector, raw, vector_digest
 from hydra_node.chain.bindings.structs import Attempt, Certificate
 from hydra_node.protocol.jobs.head import Head
-from hydra_node.roles.adversaries.members import false_sum
 from tests.simulators.allreduce.invariants import BATCH, SIZE, FakeKeys, gradient
 from tests.simulators.jobs.arithmetic import INITIAL_STATE, State, step_record
 from tests.simulators.jobs.chain import Accusation, Move
@@ -22,6 +21,7 @@ from tests.simulators.jobs.schedule import Attack, Betrayal
 from tests.simulators.jobs.trainer import Session, Trainer
 from tests.simulators.jobs.validator import Validator
 from tests.simulators.jobs.world import Claim, StoredStep
+from tests.support.allreduce.byzantine_members import false_sum
 
 
 class ByzantineTrainer(Trainer):

@@ -27,7 +27,7 @@ from hydra_node.protocol import settlements
 from hydra_node.protocol.claims import claim_everything
 from hydra_node.protocol.jobs import accusations, registration
 from hydra_node.protocol.jobs.head import Head, head_of
-from hydra_node.protocol.jobs.job import Job, load
+from hydra_node.protocol.jobs.job import TrainingJob, load
 from hydra_node.protocol.jobs.segments import SignedStep
 from hydra_node.roles.trainer.options import TrainerOptions
 from hydra_node.roles.trainer.pay import BannedError
@@ -82,7 +82,7 @@ class AuditedJob:
     world: World
     host: Host
     sponsor: ChainClient
-    job: Job
+    job: TrainingJob
     names: Sequence[str]
     agents: dict[str, Agent] = field(default_factory=dict)
     _clients: dict[str, ChainClient] = field(default_factory=dict)

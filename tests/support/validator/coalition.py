@@ -13,7 +13,7 @@ from hydra_node.protocol.jobs import registration
 from hydra_node.protocol.jobs.admission import enrollment_of
 from hydra_node.protocol.jobs.job import swarm_id
 from hydra_node.protocol.jobs.journal import Journal
-from hydra_node.protocol.jobs.journal_sync import Activity, Status, protocol_of, serve_journal
+from hydra_node.protocol.jobs.journal_sync import Activity, JournalStatus, protocol_of, serve_journal
 from tests.support.validator.audited_job import STAKE, AuditedJob
 from tests.support.validator.scripted_swarm import Step, Swarm
 
@@ -82,8 +82,8 @@ class Coalition:
         host = await stack.enter_async_context(starting)
         self.members[name] = member = Puppet(host, Journal(folder / "journal"))
 
-        def status() -> Status:
-            return Status(self._activity, job.head.attempt, member.steps)
+        def status() -> JournalStatus:
+            return JournalStatus(self._activity, job.head.attempt, member.steps)
 
         protocol = protocol_of(swarm_id(client, job.job.job_id, 0))
         stack.enter_context(serve_journal(host, protocol, member.journal, status, member.admits))

@@ -21,7 +21,7 @@ from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.p2p.identity import Identity
 from hydra_node.protocol.jobs import accusations
 from hydra_node.protocol.jobs.admission import sign_binding
-from hydra_node.protocol.jobs.job import Job, swarm_id
+from hydra_node.protocol.jobs.job import TrainingJob, swarm_id
 from hydra_node.protocol.jobs.segments import SignedStep, encode_segment
 from hydra_validator.audit import settlement
 from hydra_validator.audit.rounds import Holdings, Round
@@ -72,7 +72,7 @@ class RecordedJob:
         services.watch.seed_after = AsyncMock(side_effect=lambda event: event.block_hash)
         services.host.configure_mock(ipfs=ipfs, directory=folder, store=store, api=api)
         published = publish(ipfs, program(dataset=_write_samples(ipfs)))
-        self.job = Job(JOB_ID, published, TrainingTerms(RATE, 1000, 8, 4, 60, 2), DATA, DATA.head(0))
+        self.job = TrainingJob(JOB_ID, published, TrainingTerms(RATE, 1000, 8, 4, 60, 2), DATA, DATA.head(0))
         self.model = FlatModel.of(self.job.program)
         self.bench = Workbench(services, JOB_ID, self.job.spec, self.job.terms, window=60)
         self.attempt = self.step = 0

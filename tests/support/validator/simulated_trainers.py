@@ -30,13 +30,14 @@ from hydra_node.compute.engine.program import Program
 from hydra_node.compute.engine.state import TrainState
 from hydra_node.compute.engine.workload import TrainingWorkload, WorkerOptions
 from hydra_node.p2p.identity import Identity, verify
-from hydra_node.roles.adversaries.gradients import SLOW_SECONDS, Adversary
+from hydra_node.roles.adversaries.gradients import SLOW_SECONDS
+from tests.support.training.cheats import Cheat
 from tests.support.validator.scripted_swarm import SWARM, Step
 
 COMPUTE_SECONDS, LATENCY_SECONDS = 0.1, 0.001
 
 
-class VirtualTimeAdversary(Adversary):
+class VirtualTimeAdversary(Cheat):
     """An adversary whose delays elapse in virtual time."""
 
     def pause(self, step: int) -> float:

@@ -16,10 +16,10 @@ from hydra_node.allreduce.core.record import Range, StepRecord
 from hydra_node.allreduce.member import Member
 from hydra_node.allreduce.options import Options
 from hydra_node.allreduce.tensor.piece import measure
-from hydra_node.roles.adversaries.members import PROTOCOL_ATTACKS
 from tests.simulators.allreduce.invariants import SIZE
 from tests.simulators.allreduce.schedule import Schedule
 from tests.simulators.allreduce.simulator import Simulator
+from tests.support.allreduce.byzantine_members import PROTOCOL_ATTACKS
 
 LEADER, VICTIM, ATTACKER, ACCOMPLICE = "peer00", "peer01", "peer02", "peer03"
 STEPS, GRACE = 6, 3.0

@@ -17,7 +17,7 @@ from hydra_node.compute.engine.evaluate import EvalResult
 from hydra_node.compute.engine.model import FlatModel
 from hydra_node.compute.engine.state import TrainState
 from hydra_node.protocol.curves import Evaluation
-from hydra_node.protocol.jobs.job import Job
+from hydra_node.protocol.jobs.job import TrainingJob
 from hydra_node.protocol.jobs.replay import Offence, replay, sampler_after
 from hydra_node.protocol.jobs.segments import InvalidStepError, SignedStep, Verifier, check_signed
 
@@ -27,7 +27,7 @@ EMPTY_STEPS = 8  # that a job may have beyond half of its steps
 
 
 @dataclass(frozen=True, slots=True)
-class FalseStep:
+class RefutedStep:
     """A step that a replay has refuted, with the offence of each culprit's peer."""
 
     step: SignedStep
@@ -48,7 +48,7 @@ class Follower:
         views: The attempt's views so far, each signed by the one before it.
     """
 
-    def __init__(self, job: Job, model: FlatModel, state: TrainState, swarm: bytes, roster: Roster) -> None:
+    def __init__(self, job: TrainingJob, model: FlatModel, state: TrainState, swarm: bytes, roster: Roster) -> None:
         self.state = state
         self.views: list[Entry] = []
         self._job = job
@@ -69,7 +69,7 @@ class Follower:
 
     def check(
         self, new_views: Sequence[Entry], entry: Entry, trainers: Collection[str], rate: float
-    ) -> SignedStep | FalseStep:
+    ) -> SignedStep | RefutedStep:
         """Check the next step, and apply it unless it is false.
 
         Args:
@@ -100,7 +100,7 @@ class Follower:
         if is_drawn or not record.has_assigned_samples():
             verdict = replay(self._model, self._job.samples, self.state, step)
             if verdict.culprits:
-                return FalseStep(step, verdict.culprits)
+                return RefutedStep(step, verdict.culprits)
 
         self.state.apply(result, sampler)
         self.views += new_views
@@ -149,7 +149,7 @@ class Follower:
         return Evaluation.of(self.state.step, quality.loss, quality.accuracy)
 
 
-def evaluated_samples(job: Job) -> SampleSource:
+def evaluated_samples(job: TrainingJob) -> SampleSource:
     """Return the held-out samples on which validators evaluate each segment."""
     spec = job.spec
     return job.validation.head(max(MIN_EVALUATED, spec.segment_steps * spec.global_batch // EVALUATED_SHARE))

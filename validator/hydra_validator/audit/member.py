@@ -17,14 +17,14 @@ from hydra_node.protocol.jobs.accusation_outcome import open_accusations
 from hydra_node.protocol.jobs.admission import Enrollment, committee_peers, enrollment_of
 from hydra_node.protocol.jobs.head import Head, head_of
 from hydra_node.protocol.jobs.job import swarm_id
-from hydra_node.protocol.jobs.journal_sync import Activity, Status, serve_journal
+from hydra_node.protocol.jobs.journal_sync import Activity, JournalStatus, serve_journal
 from hydra_node.protocol.jobs.segments import InvalidStepError
 from hydra_node.system.sandbox.process import CouldNotCheckError
 from hydra_validator.audit import sandboxed
 from hydra_validator.audit.certifier import Certifier, Checked, Trainers
 from hydra_validator.audit.follower import LossAlarm
 from hydra_validator.audit.moves import HeadMover
-from hydra_validator.audit.sandboxed import FollowerLostError, Offer, Passed, Refuted
+from hydra_validator.audit.sandboxed import FollowerLostError, OfferedStep, Passed, Refuted
 from hydra_validator.audit.workbench import Workbench
 
 PATIENCE_SHARE = 1 / 6  # of `stall_seconds`, after which a further source is asked for a step
@@ -166,7 +166,7 @@ class CommitteeMember:
         self._certifier.on_resumed(Checked(head.step, head.record, head.state))
         return True
 
-    async def _offers(self, position: _Position) -> AsyncGenerator[tuple[str, Offer], None]:
+    async def _offers(self, position: _Position) -> AsyncGenerator[tuple[str, OfferedStep], None]:
         """Yield each source's version of the step that `position` needs. This member's own journal comes first."""
         attempt = position.origin.attempt
         known_views = position.views
@@ -175,12 +175,12 @@ class CommitteeMember:
         if position.rereads_journal:
             with contextlib.suppress(FileNotFoundError, InvalidStepError):
                 views, entry = await asyncio.to_thread(self._bench.journal.read_step, attempt, wanted, known_views)
-                yield "the journal", Offer(attempt, views, entry, is_stored=True)
+                yield "the journal", OfferedStep(attempt, views, entry, is_stored=True)
             position.rereads_journal = False  # it ends here, or continues on an abandoned branch
 
-        async def fetch(peer: str) -> tuple[str, Offer]:
+        async def fetch(peer: str) -> tuple[str, OfferedStep]:
             views, entry = await self._sources.read_step(peer, attempt, wanted, known_views, certified)
-            return peer, Offer(attempt, views, entry, is_stored=False)
+            return peer, OfferedStep(attempt, views, entry, is_stored=False)
 
         offers = self._sources.offers(
             has_it=lambda status: status.attempt == attempt and status.steps > wanted,
@@ -193,7 +193,7 @@ class CommitteeMember:
                 if self._position is position:
                     yield each
 
-    def _refuse(self, number: int, offer: Offer, error: Exception) -> None:
+    def _refuse(self, number: int, offer: OfferedStep, error: Exception) -> None:
         """Handle a check that has raised, which convicts nobody. Raises `error` unless another source may help."""
         if isinstance(error, FollowerLostError):
             raise error
@@ -204,7 +204,7 @@ class CommitteeMember:
         elif not isinstance(error, InvalidStepError):
             raise error  # this member may have signed for its own copy, so no stranger's may replace it
 
-    async def _locate(self, position: _Position, source: str, offer: Offer) -> None:
+    async def _locate(self, position: _Position, source: str, offer: OfferedStep) -> None:
         call = partial(sandboxed.locate, self._bench.setting, offer, position.origin.record)
         await self._bench.compute(f"{source}'s step {position.step}", call)
         position.views = len(offer.views)
@@ -220,7 +220,7 @@ class CommitteeMember:
             return 1.0
         return self._bench.spec.audit_rate
 
-    async def _check(self, number: int, source: str, offer: Offer, rate: float) -> Passed | Refuted:
+    async def _check(self, number: int, source: str, offer: OfferedStep, rate: float) -> Passed | Refuted:
         """Run `Follower.check` in the job's sandbox."""
         if rate and number in self._interrupted:
             rate = 1.0  # with a new draw, a false step could escape by crashing its replay
@@ -338,7 +338,7 @@ class CommitteeMember:
         trainers = self._enrollment.liable()
         return trainers.union(committee_peers(self._client, self._job_id).values())
 
-    def _status(self) -> Status:
+    def _status(self) -> JournalStatus:
         if self._position is None:
-            return Status()
-        return Status(Activity.SERVING, self._position.origin.attempt, self._position.step)
+            return JournalStatus()
+        return JournalStatus(Activity.SERVING, self._position.origin.attempt, self._position.step)

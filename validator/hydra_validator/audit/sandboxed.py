@@ -23,12 +23,12 @@ from hydra_node.compute.spec import TrainingSpec
 from hydra_node.errors import HydraError
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.protocol.jobs import accusations, estimate
-from hydra_node.protocol.jobs.job import Job, open_program, open_samples
+from hydra_node.protocol.jobs.job import TrainingJob, open_program, open_samples
 from hydra_node.protocol.jobs.journal import Journal
 from hydra_node.protocol.jobs.journal_sync import checkpoint_interval
 from hydra_node.protocol.jobs.replay import Offence
 from hydra_node.protocol.jobs.segments import SignedStep, store_evidence
-from hydra_validator.audit.follower import FalseStep, Follower, evaluated_samples
+from hydra_validator.audit.follower import Follower, RefutedStep, evaluated_samples
 from hydra_validator.committee.workers import Store
 
 MAX_OPERATIONS_PER_SECOND = 2e11  # more than one processor core achieves
@@ -60,7 +60,7 @@ class Setting(NamedTuple):
     tag: str
 
 
-class Offer(NamedTuple):
+class OfferedStep(NamedTuple):
     """A step of an `attempt`, with the `views` since the last step. It `is_stored` if it comes from the journal."""
 
     attempt: int
@@ -110,13 +110,13 @@ def rehearse(setting: Setting, window: int) -> float:
     return float(max(estimate.audit_seconds(job.spec, samples_per_s), evaluation_seconds))
 
 
-def _open_job(ipfs: IpfsClient, setting: Setting) -> Job:
+def _open_job(ipfs: IpfsClient, setting: Setting) -> TrainingJob:
     program = open_program(ipfs, setting.spec)
     terms = msgspec.json.decode(setting.terms, type=TrainingTerms)
-    return Job(setting.job_id, program, terms, *open_samples(ipfs, program).split(setting.spec))
+    return TrainingJob(setting.job_id, program, terms, *open_samples(ipfs, program).split(setting.spec))
 
 
-def _build_model(job: Job, device: str) -> FlatModel:
+def _build_model(job: TrainingJob, device: str) -> FlatModel:
     """Return a job's model, once this machine has passed the self-test and reproduced the first gradient."""
     model = profiler.build_model_within_memory(job.program, device)
     check_first_gradient(model, job.samples)
@@ -129,7 +129,7 @@ def _check_window(spec: TrainingSpec, samples_per_s: float, window: int) -> None
         raise WindowTooShortError(f"an audit may take {needed:,} s, but the window is {window:,} s")
 
 
-def _mean_operations(ipfs: IpfsClient, job: Job) -> float:
+def _mean_operations(ipfs: IpfsClient, job: TrainingJob) -> float:
     """Check every sample that the job trains on, and return the counted operations of a sample's gradient.
 
     Timing a few samples would miss rare ones that select a costly graph.
@@ -143,7 +143,7 @@ def _mean_operations(ipfs: IpfsClient, job: Job) -> float:
     return operations / (samples * program.manifest.micro_batch)
 
 
-def _evaluation_operations(job: Job) -> int:
+def _evaluation_operations(job: TrainingJob) -> int:
     """Check the held-out samples, and return the counted operations of all of the job's evaluations."""
     program = job.program
     operations = 0
@@ -160,7 +160,7 @@ class _Loaded:
     """What a child keeps between calls."""
 
     ipfs: IpfsClient
-    job: Job
+    job: TrainingJob
     model: FlatModel
     journal: Journal
     follower: Follower | None = None
@@ -201,7 +201,7 @@ def resume(setting: Setting, step: int, digest: bytes, swarm: bytes, roster: Ros
     return state is not None
 
 
-def locate(setting: Setting, offer: Offer, digest: bytes) -> None:
+def locate(setting: Setting, offer: OfferedStep, digest: bytes) -> None:
     """Run `Follower.locate` and store the step. Raises InvalidStepError or FollowerLostError."""
     loaded = _load(setting)
     loaded.require_follower().locate(offer.views, offer.entry, digest)
@@ -209,7 +209,7 @@ def locate(setting: Setting, offer: Offer, digest: bytes) -> None:
 
 
 def check(
-    setting: Setting, offer: Offer, trainers: frozenset[str], rate: float, *, floor: int, keep: list[int]
+    setting: Setting, offer: OfferedStep, trainers: frozenset[str], rate: float, *, floor: int, keep: list[int]
 ) -> Passed | Refuted:
     """Run `Follower.check`, and store the step or the evidence against it.
 
@@ -222,7 +222,7 @@ def check(
     loaded = _load(setting)
     follower = loaded.require_follower()
     outcome = follower.check(offer.views, offer.entry, trainers, rate)
-    if isinstance(outcome, FalseStep):
+    if isinstance(outcome, RefutedStep):
         evidence = accusations.publish_evidence(loaded.ipfs, outcome.step, follower.state, setting.tag)
         return Refuted(outcome.culprits, evidence)
     if not offer.is_stored:

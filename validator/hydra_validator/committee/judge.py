@@ -17,7 +17,6 @@ from hydra_validator.committee.workers import Workers
 from hydra_validator.rewards import split
 from hydra_validator.watch import Report, Watch
 
-MAX_REPORT_BYTES = 32_768
 LOST_INPUT_DIVISOR = 2
 """Reduces a challenger's reimbursement if the jury lacks an input, since the challenger itself may have caused that."""
 H = TypeVar("H")
@@ -137,7 +136,7 @@ class Judge(ABC):
 
     @abstractmethod
     async def holdings(self, opened: RoundOpened, deadline: int) -> bytes:
-        """Fetch and pin a round's inputs, and encode which are held, in 1 to MAX_REPORT_BYTES bytes, by `deadline`."""
+        """Fetch and pin a round's inputs, and encode which are held, in 1 to 32,768 bytes, by `deadline`."""
 
     @abstractmethod
     async def ballot(self, inputs: Inputs, contested: Proposal | None) -> Ballot:

@@ -26,7 +26,7 @@ from hydra_node.ipfs.blockstore import tags
 from hydra_node.p2p.host import Host
 from hydra_node.protocol import settlements
 from hydra_node.protocol.jobs import accusations, registration, verification
-from hydra_node.protocol.jobs.accusation_outcome import Outcome, outcome_of
+from hydra_node.protocol.jobs.accusation_outcome import AccusationOutcome, outcome_of
 from hydra_node.protocol.jobs.segments import InvalidEvidenceError, InvalidStepError
 from hydra_node.protocol.jobs.verification import CertifiedJob, FalseStep, Progress, SavedProgress
 from hydra_node.protocol.settlements import SettlementDocument
@@ -245,13 +245,13 @@ class JobVerification:
         self.output.event("accused", text, job=self.number, number=accused.number, cid=cid, bond_wei=accused.bond)
 
         def is_judged(_job: object) -> bool:
-            return outcome_of(self.client.history, accused) is not Outcome.OPEN
+            return outcome_of(self.client.history, accused) is not AccusationOutcome.OPEN
 
         with self.output.if_interrupted("the bond is lost unless validators get the evidence: repeat the command"):
             await lifecycle.wait_for(self.client, self.number, is_judged, "the accusation was judged")
         outcome = outcome_of(self.client.history, accused)
         text = f"the accusation {outcome}"
-        if outcome is not Outcome.DISMISSED and accused.accuser == self.client.address:
+        if outcome is not AccusationOutcome.DISMISSED and accused.accuser == self.client.address:
             unstake = self.client.command(f"unstake '{self.client.currency.format(accused.bond, 'exact')}'")
             text += f"; to get the bond back, run: {unstake}"
         self.output.event("judged", text, job=self.number, number=accused.number, outcome=outcome.name.lower())

@@ -7,7 +7,7 @@ from hydra_node.chain.contracts.lifecycle import job_state
 from hydra_node.chain.events.store import EventStore
 
 
-class Outcome(StrEnum):
+class AccusationOutcome(StrEnum):
     """The state of an accusation. Each value completes a sentence that begins with "the accusation"."""
 
     OPEN = "awaits a final round"
@@ -17,17 +17,17 @@ class Outcome(StrEnum):
     """For example because an earlier accusation had convicted the same trainer, or because no round judged it."""
 
 
-def outcome_of(history: EventStore, accused: Accused) -> Outcome:
+def outcome_of(history: EventStore, accused: Accused) -> AccusationOutcome:
     """Return an accusation's outcome as of the last refresh of `history`."""
     job_id = accused.job_id
     if history.find(BondForfeited, job_id=job_id, number=accused.number):
-        return Outcome.DISMISSED
+        return AccusationOutcome.DISMISSED
     if history.find(AccuserRewarded, job_id=job_id, number=accused.number):
-        return Outcome.UPHELD
+        return AccusationOutcome.UPHELD
     is_open = any(each.number == accused.number for each in open_accusations(history, job_id))
     if not is_open or job_state(history, job_id).ended_at:
-        return Outcome.CLOSED
-    return Outcome.OPEN
+        return AccusationOutcome.CLOSED
+    return AccusationOutcome.OPEN
 
 
 def open_accusations(history: EventStore, job_id: int, before: RoundOpened | None = None) -> list[Accused]:

@@ -16,7 +16,7 @@ from hydra_node.compute.spec import TrainingSpec
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.protocol.jobs.admission import enrollment_of
 from hydra_node.protocol.jobs.head import head_of
-from hydra_node.protocol.jobs.job import Job, swarm_id
+from hydra_node.protocol.jobs.job import TrainingJob, swarm_id
 from hydra_node.protocol.jobs.replay import Offence, replay
 from hydra_node.protocol.jobs.segments import (
     MAX_STEP_BYTES,
@@ -104,7 +104,7 @@ def accuse(client: ChainClient, job_id: int, role: Role, cid: str) -> Accused | 
     return client.training.accuse(job_id, role, cid).event(Accused)
 
 
-def judge(ipfs: IpfsClient, job: Job, model: FlatModel, case: Case) -> Judgment:
+def judge(ipfs: IpfsClient, job: TrainingJob, model: FlatModel, case: Case) -> Judgment:
     """Replay an accused step. Every machine that has the file reaches the same judgment. Blocking.
 
     Raises:

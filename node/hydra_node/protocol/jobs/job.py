@@ -32,7 +32,7 @@ class InvalidJobError(HydraError):
 
 
 @dataclass(frozen=True, slots=True)
-class Job:
+class TrainingJob:
     """A verified job with its training split (`samples`) and validation split."""
 
     job_id: int
@@ -59,7 +59,7 @@ class StoredFile:
         return self.ipfs.cat(self.cid, self.size)
 
 
-def load(client: ChainClient, ipfs: IpfsClient, job_id: int, *, tag: str = "") -> Job:
+def load(client: ChainClient, ipfs: IpfsClient, job_id: int, *, tag: str = "") -> TrainingJob:
     """Fetch a job's spec, program and dataset by their CIDs, verifying every hash. Blocking.
 
     All are pinned and served to peers, so the job does not depend on its sponsor staying online. See `pin_inputs`
@@ -71,7 +71,7 @@ def load(client: ChainClient, ipfs: IpfsClient, job_id: int, *, tag: str = "") -
     program = open_program(ipfs, spec)
     samples = open_samples(ipfs, program)
     pin_inputs(ipfs, spec, tag)
-    return Job(job_id, program, terms, *samples.split(spec))
+    return TrainingJob(job_id, program, terms, *samples.split(spec))
 
 
 def pin_inputs(ipfs: IpfsClient, spec: TrainingSpec, tag: str = "") -> None:

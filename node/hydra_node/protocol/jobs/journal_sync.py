@@ -66,7 +66,7 @@ class Activity(Enum):
     """It only serves its journal: a validator, or a trainer that has paused or is exiting."""
 
 
-class Status(msgspec.Struct, frozen=True):
+class JournalStatus(msgspec.Struct, frozen=True):
     """A peer's claim about itself: its journal holds the first `steps` steps, the latest from `attempt`."""
 
     activity: Activity = Activity.SERVING
@@ -99,9 +99,9 @@ def checkpoint_interval(spec: TrainingSpec) -> int:
 
 @contextlib.contextmanager
 def serve_journal(
-    host: Host, protocol: str, journal: Journal, status: Callable[[], Status], admits: Callable[[PeerId], bool]
+    host: Host, protocol: str, journal: Journal, status: Callable[[], JournalStatus], admits: Callable[[PeerId], bool]
 ) -> Iterator[None]:
-    """Answer the peers that `admits` accepts while the context is active. The journal fills in `Status.states`."""
+    """Answer the peers that `admits` accepts while the context is active. The journal fills in the `states`."""
 
     async def respond(peer: PeerId, message: Message) -> Message:
         try:
@@ -148,7 +148,7 @@ class Sources:
     """
 
     def __init__(self, host: Host, protocol: str, spec: TrainingSpec) -> None:
-        self.statuses: dict[str, Status] = {}
+        self.statuses: dict[str, JournalStatus] = {}
         self._node = host.node
         self._protocol = protocol
         self._spec = spec
@@ -173,14 +173,14 @@ class Sources:
         """Update one peer's status. For a peer that is offline, this returns only after a pause."""
         try:
             response = await self._ask(peer, _Request(), TIMEOUT_SECONDS)
-            self.statuses[peer] = msgspec.msgpack.decode(response.body, type=Status)
+            self.statuses[peer] = msgspec.msgpack.decode(response.body, type=JournalStatus)
         except (UnavailableError, msgspec.DecodeError, UnicodeDecodeError, RecursionError):
             self.statuses.pop(peer, None)
             await asyncio.sleep(OFFLINE_POLL_SECONDS)
 
     async def offers(
         self,
-        has_it: Callable[[Status], bool],
+        has_it: Callable[[JournalStatus], bool],
         fetch: Callable[[str], Coroutine[Any, Any, T]],
         patience: float,
         is_wanted: Callable[[], bool] = lambda: True,
@@ -222,7 +222,7 @@ class Sources:
             for task in list(running):
                 await self._drop(running, task)
 
-    def _choose(self, has_it: Callable[[Status], bool], asked: Collection[str]) -> str | None:
+    def _choose(self, has_it: Callable[[JournalStatus], bool], asked: Collection[str]) -> str | None:
         candidates = [peer for peer, status in self.statuses.items() if peer not in asked and has_it(status)]
         random.shuffle(candidates)
         return min(candidates, key=self._spent.__getitem__, default=None)
@@ -302,12 +302,12 @@ class Sources:
             The first true result of `use` for a peer and its temporary copy; None if there is none while `is_wanted`.
         """
 
-        def has_it(status: Status) -> bool:
+        def has_it(status: JournalStatus) -> bool:
             is_near = step - _checkpoint_before(status, step) <= MAX_CHECKPOINT_LAG * checkpoint_interval(self._spec)
             return step in status.states or (status.steps >= step and is_near)
 
         async def fetch(peer: str) -> T:
-            status = self.statuses.get(peer, Status())
+            status = self.statuses.get(peer, JournalStatus())
             if not has_it(status):
                 raise UnavailableError(f"{peer} no longer has step {step}")
             base = _checkpoint_before(status, step)
@@ -358,5 +358,5 @@ class Sources:
             raise UnavailableError(f"{peer} did not respond: {error.what}") from error
 
 
-def _checkpoint_before(status: Status, step: int) -> int:
+def _checkpoint_before(status: JournalStatus, step: int) -> int:
     return max((each for each in status.states if each <= step), default=0)

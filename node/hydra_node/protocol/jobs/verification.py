@@ -27,7 +27,7 @@ from hydra_node.p2p.host import Host
 from hydra_node.protocol.jobs.admission import committee_peers, enrollment_of
 from hydra_node.protocol.jobs.final_checkpoint import checkpoint_limit
 from hydra_node.protocol.jobs.head import Certification, Head, head_of
-from hydra_node.protocol.jobs.job import Job, load, swarm_id
+from hydra_node.protocol.jobs.job import TrainingJob, load, swarm_id
 from hydra_node.protocol.jobs.journal import Journal
 from hydra_node.protocol.jobs.journal_sync import Sources, protocol_of
 from hydra_node.protocol.jobs.replay import Offence, replay, sampler_after
@@ -75,7 +75,7 @@ class CertifiedJob:
         ipfs: Provides the certified segments.
     """
 
-    job: Job
+    job: TrainingJob
     head: Head
     wallets: Mapping[str, str]
     swarms: Mapping[int, bytes]

@@ -12,7 +12,6 @@ from hydra_node.compute.engine.contribution import contribution, inner_batches
 from hydra_node.compute.engine.model import FlatModel, Gradient, empty_trace
 from hydra_node.compute.optim.optimizers import Vector
 from hydra_node.errors import HydraError
-from hydra_node.roles.adversaries.members import PROTOCOL_ATTACKS
 
 SLOW_SECONDS = 20.0
 
@@ -114,12 +113,13 @@ ATTACKS: dict[str, Callable[[StepInputs], Gradient]] = {
     "low-precision": _low_precision,
     "bit-flip": _bit_flip,
     "slow": StepInputs.honest,
-    **dict.fromkeys(PROTOCOL_ATTACKS, StepInputs.honest),
 }
 
 
 class Adversary:
     """A `FaultInjector` that runs the attack `kind`, a key of ATTACKS, from step `first` on."""
+
+    attacks = ATTACKS
 
     def __init__(self, kind: str, first: int = 0) -> None:
         self.kind = kind
@@ -138,7 +138,7 @@ class Adversary:
         return cls(kind, int(first))
 
     def member_class(self) -> type[Member]:
-        return PROTOCOL_ATTACKS[self.kind](self.first) if self.kind in PROTOCOL_ATTACKS else Member
+        return Member
 
     def pause(self, step: int) -> float:
         """Return the delay before contributing, in seconds."""
@@ -151,7 +151,7 @@ class Adversary:
         stale_parameters = parameters if self._stale_parameters is None else self._stale_parameters
         self._stale_parameters = parameters
         inputs = StepInputs(step, model, parameters, samples.read_all(), average, stale_parameters)
-        return ATTACKS[self.kind](inputs) if step >= self.first and len(samples) else inputs.honest()
+        return self.attacks[self.kind](inputs) if step >= self.first and len(samples) else inputs.honest()
 
     def learn(self, average: Vector) -> None:
         """Record the averaged gradient of a committed step."""

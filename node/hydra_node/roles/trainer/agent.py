@@ -21,7 +21,7 @@ from hydra_node.protocol.jobs.estimate import estimate
 from hydra_node.protocol.jobs.head import head_of
 from hydra_node.roles.trainer.monitor import JobMonitor, Reporter
 from hydra_node.roles.trainer.options import TrainerOptions
-from hydra_node.roles.trainer.pay import Earnings
+from hydra_node.roles.trainer.pay import JobEarnings
 from hydra_node.roles.trainer.selection import ChosenJob
 from hydra_node.roles.trainer.session import GaveUp, TrainingSession
 from hydra_node.system.allocator import release_freed_memory
@@ -52,7 +52,7 @@ class Trainer:
         self._monitor = JobMonitor(client, self._job_id, report)
         self._report = self._monitor.report
         self._session = TrainingSession(host, self._monitor, chosen, options)
-        self._earnings = Earnings(host, self._monitor)
+        self._earnings = JobEarnings(host, self._monitor)
 
     async def run(self) -> None:
         """Join, train and claim. Safe to cancel or kill at any time: a new trainer resumes from the chain.

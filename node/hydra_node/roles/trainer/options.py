@@ -10,7 +10,7 @@ from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.enums import Role
 from hydra_node.compute.engine.workload import RemoteGradient, WorkerOptions
 from hydra_node.compute.spec import TrainingSpec
-from hydra_node.protocol.jobs.job import Job
+from hydra_node.protocol.jobs.job import TrainingJob
 from hydra_node.roles.trainer.availability import Availability
 
 
@@ -20,10 +20,10 @@ class RemoteWorkers(Protocol):
     def admit(self, spec: TrainingSpec) -> None:
         """Raise HydraError unless the job's terms allow them."""
 
-    async def prepare(self, job: Job) -> None:
+    async def prepare(self, job: TrainingJob) -> None:
         """Raise HydraError unless they can compute the job's gradients."""
 
-    def serving(self, job: Job) -> AbstractAsyncContextManager[RemoteGradient]:
+    def serving(self, job: TrainingJob) -> AbstractAsyncContextManager[RemoteGradient]:
         """Offer them the job while the context is active."""
 
 

@@ -23,7 +23,7 @@ class BannedError(HydraError):
     """The trainer failed an audit, so it was slashed and removed from the job."""
 
 
-class Earnings:
+class JobEarnings:
     """What the job of `monitor` owes this trainer.
 
     Attributes:

@@ -29,7 +29,7 @@ from hydra_node.p2p.tasks import race
 from hydra_node.protocol.jobs import disk, registration
 from hydra_node.protocol.jobs.estimate import trainer_disk_bytes
 from hydra_node.protocol.jobs.head import head_of
-from hydra_node.protocol.jobs.job import Job, input_bytes, load, load_spec, pin
+from hydra_node.protocol.jobs.job import TrainingJob, input_bytes, load, load_spec, pin
 from hydra_node.protocol.jobs.registration import RegistrationError
 from hydra_node.roles.trainer.monitor import CHAIN_OUTAGES, POLL_SECONDS, RETRY_SECONDS, Reporter
 from hydra_node.roles.trainer.options import TrainerOptions
@@ -46,7 +46,7 @@ _log = logging.getLogger(__name__)
 class ChosenJob(NamedTuple):
     """A job whose first gradient this machine has reproduced, and the speed at which it computes."""
 
-    job: Job
+    job: TrainingJob
     samples_per_s: float
 
 
@@ -156,7 +156,7 @@ class JobFinder:
         disk.require_room(self.host.store, trainer_disk_bytes(spec, size))
         return size
 
-    def _check_and_measure(self, job: Job) -> float:
+    def _check_and_measure(self, job: TrainingJob) -> float:
         """Check that this machine computes the right bits, since one wrong bit is slashed. Return its samples/s."""
         worker = self.options.worker
         # Building the model runs the self-test of its device.

@@ -31,7 +31,7 @@ from hydra_node.p2p.tasks import in_background, race
 from hydra_node.protocol.jobs.head import LEAD_SEGMENTS, Head
 from hydra_node.protocol.jobs.job import swarm_id
 from hydra_node.protocol.jobs.journal import Journal
-from hydra_node.protocol.jobs.journal_sync import Activity, Sources, Status, protocol_of, serve_journal
+from hydra_node.protocol.jobs.journal_sync import Activity, JournalStatus, Sources, protocol_of, serve_journal
 from hydra_node.roles.trainer.monitor import JobMonitor
 from hydra_node.roles.trainer.options import TrainerOptions
 from hydra_node.roles.trainer.selection import ChosenJob
@@ -329,7 +329,7 @@ class TrainingSession:
 
     # Reporting
 
-    def _status(self) -> Status:
+    def _status(self) -> JournalStatus:
         """Tell validators whether to wait for this trainer's swarm, or to put it on a new roster."""
         part = self._part
         role = part.swarm.role if part.swarm is not None else Role.FORMING
@@ -340,7 +340,7 @@ class TrainingSession:
             activity = Activity.TRAINING
         else:
             activity = Activity.WAITING
-        return Status(activity, part.head.attempt, part.steps)
+        return JournalStatus(activity, part.head.attempt, part.steps)
 
     def _observe(self, log: metrics.Metrics, step: StepReport) -> None:
         report = self._monitor.report

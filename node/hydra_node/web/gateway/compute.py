@@ -19,7 +19,7 @@ from hydra_node.compute.spec import TrainingSpec, describe_model, job_title
 from hydra_node.errors import HydraError
 from hydra_node.p2p.tasks import race
 from hydra_node.p2p.transport.rate_limit import subnet_to_evict
-from hydra_node.protocol.jobs.job import Job
+from hydra_node.protocol.jobs.job import TrainingJob
 from hydra_node.web.gateway import protocol
 from hydra_node.web.gateway.download import Download, check_fits, prepare_download
 from hydra_node.web.gateway.ledger import BrowserId, LedgerState, WageLedger, ledger_path, saved_jobs
@@ -73,7 +73,7 @@ class _Connection:
 
 @dataclass(eq=False)
 class _Offer:
-    job: Job
+    job: TrainingJob
     download: Download
     pool: BrowserPool
     connections: list[_Connection] = field(default_factory=list)
@@ -113,11 +113,11 @@ class ComputeService:
         if not spec.browser_wait:
             raise BrowsersNotAdmittedError("the job does not admit browsers", remedy="train it with stake-and-train")
 
-    async def prepare(self, job: Job) -> None:
+    async def prepare(self, job: TrainingJob) -> None:
         await asyncio.to_thread(check_fits, job.program)
 
     @contextlib.asynccontextmanager
-    async def serving(self, job: Job) -> AsyncIterator[RemoteGradient]:
+    async def serving(self, job: TrainingJob) -> AsyncIterator[RemoteGradient]:
         path = ledger_path(self._folder, job.job_id)
         terms = LedgerState(str(job.terms.rate_per_sample), str(job.terms.stake), self._options.commission)
         certified_samples = partial(self._certified_samples, job.job_id)

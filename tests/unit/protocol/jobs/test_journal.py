@@ -19,7 +19,7 @@ from hydra_node.compute.engine.state import TrainState
 from hydra_node.p2p.host import Host
 from hydra_node.protocol.jobs import journal_sync
 from hydra_node.protocol.jobs.journal import Journal, state_file, step_file
-from hydra_node.protocol.jobs.journal_sync import Sources, Status, UnavailableError, serve_journal
+from hydra_node.protocol.jobs.journal_sync import JournalStatus, Sources, UnavailableError, serve_journal
 from hydra_node.protocol.jobs.segments import InvalidStepError
 from tests.support.allreduce.records import bare_record
 from tests.support.training.programs import digits_program
@@ -96,7 +96,7 @@ async def network(folder: Path, program: Program, *journals: Journal) -> AsyncIt
         sources, peers = Sources(client, PROTOCOL, program.spec), list[str]()
         for number, journal in enumerate(journals):
             host = await stack.enter_async_context(Host.start(folder / f"peer-{number}"))
-            stack.enter_context(serve_journal(host, PROTOCOL, journal, lambda: Status(steps=8), lambda _: True))
+            stack.enter_context(serve_journal(host, PROTOCOL, journal, lambda: JournalStatus(steps=8), lambda _: True))
             await client.node.connect(host.address)
             await sources.poll(host.peer_id)
             peers.append(host.peer_id)
@@ -133,15 +133,15 @@ async def test_sources_that_stall_or_lie_delay_a_slow_honest_one_but_never_repla
     monkeypatch.setattr(journal_sync, "POLL_SECONDS", 0.001)
     sources = Sources(MagicMock(), PROTOCOL, program.spec)
     stallers = [f"staller-{number}" for number in range(2 * journal_sync.MAX_PARALLEL)]
-    sources.statuses = dict.fromkeys(stallers, Status())
+    sources.statuses = dict.fromkeys(stallers, JournalStatus())
     asked, lied = [], asyncio.Event()
 
     async def fetch(peer: str) -> str:
         asked.append(peer)
         if len(asked) == len(stallers):  # at the tip of the log, liars claim a step before anybody has it
-            sources.statuses["honest"] = Status()
+            sources.statuses["honest"] = JournalStatus()
         if peer == "honest":
-            sources.statuses["liar"] = Status()
+            sources.statuses["liar"] = JournalStatus()
             await lied.wait()
         elif peer != "liar":
             await asyncio.Event().wait()
@@ -162,7 +162,7 @@ async def test_sources_that_stall_or_lie_delay_a_slow_honest_one_but_never_repla
 
 async def test_a_fetch_ends_when_it_is_no_longer_wanted(program: Program) -> None:
     sources = Sources(MagicMock(), PROTOCOL, program.spec)
-    sources.statuses = {"staller": Status()}
+    sources.statuses = {"staller": JournalStatus()}
     wanted = iter([True, False])
     offers = sources.offers(lambda _: True, lambda _: asyncio.Event().wait(), 60, lambda: next(wanted))
     assert [offer async for offer in offers] == []
@@ -182,5 +182,5 @@ async def test_a_step_cannot_make_a_validator_fetch_many_or_large_views(
 
 async def test_a_peer_without_a_recent_checkpoint_is_not_asked_for_every_step(tmp_path: Path, program: Program) -> None:
     async with network(tmp_path, program, Journal(tmp_path / "job" / "journal")) as (sources, (peer,)):
-        sources.statuses[peer] = Status(steps=10**8)
+        sources.statuses[peer] = JournalStatus(steps=10**8)
         assert await sources.download_state(program, 10**8, b"", Journal(tmp_path / "own" / "journal")) is None

@@ -39,7 +39,7 @@ def make_trainer(
     state = SimpleNamespace(has_work=True, ended_at=ended_at)
     monkeypatch.setattr("hydra_node.roles.trainer.agent.lifecycle.job_state", lambda *_: state)
     monkeypatch.setattr("hydra_node.roles.trainer.monitor.POLL_SECONDS", 0.001)
-    monkeypatch.setattr("hydra_node.roles.trainer.pay.Earnings.follow_rounds", forever)
+    monkeypatch.setattr("hydra_node.roles.trainer.pay.JobEarnings.follow_rounds", forever)
     monkeypatch.setattr("hydra_node.roles.trainer.session.TrainingWorkload", lambda *_, **__: MagicMock(omitted=0))
     monkeypatch.setattr(TrainingSession, "_build_swarm", build_swarm)
     monkeypatch.setattr(TrainingSession, "fetch_checkpoint", AsyncMock())

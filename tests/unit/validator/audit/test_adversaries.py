@@ -15,13 +15,12 @@ from hydra_node.protocol.jobs import deterrence
 from hydra_node.protocol.jobs.replay import Offence
 from hydra_node.protocol.jobs.segments import SignedStep
 from hydra_node.roles.adversaries.gradients import ATTACKS, Adversary
-from hydra_node.roles.adversaries.members import PROTOCOL_ATTACKS
-from hydra_validator.audit.follower import FalseStep
+from hydra_validator.audit.follower import RefutedStep
 from tests.support.validator.following import follow, follower_of
 from tests.support.validator.scripted_swarm import ANN, DATA, EVE, MEMBERS, PEERS, negated, program, three_trainers
 from tests.support.validator.simulated_trainers import VirtualSwarm, VirtualTimeAdversary
 
-FALSE_CONTRIBUTIONS = sorted(set(ATTACKS) - {"slow", *PROTOCOL_ATTACKS})
+FALSE_CONTRIBUTIONS = sorted(set(ATTACKS) - {"slow"})
 LOCAL_STEPS = {"local": {"steps": 2}, "optimizer": {"name": "adamw", "lr": 0.01}, "max_grad_norm": 1.0}
 CODECS = ["fp32", "int8", "int4"]
 WITH_AND_WITHOUT_LOCAL_STEPS = pytest.mark.parametrize("fields", [{}, LOCAL_STEPS], ids=["gradients", "local steps"])
@@ -45,7 +44,7 @@ def test_what_production_members_sign_is_true_until_an_owner_lies(codec: str, fi
         steps = [swarm.next_step(ANN) for _ in range(3)]
     *true, false = follow(follower_of(job, swarm.roster), steps)
     assert [type(each) for each in true] == [SignedStep, SignedStep]
-    assert isinstance(false, FalseStep) and false.culprits == {EVE: Offence.SUM}
+    assert isinstance(false, RefutedStep) and false.culprits == {EVE: Offence.SUM}
 
 
 class OffGridSlot(Slot):
@@ -80,7 +79,7 @@ def test_cheating_loses_money_at_the_lowest_stake_that_validators_accept(
     accepted = caught = 0
     for _ in range(jobs):
         outcomes = follow(follower_of(swarm.program, swarm.roster), steps, rate)
-        caught += isinstance(outcomes[-1], FalseStep)
+        caught += isinstance(outcomes[-1], RefutedStep)
         accepted += sum(isinstance(each, SignedStep) for each in outcomes)
     assert caught / (accepted + caught) == pytest.approx(rate, rel=0.3)
     # Checking a step earns its pay with the probability 1 - rate, and costs the penalty otherwise.

@@ -20,9 +20,9 @@ from hydra_node.compute.data.samples import Samples
 from hydra_node.compute.engine.evaluate import accuracy
 from hydra_node.compute.engine.program import Program
 from hydra_node.compute.engine.state import TrainState
-from hydra_node.roles.adversaries.gradients import ATTACKS
-from hydra_validator.audit.follower import FalseStep
+from hydra_validator.audit.follower import RefutedStep
 from tests.support.data import mnist
+from tests.support.training.cheats import ALL_ATTACKS
 from tests.support.training.digits import digits_samples, labeled
 from tests.support.training.programs import digits_program, mlp_program
 from tests.support.validator.following import follow, follower_of
@@ -35,7 +35,7 @@ PEERS = tuple(str(member.peer_id) for member in MEMBERS)
 CHEATS = {PEERS[0], PEERS[3]}  # the first one leads
 LEFT_OUT = {"equivocate", "slow"}
 """Their contributions never count: they lose the pay, and no stake."""
-KINDS = sorted(ATTACKS) if EVERYTHING else ["censor", "equivocate", "false-sum"]
+KINDS = sorted(ALL_ATTACKS) if EVERYTHING else ["censor", "equivocate", "false-sum"]
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(1200)]
 
@@ -78,7 +78,7 @@ def train(kind: str) -> Outcome:
             rng.return_value = draws
             steps = (swarm.next_step(PEERS[-1]) for _ in range(state.step, program.spec.steps))
             last = follow(follower_of(program, swarm.roster, state, data), steps, program.spec.audit_rate)[-1]
-        if isinstance(last, FalseStep):
+        if isinstance(last, RefutedStep):
             caught |= dict.fromkeys(last.culprits, state.step)
     return Outcome(accuracy(program, state.parameters, test), caught, Counter(state.sampler_state.credited))
 

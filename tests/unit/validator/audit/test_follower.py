@@ -14,7 +14,7 @@ from hydra_node.compute.data.sampler_state import MAX_LISTED, SamplerState
 from hydra_node.protocol.curves import Evaluation
 from hydra_node.protocol.jobs.replay import Offence
 from hydra_node.protocol.jobs.segments import InvalidStepError, SignedStep
-from hydra_validator.audit.follower import EMPTY_STEPS, FalseStep, LossAlarm
+from hydra_validator.audit.follower import EMPTY_STEPS, LossAlarm, RefutedStep
 from tests.support.training.positions import trained_positions
 from tests.support.validator.following import follow, follower_of
 from tests.support.validator.scripted_swarm import (
@@ -47,7 +47,7 @@ def test_a_follower_reaches_the_trainers_state_across_views_and_evaluates_each_s
 def test_a_false_step_passes_only_if_it_is_not_drawn() -> None:
     swarm = three_trainers()
     step, follower = swarm.step({EVE: negated}), follower_of(swarm.program, swarm.roster)
-    assert follow(follower, [step], rate=1.0) == [FalseStep(step.signed, {EVE: Offence.GRADIENT})]
+    assert follow(follower, [step], rate=1.0) == [RefutedStep(step.signed, {EVE: Offence.GRADIENT})]
     assert follower.state.digest() == step.before.digest()
     assert follow(follower, [step], rate=0.0) == [step.signed]
 
@@ -56,7 +56,7 @@ def test_claiming_more_samples_is_caught_without_a_draw() -> None:
     swarm = three_trainers()
     step = swarm.step({EVE: lambda claim: replace(claim, samples=5)})
     outcomes = follow(follower_of(swarm.program, swarm.roster), [step], rate=0.0)
-    assert outcomes == [FalseStep(step.signed, {EVE: Offence.SAMPLES})]
+    assert outcomes == [RefutedStep(step.signed, {EVE: Offence.SAMPLES})]
 
 
 def from_a_false_state(swarm: Swarm) -> Step:

@@ -10,11 +10,11 @@ import pytest
 from hydra_node.allreduce.core import record
 from hydra_node.chain.bindings.events import Certified, TrainerBanned
 from hydra_node.chain.bindings.structs import Certificate
-from hydra_node.protocol.jobs.journal_sync import Activity, Status
+from hydra_node.protocol.jobs.journal_sync import Activity, JournalStatus
 from hydra_node.system.sandbox.process import CouldNotCheckError
 from hydra_validator.audit import member
 from hydra_validator.audit.member import CommitteeMember
-from hydra_validator.audit.sandboxed import Offer
+from hydra_validator.audit.sandboxed import OfferedStep
 from tests.support.sandbox import crash_in, forget_job
 from tests.support.validator.recorded_job import JOB_ID, RecordedJob
 from tests.support.validator.scripted_swarm import ANN, EVE, negated, wallet_of
@@ -37,7 +37,7 @@ async def test_a_certificate_that_was_held_back_still_finds_its_steps(
     monkeypatch.setattr(member, "job_state", lambda *_: SimpleNamespace(duration=86_400, work_end=10**12))
     swarm = job.restart()
     steps = swarm.train(3)
-    job.bench.sources.statuses[ANN] = Status(Activity.TRAINING, 1, len(steps))
+    job.bench.sources.statuses[ANN] = JournalStatus(Activity.TRAINING, 1, len(steps))
 
     async def read_step(_peer: str, _attempt: int, step: int, *_: object) -> tuple:
         return steps[step].views, steps[step].entry
@@ -65,14 +65,14 @@ async def test_a_false_step_that_crashed_its_replay_convicts_nobody_and_gets_no_
 ) -> None:
     monkeypatch.setattr(member, "job_state", lambda *_: SimpleNamespace(duration=86_400, work_end=10**12))
     false = job.restart().step({EVE: negated})
-    offer, started = Offer(1, list(false.views), false.entry, is_stored=False), await follow(job)
+    offer, started = OfferedStep(1, list(false.views), false.entry, is_stored=False), await follow(job)
     await job.bench.compute("sabotage", partial(crash_in, "hydra_validator.audit.follower.replay"))
     with pytest.raises(CouldNotCheckError):
         await started._check(0, EVE, offer, rate=1.0)
     assert not started._certifier.culprits and not started._certifier.certifiable(1)
 
     job.bench.spec = job.bench.spec.model_copy(update={"audit_rate": 1e-12})
-    job.bench.sources.statuses[ANN] = Status(Activity.TRAINING, 1, 1)
+    job.bench.sources.statuses[ANN] = JournalStatus(Activity.TRAINING, 1, 1)
     monkeypatch.setattr(job.bench.sources, "read_step", AsyncMock(return_value=(offer.views, offer.entry)))
     with pytest.raises(asyncio.CancelledError):
         await started._follow()
