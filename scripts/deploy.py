@@ -26,9 +26,9 @@ sys.path.append(str(Path(__file__).resolve().parent.parent / "node"))
 
 from hydra_node.chain.abi import artifacts
 from hydra_node.chain.contracts import plan
-from hydra_node.chain.files import write_private
 from hydra_node.chain.finality import LOCAL_CHAINS
 from hydra_node.errors import HydraError
+from hydra_node.system.filesystem import write_private
 
 ROOT = Path(__file__).resolve().parent.parent
 

@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from hydra_node.chain.files import create_private, write_private
 from hydra_node.p2p.identity import Identity
+from hydra_node.system.filesystem import create_private, write_private
 from tests.support.paths import ROOT
 
 

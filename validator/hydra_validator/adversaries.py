@@ -7,7 +7,7 @@ from typing import Any
 from hydra_node.chain.abi.reverts import RevertedError
 from hydra_node.chain.bindings.events import BallotCommitted, BallotRevealed, ResultProposed, TrainerJoined, VoteOpened
 from hydra_node.chain.bindings.structs import Ballot
-from hydra_node.chain.rewards.tree import Reward, RewardTree
+from hydra_node.chain.rewards import Reward, RewardTree
 from hydra_node.errors import HydraError
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_validator.committee.agent import JobAgent

@@ -6,10 +6,10 @@ from typing import Annotated, Self
 
 from pydantic import AfterValidator, BaseModel, Field, ValidationError
 
-from hydra_node.chain.files import private_directory, write_private
 from hydra_node.chain.finality import LOCAL_CHAINS
 from hydra_node.chain.rpc.client import Rpc
 from hydra_node.errors import HydraError
+from hydra_node.system.filesystem import private_directory, write_private
 
 MAX_FILE = 64 * 1024
 

@@ -25,11 +25,11 @@ from urllib.parse import urlsplit
 
 import psutil
 
-from hydra_node.chain.files import private_directory
 from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.rpc.errors import RpcUnavailableError
 from hydra_node.devnet import daemon
 from hydra_node.errors import HydraError
+from hydra_node.system.filesystem import private_directory
 from hydra_node.system.processes import CHECKOUT, python_command
 
 DEV_MNEMONIC = "test test test test test test test test test test test junk"

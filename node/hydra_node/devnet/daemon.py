@@ -13,8 +13,8 @@ from typing import Self
 import psutil
 from pydantic import BaseModel, ConfigDict, Field, ValidationError
 
-from hydra_node.chain.files import write_private
 from hydra_node.errors import HydraError
+from hydra_node.system.filesystem import write_private
 
 if sys.platform == "win32":
     KILL = signal.SIGTERM

@@ -17,7 +17,6 @@ from filelock import FileLock, Timeout
 from hydra_node.chain.bindings.contracts import HydraToken
 from hydra_node.chain.contracts import deploy
 from hydra_node.chain.deployment import Deployment, InvalidDeploymentError
-from hydra_node.chain.files import private_directory, write_private
 from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.tx.sender import Sender
 from hydra_node.chain.wallet.keystore import Wallet
@@ -25,6 +24,7 @@ from hydra_node.devnet.chains import ChainSpec, LocalChain, PortTakenError, laun
 from hydra_node.devnet.daemon import Daemon, DevnetCorruptError, started_at
 from hydra_node.devnet.embedded.accounts import dev_accounts
 from hydra_node.errors import HydraError
+from hydra_node.system.filesystem import private_directory, write_private
 
 RECORD = "chain.json"
 DEPLOYMENT = "deployment.json"

@@ -4,8 +4,8 @@ from pathlib import Path
 
 from pydantic import BaseModel, ValidationError
 
-from hydra_node.chain.files import private_directory, write_private
 from hydra_node.errors import HydraError
+from hydra_node.system.filesystem import private_directory, write_private
 
 NAME = "network.json"
 

@@ -31,13 +31,13 @@ from eth_utils.hexadecimal import encode_hex
 
 from hydra_node.chain.deployment import Deployment
 from hydra_node.chain.events.logs import CHUNK_BLOCKS
-from hydra_node.chain.files import write_private
 from hydra_node.devnet import faucet, jsonrpc, lifecycle
 from hydra_node.devnet.jsonrpc import INVALID_PARAMS, Address, Data, LogFilter, Message, RefusalError
 from hydra_node.errors import HydraError
 from hydra_node.ipfs.http_listener import listen
 from hydra_node.p2p.host import parse_listen
 from hydra_node.p2p.transport.rate_limit import subnet_of
+from hydra_node.system.filesystem import write_private
 
 MAX_RESPONSE_BYTES = 8 << 20
 MAX_CALL_BYTES = 40 << 10  # fits the largest report of a validator, and bounds the contracts' loops over arguments

@@ -9,9 +9,9 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from hydra_node.chain.files import write_private
 from hydra_node.devnet.daemon import Daemon, spawn, started_at
 from hydra_node.errors import HydraError
+from hydra_node.system.filesystem import write_private
 from hydra_node.system.processes import python_command
 
 START_SECONDS = 30.0

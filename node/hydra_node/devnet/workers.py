@@ -10,10 +10,10 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from hydra_node.chain.amounts import HYDRA_TOKEN
-from hydra_node.chain.files import private_directory, write_private
 from hydra_node.chain.wallet.keystore import Kdf, WalletStore
 from hydra_node.devnet import lifecycle, services
 from hydra_node.devnet.daemon import Daemon, spawn, started_at
+from hydra_node.system.filesystem import private_directory, write_private
 from hydra_node.system.processes import python_command
 
 TOKENS = 20_000

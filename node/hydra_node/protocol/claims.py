@@ -10,7 +10,7 @@ from hydra_node.chain.bindings.structs import Result
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.lifecycle import job_state
 from hydra_node.chain.events.store import EventStore
-from hydra_node.chain.rewards.tree import NO_ROOT, InvalidRewardsError, RewardTree, claim
+from hydra_node.chain.rewards import NO_ROOT, InvalidRewardsError, RewardTree, claim
 from hydra_node.chain.tx.transactions import UnconfirmedRevertError
 from hydra_node.ipfs.errors import StorageError
 from hydra_node.ipfs.ipld.cid import Cid

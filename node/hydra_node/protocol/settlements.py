@@ -11,7 +11,7 @@ from hydra_node.chain.bindings.structs import Result
 from hydra_node.chain.contracts.lifecycle import RETENTION_DAYS, retained_until
 from hydra_node.chain.events.base import Event
 from hydra_node.chain.events.store import EventStore
-from hydra_node.chain.rewards.tree import InvalidRewardsError, RewardTree
+from hydra_node.chain.rewards import InvalidRewardsError, RewardTree
 from hydra_node.chain.rpc.clock import format_timestamp
 from hydra_node.errors import HydraError
 from hydra_node.ipfs.errors import ContentNotFoundError, InvalidCidError, MalformedNodeError

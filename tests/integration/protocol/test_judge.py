@@ -14,7 +14,7 @@ import pytest
 from hydra_node.chain.bindings.events import RoundOpened
 from hydra_node.chain.contracts import actions, lifecycle
 from hydra_node.chain.events.base import Event
-from hydra_node.chain.rewards.tree import claim
+from hydra_node.chain.rewards import claim
 from hydra_node.chain.wallet.keystore import Wallet
 from hydra_node.datasets.items import pack
 from hydra_node.ipfs.blockstore import tags

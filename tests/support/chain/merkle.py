@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 from functools import reduce
 
-from hydra_node.chain.rewards.merkle import hash_pair
+from hydra_node.chain.rewards import hash_pair
 
 
 def verify(root: bytes, leaf_hash: bytes, proof: Sequence[bytes]) -> bool:

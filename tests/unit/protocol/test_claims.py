@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from hydra_node.chain.rewards.tree import Reward, RewardTree
+from hydra_node.chain.rewards import Reward, RewardTree
 from hydra_node.ipfs.errors import ContentNotFoundError
 from hydra_node.protocol import claims
 from hydra_node.protocol.claims import Rewards

@@ -8,7 +8,7 @@ from typing import NamedTuple
 import msgspec
 
 from hydra_node.chain.bindings.structs import Result
-from hydra_node.chain.rewards.tree import Reward, RewardTree
+from hydra_node.chain.rewards import Reward, RewardTree
 from hydra_node.ipfs.ipld import dag
 from hydra_node.ipfs.ipld.cid import Cid, Codec
 from hydra_node.protocol.curves import StepMetrics

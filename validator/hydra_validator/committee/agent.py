@@ -15,7 +15,7 @@ from hydra_node.chain.bindings import events
 from hydra_node.chain.bindings.structs import Ballot, Job
 from hydra_node.chain.contracts import actions, beacon, lifecycle
 from hydra_node.chain.contracts.base import Contract
-from hydra_node.chain.contracts.weights import validator_weights
+from hydra_node.chain.contracts.projection import validator_weights
 from hydra_node.chain.enums import Review, Role
 from hydra_node.chain.events.base import E
 from hydra_node.chain.wallet.secrets import SecretStore

@@ -5,7 +5,7 @@ import math
 from hydra_node.chain.bindings.events import BallotRevealed, PayoutSuspended, Slashed, Staked, VoteOpened
 from hydra_node.chain.contracts import actions
 from hydra_node.chain.contracts.client import ChainClient
-from hydra_node.chain.contracts.weights import validator_weights
+from hydra_node.chain.contracts.projection import validator_weights
 from hydra_node.chain.enums import Role
 from hydra_node.chain.rpc.clock import format_timestamp
 from hydra_node.errors import HydraError

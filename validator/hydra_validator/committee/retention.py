@@ -14,7 +14,6 @@ from hydra_node.chain.bindings.events import BallotRevealed, JobEnded, RoundSett
 from hydra_node.chain.contracts.lifecycle import job_state, retained_until
 from hydra_node.chain.deployment import chain_name
 from hydra_node.chain.enums import Kind
-from hydra_node.chain.files import private_directory, write_private
 from hydra_node.errors import HydraError
 from hydra_node.ipfs.blockstore import tags
 from hydra_node.ipfs.ipld.cid import MAX_BLOCK_BYTES, Cid
@@ -22,6 +21,7 @@ from hydra_node.p2p.host import Host
 from hydra_node.protocol.claims import final_result
 from hydra_node.protocol.jobs.final_checkpoint import NoModelError, pin_model
 from hydra_node.protocol.jobs.job import pin
+from hydra_node.system.filesystem import private_directory, write_private
 from hydra_validator.committee.judge import Services, UnsuitableJobError
 from hydra_validator.committee.resources import free_disk
 

@@ -10,7 +10,7 @@ from typing import Annotated, Any, Literal
 
 from pydantic import BaseModel, ConfigDict, Field
 
-from hydra_node.chain.rewards.tree import Reward, RewardTree
+from hydra_node.chain.rewards import Reward, RewardTree
 from hydra_node.datasets import merkle
 from hydra_node.ipfs.ipld import dag
 from hydra_node.protocol.campaigns.scores import (

@@ -25,12 +25,12 @@ from hydra_node.chain.contracts.plan import Parameters, Profile, parse_values
 from hydra_node.chain.deployment import Deployment, chain_name
 from hydra_node.chain.events.logs import EventLog, LogDecoder
 from hydra_node.chain.events.store import EventStore
-from hydra_node.chain.files import private_directory
 from hydra_node.chain.finality import LOCAL_CHAINS, finality_depth
 from hydra_node.chain.rpc.client import RETRY_SECONDS, Rpc
 from hydra_node.chain.tx.sender import Sender
 from hydra_node.chain.tx.transactions import ContractCall, Receipt
 from hydra_node.chain.wallet.keystore import Wallet
+from hydra_node.system.filesystem import private_directory
 
 C = TypeVar("C", bound=Contract)
 CONNECT_TIMEOUT = 5.0

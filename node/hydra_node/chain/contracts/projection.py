@@ -1,5 +1,6 @@
 """Contract state reconstructed from events, as a pure function. Amounts are in wei and times in chain seconds."""
 
+import math
 from collections.abc import Iterable
 from dataclasses import dataclass, field, replace
 
@@ -7,6 +8,7 @@ from hydra_node.chain.bindings import events
 from hydra_node.chain.bindings.structs import CampaignTerms, Job, Result, TrainingTerms, Vote
 from hydra_node.chain.enums import Review, Role, Stage, SubmissionState
 from hydra_node.chain.events.base import Event
+from hydra_node.chain.events.store import EventStore
 
 
 @dataclass(slots=True)
@@ -142,3 +144,10 @@ def _stake(state: Projection, event: Event) -> None:
             stake.thawing += event.amount
         case events.Withdrawn():
             stake.thawing -= event.amount
+
+
+def validator_weights(history: EventStore, time: float = math.inf) -> dict[str, int]:
+    """Return the matured stake of every validator that had any at a chain time, by default the latest."""
+    changes = history.find(events.WeightChanged)
+    latest = {event.operator: event.weight for event in changes if event.timestamp <= time}
+    return {validator: weight for validator, weight in latest.items() if weight}

@@ -6,7 +6,7 @@ from statistics import median_low
 from hydra_node.chain.abi.codec import encode_call
 from hydra_node.chain.contracts import plan
 from hydra_node.chain.contracts.client import ChainClient
-from hydra_node.chain.contracts.weights import validator_weights
+from hydra_node.chain.contracts.projection import validator_weights
 from hydra_node.chain.deployment import Deployment, InvalidDeploymentError, Origin
 from hydra_node.chain.finality import finality_depth
 from hydra_node.chain.rpc.client import Rpc

@@ -22,9 +22,9 @@ from typing import Any, cast
 from hydra_node.chain.database import open_database, transaction
 from hydra_node.chain.events.base import E, Event, JobEvent
 from hydra_node.chain.events.logs import EventLog, LogRange, LogRecord
-from hydra_node.chain.files import private_directory
 from hydra_node.chain.rpc.schema import LOG_FIELDS
 from hydra_node.errors import HydraError
+from hydra_node.system.filesystem import private_directory
 
 DEPTH = 64
 _REMEMBERED_TIPS = 4

@@ -24,10 +24,10 @@ import msgspec
 from filelock import FileLock, Timeout
 
 from hydra_node.chain.database import open_database
-from hydra_node.chain.files import private_directory
 from hydra_node.chain.tx.fees import Fees
 from hydra_node.chain.tx.transactions import ContractCall
 from hydra_node.errors import HydraError
+from hydra_node.system.filesystem import private_directory
 
 SCHEMA_VERSION = 3
 _SCHEMA = """

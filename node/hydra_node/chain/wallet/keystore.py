@@ -19,9 +19,9 @@ from eth_account.messages import encode_defunct, encode_typed_data
 from eth_account.signers.local import LocalAccount
 from eth_utils.address import is_hex_address, to_checksum_address
 
-from hydra_node.chain.files import create_private, private_directory
 from hydra_node.chain.wallet.password import Password
 from hydra_node.errors import HydraError
+from hydra_node.system.filesystem import create_private, private_directory
 
 MAX_INDEX = 2**31 - 1
 MAX_KEYSTORE = 64 * 1024

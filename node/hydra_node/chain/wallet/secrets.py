@@ -11,9 +11,8 @@ from pathlib import Path
 
 import msgspec
 
-from hydra_node.chain.files import create_private, private_directory
 from hydra_node.errors import HydraError
-from hydra_node.system.filesystem import sync_directory
+from hydra_node.system.filesystem import create_private, private_directory, sync_directory
 
 Value = int | str | bytes
 SALT_BYTES = 32

@@ -9,7 +9,6 @@ import typer
 from rich.console import Console
 
 from hydra_node.chain.amounts import HYDRA_TOKEN
-from hydra_node.chain.files import private_directory
 from hydra_node.cli.console import session
 from hydra_node.cli.console.options import InvalidOptionError
 from hydra_node.cli.console.output import Output
@@ -17,6 +16,7 @@ from hydra_node.cli.demo import digits, workspace
 from hydra_node.cli.demo.scenario import digits_scenario
 from hydra_node.cli.demo.screen import Screen, print_report
 from hydra_node.devnet import chains
+from hydra_node.system.filesystem import private_directory
 
 TYPER_SETTINGS = {"demo_finetune": {"context_settings": {"allow_extra_args": True, "ignore_unknown_options": True}}}
 DEFAULT_MODEL = "sentence-transformers/all-MiniLM-L6-v2"

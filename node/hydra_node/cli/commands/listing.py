@@ -8,13 +8,13 @@ from hydra_node.chain.contracts.lifecycle import job_state, opening
 from hydra_node.chain.contracts.phases import phase_of
 from hydra_node.chain.contracts.projection import project_events
 from hydra_node.chain.enums import Kind
-from hydra_node.chain.files import write_private
 from hydra_node.chain.rpc.clock import chain_time
 from hydra_node.cli.console import session
 from hydra_node.cli.console.account_options import ChainOptions
 from hydra_node.cli.console.jobs import NOUN, UNAVAILABLE, title_file
 from hydra_node.cli.console.node_options import SwarmOptions
 from hydra_node.cli.console.output import Labeled, Output, waiting_for
+from hydra_node.system.filesystem import write_private
 
 RETRY_SECONDS = 3600
 """How long peers are not asked again for the title of an ended job that none of them had."""

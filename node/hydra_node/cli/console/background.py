@@ -6,11 +6,11 @@ import sys
 import time
 from pathlib import Path
 
-from hydra_node.chain.files import private_directory
 from hydra_node.cli.console.node_options import NodeOptions
 from hydra_node.cli.console.output import Output
 from hydra_node.cli.daemon.registry import Rank, Record, processes, request_stop
 from hydra_node.errors import HydraError
+from hydra_node.system.filesystem import private_directory
 from hydra_node.system.processes import python_command
 
 LOG_FILE = "node.log"

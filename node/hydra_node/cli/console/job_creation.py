@@ -13,7 +13,6 @@ from rich.filesize import decimal
 from hydra_node.chain.amounts import Currency, pluralize
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.lifecycle import RETENTION_DAYS
-from hydra_node.chain.files import write_private
 from hydra_node.chain.finality import LOCAL_CHAINS
 from hydra_node.cli.console.data_options import warn_of_pixel_scale
 from hydra_node.cli.console.following import follow, resume_opening
@@ -35,6 +34,7 @@ from hydra_node.roles.sponsor.links import Links
 from hydra_node.roles.sponsor.options import TrainingOptions, check_overrides
 from hydra_node.roles.sponsor.planner import Plan
 from hydra_node.system.allocator import release_freed_memory
+from hydra_node.system.filesystem import write_private
 
 
 class CreatedJob(NamedTuple):

@@ -9,7 +9,7 @@ import typer
 
 from hydra_node.chain.bindings.structs import TrainingTerms
 from hydra_node.chain.contracts.client import ChainClient
-from hydra_node.chain.contracts.weights import validator_weights
+from hydra_node.chain.contracts.projection import validator_weights
 from hydra_node.chain.finality import LOCAL_CHAINS
 from hydra_node.cli.console.options import InvalidOptionError, positive_amount, require_tokens
 from hydra_node.compute.spec import TrainingSpec, make

@@ -12,11 +12,11 @@ from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.lifecycle import RETENTION_DAYS, opening, retained_until
 from hydra_node.chain.contracts.phases import current_phase, display_name
 from hydra_node.chain.enums import Kind, Role
-from hydra_node.chain.files import private_directory
 from hydra_node.cli.console.options import positive_amount, require_tokens
 from hydra_node.cli.console.output import InteractiveOutput, Labeled
 from hydra_node.cli.console.settings import home
 from hydra_node.errors import HydraError
+from hydra_node.system.filesystem import private_directory
 
 FETCH_TIMEOUT = 8.0
 """Timeout for fetching a document that a command can do without."""

@@ -19,7 +19,6 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from hydra_node.chain.contracts.client import ChainClient
-from hydra_node.chain.files import private_directory
 from hydra_node.chain.wallet.keystore import WalletNotFoundError
 from hydra_node.chain.wallet.secrets import SecretStore
 from hydra_node.cli.console import session
@@ -32,6 +31,7 @@ from hydra_node.p2p.errors import InvalidAddressError
 from hydra_node.p2p.node.peer import NodeOptions as PeerOptions
 from hydra_node.p2p.tasks import TaskOwner
 from hydra_node.protocol.jobs import rendezvous
+from hydra_node.system.filesystem import private_directory
 
 if TYPE_CHECKING:
     from hydra_node.cli.daemon.duties import Duties

@@ -11,8 +11,8 @@ from pathlib import Path
 
 import tomlkit
 
-from hydra_node.chain.files import private_directory, write_private
 from hydra_node.errors import HydraError
+from hydra_node.system.filesystem import private_directory, write_private
 from hydra_node.system.logs import LEVELS
 
 MAX_FILE_BYTES = 64 * 1024

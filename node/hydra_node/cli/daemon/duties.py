@@ -18,7 +18,6 @@ from hydra_node.chain.contracts import actions, lifecycle
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.deployment import chain_name
 from hydra_node.chain.enums import Kind
-from hydra_node.chain.files import private_directory
 from hydra_node.chain.rpc.clock import chain_time
 from hydra_node.chain.wallet.secrets import SecretStore
 from hydra_node.cli.daemon.registry import processes
@@ -30,6 +29,7 @@ from hydra_node.protocol.jobs import disk, registration
 from hydra_node.protocol.jobs.final_checkpoint import NoModelError, pin_model
 from hydra_node.roles.contributor.submit import reveal_due
 from hydra_node.roles.sponsor.funding import CampaignFailedError, Sponsor
+from hydra_node.system.filesystem import private_directory
 
 log = logging.getLogger(__name__)
 

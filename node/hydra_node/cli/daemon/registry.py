@@ -17,7 +17,7 @@ from pathlib import Path
 import msgspec
 from filelock import FileLock, Timeout
 
-from hydra_node.chain.files import private_directory, write_private
+from hydra_node.system.filesystem import private_directory, write_private
 
 
 class Rank(IntEnum):

@@ -21,7 +21,6 @@ from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.deploy import Funds, Parameters, deploy, fund
 from hydra_node.chain.deployment import Deployment
 from hydra_node.chain.enums import Kind, Role
-from hydra_node.chain.files import private_directory, write_private
 from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.tx.sender import Sender
 from hydra_node.chain.wallet.keystore import Kdf, Wallet, WalletStore
@@ -30,6 +29,7 @@ from hydra_node.devnet import brownie, chains, network_file
 from hydra_node.devnet.supervisor import Listener, Supervisor
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.p2p.host import read_api_address
+from hydra_node.system.filesystem import private_directory, write_private
 from hydra_node.system.processes import python_command
 
 NODE, VALIDATOR = "hydra_node", "hydra_validator"

@@ -13,13 +13,13 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from hydra_node.chain.files import write_private
 from hydra_node.cli.demo.cluster import NODE, SPONSOR, Cluster, Node
 from hydra_node.cli.demo.participants import PARTICIPANTS, Actor, of_kind
 from hydra_node.cli.demo.scenario import MAX_PIXEL, digits_scenario
 from hydra_node.cli.demo.screen import Screen, program_name
 from hydra_node.devnet.supervisor import Event, Participant, ParticipantFailedError
 from hydra_node.devnet.time_warp import TimeWarp
+from hydra_node.system.filesystem import write_private
 
 STEPS = 160
 SEGMENT_STEPS = 20

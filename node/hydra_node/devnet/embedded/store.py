@@ -7,8 +7,8 @@ from typing import Self
 
 from eth.db.backends.base import BaseDB
 
-from hydra_node.chain.files import private_directory
 from hydra_node.errors import HydraError
+from hydra_node.system.filesystem import private_directory
 
 _SETUP = """
 PRAGMA locking_mode = EXCLUSIVE;

@@ -6,7 +6,7 @@ from enum import Enum
 from hydra_node.chain.bindings.events import Accepted, CommitteeDrawn, Revealed, Revoked, VoteOpened
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.lifecycle import job_state
-from hydra_node.chain.contracts.weights import validator_weights
+from hydra_node.chain.contracts.projection import validator_weights
 from hydra_node.chain.enums import State
 from hydra_node.chain.events.store import EventStore
 from hydra_node.protocol.campaigns.keyring import KeyRecord

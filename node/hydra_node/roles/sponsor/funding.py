@@ -12,7 +12,7 @@ from hydra_node.chain.contracts import actions, lifecycle
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.phases import current_phase, display_name
 from hydra_node.chain.enums import Kind
-from hydra_node.chain.rewards.tree import RewardTree
+from hydra_node.chain.rewards import RewardTree
 from hydra_node.chain.rpc.clock import chain_time, format_timestamp
 from hydra_node.datasets import campaign_manifest, items
 from hydra_node.datasets.campaign_manifest import MAX_GROUP_NAME, Entry, KeyLookup, Manifest, load_entry, no_keys

@@ -6,7 +6,7 @@ import threading
 from hydra_node.chain.abi.reverts import TokenRefusedError
 from hydra_node.chain.bindings.events import ResultProposed, RoundOpened, RoundSettled, TrainerBanned
 from hydra_node.chain.contracts import lifecycle
-from hydra_node.chain.rewards.tree import RewardTree, claim
+from hydra_node.chain.rewards import RewardTree, claim
 from hydra_node.chain.rpc.clock import format_timestamp
 from hydra_node.errors import HydraError
 from hydra_node.ipfs.errors import StorageError

@@ -16,7 +16,7 @@ from typing import Self
 
 import msgspec
 
-from hydra_node.chain.files import private_directory, write_private
+from hydra_node.system.filesystem import private_directory, write_private
 
 BASIS_POINTS = 10_000
 PROBATION = 8  # results that a browser returns before a step waits for it

@@ -17,14 +17,14 @@ from hydra_node.chain.contracts import actions
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.lifecycle import job_state
 from hydra_node.chain.deployment import chain_name
-from hydra_node.chain.files import write_private
-from hydra_node.chain.rewards.tree import claim
+from hydra_node.chain.rewards import claim
 from hydra_node.errors import HydraError
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.protocol import settlements
 from hydra_node.protocol.jobs.head import head_of
 from hydra_node.protocol.jobs.segments import fetch_segment
 from hydra_node.roles.trainer.monitor import Reporter
+from hydra_node.system.filesystem import write_private
 from hydra_node.web.gateway.ledger import LedgerState, ledger_path, saved_jobs
 
 POLL_SECONDS = 3.0

@@ -25,7 +25,7 @@ from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.deployment import chain_name
 from hydra_node.chain.enums import State
 from hydra_node.chain.events.base import E
-from hydra_node.chain.rewards.tree import NO_ROOT, RewardTree, claim
+from hydra_node.chain.rewards import NO_ROOT, RewardTree, claim
 from hydra_node.chain.rpc.clock import chain_time
 from hydra_node.chain.tx.fees import market_fees
 from hydra_node.chain.wallet.secrets import SecretStore

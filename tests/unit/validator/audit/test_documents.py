@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from hydra_node.chain.rewards.tree import Reward, RewardTree
+from hydra_node.chain.rewards import Reward, RewardTree
 from hydra_node.ipfs.ipld.unixfs import cid_of
 from hydra_node.protocol import settlements
 

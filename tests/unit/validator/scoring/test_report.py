@@ -9,8 +9,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from hydra_node.chain.rewards import merkle
-from hydra_node.chain.rewards.tree import NO_ROOT, RewardTree
+from hydra_node.chain.rewards import NO_ROOT, RewardTree
+from hydra_node.chain.rewards import leaf as hash_leaf
 from hydra_node.ipfs.ipld import dag
 from hydra_node.protocol.campaigns.scores import InvalidScoresError
 from hydra_validator.rewards import split
@@ -56,7 +56,7 @@ def test_every_leaf_has_a_proof_that_the_chain_accepts() -> None:
     _, tree = made()
     assert [reward.account for reward in tree.rewards] == [ALICE.lower(), BOB]
     for reward in tree.rewards:
-        leaf = merkle.leaf(3, reward.account, reward.cumulative, reward.evidence)
+        leaf = hash_leaf(3, reward.account, reward.cumulative, reward.evidence)
         assert verify_proof(tree.root, leaf, tree.proof(reward.account))
     with pytest.raises(KeyError):
         tree.proof("0x" + "cc" * 20)

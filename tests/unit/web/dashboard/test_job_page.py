@@ -20,7 +20,7 @@ from hydra_node.chain.bindings.structs import Attempt, Certificate
 from hydra_node.chain.contracts.projection import Projection
 from hydra_node.chain.enums import Kind
 from hydra_node.chain.events.base import Event
-from hydra_node.chain.rewards.tree import NO_ROOT
+from hydra_node.chain.rewards import NO_ROOT
 from hydra_node.compute.spec import UNKNOWN_DIGEST, make
 from hydra_node.errors import HydraError
 from hydra_node.ipfs.ipld.unixfs import cid_of

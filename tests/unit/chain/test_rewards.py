@@ -3,7 +3,7 @@ from eth_hash.auto import keccak
 from hypothesis import given
 from hypothesis import strategies as st
 
-from hydra_node.chain.rewards.merkle import InvalidLeafError, MerkleTree, hash_pair, leaf
+from hydra_node.chain.rewards import InvalidRewardsError, MerkleTree, hash_pair, leaf
 from tests.support.chain.merkle import verify
 
 REWARDS = [
@@ -120,9 +120,9 @@ def test_values_outside_solidity_types_are_rejected() -> None:
         (1, "somebody", 1, bytes(32)),
         (1, good, 1, bytes(31)),
     ]:
-        with pytest.raises(InvalidLeafError):
+        with pytest.raises(InvalidRewardsError):
             leaf(job, account, amount, evidence)
-    with pytest.raises(InvalidLeafError, match="at least one leaf"):
+    with pytest.raises(InvalidRewardsError, match="at least one leaf"):
         MerkleTree([])
-    with pytest.raises(InvalidLeafError, match="not a hash"):
+    with pytest.raises(InvalidRewardsError, match="not a hash"):
         MerkleTree([b"short"])

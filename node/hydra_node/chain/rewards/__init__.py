@@ -1,1 +1,0 @@
-"""Merkle trees of cumulative rewards."""
