@@ -1,16 +1,19 @@
-"""A job's rewards tree, its published form, and claiming.
+"""Rewards: the Merkle tree whose root the validators put on chain, and the claims that it proves.
 
-The publisher of a root stores the leaves so that anyone can rebuild the tree and claim. Published amounts are decimal
-strings, because DAG-CBOR integers are limited to 64 bits.
+The tree is OpenZeppelin's `StandardMerkleTree`. Leaves are hashed twice, so that no inner node can be presented as a
+leaf; pairs are sorted before they are hashed, so that a proof needs no directions. The publisher of a root also stores
+the leaves, so that anyone can rebuild the tree and claim.
 """
 
 from __future__ import annotations
 
-import re
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Annotated
 
+import msgspec
+from eth_abi.abi import encode
+from eth_abi.exceptions import EncodingError
 from eth_hash.auto import keccak
 
 from hydra_node.chain.abi.reverts import RevertedError
@@ -38,14 +41,30 @@ class Reward:
     evidence: bytes
 
 
+class _PublishedLeaf(msgspec.Struct):
+    # Other spellings of an account have the same leaf hash, but would count as different accounts.
+    account: Annotated[str, msgspec.Meta(pattern=r"\A0x[0-9a-fA-F]{40}\Z")]
+    cumulative: Annotated[str, msgspec.Meta(pattern=r"\A[0-9]{1,78}\Z")]  # DAG-CBOR's integers have only 64 bits
+    evidence: Annotated[bytes, msgspec.Meta(min_length=32, max_length=32)]
+
+
+class _Published(msgspec.Struct):
+    leaves: Annotated[list[_PublishedLeaf], msgspec.Meta(max_length=MAX_LEAVES)]
+
+
 def leaf(job_id: int, account: str, cumulative: int, evidence: bytes) -> bytes:
     """Return keccak256(keccak256(abi.encode(jobId, account, cumulative, evidence))).
 
     `account` is a hex address, `cumulative` is wei over all rounds of the job, and `evidence` is the 32-byte root of
     the data behind the amount. Raises `InvalidRewardsError` if a value does not fit its Solidity type.
     """
-    words = (_uint256(job_id, "job id"), _address(account), _uint256(cumulative, "amount"), _bytes32(evidence))
-    return keccak(keccak(b"".join(words)))
+    if len(evidence) != 32:  # the encoder would pad it
+        raise InvalidRewardsError(f"the evidence has {len(evidence)} bytes", expected="32 bytes")
+    try:
+        encoded = encode(("uint256", "address", "uint256", "bytes32"), (job_id, account.lower(), cumulative, evidence))
+    except EncodingError as error:
+        raise InvalidRewardsError(f"the reward of {account[:80]!r} is malformed") from error
+    return keccak(keccak(encoded))
 
 
 def hash_pair(a: bytes, b: bytes) -> bytes:
@@ -79,37 +98,13 @@ class MerkleTree:
         return self._nodes[0]
 
     def proof(self, index: int) -> list[bytes]:
-        """Return the siblings from leaf `index` up to the root. Raises `IndexError` if it is out of range."""
-        if index < 0:
-            raise IndexError(index)
+        """Return the siblings from leaf `index` up to the root."""
         node = self._positions[index]
         siblings = []
         while node:
             siblings.append(self._nodes[node + 1 if node % 2 else node - 1])
             node = (node - 1) // 2
         return siblings
-
-
-def _uint256(value: int, what: str) -> bytes:
-    if not 0 <= value < 2**256:
-        raise InvalidRewardsError(f"the {what} {value} does not fit a leaf", expected="a uint256")
-    return value.to_bytes(32, "big")
-
-
-def _address(account: str) -> bytes:
-    try:
-        raw = bytes.fromhex(account.removeprefix("0x"))
-    except ValueError:
-        raw = b""
-    if len(raw) != 20:
-        raise InvalidRewardsError(f"{account[:80]!r} is not an account", expected="an address of 20 bytes in hex")
-    return raw.rjust(32, b"\0")
-
-
-def _bytes32(value: bytes) -> bytes:
-    if len(value) != 32:
-        raise InvalidRewardsError(f"the evidence has {len(value)} bytes", expected="32 bytes")
-    return bytes(value)
 
 
 class RewardTree:
@@ -127,10 +122,11 @@ class RewardTree:
     @classmethod
     def from_document(cls, job_id: int, document: object, root: bytes) -> RewardTree:
         """Rebuild the tree from a published document and verify it against `root`. Raises `InvalidRewardsError`."""
-        leaves = document.get("leaves") if isinstance(document, Mapping) else None
-        if not isinstance(leaves, list | tuple) or len(leaves) > MAX_LEAVES:
-            raise InvalidRewardsError("the rewards document has no list of leaves")
-        tree = cls(job_id, [_reward(entry) for entry in leaves])
+        try:
+            leaves = msgspec.convert(document, _Published, builtin_types=[bytes]).leaves
+        except msgspec.ValidationError as error:
+            raise InvalidRewardsError(f"the rewards document is malformed ({error})") from None
+        tree = cls(job_id, [Reward(each.account.lower(), int(each.cumulative), each.evidence) for each in leaves])
         if tree.root != root:
             raise InvalidRewardsError(
                 f"the rewards document has root {tree.root.hex()}",
@@ -176,25 +172,3 @@ def claim(client: ChainClient, tree: RewardTree, account: str) -> int:
             return 0
         raise
     return receipt.event(Claimed).amount
-
-
-def _reward(entry: object) -> Reward:
-    if not isinstance(entry, Mapping):
-        raise InvalidRewardsError("a leaf of the document is not a map")
-    account, cumulative, evidence = entry.get("account"), entry.get("cumulative"), entry.get("evidence")
-    if not (
-        isinstance(account, str)
-        # Other spellings have the same leaf hash, but would count as different accounts.
-        and re.fullmatch("0x[0-9a-fA-F]{40}", account)
-        and isinstance(cumulative, str)
-        and cumulative.isascii()
-        and cumulative.isdecimal()
-        and len(cumulative) <= 78
-        and int(cumulative) < 2**256
-        and isinstance(evidence, bytes)
-        and len(evidence) == 32
-    ):
-        raise InvalidRewardsError(
-            "a leaf of the document is malformed", expected="account, cumulative (decimal), evidence"
-        )
-    return Reward(account.lower(), int(cumulative), evidence)

@@ -95,6 +95,6 @@ def peer(directory: Path) -> Service:
     return Service(directory, "peer", (*start, "--data-dir", str(directory / "peer"), "--json"))
 
 
-def gateway(directory: Path) -> Service:
+def proxy(directory: Path) -> Service:
     """Return the proxy of the devnet in `directory`. Its address is a URL."""
     return Service(directory, "proxy", ("hydra_node.devnet.proxy", str(directory)))

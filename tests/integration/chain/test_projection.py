@@ -5,10 +5,9 @@ from __future__ import annotations
 import pytest
 
 from hydra_node.chain.bindings.structs import Result, TrainingTerms
-from hydra_node.chain.contracts.actions import commit_submission, open_job, stake
+from hydra_node.chain.contracts.actions import commit_submission, open_job
 from hydra_node.chain.contracts.lifecycle import advance
 from hydra_node.chain.contracts.phases import current_phase
-from hydra_node.chain.enums import Role
 from tests.support.chain.committee import CAMPAIGN, JOB, decide, form_committee, skip_time
 from tests.support.chain.network import Network
 from tests.support.chain.projection_check import assert_projection_matches_contracts
@@ -20,8 +19,6 @@ HYDRA = 10**18
 
 def test_projection_and_phase_follow_a_campaign(network: Network) -> None:
     client = network.client(tokens=200 * HYDRA)
-    stake(client, Role.TRAINER, 5 * HYDRA)
-    client.stakes.request_withdraw(Role.TRAINER, 2 * HYDRA)
     campaign, training = open_job(client, JOB, CAMPAIGN), open_job(client, JOB, TrainingTerms(1, HYDRA, 1, 1, 1, 1))
     client.settlements.cancel(training)
     assert current_phase(client, training).label == "canceled"

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from hydra_node.chain.contracts.client import ChainClient
-from hydra_node.chain.contracts.projection import Projection, Round, Stake, project_events
+from hydra_node.chain.contracts.projection import Projection, RoundSummary, project_events
 
 
 def assert_projection_matches_contracts(client: ChainClient) -> None:
-    """Compare every job, campaign, submission, round, stake, root and claim."""
+    """Compare every job, campaign, submission, round, root and claim."""
     client.history.refresh()
     held = project_events(client.history.all())
     assert held.jobs == {number: client.escrow.job(number) for number in range(1, client.escrow.job_count() + 1)}
@@ -19,9 +19,6 @@ def assert_projection_matches_contracts(client: ChainClient) -> None:
     for number, known in held.submissions.items():
         actual = client.submissions.submission(number)
         assert (known.contributor, known.state) == (actual.contributor, actual.state)
-    for (role, operator), stake in held.stakes.items():
-        account = client.stakes.account_of(role, operator)
-        assert stake == Stake(account.active, account.thawing)
     for (job, owner), amount in held.claimed.items():
         assert client.escrow.claimed(job, owner) == amount
     _assert_rounds(client, held)
@@ -34,7 +31,7 @@ def _assert_rounds(client: ChainClient, held: Projection) -> None:
             client.escrow.ledger(number),
             held.rewards.get(number),
         )
-        assert held.rounds.get(number, Round()) == Round(actual.stage, actual.vote_id, actual.appeal_end)
+        assert held.rounds.get(number, RoundSummary()) == RoundSummary(actual.stage, actual.vote_id, actual.appeal_end)
         assert (ledger.root, ledger.total) == ((result.root, result.total) if result else (bytes(32), 0))
-    for number, vote in held.votes.items():
-        assert vote.reveal_end == client.voting.vote(number).reveal_end
+    for number, end in held.vote_ends.items():
+        assert end == client.voting.vote(number).reveal_end

@@ -3,7 +3,7 @@ from eth_hash.auto import keccak
 from hypothesis import given
 from hypothesis import strategies as st
 
-from hydra_node.chain.rewards import InvalidRewardsError, MerkleTree, hash_pair, leaf
+from hydra_node.chain.rewards import InvalidRewardsError, MerkleTree, Reward, RewardTree, hash_pair, leaf
 from tests.support.chain.merkle import verify
 
 REWARDS = [
@@ -126,3 +126,12 @@ def test_values_outside_solidity_types_are_rejected() -> None:
         MerkleTree([])
     with pytest.raises(InvalidRewardsError, match="not a hash"):
         MerkleTree([b"short"])
+
+
+def test_published_leaves_rebuild_the_tree_unless_they_are_malformed() -> None:
+    tree = RewardTree(1, [Reward("0x" + "ab" * 20, 2**200, bytes(32))])
+    (good,) = tree.leaves()
+    assert RewardTree.from_document(1, {"leaves": (good,), "other": 1}, tree.root).rewards == tree.rewards
+    for change in ({"account": "ab" * 20}, {"cumulative": 1}, {"cumulative": "9" * 78}, {"evidence": "A" * 43 + "="}):
+        with pytest.raises(InvalidRewardsError, match="malformed"):
+            RewardTree.from_document(1, {"leaves": [good | change]}, tree.root)

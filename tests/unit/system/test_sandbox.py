@@ -12,12 +12,12 @@ import pytest
 
 from hydra_node.errors import HydraError, UnsupportedModelError
 from hydra_node.system.sandbox import process, wire
-from hydra_node.system.sandbox.process import CouldNotCheckError, Limits, Sandbox
+from hydra_node.system.sandbox.process import CallLimits, CouldNotCheckError, Sandbox
 from tests.support import sandbox as hostile
 from tests.support.paths import ROOT
 from tests.support.validator.validators import eventually
 
-AMPLE = Limits(300, 2**31)
+AMPLE = CallLimits(300, 2**31)
 
 
 @pytest.fixture(autouse=True)
@@ -35,7 +35,7 @@ def spare_the_warm_children(monkeypatch: pytest.MonkeyPatch) -> None:
         (hostile.lie_about_type, AMPLE, "malformed reply"),
     ],
 )
-async def test_a_failure_ends_the_child(function: Callable[[], object], limits: Limits, reason: str) -> None:
+async def test_a_failure_ends_the_child(function: Callable[[], object], limits: CallLimits, reason: str) -> None:
     with Sandbox() as sandbox:
         child = await sandbox.call(partial(hostile.process_id), AMPLE)
         with pytest.raises(CouldNotCheckError, match=reason):
@@ -73,9 +73,9 @@ async def test_a_hung_child_dies_with_its_killed_parent(tmp_path: Path) -> None:
     program = f"""
 import functools, sys
 sys.path.append({str(ROOT)!r})
-from hydra_node.system.sandbox.process import Limits, call_once
+from hydra_node.system.sandbox.process import CallLimits, call_once
 from tests.support.sandbox import hang_after_creating
-call_once(functools.partial(hang_after_creating, sys.argv[1]), Limits(300, 2**31))
+call_once(functools.partial(hang_after_creating, sys.argv[1]), CallLimits(300, 2**31))
 """
     with psutil.Popen([sys.executable, "-c", program, str(tmp_path / "x")]) as parent:
         await eventually((tmp_path / "x").exists, "the hang")

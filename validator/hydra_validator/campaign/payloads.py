@@ -26,7 +26,7 @@ from hydra_node.p2p.host import Host
 from hydra_node.protocol.campaigns.capacity import FETCHES_PER_SECOND, payload_limit
 from hydra_node.protocol.campaigns.keys import KeyExchange
 from hydra_node.protocol.campaigns.policy import CampaignPolicy
-from hydra_node.system.sandbox.process import CouldNotCheckError, Limits
+from hydra_node.system.sandbox.process import CallLimits, CouldNotCheckError
 from hydra_validator.campaign import sandboxed
 from hydra_validator.campaign.sandboxed import StoredSubmission
 from hydra_validator.committee.retention import keep
@@ -262,7 +262,9 @@ class Payloads:
         async with self._decoding.take():  # or each submission would start a process of its own
             failures = self.unchecked.pop(reveal, 0)
             try:
-                return await self._workers.run(f"submission {reveal.id}", call, Limits(DECODING_SECONDS, BASE_BYTES))
+                return await self._workers.run(
+                    f"submission {reveal.id}", call, CallLimits(DECODING_SECONDS, BASE_BYTES)
+                )
             except (CouldNotCheckError, asyncio.CancelledError):
                 self.unchecked[reveal] = failures + 1
                 raise

@@ -13,7 +13,7 @@ from cachetools import LRUCache
 from hydra_node.chain.contracts.ceilings import MEMORY_SHARE
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.p2p.host import Host
-from hydra_node.system.sandbox.process import CouldNotCheckError, Limits, Sandbox
+from hydra_node.system.sandbox.process import CallLimits, CouldNotCheckError, Sandbox
 
 LIBRARY_BYTES = 10**9  # that a sandbox occupies before it reads anything
 BASE_BYTES = 3 * 10**9  # that even the smallest work may use
@@ -77,7 +77,7 @@ class Workers:
         self._trials = Turns(TURN_SECONDS)
         self._failures: LRUCache[str, _Failure] = LRUCache(_REMEMBERED_FAILURES)
 
-    def limits(self, seconds: float, memory: int | None = None) -> Limits:
+    def limits(self, seconds: float, memory: int | None = None) -> CallLimits:
         """Return the limits for work that may take `seconds` and is estimated to need `memory` bytes.
 
         Paid work names no estimate and may use the whole share, since killing it would cost honest participants.
@@ -85,9 +85,9 @@ class Workers:
         allowed = self.memory + LIBRARY_BYTES
         if memory is not None:
             allowed = min(allowed, BASE_BYTES + 2 * memory)
-        return Limits(BASE_SECONDS + seconds, allowed)
+        return CallLimits(BASE_SECONDS + seconds, allowed)
 
-    async def run(self, subject: str, call: partial[T], limits: Limits, sandbox: Sandbox | None = None) -> T:
+    async def run(self, subject: str, call: partial[T], limits: CallLimits, sandbox: Sandbox | None = None) -> T:
         """Return the result of a call in a sandbox. Canceling it kills the child.
 
         Args:

@@ -72,6 +72,6 @@ def _round_phase(projection: Projection, number: int) -> Phase:
     if current.stage == Stage.APPEALABLE:
         return Phase("result can be appealed", current.appeal_end)
     if current.appeal_end:
-        return Phase(UNDER_APPEAL, projection.votes[current.vote_id].reveal_end)
+        return Phase(UNDER_APPEAL, projection.vote_ends[current.vote_id])
     # A vote's deadline is no estimate: it moves with each phase, and validators usually finish long before it.
     return Phase("being scored" if projection.jobs[number].kind == Kind.CAMPAIGN else "being audited")

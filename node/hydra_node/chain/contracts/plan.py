@@ -28,7 +28,7 @@ Values = Mapping[str, int | str]
 """Every parameter by name."""
 
 
-class InvalidPlanError(HydraError):
+class InvalidParametersError(HydraError):
     """A deployment parameter is unknown or invalid."""
 
 
@@ -91,15 +91,17 @@ class Parameters:
             decimals: Those of the token. The profile's amounts are scaled to them; overrides are not.
 
         Raises:
-            InvalidPlanError: The profile or a name is unknown, or a value is invalid.
+            InvalidParametersError: The profile or a name is unknown, or a value is invalid.
             InvalidAccountError: An address is invalid.
         """
         if self.profile not in set(Profile):
-            raise InvalidPlanError(f"unknown profile {self.profile!r}", expected=f"one of {', '.join(Profile)}")
+            raise InvalidParametersError(f"unknown profile {self.profile!r}", expected=f"one of {', '.join(Profile)}")
         settable = [name for name in parameter_names() if name != "deployer"]
         unknown = self.overrides.keys() - settable
         if unknown:
-            raise InvalidPlanError(f"unknown parameter {min(unknown)!r}", expected=f"one of {', '.join(settable)}")
+            raise InvalidParametersError(
+                f"unknown parameter {min(unknown)!r}", expected=f"one of {', '.join(settable)}"
+            )
         values = {}
         for name, entry in _plan()["parameters"].items():
             default = entry.get(self.profile, deployer)
@@ -114,9 +116,9 @@ def parameter_names() -> list[str]:
 
 
 def parse_values(untrusted: Values) -> dict[str, int | str]:
-    """Return a complete set of parameters in canonical form. Raises InvalidPlanError, InvalidAccountError."""
+    """Return a complete set of parameters in canonical form. Raises InvalidParametersError, InvalidAccountError."""
     if untrusted.keys() != set(parameter_names()):
-        raise InvalidPlanError("the deployment has other parameters than this release", remedy="use its release")
+        raise InvalidParametersError("the deployment has other parameters than this release", remedy="use its release")
     return {name: _parse(name, untrusted[name]) for name in parameter_names()}
 
 
@@ -159,11 +161,11 @@ def _parse(name: str, value: int | str) -> int | str:
     if unit is Unit.KEY:
         digits = text.removeprefix("0x").lower()
         if not re.fullmatch("([0-9a-f]{256})?", digits):
-            raise InvalidPlanError(f"{name} is invalid", expected="the 256 hex digits of a public key on BN254")
+            raise InvalidParametersError(f"{name} is invalid", expected="the 256 hex digits of a public key on BN254")
         return digits
     if not re.fullmatch("[0-9]{1,60}", text):
         expected = "a non-negative integer, in seconds, bytes or the token's smallest unit"
-        raise InvalidPlanError(f"{name} is {text[:80]!r}", expected=expected)
+        raise InvalidParametersError(f"{name} is {text[:80]!r}", expected=expected)
     return int(text)
 
 

@@ -41,7 +41,7 @@ def up(
     folder = default_devnet()
     public = _public_address(share) if share else ""
     peer = services.peer(folder)
-    gateway = services.gateway(folder)
+    proxy = services.proxy(folder)
     running = lifecycle.running(folder)
     mines_on_demand = (running.block_time if running else block_time) == 0
     if trainers is not None and mines_on_demand:
@@ -52,15 +52,15 @@ def up(
     user = "" if trainers is None else _find_or_create_wallet(account)  # prompts before the slow part
     if running is None:
         # These are left over from a chain that crashed, whose port another may take.
-        gateway.down()
+        proxy.down()
         workers.down(folder)
     status = lifecycle.up(folder, kind, block_time=block_time, port=port)
     listen = os.environ.get("HYDRA_LISTEN") or "127.0.0.1:0"
     if public:
-        shared: str | None = gateway.up(public)
+        shared: str | None = proxy.up(public)
         address = peer.up(f"{public.rpartition(':')[0]}:{listen.rpartition(':')[2]}")
     else:
-        shared = gateway.address()
+        shared = proxy.address()
         address = peer.address() or peer.up(listen)
     network_file.write(folder, status.rpc, (address,))
     then = f"shared at {shared}; for a link, run: hydra-node invite" if shared else "try: hydra-node devnet status"
@@ -110,7 +110,7 @@ def down(output: Output) -> None:
     folder = default_devnet()
     stopped = [
         workers.down(folder),
-        services.gateway(folder).down(),
+        services.proxy(folder).down(),
         services.peer(folder).down(),
         lifecycle.down(folder),
     ]
@@ -138,7 +138,7 @@ def status(output: Output) -> None:
         "pid": now.pid,
         "directory": folder,
         "peers": [peer] if peer else [],
-        "shared": services.gateway(folder).address(),
+        "shared": services.proxy(folder).address(),
         "workers": workers.running(folder),
         "contracts": lifecycle.contracts(folder),
     }

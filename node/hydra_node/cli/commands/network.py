@@ -111,7 +111,7 @@ def invite(
     Example: hydra-node invite
     """
     client = chain.reader()
-    url = public_rpc or (shareable_url(chain.rpc) if chain.rpc else services.gateway(default_devnet()).address())
+    url = public_rpc or (shareable_url(chain.rpc) if chain.rpc else services.proxy(default_devnet()).address())
     if url is None:
         raise InvalidOptionError(
             "this devnet is not shared", remedy="run, with this machine's address: hydra-node devnet up --share IP"

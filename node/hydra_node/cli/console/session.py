@@ -96,7 +96,7 @@ def accounts_dir() -> Path:
 
 
 def max_fee() -> int | None:
-    """Return HYDRA_MAX_FEE in wei per gas, or None if it is unset. Raises InvalidGasPriceError."""
+    """Return HYDRA_MAX_FEE in wei per gas, or None if it is unset. Raises InvalidAmountError."""
     given = os.environ.get("HYDRA_MAX_FEE")
     return parse_gas_price(given) if given else None
 

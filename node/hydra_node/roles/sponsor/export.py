@@ -40,7 +40,7 @@ from hydra_node.roles.sponsor.recipe import (
     TransformersRecipe,
     decode_recipe,
 )
-from hydra_node.system.sandbox.process import CouldNotCheckError, Limits, call_once
+from hydra_node.system.sandbox.process import CallLimits, CouldNotCheckError, call_once
 
 MAX_EVALUATED = 10_000
 REBUILDING_SECONDS = 300  # and one more for each megabyte of weights
@@ -150,7 +150,7 @@ def save_model(program: Program, parameters: Vector, folder: Path, *, is_own: bo
             rebuild()
             return
         size = tensors.stat().st_size
-        limits = Limits(REBUILDING_SECONDS + size / 1e6, _REBUILDING_BYTES + _REBUILDING_COPIES * size)
+        limits = CallLimits(REBUILDING_SECONDS + size / 1e6, _REBUILDING_BYTES + _REBUILDING_COPIES * size)
         try:
             call_once(rebuild, limits)
         except CouldNotCheckError as error:

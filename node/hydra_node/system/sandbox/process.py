@@ -5,7 +5,7 @@ hangs, crashes and exhausted memory; it runs as the same user, so it does not co
 
 Example:
     >>> with Sandbox() as sandbox:
-    ...     count = await sandbox.call(partial(count_rows, data), Limits(seconds=60, memory=2**30))
+    ...     count = await sandbox.call(partial(count_rows, data), CallLimits(seconds=60, memory=2**30))
 """
 
 import asyncio
@@ -47,7 +47,7 @@ class CouldNotCheckError(HydraError):
     """A sandbox crashed or was killed. This machine may be the cause, so it proves nothing about the input."""
 
 
-class Limits(NamedTuple):
+class CallLimits(NamedTuple):
     """The wall-clock `seconds` of a call, and the resident `memory` of its process in bytes. Both include imports."""
 
     seconds: float
@@ -78,7 +78,7 @@ class _Child:
         except psutil.NoSuchProcess:
             return 0
 
-    async def ask(self, call: partial[T], limits: Limits) -> T | wire.Raised:
+    async def ask(self, call: partial[T], limits: CallLimits) -> T | wire.Raised:
         """Return the outcome of a call. After any exception, the child must be killed."""
         deadline = time.monotonic() + limits.seconds
         outcome = asyncio.wrap_future(self._thread.submit(self._exchange, call, limits.seconds))
@@ -143,7 +143,7 @@ class Sandbox:
         self._child: _Child | None = None
         self._turn = asyncio.Lock()
 
-    async def call(self, call: partial[T], limits: Limits) -> T:
+    async def call(self, call: partial[T], limits: CallLimits) -> T:
         """Run a function in the child and return its result. Canceling a call that has started kills the child.
 
         Args:
@@ -185,7 +185,7 @@ class Sandbox:
         self.close()
 
 
-def call_once(call: partial[T], limits: Limits) -> T:
+def call_once(call: partial[T], limits: CallLimits) -> T:
     """Like `Sandbox.call` for blocking code. No process remains."""
     sandbox = Sandbox()
     with ThreadPoolExecutor(1) as thread:  # the caller's thread may already run an event loop

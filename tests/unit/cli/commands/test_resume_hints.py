@@ -16,7 +16,7 @@ from typer.testing import CliRunner
 from hydra_node.chain.amounts import HYDRA_TOKEN
 from hydra_node.chain.bindings.structs import CampaignTerms, Result
 from hydra_node.chain.contracts.client import ChainClient
-from hydra_node.chain.contracts.projection import Campaign, Projection, Submission
+from hydra_node.chain.contracts.projection import CampaignSummary, Projection, SubmissionSummary
 from hydra_node.chain.enums import Kind, SubmissionState
 from hydra_node.chain.rpc.clock import format_timestamp
 from hydra_node.cli.commands import tokens
@@ -99,8 +99,8 @@ def test_unbonded_stake_is_shown_as_withdrawable() -> None:
 )
 def test_submission_status(state: SubmissionState, now: int, penalties: list[int] | None, word: str) -> None:
     terms = CampaignTerms(100, 1000, 64, 2 * 10**18)
-    held = Projection(campaigns={3: Campaign(terms, commit_end=100, reveal_end=200)})
-    held.submissions[9] = Submission(3, "0x", state)
+    held = Projection(campaigns={3: CampaignSummary(terms, commit_end=100, reveal_end=200)})
+    held.submissions[9] = SubmissionSummary(3, "0x", state)
     if penalties is not None:
         held.rewards[3] = Result(bytes(32), 0, last=True, penalties=penalties, evidence_cid="")
     assert submission_status(held, 9, now) == word

@@ -17,8 +17,8 @@ from hydra_node.chain.bindings.events import (
 )
 from hydra_node.chain.bindings.structs import CampaignTerms, Job, JobTerms, Result, TrainingTerms
 from hydra_node.chain.contracts import phases
-from hydra_node.chain.contracts.projection import Campaign, Projection, Round, Stake, Submission
-from hydra_node.chain.enums import Kind, Role, Stage, State, SubmissionState
+from hydra_node.chain.contracts.projection import CampaignSummary, Projection, RoundSummary, SubmissionSummary
+from hydra_node.chain.enums import Kind, Stage, State, SubmissionState
 from hydra_node.chain.events.base import Event
 from hydra_node.chain.rpc.clock import format_timestamp
 from hydra_node.web.cache import Loaded
@@ -43,9 +43,8 @@ def snapshot(*events: Event, now: int = 0, **fields: Any) -> ChainView:
     """Build a snapshot of one campaign (commit until 100, reveal until 200) with a submission by Ada."""
     held = Projection(
         jobs={1: job()},
-        campaigns={1: Campaign(TERMS, 100, 200)},
-        submissions={7: Submission(1, ADA, SubmissionState.REVEALED, 40)},
-        stakes={(Role.TRAINER, ADA): Stake(active=100 * HYDRA)},
+        campaigns={1: CampaignSummary(TERMS, 100, 200)},
+        submissions={7: SubmissionSummary(1, ADA, SubmissionState.REVEALED, 40)},
         rewards={1: RESULT},
         claimed={(1, ADA): 10 * HYDRA},
     )
@@ -88,7 +87,9 @@ def test_campaign_phase(now: int, phase: dict[str, Any]) -> None:
     ],
 )
 def test_job_phase(changed: dict[str, Any], stage: Stage, label: str) -> None:
-    held = Projection({1: job(Kind.TRAINING, **changed)}, trainings={1: TRAINING}, rounds={1: Round(stage, 1, 300)})
+    held = Projection(
+        {1: job(Kind.TRAINING, **changed)}, trainings={1: TRAINING}, rounds={1: RoundSummary(stage, 1, 300)}
+    )
     assert str(phases.phase_of(held, 100, 1)) == label
     seen = snapshot(
         make_event(JobUpdated, job_id=1, job=held.jobs[1]),
