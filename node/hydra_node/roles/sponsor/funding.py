@@ -37,10 +37,6 @@ class CampaignFailedError(HydraError):
     """A campaign ended without an accepted dataset."""
 
 
-class NotSeenOnChainError(HydraError):
-    """The wait for a job's settlement timed out."""
-
-
 class NotRefundableError(HydraError):
     """The job is still active, so its funds are locked in escrow."""
 
@@ -186,29 +182,20 @@ class Sponsor:
             self._report("submissions_erased", text, {"campaign": campaign, "submissions": len(lost)})
         return manifest.without(lost)
 
-    async def wait_for_settlement(
-        self, job: int, timeout: float | None = None, *, title: str = "", inner_steps: int = 1
-    ) -> None:
+    async def wait_for_settlement(self, job: int, *, title: str = "", inner_steps: int = 1) -> None:
         """Wait until a training job is settled beyond appeal, refunded or expired.
 
         Args:
             job: The job's ID.
-            timeout: Seconds to wait, or None for no limit.
             title: The job's title, for progress messages.
             inner_steps: Optimizer steps per step on chain, for progress messages.
 
         Raises:
-            NotSeenOnChainError: The optional `timeout`, in seconds, passed first.
             JobEndedError: No committee formed.
         """
         name = display_name(Kind.TRAINING, job, title)
-        try:
-            async with asyncio.timeout(timeout):
-                await self.wait_for_committee(job)
-                await self._follow(job, name, inner_steps)
-        except TimeoutError:
-            remedy = f"keep waiting with: {self.client.command(f'job wait {job}')}"
-            raise NotSeenOnChainError(f"job {job} was not settled in {timeout:.0f} s", remedy=remedy) from None
+        await self.wait_for_committee(job)
+        await self._follow(job, name, inner_steps)
         phase = await asyncio.to_thread(current_phase, self.client, job)
         fields = {"job": job, "state": lifecycle.job_state(self._history, job).state.name}
         self._report("job_settled", f"{name}: {phase}", fields)

@@ -7,6 +7,7 @@ import transformers
 
 from benchmarks.support.job_data import read_job
 from benchmarks.support.plain_finetune import PlainModel
+from hydra_node.cli.demo import finetune
 from hydra_node.cli.demo.cluster import Outcome
 from hydra_node.compute.engine.baseline import train_single
 from hydra_node.compute.engine.evaluate import checkpoint_buffers, evaluate
@@ -135,3 +136,16 @@ def test_the_export_gives_the_answer_that_it_was_taught(ipfs, draft, tmp_path, m
 
     monkeypatch.chdir(out)
     exec((out / "README.md").read_text().split("```python")[1].split("```")[0], {})
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("model", "columns"), [("bert", ("text", "label")), ("gpt2", ("prompt", "completion"))])
+def test_the_demo_shows_outputs_for_held_out_rows(ipfs, draft, tmp_path, model, columns):
+    answers = {"good film": "yes", "bad film": "no"}
+    rows = [dict(zip(columns, pair, strict=True)) for pair in answers.items()] * 40
+    spec = planner.store(ipfs, draft(model, rows), TrainingOptions())
+    folder = tmp_path / "demo"
+    folder.mkdir()
+    (folder / "model").symlink_to("initial")
+    shown = finetune._compare(folder, ipfs, spec, is_bundled=False)
+    assert shown and all(answers[text] == expected and before == after for text, expected, before, after in shown)
