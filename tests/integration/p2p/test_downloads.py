@@ -117,7 +117,7 @@ async def test_the_seeder_sends_little_more_than_one_copy(tmp_path: Path) -> Non
     async with contextlib.AsyncExitStack() as stack:
         first = await stack.enter_async_context(peer())
         nodes = [first] + [await stack.enter_async_context(peer(first)) for _ in range(5)]
-        seeder, *leechers = (Member(node, tmp_path / node.peer_id, cap=3.0 * MB) for node in nodes)
+        seeder, *leechers = (Member(node, tmp_path / node.peer_id, cap=1.0 * MB) for node in nodes)
         file = seed(seeder, data)
         await seeder.exchange.provide(file)
         await asyncio.gather(*(leecher.fetch(file) for leecher in leechers))
@@ -275,3 +275,14 @@ async def test_concurrent_callers_share_one_download(tmp_path: Path) -> None:
         await seeder.exchange.provide(root)
         await asyncio.gather(mine.fetch(root), mine.fetch(root))
         assert seeder.exchange.uploads.sent <= len(data) + 2 * unixfs.CHUNK_BYTES
+
+
+async def test_a_last_leaf_is_found_through_the_providers_of_its_root(tmp_path: Path) -> None:
+    async with peer() as one, peer(one) as reader:
+        seeder, mine = Member(one, tmp_path / "seeder"), Member(reader, tmp_path / "mine")
+        root = seed(seeder, data_of(MB))
+        await seeder.exchange.provide(root)
+        *stored, last = seeder.store.walk(root)
+        mine.store.put_all({cid: seeder.store.get(cid) for cid in stored})
+        await mine.fetch(root)
+        assert mine.store.has(last)

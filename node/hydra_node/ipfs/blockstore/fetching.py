@@ -24,7 +24,7 @@ class Fetch(Protocol):
 
 
 FetchLeaves = Callable[[Cid, Sequence[Cid]], Awaitable[None]]
-"""A callback that downloads many missing leaves of one root faster than `Fetch`, but may leave some out."""
+"""A callback that downloads the missing leaves of a root from that root's providers, but may leave some out."""
 
 
 class FetchingReader:
@@ -89,7 +89,7 @@ class FetchingReader:
         for file in files:
             leaves = await self._fetch_blocks(file, skip=Codec.RAW)
             missing = await to_store_thread(self._store.missing, leaves)
-            if self._fetch_leaves is not None and len(missing) > READ_AHEAD:
+            if self._fetch_leaves is not None and missing:
                 await self._fetch_leaves(file, missing)
             for start in range(0, len(missing), READ_AHEAD):
                 await self.prefetch(missing[start : start + READ_AHEAD])
