@@ -26,7 +26,6 @@ from hydra_node.cli.console.node_options import SwarmOptions
 from hydra_node.cli.console.options import InvalidOptionError, positive_amount, require_tokens
 from hydra_node.cli.console.output import InteractiveOutput, Output, waiting_for
 from hydra_node.errors import HydraError
-from hydra_node.protocol.claims import Rewards, claim_everything, claimable
 from hydra_node.protocol.jobs.registration import release_ended
 
 RoleOption = Annotated[Literal["trainer", "validator"], typer.Option(help="Staking role.")]
@@ -165,6 +164,7 @@ def _unclaimed_rewards(client: ChainClient, swarm: SwarmOptions, address: str) -
     jobs = [job for job, ledger in ledgers.items() if ledger.claimed < ledger.total]
     if not jobs:
         return 0, ()
+    from hydra_node.protocol.claims import Rewards, claimable
 
     async def fetch() -> Rewards:
         async with swarm.ephemeral_host(client) as host:
@@ -188,6 +188,8 @@ def claim(signer: SignerOptions, swarm: SwarmOptions, output: Output) -> None:
 
     Example: hydra-node claim --wallet me
     """
+    from hydra_node.protocol.claims import Rewards, claim_everything
+
     client = signer.client()
 
     async def claim_rewards() -> Rewards:

@@ -1,6 +1,6 @@
 """The option groups of commands that use a node's data directory, talk to peers, or run the node.
 
-`balance` and `job list` rarely need a peer, so aiohttp and numpy are imported only when one starts.
+`balance` and `job list` rarely need a peer, so the peer-to-peer stack is imported only when one starts.
 """
 
 from __future__ import annotations
@@ -26,16 +26,15 @@ from hydra_node.cli.console.account_options import SignerOptions, WalletOption
 from hydra_node.cli.console.settings import home
 from hydra_node.cli.daemon.election import Candidate
 from hydra_node.cli.daemon.registry import Rank, Registration, register
-from hydra_node.ipfs.blockstore.store import BlockStore
 from hydra_node.p2p.errors import InvalidAddressError
-from hydra_node.p2p.node.peer import NodeOptions as PeerOptions
 from hydra_node.p2p.tasks import TaskOwner
-from hydra_node.protocol.jobs import rendezvous
 from hydra_node.system.filesystem import private_directory
 
 if TYPE_CHECKING:
     from hydra_node.cli.daemon.duties import Duties
+    from hydra_node.ipfs.blockstore.store import BlockStore
     from hydra_node.p2p.host import Host
+    from hydra_node.p2p.node.peer import NodeOptions as PeerOptions
 
 
 def _to_bytes_per_second(megabytes: float | None) -> float | None:
@@ -74,6 +73,8 @@ class StoreOptions:
         return shlex.join(["hydra-node", "node", "status", "--wallet", self.wallet, *folder])
 
     def block_store(self) -> BlockStore:
+        from hydra_node.ipfs.blockstore.store import BlockStore
+
         return BlockStore(self.folder / "store")
 
     def secrets(self) -> SecretStore:
@@ -116,6 +117,8 @@ class GuestOptions(SwarmOptions, StoreOptions):
     @contextlib.asynccontextmanager
     async def guest(self, client: ChainClient | None = None) -> AsyncIterator[Host]:
         """Run a temporary peer that fetches into the node's block store, whether or not the node is running."""
+        from hydra_node.p2p.node.peer import NodeOptions as PeerOptions
+
         private_directory(self.folder)
         temporary = replace(self, listen=self.listen and f"{self.listen.rpartition(':')[0]}:0", announce="")
         async with temporary._peer(client, PeerOptions(client_mode=True), guest=True) as host:
@@ -127,6 +130,7 @@ class GuestOptions(SwarmOptions, StoreOptions):
     ) -> AsyncIterator[Host]:
         """With `client`, also discover peers on chain, and publish this node's address there if `announce` is set."""
         from hydra_node.p2p.host import Host, default_listen_address, parse_listen
+        from hydra_node.protocol.jobs import rendezvous
 
         peers = session.bootstrap(self.bootstrap)
         listen = self.listen
@@ -199,6 +203,7 @@ class NodeOptions(GuestOptions, SignerOptions):
     ) -> AsyncIterator[Host]:
         """Run the node. With `client`, it also performs the wallet's duties and, with `keys`, serves sealed data."""
         from hydra_node.cli.daemon.duties import Duties
+        from hydra_node.p2p.node.peer import NodeOptions as PeerOptions
         from hydra_node.protocol.campaigns.keys import KeyExchange
 
         tasks = TaskOwner()

@@ -30,7 +30,7 @@ def test_claim_recovers_a_bond_and_the_stake_of_an_ended_job(
     client.stakes.account_of.side_effect = [SimpleNamespace(allocated=wei) for wei in allocated]
     monkeypatch.setattr(session, "open_chain", lambda *_, **__: client)
     monkeypatch.setattr(SwarmOptions, "ephemeral_host", lambda *_: contextlib.nullcontext(MagicMock()))
-    monkeypatch.setattr(tokens, "claim_everything", AsyncMock(return_value=Rewards({}, ())))
+    monkeypatch.setattr("hydra_node.protocol.claims.claim_everything", AsyncMock(return_value=Rewards({}, ())))
     monkeypatch.setattr(registration, "job_state", lambda *_: SimpleNamespace(ended_at=1))
     tokens.claim(signer=SignerOptions(), swarm=SwarmOptions(), output=Output())
     client.training.release_bond.assert_called_once_with(3, 7)

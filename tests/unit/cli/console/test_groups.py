@@ -95,8 +95,8 @@ SLOW_LIBRARIES = {"torch", "transformers", "sklearn", "web3"}
     [
         ("", {"numpy", "eth_account"}),
         ("job", {"numpy", "eth_account"}),
-        ("balance", {"numpy", "aiohttp"}),
-        ("job list", {"numpy", "aiohttp"}),
+        ("balance", {"numpy", "aiohttp", "ipfshttpclient", "kademlia"}),
+        ("job list", {"numpy", "aiohttp", "ipfshttpclient", "kademlia"}),
         ("job create", {"numba", "pyarrow"}),
         ("stake-and-train", set()),
     ],
