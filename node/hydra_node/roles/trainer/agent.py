@@ -188,10 +188,13 @@ class Trainer:
         except (HydraError, OSError) as error:
             self._report("leave_failed", f"could not leave job {job_id}: {error}")
 
-        is_done = self.idle.is_set() or lifecycle.job_state(self._client.history, job_id).ended_at
+        is_safe = self.idle.is_set() or lifecycle.job_state(self._client.history, job_id).ended_at
         task = asyncio.current_task()
         is_impatient = task is not None and task.cancelling() > 1  # a second Ctrl-C
-        if not is_done and (is_impatient or not await self._session.hand_over()):
+        if not is_safe and not is_impatient:
+            with contextlib.suppress(asyncio.CancelledError):  # the caller raises the first one
+                is_safe = await self._session.hand_over()
+        if not is_safe:
             text = "validators have not certified the last steps; rerun soon, or they will not be paid"
             self._report("handover_failed", text)
         option = "" if self._options.follow else f" with --job {job_id}"  # the two cannot be combined

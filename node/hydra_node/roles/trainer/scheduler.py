@@ -54,7 +54,7 @@ async def train(
 
     async with asyncio.TaskGroup() as group:
         while True:
-            found: ChosenJob | BannedError = await race(finder.next_job(), bans.get())
+            found: ChosenJob | BannedError = await race(bans.get(), finder.next_job())
             if isinstance(found, BannedError):
                 break
             trainer = Trainer(host, client, options, report, found)

@@ -90,7 +90,10 @@ class JobFinder:
             reason = self.options.availability.current_pause_reason() if self.options.follow else ""
             try:
                 chosen = None if reason else await self._first_suitable()
-            except CHAIN_OUTAGES as error:
+            except HydraError as error:
+                # A follower's earlier jobs still need this process.
+                if not self.options.follow and not isinstance(error, CHAIN_OUTAGES):
+                    raise
                 self.report("chain_unavailable", f"chain unavailable: {error}", {})
                 chosen = None
             if chosen is not None:

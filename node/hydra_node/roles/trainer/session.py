@@ -185,6 +185,7 @@ class TrainingSession:
         part = self._part
         if self._should_stop():
             part.is_active = False
+            part.checkpoint = None
             return
         part.swarm = swarm = self._build_swarm(part.head)
         self._workload.on_applied = partial(self._record, part, swarm)

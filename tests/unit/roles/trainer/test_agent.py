@@ -8,11 +8,14 @@ from unittest.mock import AsyncMock, MagicMock
 
 import pytest
 
+from hydra_node.chain.rpc.errors import WrongChainError
 from hydra_node.p2p.tasks import in_background
+from hydra_node.roles.trainer import scheduler
 from hydra_node.roles.trainer.agent import Trainer
 from hydra_node.roles.trainer.monitor import JobMonitor
 from hydra_node.roles.trainer.options import TrainerOptions
-from hydra_node.roles.trainer.selection import ChosenJob
+from hydra_node.roles.trainer.pay import BannedError
+from hydra_node.roles.trainer.selection import ChosenJob, JobFinder
 from hydra_node.roles.trainer.session import TrainingSession
 from tests.support.training.digits import digits_spec
 
@@ -106,3 +109,36 @@ async def test_uncertified_steps_are_reported_while_they_can_still_be_paid(
 ) -> None:
     reported = await interrupt(monkeypatch, TrainerOptions(tmp_path), is_certified=False, ended_at=ended_at)
     assert ("handover_failed" in reported) == warns
+
+
+@pytest.mark.parametrize("follow", [False, True])
+async def test_a_second_interruption_skips_the_handover_with_a_warning(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path, follow: bool
+) -> None:
+    events = asyncio.Queue[tuple[str, str]]()
+    options = TrainerOptions(tmp_path, follow=follow, availability=MagicMock(current_pause_reason=str))
+
+    async def hand_over(_: TrainingSession) -> None:
+        running.cancel()
+        await forever()
+
+    monkeypatch.setattr(TrainingSession, "hand_over", hand_over)
+    monkeypatch.setattr(JobFinder, "next_job", AsyncMock())
+    monkeypatch.setattr(scheduler, "Trainer", lambda *_: make_trainer(monkeypatch, options, events))
+    async with in_background(scheduler.train(MagicMock(), MagicMock(), options, MagicMock())) as (running,):
+        await events.get()
+    assert running.cancelled()
+    assert [events.get_nowait()[0] for _ in range(events.qsize())] == ["left", "handover_failed", "interrupted"]
+
+
+async def test_a_follower_outlasts_a_failed_search_but_takes_no_job_after_a_ban(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    trainer = MagicMock(idle=asyncio.Event(), run=AsyncMock(side_effect=BannedError("banned")))
+    monkeypatch.setattr("hydra_node.roles.trainer.selection.POLL_SECONDS", 0)
+    monkeypatch.setattr(JobFinder, "_first_suitable", AsyncMock(side_effect=[WrongChainError("no"), "job", "job"]))
+    monkeypatch.setattr(scheduler, "Trainer", lambda *_: trainer)
+    options = TrainerOptions(tmp_path, follow=True, availability=MagicMock(current_pause_reason=str))
+    with pytest.raises(BannedError):
+        await scheduler.train(MagicMock(), MagicMock(), options, MagicMock())
+    assert trainer.run.await_count == 1
