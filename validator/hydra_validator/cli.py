@@ -164,7 +164,7 @@ def verify(
     facts = {"holds": holds, "check": check.name.lower(), "root": result.root.hex(), "total_wei": result.total}
     hint = "; peers delete training evidence when appeals end" if check is Check.UNKNOWN else ""
     output.event("settlement", f"the result of round {number} {check.value}{hint}", job=job, round=number, **facts)
-    if appeal and check not in {Check.HOLDS, Check.UNKNOWN}:
+    if appeal and check.warrants_appeal:
         appeal_round(client, job, number, output)
     if not holds:
         raise typer.Exit(1)

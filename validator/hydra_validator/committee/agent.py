@@ -87,8 +87,7 @@ class JobAgent:
                 self._announce_outcomes()
             await self._retry(lambda: self._watch.call(self._delete_ballots))
             # Collect the fee. The escrow keeps one balance for all of a validator's jobs.
-            async with self._services.collecting:
-                await self._retry(self._collect)
+            await self._retry(self._collect)
             await housekeeping
 
     async def _follow(self) -> None:
@@ -108,7 +107,8 @@ class JobAgent:
 
     async def _collect(self) -> None:
         try:
-            amount = await self._watch.call(funds.collect_fees, self._client, self._job_id)
+            async with self._services.collecting:
+                amount = await self._watch.call(funds.collect_fees, self._client, self._job_id)
         except TokenRefusedError as error:  # it is tried again after the next job
             self._report("claim_refused", f"{error}. The fees stay in escrow for: {self._client.command('claim')}")
             return

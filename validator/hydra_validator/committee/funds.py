@@ -2,7 +2,7 @@
 
 import math
 
-from hydra_node.chain.bindings.events import BallotRevealed, PayoutSuspended, Slashed, Staked, VoteOpened
+from hydra_node.chain.bindings.events import BallotRevealed, JobEnded, PayoutSuspended, Slashed, Staked, VoteOpened
 from hydra_node.chain.contracts import actions
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.projection import validator_weights
@@ -99,9 +99,13 @@ def _limit_weights(client: ChainClient) -> None:
 
 def collect_fees(client: ChainClient, job_id: int) -> int:
     """Finish crediting a job's voters, then collect all that the escrow owes, and return that in wei. Blocking."""
+    # Earlier jobs leave it to the latest, or each restart would cost a request for every job in history.
+    is_due = client.history.find(JobEnded, final=True)[-1].job_id == job_id
     for vote in client.history.find(VoteOpened, job_id=job_id):
         was_suspended = client.history.find(PayoutSuspended, vote_id=vote.vote_id)  # a jury may exceed one transaction
         has_voted = client.history.find(BallotRevealed, vote_id=vote.vote_id, validator=client.address)
-        while was_suspended and has_voted and client.settlements.unpaid(vote.vote_id):
-            client.settlements.continue_payout(vote.vote_id)
-    return actions.collect(client)
+        if was_suspended and has_voted:
+            is_due = True
+            while client.settlements.unpaid(vote.vote_id):
+                client.settlements.continue_payout(vote.vote_id)
+    return actions.collect(client) if is_due else 0

@@ -1,6 +1,7 @@
 """A result follows from a round's inputs alone."""
 
 from dataclasses import replace
+from unittest.mock import MagicMock
 
 from hydra_node.ipfs.ipld import dag
 from hydra_node.ipfs.ipld.cid import MAX_BLOCK_BYTES
@@ -8,7 +9,16 @@ from hydra_node.protocol.curves import StepMetrics
 from hydra_node.protocol.jobs.accusations import Judgment
 from hydra_node.protocol.jobs.replay import Offence
 from hydra_node.protocol.settlements import SettlementDocument, TrainerStatement
-from hydra_validator.audit.settlement import MAX_PENALTIES, PaidSegment, RoundInputs, penalties, rewards, settle
+from hydra_validator.audit.settlement import (
+    MAX_PENALTIES,
+    PaidSegment,
+    RoundInputs,
+    penalties,
+    rewards,
+    rule_on_appeal,
+    settle,
+)
+from hydra_validator.committee.judge import Proposal
 
 ANN, EVE = "0x" + "Aa" * 20, "0x" + "Ee" * 20
 SEGMENT = PaidSegment({"ann": 5, "eve": 7}, [StepMetrics(0, 100)])
@@ -85,3 +95,16 @@ def test_the_result_of_a_job_with_the_most_trainers_fits_into_one_block() -> Non
     inputs = RoundInputs(1, 10**8, 10**12, wallets, SettlementDocument([]), [segment], False, judgments, [], "")
     _, block = settle(inputs, rewards(inputs))
     assert len(block) < 0.9 * MAX_BLOCK_BYTES
+
+
+def test_an_appeal_faults_only_a_result_that_is_false_on_its_own_inputs() -> None:
+    ann, eve = ANN.lower(), EVE.lower()
+    true = Proposal(MagicMock(), settle(INPUTS, rewards(INPUTS))[0], "challenger")
+    false = replace(true, result=settle(INPUTS, {eve: 120})[0])
+    assert rule_on_appeal(INPUTS, INPUTS, true, fee=24) == ({ann: 50, eve: 70}, False)
+    assert rule_on_appeal(INPUTS, INPUTS, false, fee=24) == ({ann: 50, eve: 70}, True)
+    # Those who gain from a further input reimburse the challenger. A lost input proves nothing, and halves that.
+    more = replace(INPUTS, segments=[SEGMENT, SEGMENT])
+    assert rule_on_appeal(more, INPUTS, true, fee=24) == ({ann: 90, eve: 126, "challenger": 24}, False)
+    assert rule_on_appeal(more, INPUTS, true, fee=999) == ({ann: 50, eve: 70, "challenger": 120}, False)
+    assert rule_on_appeal(INPUTS, None, false, fee=24) == ({ann: 45, eve: 63, "challenger": 12}, False)

@@ -1,0 +1,52 @@
+"""A member moves the head once a quorum has signed, whatever the others do."""
+
+import asyncio
+from typing import Any
+from unittest.mock import AsyncMock, MagicMock
+
+import pytest
+
+from hydra_node.chain.bindings.structs import TrainingTerms
+from hydra_node.p2p.identity import PeerId
+from hydra_node.p2p.transport.frames import Message
+from hydra_validator.audit import moves
+from hydra_validator.audit.certifier import Certifier, Trainers
+
+MEMBERS = "abcd"
+
+
+async def test_a_refusal_teaches_the_proposer_and_a_silent_member_delays_no_quorum(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    silent = set[str]()
+
+    async def request(peer: str, _protocol: str, body: bytes, **_: Any) -> Message:
+        if peer in silent:
+            await asyncio.Event().wait()
+        return await movers[peer]._answer(PeerId("a"), Message(body))
+
+    def member(name: str, online: str) -> Any:
+        bench = MagicMock(terms=TrainingTerms(10, 1000, 8, 4, 60, 1))
+        bench.services.host.node.request = request
+        watch = bench.services.watch
+        watch.configure_mock(call=AsyncMock(), turn_seconds=0)
+        watch.client.configure_mock(address=name, sign_message=lambda _: name.encode())
+        watch.find.return_value = [
+            MagicMock(validator=each, weight=1, committee=MagicMock(quorum=3)) for each in MEMBERS
+        ]
+        certifier = Certifier(bench.terms, 1000, now=-1000)
+        certifier.on_trainers(Trainers({"x": 0, "y": 0}, frozenset(online)), now=-1000)
+        return moves.HeadMover(bench, certifier)
+
+    monkeypatch.setattr(moves, "committee_peers", lambda *_: {name: name for name in MEMBERS})
+    monkeypatch.setattr(moves, "move_digest", lambda *arguments: repr(arguments[2:]))
+    monkeypatch.setattr(moves, "signer_of", lambda _, signature: signature.decode())
+    movers = {name: member(name, "x" if name in "ab" else "xy") for name in MEMBERS}
+    send = movers["a"]._watch.call
+    await movers["a"].propose_if_due()
+    send.assert_not_called()
+
+    silent.add("b")  # its signature for the first roster must not count for the second
+    await movers["a"].propose_if_due()
+    *_, attempt, signatures = send.call_args.args
+    assert (attempt.roster, signatures) == (["x", "y"], [b"a", b"c", b"d"])
