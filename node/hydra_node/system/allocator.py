@@ -39,9 +39,9 @@ def release_freed_memory() -> None:
 
 @contextlib.contextmanager
 def without_garbage_collection() -> Iterator[None]:
-    """Never scan the objects that exist by the end of the context, not even at exit. Only for brief commands.
+    """Never scan the objects that exist by the end of the context, not even at exit. Only for a program's start.
 
-    Such a command mostly imports modules, whose objects live until the process ends anyway.
+    That mostly imports modules, whose objects live until the process ends anyway.
     """
     gc.disable()
     try:

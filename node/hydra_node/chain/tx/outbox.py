@@ -128,8 +128,9 @@ class Outbox:
         private_directory(path.parent)
         self._lock = threading.Lock()
         with self._translate_errors():
+            sqlite3.connect(path).close()
+            path.chmod(0o600)  # before SQLite copies the mode to its write-ahead log
             self._db = open_database(path, _SCHEMA)
-        path.chmod(0o600)
         self._db.row_factory = sqlite3.Row
 
     def entry(self, number: int) -> Entry:

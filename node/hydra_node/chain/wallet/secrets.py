@@ -47,6 +47,8 @@ class SecretStore:
 
     def put(self, key: str, record: Mapping[str, Value]) -> None:
         """Store a record durably and idempotently. Raises `SecretExistsError`, `InvalidSecretError`."""
+        if any(isinstance(value, bool) or not isinstance(value, Value) for value in record.values()):
+            raise InvalidSecretError(f"the secret {key!r} could not be read back", expected="only int, str and bytes")
         packed = {name: _Binary(bytes(value)) if isinstance(value, bytes) else value for name, value in record.items()}
         data = msgspec.json.encode(packed)
         if len(data) > MAX_RECORD:

@@ -13,11 +13,11 @@ from typing import Annotated
 
 import typer
 
+from hydra_node.chain.rpc.client import RETRY_SECONDS
 from hydra_node.cli.console import session
 from hydra_node.cli.console.node_options import NodeOptions
 from hydra_node.cli.console.options import reject_conflicts
 from hydra_node.cli.console.output import Output
-from hydra_node.cli.daemon.election import RETRY_SECONDS
 from hydra_node.devnet import network_file
 from hydra_node.errors import HydraError
 from hydra_node.p2p.host import parse_listen

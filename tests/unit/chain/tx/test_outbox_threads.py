@@ -36,3 +36,9 @@ def test_entry_reported_during_the_probe_is_not_interrupted(tmp_path: Path, monk
 
     monkeypatch.setattr(outbox, "_is_present", report_and_leave)
     assert outbox.interrupted() == []
+
+
+def test_the_write_ahead_log_is_private(tmp_path: Path) -> None:
+    outbox = Outbox(tmp_path / "account.sqlite")
+    add_entry(outbox, 0)
+    assert not (tmp_path / "account.sqlite-wal").stat().st_mode & 0o077

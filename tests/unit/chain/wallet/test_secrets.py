@@ -88,3 +88,9 @@ def test_salts_differ() -> None:
     salts = {SecretStore.new_salt() for _ in range(100)}
     assert len(salts) == 100
     assert {len(salt) for salt in salts} == {32}
+
+
+@pytest.mark.parametrize("value", [True, None, 0.5, [1], bytearray(1)])
+def test_a_record_that_could_not_be_read_back_is_refused(tmp_path: Path, value) -> None:
+    with pytest.raises(InvalidSecretError, match="read back"):
+        SecretStore(tmp_path).put("opening", {"field": value})
