@@ -327,3 +327,10 @@ def test_hub_dataset_cannot_read_local_files(tmp_path, monkeypatch, through):
     files = {"train.parquet": encoded(lambda file: pq.write_table(table, file)), "README.md": card}
     with pytest.raises(InvalidDataError, match="outside"):
         hub.download(str(write_files(tmp_path / "repository", files)), "", tmp_path / "a.parquet", print)
+
+
+def test_a_field_called_names_declares_no_classes(tmp_path):
+    features = {"people": {"names": {"_type": "Value", "dtype": "string"}}}
+    metadata = {"huggingface": json.dumps({"info": {"features": features}})}
+    pq.write_table(pa.table(A | {"people": [{"names": "Ada"}] * 2}, metadata=metadata), tmp_path / "a.parquet")
+    assert named_values(create(tmp_path / "a.parquet", drop=("people",))[0]) == A

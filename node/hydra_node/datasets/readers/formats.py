@@ -212,12 +212,14 @@ def _declared_classes(schema: Any) -> dict[str, dict[int, str]]:
     info = json.loads((schema.metadata or {}).get(b"huggingface", "{}")).get("info", {})
     classes = {}
     for column in schema.names:
-        match (info.get("features") or {}).get(column):
-            case {"names": names} | {"feature": {"names": names}} | [{"names": names}]:
-                counts = Counter(names)  # ImageNet has two classes called "crane"
-                classes[column] = {
-                    i: f"{name} ({i})" if counts[name] > 1 else str(name) for i, name in enumerate(names)
-                }
+        feature = (info.get("features") or {}).get(column)
+        match feature:
+            case {"feature": item} | [item]:
+                feature = item
+        if isinstance(feature, dict) and feature.get("_type") == "ClassLabel":
+            names = feature["names"]
+            counts = Counter[Any](names)  # ImageNet has two classes called "crane"
+            classes[column] = {i: f"{name} ({i})" if counts[name] > 1 else str(name) for i, name in enumerate(names)}
     return classes
 
 
