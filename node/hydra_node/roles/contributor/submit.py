@@ -126,7 +126,12 @@ class Submitter:
     async def is_committed(self, prepared: PreparedSubmission) -> bool:
         """Return whether `prepared` is already committed, in which case `contribute` resumes without a second bond."""
         stored = await asyncio.to_thread(_stored_openings, self._secrets, self._name(prepared))
-        return bool(stored) and await self._find_submission(stored[0]) is not None
+        if not stored:
+            return False
+        ring = KeyRing(SecretStore(self._host.directory / KEYS_FOLDER))
+        if prepared.sealed and not await asyncio.to_thread(ring.get, Cid.parse(stored[0].cid), self._campaign):
+            return False  # new keys give a new payload, which needs a commitment of its own
+        return await self._find_submission(stored[0]) is not None
 
     async def outcome(self, submission: int) -> SubmissionResult:
         """Provide the data until the campaign ends, settle the bond, and return the result of `submission`."""
