@@ -199,7 +199,9 @@ async def test_spoofed_request_is_not_amplified() -> None:
         transport, stranger = await loop.create_datagram_endpoint(RawEndpoint, local_addr=("127.0.0.1", 0))
         target = (address_of(a).host, address_of(a).port)
         question = Find(b"12345678", CLIENT_ID, location_of("k"), True)
-        for asked, cookie in ((question, b""), (question, b"guessed!")):
+        record = make_record(b.identity, "small", b"", sequence=1, expires=int(time.time()) + 600)
+        storing = Store(b"12345678", CLIENT_ID, encode(record), nodes=True)
+        for asked, cookie in ((storing, b""), (question, b""), (question, b"guessed!")):
             data = encode(msgspec.structs.replace(asked, cookie=cookie))
             transport.sendto(data, target)
             async with asyncio.timeout(30):

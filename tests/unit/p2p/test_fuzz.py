@@ -109,7 +109,7 @@ async def test_no_datagram_breaks_a_node() -> None:
         messages.encode(each)
         for each in (
             Ping(tag, sender, prove=False),
-            Store(tag, sender, msgspec.msgpack.encode(record)),
+            Store(tag, sender, msgspec.msgpack.encode(record), nodes=True),
             Store(tag, sender, msgspec.msgpack.encode(record), prove=False),
             Find(tag, sender, sender, True, prove=False),
             Retry(tag, tag),

@@ -63,11 +63,13 @@ class Ping(msgspec.Struct, frozen=True, array_like=True, tag="hydra1.ping"):
 
 
 class Store(msgspec.Struct, frozen=True, array_like=True, tag="hydra1.store"):
-    """Kademlia STORE."""
+    """Kademlia STORE. With `nodes`, also requests the contacts closest to the record."""
 
     tag: Tag
     sender: Id
     record: Blob
+    nodes: bool = False
+    cookie: Cookie = b""
     prove: bool = True
 
 

@@ -44,6 +44,10 @@ class RoutingTable:
         distances = sorted([node_id ^ target_id for node_id in self._by_id])
         return [self._by_id[distance ^ target_id] for distance in distances[:count]]
 
+    def covers(self, target: bytes, count: int) -> bool:
+        """Return whether the `count` nodes closest to `target` are probably known, because its bucket is not full."""
+        return len(self._contacts) >= count and len(self._bucket(Node(target)).nodes) < K
+
     def at(self, address: Address) -> Contact | None:
         return self._contacts.get(address)
 

@@ -70,16 +70,21 @@ class DhtProtocol(asyncio.DatagramProtocol):
         """Probe the oldest node of a full bucket. Called by the `kademlia` routing table."""
         await self.ping((node.ip, node.port))
 
-    async def store(self, contact: Contact, record: Record) -> bool:
-        """Send STORE and return whether the node accepted the record."""
-        response = await self._request(Store(self._tag(), self._sender(), encode_record(record)), contact.address)
-        return response is not None and response.stored
+    async def store(self, contact: Contact, record: Record) -> Response | None:
+        """Send STORE and request the contacts closest to the record. Return None on failure, like `find`."""
+        # Records are large: verify the address first, or a fake contact could direct them at a victim.
+        verified = self._verified.get(contact.address) == contact.node_id
+        if not verified and await self.find(contact, record.location, records=False) is None:
+            return None
+        return await self._ask(contact, Store(self._tag(), self._sender(), encode_record(record), nodes=True))
 
     async def find(self, contact: Contact, target: bytes, *, records: bool, after: str = "") -> Response | None:
         """Send FIND_NODE or FIND_VALUE. Return None on timeout or if a different node responds."""
-        address = contact.address
-        request = Find(self._tag(), self._sender(), target, records, after, self._remote_cookies.get(address, b""))
-        response = await self._request(request, address)
+        return await self._ask(contact, Find(self._tag(), self._sender(), target, records, after))
+
+    async def _ask(self, contact: Contact, request: Find | Store) -> Response | None:
+        cookie = self._remote_cookies.get(contact.address, b"")
+        response = await self._request(msgspec.structs.replace(request, cookie=cookie), contact.address)
         return response if response is not None and response.sender == contact.node_id else None
 
     def contacts_of(self, response: Response) -> list[Contact]:
@@ -174,7 +179,7 @@ class DhtProtocol(asyncio.DatagramProtocol):
     def _on_retry(self, retry: Retry, address: Address) -> None:
         """Resend a request once, with the cookie that the remote node demands."""
         pending = self._pending.get(retry.tag)
-        if pending is None or pending.address != address or pending.repeated or not isinstance(pending.request, Find):
+        if pending is None or pending.address != address or pending.repeated or isinstance(pending.request, Ping):
             return
         pending.repeated = True
         self._remote_cookies[address] = retry.cookie
@@ -187,9 +192,10 @@ class DhtProtocol(asyncio.DatagramProtocol):
         now = self._loop.time()
         if not self._limit.allow(address[0], now):
             raise InvalidDatagramError("subnet rate limit exceeded")
-        if isinstance(request, Find) and not self._cookies.verify(request.cookie, *address, now):
-            self._send(Retry(request.tag, self._cookies.make(*address, now)), address)
-            return
+        match request:
+            case Find() | Store(nodes=True) if not self._cookies.verify(request.cookie, *address, now):
+                self._send(Retry(request.tag, self._cookies.make(*address, now)), address)
+                return
         response = self._respond(request, subnet_of(address[0]))
         self._send(messages.sign(self._identity, response) if request.prove else response, address)
         if request.sender != messages.CLIENT_ID:
@@ -200,7 +206,8 @@ class DhtProtocol(asyncio.DatagramProtocol):
             try:
                 record = decode_record(request.record)
                 stored = self._storage.put(record.location, record, self._clock(), subnet)
-                return Response(request.tag, self.node_id, stored=stored)
+                nodes = self._near(record.location) if request.nodes else []
+                return Response(request.tag, self.node_id, stored=stored, nodes=nodes)
             except InvalidRecordError as error:
                 log.debug("rejecting record: %s", error)
         if isinstance(request, Find):

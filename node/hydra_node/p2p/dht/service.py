@@ -189,11 +189,23 @@ class Dht:
         return record
 
     async def _store(self, record: Record) -> int:
-        """Store a record on the closest nodes and return how many accepted it."""
-        # These have all responded, so a fake contact cannot direct large records at a victim.
-        nearest = await find_nearest(self._protocol, record.location)
-        accepted = await asyncio.gather(*(self._protocol.store(contact, record) for contact in nearest))
-        return accepted.count(True)
+        """Store a record on the closest nodes and return how many accepted it.
+
+        STORE responses list closer nodes, so a prior lookup is needed only for distant keys, where the record would
+        otherwise be stored on every node along the path.
+        """
+        location = record.location
+        nearest = [] if self._table.covers(location, REPLICAS) else await find_nearest(self._protocol, location)
+        holders: list[Contact] = []
+
+        async def query(contact: Contact) -> Response | None:
+            response = await self._protocol.store(contact, record)
+            if response is not None and response.stored:
+                holders.append(contact)
+            return response
+
+        await find_nearest(self._protocol, location, query, seeds=nearest)
+        return len(holders)
 
     def _collect(self, response: Response, location: bytes, found: dict[bytes, Record]) -> str:
         """Add a response's valid records to `found`. Return its last publisher, valid or not, for pagination."""

@@ -60,13 +60,13 @@ def test_lookups_survive_packet_loss_and_dead_nodes() -> None:
     World(seed=1).run(scenario)
 
 
-def test_publish_takes_one_lookup_and_one_store_per_replica() -> None:
+def test_publish_queries_each_known_neighbor_once() -> None:
     async def scenario(world: World) -> None:
         await grow(world, 12)
         await asyncio.sleep(60)
         before = world.network.carried
         assert await world.nodes[5].dht.publish("k", b"v", 600) == 8
-        assert world.network.carried - before < 5 * 8, "16 requests, 16 responses and background traffic"
+        assert world.network.carried - before < 3 * 8, "8 requests, 8 responses and background traffic"
 
     World(seed=4, loss=0).run(scenario)
 
