@@ -117,7 +117,7 @@ async def test_the_seeder_sends_little_more_than_one_copy(tmp_path: Path) -> Non
     async with contextlib.AsyncExitStack() as stack:
         first = await stack.enter_async_context(peer())
         nodes = [first] + [await stack.enter_async_context(peer(first)) for _ in range(5)]
-        seeder, *leechers = (Member(node, tmp_path / node.peer_id, cap=1.0 * MB) for node in nodes)
+        seeder, *leechers = (Member(node, tmp_path / node.peer_id, cap=3.0 * MB) for node in nodes)
         file = seed(seeder, data)
         await seeder.exchange.provide(file)
         await asyncio.gather(*(leecher.fetch(file) for leecher in leechers))
@@ -286,3 +286,25 @@ async def test_a_last_leaf_is_found_through_the_providers_of_its_root(tmp_path: 
         mine.store.put_all({cid: seeder.store.get(cid) for cid in stored})
         await mine.fetch(root)
         assert mine.store.has(last)
+
+
+async def test_blocks_that_a_source_withholds_are_requested_again(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(download, "LAST_BLOCKS_SECONDS", 0.1)
+    async with peer() as one, peer(one) as reader:
+        store, mine = BlockStore(tmp_path / "source"), Member(reader, tmp_path / "mine")
+        root = unixfs.import_file(io.BytesIO(data_of(MB)), store.put)
+        asked = {root}
+
+        async def ignore_first_request(_sender: PeerId, message: Message) -> Message:
+            cid = Cid.from_bytes(message.body)
+            if cid not in asked:
+                asked.add(cid)
+                await asyncio.Event().wait()
+            return Message(payload=store.get(cid))
+
+        one.handle(PROTOCOL, ignore_first_request)
+        await reader.request(one.peer_id, "echo/1")
+        async with asyncio.timeout(blocks.REQUEST_SECONDS - 1):
+            await mine.fetch(root)

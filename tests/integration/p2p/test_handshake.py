@@ -9,10 +9,10 @@ from hydra_node.p2p.address import PeerAddress
 from hydra_node.p2p.errors import NotAdmittedError, PeerError, PeerUnreachableError
 from hydra_node.p2p.identity import Identity
 from hydra_node.p2p.node.peer import PeerNode
-from hydra_node.p2p.transport import tcp
+from hydra_node.p2p.transport import manager, tcp
 from hydra_node.p2p.transport.frames import Head, MessageType, encode_head
 from hydra_node.p2p.transport.handshake import Challenge, DuplicateConnectionError, refusal_error, refusal_of
-from hydra_node.p2p.transport.tls import client_context
+from hydra_node.p2p.transport.tls import client_context, make_certificate
 from tests.support.p2p.peers import TIMEOUT, RawClient, address_of, peer, until
 
 
@@ -157,3 +157,13 @@ async def test_client_cannot_advertise_other_peers_addresses() -> None:
 @pytest.mark.parametrize("kind", [DuplicateConnectionError, NotAdmittedError])
 def test_refusal_keeps_its_type_on_the_wire(kind: type[PeerError]) -> None:
     assert type(refusal_error(refusal_of(kind("refused")), Identity.generate().peer_id)) is kind
+
+
+async def test_a_certificate_that_only_openssl_can_read_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
+    version = bytes.fromhex("a0030201")
+    monkeypatch.setattr(
+        manager, "make_certificate", lambda key: make_certificate(key).replace(version + b"\2", version + b"\1", 1)
+    )
+    async with peer() as hostile, peer(hostile) as node:
+        with pytest.raises(PeerUnreachableError, match="unreadable"):
+            await node.request(hostile.peer_id, "echo/1")

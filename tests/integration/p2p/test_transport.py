@@ -155,6 +155,7 @@ async def test_timeout_cancels_remote_handler() -> None:
 
     async with peer() as a, peer(a) as b:
         a.handle("slow/1", slow)
+        await b.request(a.peer_id, "echo/1")  # so that connecting cannot use up the timeout
         with pytest.raises(RequestTimeoutError, match=r"slow/1.*within 0\.\d+ s"):
             await b.request(a.peer_id, "slow/1", timeout=0.2)
         async with asyncio.timeout(30):

@@ -24,7 +24,7 @@ from typing import NamedTuple
 
 from filelock import FileLock, Timeout
 
-from hydra_node.ipfs.disk import atomic_write, move
+from hydra_node.ipfs.disk import atomic_write, move, remove
 from hydra_node.ipfs.errors import (
     BlockNotFoundError,
     CorruptBlockError,
@@ -356,7 +356,7 @@ class BlockStore:
         for path in self._tmp.iterdir():
             with contextlib.suppress(FileNotFoundError):  # its writer has just finished
                 if time.time() - path.stat().st_mtime >= ABANDONED_SECONDS:
-                    path.unlink()
+                    remove(path)
         return removed
 
     def _pinned_digests(self) -> set[str]:

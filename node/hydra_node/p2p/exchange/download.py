@@ -26,7 +26,10 @@ log = logging.getLogger(__name__)
 MAX_SOURCES = 16
 REQUESTS_PER_SOURCE = 4
 DISCOVERY_SECONDS = 2.0
+STALL_POLL_SECONDS = 0.5
 STALL_SECONDS = 15.0
+LAST_BLOCKS_SECONDS = 3.0
+"""Replaces STALL_SECONDS once every missing block has been requested, since a source may sit on its last ones."""
 MAX_REFUSALS = 20
 """Refusals in a row after which a source gives up its place."""
 PAUSE_SECONDS = 0.02
@@ -76,8 +79,11 @@ class _Download:
             self._exchange.withdraw(self._root)
 
     async def _stalled(self) -> None:
-        while (idle := time.monotonic() - self._last_progress) < STALL_SECONDS:  # noqa: ASYNC110  a moving deadline
-            await asyncio.sleep(STALL_SECONDS - idle)
+        while True:
+            await asyncio.sleep(STALL_POLL_SECONDS)
+            patience = LAST_BLOCKS_SECONDS if self._missing.empty() else STALL_SECONDS
+            if time.monotonic() - self._last_progress > patience:
+                return
 
     async def _discover(self) -> None:
         async with asyncio.TaskGroup() as tasks:

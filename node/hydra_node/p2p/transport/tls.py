@@ -95,7 +95,7 @@ def fingerprint(certificate: bytes) -> bytes:
 def _check_certificate(certificate: bytes, expected: PeerId) -> None:
     try:
         key = x509.load_der_x509_certificate(certificate).public_key()
-    except ValueError as error:
+    except Exception as error:  # the library's errors for malformed input have no common base class
         raise WrongPeerError("the server's certificate is unreadable") from error
     if not isinstance(key, Ed25519PublicKey):
         raise WrongPeerError("the server's certificate has the wrong key type", expected="an Ed25519 key")

@@ -322,3 +322,10 @@ async def test_fetch_follows_a_block_that_is_also_linked_as_raw(store):
 
     await FetchingReader(store, fetch).fetch_dag(root)
     assert store.has(leaf)
+
+
+def test_gc_removes_an_abandoned_directory(store, monkeypatch):
+    monkeypatch.setattr("hydra_node.ipfs.blockstore.store.ABANDONED_SECONDS", 0)
+    (store.directory / "tmp" / "left" / "over").mkdir(parents=True)
+    store.gc()
+    assert list((store.directory / "tmp").iterdir()) == []
