@@ -65,15 +65,7 @@ nav:
       - how-to/faq.md
   - Reference:
       - reference/cli.md
-      - Python API:
-          - Overview: reference/api/index.md
-          - reference/api/swarm.md
-          - reference/api/training.md
-          - reference/api/roles.md
-          - reference/api/collective.md
-          - reference/api/p2p.md
-          - reference/api/storage.md
-          - reference/api/chain.md
+      - reference/api.md
       - reference/configuration.md
       - reference/endpoints.md
       - reference/data-formats.md
@@ -83,7 +75,6 @@ nav:
       - Contracts: reference/contracts.md
       - Gas costs: reference/gas.md
       - Mutation testing: reference/mutants.md
-      - reference/targets.md
       - Benchmarks: reference/benchmarks.md
       - reference/glossary.md
   - Explanation:
@@ -99,5 +90,4 @@ nav:
       - Data scoring: explanation/scoring.md
       - Audits: explanation/audit.md
       - Threat model: explanation/threat-model.md
-      - explanation/scalability.md
       - Design decisions: decisions/index.md

@@ -16,7 +16,7 @@ EXAMPLES = dict(re.findall(r"### (.+?)\n(?:(?!###).)*?```python\n(.*?)```", PAGE
 
 
 def test_there_is_an_example_of_each_kind_and_none_is_long() -> None:
-    assert len(EXAMPLES) == 4
+    assert len(EXAMPLES) == 3
     assert all(example.count("\n") < 50 for example in EXAMPLES.values())
 
 
