@@ -21,7 +21,9 @@ MAX_IDLE_STEPS = 3
 _SHORT_RUN = 4  # steps, of which a slower worker is slower in each
 _LONG_RUN = 16  # steps, of which it is slower in most
 _LOW_QUANTILE = 0.3
-_MIN_TOLERANCE = 0.15  # of the other worker's time
+# Tolerances add up along a chain of nearly equal workers, and a larger swarm has longer chains.
+_SWARM_SIZES = (8, 16)
+_MIN_TOLERANCES = (0.15, 0.04)  # of the other worker's time, at those sizes
 _STANDARD_ERRORS = 4.0
 _MAX_NOISE_TOLERANCE = 0.5  # of the other worker's compute time
 _PRIOR_ERROR = 0.1  # in the first step, before the noise has been measured
@@ -30,9 +32,10 @@ _HEAVY_NOISE = (0.05, 0.1)  # standard errors, from none of that allowance to al
 _MIN_MEASUREMENTS = 4  # until then, a worker gets a sample in every step
 
 _AVERAGING_ROUNDS = 3
-_SIMILAR = 1.4
+_SIMILAR = 1.4  # ratio of two workers' costs per sample
 _DIFFERENT = 2.0
 _REPAYMENT_RATE = 0.5  # of the deficit, per step
+_MAX_REPAYMENTS = (1.0, 0.05)  # of the smaller batch, at `_SWARM_SIZES`: everyone waits for a worker that catches up
 _MAX_DEFICIT = 10.0  # of the two workers' mean batch
 _DEFICIT_DECAY = 0.995
 
@@ -125,7 +128,8 @@ def _is_slower(costs: CostEstimator, batch: FloatArray) -> BoolArray:
     noise = np.minimum(_STANDARD_ERRORS * error, _MAX_NOISE_TOLERANCE) * other_compute
     heavy_noise = np.interp(measured_error, _HEAVY_NOISE, (0.0, 1.0))
     scheduling = heavy_noise * np.minimum(_SCHEDULING_SECONDS, 2 * other_seconds)
-    tolerance = np.max([_MIN_TOLERANCE * other_seconds, noise, scheduling], axis=0)
+    min_tolerance = np.interp(batch.shape[-1], _SWARM_SIZES, _MIN_TOLERANCES)
+    tolerance = np.max([min_tolerance * other_seconds, noise, scheduling], axis=0)
     slower: BoolArray = (excess_seconds > tolerance).all(axis=0)
     return slower
 
@@ -138,14 +142,15 @@ def _are_different(costs: CostEstimator) -> BoolArray:
 
 
 def _max_repayment(costs: CostEstimator, sizes: FloatArray) -> FloatArray:
-    """Return the most that a pair repays in one step: the smaller batch if they are similar, and else one sample.
+    """Return the most that a pair repays in one step: up to the smaller batch if they are similar, else one sample.
 
     A worker may merely not be proved slower yet, and a batch above an equal share could then delay everyone.
     """
     log_cost, _, _ = costs.expected()
     similar = (_ratio(np.exp(log_cost)) < _SIMILAR) & _both(costs.measurements >= _MIN_MEASUREMENTS)
     smaller_batch = np.minimum(sizes[..., :, None], sizes[..., None, :])
-    return np.where(similar, smaller_batch, 0.0).clip(min=1.0)
+    fraction = np.interp(sizes.shape[-1], _SWARM_SIZES, _MAX_REPAYMENTS)
+    return np.where(similar, fraction * smaller_batch, 0.0).clip(min=1.0)
 
 
 def _transfer(claims: FloatArray, entitled: BoolArray) -> FloatArray:

@@ -8,7 +8,7 @@ from enum import StrEnum
 import numpy as np
 
 STEPS = 10
-_LOW = 0.5
+_LOW = 0.5  # of an equal share
 _RECOVERED = 0.8
 
 

@@ -124,6 +124,18 @@ def test_two_unequal_machines_find_the_best_split(slowdown: int) -> None:
     assert sizes[20:, 1].mean() == pytest.approx(best, rel=0.1)
 
 
+def test_tolerances_do_not_add_up_in_a_large_swarm() -> None:
+    costs = {str(index): 0.001 * 1.08**index for index in range(27)}
+    planner = BatchPlanner("rl")
+    reports: dict[str, Telemetry] = {}
+    for _ in range(40):
+        sizes = planner.plan(27_000, list(costs), reports).sizes
+        seconds = {name: size * costs[name] for name, size in sizes.items()}
+        slowest = max(seconds.values())
+        reports = {name: Telemetry(sizes[name], own, slowest - own) for name, own in seconds.items()}
+    assert np.mean(list(seconds.values())) > 0.9 * slowest
+
+
 def test_a_slow_uplink_gets_fewer_samples_once_it_is_measured() -> None:
     machines = [Machine(), Machine(), Machine(), Machine(send=0.9)]
     sizes, seconds = job(machines)
