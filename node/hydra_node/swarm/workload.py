@@ -217,7 +217,8 @@ class LoopWorkload:
     def _missing(self) -> int:
         """The samples of the current global batch that have neither arrived nor been given up."""
         unassigned = (self._applied_batches + 1) * self._global_batch - self.sampler_state.cursor
-        return unassigned + sum(retry.stop - retry.start for retry in self.sampler_state.retries)
+        # The job's sizes may be NumPy integers, which a plan could not carry.
+        return int(unassigned) + sum(retry.stop - retry.start for retry in self.sampler_state.retries)
 
     def _accumulate(self, committed: CommittedStep) -> None:
         """Add a step's result to the global batch, and apply that if it is complete."""

@@ -29,7 +29,7 @@ STAND_IN_VIEW = 2
 NO_DIGEST = b""
 MAX_ATTACHMENT_BYTES = 64
 _SIGNATURE_BYTES = 64
-_BASE_BYTES = 8192
+_BASE_BYTES = 8192  # records are bounded, so that a leader cannot make segments arbitrarily large
 _MEMBER_BYTES = 704
 
 

@@ -78,12 +78,14 @@ class Donor:
     def forward(self, log: Log, entry: Entry) -> None:
         """Send a new entry to the followers that have all earlier ones, and unsubscribe those that now take part."""
         record = entry.record
+        caught_up = [peer for peer, follower in self.followers.items() if follower.next_height == record.height]
+        if caught_up:
+            self._context.send(caught_up, msg.Committed(height=log.height, payload=msg.pack_entries([entry])))
         # A diverged member does not contribute until it has installed its snapshot.
         active = log.view.members if isinstance(record, ViewRecord) else record.contributors
         for peer, follower in list(self.followers.items()):
-            if follower.next_height == record.height:
+            if peer in caught_up:
                 follower.next_height = log.height
-                self._context.send((peer,), msg.Committed(height=log.height, payload=msg.pack_entries([entry])))
             if peer in active and follower.snapshot is None:
                 del self.followers[peer]
         log.needed_from = min((follower.needed_from for follower in self.followers.values()), default=math.inf)

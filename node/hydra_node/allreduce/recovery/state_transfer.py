@@ -22,6 +22,7 @@ CHUNK_TIMEOUT_HEARTBEATS = 8
 CHUNKS = 16  # per snapshot, unless they would be smaller than MIN_CHUNK or larger than MAX_CHUNK
 MIN_CHUNK = 4 * 1024
 WINDOW = 4  # chunks in flight
+SNAPSHOT_VECTORS = 24  # weights and two moments in float32, measured in 4-bit vectors
 
 
 @dataclass(slots=True)
@@ -59,6 +60,7 @@ class StateTransfer:
         self._epoch = 0
         self._committed_digests: dict[int, bytes] = {}
         self._asked: str | None = None  # the donor of the current request
+        self._give_up_at = math.inf  # even if chunks still arrive
         self._deadline = -math.inf
         self._timeout = self._min_timeout = SNAPSHOT_TIMEOUT_HEARTBEATS * context.options.heartbeat_interval
         self._peers: tuple[str, ...] = ()
@@ -136,6 +138,11 @@ class StateTransfer:
         if not self._peers:
             return
         self._deadline = now + self._timeout
+        grace = self._context.options.grace
+        if grace:
+            # Otherwise a donor could keep a rival from earning by sending one chunk just before each timeout.
+            backoff = self._timeout / self._min_timeout
+            self._give_up_at = self._deadline + SNAPSHOT_VECTORS * grace * backoff
         self._timeout *= 2
         self._end_download()
         if self._tried >= set(self._peers):
@@ -194,7 +201,7 @@ class StateTransfer:
             return None
         download.state[request.start : request.stop] = chunk.payload[0]
         download.active_at = now
-        self._deadline = now + self._timeout
+        self._deadline = min(now + self._timeout, self._give_up_at)
         self._tell_donor(*download.next_requests())
         if download.pending:
             return None

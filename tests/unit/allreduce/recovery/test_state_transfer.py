@@ -40,10 +40,10 @@ class LongSteps(Simulator):
         self._at(late, lambda: super(LongSteps, self)._deliver(source, target, message))
 
 
-def returning(kind: type[LongSteps] = LongSteps) -> LongSteps:
+def returning(kind: type[LongSteps] = LongSteps, grace: float = 0.0) -> LongSteps:
     """Restart one member after the entries it needs were compacted."""
     schedule = Schedule(seed=1, peers=4, steps=12, crashes=(Crash(3, 120, False, 90.0),), limit=1000.0)
-    sim = kind(schedule, Options(min_members=4, history_bytes=0, min_timeout=60.0))
+    sim = kind(schedule, Options(min_members=4, history_bytes=0, min_timeout=60.0, grace=grace))
     sim.run()
     return sim
 
@@ -90,6 +90,23 @@ def test_lost_chunks_are_requested_again() -> None:
                 super()._deliver(source, target, message)
 
     assert len(returning(Lossy).chunks) == 1
+
+
+@pytest.mark.usefixtures("many_chunks")
+def test_a_donor_that_trickles_is_replaced() -> None:
+    offsets: set[int] = set()
+
+    class Trickling(LongSteps):
+        def _deliver(self, source: str, target: str, message: msg.Message) -> None:
+            if isinstance(message, msg.Chunk) and source == next(iter(self.chunks), source):
+                offsets.add(message.start)
+                self._at(9.0, lambda: Simulator._deliver(self, source, target, message))
+                self.chunks[source] += 1
+            else:
+                super()._deliver(source, target, message)
+
+    returning(Trickling, grace=0.5)
+    assert 1 < len(offsets) < state_transfer.CHUNKS
 
 
 def run_until(sim: Simulator, step: int) -> None:
