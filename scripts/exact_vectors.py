@@ -11,12 +11,12 @@ import numpy as np
 from blake3 import blake3
 
 from hydra_node.compute.exact import self_test
-from hydra_node.compute.exact.builder import Builder, Kind, concat, elementwise, gather, matmul, scatter_add
+from hydra_node.compute.exact.builder import Builder, ValueKind, concat, elementwise, gather, matmul, scatter_add
 from hydra_node.compute.exact.constants import BLOCK
 from hydra_node.compute.exact.execution import REFERENCE, executor
 from hydra_node.compute.exact.graph import ELEMENTWISE, DType
 
-KINDS = {DType.FLOAT: Kind.FLOAT, DType.INT: Kind.INT}
+KINDS = {DType.FLOAT: ValueKind.FLOAT, DType.INT: ValueKind.INT}
 SPECIAL_FLOATS = [0.0, -0.0, 1.0, -1.0, 0.5, 1.5, -2.5, 1e-45, -1e-40, 1.2e-38, 3.4e38, -3.4e38, 87.5, -87.5, 88.5]
 SPECIAL_FLOATS += [2147483648.0, -2147483904.0, 8388607.5, 1e9, np.inf, -np.inf, np.nan]
 SPECIAL_INTS = [0, 1, -1, 2, -7, 31, 32, 33, 2**24 + 1, 2**31 - 1, -(2**31)]
@@ -63,9 +63,9 @@ def matrix_case(builder):
     array[2] *= np.float32(1e30)
     array[3, :BLOCK] = -0.0
     array[4, 5], array[5, BLOCK], array[6, -1] = 1e6, np.inf, np.nan
-    matrix = builder.table(array, Kind.FLOAT).reshape((1, rows, depth))
+    matrix = builder.table(array, ValueKind.FLOAT).reshape((1, rows, depth))
     transposed = matrix.move(1, 2)
-    integers = (matrix * 1e8).to(Kind.INT)
+    integers = (matrix * 1e8).to(ValueKind.INT)
     outputs = {"rows by rows": matmul(matrix, matrix), "columns by columns": matmul(transposed, transposed)}
     for name, values in {"rows": matrix, "columns": transposed, "integers": integers}.items():
         outputs[f"sum of {name}"] = values.sum([2])
@@ -75,8 +75,8 @@ def matrix_case(builder):
 
 def lookup_case(builder):
     """Indices that repeat or are out of range."""
-    table = builder.table(random_floats("table", 9 * 21).reshape(9, 21), Kind.FLOAT)
-    index = builder.table(np.array([3, 3, -1, 8, 9, 3, 0, 2**31 - 1, 3]), Kind.INT)
+    table = builder.table(random_floats("table", 9 * 21).reshape(9, 21), ValueKind.FLOAT)
+    index = builder.table(np.array([3, 3, -1, 8, 9, 3, 0, 2**31 - 1, 3]), ValueKind.INT)
     return {
         "gather": gather(table, index),
         "scatter_add": scatter_add(table, index, 9),

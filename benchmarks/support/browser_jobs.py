@@ -15,7 +15,7 @@ from hydra_node.compute.spec import UNKNOWN_DIGEST, make
 from hydra_node.roles.sponsor import base_model, networks
 from hydra_node.roles.sponsor.draft import IGNORE_INDEX, classification_loss
 from hydra_node.roles.sponsor.packaging import Loss, package
-from hydra_node.roles.sponsor.recipe import Network, Task, TransformersRecipe
+from hydra_node.roles.sponsor.recipe import SmallModel, Task, TransformersRecipe
 from hydra_node.roles.sponsor.tasks.generation import LanguageModeling
 from hydra_node.roles.sponsor.tasks.labeling import TextClassification
 from hydra_node.roles.sponsor.tasks.text import PADDING
@@ -43,7 +43,7 @@ MODELS = {
 def cnn_program(folder: Path, shape: tuple[int, ...], micro_batch: int = 16) -> Program:
     """Write the program of `--model cnn` into an empty folder."""
     with seeded(1):
-        module = networks.build(Network.CNN, shape, CLASSES)
+        module = networks.build(SmallModel.CNN, shape, CLASSES)
     feeds = [Feed(name="input", dtype="float32", shape=shape), _LABEL]
     return _program(folder, module, networks.network_loss, feeds, micro_batch=micro_batch, buckets=(0,))
 

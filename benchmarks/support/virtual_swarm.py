@@ -20,7 +20,7 @@ import numpy as np
 from benchmarks.support.devices import Device
 from hydra_node.allreduce.core import events as ev
 from hydra_node.allreduce.core import messages as msg
-from hydra_node.allreduce.core.certificate import Certificate, founding_ballot
+from hydra_node.allreduce.core.certificate import CommitProof, founding_ballot
 from hydra_node.allreduce.core.context import Context
 from hydra_node.allreduce.core.log import Entry
 from hydra_node.allreduce.core.record import Ranges, digest, genesis
@@ -38,7 +38,7 @@ from hydra_node.batching.telemetry import Telemetry
 from hydra_node.compute.spec import TrainingSpec
 from hydra_node.p2p.dht.records import MAX_PUBLISHERS
 from hydra_node.p2p.errors import FrameTooLargeError
-from hydra_node.p2p.transport.frames import Head, MessageType, encode_head
+from hydra_node.p2p.transport.frames import MessageHeader, MessageType, encode_head
 from tests.simulators.allreduce.invariants import FakeKeys
 
 SIZE = MAX_CHUNKS * MIN_CHUNK
@@ -164,7 +164,7 @@ class Swarm:
         names = tuple(self.machines)
         record = genesis(SWARM, names, (INCARNATION,) * len(names), 0)
         votes = {name: FakeKeys(name).sign(founding_ballot(record)) for name in names}
-        entry = Entry(record, Certificate(digest(record), 0, record.view, 0, votes))
+        entry = Entry(record, CommitProof(digest(record), 0, record.view, 0, votes))
         for machine in self.present:
             machine.member.handle(ev.Received(names[0], msg.Genesis(record=record)), 0.0)
             self._feed(machine, ev.Received(names[0], msg.Welcome(entry=entry)))
@@ -286,7 +286,7 @@ class Swarm:
         if message is not self._newest:
             body, payload = msg.encode(message, FP32)
             _, long = msg.decode_body(body, sum(map(len, payload)), lambda out: io.BytesIO(payload[0]).readinto(out))
-            encode_head(1, Head(MessageType.ONE_WAY, PROTOCOL, 0, body, 0))
+            encode_head(1, MessageHeader(MessageType.ONE_WAY, PROTOCOL, 0, body, 0))
             self._newest, self._size = message, len(body) + long + OVERHEAD
         return self._size
 

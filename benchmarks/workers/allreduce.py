@@ -23,7 +23,7 @@ from hydra_node.allreduce.tensor import vectors
 from hydra_node.allreduce.tensor.vectors import Vector
 from hydra_node.batching.telemetry import Telemetry
 from hydra_node.p2p.address import PeerAddress
-from hydra_node.p2p.bulk.stream import Payload
+from hydra_node.p2p.bulk.stream import InboundPayload
 from hydra_node.p2p.bulk.transport import BulkTransport
 from hydra_node.p2p.identity import Identity, PeerId
 from hydra_node.p2p.node.peer import PeerNode
@@ -81,7 +81,7 @@ class Butterfly:
         self.loop = asyncio.get_running_loop()
         self.arrived: dict[bytes, asyncio.Semaphore] = {b"shard": asyncio.Semaphore(0), b"part": asyncio.Semaphore(0)}
 
-    def read(self, sender: PeerId, header: bytes, payload: Payload) -> None:
+    def read(self, sender: PeerId, header: bytes, payload: InboundPayload) -> None:
         start, stop = self.layout[sender]
         place = self.shards[sender] if header == b"shard" else self.result[start:stop]
         payload.read_into(place.data)

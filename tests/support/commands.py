@@ -18,11 +18,11 @@ from sklearn.datasets import load_digits
 from hydra_node.chain.contracts.client import ChainClient, connect
 from hydra_node.chain.wallet.keystore import WalletStore
 from hydra_node.datasets import items
-from hydra_node.datasets.campaign_manifest import Entry, Manifest
+from hydra_node.datasets.campaign_manifest import Manifest, ManifestEntry
 from hydra_node.devnet import network_file
 from hydra_node.ipfs.blockstore.store import BlockStore
 from hydra_node.ipfs.ipld import dag, unixfs
-from hydra_node.ipfs.ipld.cid import Cid, Codec
+from hydra_node.ipfs.ipld.cid import Cid, Multicodec
 from tests.support.items import from_arrays
 
 Command = Callable[..., subprocess.CompletedProcess[str]]
@@ -61,15 +61,15 @@ def client_of(home: Path, wallet: str) -> ChainClient:
 def node(store: BlockStore, value: Any) -> Cid:
     """Store and pin a DAG-CBOR node."""
     data = dag.encode(value)
-    cid = Cid.of(Codec.DAG_CBOR, data)
+    cid = Cid.of(Multicodec.DAG_CBOR, data)
     store.put(cid, data)
     store.pin(cid)
     return cid
 
 
-def entry_of(payload: Cid, submission: int, accepted: tuple[int, ...]) -> Entry:
+def entry_of(payload: Cid, submission: int, accepted: tuple[int, ...]) -> ManifestEntry:
     """Build a submission's manifest entry."""
-    return Entry(
+    return ManifestEntry(
         payload=payload,
         contributor="0x" + str(submission) * 40,
         submission=submission,

@@ -11,7 +11,7 @@ from hydra_node.chain.rewards import Reward, RewardTree
 from hydra_node.errors import HydraError
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_validator.committee.agent import JobAgent
-from hydra_validator.committee.judge import Inputs, Proposal
+from hydra_validator.committee.judge import Inputs, ProposedResult
 
 
 class CopyCommitment(JobAgent):
@@ -38,7 +38,7 @@ class CopyCommitment(JobAgent):
 class FalseResult(JobAgent):
     """Awards all rewards to itself and accuses every trainer."""
 
-    async def _ballot(self, inputs: Inputs, contested: Proposal | None) -> Ballot:
+    async def _ballot(self, inputs: Inputs, contested: ProposedResult | None) -> Ballot:
         honest = await super()._ballot(inputs, None)
         ipfs = self._judge.services.host.ipfs
         tree = RewardTree(

@@ -18,7 +18,7 @@ from hydra_node.cli.console.output import InteractiveOutput, Output, waiting_for
 from hydra_node.protocol.campaigns.wants import parse_wants
 from hydra_validator import validator
 from hydra_validator.committee.agent import JobAgent
-from hydra_validator.committee.judge import Check, Services
+from hydra_validator.committee.judge import Opinion, Services
 from hydra_validator.committee.policy import Policy
 from hydra_validator.scoring import pieces
 from hydra_validator.validator import Validator
@@ -150,7 +150,7 @@ def verify(
         raise typer.BadParameter("--force requires --appeal")
     client = signer.client() if appeal else signer.reader()
 
-    async def main() -> tuple[ResultProposed | RoundSettled, Check]:
+    async def main() -> tuple[ResultProposed | RoundSettled, Opinion]:
         async with swarm.ephemeral_host(client) as host:
             return await validator.verify(Services.create(host, client, _reporter(output), _resolve(device)), job)
 
@@ -160,9 +160,9 @@ def verify(
     event, check = session.run(main())
     number = event.round
     result = event.result
-    holds = check is Check.HOLDS
+    holds = check is Opinion.HOLDS
     facts = {"holds": holds, "check": check.name.lower(), "root": result.root.hex(), "total_wei": result.total}
-    hint = "; peers delete training evidence when appeals end" if check is Check.UNKNOWN else ""
+    hint = "; peers delete training evidence when appeals end" if check is Opinion.UNKNOWN else ""
     output.event("settlement", f"the result of round {number} {check.value}{hint}", job=job, round=number, **facts)
     if appeal and check.warrants_appeal:
         appeal_round(client, job, number, output)

@@ -15,7 +15,7 @@ from hydra_node.protocol.jobs import registration, rendezvous
 from hydra_validator.campaign.judge import CampaignJudge
 from hydra_validator.committee import funds, retention
 from hydra_validator.committee.agent import JobAgent
-from hydra_validator.committee.judge import Check, Judge, Services
+from hydra_validator.committee.judge import Judge, Opinion, Services
 from hydra_validator.committee.policy import Policy
 from hydra_validator.committee.votes import proposal_of
 
@@ -98,7 +98,7 @@ def judge_for(services: Services, job_id: int) -> Judge:
     return TrainingJudge(services, job_id)
 
 
-async def verify(services: Services, job_id: int) -> tuple[ResultProposed | RoundSettled, Check]:
+async def verify(services: Services, job_id: int) -> tuple[ResultProposed | RoundSettled, Opinion]:
     """Recompute a job's latest result from public data, without a stake or a wallet.
 
     Returns:
@@ -122,4 +122,4 @@ async def verify(services: Services, job_id: int) -> tuple[ResultProposed | Roun
             check = await judge.check(proposal_of(history, results[-1]), deadline)
     # Backers need not serve inputs after appeals have ended.
     final = watch.find(RoundSettled, vote_id=results[-1].vote_id)
-    return results[-1], Check.UNKNOWN if final and check is Check.WITHHELD else check
+    return results[-1], Opinion.UNKNOWN if final and check is Opinion.WITHHELD else check

@@ -15,7 +15,7 @@ from hydra_node.allreduce.consensus.slot import Slot
 from hydra_node.allreduce.core import events as ev
 from hydra_node.allreduce.core import messages as msg
 from hydra_node.allreduce.core.context import Context
-from hydra_node.allreduce.core.events import Action, Event, Role
+from hydra_node.allreduce.core.events import Action, Event, MemberRole
 from hydra_node.allreduce.core.log import Log
 from hydra_node.allreduce.core.messages import Message
 from hydra_node.allreduce.replication.catch_up import CatchUp
@@ -58,7 +58,7 @@ class Member:
         return self.replica.slot
 
     @property
-    def role(self) -> Role:
+    def role(self) -> MemberRole:
         return self.replica.role
 
     @property
@@ -74,7 +74,7 @@ class Member:
     def is_settled(self) -> bool:
         """Whether this member need not look for peers. Without a roster, the leader still looks for rival swarms."""
         leads = self.log is not None and self.log.view.leader == self.context.me
-        return self.role is Role.MEMBER and (self.context.roster is not None or not leads)
+        return self.role is MemberRole.MEMBER and (self.context.roster is not None or not leads)
 
     @property
     def done(self) -> bool:

@@ -17,7 +17,7 @@ from hydra_node.datasets.items import Schema
 from hydra_node.datasets.sealing import Keys
 from hydra_node.ipfs.errors import MalformedNodeError
 from hydra_node.ipfs.ipld import dag
-from hydra_node.ipfs.ipld.cid import Cid, Codec
+from hydra_node.ipfs.ipld.cid import Cid, Multicodec
 from hydra_node.ipfs.kubo.client import IpfsClient
 
 MAX_GROUP_NAME = 300
@@ -40,7 +40,7 @@ class ContentSource(Protocol):
     def get_node(self, cid: Cid) -> dag.Node: ...
 
 
-class Entry(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+class ManifestEntry(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """A submission's accepted item indices, in ascending order, and their score buckets."""
 
     payload: Cid
@@ -63,7 +63,7 @@ class Manifest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
     columns: tuple[Column, ...] = ()
     licence: str
     rule: str
-    entries: tuple[Entry, ...]
+    entries: tuple[ManifestEntry, ...]
     groups: tuple[tuple[int, int, int, int], ...] = ()
     wanted: tuple[str, ...] = ()
 
@@ -118,7 +118,7 @@ def load_manifest(client: ContentSource, cid: Cid) -> Manifest:
 
 def fetch_node(client: ContentSource, cid: Cid) -> dag.Node:
     """Fetch the root node of a dataset. Raises MalformedManifestError."""
-    if cid.codec is not Codec.DAG_CBOR:
+    if cid.codec is not Multicodec.DAG_CBOR:
         raise MalformedManifestError(
             f"{cid} is a file or directory, not a dataset", remedy=f"make one with: hydra-node dataset create {cid}"
         )
@@ -128,7 +128,7 @@ def fetch_node(client: ContentSource, cid: Cid) -> dag.Node:
         raise MalformedManifestError(f"{cid}: {error.what}") from error
 
 
-def locked_entries(client: ContentSource, manifest: Manifest, get_keys: KeyLookup) -> list[Entry]:
+def locked_entries(client: ContentSource, manifest: Manifest, get_keys: KeyLookup) -> list[ManifestEntry]:
     """Return the sealed entries whose keys are missing."""
     return [
         entry
@@ -137,7 +137,9 @@ def locked_entries(client: ContentSource, manifest: Manifest, get_keys: KeyLooku
     ]
 
 
-def load_entry(client: ContentSource, schema: Schema, entry: Entry, get_keys: KeyLookup) -> Sequence[items.Item]:
+def load_entry(
+    client: ContentSource, schema: Schema, entry: ManifestEntry, get_keys: KeyLookup
+) -> Sequence[items.Item]:
     """Return the accepted items of one submission.
 
     Raises:
@@ -175,7 +177,7 @@ def unseal(ipfs: IpfsClient, manifest: Manifest, get_keys: KeyLookup) -> Manifes
     return msgspec.structs.replace(manifest, entries=tuple(entries))
 
 
-def _check_count(entry: Entry, count: int) -> None:
+def _check_count(entry: ManifestEntry, count: int) -> None:
     if entry.accepted and entry.accepted[-1] >= count:
         raise MalformedManifestError(
             f"submission {entry.submission} has no item {entry.accepted[-1]}", expected=f"0..{count - 1}"

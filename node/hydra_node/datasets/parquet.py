@@ -68,7 +68,7 @@ def encode(columns: Sequence[Column], cells: Sequence[Sequence[Any]]) -> bytes:
     return bytes(sink.getvalue())
 
 
-class Shard:
+class ParquetShard:
     """A decoded shard of `count` rows that occupies about `nbytes` of memory. Raises MalformedManifestError."""
 
     def __init__(self, columns: Sequence[Column], data: bytes, count: int) -> None:

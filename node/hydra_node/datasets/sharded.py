@@ -31,7 +31,7 @@ from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
 
 if TYPE_CHECKING:
-    from hydra_node.datasets.parquet import Shard
+    from hydra_node.datasets.parquet import ParquetShard
 
 CACHE_BYTES = 256 * 1024 * 1024
 MAX_TAKE_BYTES = 4 * 1024**3
@@ -209,7 +209,7 @@ class _ParquetDataset(Dataset):
         nbytes = sum(partition.nbytes for partition in self._partitions)
         super().__init__(cid, manifest.columns, manifest.license, nbytes, [each.rows for each in self._partitions])
         self._listing = lru_cache(_CACHED_PARTITIONS)(self._fetch_listing)
-        cache: LRUCache[Any, Shard] = LRUCache(CACHE_BYTES, getsizeof=lambda shard: shard.nbytes)
+        cache: LRUCache[Any, ParquetShard] = LRUCache(CACHE_BYTES, getsizeof=lambda shard: shard.nbytes)
         self._shard = cached(cache, key=lambda *key: key, lock=threading.Lock())(self._fetch_shard)
 
     def _read(self, ascending: Iterable[int]) -> Iterator[Row]:
@@ -234,12 +234,12 @@ class _ParquetDataset(Dataset):
             raise MalformedManifestError(f"the shards in {folder} do not match the manifest {self.cid}")
         return starts, [link.cid for link in links]
 
-    def _fetch_shard(self, partition: int, number: int) -> "Shard":
+    def _fetch_shard(self, partition: int, number: int) -> "ParquetShard":
         from hydra_node.datasets import parquet  # imports pyarrow
 
         starts, cids = self._listing(partition)
         data = self._content.cat(cids[number], parquet.MAX_SHARD_BYTES)
-        return parquet.Shard(self.columns, data, starts[number + 1] - starts[number])
+        return parquet.ParquetShard(self.columns, data, starts[number + 1] - starts[number])
 
 
 class CampaignDataset(Dataset):

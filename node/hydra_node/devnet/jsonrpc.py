@@ -45,7 +45,7 @@ Wei = Annotated[int, Field(ge=0, lt=2**256), _AS_NUMBER]
 Quantity = Annotated[int, Field(ge=0, lt=2**62), _AS_NUMBER]
 
 
-class Message(BaseModel, frozen=True):
+class SimulatedCall(BaseModel, frozen=True):
     """The call that `eth_call` and `eth_estimateGas` simulate. It cannot choose its gas.
 
     Without `to`, it creates a contract. Clients differ in whether they name the payload `data` or `input`.

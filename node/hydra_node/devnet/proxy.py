@@ -32,7 +32,7 @@ from eth_utils.hexadecimal import encode_hex
 from hydra_node.chain.deployment import Deployment
 from hydra_node.chain.events.logs import CHUNK_BLOCKS
 from hydra_node.devnet import faucet, jsonrpc, lifecycle
-from hydra_node.devnet.jsonrpc import INVALID_PARAMS, Address, Data, LogFilter, Message, RefusalError
+from hydra_node.devnet.jsonrpc import INVALID_PARAMS, Address, Data, LogFilter, RefusalError, SimulatedCall
 from hydra_node.errors import HydraError
 from hydra_node.ipfs.http_listener import listen
 from hydra_node.p2p.host import parse_listen
@@ -104,7 +104,7 @@ class ChainProxy:
             raise RefusalError(failure.get("message", ""), failure.get("code", jsonrpc.FAILED), failure.get("data"))
         return answer.get("result")
 
-    async def _simulate(self, method: str, call: Message, block: Any = "latest") -> Any:
+    async def _simulate(self, method: str, call: SimulatedCall, block: Any = "latest") -> Any:
         """Forward a call without its gas, which Anvil and Ganache would grant beyond the block's limit."""
         recipient = call.to or b""
         self._check_call(recipient, call.payload)

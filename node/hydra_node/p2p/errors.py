@@ -131,7 +131,7 @@ class InvalidDatagramError(PeerError):
     """A DHT datagram is invalid. It is logged and dropped."""
 
 
-class InvalidRecordError(PeerError):
+class InvalidDhtRecordError(PeerError):
     """A DHT record has an invalid size, key, TTL or signature."""
 
 

@@ -22,7 +22,7 @@ from hydra_node.p2p.errors import DirectoryBusyError, InvalidAddressError
 from hydra_node.p2p.exchange.blocks import BlockExchange
 from hydra_node.p2p.exchange.download import Downloads
 from hydra_node.p2p.identity import Identity, PeerId
-from hydra_node.p2p.node.peer import NodeOptions, PeerNode
+from hydra_node.p2p.node.peer import PeerNode, PeerOptions
 from hydra_node.p2p.tasks import TaskOwner
 from hydra_node.p2p.transport.peerstore import PEERSTORE_FILE, read_addresses
 
@@ -73,7 +73,7 @@ class Host:
         bootstrap: Sequence[str] = (),
         guest: bool = False,
         upload_limit: float | None = None,
-        options: NodeOptions | None = None,
+        options: PeerOptions | None = None,
         ipfs_api: str | None = None,
     ) -> AsyncIterator[Self]:
         """Run a host for the duration of an `async with` block.

@@ -23,7 +23,7 @@ from hydra_node.allreduce.core.workload import CommittedStep, Contribution, Step
 from hydra_node.batching.low_share import LowShareMonitor
 from hydra_node.batching.telemetry import Telemetry
 from hydra_node.compute.data.sampler import Indices
-from hydra_node.compute.data.sampler_state import InvalidPlanError, Retry, SamplerState, length
+from hydra_node.compute.data.sampler_state import InvalidPlanError, RetryRange, SamplerState, length
 from hydra_node.compute.engine.shares import Planner
 from hydra_node.compute.engine.state import InvalidStateError
 from hydra_node.compute.optim.optimizers import Vector
@@ -148,7 +148,7 @@ class LoopWorkload:
         retries = self.sampler_state.retries
         able = [each for each in members if all(retry.peer != each for retry in retries)] or list(members)
         sizes = {each: (self._missing + index) // len(able) for index, each in enumerate(able)}
-        anonymous = tuple(Retry(retry.start, retry.stop, "") for retry in retries)
+        anonymous = tuple(RetryRange(retry.start, retry.stop, "") for retry in retries)
         return msgspec.structs.replace(self.sampler_state, retries=anonymous).plan(dict.fromkeys(members, 0) | sizes)
 
     async def contribute(self, step: int, ranges: Ranges) -> Contribution:

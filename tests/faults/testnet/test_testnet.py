@@ -83,7 +83,7 @@ async def train(cluster: Cluster, dataset: str, seed: int) -> Outcome:
     return await cluster.finish()
 
 
-def books(cluster: Cluster) -> dict[str, accounting.Account]:
+def books(cluster: Cluster) -> dict[str, accounting.Holding]:
     return accounting.accounts(cluster.client.history.all(), str)
 
 

@@ -15,7 +15,7 @@ import pytest
 from hydra_node.ipfs.blockstore.fetching import FetchingReader
 from hydra_node.ipfs.blockstore.store import BlockStore
 from hydra_node.ipfs.ipld import unixfs
-from hydra_node.ipfs.ipld.cid import Cid, Codec
+from hydra_node.ipfs.ipld.cid import Cid, Multicodec
 from tests.support.ipfs.integrity import corrupt_blocks
 from tests.support.seeds import SEED
 
@@ -122,8 +122,8 @@ def test_processes_import_while_another_collects_garbage(tmp_path):
     loose = 0
     with _start(store, 0, 8) as first, _start(store, 4, 8) as second:
         while first.poll() is None or second.poll() is None:
-            store.put(Cid.of(Codec.RAW, b"%d" % loose), b"%d" % loose)
-            os.utime(store._path(Cid.of(Codec.RAW, b"%d" % loose).digest), (0, 0))
+            store.put(Cid.of(Multicodec.RAW, b"%d" % loose), b"%d" % loose)
+            os.utime(store._path(Cid.of(Multicodec.RAW, b"%d" % loose).digest), (0, 0))
             assert store.gc(grace_seconds=600)
             loose += 1
         assert first.stdout is not None

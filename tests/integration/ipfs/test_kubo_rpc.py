@@ -26,8 +26,8 @@ from hydra_node.ipfs.errors import (
 )
 from hydra_node.ipfs.http_listener import MAX_CONNECTIONS
 from hydra_node.ipfs.ipld import filesystem, unixfs
-from hydra_node.ipfs.ipld.cid import Cid, Codec
-from hydra_node.ipfs.ipld.unixfs import CHUNK_BYTES, Kind
+from hydra_node.ipfs.ipld.cid import Cid, Multicodec
+from hydra_node.ipfs.ipld.unixfs import CHUNK_BYTES, UnixfsKind
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.ipfs.kubo.server import KuboRpcServer
 from tests.support.ipfs.server import serving
@@ -96,9 +96,9 @@ def test_files_and_directories(client, tmp_path):
     assert root == filesystem.import_tree(tree, lambda _cid, _block: None).cid
     entries = {entry.name: entry for entry in client.ls(root)}
     assert {name: entry.kind for name, entry in entries.items()} == {
-        "a b%20.txt": Kind.FILE,
-        ".hidden": Kind.FILE,
-        "sub": Kind.DIRECTORY,
+        "a b%20.txt": UnixfsKind.FILE,
+        ".hidden": UnixfsKind.FILE,
+        "sub": UnixfsKind.DIRECTORY,
     }
     assert client.cat(entries["a b%20.txt"].cid) == b"hi"
     (inner,) = [entry for entry in client.ls(entries["sub"].cid) if entry.name == "é"]
@@ -230,7 +230,7 @@ def test_missing_blocks_are_fetched_and_pins_fetch_all(tmp_path, store):
         assert len(asked) == 44
         store.gc()
         assert client.cat(cid) == data
-        missing = Cid.of(Codec.RAW, b"nobody has this")
+        missing = Cid.of(Multicodec.RAW, b"nobody has this")
         for call in (client.cat, client.block, client.pin):
             with pytest.raises(ContentNotFoundError, match="no peer has"):
                 call(missing)
@@ -247,7 +247,7 @@ def test_stalled_fetch_times_out(store):
 
     with serving(store, fetch) as server, IpfsClient(server.api) as client:
         with pytest.raises(ContentNotFoundError, match="deadline"):
-            client.cat(Cid.of(Codec.RAW, b"x"), timeout=0.2)
+            client.cat(Cid.of(Multicodec.RAW, b"x"), timeout=0.2)
         assert cancelled.wait(10)
         assert client.add(b"alive")
 
@@ -288,7 +288,7 @@ def test_get_writes_a_directory_atomically_within_the_limit(client, tmp_path):
 def test_truncated_cat_raises_and_logs_one_line(tmp_path, store, caplog):
     data = os.urandom(CHUNK_BYTES * 40)
     far, cid = _peer(tmp_path, data)
-    last = Cid.of(Codec.RAW, data[-CHUNK_BYTES:])
+    last = Cid.of(Multicodec.RAW, data[-CHUNK_BYTES:])
 
     async def fetch(*wanted: Cid) -> None:
         if last in wanted:
@@ -381,7 +381,9 @@ def test_malformed_uploads_are_rejected(server, caplog, body):
     assert caplog.records == []
 
 
-@pytest.mark.parametrize(("codec", "size", "text"), [(Codec.RAW, 2**21 + 1, "too large"), (Codec.DAG_CBOR, 2, "cbor")])
+@pytest.mark.parametrize(
+    ("codec", "size", "text"), [(Multicodec.RAW, 2**21 + 1, "too large"), (Multicodec.DAG_CBOR, 2, "cbor")]
+)
 def test_oversized_or_undecodable_block_is_not_stored(client, store, codec, size, text):
     with pytest.raises(StorageError, match=text):
         client.put_block(Cid.of(codec, bytes(size)), bytes(size))
@@ -414,7 +416,7 @@ def test_aborted_upload_stores_nothing(store, server):
     with IpfsClient(server.api) as client:
         client.add(b"other")
     assert store.usage().blocks == 1
-    assert store.pins() == {Cid.of(Codec.RAW, b"other")}
+    assert store.pins() == {Cid.of(Multicodec.RAW, b"other")}
 
 
 def test_idle_connections_do_not_block_the_server(server, client):

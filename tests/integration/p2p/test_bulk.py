@@ -14,7 +14,7 @@ import pytest
 
 from hydra_node.p2p import event_loop
 from hydra_node.p2p.bulk.fallback import BulkFallback
-from hydra_node.p2p.bulk.stream import MAX_PAYLOAD, BulkSender, Payload, Ticket, new_ticket
+from hydra_node.p2p.bulk.stream import MAX_PAYLOAD, BulkSender, InboundPayload, Ticket, new_ticket
 from hydra_node.p2p.bulk.transport import BulkTransport
 from hydra_node.p2p.errors import (
     FrameTooLargeError,
@@ -40,7 +40,7 @@ class Inbox:
         self.limit = limit
         self.got: list[tuple[PeerId, bytes, bytes]] = []
 
-    def read(self, sender: PeerId, header: bytes, payload: Payload) -> None:
+    def read(self, sender: PeerId, header: bytes, payload: InboundPayload) -> None:
         place = bytearray(min(self.limit, payload.size))
         payload.read_into(place)
         self.got.append((sender, header, bytes(place)))
@@ -131,7 +131,7 @@ def test_claimed_size_uses_no_memory_until_sent() -> None:
     for claimed in (10**9, MAX_PAYLOAD):
         one, two = socket.socketpair()
         with one, two:
-            payload = Payload(two, claimed)
+            payload = InboundPayload(two, claimed)
             one.sendall(b"little")
             one.close()
             before = psutil.Process().memory_info().rss
@@ -153,7 +153,7 @@ async def test_interrupted_reader_never_sees_ciphertext() -> None:
     begun, shut, ended = threading.Event(), threading.Event(), threading.Event()
     got = bytearray()
 
-    def read(sender: PeerId, header: bytes, payload: Payload) -> None:
+    def read(sender: PeerId, header: bytes, payload: InboundPayload) -> None:
         piece = bytearray(16_384)
         try:
             while payload.left:
@@ -232,7 +232,7 @@ async def test_interrupted_fallback_send_starts_a_new_stream() -> None:
 async def test_blocked_send_ends_on_shutdown() -> None:
     stop = threading.Event()
 
-    def stuck(sender: PeerId, header: bytes, payload: Payload) -> None:
+    def stuck(sender: PeerId, header: bytes, payload: InboundPayload) -> None:
         stop.wait(30)
 
     async with peer() as target, peer(target) as source, BulkTransport.start(target, PROTOCOL, stuck):
@@ -248,7 +248,7 @@ async def test_blocked_send_ends_on_shutdown() -> None:
 async def test_disconnect_fails_all_queued_sends() -> None:
     stop = threading.Event()
 
-    def stuck(sender: PeerId, header: bytes, payload: Payload) -> None:
+    def stuck(sender: PeerId, header: bytes, payload: InboundPayload) -> None:
         stop.wait(30)
 
     async with peer() as source, BulkTransport.start(source, PROTOCOL, Inbox().read) as bulk:
@@ -294,7 +294,7 @@ async def test_fallback_chunks_do_not_mix_across_connections() -> None:
 class FailingInbox(Inbox):
     """A reader that raises on every message with the header `refused`."""
 
-    def read(self, sender: PeerId, header: bytes, payload: Payload) -> None:
+    def read(self, sender: PeerId, header: bytes, payload: InboundPayload) -> None:
         if header == b"refused":
             raise MalformedFrameError("a message that nobody wants")
         super().read(sender, header, payload)
@@ -421,7 +421,7 @@ def test_trickled_handshake_times_out() -> None:
 async def test_sender_blocked_on_full_window_detects_close() -> None:
     begun, shut = threading.Event(), threading.Event()
 
-    def read(sender: PeerId, header: bytes, payload: Payload) -> None:
+    def read(sender: PeerId, header: bytes, payload: InboundPayload) -> None:
         begun.set()
         shut.wait(30)
 

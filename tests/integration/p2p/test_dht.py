@@ -26,7 +26,7 @@ from hydra_node.p2p.dht.messages import (
     verify_response,
 )
 from hydra_node.p2p.dht.records import location_of, make_record
-from hydra_node.p2p.errors import InvalidRecordError
+from hydra_node.p2p.errors import InvalidDhtRecordError
 from hydra_node.p2p.identity import Identity
 from hydra_node.p2p.node.peer import PeerNode
 from tests.support.p2p.peers import address_of, peer, peer_process, until
@@ -217,9 +217,9 @@ async def test_spoofed_request_is_not_amplified() -> None:
 
 async def test_invalid_publish_is_rejected() -> None:
     async with peer() as a:
-        with pytest.raises(InvalidRecordError):
+        with pytest.raises(InvalidDhtRecordError):
             await a.dht.publish("k", bytes(4096), 600)
-        with pytest.raises(InvalidRecordError):
+        with pytest.raises(InvalidDhtRecordError):
             await a.dht.publish(f"peer/{Identity.generate().peer_id}", b"", 600)
-        with pytest.raises(InvalidRecordError):
+        with pytest.raises(InvalidDhtRecordError):
             await a.dht.publish("k", b"", 10**9)

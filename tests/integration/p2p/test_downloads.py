@@ -16,7 +16,7 @@ from hydra_node.ipfs.blockstore.fetching import FetchingReader
 from hydra_node.ipfs.blockstore.store import BlockStore
 from hydra_node.ipfs.errors import ContentNotFoundError, QuotaExceededError
 from hydra_node.ipfs.ipld import unixfs
-from hydra_node.ipfs.ipld.cid import Cid, Codec
+from hydra_node.ipfs.ipld.cid import Cid, Multicodec
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.p2p.exchange import blocks, download
 from hydra_node.p2p.exchange.blocks import PROTOCOL, BlockExchange
@@ -198,7 +198,7 @@ def corrupting_handler(store: BlockStore) -> Handler:
     async def serve(sender: PeerId, message: Message) -> Message:
         cid = Cid.from_bytes(message.body)
         block = bytearray(store.get(cid))
-        if cid.codec is Codec.RAW:
+        if cid.codec is Multicodec.RAW:
             block[-1] ^= 1
         return Message(payload=block)
 

@@ -13,7 +13,7 @@ from hydra_node.p2p.identity import Identity, PeerId
 from hydra_node.p2p.node.handler_threads import HandlerThreads
 from hydra_node.p2p.tasks import cancel_all
 from hydra_node.p2p.transport import connection, manager, tcp
-from hydra_node.p2p.transport.frames import Head, Message, MessageType, encode_head
+from hydra_node.p2p.transport.frames import Message, MessageHeader, MessageType, encode_head
 from tests.support.p2p.peers import RawClient, peer
 
 
@@ -31,7 +31,7 @@ async def test_a_peer_that_requests_without_reading_is_dropped(monkeypatch: pyte
         client.say(client.prove(Identity.generate(), await client.challenge()))
         await client.result()
         for stream in range(1, 12):
-            client.write(encode_head(stream, Head(MessageType.REQUEST, "large", 0, b"", 0)))
+            client.write(encode_head(stream, MessageHeader(MessageType.REQUEST, "large", 0, b"", 0)))
         await asyncio.wait_for(dropped.wait(), 30)
         with contextlib.suppress(ssl.SSLError):  # it has not read the responses
             await client.hang_up()

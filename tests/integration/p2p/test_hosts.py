@@ -6,10 +6,10 @@ import socket
 import pytest
 
 from hydra_node.p2p.address import PeerAddress
-from hydra_node.p2p.bulk.stream import Payload
+from hydra_node.p2p.bulk.stream import InboundPayload
 from hydra_node.p2p.bulk.transport import BulkTransport
 from hydra_node.p2p.identity import PeerId
-from hydra_node.p2p.node.peer import NodeOptions, PeerNode
+from hydra_node.p2p.node.peer import PeerNode, PeerOptions
 from tests.support.p2p.peers import address_of, peer, until
 
 PAYLOAD = bytes(range(256)) * 10_000
@@ -31,7 +31,7 @@ async def check_payload(source: PeerNode, target: PeerNode) -> None:
     got = asyncio.Event()
     loop = asyncio.get_running_loop()
 
-    def read(sender: PeerId, header: bytes, payload: Payload) -> None:
+    def read(sender: PeerId, header: bytes, payload: InboundPayload) -> None:
         if (sender, bytes(payload.read())) == (source.peer_id, PAYLOAD):
             loop.call_soon_threadsafe(got.set)
 
@@ -78,7 +78,7 @@ async def test_a_node_on_all_interfaces_joins_peers_of_both_families() -> None:
 )
 async def test_bulk_reaches_node_that_advertises_its_nat_address(all_interfaces: str, here: str, router: str) -> None:
     async with (
-        peer(host=all_interfaces, options=NodeOptions(advertise=router)) as target,
+        peer(host=all_interfaces, options=PeerOptions(advertise=router)) as target,
         peer(host=here) as source,
     ):
         source.add_addresses([PeerAddress(here, address_of(target).port, target.peer_id)])

@@ -14,7 +14,7 @@ from benchmarks.networks import Link, NamespacesUnavailableError, SlowLinks
 from hydra_node.cli.commands.doctor import check_network
 from hydra_node.p2p.bulk.transport import DIAL_TIMEOUT, BulkTransport
 from hydra_node.p2p.node import reachability
-from hydra_node.p2p.node.peer import NodeOptions, PeerNode
+from hydra_node.p2p.node.peer import PeerNode, PeerOptions
 from hydra_node.p2p.transport import manager
 from tests.support.p2p.peers import TIMEOUT, address_of, peer, until
 
@@ -46,7 +46,7 @@ class Host:
     def start(self, *known: "Host", relay_limit: float = 2e6) -> None:
         @contextlib.asynccontextmanager
         async def running() -> AsyncIterator[None]:
-            options = NodeOptions(relay_limit=relay_limit)
+            options = PeerOptions(relay_limit=relay_limit)
             async with (
                 peer(*(each.node for each in known), host=self.address, options=options) as self.node,
                 BulkTransport.start(

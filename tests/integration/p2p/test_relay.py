@@ -15,14 +15,14 @@ from hydra_node.allreduce.core.messages import Chunk
 from hydra_node.allreduce.runtime.send_queue import MIN_BULK_BYTES, SendQueue
 from hydra_node.allreduce.tensor.codec import Fp32
 from hydra_node.ipfs.blockstore.store import BlockStore
-from hydra_node.ipfs.ipld.cid import Cid, Codec
-from hydra_node.p2p.bulk.stream import Payload
+from hydra_node.ipfs.ipld.cid import Cid, Multicodec
+from hydra_node.p2p.bulk.stream import InboundPayload
 from hydra_node.p2p.bulk.transport import BulkTransport
 from hydra_node.p2p.errors import PeerUnreachableError, RemoteError
 from hydra_node.p2p.exchange.blocks import BlockExchange
 from hydra_node.p2p.identity import PeerId
 from hydra_node.p2p.node import reachability
-from hydra_node.p2p.node.peer import NodeOptions, PeerNode
+from hydra_node.p2p.node.peer import PeerNode, PeerOptions
 from hydra_node.p2p.transport import relay
 from hydra_node.p2p.transport.frames import Message
 from tests.support.p2p.peers import TIMEOUT, address_of, peer, until
@@ -87,10 +87,10 @@ async def test_circuit_is_used_if_the_dial_back_fails() -> None:
 async def test_block_that_is_arriving_slowly_is_not_requested_again(tmp_path: Path) -> None:
     block = os.urandom(1_500_000)
     stores = [BlockStore(tmp_path / name) for name in "abc"]
-    cid = Cid.of(Codec.RAW, block)
+    cid = Cid.of(Multicodec.RAW, block)
     for store in stores[:2]:
         store.put(cid, block)
-    slow = NodeOptions(relay_limit=1e6)
+    slow = PeerOptions(relay_limit=1e6)
     async with peer(options=slow) as middle, peer(middle) as far, peer(middle) as near, peer(near) as spare:
         await only_through(middle, far, near)
         await near.request(far.peer_id, "echo/1")
@@ -103,7 +103,7 @@ async def test_block_that_is_arriving_slowly_is_not_requested_again(tmp_path: Pa
 async def test_bulk_uses_fallback_over_relay() -> None:
     arrived: queue.SimpleQueue[tuple[PeerId, int]] = queue.SimpleQueue()
 
-    def keep(sender: PeerId, header: bytes, payload: Payload) -> None:
+    def keep(sender: PeerId, header: bytes, payload: InboundPayload) -> None:
         arrived.put((sender, len(payload.read())))
 
     async with peer() as middle, peer(middle) as far, peer(middle) as near:
@@ -139,7 +139,7 @@ async def test_relay_redirecting_to_an_impostor_is_detected() -> None:
 
 
 async def test_relay_refusals_are_reported() -> None:
-    async with peer() as middle, peer(options=NodeOptions(relay_limit=0)) as unwilling, peer(middle) as near:
+    async with peer() as middle, peer(options=PeerOptions(relay_limit=0)) as unwilling, peer(middle) as near:
         stranger = PeerId("12D3KooWD3eckifWpRn9wQpMG9R9hX3sD158z7EqHWmweQAJU5SA")
         with pytest.raises(PeerUnreachableError, match="not connected to this relay"):
             await near._transport.connect(stranger, [address_of(middle).circuit_to(stranger)])
@@ -162,7 +162,7 @@ async def test_relay_shutdown_disconnects_both_ends() -> None:
 
 async def test_relay_enforces_rate_limit() -> None:
     rate = 1e6
-    async with peer(options=NodeOptions(relay_limit=rate)) as middle, peer(middle) as far, peer(middle) as near:
+    async with peer(options=PeerOptions(relay_limit=rate)) as middle, peer(middle) as far, peer(middle) as near:
         await only_through(middle, far, near)
         await near.request(far.peer_id, "echo/1")
         begun = time.monotonic()

@@ -9,7 +9,7 @@ import pytest
 from hydra_node.p2p.address import PeerAddress
 from hydra_node.p2p.errors import (
     FrameTooLargeError,
-    InvalidRecordError,
+    InvalidDhtRecordError,
     PeerDisconnectedError,
     PeerUnreachableError,
     PortUnavailableError,
@@ -19,7 +19,7 @@ from hydra_node.p2p.errors import (
 from hydra_node.p2p.identity import Identity, PeerId
 from hydra_node.p2p.node.peer import PeerNode
 from hydra_node.p2p.transport import connection, manager
-from hydra_node.p2p.transport.frames import Limits, Message
+from hydra_node.p2p.transport.frames import InboundLimits, Message
 from hydra_node.p2p.transport.tls import TlsStream
 from tests.support.p2p.peers import address_of, peer, peer_process, until
 
@@ -165,7 +165,7 @@ async def test_timeout_cancels_remote_handler() -> None:
 
 async def test_remote_errors_carry_their_class_name() -> None:
     async def broken(sender: PeerId, message: Message) -> Message:
-        raise InvalidRecordError("no such thing", expected="another")
+        raise InvalidDhtRecordError("no such thing", expected="another")
 
     async def faulty(sender: PeerId, message: Message) -> Message:
         raise ZeroDivisionError
@@ -174,7 +174,7 @@ async def test_remote_errors_carry_their_class_name() -> None:
         a.handle("broken/1", broken)
         a.handle("faulty/1", faulty)
         for protocol, name in [
-            ("broken/1", "InvalidRecordError"),
+            ("broken/1", "InvalidDhtRecordError"),
             ("faulty/1", "ZeroDivisionError"),
             ("unheard/1", "UnknownProtocolError"),
         ]:
@@ -193,7 +193,7 @@ async def test_oversized_payload_is_rejected_before_sending() -> None:
 async def test_peer_exceeding_limits_is_dropped(monkeypatch: pytest.MonkeyPatch) -> None:
     async with peer() as a, peer(a) as b, peer(a) as c:
         with monkeypatch.context() as patch:  # a connection keeps the inbound limits that it began with
-            patch.setattr(connection, "LIMITS", Limits(payload=MB))
+            patch.setattr(connection, "LIMITS", InboundLimits(payload=MB))
             await b.request(a.peer_id, "echo/1")
         with pytest.raises(PeerDisconnectedError):
             await b.request(a.peer_id, "echo/1", payload=bytes(2 * MB))
@@ -269,7 +269,7 @@ async def test_inbound_connection_unblocks_request_during_lookup(
 
 
 async def test_large_payloads_stay_within_the_receivers_limit_even_if_canceled(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(connection, "LIMITS", Limits(open_streams=connection.MAX_LARGE))
+    monkeypatch.setattr(connection, "LIMITS", InboundLimits(open_streams=connection.MAX_LARGE))
     async with peer() as a, peer(a) as b:
         await b.request(a.peer_id, "echo/1")
         requests = [asyncio.create_task(b.request(a.peer_id, "echo/1", payload=bytes(2 * MB))) for _ in range(8)]

@@ -16,10 +16,10 @@ from hydra_node.datasets.errors import WrongKeyError
 from hydra_node.ipfs.blockstore.store import BlockStore
 from hydra_node.ipfs.errors import ContentNotFoundError, MalformedNodeError
 from hydra_node.ipfs.ipld import dag
-from hydra_node.ipfs.ipld.cid import Cid, Codec
+from hydra_node.ipfs.ipld.cid import Cid, Multicodec
 from hydra_node.p2p.dht import records
 from hydra_node.p2p.dualstack import is_unicast_ip
-from hydra_node.p2p.errors import InvalidRecordError
+from hydra_node.p2p.errors import InvalidDhtRecordError
 from hydra_node.p2p.exchange.blocks import PROTOCOL, BlockExchange
 from hydra_node.p2p.identity import PeerId
 from hydra_node.p2p.transport.frames import Message
@@ -27,7 +27,7 @@ from hydra_node.p2p.transport.peerstore import parse_addresses
 from tests.support.p2p.peers import address_of, peer, until
 
 DATA = b"a submission"
-CID = Cid.of(Codec.RAW, DATA)
+CID = Cid.of(Multicodec.RAW, DATA)
 NESTED = b"\x91" * 50_000 + b"\0"
 
 
@@ -65,7 +65,7 @@ def test_nested_keys_and_records_are_invalid() -> None:
     private, _ = sealing.new_recipient()
     with pytest.raises(WrongKeyError):
         sealing.open_envelope(sealing._ENVELOPE.encrypt(b"\x81\xa1x" + NESTED, private.public_key(), b""), private, b"")
-    with pytest.raises(InvalidRecordError):
+    with pytest.raises(InvalidDhtRecordError):
         records.decode(b"\x97" + records.encode(records.Record("key", b"", "", 0, 0, bytes(64)))[1:] + NESTED)
 
 
@@ -120,7 +120,7 @@ async def test_silent_providers_and_aliases_do_not_hide_a_block(
         monkeypatch.setattr("hydra_node.p2p.exchange.blocks.REQUEST_SECONDS", 0.1)
         monkeypatch.setattr(exchange, "providers", providers)
         monkeypatch.setattr(exchange, "request_block", request)
-        dead = asyncio.create_task(exchange.fetch(Cid(Codec.DAG_PB, CID.digest if alias else bytes(32))))
+        dead = asyncio.create_task(exchange.fetch(Cid(Multicodec.DAG_PB, CID.digest if alias else bytes(32))))
         with contextlib.suppress(ContentNotFoundError):
             await asyncio.create_task(exchange.fetch(CID, timeout=15))
         dead.cancel()

@@ -26,7 +26,7 @@ from hydra_node.protocol.scoring_models.catalog import VARIABLE, UntrustedModelE
 from hydra_node.roles.contributor.commitment import commit_authorization, commitment_of
 from hydra_node.roles.sponsor.funding import Sponsor
 from hydra_validator.campaign.judge import CampaignJudge
-from hydra_validator.committee.judge import Check, Inputs, Proposal, Services, UnsuitableJobError
+from hydra_validator.committee.judge import Inputs, Opinion, ProposedResult, Services, UnsuitableJobError
 from hydra_validator.scoring.report import verify
 from tests.support.chain.committee import decide, form_committee, skip_time
 from tests.support.training.pretrained import save_model
@@ -83,8 +83,8 @@ async def test_an_invalid_cid_is_the_fault_of_its_author(world: World) -> None:
         result = (await judge.ballot(inputs, None)).result
         assert result.total == BUDGET
         for cid in (LONG_DIGEST_CID, "", "\0é"):
-            proposal = Proposal(inputs, replace(result, evidence_cid=cid), CHALLENGER)
-            assert await judge.check(proposal, NEVER) is Check.FALSE
+            proposal = ProposedResult(inputs, replace(result, evidence_cid=cid), CHALLENGER)
+            assert await judge.check(proposal, NEVER) is Opinion.FALSE
             assert (await judge.ballot(inputs, proposal)).fault
 
 
@@ -147,18 +147,18 @@ async def test_wallet_without_funds_is_paid_and_cannot_be_censored(world: World)
         assert await judge.holdings(opened, NEVER) == (0b10).to_bytes(8, "little")
         ballot = await judge.ballot(honest := inputs(0b10, 0b10), None)
         assert (ballot.result.total, ballot.result.penalties) == (BUDGET, [0b01])
-        again = await judge.ballot(inputs(0b10, 0b10, 0b01), Proposal(honest, ballot.result, CHALLENGER))
+        again = await judge.ballot(inputs(0b10, 0b10, 0b01), ProposedResult(honest, ballot.result, CHALLENGER))
         assert again.result == ballot.result and again.witness != ballot.witness and not again.fault
 
         empty = (await judge.ballot(inputs(0, 0), None)).result
         assert (empty.total, empty.penalties) == (0, [0b11])
         for claimed, result, check, fault, reimbursed in (
-            (honest, ballot.result, Check.HOLDS, False, 0),
-            (honest, empty, Check.FALSE, True, 0),
-            (inputs(0, 0), empty, Check.CENSORED, False, OFFER.validator_fee),
-            (inputs(0b11, 0b11), empty, Check.WITHHELD, False, OFFER.validator_fee // 2),
+            (honest, ballot.result, Opinion.HOLDS, False, 0),
+            (honest, empty, Opinion.FALSE, True, 0),
+            (inputs(0, 0), empty, Opinion.CENSORED, False, OFFER.validator_fee),
+            (inputs(0b11, 0b11), empty, Opinion.WITHHELD, False, OFFER.validator_fee // 2),
         ):
-            proposal = Proposal(claimed, result, CHALLENGER)
+            proposal = ProposedResult(claimed, result, CHALLENGER)
             assert await judge.check(proposal, NEVER) is check
             jury = await judge.ballot(honest, proposal)
             document = await asyncio.to_thread(host.ipfs.get_node, Cid.parse(jury.result.evidence_cid))
@@ -194,11 +194,11 @@ async def test_withholding_a_copy_of_ones_own_data_costs_the_challenger_nothing(
         client.history.refresh()
         (opened,), judge = client.history.find(RoundOpened), CampaignJudge(services, campaign.id)
         second, both = (Inputs(opened, 1, 1, ((1, bitmap.to_bytes(8, "little")),)) for bitmap in (0b10, 0b11))
-        proposal = Proposal(second, (await judge.ballot(second, None)).result, CHALLENGER)
+        proposal = ProposedResult(second, (await judge.ballot(second, None)).result, CHALLENGER)
         result = (await judge.ballot(both, proposal)).result
         document = await asyncio.to_thread(host.ipfs.get_node, Cid.parse(result.evidence_cid))
         paid = {leaf.account: int(leaf.cumulative) for leaf in verify(document, result.root, BUDGET).leaves}
-        assert (await judge.check(proposal, NEVER), paid.get(CHALLENGER)) == (Check.CENSORED, OFFER.validator_fee)
+        assert (await judge.check(proposal, NEVER), paid.get(CHALLENGER)) == (Opinion.CENSORED, OFFER.validator_fee)
 
 
 @pytest.mark.parametrize("tokenizer", ["trusted", "crafted"])

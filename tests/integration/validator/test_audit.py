@@ -24,7 +24,7 @@ from hydra_node.protocol.jobs.journal_sync import CHECKPOINT_STEPS
 from hydra_node.protocol.jobs.segments import encode_segment
 from hydra_validator.audit.judge import TrainingJudge
 from hydra_validator.audit.rounds import Holdings
-from hydra_validator.committee.judge import Check, Proposal, Services, UnsuitableJobError
+from hydra_validator.committee.judge import Opinion, ProposedResult, Services, UnsuitableJobError
 from hydra_validator.committee.votes import ABSTENTION, proposal_of
 from hydra_validator.watch import Watch
 from tests.support.chain.committee import decide, form_committee, make_move
@@ -149,13 +149,13 @@ async def test_a_new_juror_with_a_failing_store_reproduces_a_later_round(world: 
 
             judge = TrainingJudge(Services(watch, host, MagicMock(), quiet), job.job.job_id)
             false = replace(proposal, result=replace(proposal.result, total=1))
-            assert [await judge.check(each, 1) for each in (proposal, false)] == [Check.HOLDS, Check.FALSE]
+            assert [await judge.check(each, 1) for each in (proposal, false)] == [Opinion.HOLDS, Opinion.FALSE]
             assert (await judge.ballot(proposal.inputs, false)).fault
             another_vote = await judge.ballot(replace(proposal.inputs, vote_id=99), None)
             assert another_vote.result == ballot.result and another_vote.witness != ballot.witness
 
             blind = replace(proposal.inputs, reports=((proposal.inputs.quorum, Holdings().encode()),))
-            censored = Proposal(blind, (await judge.ballot(blind, None)).result, job.sponsor.address.lower())
+            censored = ProposedResult(blind, (await judge.ballot(blind, None)).result, job.sponsor.address.lower())
             ballot = await judge.ballot(proposal.inputs, censored)
             document = await asyncio.to_thread(settlements.fetch, host.ipfs, job.job.job_id, ballot.result)
             assert not ballot.fault and document.rewards()[censored.challenger] == 48 * RATE

@@ -18,7 +18,7 @@ from hydra_node.chain.wallet.secrets import SecretStore
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.p2p.host import Host
 from hydra_node.protocol.claims import claim_job, final_result
-from hydra_validator.committee.judge import Check, Services
+from hydra_validator.committee.judge import Opinion, Services
 from hydra_validator.scoring.report import verify as verify_report
 from hydra_validator.validator import verify
 from tests.support.chain.committee import skip_time
@@ -109,7 +109,7 @@ async def test_a_campaign_is_scored_and_paid(world: World) -> None:
         await eventually(lambda: not secrets.pending("ballot-"), "the deletion of the ballot")
         await asyncio.to_thread(restart_with_stale_secret, honest[0], lambda: secrets.put(key, secret))
         await eventually(lambda: not secrets.pending("ballot-"), "the deletion of the stale ballot", monitor=honest[0])
-        assert (await verify(Services.create(host, sponsor_client, quiet), campaign))[1] is Check.HOLDS
+        assert (await verify(Services.create(host, sponsor_client, quiet), campaign))[1] is Opinion.HOLDS
     # The sponsor and contributors are offline, so the validators must serve the data.
     facts = await asyncio.to_thread(run_score, world, honest[0], campaign, files["honest"])
     assert facts["accepted"] >= 0.9 * 120

@@ -32,7 +32,7 @@ from hydra_node.chain.rpc.clock import chain_time
 from hydra_node.chain.wallet.secrets import SecretStore
 from hydra_node.ipfs.blockstore.store import BlockStore
 from hydra_validator.committee.agent import JobAgent
-from hydra_validator.committee.judge import Check, Inputs, Judge, Proposal, Services
+from hydra_validator.committee.judge import Inputs, Judge, Opinion, ProposedResult, Services
 from hydra_validator.committee.policy import Policy
 from hydra_validator.watch import Watch
 from tests.support.chain.committee import decide, form_committee, skip_time
@@ -56,15 +56,15 @@ class FixedJudge(Judge):
     async def holdings(self, opened: Event, deadline: int) -> bytes:
         return b"all"
 
-    async def ballot(self, inputs: Inputs, contested: Proposal | None) -> Ballot:
+    async def ballot(self, inputs: Inputs, contested: ProposedResult | None) -> Ballot:
         return Ballot(TRUE, 10**9, fault=contested is not None and contested.result != TRUE)
 
-    async def check(self, proposal: Proposal, deadline: int) -> Check:
-        return Check.HOLDS if proposal.result == TRUE else Check.FALSE
+    async def check(self, proposal: ProposedResult, deadline: int) -> Opinion:
+        return Opinion.HOLDS if proposal.result == TRUE else Opinion.FALSE
 
 
 class BrokenJudge(FixedJudge):
-    async def ballot(self, inputs: Inputs, contested: Proposal | None) -> Ballot:
+    async def ballot(self, inputs: Inputs, contested: ProposedResult | None) -> Ballot:
         raise OSError("disk full")
 
 

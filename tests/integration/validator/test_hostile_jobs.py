@@ -22,7 +22,7 @@ from hydra_node.roles.contributor.commitment import prepare_items
 from hydra_node.roles.sponsor.funding import Sponsor
 from hydra_node.system.sandbox.process import CouldNotCheckError
 from hydra_validator.campaign.judge import CampaignJudge
-from hydra_validator.committee.judge import Check, Inputs, Proposal, Services
+from hydra_validator.committee.judge import Inputs, Opinion, ProposedResult, Services
 from tests.support.chain.committee import form_committee, skip_time
 from tests.support.sandbox import CONFIG_BOMB, sabotage
 from tests.support.training.pretrained import save_model
@@ -137,10 +137,10 @@ async def test_contributors_that_break_the_decoder_or_the_scorer_spoil_nothing_f
         assert held[0] == 0b001
         by_a_quorum = Inputs(opened, 1, 1, ((1, held),))
         result = (await judge.ballot(by_a_quorum, None)).result
-        assert result.total == BUDGET and await judge.check(Proposal(by_a_quorum, result), NEVER) is Check.HOLDS
+        assert result.total == BUDGET and await judge.check(ProposedResult(by_a_quorum, result), NEVER) is Opinion.HOLDS
 
         # If the others could check them, this validator has no opinion. It neither votes against them nor appeals.
         for included in (b"\x03", b"\x05"):
             by_others = Inputs(opened, 1, 1, ((1, included + held[1:]),))
             with pytest.raises(CouldNotCheckError):
-                await judge.check(Proposal(by_others, result), NEVER)
+                await judge.check(ProposedResult(by_others, result), NEVER)

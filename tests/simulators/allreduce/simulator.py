@@ -21,7 +21,7 @@ import numpy as np
 from hydra_node.allreduce.core import events as ev
 from hydra_node.allreduce.core import messages as msg
 from hydra_node.allreduce.core.context import Context
-from hydra_node.allreduce.core.events import Action, Event, Role
+from hydra_node.allreduce.core.events import Action, Event, MemberRole
 from hydra_node.allreduce.core.record import Ranges, View
 from hydra_node.allreduce.core.roster import Roster
 from hydra_node.allreduce.core.workload import CommittedStep, Contribution
@@ -345,7 +345,7 @@ class Simulator:
     def _check_stall(self) -> None:
         """Fail unless the stall is due to a permanent lack of quorum that the members report."""
         present = [machine for machine in self.machines.values() if machine.alive]
-        if len(present) < self.options.min_members and all(m.member.role is Role.FORMING for m in present):
+        if len(present) < self.options.min_members and all(m.member.role is MemberRole.FORMING for m in present):
             self.report.waits = True
             self._fill_report()
             return
@@ -359,7 +359,7 @@ class Simulator:
                 and machine.alive
                 and machine.member.context.incarnation == newest.incarnation(peer)
             ]
-            if len(living) < newest.majority and all(m.member.role is Role.WAITING for m in living):
+            if len(living) < newest.majority and all(m.member.role is MemberRole.WAITING for m in living):
                 self.report.waits = True
                 self._fill_report()
                 return

@@ -144,7 +144,7 @@ class Rival(ByzantineTrainer):
         digest = records.digest(record)
         ballot = certificates.ballot(record.swarm, record.view, record.height, record.attempt, digest)
         votes = {peer: FakeKeys(peer).sign(ballot) for peer in accomplices}
-        proof = certificates.Certificate(digest, record.height, record.view, record.attempt, votes)
+        proof = certificates.CommitProof(digest, record.height, record.view, record.attempt, votes)
         return Entry(record, proof, raw(vector))
 
 

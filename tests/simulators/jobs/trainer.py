@@ -90,7 +90,7 @@ class Trainer(Node):
         if session is None:
             return Claim()
         role = session.member.role
-        is_training = role is ev.Role.MEMBER or (role is ev.Role.FORMING and session.is_founding)
+        is_training = role is ev.MemberRole.MEMBER or (role is ev.MemberRole.FORMING and session.is_founding)
         return Claim(session.attempt, session.steps, is_training)
 
     def _has_left_branch(self, session: Session) -> bool:

@@ -11,7 +11,7 @@ from pathlib import Path
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.deploy import Funds, deploy, fund
 from hydra_node.chain.rpc.client import Rpc
-from hydra_node.chain.tx.outbox import Entry
+from hydra_node.chain.tx.outbox import OutboxEntry
 from hydra_node.chain.tx.sender import Sender
 from hydra_node.chain.tx.transactions import ContractCall
 from hydra_node.chain.wallet.keystore import Wallet
@@ -65,7 +65,7 @@ def gift(receiver: str, value: int = 7) -> ContractCall:
     return ContractCall("gift", receiver, b"", value=value, gas=21_000)
 
 
-def submit(sender: Sender, call: ContractCall) -> Entry:
+def submit(sender: Sender, call: ContractCall) -> OutboxEntry:
     """Broadcast a call and stop waiting, like an interrupted command. `sender.send(call)` resumes it."""
     with sender.batch() as batch:
         return sender.submit(batch, call)

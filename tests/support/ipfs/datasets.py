@@ -8,12 +8,12 @@ import numpy as np
 from PIL import Image
 
 from hydra_node.datasets import features, importing, sharded
-from hydra_node.datasets.campaign_manifest import Entry
+from hydra_node.datasets.campaign_manifest import ManifestEntry
 from hydra_node.datasets.items import Item, Schema
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.ipfs.errors import ContentNotFoundError
 from hydra_node.ipfs.ipld import dag, unixfs
-from hydra_node.ipfs.ipld.cid import Cid, Codec
+from hydra_node.ipfs.ipld.cid import Cid, Multicodec
 from hydra_node.ipfs.ipld.filesystem import import_tree
 
 SCHEMA = Schema("u1", (2, 2), 16, 10)
@@ -43,7 +43,7 @@ class Memory:
 
     def put_node(self, node: dag.Node) -> Cid:
         data = dag.encode(node)
-        cid = Cid.of(Codec.DAG_CBOR, data)
+        cid = Cid.of(Multicodec.DAG_CBOR, data)
         self.blocks[cid] = data
         return cid
 
@@ -99,8 +99,8 @@ def item_of(n: int) -> Item:
     return Item(bytes([n, n, n, n]), n % 10)
 
 
-def entry_of(payload: Cid, submission: int, accepted=(0, 2)) -> Entry:
-    return Entry(
+def entry_of(payload: Cid, submission: int, accepted=(0, 2)) -> ManifestEntry:
+    return ManifestEntry(
         payload=payload,
         contributor="0x" + "ab" * 20,
         submission=submission,

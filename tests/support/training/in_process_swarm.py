@@ -2,7 +2,7 @@
 
 from collections.abc import Collection, Mapping
 
-from hydra_node.allreduce.core.certificate import Certificate
+from hydra_node.allreduce.core.certificate import CommitProof
 from hydra_node.allreduce.core.record import StepRecord
 from hydra_node.allreduce.core.workload import CommittedStep, Contribution
 from hydra_node.allreduce.tensor.vectors import raw, vector_digest
@@ -56,4 +56,4 @@ def committed(
         previous_digest=b"",
         result_digest=vector_digest(result),
     )
-    return CommittedStep(record, Certificate(b"", step + 1, 1, 0, {}), raw(result))
+    return CommittedStep(record, CommitProof(b"", step + 1, 1, 0, {}), raw(result))

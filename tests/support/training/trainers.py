@@ -168,7 +168,7 @@ class World:
         count = len(images)
         schema = items.Schema("u1", images.shape[1:], scale, 10)
         payload = items.pack(schema, from_arrays(schema, images, labels))
-        entry = campaign_manifest.Entry(
+        entry = campaign_manifest.ManifestEntry(
             payload=self.host.ipfs.add(payload),
             contributor=wallet(7).address,
             submission=1,

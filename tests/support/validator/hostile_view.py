@@ -233,7 +233,7 @@ class HostileView:
         digest = record.digest(made)
         ballot = certificate.ballot(made.swarm, made.view, made.height, attempt, digest)
         votes = votes | {peer: keys.sign(ballot) for peer, keys in self._keys.items()}
-        return Entry(made, certificate.Certificate(digest, made.height, made.view, attempt, votes))
+        return Entry(made, certificate.CommitProof(digest, made.height, made.view, attempt, votes))
 
     def _offer(self, donor: str, size: int, lineage: Position | None = None) -> None:
         steps = [each for each in self.position.log if isinstance(each.record, StepRecord)]

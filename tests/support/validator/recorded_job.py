@@ -24,7 +24,7 @@ from hydra_node.protocol.jobs.admission import sign_binding
 from hydra_node.protocol.jobs.job import TrainingJob, swarm_id
 from hydra_node.protocol.jobs.segments import SignedStep, encode_segment
 from hydra_validator.audit import settlement
-from hydra_validator.audit.rounds import Holdings, Round
+from hydra_validator.audit.rounds import Holdings, TrainingRound
 from hydra_validator.audit.workbench import Workbench
 from hydra_validator.committee.judge import Inputs
 from hydra_validator.committee.workers import Workers
@@ -114,11 +114,13 @@ class RecordedJob:
     def judge(self, accused: events.Accused) -> accusations.Judgment:
         return accusations.judge(self.ipfs, self.job, self.model, accusations.Case.of(self.client, accused))
 
-    async def open_round(self, *, closing: bool = True) -> Round:
+    async def open_round(self, *, closing: bool = True) -> TrainingRound:
         number = len(self.history.find(events.RoundOpened)) + 1
-        return await Round.load(self.bench, self._emit(events.RoundOpened, round=number, closing=closing, opener=""))
+        return await TrainingRound.load(
+            self.bench, self._emit(events.RoundOpened, round=number, closing=closing, opener="")
+        )
 
-    async def result(self, round_: Round, vote: Inputs | None = None) -> Result:
+    async def result(self, round_: TrainingRound, vote: Inputs | None = None) -> Result:
         """Compute a round's result, and store its document. By default, nobody has reported anything missing."""
         inputs = await round_.inputs(vote or vote_of(round_))
         result, block = settlement.settle(inputs, settlement.rewards(inputs))
@@ -142,7 +144,7 @@ def _write_samples(ipfs: IpfsClient) -> str:
     return str(sharded.write(ipfs, columns, rows, license_name="CC0-1.0"))
 
 
-def vote_of(round_: Round, *reports: tuple[int, Holdings], last_resort: bool = False) -> Inputs:
+def vote_of(round_: TrainingRound, *reports: tuple[int, Holdings], last_resort: bool = False) -> Inputs:
     """Return a vote in which voters of some weights have reported their holdings."""
     return Inputs(round_.opened, 1, QUORUM, tuple((weight, held.encode()) for weight, held in reports), last_resort)
 

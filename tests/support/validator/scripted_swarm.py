@@ -217,7 +217,7 @@ class Swarm:
         digest = record.digest(made)
         ballot = certificate.ballot(made.swarm, made.view, made.height, 0, digest)
         votes = {peer: self.keys[peer].sign(ballot) for peer in voters or self._view.members if peer in self.keys}
-        return Entry(made, certificate.Certificate(digest, made.height, made.view, 0, votes))
+        return Entry(made, certificate.CommitProof(digest, made.height, made.view, 0, votes))
 
     def culprits(self, step: Step) -> dict[str, Offence]:
         """Check and replay a step as a validator does, on another model than the one that computed it."""

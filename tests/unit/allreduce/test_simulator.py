@@ -13,7 +13,7 @@ from hydra_node.allreduce.consensus.slot import Slot
 from hydra_node.allreduce.core import certificate as certificates
 from hydra_node.allreduce.core import messages as msg
 from hydra_node.allreduce.core.context import Context
-from hydra_node.allreduce.core.events import Action, Applied, Apply, Event, LeaveRequested, PeerDown, Role
+from hydra_node.allreduce.core.events import Action, Applied, Apply, Event, LeaveRequested, MemberRole, PeerDown
 from hydra_node.allreduce.core.log import Log
 from hydra_node.allreduce.core.record import StepRecord, ViewRecord
 from hydra_node.allreduce.core.workload import CommittedStep
@@ -160,7 +160,7 @@ def test_banned_member_is_removed_and_not_readmitted(peers: int, banned: int) ->
     other = sim.machines["peer01" if banned != 1 else "peer00"].member
     assert other.log is not None and name not in other.log.view.members
     assert any(getattr(entry.record, "removed", {}).get(name) == "banned" for entry in other.log.lineage)
-    assert sim.machines[name].member.role is Role.EJECTED
+    assert sim.machines[name].member.role is MemberRole.EJECTED
 
 
 @pytest.mark.slow
@@ -338,7 +338,7 @@ class AppliesEarly(Member):
         if self.slot is not None and self.log is not None:
             for record, result in self.slot.staged.values():
                 if isinstance(record, StepRecord) and record.step == self.log.step:
-                    proof = certificates.Certificate(b"", 0, 0, 0, {})
+                    proof = certificates.CommitProof(b"", 0, 0, 0, {})
                     self.context.actions.append(Apply(CommittedStep(record, proof, raw(result))))
 
 

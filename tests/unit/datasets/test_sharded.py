@@ -12,7 +12,7 @@ from hydra_node.datasets import parquet, sharded
 from hydra_node.datasets.columns import Column
 from hydra_node.datasets.errors import InvalidDataError, MalformedManifestError
 from hydra_node.ipfs.errors import ContentNotFoundError
-from hydra_node.ipfs.ipld.cid import Codec
+from hydra_node.ipfs.ipld.cid import Multicodec
 from tests.support.ipfs.datasets import Memory
 
 COLUMNS = (
@@ -61,7 +61,7 @@ def test_only_recently_used_shards_stay_in_memory(ipfs, monkeypatch):
     monkeypatch.setattr(sharded, "CACHE_BYTES", 100_000)
     data = sharded.open_dataset(ipfs, sharded.write(ipfs, COLUMNS, ROWS, license_name=""))
     assert len(list(data)) == len(ROWS)
-    ipfs.blocks = {cid: block for cid, block in ipfs.blocks.items() if cid.codec is not Codec.RAW}
+    ipfs.blocks = {cid: block for cid, block in ipfs.blocks.items() if cid.codec is not Multicodec.RAW}
     assert data.take([299])[0]["label"] == 1
     with pytest.raises(ContentNotFoundError):
         data.take([0])
@@ -93,10 +93,10 @@ def test_decompression_and_dictionary_bombs_are_rejected(monkeypatch):
     bomb = parquet.encode(COLUMNS[:1], [[bytes(10_000)]] * 100)
     monkeypatch.setattr(parquet, "MAX_SHARD_BYTES", 100_000)
     with pytest.raises(MalformedManifestError, match="expands to"):
-        parquet.Shard(COLUMNS[:1], bomb, 100)
+        parquet.ParquetShard(COLUMNS[:1], bomb, 100)
     pq.write_table(pq.ParquetFile(io.BytesIO(bomb)).read(), dictionary := io.BytesIO())
     with pytest.raises(MalformedManifestError, match="plain-encoded"):
-        parquet.Shard(COLUMNS[:1], dictionary.getvalue(), 100)
+        parquet.ParquetShard(COLUMNS[:1], dictionary.getvalue(), 100)
 
 
 def test_batches_are_bounded(ipfs, monkeypatch):
@@ -113,4 +113,4 @@ def test_corrupt_shards_raise_no_other_error():
         data = bytearray(valid)
         data[rng.randrange(len(data))] = rng.randrange(rng.choice([8, 256]))
         with contextlib.suppress(MalformedManifestError):
-            parquet.Shard(COLUMNS, bytes(data), 3).row(2)
+            parquet.ParquetShard(COLUMNS, bytes(data), 3).row(2)

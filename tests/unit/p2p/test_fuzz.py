@@ -18,10 +18,10 @@ from hydra_node.p2p.dht.records import RecordStore, make_record
 from hydra_node.p2p.errors import FrameError
 from hydra_node.p2p.identity import Identity
 from hydra_node.p2p.transport.frames import (
+    FrameKind,
     FrameReader,
-    Head,
-    Kind,
-    Limits,
+    InboundLimits,
+    MessageHeader,
     MessageType,
     data_prefix,
     encode_control,
@@ -31,7 +31,7 @@ from tests.support.seeds import SEED
 
 COUNT = int(os.environ.get("HYDRA_FUZZ", "10000")) // 2
 GROWTH = 64 * 1024 * 1024
-LIMITS = Limits(header=4096, payload=100_000, open_streams=8, open_bytes=300_000)
+LIMITS = InboundLimits(header=4096, payload=100_000, open_streams=8, open_bytes=300_000)
 
 pytestmark = pytest.mark.timeout(7200)
 
@@ -61,10 +61,10 @@ def frames(draw: random.Random) -> Iterator[bytes]:
     while True:
         stream = draw.randrange(4)
         size = draw.choice([0, 10, 5000, 99_999, 100_001, 2**40])
-        yield encode_head(stream, Head(MessageType(draw.randrange(4)), "echo/1", 0, draw.randbytes(9), size))
+        yield encode_head(stream, MessageHeader(MessageType(draw.randrange(4)), "echo/1", 0, draw.randbytes(9), size))
         length = draw.choice([1, 10, 5000])
         yield data_prefix(stream, length) + bytes(length)
-        yield encode_control(draw.choice([Kind.RESET, Kind.PING, Kind.PONG]), stream)
+        yield encode_control(draw.choice([FrameKind.RESET, FrameKind.PING, FrameKind.PONG]), stream)
 
 
 def test_no_frame_breaks_the_reader() -> None:

@@ -7,7 +7,7 @@ import pytest
 from hydra_node.chain.amounts import HYDRA_TOKEN
 from hydra_node.chain.bindings.events import BallotRevealed, JobEnded, PayoutSuspended, VoteOpened
 from hydra_validator.committee import funds
-from hydra_validator.committee.judge import Check
+from hydra_validator.committee.judge import Opinion
 from hydra_validator.committee.policy import Policy, StakeCover, stake_cover
 from tests.support.events import FakeHistory, make_event
 
@@ -21,10 +21,10 @@ def test_a_validator_waits_only_for_stake_that_other_jobs_can_release(needed: in
 
 def test_only_the_default_budget_stretches_and_only_for_a_false_result() -> None:
     default = Policy(HYDRA_TOKEN)
-    assert default.affords_appeal(Check.FALSE, fee=1000, stake=100, spent=50)
-    assert not default.affords_appeal(Check.FALSE, fee=1, stake=100, spent=51)
-    assert not default.affords_appeal(Check.WITHHELD, fee=1, stake=100, spent=50)
-    assert not Policy(HYDRA_TOKEN, appeal_budget=999).affords_appeal(Check.FALSE, fee=1000, stake=100, spent=0)
+    assert default.affords_appeal(Opinion.FALSE, fee=1000, stake=100, spent=50)
+    assert not default.affords_appeal(Opinion.FALSE, fee=1, stake=100, spent=51)
+    assert not default.affords_appeal(Opinion.WITHHELD, fee=1, stake=100, spent=50)
+    assert not Policy(HYDRA_TOKEN, appeal_budget=999).affords_appeal(Opinion.FALSE, fee=1000, stake=100, spent=0)
 
 
 def test_only_the_latest_job_and_a_suspended_payout_collect_after_a_restart(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -23,10 +23,10 @@ from hydra_node.protocol.jobs.estimate import validator_disk_bytes
 from hydra_node.protocol.jobs.head import head_of
 from hydra_validator.audit import settlement, suitability
 from hydra_validator.audit.member import CommitteeMember
-from hydra_validator.audit.rounds import Holdings, Round
+from hydra_validator.audit.rounds import Holdings, TrainingRound
 from hydra_validator.audit.settlement import RoundInputs
 from hydra_validator.audit.workbench import Workbench, journal_of
-from hydra_validator.committee.judge import Check, Inputs, Judge, Proposal, Services
+from hydra_validator.committee.judge import Inputs, Judge, Opinion, ProposedResult, Services
 from hydra_validator.committee.retention import keep
 
 
@@ -39,7 +39,7 @@ class TrainingJudge(Judge):
         self._client = services.watch.client
         self._bench: Workbench | None = None
         self._report = partial(services.report_job, job_id)
-        self._round: Round | None = None
+        self._round: TrainingRound | None = None
         self._loading = ThreadPoolExecutor(2, "inputs")  # a sponsor can make these threads wait
 
     async def run(self) -> None:
@@ -122,7 +122,7 @@ class TrainingJudge(Judge):
         await race(fetch_all(), self._watch.until_time(deadline))
         return Holdings(segments, frozenset(judged), has_state).encode()
 
-    async def ballot(self, inputs: Inputs, contested: Proposal | None) -> Ballot:
+    async def ballot(self, inputs: Inputs, contested: ProposedResult | None) -> Ballot:
         round_ = await self._round_of(inputs.opened)
         own = await round_.inputs(inputs)
         if contested is None:
@@ -135,28 +135,28 @@ class TrainingJudge(Judge):
         result = await self._publish(own, ruling.pay)
         return Ballot(result, await self._witness(round_, inputs), ruling.is_fault)
 
-    async def check(self, proposal: Proposal, deadline: int) -> Check:
-        async def too_late() -> Check:
+    async def check(self, proposal: ProposedResult, deadline: int) -> Opinion:
+        async def too_late() -> Opinion:
             await self._watch.until_time(deadline)
-            return Check.UNKNOWN
+            return Opinion.UNKNOWN
 
         return await race(self._check(proposal), too_late())
 
-    async def _check(self, proposal: Proposal) -> Check:
+    async def _check(self, proposal: ProposedResult) -> Opinion:
         round_ = await self._round_of(proposal.inputs.opened)
         try:
             theirs = await round_.inputs(proposal.inputs)
         except ContentNotFoundError:
-            return Check.WITHHELD
+            return Opinion.WITHHELD
         pay = settlement.rewards(theirs)
         if await self._publish(theirs, pay) != proposal.result:
             vote_id = proposal.inputs.vote_id
             by_jury = proposal.challenger and not self._watch.find(events.ResultProposed, vote_id=vote_id)
             # The jury may have reimbursed the challenger, which depends on the committee's inputs.
-            return Check.UNKNOWN if by_jury and proposal.result.total == sum(pay.values()) else Check.FALSE
-        return Check.CENSORED if await self._omits_available(round_, proposal.inputs) else Check.HOLDS
+            return Opinion.UNKNOWN if by_jury and proposal.result.total == sum(pay.values()) else Opinion.FALSE
+        return Opinion.CENSORED if await self._omits_available(round_, proposal.inputs) else Opinion.HOLDS
 
-    async def _omits_available(self, round_: Round, vote: Inputs) -> bool:
+    async def _omits_available(self, round_: TrainingRound, vote: Inputs) -> bool:
         """Return whether the segments that a vote excluded can be fetched and are worth more than an appeal."""
         bench = await self._load()
         omitted = Counter[str]()
@@ -170,7 +170,7 @@ class TrainingJudge(Judge):
         fee = job_state(self._client.history, self.job_id).validator_fee
         return omitted.total() * bench.terms.rate_per_sample > 2 * fee
 
-    async def _witness(self, round_: Round, vote: Inputs) -> int:
+    async def _witness(self, round_: TrainingRound, vote: Inputs) -> int:
         """Return the ballot's hash of the common draw. A voter without it loses its fee, but still votes."""
         if vote.last_resort or not round_.included(vote).has_state:
             return 0
@@ -204,9 +204,9 @@ class TrainingJudge(Judge):
             self._bench = self._bench or loaded
         return self._bench
 
-    async def _round_of(self, opened: events.RoundOpened) -> Round:
+    async def _round_of(self, opened: events.RoundOpened) -> TrainingRound:
         if self._round is None or self._round.opened != opened:
-            self._round = await Round.load(await self._load(), opened)
+            self._round = await TrainingRound.load(await self._load(), opened)
         return self._round
 
     async def _clean_up_round(self, settled: events.RoundSettled) -> None:

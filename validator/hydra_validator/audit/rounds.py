@@ -70,7 +70,7 @@ class Segment:
     records: frozenset[bytes]
 
 
-class Round:
+class TrainingRound:
     """A round as the chain stood when it opened. Its methods fetch inputs, and raise StorageError if they cannot."""
 
     def __init__(self, bench: Workbench, opened: RoundOpened, previous: settlements.SettlementDocument) -> None:
@@ -87,7 +87,7 @@ class Round:
         self._trace: bytes | None = None
 
     @classmethod
-    async def load(cls, bench: Workbench, opened: RoundOpened) -> "Round":
+    async def load(cls, bench: Workbench, opened: RoundOpened) -> "TrainingRound":
         """Fetch the document of the final round before `opened`, and return the round."""
         settled = bench.services.watch.find(RoundSettled, job_id=bench.job_id)
         earlier = [event for event in settled if event.round < opened.round]

@@ -29,7 +29,7 @@ from hydra_node.protocol.jobs.journal_sync import checkpoint_interval
 from hydra_node.protocol.jobs.replay import Offence
 from hydra_node.protocol.jobs.segments import SignedStep, store_evidence
 from hydra_validator.audit.follower import Follower, RefutedStep, evaluated_samples
-from hydra_validator.committee.workers import Store
+from hydra_validator.committee.workers import StoreAccess
 
 MAX_OPERATIONS_PER_SECOND = 2e11  # more than one processor core achieves
 
@@ -54,7 +54,7 @@ class Setting(NamedTuple):
     job_id: int
     spec: TrainingSpec
     terms: bytes
-    store: Store
+    store: StoreAccess
     device: str
     journal: str
     tag: str

@@ -10,11 +10,11 @@ import msgspec
 from hydra_node.chain.bindings.structs import Result
 from hydra_node.chain.rewards import Reward, RewardTree
 from hydra_node.ipfs.ipld import dag
-from hydra_node.ipfs.ipld.cid import Cid, Codec
+from hydra_node.ipfs.ipld.cid import Cid, Multicodec
 from hydra_node.protocol.curves import StepMetrics
 from hydra_node.protocol.jobs.accusations import Judgment
 from hydra_node.protocol.settlements import Penalty, SettlementDocument, TrainerStatement
-from hydra_validator.committee.judge import LOST_INPUT_DIVISOR, Proposal, reimburse
+from hydra_validator.committee.judge import LOST_INPUT_DIVISOR, ProposedResult, reimburse
 
 MAX_PENALTIES = 64  # that the contract accepts in one result
 MAX_FALSE_STEPS = 1024  # that a document names
@@ -96,7 +96,7 @@ def settle(inputs: RoundInputs, pay: Mapping[str, int]) -> tuple[Result, bytes]:
         curves=previous.curves.extend(metrics, inputs.steps),
     )
     block = dag.encode(msgspec.msgpack.decode(msgspec.msgpack.encode(document)))
-    cid = str(Cid.of(Codec.DAG_CBOR, block))
+    cid = str(Cid.of(Multicodec.DAG_CBOR, block))
     named = [penalty.encode() for penalty in penalties(inputs.judgments, inputs.slashed)]
     return Result(tree.root, tree.total, inputs.is_cut_short, named, cid), block
 
@@ -108,7 +108,7 @@ class Ruling(NamedTuple):
     is_fault: bool = False
 
 
-def rule_on_appeal(own: RoundInputs, theirs: RoundInputs | None, contested: Proposal, fee: int) -> Ruling:
+def rule_on_appeal(own: RoundInputs, theirs: RoundInputs | None, contested: ProposedResult, fee: int) -> Ruling:
     """Decide an appeal. The committee is at fault only if its result is false on its own inputs.
 
     Args:

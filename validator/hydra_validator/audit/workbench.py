@@ -19,14 +19,14 @@ from hydra_node.protocol.jobs.accusations import Judgment
 from hydra_node.protocol.jobs.head import Certification, Head
 from hydra_node.protocol.jobs.job import pin, swarm_id
 from hydra_node.protocol.jobs.journal import Journal
-from hydra_node.protocol.jobs.journal_sync import Sources, UnavailableError, protocol_of
+from hydra_node.protocol.jobs.journal_sync import PeerJournals, UnavailableError, protocol_of
 from hydra_node.protocol.jobs.segments import InvalidEvidenceError, SignedStep, fetch_segment, segment_limit
 from hydra_node.system.sandbox.process import CouldNotCheckError, Sandbox
 from hydra_validator.audit import sandboxed, suitability
 from hydra_validator.audit.follower import EVALUATED_SHARE
 from hydra_validator.committee.judge import Services
 from hydra_validator.committee.retention import input_tag
-from hydra_validator.committee.workers import Store
+from hydra_validator.committee.workers import StoreAccess
 
 TRANSFER_THREADS = 256  # each only waits, so unavailable files must not make the others queue
 BLOCK_OVERHEAD = 1 << 20
@@ -53,12 +53,12 @@ class Workbench:
         self.tag = f"audit/{job_id}"
         self.protocol = protocol_of(swarm_id(client, job_id, 0))
         self.journal = journal_of(services, job_id)
-        self.sources = Sources(services.host, self.protocol, spec)
+        self.sources = PeerJournals(services.host, self.protocol, spec)
         self.setting = sandboxed.Setting(
             job_id=job_id,
             spec=spec,
             terms=msgspec.json.encode(terms),
-            store=Store.of(services.host),
+            store=StoreAccess.of(services.host),
             device=services.device,
             journal=str(self.journal.folder.absolute()),
             tag=self.tag,

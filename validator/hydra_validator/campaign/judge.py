@@ -32,17 +32,17 @@ from hydra_validator.campaign.sandboxed import Scoring
 from hydra_validator.committee import resources
 from hydra_validator.committee.judge import (
     LOST_INPUT_DIVISOR,
-    Check,
     Inputs,
     Judge,
-    Proposal,
+    Opinion,
+    ProposedResult,
     Services,
     UnsuitableJobError,
     reimburse,
 )
 from hydra_validator.committee.retention import keep
 from hydra_validator.committee.votes import proposal_of
-from hydra_validator.committee.workers import Store
+from hydra_validator.committee.workers import StoreAccess
 from hydra_validator.scoring import report
 from hydra_validator.scoring.score import MAX_REFERENCE, CampaignScore, InvalidReferenceError, seed_of
 
@@ -136,7 +136,7 @@ class CampaignJudge(Judge):
         bitmap = sum(submission_bit(reveal.id) for reveal in scorable)
         return bitmap.to_bytes(self._report_bytes, "little")
 
-    async def ballot(self, inputs: Inputs, contested: Proposal | None) -> Ballot:
+    async def ballot(self, inputs: Inputs, contested: ProposedResult | None) -> Ballot:
         await self._require_keys()
         result = await self._result(inputs, contested)
         score = await self._evaluate(inputs.opened, self._included(inputs))
@@ -147,7 +147,7 @@ class CampaignJudge(Judge):
         fault = contested is not None and await self._is_at_fault(contested)
         return Ballot(result, int.from_bytes(digest[:8], signed=True), fault)
 
-    async def check(self, proposal: Proposal, deadline: int) -> Check:
+    async def check(self, proposal: ProposedResult, deadline: int) -> Opinion:
         if not await self._may_decrypt():
             return await self._check_document(proposal.result)
         payloads = (await self._load()).payloads
@@ -157,15 +157,15 @@ class CampaignJudge(Judge):
         if (included - payloads.held).intersection(payloads.unchecked):
             raise CouldNotCheckError("could not check an included submission: its sandbox crashed or was stopped")
         if not included <= payloads.held:
-            return Check.WITHHELD if finished or deadline - started >= self._job.window else Check.UNKNOWN
+            return Opinion.WITHHELD if finished or deadline - started >= self._job.window else Opinion.UNKNOWN
         appealed = [event for event in self._find(ResultProposed) if event.vote_id != proposal.inputs.vote_id]
         contested = proposal_of(self._history, appealed[0]) if appealed else None
         if await self._result(proposal.inputs, contested) != proposal.result:
-            return Check.FALSE
+            return Opinion.FALSE
         await self._fetch_until(self._reveals(), (self._watch.now + deadline) // 2)
         scorable = await self._scorable()
         omitted = (await self._earnings(proposal.inputs.opened, scorable, only=scorable - included)).total()
-        return Check.CENSORED if omitted > 2 * self._job.validator_fee else Check.HOLDS
+        return Opinion.CENSORED if omitted > 2 * self._job.validator_fee else Opinion.HOLDS
 
     # Inputs
 
@@ -225,7 +225,7 @@ class CampaignJudge(Judge):
 
     async def _open_reference(self, policy: CampaignPolicy) -> Scoring:
         workers = self.services.workers
-        files = sandboxed.CampaignFiles(policy, Store.of(self._host), self.services.cluster)
+        files = sandboxed.CampaignFiles(policy, StoreAccess.of(self._host), self.services.cluster)
         call = partial(sandboxed.count_reference, files)
         async with workers.paid() if self._job.started_at else workers.trial():
             count = await workers.run(f"the reference of job {self.job_id}", call, workers.limits(seconds=0, memory=0))
@@ -337,7 +337,7 @@ class CampaignJudge(Judge):
                 earned[reveal.contributor] += amount
         return earned
 
-    async def _reimbursement(self, inputs: Inputs, contested: Proposal) -> report.Appeal | None:
+    async def _reimbursement(self, inputs: Inputs, contested: ProposedResult) -> report.Appeal | None:
         """Return the pay after a challenger is reimbursed, or None if its appeal changed no input."""
         included, original = self._included(inputs), self._included(contested.inputs)
         if included == original:
@@ -353,7 +353,7 @@ class CampaignJudge(Judge):
         earned = dict(await self._earnings(inputs.opened, included))
         return report.Appeal(contested.challenger, reimburse(earned, before, contested.challenger, fee))
 
-    async def _result(self, inputs: Inputs, contested: Proposal | None) -> Result:
+    async def _result(self, inputs: Inputs, contested: ProposedResult | None) -> Result:
         """Compute the result of a vote and store its report."""
         included = self._included(inputs)
         reveals = self._reveals()
@@ -367,7 +367,7 @@ class CampaignJudge(Judge):
         penalties = [bitmap >> shift & (2**256 - 1) for shift in range(0, bitmap.bit_length(), 256)]
         return Result(tree.root, tree.total, last=True, penalties=penalties, evidence_cid=str(cid))
 
-    async def _is_at_fault(self, contested: Proposal) -> bool:
+    async def _is_at_fault(self, contested: ProposedResult) -> bool:
         """Return whether a result is false on its own inputs, by more than another library release could explain."""
         if not self._included(contested.inputs) <= (await self._load()).payloads.held:
             return False
@@ -383,16 +383,16 @@ class CampaignJudge(Judge):
         moved = sum(abs(paid.get(account, 0) - earned.get(account, 0)) for account in {*paid, *earned}) // 2
         return claimed.penalties != correct.penalties or 100 * moved > DOUBT_PERCENT * correct.total
 
-    async def _check_document(self, result: Result) -> Check:
+    async def _check_document(self, result: Result) -> Opinion:
         """Check what needs no keys: that the report exists, and that the rewards follow from its scores."""
         try:
             entries = (await self._read_report(result)).submissions
         except ContentNotFoundError:
-            return Check.WITHHELD
+            return Opinion.WITHHELD
         except (*_UNUSABLE, InvalidScoresError):
-            return Check.FALSE
+            return Opinion.FALSE
         expected = [(reveal.id, reveal.contributor) for reveal in self._reveals()]
-        return Check.UNKNOWN if [(entry.id, entry.contributor) for entry in entries] == expected else Check.FALSE
+        return Opinion.UNKNOWN if [(entry.id, entry.contributor) for entry in entries] == expected else Opinion.FALSE
 
     async def _read_report(self, result: Result) -> report.ScoringReport:
         cid = Cid.parse(result.evidence_cid)

@@ -21,7 +21,7 @@ from hydra_node.ipfs.blockstore import tags
 from hydra_node.ipfs.blockstore.fetching import FetchingReader, first_error
 from hydra_node.ipfs.errors import ContentNotFoundError, InvalidCidError, MalformedNodeError, TooLargeError
 from hydra_node.ipfs.ipld import unixfs
-from hydra_node.ipfs.ipld.cid import Cid, Codec
+from hydra_node.ipfs.ipld.cid import Cid, Multicodec
 from hydra_node.p2p.host import Host
 from hydra_node.protocol.campaigns.capacity import FETCHES_PER_SECOND, payload_limit
 from hydra_node.protocol.campaigns.keys import KeyExchange
@@ -93,11 +93,11 @@ async def read_chunks(
     ahead: dict[Cid, asyncio.Task[None]] = {}
     try:
         while (wanted := walk.wanted) is not None:
-            if wanted.codec is Codec.DAG_CBOR:  # merely storing such a block can take seconds, to decode its links
+            if wanted.codec is Multicodec.DAG_CBOR:  # merely storing such a block can take seconds, to decode its links
                 raise MalformedNodeError(f"{wanted} is not part of a file")
             # Never wait for a later block: a validator that relays a malformed file has none beyond the fault.
             for each in walk.upcoming(_READ_AHEAD)[1:]:
-                if each not in ahead and each.codec is not Codec.DAG_CBOR and not host.store.has(each):
+                if each not in ahead and each.codec is not Multicodec.DAG_CBOR and not host.store.has(each):
                     ahead[each] = asyncio.create_task(reader.prefetch([each]))
             if ahead:  # on a slow link, the others may use up the time of the first request
                 with contextlib.suppress(ContentNotFoundError):
@@ -221,7 +221,9 @@ class Payloads:
     async def _keep_invalid(self, blocks: Sequence[Cid]) -> None:
         # Raw links keep the same blocks without following their children, which may be missing or undecodable.
         ipfs = self._host.ipfs
-        proof = await asyncio.to_thread(ipfs.put_node, [Cid(Codec.RAW, block.digest) for block in blocks], pin=False)
+        proof = await asyncio.to_thread(
+            ipfs.put_node, [Cid(Multicodec.RAW, block.digest) for block in blocks], pin=False
+        )
         await asyncio.to_thread(ipfs.put_node, tags.node(fault_tag(self._job_id), proof))
         self._announced.append(blocks[0])
         await self._host.exchange.provide(blocks[0])

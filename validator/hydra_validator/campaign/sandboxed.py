@@ -19,7 +19,7 @@ from hydra_node.protocol.campaigns.capacity import Capacity, payload_limit
 from hydra_node.protocol.campaigns.policy import CampaignPolicy
 from hydra_node.protocol.scoring_models.catalog import Models, require_trusted
 from hydra_node.system.sandbox.process import CouldNotCheckError
-from hydra_validator.committee.workers import Store, Workers
+from hydra_validator.committee.workers import StoreAccess, Workers
 from hydra_validator.scoring.pieces import using
 from hydra_validator.scoring.score import CampaignScore, Submission, check_reference, score_campaign
 
@@ -31,7 +31,7 @@ class CampaignFiles(NamedTuple):
     """A campaign's policy, the store that holds its files, and the address of a Ray cluster or ""."""
 
     policy: CampaignPolicy
-    store: Store
+    store: StoreAccess
     cluster: str
 
 

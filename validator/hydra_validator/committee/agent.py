@@ -24,7 +24,7 @@ from hydra_node.p2p.tasks import in_background, race
 from hydra_node.protocol.settlements import round_stage
 from hydra_node.system.logs import bind_context
 from hydra_validator.committee import funds, retention
-from hydra_validator.committee.judge import Check, Inputs, Judge, Proposal, UnsuitableJobError
+from hydra_validator.committee.judge import Inputs, Judge, Opinion, ProposedResult, UnsuitableJobError
 from hydra_validator.committee.policy import Policy, StakeCover, spent_on_appeals, stake_cover
 from hydra_validator.committee.votes import ABSTENTION, SealedBallot, inputs_of, proposal_of, schedule
 
@@ -62,7 +62,7 @@ class JobAgent:
         self._history = self._client.history
         self._me = self._client.address
         self._compute_seconds: float | None = None
-        self._checks: dict[int, Check] = {}  # by vote
+        self._checks: dict[int, Opinion] = {}  # by vote
         self._weights: dict[int, int] = {}  # by jury vote
         self._ask_for_round_at = 0
         self._announced: set[str] = set()
@@ -257,7 +257,7 @@ class JobAgent:
         if await self._send(self._client.voting, "commit", vote_id, sealed.commitment(self._client, vote_id)):
             self._report("committed", "committed", opened)
 
-    async def _ballot(self, inputs: Inputs, contested: Proposal | None) -> Ballot:
+    async def _ballot(self, inputs: Inputs, contested: ProposedResult | None) -> Ballot:
         return await self._judge.ballot(inputs, contested)
 
     async def _reveal(self, opened: events.VoteOpened) -> None:
@@ -290,7 +290,7 @@ class JobAgent:
             except UnsuitableJobError:
                 if self._stage() != proposed:
                     return
-                check = Check.UNKNOWN
+                check = Opinion.UNKNOWN
             self._checks[vote_id] = check
             self._report("checked", f"the proposed result {check.value}", proposed, check=check.name.lower())
         if self._checks[vote_id].warrants_appeal:

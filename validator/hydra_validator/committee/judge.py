@@ -26,7 +26,7 @@ class UnsuitableJobError(HydraError):
     """This validator cannot judge the job, and retrying would not help. The message is published on chain."""
 
 
-class Check(Enum):
+class Opinion(Enum):
     """An independent opinion of a proposed result."""
 
     HOLDS = "holds"
@@ -37,7 +37,7 @@ class Check(Enum):
 
     @property
     def warrants_appeal(self) -> bool:
-        return self not in {Check.HOLDS, Check.UNKNOWN}
+        return self not in {Opinion.HOLDS, Opinion.UNKNOWN}
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,7 +65,7 @@ class Inputs:
 
 
 @dataclass(frozen=True, slots=True)
-class Proposal:
+class ProposedResult:
     """A winning result, its inputs, and the lowercase address of its challenger, if any."""
 
     inputs: Inputs
@@ -139,14 +139,14 @@ class Judge(ABC):
         """Fetch and pin a round's inputs, and encode which are held, in 1 to 32,768 bytes, by `deadline`."""
 
     @abstractmethod
-    async def ballot(self, inputs: Inputs, contested: Proposal | None) -> Ballot:
+    async def ballot(self, inputs: Inputs, contested: ProposedResult | None) -> Ballot:
         """Fetch the included inputs, compute the result from them alone, and store its evidence document.
 
         For equal included inputs, every validator and every vote of the round yields an identical result.
         """
 
     @abstractmethod
-    async def check(self, proposal: Proposal, deadline: int) -> Check:
+    async def check(self, proposal: ProposedResult, deadline: int) -> Opinion:
         """Recompute a result from its own inputs, by `deadline`."""
 
 

@@ -8,7 +8,7 @@ from hydra_node.chain.bindings.events import AppealDecided, Appealed
 from hydra_node.chain.contracts.lifecycle import RETENTION_DAYS
 from hydra_node.chain.enums import Review
 from hydra_node.chain.events.store import EventStore
-from hydra_validator.committee.judge import Check, UnsuitableJobError
+from hydra_validator.committee.judge import Opinion, UnsuitableJobError
 
 YEAR_SECONDS = 365 * 86_400
 BUDGET_SECONDS = 30 * 86_400
@@ -72,11 +72,11 @@ class Policy:
                 remedy="raise --validator-fee",
             )
 
-    def affords_appeal(self, check: Check, fee: int, stake: int, spent: int) -> bool:
+    def affords_appeal(self, check: Opinion, fee: int, stake: int, spent: int) -> bool:
         """Return whether the budget has room for an appeal that costs `fee`, after `spent` on others. All in wei."""
         if self.appeal_budget is not None:
             budget = self.appeal_budget
-        elif check is Check.FALSE:
+        elif check is Opinion.FALSE:
             budget = stake // 2 + fee  # otherwise a captured committee would be safe in a large job
         else:
             budget = stake // 2

@@ -11,7 +11,7 @@ from hydra_node.chain.bindings.structs import Ballot, Result, Vote
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.events.store import EventStore
 from hydra_node.chain.wallet.secrets import SecretStore
-from hydra_validator.committee.judge import Inputs, Proposal
+from hydra_validator.committee.judge import Inputs, ProposedResult
 
 ABSTENTION = Ballot(Result(bytes(32), 0, last=False, penalties=[], evidence_cid=""), 0, fault=False)
 
@@ -55,8 +55,8 @@ def inputs_of(history: EventStore, vote_id: int) -> Inputs:
     return Inputs(opened, vote_id, terms.quorum, tuple(each for each in reports if each[1]), last_resort)
 
 
-def proposal_of(history: EventStore, event: events.ResultProposed | events.RoundSettled) -> Proposal:
+def proposal_of(history: EventStore, event: events.ResultProposed | events.RoundSettled) -> ProposedResult:
     """Return the result of a `ResultProposed` or `RoundSettled` event with its inputs and latest challenger."""
     appeals = history.find(events.Appealed, job_id=event.job_id, round=event.round)
     challenger = appeals[-1].challenger.lower() if appeals else ""
-    return Proposal(inputs_of(history, event.vote_id), event.result, challenger)
+    return ProposedResult(inputs_of(history, event.vote_id), event.result, challenger)

@@ -25,7 +25,7 @@ _REMEMBERED_FAILURES = 10_000
 T = TypeVar("T")
 
 
-class Store(NamedTuple):
+class StoreAccess(NamedTuple):
     """How a sandbox reaches the validator's block store."""
 
     api: str

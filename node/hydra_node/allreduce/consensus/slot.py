@@ -17,7 +17,7 @@ from hydra_node.allreduce.core import aliases
 from hydra_node.allreduce.core import certificate as certificates
 from hydra_node.allreduce.core import messages as msg
 from hydra_node.allreduce.core import record as records
-from hydra_node.allreduce.core.certificate import Certificate
+from hydra_node.allreduce.core.certificate import CommitProof
 from hydra_node.allreduce.core.context import Context, SignedContribution
 from hydra_node.allreduce.core.events import RequestContribution, Sum
 from hydra_node.allreduce.core.log import Entry, Log
@@ -416,7 +416,7 @@ class Slot:
                     self._request_value(digest)
                 continue
             record, result = self.staged[digest]
-            proof = Certificate(digest, self.log.height, self.view.number, attempt, dict(votes))
+            proof = CommitProof(digest, self.log.height, self.view.number, attempt, dict(votes))
             return Entry(record, proof, vectors.raw(result))
         return None
 

@@ -2,7 +2,7 @@
 
 import msgspec
 
-from hydra_node.allreduce.core.keys import Keys
+from hydra_node.allreduce.core.keys import SigningKeys
 from hydra_node.allreduce.core.record import GENESIS_VIEW, Record, View, ViewRecord
 from hydra_node.allreduce.core.record import digest as record_digest
 from hydra_node.allreduce.errors import InvalidCertificateError
@@ -10,7 +10,7 @@ from hydra_node.allreduce.errors import InvalidCertificateError
 _encoder = msgspec.msgpack.Encoder(order="deterministic")
 
 
-class Certificate(msgspec.Struct, frozen=True):
+class CommitProof(msgspec.Struct, frozen=True):
     """Signatures of a quorum of a view over one record in one attempt.
 
     `attempt` is the attempt of the votes. A record re-proposed by a later proposer keeps its original attempt.
@@ -33,7 +33,7 @@ def founding_ballot(record: ViewRecord) -> bytes:
     return ballot(record.swarm, record.view, record.height, record.attempt, record_digest(record))
 
 
-def check(certificate: Certificate, record: Record, view: View, keys: Keys, *, has_roster: bool = False) -> None:
+def check(certificate: CommitProof, record: Record, view: View, keys: SigningKeys, *, has_roster: bool = False) -> None:
     """Raise InvalidCertificateError unless a majority of `view` signed `record`.
 
     A swarm without a roster has two exceptions: all members sign its genesis, and only the founder signs a takeover.

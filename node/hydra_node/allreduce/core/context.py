@@ -5,7 +5,7 @@ from dataclasses import dataclass, field
 
 from hydra_node.allreduce.core.contribution_buffer import ContributionBuffer
 from hydra_node.allreduce.core.events import Action, Send
-from hydra_node.allreduce.core.keys import Keys
+from hydra_node.allreduce.core.keys import SigningKeys
 from hydra_node.allreduce.core.log import Entry, Log
 from hydra_node.allreduce.core.messages import Message
 from hydra_node.allreduce.core.record import Commitment, Ranges
@@ -41,7 +41,7 @@ class Context:
     me: str
     incarnation: int  # increases with every restart
     swarm: bytes
-    keys: Keys
+    keys: SigningKeys
     options: Options
     until: int | None = None  # the number of steps to run
     roster: Roster | None = None

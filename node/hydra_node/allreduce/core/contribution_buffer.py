@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 
 import numpy as np
 
-from hydra_node.allreduce.core.keys import Keys
+from hydra_node.allreduce.core.keys import SigningKeys
 from hydra_node.allreduce.core.record import Commitment, Ranges, count_samples
 from hydra_node.allreduce.tensor import vectors
 from hydra_node.allreduce.tensor.piece import EMPTY_PIECE, Piece
@@ -46,7 +46,7 @@ class BufferedContribution:
 class ContributionBuffer:
     """Holds contributions until their step is committed."""
 
-    def __init__(self, swarm: bytes, keys: Keys) -> None:
+    def __init__(self, swarm: bytes, keys: SigningKeys) -> None:
         self._swarm = swarm
         self._keys = keys
         self._buffered: dict[tuple[int, str], dict[tuple[int, Ranges], BufferedContribution]] = {}

@@ -224,7 +224,7 @@ class Restore:
 Action = Send | Sum | RequestPlan | RequestContribution | Apply | RequestSnapshot | Restore
 
 
-class Role(Enum):
+class MemberRole(Enum):
     """Lifecycle state of a member."""
 
     FORMING = "forming"

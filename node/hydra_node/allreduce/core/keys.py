@@ -7,7 +7,7 @@ from hydra_node.p2p.identity import Identity, verify
 DOMAIN = "hydra-collective/1"
 
 
-class Keys(Protocol):
+class SigningKeys(Protocol):
     """Signs as this peer and verifies other peers' signatures."""
 
     def sign(self, message: bytes) -> bytes:
@@ -18,7 +18,7 @@ class Keys(Protocol):
 
 
 class IdentityKeys:
-    """`Keys` backed by a peer's Ed25519 identity."""
+    """`SigningKeys` backed by a peer's Ed25519 identity."""
 
     def __init__(self, identity: Identity) -> None:
         self._identity = identity

@@ -9,8 +9,8 @@ import msgspec
 
 from hydra_node.allreduce.core import certificate as certificates
 from hydra_node.allreduce.core import record as records
-from hydra_node.allreduce.core.certificate import Certificate
-from hydra_node.allreduce.core.keys import Keys
+from hydra_node.allreduce.core.certificate import CommitProof
+from hydra_node.allreduce.core.keys import SigningKeys
 from hydra_node.allreduce.core.record import EPOCH_VIEWS, TAKEOVER_ATTEMPT, Record, StepRecord, View, ViewRecord
 from hydra_node.allreduce.core.roster import Roster
 from hydra_node.allreduce.errors import InvalidRecordError
@@ -29,7 +29,7 @@ class Entry(msgspec.Struct, frozen=True):
     """A committed record, its certificate and its result bytes (empty for a view change)."""
 
     record: Record
-    certificate: Certificate
+    certificate: CommitProof
     result: memoryview = memoryview(b"")
 
 
@@ -61,7 +61,7 @@ class Log:
     """
 
     def __init__(
-        self, swarm: bytes, keys: Keys, history_bytes: int, first: Entry, roster: Roster | None = None
+        self, swarm: bytes, keys: SigningKeys, history_bytes: int, first: Entry, roster: Roster | None = None
     ) -> None:
         self._swarm = swarm
         self._keys = keys
@@ -197,7 +197,7 @@ class Log:
 
     @classmethod
     def from_proof(
-        cls, swarm: bytes, keys: Keys, history_bytes: int, proof: Sequence[Entry], roster: Roster | None = None
+        cls, swarm: bytes, keys: SigningKeys, history_bytes: int, proof: Sequence[Entry], roster: Roster | None = None
     ) -> "Log":
         """Rebuild a log from a snapshot's proof; raise InvalidRecordError or InvalidCertificateError."""
         if not proof:

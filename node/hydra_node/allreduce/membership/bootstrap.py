@@ -15,7 +15,7 @@ also waits for those answers before it signs, and never signs if it lacks the st
 from collections.abc import Iterable, Sequence
 
 from hydra_node.allreduce.core import record as records
-from hydra_node.allreduce.core.certificate import Certificate, founding_ballot
+from hydra_node.allreduce.core.certificate import CommitProof, founding_ballot
 from hydra_node.allreduce.core.context import Context
 from hydra_node.allreduce.core.log import Entry, is_genesis
 from hydra_node.allreduce.core.messages import Genesis, GenesisVote, Hello, Welcome
@@ -181,6 +181,6 @@ class Bootstrap:
     def _complete(self, record: ViewRecord, *, majority: bool = False) -> None:
         if len(self._votes) < (record.next.majority if majority else len(record.next.members)):
             return
-        proof = Certificate(records.digest(record), 0, GENESIS_VIEW, record.attempt, dict(self._votes))
+        proof = CommitProof(records.digest(record), 0, GENESIS_VIEW, record.attempt, dict(self._votes))
         self.entry = Entry(record, proof)
         self._context.send(self._context.others(record.next.members), Welcome(entry=self.entry))

@@ -9,7 +9,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 
 from hydra_node.allreduce.core import record as records
-from hydra_node.allreduce.core.certificate import Certificate, founding_ballot
+from hydra_node.allreduce.core.certificate import CommitProof, founding_ballot
 from hydra_node.allreduce.core.context import Context
 from hydra_node.allreduce.core.log import Entry, Log
 from hydra_node.allreduce.core.messages import Genesis, GenesisVote, Status
@@ -120,7 +120,7 @@ class QuorumRecovery:
             return None
         self._proposed = None
         signed = {self._context.me: self._context.keys.sign(founding_ballot(record))}
-        return Entry(record, Certificate(vote.digest, record.height, record.view, record.attempt, signed))
+        return Entry(record, CommitProof(vote.digest, record.height, record.view, record.attempt, signed))
 
     def _present(self, now: float) -> dict[str, _PeerStatus]:
         since = now - self._context.options.failure_timeout

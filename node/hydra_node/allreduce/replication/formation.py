@@ -4,7 +4,7 @@ import logging
 from collections.abc import Iterable
 
 from hydra_node.allreduce.core import messages as msg
-from hydra_node.allreduce.core.events import Role
+from hydra_node.allreduce.core.events import MemberRole
 from hydra_node.allreduce.core.log import Entry, Log
 from hydra_node.allreduce.core.record import ViewRecord
 from hydra_node.allreduce.errors import InvalidCertificateError, InvalidRecordError
@@ -52,17 +52,17 @@ class Formation:
             self.bootstrap.on_heartbeat(sorted(context.discovered), now)
             self._finish_bootstrap(now)
         elif not self._replica.is_leaving:
-            gone = context.absent_are_gone() and self._replica.role in {Role.WAITING, Role.RESTARTED}
+            gone = context.absent_are_gone() and self._replica.role in {MemberRole.WAITING, MemberRole.RESTARTED}
             if self.recovery.is_due(local_log, context.discovered, now, excuse_absent=gone):
                 self.recovery.propose(local_log, now)
 
     def on_rival_genesis(self, status: msg.Status, local_log: Log) -> None:
         """Resolve competing genesis views: one that has no commits and no quorum yields."""
         role = self._replica.role
-        if role is Role.RESTARTED and not self._warned_of_restart:
+        if role is MemberRole.RESTARTED and not self._warned_of_restart:
             self._warned_of_restart = True
             log.warning("other peers restarted this job from scratch; delete the local checkpoint to join them")
-        if local_log.height == 1 and status.height > 1 and role is not Role.MEMBER:
+        if local_log.height == 1 and status.height > 1 and role is not MemberRole.MEMBER:
             log.warning("a competing genesis view has made progress; joining it")
             self.bootstrap.abandon(local_log.genesis)
             self._replica.abandon()
@@ -96,7 +96,7 @@ class Formation:
 
     def _on_recovery_message(self, sender: str, message: msg.FormationMessage, local_log: Log, now: float) -> None:
         """Vote for the founder of a new epoch, or collect such votes, after a provable loss of quorum."""
-        if isinstance(message, msg.Genesis) and self._replica.role is not Role.MEMBER:
+        if isinstance(message, msg.Genesis) and self._replica.role is not MemberRole.MEMBER:
             vote = self.recovery.on_proposal(sender, message.record, local_log)
             if vote is not None:
                 self._context.send((sender,), vote)

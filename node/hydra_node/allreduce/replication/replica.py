@@ -9,7 +9,7 @@ from hydra_node.allreduce.consensus.slot import Slot
 from hydra_node.allreduce.core import events as ev
 from hydra_node.allreduce.core import messages as msg
 from hydra_node.allreduce.core.context import Context
-from hydra_node.allreduce.core.events import Role
+from hydra_node.allreduce.core.events import MemberRole
 from hydra_node.allreduce.core.log import Entry, Log
 from hydra_node.allreduce.core.record import STAND_IN_VIEW, StepRecord, ViewRecord
 from hydra_node.allreduce.core.workload import CommittedStep
@@ -63,20 +63,20 @@ class Replica:
         return None if self.proposer is None else self.proposer.slot
 
     @property
-    def role(self) -> Role:
+    def role(self) -> MemberRole:
         context = self.context
         if context.is_banned(context.me):
-            return Role.EJECTED
+            return MemberRole.EJECTED
         if self.log is None:
-            return Role.LEFT if self.is_leaving else Role.FORMING
+            return MemberRole.LEFT if self.is_leaving else MemberRole.FORMING
         if self.is_leaving and (not self.is_member or len(self.log.view.members) == 1):
-            return Role.LEFT
+            return MemberRole.LEFT
         if not self.is_member:
             seen_at = self.swarm_seen_at
             is_alone = seen_at is not None and self.detector.now >= seen_at + context.options.failure_timeout
-            return Role.RESTARTED if is_alone else Role.LEARNING
+            return MemberRole.RESTARTED if is_alone else MemberRole.LEARNING
         alive = len(set(self.log.view.members) - context.down)
-        return Role.MEMBER if alive >= self.log.view.majority else Role.WAITING
+        return MemberRole.MEMBER if alive >= self.log.view.majority else MemberRole.WAITING
 
     @property
     def is_member(self) -> bool:

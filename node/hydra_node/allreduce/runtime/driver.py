@@ -17,7 +17,7 @@ import msgspec
 from hydra_node.allreduce.core import events as ev
 from hydra_node.allreduce.core import messages as msg
 from hydra_node.allreduce.core.context import Context
-from hydra_node.allreduce.core.events import Role
+from hydra_node.allreduce.core.events import MemberRole
 from hydra_node.allreduce.core.keys import IdentityKeys
 from hydra_node.allreduce.core.log import Entry
 from hydra_node.allreduce.core.record import View
@@ -33,7 +33,7 @@ from hydra_node.allreduce.runtime.status_log import StatusLog
 from hydra_node.allreduce.tensor.codec import CODECS
 from hydra_node.allreduce.tensor.packing import count_packed, make_unpacker, quantize, rounding_key
 from hydra_node.allreduce.tensor.piece import measure
-from hydra_node.p2p.bulk.stream import Payload
+from hydra_node.p2p.bulk.stream import InboundPayload
 from hydra_node.p2p.bulk.transport import BulkTransport
 from hydra_node.p2p.identity import Identity, PeerId
 from hydra_node.p2p.node.peer import PeerNode
@@ -115,7 +115,7 @@ class Collective:
         self._timer: asyncio.TimerHandle | None = None
         self._timer_at = float("inf")
         self._changed = asyncio.Event()
-        self._role = Role.FORMING
+        self._role = MemberRole.FORMING
         # Only the task that runs the workload changes these, so they describe the state that its next call will see.
         self._has_state = True
         self._state_digest = b""
@@ -130,8 +130,8 @@ class Collective:
         return () if self._member.log is None else tuple(self._member.log.lineage)
 
     @property
-    def role(self) -> Role:
-        """This member's lifecycle state; `Role.WAITING` while the swarm has no quorum."""
+    def role(self) -> MemberRole:
+        """This member's lifecycle state; `MemberRole.WAITING` while the swarm has no quorum."""
         return self._role
 
     @property
@@ -269,11 +269,11 @@ class Collective:
         assert self._send_queue is not None
         while True:
             self._changed.clear()
-            if self._role is Role.LEFT:
+            if self._role is MemberRole.LEFT:
                 # The others may need this member's last vote to commit the view without it.
                 await self._send_queue.flush(self._options.failure_timeout)
                 return
-            if self._role is Role.EJECTED:
+            if self._role is MemberRole.EJECTED:
                 # Keep voting for the view change that removes this member: the quorum may depend on it.
                 deadline = deadline or loop.time() + EJECTION_GRACE_SECONDS
                 if loop.time() >= deadline or not member.replica.is_member:
@@ -310,7 +310,7 @@ class Collective:
             raise
         self._feed(ev.Received(peer, decoded))
 
-    def _read(self, peer: PeerId, header: bytes, payload: Payload) -> None:
+    def _read(self, peer: PeerId, header: bytes, payload: InboundPayload) -> None:
         """Read a large payload into its final buffer, hashing each chunk on arrival. Runs in a worker thread."""
         assert self._loop is not None
         message, used = msg.decode_body(header, payload.size, payload.read_into)

@@ -2,7 +2,7 @@
 
 import logging
 
-from hydra_node.allreduce.core.events import Role
+from hydra_node.allreduce.core.events import MemberRole
 from hydra_node.allreduce.member import Member
 
 log = logging.getLogger(__name__)
@@ -13,14 +13,14 @@ class StatusLog:
 
     def __init__(self) -> None:
         self._stalled = False
-        self._explained: set[Role] = set()
+        self._explained: set[MemberRole] = set()
 
     def role_changed(self, member: Member) -> None:
-        if member.role is Role.WAITING and not self._stalled and not member.done:
+        if member.role is MemberRole.WAITING and not self._stalled and not member.done:
             self._stalled = True
             hint = "; if they are gone for good, see Swarm.take_over" if member.context.roster is None else ""
             log.warning("quorum lost: training is paused; missing: %s%s", ", ".join(member.missing), hint)
-        elif member.role is Role.MEMBER and self._stalled:
+        elif member.role is MemberRole.MEMBER and self._stalled:
             self._stalled = False
             log.warning("quorum restored: training resumes")
 
@@ -28,17 +28,17 @@ class StatusLog:
         """Log why the member has not joined yet, given the number of peers `found` by discovery."""
         if member.role in self._explained:
             return
-        if member.role is Role.FORMING and member.context.roster is not None:
+        if member.role is MemberRole.FORMING and member.context.roster is not None:
             log.warning("no swarm yet: waiting for the trainers on the roster; validators replace them if they stall")
-        elif member.role is Role.FORMING:
+        elif member.role is MemberRole.FORMING:
             required = member.context.options.min_members
             text = "no swarm yet: found %d other peers with the same settings; %d members are required to start"
             hint = ". Check the name, invitation and bootstrap of the job"
             log.warning(text + hint, found, required)
-        elif member.role is Role.RESTARTED and member.missing:
+        elif member.role is MemberRole.RESTARTED and member.missing:
             missing = ", ".join(member.missing)
             log.warning("no active swarm: waiting for previous members to restart; missing: %s", missing)
-        elif member.role is Role.LEARNING and member.log is not None and member.context.synced:
+        elif member.role is MemberRole.LEARNING and member.log is not None and member.context.synced:
             log.warning(
                 "waiting for admission, which happens between steps and needs a majority of the swarm's %d members",
                 len(member.log.view.members),

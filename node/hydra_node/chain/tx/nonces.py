@@ -10,7 +10,7 @@ from filelock import FileLock, Timeout
 
 from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.rpc.outages import Outages
-from hydra_node.chain.tx.outbox import Entry, Outbox, TxState
+from hydra_node.chain.tx.outbox import Outbox, OutboxEntry, TxState
 from hydra_node.errors import HydraError
 
 _POLL_SECONDS = 0.01
@@ -59,7 +59,7 @@ def next_nonce(rpc: Rpc, address: str, outbox: Outbox) -> int:
     return nonce
 
 
-def _holds_its_nonce(rpc: Rpc, address: str, entry: Entry) -> bool:
+def _holds_its_nonce(rpc: Rpc, address: str, entry: OutboxEntry) -> bool:
     """An entry always does, unless a development chain has been rolled back."""
     if entry.state in (TxState.SENT, TxState.MINED) or not rpc.is_local:
         return True

@@ -91,7 +91,7 @@ class TxAttempt:
 
 
 @dataclass(frozen=True, slots=True)
-class Entry:
+class OutboxEntry:
     """A signed call and its status.
 
     `reason` says why it has failed or is delayed, `block` is where its nonce was used, and `created` is in Unix
@@ -133,17 +133,17 @@ class Outbox:
             self._db = open_database(path, _SCHEMA)
         self._db.row_factory = sqlite3.Row
 
-    def entry(self, number: int) -> Entry:
+    def entry(self, number: int) -> OutboxEntry:
         """Return an entry by number. Raises `NoSuchEntryError`."""
         found = self._select("number = ?", number) if 0 < number <= _MAX_SQLITE_INTEGER else []
         if not found:
             raise NoSuchEntryError(f"there is no transaction number {number}", remedy="see: hydra-node tx list")
         return found[0]
 
-    def entries(self) -> list[Entry]:
+    def entries(self) -> list[OutboxEntry]:
         return self._select("1")
 
-    def unsettled(self) -> list[Entry]:
+    def unsettled(self) -> list[OutboxEntry]:
         """Return the entries whose state can still change."""
         return self._select("state IN ('sent', 'mined')")
 
@@ -151,15 +151,15 @@ class Outbox:
         """Return the highest block in which a transaction was seen, or 0."""
         return int(self._execute("SELECT MAX(block) FROM entries")[0][0] or 0)
 
-    def by_key(self, key: str) -> Entry | None:
+    def by_key(self, key: str) -> OutboxEntry | None:
         """Return the entry with this idempotency key, unless it failed or was replaced."""
         found = self._select("key = ? AND state NOT IN ('failed', 'replaced')", key)
         return found[0] if found else None
 
-    def by_nonce(self, nonce: int) -> list[Entry]:
+    def by_nonce(self, nonce: int) -> list[OutboxEntry]:
         return self._select("nonce = ?", nonce)
 
-    def interrupted(self, call: ContractCall | None = None) -> list[Entry]:
+    def interrupted(self, call: ContractCall | None = None) -> list[OutboxEntry]:
         """Return the entries whose owner is gone; with `call`, those that equal it apart from the gas limit.
 
         The caller must hold the account lock, because two concurrent probes would take each other for the owner.
@@ -171,7 +171,7 @@ class Outbox:
         # Read again, because an owner may have received its outcome just before it left.
         return [entry for entry in left if self.entry(entry.number).owner is not None]
 
-    def add(self, call: ContractCall, key: str | None, owner: str, nonce: int, attempt: TxAttempt) -> Entry:
+    def add(self, call: ContractCall, key: str | None, owner: str, nonce: int, attempt: TxAttempt) -> OutboxEntry:
         """Fsync a newly signed call, under the account lock. This must happen before it is broadcast."""
         insert = "INSERT INTO entries (key, state, nonce, owner, call, attempts) VALUES (?, 'sent', ?, ?, ?, ?)"
         self._execute(
@@ -246,7 +246,7 @@ class Outbox:
             self._db.execute(f"PRAGMA synchronous = {'FULL' if sync else 'NORMAL'}")
             return self._db.execute(statement, values).fetchall()
 
-    def _select(self, condition: str, *values: Any) -> list[Entry]:
+    def _select(self, condition: str, *values: Any) -> list[OutboxEntry]:
         query = f"SELECT * FROM entries WHERE {condition} ORDER BY number"  # noqa: S608  constant SQL
         return [_entry(row) for row in self._execute(query, *values)]
 
@@ -260,6 +260,6 @@ def _to_json(value: object) -> str:
     return msgspec.json.encode(value, enc_hook=bytes).decode()  # the hook is for web3.py's HexBytes
 
 
-def _entry(row: sqlite3.Row) -> Entry:
+def _entry(row: sqlite3.Row) -> OutboxEntry:
     decoded = {name: msgspec.json.decode(row[name]) for name in ("call", "attempts")}
-    return msgspec.convert(dict(row) | decoded, Entry)
+    return msgspec.convert(dict(row) | decoded, OutboxEntry)

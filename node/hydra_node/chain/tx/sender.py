@@ -27,7 +27,7 @@ from hydra_node.chain.rpc.clock import format_timestamp
 from hydra_node.chain.rpc.errors import RpcError, RpcUnavailableError, WrongChainError
 from hydra_node.chain.tx.fees import TRANSFER_GAS, Fees, data_fee, data_gas, market_fees
 from hydra_node.chain.tx.nonces import AccountBusyError, lock_account, next_nonce
-from hydra_node.chain.tx.outbox import SCHEMA_VERSION, Entry, Outbox, TxAttempt, TxState
+from hydra_node.chain.tx.outbox import SCHEMA_VERSION, Outbox, OutboxEntry, TxAttempt, TxState
 from hydra_node.chain.tx.simulation import MAX_TRANSACTION_GAS, simulate
 from hydra_node.chain.tx.tracking import Tracker
 from hydra_node.chain.tx.transactions import (
@@ -62,7 +62,7 @@ class TxBatch:
     """The transactions that one caller waits for, in order. `owner` marks them in the outbox."""
 
     owner: str
-    entries: list[Entry] = field(default_factory=list)
+    entries: list[OutboxEntry] = field(default_factory=list)
 
 
 class Sender:
@@ -178,7 +178,7 @@ class Sender:
                     raise
                 raise TransactionStatusUnknownError(batch.entries[-1].call.title, error.what) from error
 
-    def submit(self, batch: TxBatch, call: ContractCall, *, key: str | None = None) -> Entry:
+    def submit(self, batch: TxBatch, call: ContractCall, *, key: str | None = None) -> OutboxEntry:
         """Add a call to a batch: resume its earlier transaction, or else sign and broadcast it without simulation.
 
         Args:
@@ -230,7 +230,7 @@ class Sender:
         """Update the status of all transactions that are not final, without sending anything."""
         self.tracker.refresh_all()
 
-    def recently_interrupted(self) -> list[Entry]:
+    def recently_interrupted(self) -> list[OutboxEntry]:
         """Return the transactions that a user may be about to repeat: interrupted, and pending or under a day old."""
         with self._locked():
             entries = [entry for entry in self.outbox.interrupted() if not entry.state.has_failed]
@@ -260,7 +260,7 @@ class Sender:
                 self.outbox.mark_reported([earlier.number])  # it had no effect, so the call can be sent again
         return replace(call, gas=simulate(self._rpc, self.address, call))
 
-    def _find_earlier(self, call: ContractCall, key: str | None) -> Entry | None:
+    def _find_earlier(self, call: ContractCall, key: str | None) -> OutboxEntry | None:
         """Return the transaction that this call repeats, if any. The caller must hold the account lock."""
         if key is not None:
             return self.outbox.by_key(key)
@@ -297,7 +297,7 @@ class Sender:
                 self._rpc.outages.report(f"still waiting for {entry.call.title}: {detail}")
             time.sleep(poll_seconds(self._rpc.chain_id, POLL_SECONDS))
 
-    def _push(self, waiting: Entry) -> None:
+    def _push(self, waiting: OutboxEntry) -> None:
         """Help a transaction without an outcome along, and with it the lower nonces that must be mined first."""
         self._require_same_chain()
         due_nonce = self.tracker.transaction_count("latest")
@@ -310,7 +310,7 @@ class Sender:
                 if entry.nonce == due_nonce:
                     self._replace_if_stuck(entry, blocks_others=is_rejected and entry.nonce < waiting.nonce)
 
-    def _rebroadcast(self, entry: Entry) -> bool:
+    def _rebroadcast(self, entry: OutboxEntry) -> bool:
         """Resend the latest attempt if the node lacks it, and return whether the node rejected it."""
         if self.tracker.node_has(entry.latest):
             return False
@@ -319,7 +319,7 @@ class Sender:
             entry = self.outbox.entry(entry.number)
             return not self.tracker.node_has(entry.latest) and self._broadcast(entry)
 
-    def _replace_if_stuck(self, entry: Entry, *, blocks_others: bool) -> None:
+    def _replace_if_stuck(self, entry: OutboxEntry, *, blocks_others: bool) -> None:
         """Raise the fees of an overdue transaction, or cancel it if the node rejects it and others wait behind it."""
         latest = entry.latest
         if time.time() - latest.signed_at < self._bump_seconds:
@@ -345,7 +345,7 @@ class Sender:
             except FeeTooLowError as error:
                 self.outbox.set_reason(entry.number, str(error))
 
-    def _replace(self, entry: Entry, *, cancels: bool) -> None:
+    def _replace(self, entry: OutboxEntry, *, cancels: bool) -> None:
         """Sign and broadcast another attempt with the same nonce and higher fees. Needs the account lock."""
         fees = entry.latest.fees.bumped(market_fees(self._rpc))
         if self._max_fee is not None and fees.limit > self._max_fee:
@@ -365,7 +365,7 @@ class Sender:
         raw = self.wallet.sign_transaction(fields)
         return TxAttempt(keccak(raw), raw, fees, time.time(), self._rpc.w3.eth.block_number)
 
-    def _broadcast(self, entry: Entry) -> bool:
+    def _broadcast(self, entry: OutboxEntry) -> bool:
         """Send an entry's latest attempt once, and return whether the node rejected it. It may be mined either way."""
         try:
             self._rpc.w3.eth.send_raw_transaction(entry.latest.raw)

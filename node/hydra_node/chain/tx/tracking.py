@@ -19,7 +19,7 @@ from hydra_node.chain.events.logs import BlockReplacedError, LogDecoder
 from hydra_node.chain.finality import finality_depth
 from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.rpc.errors import RpcError
-from hydra_node.chain.tx.outbox import Entry, Outbox, TxAttempt, TxState
+from hydra_node.chain.tx.outbox import Outbox, OutboxEntry, TxAttempt, TxState
 from hydra_node.chain.tx.simulation import explain_failure
 from hydra_node.chain.tx.transactions import Receipt, TransactionReplacedError, UnconfirmedRevertError
 
@@ -65,7 +65,7 @@ class Tracker:
         for entry in self._outbox.unsettled():
             self.refresh(entry)
 
-    def refresh(self, entry: Entry) -> None:
+    def refresh(self, entry: OutboxEntry) -> None:
         """Update a transaction's status from its receipt, or else from the block that used its nonce."""
         mined = self._find_receipt(entry)
         if mined is not None:
@@ -78,7 +78,7 @@ class Tracker:
         except RpcError as error:  # a node that lags, or has pruned the state of old blocks
             self._outbox.set_reason(entry.number, f"only an archive node may know who used its nonce ({error.what})")
 
-    def _find_receipt(self, entry: Entry) -> TxReceipt | None:
+    def _find_receipt(self, entry: OutboxEntry) -> TxReceipt | None:
         """Return the receipt of whichever attempt was mined, or None."""
         from web3.exceptions import TransactionNotFound
 
@@ -87,7 +87,7 @@ class Tracker:
                 return self._rpc.w3.eth.get_transaction_receipt(Hash32(attempt.tx_hash))
         return None
 
-    def _record(self, entry: Entry, mined: TxReceipt) -> Receipt | None:
+    def _record(self, entry: OutboxEntry, mined: TxReceipt) -> Receipt | None:
         """Record a receipt and return the outcome, as `outcome` does."""
         block = mined["blockNumber"]
         self._rpc.observe(block)
@@ -112,7 +112,7 @@ class Tracker:
         self._outbox.set_state(entry.number, TxState.FAILED, block, str(failure))
         raise failure
 
-    def _record_success(self, entry: Entry, mined: TxReceipt) -> Receipt | None:
+    def _record_success(self, entry: OutboxEntry, mined: TxReceipt) -> Receipt | None:
         try:
             receipt = Receipt(
                 tx_hash=bytes(mined["transactionHash"]),
@@ -128,7 +128,7 @@ class Tracker:
         self._outbox.set_state(entry.number, TxState.FINAL if is_final else TxState.MINED, receipt.block)
         return receipt
 
-    def _inspect_nonce(self, entry: Entry) -> None:
+    def _inspect_nonce(self, entry: OutboxEntry) -> None:
         """Update an entry that has no receipt. It is replaced if a final block has another transaction in its place."""
         # The block is remembered because a pruning node keeps too little state to find it again later.
         number = self._find_block_of(entry.nonce) if entry.block is None else entry.block

@@ -70,7 +70,7 @@ class SecretStore:
                 packed = msgspec.json.decode(file.read(MAX_RECORD), type=dict[str, int | str | _Binary])
         except FileNotFoundError:
             return None
-        except (msgspec.DecodeError, UnicodeDecodeError):
+        except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
             raise InvalidSecretError(f"the secret file {path} is corrupt", remedy="restore it from a backup") from None
         return {name: value.base64 if isinstance(value, _Binary) else value for name, value in packed.items()}
 

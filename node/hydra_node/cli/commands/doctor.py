@@ -32,7 +32,7 @@ from hydra_node.p2p.address import PeerAddress
 from hydra_node.p2p.errors import PeerError
 from hydra_node.p2p.host import default_listen_address, parse_listen
 from hydra_node.p2p.identity import Identity
-from hydra_node.p2p.node.peer import NodeOptions, PeerNode
+from hydra_node.p2p.node.peer import PeerNode, PeerOptions
 from hydra_node.p2p.node.reachability import DialBackResult
 from hydra_node.protocol.jobs import rendezvous
 
@@ -186,7 +186,7 @@ async def check_network(listen: str, bootstrap: list[str]) -> list[Finding]:
     try:
         start = [PeerAddress.parse(text) for text in bootstrap]
         host, port = parse_listen(listen or default_listen_address(address.host for address in start))
-        async with PeerNode.start(Identity.generate(), host, port, options=NodeOptions(client_mode=True)) as node:
+        async with PeerNode.start(Identity.generate(), host, port, options=PeerOptions(client_mode=True)) as node:
             assert node.address is not None
             port_found = Finding("port", f"{node.address.host} port {node.address.port} is available")
             return [port_found, *await _check_peers(node, start)]
@@ -221,7 +221,7 @@ async def _check_relays(node: PeerNode, relays: list[PeerAddress], direct_failur
     assert node.address is not None
     remedy = f"forward port {node.address.port} (TCP and UDP) in your router and firewall, and keep it with --listen"
     failure = "no peer offers to relay"
-    async with PeerNode.start(Identity.generate(), node.host, options=NodeOptions(client_mode=True)) as caller:
+    async with PeerNode.start(Identity.generate(), node.host, options=PeerOptions(client_mode=True)) as caller:
         for relay in relays:
             try:
                 await caller.connect(relay.circuit_to(node.peer_id))

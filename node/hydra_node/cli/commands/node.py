@@ -20,7 +20,7 @@ from hydra_node.cli.daemon.election import Candidate
 from hydra_node.cli.daemon.registry import Rank, processes, register
 from hydra_node.errors import HydraError
 from hydra_node.p2p.host import Host
-from hydra_node.p2p.node.peer import NodeOptions as PeerOptions
+from hydra_node.p2p.node.peer import PeerOptions
 from hydra_node.protocol.jobs.disk import usage
 
 STOP_SECONDS = 300.0  # a trainer first hands its work over

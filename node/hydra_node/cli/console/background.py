@@ -8,7 +8,7 @@ from pathlib import Path
 
 from hydra_node.cli.console.node_options import NodeOptions
 from hydra_node.cli.console.output import Output
-from hydra_node.cli.daemon.registry import Rank, Record, processes, request_stop
+from hydra_node.cli.daemon.registry import ProcessRecord, Rank, processes, request_stop
 from hydra_node.errors import HydraError
 from hydra_node.system.filesystem import private_directory
 from hydra_node.system.processes import python_command
@@ -24,7 +24,7 @@ class NodeError(HydraError):
     """The background node failed to start or to stop."""
 
 
-def running(folder: Path) -> Record | None:
+def running(folder: Path) -> ProcessRecord | None:
     """Return the record of the `node start` process of a data directory, once its node serves peers."""
     live = processes(folder).values()
     if not any(each.address for each in live):
@@ -32,7 +32,7 @@ def running(folder: Path) -> Record | None:
     return next((each for each in live if each.rank is Rank.SERVICE), None)
 
 
-def start(options: NodeOptions, arguments: list[str], *, unlock: bool = True) -> Record:
+def start(options: NodeOptions, arguments: list[str], *, unlock: bool = True) -> ProcessRecord:
     """Run `node start --foreground` as a detached process, and return its record once it serves. Raises NodeError.
 
     Args:

@@ -32,7 +32,7 @@ from hydra_node.roles.sponsor.draft import Draft
 from hydra_node.roles.sponsor.funding import Sponsor
 from hydra_node.roles.sponsor.links import Links
 from hydra_node.roles.sponsor.options import TrainingOptions, check_overrides
-from hydra_node.roles.sponsor.planner import Plan
+from hydra_node.roles.sponsor.planner import JobPlan
 from hydra_node.system.allocator import release_freed_memory
 from hydra_node.system.filesystem import write_private
 
@@ -126,7 +126,7 @@ class JobCreation:
             if unused:
                 store.discard(*unused)
 
-    async def _plan(self, make_draft: Callable[[IpfsClient], Awaitable[Draft]]) -> tuple[Plan, Quote]:
+    async def _plan(self, make_draft: Callable[[IpfsClient], Awaitable[Draft]]) -> tuple[JobPlan, Quote]:
         """Trace a model, store the job's inputs on the sponsor's node and price the job. Moves no funds."""
         check_overrides(self.overrides)
         if len(self.title) > MAX_TITLE_LENGTH or not self.title.isprintable():
@@ -150,7 +150,7 @@ class JobCreation:
         )
         return plan._replace(spec=price.spec), price
 
-    def _show(self, plan: Plan, price: Quote) -> None:
+    def _show(self, plan: JobPlan, price: Quote) -> None:
         """Print a plan. Refuse a job that validators would decline, and warn of one that they may: opening burns a fee.
 
         Raises:
@@ -197,7 +197,7 @@ def choose_links(client: ChainClient, kind: Literal["home", "lan"] | None, local
     return Links(kind, local_steps)
 
 
-def _describe(plan: Plan, price: Quote, links: Links, currency: Currency) -> dict[str, str]:
+def _describe(plan: JobPlan, price: Quote, links: Links, currency: Currency) -> dict[str, str]:
     """Return the lines of a plan by their labels."""
     spec = plan.spec
     needs = price.needs

@@ -34,7 +34,7 @@ if TYPE_CHECKING:
     from hydra_node.cli.daemon.duties import Duties
     from hydra_node.ipfs.blockstore.store import BlockStore
     from hydra_node.p2p.host import Host
-    from hydra_node.p2p.node.peer import NodeOptions as PeerOptions
+    from hydra_node.p2p.node.peer import PeerOptions
 
 
 def _to_bytes_per_second(megabytes: float | None) -> float | None:
@@ -117,7 +117,7 @@ class GuestOptions(SwarmOptions, StoreOptions):
     @contextlib.asynccontextmanager
     async def guest(self, client: ChainClient | None = None) -> AsyncIterator[Host]:
         """Run a temporary peer that fetches into the node's block store, whether or not the node is running."""
-        from hydra_node.p2p.node.peer import NodeOptions as PeerOptions
+        from hydra_node.p2p.node.peer import PeerOptions
 
         private_directory(self.folder)
         temporary = replace(self, listen=self.listen and f"{self.listen.rpartition(':')[0]}:0", announce="")
@@ -203,7 +203,7 @@ class NodeOptions(GuestOptions, SignerOptions):
     ) -> AsyncIterator[Host]:
         """Run the node. With `client`, it also performs the wallet's duties and, with `keys`, serves sealed data."""
         from hydra_node.cli.daemon.duties import Duties
-        from hydra_node.p2p.node.peer import NodeOptions as PeerOptions
+        from hydra_node.p2p.node.peer import PeerOptions
         from hydra_node.protocol.campaigns.keys import KeyExchange
 
         tasks = TaskOwner()

@@ -40,7 +40,7 @@ MAX_CONCURRENCY = 4  # for ended jobs, whose documents may have no provider
 SWEEP_SECONDS = 60.0
 
 
-class Part(StrEnum):
+class Involvement(StrEnum):
     """The part that a wallet plays in a job."""
 
     SPONSOR = auto()
@@ -52,7 +52,7 @@ class Duty(NamedTuple):
     """A job that needs something from the wallet's node."""
 
     job: int
-    role: Part
+    role: Involvement
 
 
 @dataclass
@@ -77,9 +77,9 @@ class DutyList:
         joined = Counter(event.job_id for event in history.find(TrainerJoined, trainer=account))
         commits = history.find(Committed, payer=account) + history.find(Committed, contributor=account)
         jobs = {
-            Part.SPONSOR: [event.job_id for event in history.find(JobOpened, sponsor=account)],
-            Part.CONTRIBUTOR: [event.job_id for event in commits],
-            Part.TRAINER: [job for job in joined if joined[job] > left[job] or self._has_work(job)],
+            Involvement.SPONSOR: [event.job_id for event in history.find(JobOpened, sponsor=account)],
+            Involvement.CONTRIBUTOR: [event.job_id for event in commits],
+            Involvement.TRAINER: [job for job in joined if joined[job] > left[job] or self._has_work(job)],
         }
         duties = {Duty(job, role) for role, found in jobs.items() for job in found}
         return sorted(duty for duty in duties if not self._marker(duty).exists())
@@ -160,7 +160,7 @@ class Duties:
         try:
             if not ended:
                 await self._serve(duty)
-            elif duty.role is Part.SPONSOR or self._client.sender is not None:
+            elif duty.role is Involvement.SPONSOR or self._client.sender is not None:
                 async with self._slots:
                     await self._conclude(duty)
                 self._list.finish(duty)
@@ -177,9 +177,9 @@ class Duties:
         client = self._client
         if client.sender is None:
             return
-        if duty.role is Part.CONTRIBUTOR:
+        if duty.role is Involvement.CONTRIBUTOR:
             await asyncio.to_thread(reveal_due, client, SecretStore(self._host.directory / "secrets"), duty.job)
-        elif duty.role is Part.TRAINER:
+        elif duty.role is Involvement.TRAINER:
             await self._claim(duty.job)
         job = lifecycle.job_state(client.history, duty.job)
         # Validators advance a job, so only its expiry is left to this wallet.
@@ -189,11 +189,11 @@ class Duties:
     async def _conclude(self, duty: Duty) -> None:
         client = self._client
         host = self._host
-        if duty.role is Part.TRAINER:
+        if duty.role is Involvement.TRAINER:
             await asyncio.to_thread(registration.release_ended, client)
             await self._claim(duty.job)
             await asyncio.to_thread(disk.discard_job, host.store, host.directory / "training", duty.job)
-        elif duty.role is Part.CONTRIBUTOR:
+        elif duty.role is Involvement.CONTRIBUTOR:
             await asyncio.to_thread(settle_bonds, client, job_id=duty.job)
             await self._claim(duty.job)
         elif lifecycle.job_state(client.history, duty.job).kind == Kind.TRAINING:

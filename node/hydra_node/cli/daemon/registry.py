@@ -1,7 +1,7 @@
 """The control channel between the processes of one data directory.
 
     control/ID.lock   held for the life of the process, so that the operating system releases it after a crash
-    control/ID.json   its `Record`
+    control/ID.json   its `ProcessRecord`
     control/ID.stop   a request to exit
 
 The directory has mode 0700, and no password or key passes through it.
@@ -28,7 +28,7 @@ class Rank(IntEnum):
     EXCLUSIVE = 2  # needs the peer key itself, such as a trainer
 
 
-class Record(msgspec.Struct):
+class ProcessRecord(msgspec.Struct):
     """The published state of a process.
 
     Attributes:
@@ -49,7 +49,7 @@ class Record(msgspec.Struct):
 class Registration:
     """This process's entry in the registry. Create it with `register`."""
 
-    def __init__(self, file: Path, record: Record) -> None:
+    def __init__(self, file: Path, record: ProcessRecord) -> None:
         self._file = file
         self.record = record
         self.update()
@@ -71,12 +71,12 @@ def register(folder: Path, rank: Rank, *, unlocked: bool = False) -> Iterator[Re
     file = private_directory(private_directory(folder) / "control") / f"{secrets.token_hex(8)}.json"
     try:
         with FileLock(file.with_suffix(".lock"), thread_local=False):
-            yield Registration(file, Record(os.getpid(), rank, unlocked))
+            yield Registration(file, ProcessRecord(os.getpid(), rank, unlocked))
     finally:
         _remove(file)
 
 
-def processes(folder: Path) -> dict[str, Record]:
+def processes(folder: Path) -> dict[str, ProcessRecord]:
     """Return the live processes by ID, and remove the entries of dead ones."""
     found = {}
     for file in folder.glob("control/*.json"):
@@ -85,7 +85,7 @@ def processes(folder: Path) -> dict[str, Record]:
                 pass
         except Timeout:
             with contextlib.suppress(FileNotFoundError):  # it has just exited
-                found[file.stem] = msgspec.json.decode(file.read_bytes(), type=Record)
+                found[file.stem] = msgspec.json.decode(file.read_bytes(), type=ProcessRecord)
         else:
             _remove(file)
     return found

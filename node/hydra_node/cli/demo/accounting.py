@@ -17,7 +17,7 @@ _STAKE_COLUMNS = {events.Staked: "deposited", events.Withdrawn: "refunded", even
 
 
 @dataclass(frozen=True, slots=True)
-class Account:
+class Holding:
     """An escrow, stake or bond, in wei: deposited = paid + refunded + slashed + burned + remaining.
 
     A job's escrow also counts its opening and appeal fees, and the stake that is slashed in it. Burned tokens stay in
@@ -39,13 +39,13 @@ class Account:
         return replace(self, **{column: getattr(self, column) + amount for column, amount in amounts.items()})
 
 
-def accounts(history: Iterable[Event], name_of: Callable[[str], str]) -> dict[str, Account]:
+def accounts(history: Iterable[Event], name_of: Callable[[str], str]) -> dict[str, Holding]:
     """Fold events into accounts, keyed by name. `name_of` maps an address to a participant's name."""
-    by_name: dict[str, Account] = {}
+    by_name: dict[str, Holding] = {}
     bonds: dict[int, int] = {}
 
     def post(name: str, contract: str, amounts: Mapping[str, int]) -> None:
-        by_name[name] = by_name.get(name, Account(contract)).plus(amounts)
+        by_name[name] = by_name.get(name, Holding(contract)).plus(amounts)
 
     for event in history:
         match event:
@@ -69,7 +69,7 @@ def accounts(history: Iterable[Event], name_of: Callable[[str], str]) -> dict[st
 
 
 def to_report(
-    by_name: Mapping[str, Account], held: Mapping[str, int], supply: int, history: Iterable[Event]
+    by_name: Mapping[str, Holding], held: Mapping[str, int], supply: int, history: Iterable[Event]
 ) -> dict[str, Any]:
     """Reconcile the accounts with the contracts' token balances (`held`) and the total supply."""
     owed = dict.fromkeys(held, 0)

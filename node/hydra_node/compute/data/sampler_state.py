@@ -19,7 +19,7 @@ class InvalidPlanError(HydraError):
     """A step assigns sample ranges that overlap or are not pending."""
 
 
-class Retry(msgspec.Struct, frozen=True, array_like=True):
+class RetryRange(msgspec.Struct, frozen=True, array_like=True):
     """Positions [start, stop) that `peer` failed to deliver. They are reassigned once."""
 
     start: int
@@ -42,7 +42,7 @@ class SamplerState(msgspec.Struct, frozen=True):
     """
 
     cursor: int = 0
-    retries: tuple[Retry, ...] = ()
+    retries: tuple[RetryRange, ...] = ()
     skipped: tuple[Skip, ...] = ()
     credited: dict[str, int] = {}
 
@@ -84,9 +84,9 @@ class SamplerState(msgspec.Struct, frozen=True):
         waiting = merged(map(_bounds, self.retries))
         taken = merged(assigned)
 
-        retries = [Retry(*part, "") for part in without(new_positions, assigned)]
+        retries = [RetryRange(*part, "") for part in without(new_positions, assigned)]
         for retry in self.retries:
-            retries += [Retry(*part, retry.peer) for part in _outside([_bounds(retry)], taken)]
+            retries += [RetryRange(*part, retry.peer) for part in _outside([_bounds(retry)], taken)]
 
         skipped = list(self.skipped)
         credited = dict(self.credited)
@@ -96,7 +96,7 @@ class SamplerState(msgspec.Struct, frozen=True):
                 continue
             missed_once = _outside(merged(parts), waiting)
             missed_twice = without(parts, new_positions)
-            retries += [Retry(*part, peer) for part in missed_once]
+            retries += [RetryRange(*part, peer) for part in missed_once]
             skipped += [Skip(*part, f"missed twice, the second time by {peer}") for part in missed_twice]
 
         retries.sort(key=_bounds)
@@ -170,5 +170,5 @@ def _assign(planned: list[Range], capacity: dict[str, int], peer: str, offer: Ra
     return end
 
 
-def _bounds(part: Retry | Skip) -> Range:
+def _bounds(part: RetryRange | Skip) -> Range:
     return part.start, part.stop

@@ -22,7 +22,7 @@ class UnsupportedOperatorError(UnsupportedModelError):
     """A model does something that a graph cannot express."""
 
 
-class Kind(enum.IntEnum):
+class ValueKind(enum.IntEnum):
     """The type of a value. An operation on mixed kinds promotes them to the highest."""
 
     BOOL = 0
@@ -32,16 +32,16 @@ class Kind(enum.IntEnum):
     @property
     def dtype(self) -> DType:
         """How the graph stores it."""
-        return DType.FLOAT if self is Kind.FLOAT else DType.INT
+        return DType.FLOAT if self is ValueKind.FLOAT else DType.INT
 
 
-def kind_of(operand: Operand) -> Kind:
+def kind_of(operand: Operand) -> ValueKind:
     """Return the kind of a value or a Python number."""
     if isinstance(operand, Value):
         return operand.kind
     if isinstance(operand, bool):
-        return Kind.BOOL
-    return Kind.INT if isinstance(operand, int) else Kind.FLOAT
+        return ValueKind.BOOL
+    return ValueKind.INT if isinstance(operand, int) else ValueKind.FLOAT
 
 
 class Builder:
@@ -58,7 +58,7 @@ class Builder:
         self._shared: dict[Node, int] = {}
 
     def add(
-        self, operator: Operator, kind: Kind, shape: Shape, *operands: Value, name: str = "", value: int = 0
+        self, operator: Operator, kind: ValueKind, shape: Shape, *operands: Value, name: str = "", value: int = 0
     ) -> Value:
         """Append a node and return its result."""
         if 0 in shape:
@@ -67,24 +67,24 @@ class Builder:
         index = len(self.nodes)
         # Masks and indices repeat in every layer. Floats are not shared: keeping one until the backward pass needs
         # it again would cost more memory than torch does.
-        if kind is not Kind.FLOAT or not operands:
+        if kind is not ValueKind.FLOAT or not operands:
             index = self._shared.setdefault(node, index)
         if index == len(self.nodes):
             self.nodes.append(node)
         return Value(self, View(index, (), (), 0), kind).strided(shape, contiguous_strides(shape))
 
-    def input(self, name: str, kind: Kind, shape: Shape) -> Value:
+    def input(self, name: str, kind: ValueKind, shape: Shape) -> Value:
         """Return an array that is passed by name when the graph runs."""
         return self.add(Operator.INPUT, kind, shape, name=name)
 
-    def constant(self, number: float, kind: Kind | None = None) -> Value:
+    def constant(self, number: float, kind: ValueKind | None = None) -> Value:
         """Return a scalar. The extremes of int64, which stand for infinity, become those of int32."""
         if kind is None:
             kind = kind_of(number)
-        if kind is Kind.FLOAT:
+        if kind is ValueKind.FLOAT:
             with np.errstate(over="ignore"):
                 bits = int(np.float32(number).view(np.int32))
-        elif kind is Kind.BOOL:
+        elif kind is ValueKind.BOOL:
             bits = int(number != 0)
         elif _INT32.max < abs(number) < _INT64_EXTREME and number != _INT32.min:
             raise UnsupportedOperatorError(f"the model uses the integer {number}", expected="32 bits at most")
@@ -92,7 +92,7 @@ class Builder:
             bits = int(min(max(number, _INT32.min), _INT32.max))
         return self.add(Operator.CONSTANT, kind, (), value=bits)
 
-    def table(self, array: Array, kind: Kind) -> Value:
+    def table(self, array: Array, kind: ValueKind) -> Value:
         """Return a constant array. It becomes an input that is named after its content."""
         if array.size <= 1:
             return self.constant(array.sum().item(), kind).expand(array.shape)
@@ -104,7 +104,7 @@ class Builder:
 
     def range(self, length: int, trailing_axes: int = 0) -> Value:
         """Return the integers below `length`, followed by axes of length 1 for broadcasting."""
-        return self.add(Operator.RANGE, Kind.INT, (length,)).reshape((length,) + (1,) * trailing_axes)
+        return self.add(Operator.RANGE, ValueKind.INT, (length,)).reshape((length,) + (1,) * trailing_axes)
 
     def finish(self, outputs: Mapping[str, Value]) -> Graph:
         """Return the graph of the nodes that `outputs` depend on."""
@@ -128,7 +128,7 @@ class Value:
 
     builder: Builder
     view: View
-    kind: Kind
+    kind: ValueKind
 
     @property
     def shape(self) -> Shape:
@@ -211,32 +211,32 @@ class Value:
         """Sort axes from the outermost in memory to the innermost."""
         return sorted(axes, key=lambda axis: -self.view.strides[axis])
 
-    def to(self, kind: Kind) -> Value:
+    def to(self, kind: ValueKind) -> Value:
         """Convert to another kind. Floats are rounded towards zero."""
         if kind is self.kind:
             return self
-        if kind is Kind.BOOL:
+        if kind is ValueKind.BOOL:
             return ~equal(self, 0)
-        if kind is Kind.FLOAT:
+        if kind is ValueKind.FLOAT:
             return elementwise(Operator.TO_FLOAT, kind, self)
-        if self.kind is Kind.FLOAT:
+        if self.kind is ValueKind.FLOAT:
             return elementwise(Operator.TO_INT, kind, self)
         return Value(self.builder, self.view, kind)
 
     def apply(self, function: Operator) -> Value:
         """Apply a function of one float, such as `Operator.EXP`."""
-        return elementwise(function, Kind.FLOAT, self.to(Kind.FLOAT))
+        return elementwise(function, ValueKind.FLOAT, self.to(ValueKind.FLOAT))
 
     def sum(self, axes: Iterable[int]) -> Value:
         """Add over `axes`, which remain with length 1."""
-        return _reduce(Operator.SUM, self.to(max(self.kind, Kind.INT)), axes)
+        return _reduce(Operator.SUM, self.to(max(self.kind, ValueKind.INT)), axes)
 
     def max(self, axes: Iterable[int]) -> Value:
         """Take the largest element over `axes`, which remain with length 1."""
         return _reduce(Operator.MAX, self, axes)
 
     def __add__(self, other: Operand) -> Value:
-        if self.kind is Kind.BOOL and kind_of(other) is Kind.BOOL:
+        if self.kind is ValueKind.BOOL and kind_of(other) is ValueKind.BOOL:
             return self | other
         return binary(Operator.ADD, self, other)
 
@@ -258,14 +258,14 @@ class Value:
         return self * other
 
     def __truediv__(self, other: Operand) -> Value:
-        return binary(Operator.DIVIDE, self.to(Kind.FLOAT), other)
+        return binary(Operator.DIVIDE, self.to(ValueKind.FLOAT), other)
 
     def __rtruediv__(self, other: float) -> Value:
-        return binary(Operator.DIVIDE, other, self.to(Kind.FLOAT))
+        return binary(Operator.DIVIDE, other, self.to(ValueKind.FLOAT))
 
     def __floordiv__(self, other: Operand) -> Value:
         quotient = binary(Operator.DIVIDE, self, other)
-        if quotient.kind is Kind.FLOAT:
+        if quotient.kind is ValueKind.FLOAT:
             return quotient.apply(Operator.FLOOR)
         return quotient
 
@@ -285,19 +285,19 @@ class Value:
         return binary(Operator.XOR, self, other)
 
     def __invert__(self) -> Value:
-        return self ^ (True if self.kind is Kind.BOOL else -1)
+        return self ^ (True if self.kind is ValueKind.BOOL else -1)
 
     def __lt__(self, other: Operand) -> Value:
-        return elementwise(Operator.LESS, Kind.BOOL, *promote(self, other))
+        return elementwise(Operator.LESS, ValueKind.BOOL, *promote(self, other))
 
     def __le__(self, other: Operand) -> Value:
-        return elementwise(Operator.LESS_EQUAL, Kind.BOOL, *promote(self, other))
+        return elementwise(Operator.LESS_EQUAL, ValueKind.BOOL, *promote(self, other))
 
     def __gt__(self, other: Operand) -> Value:
-        return elementwise(Operator.LESS, Kind.BOOL, *promote(other, self))
+        return elementwise(Operator.LESS, ValueKind.BOOL, *promote(other, self))
 
     def __ge__(self, other: Operand) -> Value:
-        return elementwise(Operator.LESS_EQUAL, Kind.BOOL, *promote(other, self))
+        return elementwise(Operator.LESS_EQUAL, ValueKind.BOOL, *promote(other, self))
 
 
 Operand = Value | float
@@ -310,7 +310,7 @@ def promote(*operands: Operand, builder: Builder | None = None) -> list[Value]:
     return [each.to(kind) if isinstance(each, Value) else builder.constant(each, kind) for each in operands]
 
 
-def elementwise(operator: Operator, kind: Kind, *operands: Value) -> Value:
+def elementwise(operator: Operator, kind: ValueKind, *operands: Value) -> Value:
     """Apply an elementwise operator, storing the result in the memory order of its largest operand."""
     shape = np.broadcast_shapes(*(operand.shape for operand in operands))
     expanded = [operand.expand(shape) for operand in operands]
@@ -333,13 +333,13 @@ def binary(operator: Operator, left: Operand, right: Operand) -> Value:
 
 def equal(left: Operand, right: Operand) -> Value:
     """Compare for equality."""
-    return elementwise(Operator.EQUAL, Kind.BOOL, *promote(left, right))
+    return elementwise(Operator.EQUAL, ValueKind.BOOL, *promote(left, right))
 
 
 def where(condition: Value, chosen: Operand, otherwise: Operand) -> Value:
     """Select `chosen` where `condition` holds."""
     options = promote(chosen, otherwise, builder=condition.builder)
-    return elementwise(Operator.WHERE, options[0].kind, condition.to(Kind.BOOL), *options)
+    return elementwise(Operator.WHERE, options[0].kind, condition.to(ValueKind.BOOL), *options)
 
 
 def _reduce(operator: Operator, values: Value, axes: Iterable[int]) -> Value:
@@ -363,9 +363,9 @@ def matmul(left: Value, right: Value) -> Value:
     if left.shape[::2] != right.shape[::2]:
         shapes = [list(each.shape[1:] if each.shape[0] == 1 else each.shape) for each in (left, right.move(1, 2))]
         raise ValueError(f"matrices of the shapes {shapes[0]} and {shapes[1]} cannot be multiplied")
-    if left.kind is not Kind.FLOAT or right.kind is not Kind.FLOAT:
+    if left.kind is not ValueKind.FLOAT or right.kind is not ValueKind.FLOAT:
         raise UnsupportedOperatorError("the model multiplies matrices of integers", remedy="convert them to float")
-    return left.builder.add(Operator.MATMUL, Kind.FLOAT, (*left.shape[:2], right.shape[1]), left, right)
+    return left.builder.add(Operator.MATMUL, ValueKind.FLOAT, (*left.shape[:2], right.shape[1]), left, right)
 
 
 def concat(parts: Sequence[Value], axis: int) -> Value:
@@ -392,5 +392,5 @@ def scatter_add(rows: Value, index: Value, length: int) -> Value:
     row_shape = rows.shape[index.rank :]
     width = math.prod(row_shape)
     operands = rows.reshape((-1, width)), index.reshape((-1,))
-    result = rows.builder.add(Operator.SCATTER_ADD, max(rows.kind, Kind.INT), (length, width), *operands)
+    result = rows.builder.add(Operator.SCATTER_ADD, max(rows.kind, ValueKind.INT), (length, width), *operands)
     return result.reshape((length, *row_shape))

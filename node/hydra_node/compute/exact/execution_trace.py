@@ -8,7 +8,7 @@ no token occurs twice.
 
 from msgspec.structs import replace
 
-from hydra_node.compute.exact.builder import Builder, Kind, Value, concat
+from hydra_node.compute.exact.builder import Builder, Value, ValueKind, concat
 from hydra_node.compute.exact.graph import DType, Graph, Node, Operator, View, contiguous_strides
 
 TRACE_SIZE = 8
@@ -54,6 +54,6 @@ def _summed_terms(graph: Graph) -> list[int]:
 
 def _magnitude(builder: Builder, index: int, node: Node) -> Value:
     """Return the sum of the absolute values of a node's elements, with the shape (1,)."""
-    elements = Value(builder, View(index, node.shape, contiguous_strides(node.shape), 0), Kind.FLOAT)
+    elements = Value(builder, View(index, node.shape, contiguous_strides(node.shape), 0), ValueKind.FLOAT)
     row_sums = abs(elements).sum([-1])  # threads can share the rows, but not one long sum
     return row_sums.reshape((-1,)).sum([0])

@@ -18,26 +18,26 @@ from torch.utils._mode_utils import no_dispatch
 from torch.utils._python_dispatch import TorchDispatchMode
 
 from hydra_node.compute.exact import execution
-from hydra_node.compute.exact.builder import Builder, Kind, UnsupportedOperatorError, Value
+from hydra_node.compute.exact.builder import Builder, UnsupportedOperatorError, Value, ValueKind
 from hydra_node.compute.exact.graph import Array, contiguous_strides
 from hydra_node.compute.exact.lowering import FACTORIES, OPERATORS, VIEWS
 from hydra_node.compute.exact.lowering.indexing import write_rows
 from hydra_node.compute.exact.lowering.randomness import KeyedRandom
 
-_DTYPES = {Kind.BOOL: torch.bool, Kind.INT: torch.int64, Kind.FLOAT: torch.float32}
+_DTYPES = {ValueKind.BOOL: torch.bool, ValueKind.INT: torch.int64, ValueKind.FLOAT: torch.float32}
 _LAYOUT: Final = ("C", "ALIGNED")  # weights that are mapped from a file may not be aligned
 _IGNORED_OPTIONS = ("dtype", "layout", "device", "pin_memory", "memory_format", "non_blocking", "generator")
 _RESHAPES = {Tensor.reshape, Tensor.reshape_as, Tensor.flatten, torch.reshape, torch.flatten}
 _COMPACTIONS = {Tensor.contiguous, Tensor.ravel, torch.ravel}
 
 
-def kind_of_dtype(dtype: torch.dtype) -> Kind:
+def kind_of_dtype(dtype: torch.dtype) -> ValueKind:
     """Return how a graph represents a torch type: every float is float32, and every integer int32."""
     if dtype.is_complex:
         raise UnsupportedOperatorError("the model uses complex numbers, which exact arithmetic lacks")
     if dtype.is_floating_point:
-        return Kind.FLOAT
-    return Kind.BOOL if dtype is torch.bool else Kind.INT
+        return ValueKind.FLOAT
+    return ValueKind.BOOL if dtype is torch.bool else ValueKind.INT
 
 
 def to_array(tensor: Tensor) -> Array:
@@ -48,7 +48,7 @@ def to_array(tensor: Tensor) -> Array:
     """
     with no_dispatch():
         tensor = tensor.detach().cpu()
-        if kind_of_dtype(tensor.dtype) is Kind.FLOAT:
+        if kind_of_dtype(tensor.dtype) is ValueKind.FLOAT:
             return np.require(tensor.float().numpy(), requirements=_LAYOUT)
         integers = np.require(tensor.int().numpy(), requirements=_LAYOUT)
         if not np.array_equal(integers, tensor.numpy()):
@@ -294,7 +294,7 @@ class Recorder(TorchDispatchMode):
                 remedy="compute both outcomes and choose with torch.where",
             )
         number: float = execution.executor(self._builder.constants).run(graph, {})["result"].item()
-        return bool(number) if value.kind is Kind.BOOL else number
+        return bool(number) if value.kind is ValueKind.BOOL else number
 
 
 class _UnknownValueError(UnsupportedOperatorError):

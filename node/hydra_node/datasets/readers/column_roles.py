@@ -6,7 +6,7 @@ from collections.abc import Collection, Iterable, Sequence
 from hydra_node.datasets.columns import Kind, Role, abbreviate
 from hydra_node.datasets.errors import SUPPORTED_TASKS, InvalidDataError
 from hydra_node.datasets.readers import ReadOptions, labels
-from hydra_node.datasets.readers.profile import Profile
+from hydra_node.datasets.readers.profile import ColumnProfile
 
 LABELS = (
     ("label", "labels"),
@@ -45,7 +45,7 @@ _OTHER_TASKS = {
     "extractive question answering": ({"context", "question", "answers"},),
 }
 
-Profiles = dict[str, Profile]
+Profiles = dict[str, ColumnProfile]
 Roles = dict[str, tuple[Kind, Role]]
 
 
@@ -147,7 +147,7 @@ def _generation(profiles: Profiles, options: ReadOptions) -> Roles:
     return _source_and_target(profiles)
 
 
-def _inputs(profiles: Profiles, label: Profile | None) -> Roles:
+def _inputs(profiles: Profiles, label: ColumnProfile | None) -> Roles:
     """Return the inputs: an image, or else one or two texts, or else all numbers, categories and arrays."""
     pictures = _of_kind(profiles, "image")
     if pictures:
@@ -172,7 +172,7 @@ def _inputs(profiles: Profiles, label: Profile | None) -> Roles:
     return {name: (profiles[name].kind, "input") for name in _of_kind(profiles, "number", "category", "array")}
 
 
-def _is_identifier(name: str, profile: Profile) -> bool:
+def _is_identifier(name: str, profile: ColumnProfile) -> bool:
     unique = len(profile.names) >= min(profile.max_names, profile.scalars)
     return profile.kind != "image" and bool(_INDEX.fullmatch(name) or (unique and _KEY.fullmatch(name)))
 

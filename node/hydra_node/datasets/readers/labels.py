@@ -12,7 +12,7 @@ from hydra_node.datasets.columns import LabelKind
 from hydra_node.datasets.errors import InvalidDataError
 from hydra_node.datasets.readers import values
 from hydra_node.datasets.readers.formats import MAX_CLASSES
-from hydra_node.datasets.readers.profile import Profile
+from hydra_node.datasets.readers.profile import ColumnProfile
 
 SCORE_NAMES = ("score", "rating", "stars", "similarity", "similarity_score", "relatedness_score")
 _SEPARATORS = "|;,"
@@ -27,7 +27,7 @@ _YES = ("1", "true", "True", "TRUE")
 _NO = ("0", "false", "False", "FALSE")
 
 
-def infer_kind(name: str, profile: Profile, *, has_words: bool) -> LabelKind:
+def infer_kind(name: str, profile: ColumnProfile, *, has_words: bool) -> LabelKind:
     """Return what the label column `name` holds, given whether the input is a list of words.
 
     Raises:
@@ -50,7 +50,7 @@ def infer_kind(name: str, profile: Profile, *, has_words: bool) -> LabelKind:
     return "category"
 
 
-def _kind_of_numbers(name: str, profile: Profile) -> LabelKind:
+def _kind_of_numbers(name: str, profile: ColumnProfile) -> LabelKind:
     with_comma = [each for each in profile.names if "," in each]
     if with_comma and all(each.count(",") == 1 for each in with_comma):
         raise _ambiguous(name, f"{min(with_comma)!r} may be a number or a list", f"{_AS_NUMBER}, {_AS_SEVERAL}")

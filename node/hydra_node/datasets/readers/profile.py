@@ -34,7 +34,7 @@ Form = Literal[
 
 
 @dataclass
-class Profile:
+class ColumnProfile:
     """Statistics of one column.
 
     Attributes:

@@ -15,7 +15,7 @@ from hydra_node.datasets.columns import MAX_COLUMNS, Column, Kind, Role, Row, ab
 from hydra_node.datasets.errors import InvalidDataError
 from hydra_node.datasets.readers import ReadOptions, Report, column_roles, labels, values
 from hydra_node.datasets.readers.formats import MAX_CLASSES, Records
-from hydra_node.datasets.readers.profile import Form, Profile
+from hydra_node.datasets.readers.profile import ColumnProfile, Form
 from hydra_node.datasets.readers.sources import Source, open_source
 
 MAX_IMAGE_SIDE = 128
@@ -55,7 +55,7 @@ class Table:
         self.options = options
         self.report = source.context.report
         self._source = source
-        self.profiles: dict[str, Profile] = {}
+        self.profiles: dict[str, ColumnProfile] = {}
         self._label_lists: dict[str, labels.LabelLists] = {}
         self.count = 0
 
@@ -69,7 +69,7 @@ class Table:
                         raise InvalidDataError(f"{where}: more than {MAX_COLUMNS:,} columns", remedy="use .npz")
                     if name.encode(errors="replace").decode() != name:
                         raise _invalid(where, name, "the name is not valid Unicode")
-                    self.profiles[name] = Profile(MAX_CLASSES) if name.lower() in label_names else Profile()
+                    self.profiles[name] = ColumnProfile(MAX_CLASSES) if name.lower() in label_names else ColumnProfile()
                 try:
                     if name not in self.options.drop:
                         self.profiles[name].add(value, where)
@@ -287,7 +287,7 @@ class Table:
         return f"  {column.name!r}: {', '.join(facts)}"
 
 
-def _doubts_about_names(column: Column, profile: Profile) -> Iterator[str]:
+def _doubts_about_names(column: Column, profile: ColumnProfile) -> Iterator[str]:
     if column.kind == "category" and profile.counts["number"] >= profile.counts["word"] > 0:
         yield f"mixes numbers and words ({profile.first['word']})"
     if column.kind == "category" and column.role == "label" and labels.find_separator(set(column.names)):

@@ -17,7 +17,7 @@ from rlp.exceptions import RLPException  # type: ignore[import-untyped]  # it sh
 from hydra_node.devnet.chains import GAS_LIMIT
 from hydra_node.devnet.embedded import calls, views
 from hydra_node.devnet.embedded.producer import BlockProducer
-from hydra_node.devnet.jsonrpc import Address, Data, Hash, LogFilter, Message, Quantity, RefusalError
+from hydra_node.devnet.jsonrpc import Address, Data, Hash, LogFilter, Quantity, RefusalError, SimulatedCall
 
 PRIORITY_FEE = 10**9
 MAX_LOGS = 10_000
@@ -68,13 +68,13 @@ class EthApi:
         nonce = self._state(tag).get_nonce(account)
         return hex(self._producer.pool.next_nonce(account, nonce) if tag == "pending" else nonce)
 
-    def _call(self, message: Message, tag: BlockTag = "latest") -> str:
+    def _call(self, message: SimulatedCall, tag: BlockTag = "latest") -> str:
         return self._cached_output(message, self._number(tag))
 
-    def _output(self, message: Message, number: int) -> str:
+    def _output(self, message: SimulatedCall, number: int) -> str:
         return f"0x{calls.execute(self._state(number), message).output.hex()}"
 
-    def _estimate_gas(self, message: Message, tag: BlockTag = "latest") -> str:
+    def _estimate_gas(self, message: SimulatedCall, tag: BlockTag = "latest") -> str:
         return hex(calls.estimate(self._state(tag), message))
 
     def _send(self, raw: Data) -> str:

@@ -11,10 +11,10 @@ from eth_utils.exceptions import ValidationError
 
 from hydra_node.chain.rpc.errors import REVERTED
 from hydra_node.devnet.chains import GAS_LIMIT
-from hydra_node.devnet.jsonrpc import Message, RefusalError
+from hydra_node.devnet.jsonrpc import RefusalError, SimulatedCall
 
 
-def execute(state: StateAPI, message: Message, gas: int = GAS_LIMIT) -> ComputationAPI:
+def execute(state: StateAPI, message: SimulatedCall, gas: int = GAS_LIMIT) -> ComputationAPI:
     """Run a call without changing the state. Raises RefusalError if it fails, with the data of a revert."""
     if message.value > state.get_balance(message.sender):
         raise RefusalError("insufficient funds for transfer")
@@ -41,7 +41,7 @@ def execute(state: StateAPI, message: Message, gas: int = GAS_LIMIT) -> Computat
     raise RefusalError(f"EVM error: {computation.error!r}")
 
 
-def estimate(state: StateAPI, message: Message) -> int:
+def estimate(state: StateAPI, message: SimulatedCall) -> int:
     """Return a gas limit with which the call succeeds. Raises RefusalError if there is none.
 
     Because of the 63/64 rule, nested calls need slightly more than they use. So the search gallops upward from that.

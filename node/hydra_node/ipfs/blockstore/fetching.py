@@ -6,7 +6,7 @@ from typing import Protocol
 from hydra_node.ipfs.blockstore.store import BlockStore
 from hydra_node.ipfs.errors import BlockNotFoundError, ContentNotFoundError, CorruptBlockError
 from hydra_node.ipfs.ipld import unixfs
-from hydra_node.ipfs.ipld.cid import Cid, Codec
+from hydra_node.ipfs.ipld.cid import Cid, Multicodec
 from hydra_node.ipfs.ipld.links import decode_links
 from hydra_node.ipfs.threads import to_store_thread
 
@@ -85,16 +85,16 @@ class FetchingReader:
 
         Files linked from a dag-cbor node are looked up separately, since their providers may not have that node.
         """
-        files = [root] if root.codec is Codec.DAG_PB else await self._fetch_blocks(root, skip=Codec.DAG_PB)
+        files = [root] if root.codec is Multicodec.DAG_PB else await self._fetch_blocks(root, skip=Multicodec.DAG_PB)
         for file in files:
-            leaves = await self._fetch_blocks(file, skip=Codec.RAW)
+            leaves = await self._fetch_blocks(file, skip=Multicodec.RAW)
             missing = await to_store_thread(self._store.missing, leaves)
             if self._fetch_leaves is not None and missing:
                 await self._fetch_leaves(file, missing)
             for start in range(0, len(missing), READ_AHEAD):
                 await self.prefetch(missing[start : start + READ_AHEAD])
 
-    async def _fetch_blocks(self, root: Cid, *, skip: Codec) -> list[Cid]:
+    async def _fetch_blocks(self, root: Cid, *, skip: Multicodec) -> list[Cid]:
         """Fetch a DAG block by block, skipping descendants with the codec `skip`, and return the skipped CIDs."""
         skipped: list[Cid] = []
         seen = {(root.codec, root.digest)}

@@ -5,7 +5,7 @@ from collections.abc import Callable
 from hydra_node.ipfs.blockstore.store import BlockStore
 from hydra_node.ipfs.errors import StorageError
 from hydra_node.ipfs.ipld import dag
-from hydra_node.ipfs.ipld.cid import Cid, Codec
+from hydra_node.ipfs.ipld.cid import Cid, Multicodec
 
 _MAX_BYTES = 32 * 1024
 
@@ -18,7 +18,9 @@ def node(name: str, file: Cid) -> dag.Node:
 def read(store: BlockStore, pin: Cid) -> tuple[str, Cid]:
     """Return a tag's name and file. Any other pin has an empty name and refers to itself."""
     try:
-        decoded = dag.decode(store.get(pin)) if pin.codec is Codec.DAG_CBOR and store.size(pin) <= _MAX_BYTES else None
+        decoded = (
+            dag.decode(store.get(pin)) if pin.codec is Multicodec.DAG_CBOR and store.size(pin) <= _MAX_BYTES else None
+        )
     except StorageError:  # removed concurrently, or awaiting repair
         return "", pin
     match decoded:

@@ -20,7 +20,7 @@ _SHA2_256 = 0x12
 _BASE32_V1 = re.compile("b[a-z2-7]{58}")
 
 
-class Codec(IntEnum):
+class Multicodec(IntEnum):
     """Multicodec codes of the supported block formats."""
 
     RAW = 0x55
@@ -32,8 +32,8 @@ class Codec(IntEnum):
 _HASH_FUNCTION = multihash.get("sha2-256")
 _HASH_FUNCTION.digest(b"")  # force lazy initialization, which is not thread-safe either
 
-_PREFIXES = {bytes((1, codec, _SHA2_256, DIGEST_BYTES)): (codec, 1) for codec in Codec}
-_PREFIXES[bytes((_SHA2_256, DIGEST_BYTES))] = (Codec.DAG_PB, 0)
+_PREFIXES = {bytes((1, codec, _SHA2_256, DIGEST_BYTES)): (codec, 1) for codec in Multicodec}
+_PREFIXES[bytes((_SHA2_256, DIGEST_BYTES))] = (Multicodec.DAG_PB, 0)
 
 
 @dataclass(frozen=True, slots=True, order=True)
@@ -46,20 +46,20 @@ class Cid:
         version: 1 (printed in base32), or 0 (base58, dag-pb only), preserved for content from older Kubo nodes.
     """
 
-    codec: Codec
+    codec: Multicodec
     digest: bytes
     version: int = 1
 
     def __post_init__(self) -> None:
         if len(self.digest) != DIGEST_BYTES:
             raise InvalidCidError(f"a CID's digest has {len(self.digest)} bytes", expected=f"{DIGEST_BYTES}")
-        if self.version not in (0, 1) or (self.version == 0 and self.codec is not Codec.DAG_PB):
+        if self.version not in (0, 1) or (self.version == 0 and self.codec is not Multicodec.DAG_PB):
             raise InvalidCidError(
                 f"unsupported CIDv{self.version} with {self.codec.name}", expected="CIDv1, or CIDv0 with dag-pb"
             )
 
     @classmethod
-    def of(cls, codec: Codec, data: bytes, version: int = 1) -> Self:
+    def of(cls, codec: Multicodec, data: bytes, version: int = 1) -> Self:
         """Compute the CID of the block `data`."""
         return cls(codec, hashlib.sha256(data).digest(), version)
 

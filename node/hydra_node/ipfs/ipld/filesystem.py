@@ -6,12 +6,12 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from hydra_node.ipfs.errors import MalformedNodeError, TooLargeError, UnreadableFileError
-from hydra_node.ipfs.ipld.cid import Cid, Codec
+from hydra_node.ipfs.ipld.cid import Cid, Multicodec
 from hydra_node.ipfs.ipld.unixfs import (
-    Entry,
     Get,
-    Kind,
     Put,
+    UnixfsEntry,
+    UnixfsKind,
     import_stream,
     put_directory,
     read_directory,
@@ -40,9 +40,9 @@ def scan(path: Path) -> list[Path]:
     return found
 
 
-def import_tree(path: Path, put: Put) -> Entry:
+def import_tree(path: Path, put: Put) -> UnixfsEntry:
     """Import a file or directory tree. Errors from `scan` are raised before any block is stored."""
-    inside: defaultdict[Path, dict[str, Entry]] = defaultdict(dict)
+    inside: defaultdict[Path, dict[str, UnixfsEntry]] = defaultdict(dict)
     for each in reversed(scan(path)):
         if each.is_dir():
             entry = put_directory(inside.pop(each, {}), put)
@@ -57,7 +57,7 @@ def walk_tree(root: Cid, get: Get, target: Path) -> Iterator[tuple[Cid, Path]]:
     """Create a tree's directories at `target` and yield each file's CID and destination."""
     pending = [(root, target)]
     for cid, path in pending:
-        if cid.codec is Codec.RAW or read_node(cid, get(cid)).kind in (Kind.FILE, Kind.RAW):
+        if cid.codec is Multicodec.RAW or read_node(cid, get(cid)).kind in (UnixfsKind.FILE, UnixfsKind.RAW):
             yield cid, path
             continue
         path.mkdir()

@@ -3,14 +3,14 @@
 from collections.abc import Callable, Iterator, Sequence
 
 from hydra_node.ipfs.ipld import dag, dagpb
-from hydra_node.ipfs.ipld.cid import Cid, Codec
+from hydra_node.ipfs.ipld.cid import Cid, Multicodec
 
 
 def decode_links(cid: Cid, data: bytes) -> list[Cid]:
     """Return the links of a verified block, in order. Raises MalformedNodeError."""
-    if cid.codec is Codec.DAG_PB:
+    if cid.codec is Multicodec.DAG_PB:
         return [link.cid for link in dagpb.decode(data).links]
-    return dag.links(dag.decode(data)) if cid.codec is Codec.DAG_CBOR else []
+    return dag.links(dag.decode(data)) if cid.codec is Multicodec.DAG_CBOR else []
 
 
 def walk_dag(root: Cid, links: Callable[[Cid], Sequence[Cid]]) -> Iterator[Cid]:
@@ -18,7 +18,7 @@ def walk_dag(root: Cid, links: Callable[[Cid], Sequence[Cid]]) -> Iterator[Cid]:
 
     A block is yielded once per codec that it is linked with, since the codec determines its children.
     """
-    seen: set[tuple[Codec, bytes]] = set()
+    seen: set[tuple[Multicodec, bytes]] = set()
     pending = [root]
     while pending:
         cid = pending.pop()
@@ -26,5 +26,5 @@ def walk_dag(root: Cid, links: Callable[[Cid], Sequence[Cid]]) -> Iterator[Cid]:
             continue
         seen.add((cid.codec, cid.digest))
         yield cid
-        if cid.codec is not Codec.RAW:
+        if cid.codec is not Multicodec.RAW:
             pending.extend(reversed(links(cid)))

@@ -14,7 +14,7 @@ from google.protobuf.message import DecodeError
 
 from hydra_node.ipfs.errors import MalformedNodeError, TooLargeError
 from hydra_node.ipfs.ipld import dagpb
-from hydra_node.ipfs.ipld.cid import Cid, Codec
+from hydra_node.ipfs.ipld.cid import Cid, Multicodec
 from hydra_node.ipfs.ipld.dagpb import Link
 
 CHUNK_BYTES = 256 * 1024
@@ -31,7 +31,7 @@ Put = Callable[[Cid, bytes], object]
 Get = Callable[[Cid], bytes]
 
 
-class Kind(IntEnum):
+class UnixfsKind(IntEnum):
     """The `Type` field of the UnixFS message."""
 
     RAW = 0
@@ -43,7 +43,7 @@ class Kind(IntEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class Entry:
+class UnixfsEntry:
     """A stored file or directory: `size` bytes of content, `total_size` bytes of blocks."""
 
     cid: Cid
@@ -55,7 +55,7 @@ class Entry:
 class FsNode:
     """A decoded UnixFS node. `block_sizes[i]` is the number of content bytes under `links[i]`."""
 
-    kind: Kind
+    kind: UnixfsKind
     data: bytes
     size: int
     links: tuple[Link, ...]
@@ -68,7 +68,7 @@ _UnixFs: Any = dagpb.message_class(
     "hydra.unixfs",
     {
         "Data": {
-            # Enums are encoded as varints, so `Kind` needs no enum descriptor.
+            # Enums are encoded as varints, so `UnixfsKind` needs no enum descriptor.
             "Type": (1, _Field.TYPE_UINT64, _Field.LABEL_OPTIONAL, ""),
             "Data": (2, _Field.TYPE_BYTES, _Field.LABEL_OPTIONAL, ""),
             "filesize": (3, _Field.TYPE_UINT64, _Field.LABEL_OPTIONAL, ""),
@@ -88,7 +88,7 @@ class FileWriter:
         self._raw_leaves = raw_leaves
         self._version = version
         self._pending = bytearray()
-        self._levels: list[list[Entry]] = [[]]
+        self._levels: list[list[UnixfsEntry]] = [[]]
 
     def write(self, data: bytes | memoryview) -> None:
         """Append to the file."""
@@ -101,7 +101,7 @@ class FileWriter:
                 self._leaf(bytes(self._pending))
                 self._pending.clear()
 
-    def finish(self) -> Entry:
+    def finish(self) -> UnixfsEntry:
         """Flush buffered data and return the root."""
         if self._pending or self._levels == [[]]:
             self._leaf(bytes(self._pending))
@@ -118,17 +118,17 @@ class FileWriter:
     def _leaf(self, chunk: bytes) -> None:
         if self._raw_leaves:
             block = chunk
-            cid = Cid.of(Codec.RAW, block)
+            cid = Cid.of(Multicodec.RAW, block)
         else:
-            message = _UnixFs(Type=Kind.FILE, filesize=len(chunk))
+            message = _UnixFs(Type=UnixfsKind.FILE, filesize=len(chunk))
             if chunk:
                 message.Data = chunk
             block = dagpb.encode((), message.SerializeToString())
-            cid = Cid.of(Codec.DAG_PB, block, self._version)
+            cid = Cid.of(Multicodec.DAG_PB, block, self._version)
         self._put(cid, block)
-        self._push(0, Entry(cid, len(chunk), len(block)))
+        self._push(0, UnixfsEntry(cid, len(chunk), len(block)))
 
-    def _push(self, level: int, entry: Entry) -> None:
+    def _push(self, level: int, entry: UnixfsEntry) -> None:
         if level == len(self._levels):
             self._levels.append([])
         self._levels[level].append(entry)
@@ -139,10 +139,10 @@ class FileWriter:
         children = self._levels[level]
         self._levels[level] = []
         size = sum(child.size for child in children)
-        message = _UnixFs(Type=Kind.FILE, filesize=size, blocksizes=[child.size for child in children])
+        message = _UnixFs(Type=UnixfsKind.FILE, filesize=size, blocksizes=[child.size for child in children])
         links = [Link(child.cid, "", child.total_size) for child in children]
         cid, total = _put_node(self._put, links, message.SerializeToString(), self._version)
-        self._push(level + 1, Entry(cid, size, total))
+        self._push(level + 1, UnixfsEntry(cid, size, total))
 
 
 def import_file(stream: BinaryIO, put: Put) -> Cid:
@@ -150,7 +150,7 @@ def import_file(stream: BinaryIO, put: Put) -> Cid:
     return import_stream(stream, put).cid
 
 
-def import_stream(stream: BinaryIO, put: Put, *, raw_leaves: bool = True, version: int = 1) -> Entry:
+def import_stream(stream: BinaryIO, put: Put, *, raw_leaves: bool = True, version: int = 1) -> UnixfsEntry:
     """Import a file and return its directory entry."""
     writer = FileWriter(put, raw_leaves=raw_leaves, version=version)
     while chunk := stream.read(CHUNK_BYTES):
@@ -158,7 +158,7 @@ def import_stream(stream: BinaryIO, put: Put, *, raw_leaves: bool = True, versio
     return writer.finish()
 
 
-def put_directory(children: Mapping[str, Entry], put: Put) -> Entry:
+def put_directory(children: Mapping[str, UnixfsEntry], put: Put) -> UnixfsEntry:
     """Store a directory of already stored children; raises TooLargeError beyond MAX_DIRECTORY_BYTES."""
     links = [Link(entry.cid, name, entry.total_size) for name, entry in children.items()]
     links.sort(key=lambda link: link.name.encode())
@@ -167,34 +167,34 @@ def put_directory(children: Mapping[str, Entry], put: Put) -> Entry:
         raise TooLargeError(
             f"directory has {len(links)} entries", expected=f"{MAX_DIRECTORY_BYTES} bytes of names", remedy="split it"
         )
-    cid, total = _put_node(put, links, _UnixFs(Type=Kind.DIRECTORY).SerializeToString(), version=1)
-    return Entry(cid, 0, total)
+    cid, total = _put_node(put, links, _UnixFs(Type=UnixfsKind.DIRECTORY).SerializeToString(), version=1)
+    return UnixfsEntry(cid, 0, total)
 
 
 def _put_node(put: Put, links: Sequence[Link], data: bytes, version: int) -> tuple[Cid, int]:
     block = dagpb.encode(links, data)
-    cid = Cid.of(Codec.DAG_PB, block, version)
+    cid = Cid.of(Multicodec.DAG_PB, block, version)
     put(cid, block)
     return cid, len(block) + sum(link.total_size for link in links)
 
 
 def read_node(cid: Cid, block: bytes) -> FsNode:
     """Decode a verified block as UnixFS. Raises MalformedNodeError."""
-    if cid.codec is Codec.RAW:
-        return FsNode(Kind.FILE, block, len(block), (), ())
-    if cid.codec is not Codec.DAG_PB:
+    if cid.codec is Multicodec.RAW:
+        return FsNode(UnixfsKind.FILE, block, len(block), (), ())
+    if cid.codec is not Multicodec.DAG_PB:
         raise MalformedNodeError(f"{cid} is a {cid.codec.name} node", expected="a UnixFS file or directory")
     node = dagpb.decode(block)
     message = _UnixFs()
     try:
         message.ParseFromString(node.data or b"")
-        kind = Kind(message.Type)
+        kind = UnixfsKind(message.Type)
     except (DecodeError, ValueError) as error:
         raise MalformedNodeError(f"{cid} is not a UnixFS node ({error})") from error
     if node.data is None or not message.HasField("Type"):
         raise MalformedNodeError(f"{cid} is not a UnixFS node")
     fs = FsNode(kind, message.Data, message.filesize, node.links, tuple(message.blocksizes), message.fanout)
-    if kind in (Kind.FILE, Kind.RAW):
+    if kind in (UnixfsKind.FILE, UnixfsKind.RAW):
         _check_file_node(cid, fs)
     return fs
 
@@ -239,7 +239,7 @@ class FileWalk:
     def feed(self, block: bytes) -> bytes:
         pending = self._stack.pop()
         node = read_node(pending.cid, block)
-        if node.kind not in (Kind.FILE, Kind.RAW):
+        if node.kind not in (UnixfsKind.FILE, UnixfsKind.RAW):
             raise MalformedNodeError(f"{pending.cid} is a {node.kind.name.lower()}", expected="a file")
         if pending.size is None and self._max_bytes is not None and node.size > self._max_bytes:
             raise TooLargeError(f"{pending.cid} has {node.size} bytes", expected=f"at most {self._max_bytes}")
@@ -269,9 +269,9 @@ def export_file(cid: Cid, get: Get, max_bytes: int | None = None) -> Iterator[by
 def list_directory(cid: Cid, block: bytes) -> tuple[Link, ...]:
     """Return a directory's entries. Raises MalformedNodeError for other nodes."""
     node = read_node(cid, block)
-    if node.kind is Kind.SHARD:
+    if node.kind is UnixfsKind.SHARD:
         raise MalformedNodeError(f"{cid} is a sharded directory", expected="a basic directory (up to ~4,000 entries)")
-    if node.kind is not Kind.DIRECTORY:
+    if node.kind is not UnixfsKind.DIRECTORY:
         raise MalformedNodeError(f"{cid} is a {node.kind.name.lower()}", expected="a directory")
     if len({link.name for link in node.links}) < len(node.links):
         raise MalformedNodeError(f"{cid} has duplicate entry names")
@@ -280,7 +280,7 @@ def list_directory(cid: Cid, block: bytes) -> tuple[Link, ...]:
 
 def read_directory(cid: Cid, block: bytes, get: Get) -> Iterator[Link]:
     """Yield the entries of a basic or sharded (HAMT) directory. Raises MalformedNodeError."""
-    if read_node(cid, block).kind is not Kind.SHARD:
+    if read_node(cid, block).kind is not UnixfsKind.SHARD:
         yield from list_directory(cid, block)
         return
     pending = [(cid, 0)]
@@ -289,7 +289,7 @@ def read_directory(cid: Cid, block: bytes, get: Get) -> Iterator[Link]:
         shard, depth = pending.pop()
         node = read_node(shard, get(shard))
         # Every shard leads to an entry within a few levels, so the caller's limit on entries bounds the work.
-        if node.kind is not Kind.SHARD or not node.links or shard.digest in seen or depth > MAX_DEPTH:
+        if node.kind is not UnixfsKind.SHARD or not node.links or shard.digest in seen or depth > MAX_DEPTH:
             raise MalformedNodeError(f"{cid} is not a valid sharded directory")
         seen.add(shard.digest)
         # A name starts with its bucket in hexadecimal. A bucket alone links to the next level.

@@ -24,7 +24,7 @@ from hydra_node.ipfs.errors import (
     StorageUnavailableError,
 )
 from hydra_node.ipfs.ipld import dag
-from hydra_node.ipfs.ipld.cid import Cid, Codec
+from hydra_node.ipfs.ipld.cid import Cid, Multicodec
 from hydra_node.ipfs.kubo.client import IpfsClient, check_api_address
 from hydra_node.ipfs.threads import to_store_thread
 
@@ -189,7 +189,7 @@ class KuboBridge:
         for pin, name in names.items():
             with contextlib.suppress(InvalidCidError):
                 root = Cid.parse(name.removeprefix(self._prefix))
-                if Cid.of(Codec.DAG_CBOR, dag.encode(self._tag(root))) == Cid.parse(pin):
+                if Cid.of(Multicodec.DAG_CBOR, dag.encode(self._tag(root))) == Cid.parse(pin):
                     own[root] = Cid.parse(pin)
         return own
 

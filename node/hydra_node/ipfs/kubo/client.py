@@ -29,10 +29,10 @@ from hydra_node.ipfs.errors import (
     UnreadableFileError,
 )
 from hydra_node.ipfs.ipld import dag, unixfs
-from hydra_node.ipfs.ipld.cid import MAX_BLOCK_BYTES, Cid, Codec
+from hydra_node.ipfs.ipld.cid import MAX_BLOCK_BYTES, Cid, Multicodec
 from hydra_node.ipfs.ipld.dagpb import Link
 from hydra_node.ipfs.ipld.filesystem import import_tree, walk_tree
-from hydra_node.ipfs.ipld.unixfs import Kind
+from hydra_node.ipfs.ipld.unixfs import UnixfsKind
 
 DEFAULT_TIMEOUT = 60.0
 DEFAULT_MAX_BYTES = 256 * 1024 * 1024
@@ -52,7 +52,7 @@ class DirectoryEntry(NamedTuple):
     name: str
     cid: Cid
     size: int
-    kind: Kind
+    kind: UnixfsKind
 
 
 class _StallTimer:
@@ -133,17 +133,17 @@ class IpfsClient:
         leaves: dict[Cid, bytes] = {}
 
         def put(cid: Cid, block: bytes) -> None:
-            if cid.codec is not Codec.RAW:
+            if cid.codec is not Multicodec.RAW:
                 self.put_block(cid, block)
                 return
             leaves[cid] = block
             if len(leaves) == _BLOCKS_PER_REQUEST:
-                self._put_blocks(Codec.RAW, leaves)
+                self._put_blocks(Multicodec.RAW, leaves)
                 leaves.clear()
 
         root = _split_into_blocks(content, put)
         if leaves:
-            self._put_blocks(Codec.RAW, leaves)
+            self._put_blocks(Multicodec.RAW, leaves)
         if pin:
             self.pin(root)
         return root
@@ -215,14 +215,14 @@ class IpfsClient:
 
     def ls(self, cid: Cid) -> list[DirectoryEntry]:
         """Return a directory's entries in name order, or an empty list for a file."""
-        if cid.codec is not Codec.DAG_PB:
+        if cid.codec is not Multicodec.DAG_PB:
             return []
         node = unixfs.read_node(cid, self.block(cid))
-        return [self._entry(link) for link in node.links] if node.kind is Kind.DIRECTORY else []
+        return [self._entry(link) for link in node.links] if node.kind is UnixfsKind.DIRECTORY else []
 
     def _entry(self, link: Link) -> DirectoryEntry:
-        if link.cid.codec is not Codec.DAG_PB:
-            return DirectoryEntry(link.name, link.cid, link.total_size, Kind.FILE)
+        if link.cid.codec is not Multicodec.DAG_PB:
+            return DirectoryEntry(link.name, link.cid, link.total_size, UnixfsKind.FILE)
         node = unixfs.read_node(link.cid, self.block(link.cid))
         return DirectoryEntry(link.name, link.cid, node.size, node.kind)
 
@@ -233,7 +233,7 @@ class IpfsClient:
         data = dag.encode(node)
         if len(data) > MAX_BLOCK_BYTES:
             raise TooLargeError(f"node of {len(data)} bytes is too large", expected=f"at most {MAX_BLOCK_BYTES}")
-        return self.put_block(Cid.of(Codec.DAG_CBOR, data), data, pin=pin)
+        return self.put_block(Cid.of(Multicodec.DAG_CBOR, data), data, pin=pin)
 
     def get_node(self, cid: Cid, *, timeout: float | None = None) -> dag.Node:
         """Return a verified, decoded dag-cbor node. Raises CorruptBlockError or MalformedNodeError."""
@@ -247,7 +247,7 @@ class IpfsClient:
             self.pin(cid)
         return cid
 
-    def _put_blocks(self, codec: Codec, blocks: dict[Cid, bytes]) -> None:
+    def _put_blocks(self, codec: Multicodec, blocks: dict[Cid, bytes]) -> None:
         body, headers = stream_files([io.BytesIO(data) for data in blocks.values()], chunk_size=unixfs.CHUNK_BYTES)
         query = {"cid-codec": codec.name.lower().replace("_", "-"), "mhtype": "sha2-256"}
         options = self._options(query=query, streamed=True)

@@ -21,7 +21,7 @@ from hydra_node.ipfs.blockstore.fetching import Fetch, FetchingReader, FetchLeav
 from hydra_node.ipfs.blockstore.store import BlockStore
 from hydra_node.ipfs.errors import StorageError, TooLargeError
 from hydra_node.ipfs.http_listener import listen
-from hydra_node.ipfs.ipld.cid import MAX_BLOCK_BYTES, Cid, Codec
+from hydra_node.ipfs.ipld.cid import MAX_BLOCK_BYTES, Cid, Multicodec
 from hydra_node.ipfs.ipld.links import decode_links
 from hydra_node.ipfs.ipld.unixfs import CHUNK_BYTES
 from hydra_node.ipfs.threads import to_store_thread
@@ -127,7 +127,7 @@ class KuboRpcServer:
         return web.Response(body=block, headers={"X-Stream-Output": "1"})
 
     async def _block_put(self, request: web.Request) -> web.StreamResponse:
-        codec = Codec[request.query.get("cid-codec", "raw").upper().replace("-", "_")]
+        codec = Multicodec[request.query.get("cid-codec", "raw").upper().replace("-", "_")]
         uploaded: list[bytes] = []
         async for part in await request.multipart():
             if not isinstance(part, BodyPartReader) or len(uploaded) == MAX_UPLOADED_BLOCKS:
@@ -136,7 +136,7 @@ class KuboRpcServer:
         cids = await to_store_thread(self._store_blocks, codec, uploaded)
         return web.Response(body=b"".join(_line({"Key": str(cid)}) for cid in cids), content_type="application/json")
 
-    def _store_blocks(self, codec: Codec, uploaded: list[bytes]) -> list[Cid]:
+    def _store_blocks(self, codec: Multicodec, uploaded: list[bytes]) -> list[Cid]:
         blocks = {Cid.of(codec, block): block for block in uploaded}
         for cid, block in blocks.items():
             decode_links(cid, block)  # rejects a node that could never be pinned

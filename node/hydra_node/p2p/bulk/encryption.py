@@ -24,7 +24,7 @@ _SIZE = struct.Struct(">I")
 _NONCE_SIZE = 12
 
 
-class Source(Protocol):
+class ByteSource(Protocol):
     """A blocking byte source: a socket or a DecryptingReader."""
 
     def recv_into(self, buffer: memoryview, /) -> int:
@@ -54,9 +54,9 @@ class EncryptingWriter:
 
 
 class DecryptingReader:
-    """A `Source` that decrypts directly into the caller's buffer whenever a segment fits."""
+    """A `ByteSource` that decrypts directly into the caller's buffer whenever a segment fits."""
 
-    def __init__(self, connection: Source, key: bytes) -> None:
+    def __init__(self, connection: ByteSource, key: bytes) -> None:
         self._connection = connection
         self._cipher = AESGCM(key)
         self._count = 0
@@ -96,7 +96,7 @@ class DecryptingReader:
         self._count += 1
 
 
-def fill(source: Source, view: memoryview) -> None:
+def fill(source: ByteSource, view: memoryview) -> None:
     """Read until `view` is full. Raises PeerDisconnectedError."""
     while view:
         try:

@@ -20,7 +20,7 @@ from typing import Annotated
 import msgspec
 import numpy as np
 
-from hydra_node.p2p.bulk.encryption import KEY_SIZE, DecryptingReader, EncryptingWriter, Source, fill
+from hydra_node.p2p.bulk.encryption import KEY_SIZE, ByteSource, DecryptingReader, EncryptingWriter, fill
 from hydra_node.p2p.errors import FrameTooLargeError, PeerDisconnectedError, WrongPeerError
 from hydra_node.p2p.identity import PeerId
 from hydra_node.p2p.transport.frames import MAX_HEADER, Buffer
@@ -109,10 +109,10 @@ class BulkSender:
         self._socket.close()
 
 
-class Payload:
+class InboundPayload:
     """An inbound payload of `size` bytes, read sequentially into caller-provided buffers."""
 
-    def __init__(self, source: Source, size: int) -> None:
+    def __init__(self, source: ByteSource, size: int) -> None:
         self._source = source
         self.size = size
         self.left = size
@@ -138,7 +138,7 @@ class Payload:
         return whole
 
 
-Reader = Callable[[PeerId, bytes, Payload], None]
+Reader = Callable[[PeerId, bytes, InboundPayload], None]
 """Called with (sender, header, payload) on the connection's thread. Unread payload bytes are discarded."""
 
 
@@ -147,7 +147,7 @@ class BulkReceiver:
 
     def __init__(self, connection: socket.socket, ticket: Ticket | None) -> None:
         self._socket = connection
-        self._source: Source = connection
+        self._source: ByteSource = connection
         if ticket is not None and not ticket.plain:
             self._source = DecryptingReader(connection, ticket.derive_key(b"payloads"))
 
@@ -157,7 +157,7 @@ class BulkReceiver:
             header_size, size = _LENGTHS.unpack(_read(self._source, _LENGTHS.size))
             if header_size > MAX_HEADER or size > MAX_PAYLOAD:
                 raise FrameTooLargeError(f"bulk message too large: payload {size} bytes, header {header_size} bytes")
-            payload = Payload(self._source, size)
+            payload = InboundPayload(self._source, size)
             reader(peer, _read(self._source, header_size), payload)
             while payload.left:
                 payload.read_into(bytearray(min(payload.left, _CHUNK)))
@@ -175,7 +175,7 @@ class BulkReceiver:
         self._socket.close()
 
 
-def _read(source: Source, size: int) -> bytes:
+def _read(source: ByteSource, size: int) -> bytes:
     buffer = bytearray(size)
     fill(source, memoryview(buffer))
     return bytes(buffer)

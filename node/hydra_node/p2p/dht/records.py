@@ -11,7 +11,7 @@ from typing import Annotated, NamedTuple
 
 import msgspec
 
-from hydra_node.p2p.errors import InvalidRecordError
+from hydra_node.p2p.errors import InvalidDhtRecordError
 from hydra_node.p2p.identity import SIGNATURE_SIZE, Identity, PeerId, verify
 from hydra_node.p2p.transport.rate_limit import subnet_to_evict
 
@@ -60,11 +60,11 @@ def _statement(key: str, value: bytes, publisher: str, sequence: int, expires: i
 
 
 def make_record(identity: Identity, key: str, value: bytes, *, sequence: int, expires: int) -> Record:
-    """Sign a value. Raises InvalidRecordError if it is too large or the key belongs to another peer."""
+    """Sign a value. Raises InvalidDhtRecordError if it is too large or the key belongs to another peer."""
     if len(value) > MAX_VALUE:
-        raise InvalidRecordError(f"DHT value too large: {len(value)} bytes", expected=f"at most {MAX_VALUE}")
+        raise InvalidDhtRecordError(f"DHT value too large: {len(value)} bytes", expected=f"at most {MAX_VALUE}")
     if not 0 < len(key) <= MAX_KEY:
-        raise InvalidRecordError(f"DHT key has {len(key)} characters", expected=f"1 to {MAX_KEY}")
+        raise InvalidDhtRecordError(f"DHT key has {len(key)} characters", expected=f"1 to {MAX_KEY}")
     _check_owner(key, identity.peer_id)
     signature = identity.sign(_statement(key, value, identity.peer_id, sequence, expires), domain=DOMAIN)
     return Record(key, value, identity.peer_id, sequence, expires, signature)
@@ -75,30 +75,30 @@ def encode(record: Record) -> bytes:
 
 
 def decode(data: bytes) -> Record:
-    """Decode a record without validating it. Raises InvalidRecordError."""
+    """Decode a record without validating it. Raises InvalidDhtRecordError."""
     try:
         return _decoder.decode(data)
     except (msgspec.DecodeError, RecursionError) as error:
-        raise InvalidRecordError(f"malformed DHT record: {error}") from error
+        raise InvalidDhtRecordError(f"malformed DHT record: {error}") from error
 
 
 def check(record: Record, location: bytes, now: float) -> None:
-    """Raise InvalidRecordError unless the record is valid at Unix time `now` and belongs at `location`."""
+    """Raise InvalidDhtRecordError unless the record is valid at Unix time `now` and belongs at `location`."""
     if record.location != location:
-        raise InvalidRecordError("DHT record belongs to another key")
+        raise InvalidDhtRecordError("DHT record belongs to another key")
     if record.expires <= now:
-        raise InvalidRecordError("DHT record has expired")
+        raise InvalidDhtRecordError("DHT record has expired")
     if record.expires > now + MAX_TTL + 2 * CLOCK_SKEW:
-        raise InvalidRecordError("DHT record TTL is too long", expected=f"at most {MAX_TTL} s")
+        raise InvalidDhtRecordError("DHT record TTL is too long", expected=f"at most {MAX_TTL} s")
     _check_owner(record.key, record.publisher)
     statement = _statement(record.key, record.value, record.publisher, record.sequence, record.expires)
     if not verify(record.publisher, statement, record.signature, domain=DOMAIN):
-        raise InvalidRecordError("invalid DHT record signature")
+        raise InvalidDhtRecordError("invalid DHT record signature")
 
 
 def _check_owner(key: str, publisher: str) -> None:
     if key.startswith(PEER_PREFIX) and key != PEER_PREFIX + publisher:
-        raise InvalidRecordError(
+        raise InvalidDhtRecordError(
             "peer record published by another peer", expected=f"the publisher {key.removeprefix(PEER_PREFIX)}"
         )
 
@@ -124,7 +124,7 @@ class RecordStore:
         return sum(map(len, self._by_subnet.values()))
 
     def put(self, location: bytes, record: Record, now: float, subnet: str = "") -> bool:
-        """Validate and store a record. Return False if it is stale or the store is full. Raises InvalidRecordError."""
+        """Store a valid record. Return False if it is stale or the store is full. Raises InvalidDhtRecordError."""
         entry = self._record(location, record.peer_id)
         if entry == record:
             return entry.expires > now

@@ -18,7 +18,7 @@ from hydra_node.p2p.dht.records import decode as decode_record
 from hydra_node.p2p.dht.records import encode as encode_record
 from hydra_node.p2p.dht.routing_table import RoutingTable
 from hydra_node.p2p.dualstack import can_reach, is_unicast_ip, map_ipv4, unmap_ipv4
-from hydra_node.p2p.errors import InvalidDatagramError, InvalidRecordError
+from hydra_node.p2p.errors import InvalidDatagramError, InvalidDhtRecordError
 from hydra_node.p2p.identity import Identity
 from hydra_node.p2p.transport.rate_limit import Cookies, RateLimit, subnet_of
 
@@ -208,7 +208,7 @@ class DhtProtocol(asyncio.DatagramProtocol):
                 stored = self._storage.put(record.location, record, self._clock(), subnet)
                 nodes = self._near(record.location) if request.nodes else []
                 return Response(request.tag, self.node_id, stored=stored, nodes=nodes)
-            except InvalidRecordError as error:
+            except InvalidDhtRecordError as error:
                 log.debug("rejecting record: %s", error)
         if isinstance(request, Find):
             records, more = self._page(request) if request.records else ([], False)

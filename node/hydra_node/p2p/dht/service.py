@@ -25,7 +25,7 @@ from hydra_node.p2p.dht.records import (
 )
 from hydra_node.p2p.dht.rpc import REQUEST_SECONDS, DhtProtocol
 from hydra_node.p2p.dualstack import is_unicast_ip
-from hydra_node.p2p.errors import InvalidRecordError, PortUnavailableError
+from hydra_node.p2p.errors import InvalidDhtRecordError, PortUnavailableError
 from hydra_node.p2p.identity import Identity
 from hydra_node.p2p.transport.peerstore import read_state, save_state
 
@@ -106,10 +106,10 @@ class Dht:
         """Publish a value under `key` for at least `ttl` seconds, and republish it while this node runs.
 
         Returns the number of remote replicas. If it is 0, the record is replicated as soon as a node is discovered.
-        Raises InvalidRecordError if the value exceeds 4095 bytes or the key belongs to another peer.
+        Raises InvalidDhtRecordError if the value exceeds 4095 bytes or the key belongs to another peer.
         """
         if not 1 <= ttl <= MAX_TTL:
-            raise InvalidRecordError(f"invalid DHT TTL: {ttl:g} s", expected=f"1 to {MAX_TTL}")
+            raise InvalidDhtRecordError(f"invalid DHT TTL: {ttl:g} s", expected=f"1 to {MAX_TTL}")
         record = self._make(key, value, ttl)
         interval = min(REPUBLISH_SECONDS, ttl / 3)
         item = self._published[key] = _Published(value, ttl, self._now() + interval, interval)
@@ -217,7 +217,7 @@ class Dht:
                 if data not in found:
                     check(record, location, self._clock())
                     found[data] = record
-            except InvalidRecordError as error:
+            except InvalidDhtRecordError as error:
                 log.debug("ignoring invalid record: %s", error)
         return last
 

@@ -43,7 +43,7 @@ _RESOLVE_DELAYS = (0.2, 0.4, 0.8, 1.6)
 
 
 @dataclass(frozen=True, slots=True)
-class NodeOptions:
+class PeerOptions:
     """Settings of a `PeerNode`.
 
     Attributes:
@@ -61,7 +61,7 @@ class PeerNode:
     """A peer that sends and serves requests by peer ID and takes part in the DHT. Create it with `start`."""
 
     def __init__(
-        self, identity: Identity, bootstrap: Iterable[PeerAddress], state_dir: Path | None, options: NodeOptions
+        self, identity: Identity, bootstrap: Iterable[PeerAddress], state_dir: Path | None, options: PeerOptions
     ):
         self.identity = identity
         self.host = "127.0.0.1"
@@ -90,7 +90,7 @@ class PeerNode:
         bootstrap: Iterable[PeerAddress] = (),
         state_dir: Path | None = None,
         *,
-        options: NodeOptions | None = None,
+        options: PeerOptions | None = None,
     ) -> AsyncIterator[Self]:
         """Run a node for the duration of an `async with` block.
 
@@ -105,7 +105,7 @@ class PeerNode:
         Raises:
             PortUnavailableError: The address cannot be bound.
         """
-        node = cls(identity, bootstrap, state_dir, options or NodeOptions())
+        node = cls(identity, bootstrap, state_dir, options or PeerOptions())
         node.handle(relay.HOP_PROTOCOL, node._relay.serve)
         node.handle(relay.STOP_PROTOCOL, node._transport.tunnels.on_message)
         node.handle(reachability.PROTOCOL, node._reachability.serve)
@@ -133,7 +133,7 @@ class PeerNode:
 
     @property
     def client_mode(self) -> bool:
-        """Whether this node advertises no addresses or content (see `NodeOptions`)."""
+        """Whether this node advertises no addresses or content (see `PeerOptions`)."""
         return self._options.client_mode
 
     @property

@@ -55,7 +55,7 @@ class DialBackResult(msgspec.Struct, frozen=True, array_like=True):
 
 
 @dataclass(frozen=True, slots=True)
-class Observation:
+class DialBackReport:
     """A dial-back result and the address of the peer that reported it."""
 
     at: PeerAddress
@@ -97,7 +97,7 @@ def local_hosts(bound: str) -> list[str]:
     return [str(host) for host in sorted(found, key=lambda host: (host.is_loopback, not host.is_global))]
 
 
-def addresses(own: Sequence[PeerAddress], observations: Iterable[Observation]) -> list[PeerAddress]:
+def addresses(own: Sequence[PeerAddress], observations: Iterable[DialBackReport]) -> list[PeerAddress]:
     """Return the addresses to advertise, best first: confirmed external, local, then relayed.
 
     Relay addresses are omitted once a public address is confirmed dialable.
@@ -168,16 +168,16 @@ class Reachability:
         response = await connection.request(PROTOCOL, Message(msgspec.msgpack.encode(DialBack(port))), REQUEST_TIMEOUT)
         return decode_body(DialBackResult, response.body)
 
-    async def _observe(self, port: int) -> list[Observation]:
+    async def _observe(self, port: int) -> list[DialBackReport]:
         """Collect up to MAX_OBSERVERS dial-back results, only from dialable peers, which can serve as relays."""
-        found: list[Observation] = []
+        found: list[DialBackReport] = []
         for address in list(self._candidates()):
             if len(found) == MAX_OBSERVERS:
                 break
             if address.peer_id in {report.at.peer_id for report in found} or await dial_error(address):
                 continue
             try:
-                found.append(Observation(address, await self.request_dial_back(address, port)))
+                found.append(DialBackReport(address, await self.request_dial_back(address, port)))
             except PeerError as error:
                 log.debug("dial-back request to peer %s failed: %s", address.peer_id, error)
         return found

@@ -26,14 +26,14 @@ from hydra_node.p2p.errors import (
 from hydra_node.p2p.identity import PeerId
 from hydra_node.p2p.tasks import TaskOwner
 from hydra_node.p2p.transport import frames
-from hydra_node.p2p.transport.frames import CHUNK, Head, Kind, Message, MessageReceived, MessageType
+from hydra_node.p2p.transport.frames import CHUNK, FrameKind, Message, MessageHeader, MessageReceived, MessageType
 from hydra_node.p2p.transport.tls import TlsStream
 
 log = logging.getLogger(__name__)
 
 Handler = Callable[[PeerId, Message], Awaitable[Message | None]]
 
-LIMITS = frames.Limits()
+LIMITS = frames.InboundLimits()
 MAX_HANDLERS = 256
 """Concurrent messages of one protocol that a peer may have handled."""
 MAX_LARGE = 3
@@ -100,7 +100,7 @@ class Connection:
 
     def ping(self) -> None:
         """Ask for a sign of life, which updates `last_received`."""
-        self._write(frames.encode_control(Kind.PING))
+        self._write(frames.encode_control(FrameKind.PING))
 
     def close(self) -> None:
         """Close the connection once its buffered data has been sent."""
@@ -131,7 +131,7 @@ class Connection:
                 try:
                     yield stream
                 except asyncio.CancelledError:
-                    self._write(frames.encode_control(Kind.RESET, stream))
+                    self._write(frames.encode_control(FrameKind.RESET, stream))
                     raise
         except TimeoutError as error:
             what = f"{public_name(protocol)} request to peer {self.peer_id} timed out"
@@ -146,7 +146,7 @@ class Connection:
         payload = memoryview(message.payload).cast("B")
         if len(payload) > LIMITS.payload:
             raise FrameTooLargeError(f"payload too large: {len(payload)} bytes", expected=f"at most {LIMITS.payload}")
-        head = frames.encode_head(stream, Head(kind, protocol, reply_to, message.body, len(payload)))
+        head = frames.encode_head(stream, MessageHeader(kind, protocol, reply_to, message.body, len(payload)))
         admission = self._large_payloads if len(payload) > CHUNK else contextlib.nullcontext()
         self._held += len(head) + len(payload)
         try:
@@ -198,15 +198,15 @@ class Connection:
 
     def _dispatch(self, event: frames.Event) -> None:
         match event:
-            case MessageReceived(head=Head(type=MessageType.REQUEST | MessageType.ONE_WAY)):
+            case MessageReceived(head=MessageHeader(type=MessageType.REQUEST | MessageType.ONE_WAY)):
                 self._start_handler(event)
             case MessageReceived():
                 response = self._responses.get(event.head.reply_to)
                 if response is not None and not response.done():
                     response.set_result(event)
-            case frames.Control(kind=Kind.PING):
-                self._write(frames.encode_control(Kind.PONG))
-            case frames.Control(kind=Kind.RESET) if event.stream in self._handling:
+            case frames.Control(kind=FrameKind.PING):
+                self._write(frames.encode_control(FrameKind.PONG))
+            case frames.Control(kind=FrameKind.RESET) if event.stream in self._handling:
                 self._handling[event.stream].cancel()
 
     def _start_handler(self, request: MessageReceived) -> None:
@@ -249,4 +249,6 @@ class Connection:
     def _refuse(self, request: MessageReceived, error: Exception) -> None:
         if request.head.type is MessageType.REQUEST:
             body = msgspec.msgpack.encode((type(error).__name__, str(error)[:MAX_ERROR_TEXT]))
-            self._write(frames.encode_head(next(self._streams), Head(MessageType.FAILURE, "", request.stream, body, 0)))
+            self._write(
+                frames.encode_head(next(self._streams), MessageHeader(MessageType.FAILURE, "", request.stream, body, 0))
+            )

@@ -32,7 +32,7 @@ T = TypeVar("T")
 Buffer = bytes | bytearray | memoryview
 
 
-class Kind(IntEnum):
+class FrameKind(IntEnum):
     HEAD = 1
     DATA = 2
     RESET = 3
@@ -47,7 +47,7 @@ class MessageType(IntEnum):
     ONE_WAY = 3
 
 
-class Head(msgspec.Struct, frozen=True, array_like=True):
+class MessageHeader(msgspec.Struct, frozen=True, array_like=True):
     """A message header. `reply_to` is the stream ID of the corresponding request, or 0."""
 
     type: MessageType
@@ -69,7 +69,7 @@ class Message:
 
 
 @dataclass(frozen=True, slots=True)
-class Limits:
+class InboundLimits:
     """Inbound limits of one connection. Sizes are in bytes."""
 
     header: int = MAX_HEADER
@@ -83,7 +83,7 @@ class MessageReceived:
     """A fully reassembled message."""
 
     stream: int
-    head: Head
+    head: MessageHeader
     payload: bytearray
 
 
@@ -91,7 +91,7 @@ class MessageReceived:
 class Control:
     """A RESET, PING or PONG frame."""
 
-    kind: Kind
+    kind: FrameKind
     stream: int
 
 
@@ -106,7 +106,7 @@ def decode_body(kind: type[T], data: Buffer) -> T:
         raise MalformedFrameError(f"malformed {kind.__name__}: {error}") from error
 
 
-def encode_head(stream: int, head: Head) -> bytes:
+def encode_head(stream: int, head: MessageHeader) -> bytes:
     """Encode a HEAD frame. Raises FrameTooLargeError if the body does not fit."""
     content = msgspec.msgpack.encode(head)
     if len(content) > MAX_HEADER:
@@ -115,21 +115,21 @@ def encode_head(stream: int, head: Head) -> bytes:
             expected=f"at most {MAX_HEADER}",
             remedy="move large data to the payload",
         )
-    return PREFIX.pack(VERSION, Kind.HEAD, 0, len(content), stream) + content
+    return PREFIX.pack(VERSION, FrameKind.HEAD, 0, len(content), stream) + content
 
 
 def data_prefix(stream: int, length: int) -> bytes:
-    return PREFIX.pack(VERSION, Kind.DATA, 0, length, stream)
+    return PREFIX.pack(VERSION, FrameKind.DATA, 0, length, stream)
 
 
-def encode_control(kind: Kind, stream: int = 0) -> bytes:
+def encode_control(kind: FrameKind, stream: int = 0) -> bytes:
     return PREFIX.pack(VERSION, kind, 0, 0, stream)
 
 
 class FrameReader:
     """Reassembles messages from received bytes, without doing I/O. It must not be reused after an error."""
 
-    def __init__(self, limits: Limits) -> None:
+    def __init__(self, limits: InboundLimits) -> None:
         self._limits = limits
         self._unparsed = bytearray()
         self._open: dict[int, MessageReceived] = {}
@@ -149,9 +149,9 @@ class FrameReader:
                 return
             content = self._unparsed[PREFIX.size : end]
             del self._unparsed[:end]
-            if kind is Kind.HEAD:
-                self._begin(stream, decode_body(Head, content))
-            elif kind is Kind.DATA:
+            if kind is FrameKind.HEAD:
+                self._begin(stream, decode_body(MessageHeader, content))
+            elif kind is FrameKind.DATA:
                 self._open[stream].payload.extend(content)
             else:
                 self._open.pop(stream, None)
@@ -159,22 +159,22 @@ class FrameReader:
             if stream in self._open and not self._remaining(stream):
                 yield self._open.pop(stream)
 
-    def _read_prefix(self) -> tuple[Kind, int, int]:
+    def _read_prefix(self) -> tuple[FrameKind, int, int]:
         """Check the next frame before its content arrives, and return its kind, length and stream."""
         version, code, zero, length, stream = PREFIX.unpack_from(self._unparsed)
         if version != VERSION:
             raise UnsupportedVersionError(f"unsupported frame version {version}", expected=f"version {VERSION}")
-        if zero or code not in Kind.__members__.values():
+        if zero or code not in FrameKind.__members__.values():
             raise MalformedFrameError(f"unknown frame kind {code}")
-        kind = Kind(code)
-        bound = {Kind.HEAD: self._limits.header, Kind.DATA: MAX_DATA}.get(kind, 0)
+        kind = FrameKind(code)
+        bound = {FrameKind.HEAD: self._limits.header, FrameKind.DATA: MAX_DATA}.get(kind, 0)
         if length > bound:
             raise FrameTooLargeError(f"{kind.name} frame too large: {length} bytes", expected=f"at most {bound}")
-        if kind is Kind.DATA and not 0 < length <= self._remaining(stream):
+        if kind is FrameKind.DATA and not 0 < length <= self._remaining(stream):
             raise UnexpectedFrameError(f"stream {stream} does not expect {length} more bytes")
         return kind, length, stream
 
-    def _begin(self, stream: int, head: Head) -> None:
+    def _begin(self, stream: int, head: MessageHeader) -> None:
         size = head.payload_size
         if size > self._limits.payload:
             raise FrameTooLargeError(f"payload too large: {size} bytes", expected=f"at most {self._limits.payload}")

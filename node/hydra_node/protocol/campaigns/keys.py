@@ -21,7 +21,7 @@ from hydra_node.chain.rpc.clock import chain_time
 from hydra_node.chain.wallet.secrets import SecretStore
 from hydra_node.chain.wallet.signatures import recover_signer
 from hydra_node.datasets import items, sealing
-from hydra_node.datasets.campaign_manifest import Entry, Manifest, locked_entries
+from hydra_node.datasets.campaign_manifest import Manifest, ManifestEntry, locked_entries
 from hydra_node.datasets.errors import KeyMissingError
 from hydra_node.datasets.sealing import Keys
 from hydra_node.errors import HydraError
@@ -106,7 +106,7 @@ class KeyExchange:
             await self._unlock_entry(manifest.schema, entry, timeout)
         return len(locked)
 
-    async def _unlock_entry(self, schema: items.Schema, entry: Entry, timeout: float) -> None:
+    async def _unlock_entry(self, schema: items.Schema, entry: ManifestEntry, timeout: float) -> None:
         revealed = self._history.find(Revealed, submission_id=entry.submission)
         if not revealed:
             raise KeyMissingError(f"submission {entry.submission} is not on this chain", remedy="check --deployment")

@@ -15,7 +15,7 @@ from hydra_node.compute.spec import MAX_SPEC_BYTES, TrainingSpec, parse_publishe
 from hydra_node.errors import HydraError
 from hydra_node.ipfs.blockstore import tags
 from hydra_node.ipfs.ipld.cid import Cid
-from hydra_node.ipfs.ipld.unixfs import Kind as FileKind
+from hydra_node.ipfs.ipld.unixfs import UnixfsKind
 from hydra_node.ipfs.kubo.client import IpfsClient
 
 if TYPE_CHECKING:
@@ -103,7 +103,7 @@ def program_files(ipfs: IpfsClient, spec: TrainingSpec) -> list[StoredFile]:
     """List the folder of a job's program. Raises InvalidJobError if it is larger than the model warrants."""
     entries = ipfs.ls(Cid.parse(spec.program))
     limit = 4 * total_parameter_count(spec) + PROGRAM_EXTRA_BYTES
-    flat = all(entry.kind is not FileKind.DIRECTORY for entry in entries)
+    flat = all(entry.kind is not UnixfsKind.DIRECTORY for entry in entries)
     if not (flat and 0 < len(entries) <= MAX_PROGRAM_FILES and sum(entry.size for entry in entries) <= limit):
         raise InvalidJobError(
             f"invalid program {spec.program}", expected=f"a folder of files with at most {limit:,} bytes"

@@ -136,7 +136,7 @@ def _read_range(folder: Path, request: _Request) -> tuple[int, bytes]:
         return 0, b""
 
 
-class Sources:
+class PeerJournals:
     """The journals of a job's other peers.
 
     No deadline can tell a slow link from a peer that stalls on purpose. So a fetch that takes long is not abandoned;

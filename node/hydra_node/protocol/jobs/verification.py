@@ -29,7 +29,7 @@ from hydra_node.protocol.jobs.final_checkpoint import checkpoint_limit
 from hydra_node.protocol.jobs.head import Certification, Head, head_of
 from hydra_node.protocol.jobs.job import TrainingJob, load, swarm_id
 from hydra_node.protocol.jobs.journal import Journal
-from hydra_node.protocol.jobs.journal_sync import Sources, protocol_of
+from hydra_node.protocol.jobs.journal_sync import PeerJournals, protocol_of
 from hydra_node.protocol.jobs.replay import Offence, replay, sampler_after
 from hydra_node.protocol.jobs.segments import (
     InvalidEvidenceError,
@@ -242,7 +242,7 @@ async def download_nearest(
         threads: The CPU threads that the state's optimizer uses.
     """
     job = certified.job
-    sources = Sources(host, protocol_of(swarm_id(client, job.job_id, 0)), job.spec)
+    sources = PeerJournals(host, protocol_of(swarm_id(client, job.job_id, 0)), job.spec)
     validators = committee_peers(client, job.job_id).values()
     with contextlib.suppress(TimeoutError):  # those that have answered will do
         async with asyncio.timeout(POLL_SECONDS):

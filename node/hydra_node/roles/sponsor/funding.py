@@ -15,7 +15,14 @@ from hydra_node.chain.enums import Kind
 from hydra_node.chain.rewards import RewardTree
 from hydra_node.chain.rpc.clock import chain_time, format_timestamp
 from hydra_node.datasets import campaign_manifest, items
-from hydra_node.datasets.campaign_manifest import MAX_GROUP_NAME, Entry, KeyLookup, Manifest, load_entry, no_keys
+from hydra_node.datasets.campaign_manifest import (
+    MAX_GROUP_NAME,
+    KeyLookup,
+    Manifest,
+    ManifestEntry,
+    load_entry,
+    no_keys,
+)
 from hydra_node.errors import HydraError
 from hydra_node.ipfs.ipld.cid import MAX_BLOCK_BYTES, Cid
 from hydra_node.p2p.host import Host
@@ -274,8 +281,8 @@ class Sponsor:
         )
 
 
-def _entry(submission: ScoredSubmission, event: Revealed) -> Entry:
-    return Entry(
+def _entry(submission: ScoredSubmission, event: Revealed) -> ManifestEntry:
+    return ManifestEntry(
         submission=submission.id,
         contributor=event.contributor,
         payload=Cid.parse(event.cid),

@@ -29,15 +29,15 @@ from hydra_node.roles.sponsor.options import (
     schedule,
     validation_size,
 )
-from hydra_node.roles.sponsor.recipe import RECIPE_KEY, WEIGHTS_FILE, Network, NetworkRecipe, decode_recipe
+from hydra_node.roles.sponsor.recipe import RECIPE_KEY, WEIGHTS_FILE, NetworkRecipe, SmallModel, decode_recipe
 
 MAX_FEATURES = MAX_ROW_BYTES // 8
 _READ_VALUES = 1 << 20
 
 
-def build(network: Network, shape: tuple[int, ...], classes: int) -> nn.Module:
+def build(network: SmallModel, shape: tuple[int, ...], classes: int) -> nn.Module:
     """Return a new network that maps features (N, *shape) to logits (N, classes). Raises InvalidRequestError."""
-    if network is Network.MLP:
+    if network is SmallModel.MLP:
         layers = [nn.Flatten(), nn.Linear(math.prod(shape), 64), nn.ReLU(), nn.Linear(64, classes)]
     else:
         layers = _convolutional_layers(shape, classes)
@@ -68,7 +68,7 @@ def network_loss(module: nn.Module, batch: Mapping[str, Tensor]) -> dict[str, Te
     return classification_loss(module(batch["input"]), batch["label"])
 
 
-def draft(ipfs: IpfsClient, network: Network, data: sharded.Dataset, options: TrainingOptions) -> Draft:
+def draft(ipfs: IpfsClient, network: SmallModel, data: sharded.Dataset, options: TrainingOptions) -> Draft:
     """Build a network for a dataset, and store the dataset's rows as normalized features.
 
     Raises:

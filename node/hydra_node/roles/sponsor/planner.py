@@ -24,12 +24,12 @@ from hydra_node.roles.sponsor import networks, packaging
 from hydra_node.roles.sponsor.draft import Draft, count_trainable
 from hydra_node.roles.sponsor.links import Links
 from hydra_node.roles.sponsor.options import InvalidRequestError, Note, TrainingOptions, apply_overrides
-from hydra_node.roles.sponsor.recipe import RECIPE_FILE, Network
+from hydra_node.roles.sponsor.recipe import RECIPE_FILE, SmallModel
 
 BROWSER_STEP_SECONDS = 2.0  # shorter steps are dominated by the round trip to a phone
 
 
-class Plan(NamedTuple):
+class JobPlan(NamedTuple):
     """A job that is ready to open.
 
     Attributes:
@@ -70,8 +70,8 @@ def draft(ipfs: IpfsClient, model: str, dataset: Cid, options: TrainingOptions, 
     data = sharded.open_dataset(ipfs, dataset)
     for name, limit in data.crowded_columns().items():
         note(f"column {name!r} has over {limit:,} categories; built-in networks read the rarest new ones as missing")
-    if model in tuple(Network):
-        return networks.draft(ipfs, Network(model), data, options)
+    if model in tuple(SmallModel):
+        return networks.draft(ipfs, SmallModel(model), data, options)
     from hydra_node.roles.sponsor import finetuning  # importing transformers takes seconds
 
     return finetuning.draft(ipfs, model, data, options, note)
@@ -130,7 +130,7 @@ def _describe(drafted: Draft) -> str:
 
 def finalize(
     ipfs: IpfsClient, spec: TrainingSpec, links: Links | None = None, overrides: Mapping[str, Any] | None = None
-) -> Plan:
+) -> JobPlan:
     """Run a stored job's program as a trainer would, complete its spec and pin its inputs.
 
     Args:
@@ -161,7 +161,7 @@ def finalize(
     if "shares" not in (overrides or {}) and _is_batch_size_irrelevant(model, train, speed):
         # Sizing could only give all work to the fastest trainer.
         spec = spec.model_copy(update={"shares": "equal"})
-    return Plan(
+    return JobPlan(
         spec=spec,
         train=len(train),
         validation=len(validation),

@@ -87,7 +87,7 @@ class Task(StrEnum):
         return self.traits.label_kind is None
 
 
-class Network(StrEnum):
+class SmallModel(StrEnum):
     """The small classifiers that `job create` builds without a transformers config."""
 
     MLP = "mlp"
@@ -117,7 +117,7 @@ class TransformersRecipe(msgspec.Struct, frozen=True, tag="transformers"):
 class NetworkRecipe(msgspec.Struct, frozen=True, tag="network"):
     """A built-in network, whose size follows from the source data's `columns`."""
 
-    network: Network
+    network: SmallModel
     columns: tuple[Column, ...]
 
 

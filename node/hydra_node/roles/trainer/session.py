@@ -12,7 +12,7 @@ from functools import partial
 
 from hydra_node.allreduce.core import messages
 from hydra_node.allreduce.core import record as records
-from hydra_node.allreduce.core.events import Role
+from hydra_node.allreduce.core.events import MemberRole
 from hydra_node.allreduce.core.log import Entry
 from hydra_node.allreduce.core.roster import Roster
 from hydra_node.allreduce.core.workload import CommittedStep
@@ -31,7 +31,7 @@ from hydra_node.p2p.tasks import in_background, race
 from hydra_node.protocol.jobs.head import LEAD_SEGMENTS, Head
 from hydra_node.protocol.jobs.job import swarm_id
 from hydra_node.protocol.jobs.journal import Journal
-from hydra_node.protocol.jobs.journal_sync import Activity, JournalStatus, Sources, protocol_of, serve_journal
+from hydra_node.protocol.jobs.journal_sync import Activity, JournalStatus, PeerJournals, protocol_of, serve_journal
 from hydra_node.roles.trainer.monitor import JobMonitor
 from hydra_node.roles.trainer.options import TrainerOptions
 from hydra_node.roles.trainer.selection import ChosenJob
@@ -103,7 +103,7 @@ class TrainingSession:
         self._folder = options.folder / f"job-{monitor.job_id}"
         self._journal = Journal(self._folder / "journal")
         self._protocol = protocol_of(swarm_id(monitor.client, monitor.job_id, 0))
-        self._sources = Sources(host, self._protocol, self._spec)
+        self._sources = PeerJournals(host, self._protocol, self._spec)
         self._grace = grace_seconds(self._spec, chosen.samples_per_s)
         self._low_share = LowShareMonitor(host.peer_id)
         self._loaded: TrainingWorkload | None = None
@@ -194,7 +194,7 @@ class TrainingSession:
                 await self._monitor.until(self._should_stop)
             finally:
                 if not running.done() and not self._is_superseded():
-                    step_seconds = self._grace if swarm.role is Role.MEMBER else 0.0
+                    step_seconds = self._grace if swarm.role is MemberRole.MEMBER else 0.0
                     swarm.leave()
                     await asyncio.wait([running], timeout=LEAVE_SECONDS + step_seconds)
         part.is_active = False
@@ -333,8 +333,8 @@ class TrainingSession:
     def _status(self) -> JournalStatus:
         """Tell validators whether to wait for this trainer's swarm, or to put it on a new roster."""
         part = self._part
-        role = part.swarm.role if part.swarm is not None else Role.FORMING
-        has_swarm = role is Role.MEMBER or (role is Role.FORMING and part.is_founding)
+        role = part.swarm.role if part.swarm is not None else MemberRole.FORMING
+        has_swarm = role is MemberRole.MEMBER or (role is MemberRole.FORMING and part.is_founding)
         if self._loaded is None:
             activity = Activity.SERVING
         elif part.is_active and has_swarm:

@@ -12,7 +12,7 @@ from unittest.mock import MagicMock, patch
 import pytest
 
 from hydra_node.chain.contracts.client import ChainClient, connect
-from hydra_node.chain.tx.outbox import Entry
+from hydra_node.chain.tx.outbox import OutboxEntry
 from hydra_node.chain.tx.sender import Sender
 from hydra_node.web.gateway import payouts
 from hydra_node.web.gateway.ledger import BrowserId, LedgerState, WageLedger, ledger_path
@@ -45,7 +45,7 @@ def pay_until_killed(url: str, folder: Path, *, after_broadcast: bool) -> None:
     client = World(folder, MagicMock(), reader.rpc, reader.deployment).client("gateway")
     broadcast, calls = Sender._broadcast, itertools.count(1)
 
-    def fatal(sender: Sender, entry: Entry) -> None:
+    def fatal(sender: Sender, entry: OutboxEntry) -> None:
         is_last = next(calls) == 2
         if after_broadcast or not is_last:
             broadcast(sender, entry)

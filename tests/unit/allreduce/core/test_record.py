@@ -6,7 +6,7 @@ import pytest
 
 from hydra_node.allreduce.core import certificate as certificates
 from hydra_node.allreduce.core import record as records
-from hydra_node.allreduce.core.certificate import Certificate
+from hydra_node.allreduce.core.certificate import CommitProof
 from hydra_node.allreduce.core.keys import IdentityKeys
 from hydra_node.allreduce.core.log import Entry, Log
 from hydra_node.allreduce.core.record import Record, StepRecord, View, ViewRecord
@@ -21,11 +21,11 @@ NAMES = tuple(sorted(IDENTITIES))
 KEYS = IdentityKeys(next(iter(IDENTITIES.values())))
 
 
-def certify(record: Record, voters: tuple[str, ...], attempt: int = 0) -> Certificate:
+def certify(record: Record, voters: tuple[str, ...], attempt: int = 0) -> CommitProof:
     digest = records.digest(record)
     message = certificates.ballot(SWARM, record.view, record.height, attempt, digest)
     votes = {peer: IdentityKeys(IDENTITIES[peer]).sign(message) for peer in voters}
-    return Certificate(digest, record.height, record.view, attempt, votes)
+    return CommitProof(digest, record.height, record.view, attempt, votes)
 
 
 def first(members: tuple[str, ...] = NAMES[:3]) -> Entry:

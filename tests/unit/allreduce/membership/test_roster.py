@@ -11,7 +11,7 @@ import pytest
 from hydra_node.allreduce.core import events as ev
 from hydra_node.allreduce.core import messages as msg
 from hydra_node.allreduce.core.context import Context
-from hydra_node.allreduce.core.events import Role
+from hydra_node.allreduce.core.events import MemberRole
 from hydra_node.allreduce.core.log import Log
 from hydra_node.allreduce.core.record import Ranges, StepRecord
 from hydra_node.allreduce.core.roster import Roster
@@ -32,7 +32,7 @@ def log_of(sim: Simulator, name: str = "peer00") -> Log:
     return log
 
 
-def roles(sim: Simulator) -> list[Role]:
+def roles(sim: Simulator) -> list[MemberRole]:
     return [machine.member.role for machine in sim.machines.values() if machine.alive]
 
 
@@ -50,7 +50,7 @@ def test_a_restarted_member_rejoins(peers: int, victim: int, history_bytes: int,
     sim = SimultaneousCrashes(Schedule(1, peers, 30, has_roster=True), options, (victim,), restart_after=1.0, at=2.0)
     sim.uses_checkpoints = from_checkpoint
     assert sim.run().steps == 30
-    assert roles(sim) == [Role.MEMBER] * peers
+    assert roles(sim) == [MemberRole.MEMBER] * peers
     assert [entry.record.view for entry in log_of(sim).lineage] == list(range(log_of(sim).view.number))
 
 
@@ -96,7 +96,7 @@ def test_a_peer_without_a_state_founds_nothing() -> None:
     alone = Member(Context("a", 1, b"swarm", FakeKeys("a"), PAID, roster=Roster(frozenset("a")), synced=False))
     alone.handle(ev.Discovered(()), 0.0)
     alone.handle(ev.Tick(), 100.0)
-    assert alone.role is Role.FORMING
+    assert alone.role is MemberRole.FORMING
 
 
 @pytest.mark.parametrize("peers", [2, 3])
@@ -110,13 +110,13 @@ def test_a_peer_without_a_state_takes_a_snapshot(peers: int) -> None:
 
     sim = LosesItsState(Schedule(1, peers, 30, has_roster=True), PAID, (1,), restart_after=1.0)
     assert sim.run().steps == 30
-    assert roles(sim) == [Role.MEMBER] * peers
+    assert roles(sim) == [MemberRole.MEMBER] * peers
 
 
 def test_survivors_of_a_lost_quorum_wait() -> None:
     sim = SimultaneousCrashes(Schedule(1, 4, 90, has_roster=True, limit=60.0), PAID, (0, 1), restart_after=1.0)
     assert sim.run().waits
-    assert Role.MEMBER not in roles(sim) and log_of(sim, "peer02").view.epoch == 0
+    assert MemberRole.MEMBER not in roles(sim) and log_of(sim, "peer02").view.epoch == 0
 
 
 @pytest.mark.parametrize("peers", [1, 2, 3])
@@ -125,7 +125,7 @@ def test_members_that_all_restart_from_checkpoints_wait(peers: int) -> None:
     sim = SimultaneousCrashes(schedule, PAID, tuple(range(peers)), restart_after=1.0, at=3.0)
     sim.uses_checkpoints = True
     assert sim.run().waits
-    assert roles(sim) == [Role.RESTARTED] * peers
+    assert roles(sim) == [MemberRole.RESTARTED] * peers
 
 
 class Paused(Simulator):
@@ -153,20 +153,20 @@ class Paused(Simulator):
 @pytest.mark.parametrize("delays", [(0, 1, 1, 1), (1, 0, 0, 0), (0, 0, 0, 1), (0, 0.3, 0.6, 1)], ids=str)
 def test_a_long_pause_costs_nobody_its_place_or_its_work(delays: tuple[float, ...]) -> None:
     sim = Paused(Schedule(1, 4, 5, has_roster=True), [60.2 + delay for delay in delays])
-    during: list[Role] = []
+    during: list[MemberRole] = []
     sim._at(59.0, lambda: during.extend(roles(sim)))
     report = sim.run()
-    assert during == [Role.MEMBER] * 4 and report.views == 1 and 61 < report.seconds < 63
+    assert during == [MemberRole.MEMBER] * 4 and report.views == 1 and 61 < report.seconds < 63
     assert len(sim.records[Paused.STEP].contributors) == 4 and sim.records[Paused.STEP].attempt == 0
 
 
 def test_views_change_during_a_pause() -> None:
     sim = Paused(Schedule(1, 3, 5, late=1, has_roster=True), [30.0] * 4)
     sim._at(10.0, lambda: sim._kill(sim.machines["peer00"], Crash(0, 0, silent=True, restart_after=5.0)))
-    during: list[Role] = []
+    during: list[MemberRole] = []
     sim._at(29.0, lambda: during.extend(roles(sim)))
     assert sim.run().steps == 5
-    assert during == [Role.MEMBER] * 4 and log_of(sim).view.members[-1] == "peer00"
+    assert during == [MemberRole.MEMBER] * 4 and log_of(sim).view.members[-1] == "peer00"
 
 
 def test_a_paused_member_applies_the_steps_of_others() -> None:

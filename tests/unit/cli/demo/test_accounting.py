@@ -67,7 +67,7 @@ HELD = {"JobEscrow": 7 + 80 + 38, "StakeManager": 40}  # a bond, an uncollected 
 def test_every_wei_is_accounted_for() -> None:
     accounts = accounting.accounts(sample_events(), lambda address: NAMES[address])
     assert accounts["escrow of job 1"].remaining == 0
-    assert accounts["trainer stake of worker"] == accounting.Account("StakeManager", 90, 0, 20, 30)
+    assert accounts["trainer stake of worker"] == accounting.Holding("StakeManager", 90, 0, 20, 30)
     assert accounts["bonds of campaign 1"].remaining == 7
     assert report(sample_events(), HELD)["burned_wei"] == 2 + 2 * 1 + 18 + 6 + 10
     assert report(sample_events(), HELD)["balanced"]

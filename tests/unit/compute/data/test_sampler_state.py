@@ -5,7 +5,7 @@ import msgspec
 import pytest
 from hypothesis import given, settings
 
-from hydra_node.compute.data.sampler_state import InvalidPlanError, Retry, SamplerState, length, merged, without
+from hydra_node.compute.data.sampler_state import InvalidPlanError, RetryRange, SamplerState, length, merged, without
 from tests.support.training.positions import trained_positions
 
 PEERS = ("a", "b", "c", "d")
@@ -73,7 +73,7 @@ def test_missed_range_is_retried_once_by_another_peer() -> None:
     shares = {"a": 4, "b": 4}
     sampler_state = SamplerState()
     sampler_state = sampler_state.after(sampler_state.plan(shares), {"a"}, 8)
-    assert sampler_state.retries == (Retry(4, 8, "b"),)
+    assert sampler_state.retries == (RetryRange(4, 8, "b"),)
     planned = sampler_state.plan(shares)
     assert planned == {"a": ((4, 8),), "b": ((8, 12),)}
     again = sampler_state.after(planned, {"b"}, 8)
@@ -83,13 +83,13 @@ def test_missed_range_is_retried_once_by_another_peer() -> None:
 
 
 def test_sole_member_retries_its_own_range() -> None:
-    sampler_state = SamplerState(cursor=8, retries=(Retry(4, 8, "a"),))
+    sampler_state = SamplerState(cursor=8, retries=(RetryRange(4, 8, "a"),))
     assert sampler_state.plan({"a": 6}) == {"a": ((4, 10),)}
 
 
 def test_unassigned_gap_becomes_a_retry() -> None:
     sampler_state = SamplerState().after({"a": ((0, 4),), "b": ((8, 12),)}, {"a", "b"}, 12)
-    assert sampler_state.retries == (Retry(4, 8, ""),)
+    assert sampler_state.retries == (RetryRange(4, 8, ""),)
     assert sampler_state.cursor == 12
 
 

@@ -10,7 +10,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from hydra_node.compute.exact import self_test
-from hydra_node.compute.exact.builder import Builder, Kind, matmul
+from hydra_node.compute.exact.builder import Builder, ValueKind, matmul
 from hydra_node.compute.exact.execution import FlushToZeroError, executor, memory_bytes
 from hydra_node.compute.exact.fused.instructions import SCRATCH_BYTES
 from hydra_node.compute.exact.graph import MAX_BYTES, Graph, InvalidGraphError, InvalidInputError, Operator
@@ -19,7 +19,7 @@ from tests.support.exact.comparison import run_everywhere
 
 def doubling():
     builder = Builder()
-    return builder.finish({"result": builder.input("values", Kind.FLOAT, (2, 3)) * 2})
+    return builder.finish({"result": builder.input("values", ValueKind.FLOAT, (2, 3)) * 2})
 
 
 def changed(*path, to):
@@ -91,8 +91,8 @@ def test_a_small_graph_cannot_hide_a_large_cost():
 
 def test_a_run_allocates_what_was_counted():
     builder = Builder()
-    weight = builder.input("weight", Kind.FLOAT, (1, 512, 512))
-    values = builder.input("values", Kind.FLOAT, (1, 2048, 512))
+    weight = builder.input("weight", ValueKind.FLOAT, (1, 512, 512))
+    values = builder.input("values", ValueKind.FLOAT, (1, 2048, 512))
     for _ in range(10):
         values = matmul(values, weight).apply(Operator.SIN)
     graph = builder.finish({"result": values.sum([1, 2])})

@@ -6,7 +6,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from hydra_node.compute.exact import constants
-from hydra_node.compute.exact.builder import Builder, Kind, concat, elementwise, gather, matmul, scatter_add, where
+from hydra_node.compute.exact.builder import Builder, ValueKind, concat, elementwise, gather, matmul, scatter_add, where
 from hydra_node.compute.exact.execution import REFERENCE, executor
 from hydra_node.compute.exact.fused import executor as fused
 from hydra_node.compute.exact.graph import ELEMENTWISE, DType, Operator
@@ -14,7 +14,7 @@ from tests.support.exact.comparison import run_everywhere
 
 pytestmark = pytest.mark.filterwarnings("ignore::RuntimeWarning")
 
-KINDS = {DType.FLOAT: Kind.FLOAT, DType.INT: Kind.INT}
+KINDS = {DType.FLOAT: ValueKind.FLOAT, DType.INT: ValueKind.INT}
 SPECIAL = np.array([0.0, -0.0, 1e-45, -1e-39, 1.2e-38, 1e6, 3.4e38, -3.4e38, np.inf, -np.inf, np.nan], np.float32)
 EPSILON = float(np.finfo(np.float32).eps)
 seeds = st.integers(0, 2**32 - 1).map(np.random.default_rng)
@@ -45,7 +45,7 @@ def laid_out(builder, random, array):
     order = [int(axis) for axis in random.permutation(array.ndim)]
     gap = int(random.choice([1, 1, 2]))
     stored = array.transpose(order).repeat(gap, -1)
-    value = builder.table(stored, Kind.FLOAT if array.dtype == np.float32 else Kind.INT)
+    value = builder.table(stored, ValueKind.FLOAT if array.dtype == np.float32 else ValueKind.INT)
     return value.narrow(-1, 0, array.shape[order[-1]], gap).unpermute(order)
 
 
@@ -137,7 +137,7 @@ def test_an_outlier_costs_precision_only_in_its_own_block():
     left, right = random.standard_normal((2, 1, 32, 1024)).astype(np.float32)
     left[..., 0], right[..., : constants.BLOCK] = 1e5, 0
     builder = Builder()
-    result = evaluate(matmul(builder.table(left, Kind.FLOAT), builder.table(right, Kind.FLOAT)))
+    result = evaluate(matmul(builder.table(left, ValueKind.FLOAT), builder.table(right, ValueKind.FLOAT)))
     truth = left.astype(np.float64) @ right.transpose(0, 2, 1)
     assert np.linalg.norm(result - truth) < 1e-3 * np.linalg.norm(truth)
 
@@ -203,7 +203,7 @@ def random_graph(random, builder, side):
         lambda left, right: left - right.max([int(random.integers(2))]),
         lambda left, right: left + right.narrow(0, side // 2, 1),
         lambda left, right: matmul(*(each.reshape((1, side, side)) for each in (left, right))).reshape(left.shape) / 99,
-        lambda left, right: gather(left, (right.sum([1]) * 9).to(Kind.INT).reshape((side,))),
+        lambda left, right: gather(left, (right.sum([1]) * 9).to(ValueKind.INT).reshape((side,))),
     ]
     chances = random.dirichlet(np.full(len(moves), 0.4))
     for _ in range(150):
@@ -230,7 +230,7 @@ def test_any_graph_has_the_same_bits_on_any_number_of_threads(random, side):
 @pytest.mark.parametrize("device", ["cpu", REFERENCE])
 def test_every_nan_that_leaves_a_graph_has_the_same_bits(device):
     builder = Builder()
-    values = builder.input("values", Kind.FLOAT, (3,))
+    values = builder.input("values", ValueKind.FLOAT, (3,))
     inputs = {"values": np.array([0x7FC00001, -1, 0x7F800000], np.int32).view(np.float32)}
     result = executor({}, device).run(builder.finish({"result": values - values}), inputs)["result"]
     assert result.view(np.int32).tolist() == [constants.NAN_BITS] * 3

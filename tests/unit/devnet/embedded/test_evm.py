@@ -15,7 +15,7 @@ from eth_typing import Address
 from hydra_node.devnet.embedded import calls
 from hydra_node.devnet.embedded.evm import EvmChain
 from hydra_node.devnet.embedded.store import ChainDatabase, DatabaseUnusableError
-from hydra_node.devnet.jsonrpc import Message, RefusalError
+from hydra_node.devnet.jsonrpc import RefusalError, SimulatedCall
 
 START = 1_700_000_000
 ETHER = 10**18
@@ -53,8 +53,8 @@ def latest(chain: EvmChain) -> Any:
     return chain.block(chain.head.block_number)
 
 
-def message(sender: bytes, to: bytes | None, value: int, data: bytes) -> Message:
-    return Message.model_construct(sender=sender, to=to, value=value, data=data)
+def message(sender: bytes, to: bytes | None, value: int, data: bytes) -> SimulatedCall:
+    return SimulatedCall.model_construct(sender=sender, to=to, value=value, data=data)
 
 
 def signed(chain: EvmChain, owner: LocalAccount, nonce: int, **fields: Any) -> Any:

@@ -9,7 +9,7 @@ from collections.abc import AsyncIterator, Callable
 from hydra_node.ipfs.blockstore import maintenance
 from hydra_node.ipfs.blockstore.fetching import FetchingReader
 from hydra_node.ipfs.blockstore.store import BlockStore
-from hydra_node.ipfs.ipld.cid import Cid, Codec
+from hydra_node.ipfs.ipld.cid import Cid, Multicodec
 from hydra_node.p2p.tasks import race
 
 
@@ -38,7 +38,7 @@ async def test_unpinned_blocks_are_collected_after_the_grace_period(tmp_path, mo
     monkeypatch.setattr(maintenance, "GC_GRACE_SECONDS", 0.01)
     monkeypatch.setattr(maintenance, "POLL_SECONDS", 0.01)
     store = BlockStore(tmp_path)
-    kept, loose = (Cid.of(Codec.RAW, data) for data in (b"kept", b"loose"))
+    kept, loose = (Cid.of(Multicodec.RAW, data) for data in (b"kept", b"loose"))
     store.put(kept, b"kept")
     store.pin(kept)
     store.put(loose, b"loose")
@@ -52,7 +52,7 @@ async def test_raising_the_quota_triggers_an_immediate_retry(tmp_path, monkeypat
     monkeypatch.setattr(maintenance, "POLL_SECONDS", 0.01)
     store = BlockStore(tmp_path)
     data = b"wanted"
-    cid = Cid.of(Codec.RAW, data)
+    cid = Cid.of(Multicodec.RAW, data)
     tried = asyncio.Event()
 
     async def fetch(*wanted: Cid) -> None:
@@ -74,7 +74,7 @@ async def test_fetch_is_retried_after_a_full_disk(tmp_path, monkeypatch):
     monkeypatch.setattr(maintenance, "POLL_SECONDS", 0.01)
     store = BlockStore(tmp_path)
     data = b"wanted"
-    cid = Cid.of(Codec.RAW, data)
+    cid = Cid.of(Multicodec.RAW, data)
     failures = [OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))]
 
     async def fetch(*wanted: Cid) -> None:
@@ -93,7 +93,7 @@ async def test_a_timeout_is_logged_with_its_reason(tmp_path, caplog):
         raise TimeoutError
 
     store = BlockStore(tmp_path)
-    store.want(Cid.of(Codec.RAW, b"wanted"))
+    store.want(Cid.of(Multicodec.RAW, b"wanted"))
     async with running(store, FetchingReader(store, fetch)):
         await until(lambda: "not complete yet" in caplog.text)
     assert "timed out" in caplog.text

@@ -17,7 +17,7 @@ from hydra_node.ipfs.errors import (
     TooLargeError,
 )
 from hydra_node.ipfs.ipld import dag, unixfs
-from hydra_node.ipfs.ipld.cid import MAX_BLOCK_BYTES, Cid, Codec
+from hydra_node.ipfs.ipld.cid import MAX_BLOCK_BYTES, Cid, Multicodec
 from tests.support.ipfs.integrity import corrupt_blocks
 from tests.support.ipfs.known_content import CHUNK, content
 
@@ -28,7 +28,7 @@ def store(tmp_path):
 
 
 def _raw(data: bytes) -> Cid:
-    return Cid.of(Codec.RAW, data)
+    return Cid.of(Multicodec.RAW, data)
 
 
 def _put(store: BlockStore, data: bytes) -> Cid:
@@ -58,7 +58,7 @@ def test_discard_preserves_blocks_shared_with_other_pins(tmp_path):
     nodes = []
     for members in ([shared, alone], [shared]):
         data = dag.encode(members)
-        nodes.append(Cid.of(Codec.DAG_CBOR, data))
+        nodes.append(Cid.of(Multicodec.DAG_CBOR, data))
         store.put(nodes[-1], data)
         store.pin(nodes[-1])
     assert store.discard(nodes[0]) == store.size(nodes[1]) + 41 + len(b"alone")
@@ -194,7 +194,7 @@ def test_gc_keeps_only_pinned_blocks(store):
     direct = _put(store, b"direct")
     store.pin(direct)
     node = dag.encode({"link": _put(store, b"below"), "other": [kept]})
-    root = Cid.of(Codec.DAG_CBOR, node)
+    root = Cid.of(Multicodec.DAG_CBOR, node)
     store.put(root, node)
     store.pin(root)
     removed = store.gc()
@@ -301,9 +301,9 @@ def _aliased_dag() -> tuple[Cid, Cid, dict[Cid, bytes]]:
     """Return the root, leaf and blocks of a DAG that links the leaf's parent first as raw and then as a node."""
     leaf = _raw(b"leaf")
     inner = dag.encode([leaf])
-    outer = dag.encode([_raw(inner), Cid.of(Codec.DAG_CBOR, inner)])
-    root = Cid.of(Codec.DAG_CBOR, outer)
-    return root, leaf, {root: outer, _raw(inner): inner, Cid.of(Codec.DAG_CBOR, inner): inner, leaf: b"leaf"}
+    outer = dag.encode([_raw(inner), Cid.of(Multicodec.DAG_CBOR, inner)])
+    root = Cid.of(Multicodec.DAG_CBOR, outer)
+    return root, leaf, {root: outer, _raw(inner): inner, Cid.of(Multicodec.DAG_CBOR, inner): inner, leaf: b"leaf"}
 
 
 def test_pin_protects_the_children_of_a_block_that_is_also_linked_as_raw(store):

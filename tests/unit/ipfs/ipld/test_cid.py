@@ -7,14 +7,14 @@ import pytest
 from multiformats import multihash
 
 from hydra_node.ipfs.errors import CorruptBlockError, InvalidCidError
-from hydra_node.ipfs.ipld.cid import Cid, Codec
+from hydra_node.ipfs.ipld.cid import Cid, Multicodec
 
 HELLO_V1 = "bafkreifzjut3te2nhyekklss27nh3k72ysco7y32koao5eei66wof36n5e"  # "hello world", one raw leaf
 HELLO_V0 = "Qmf412jQZiuVUtdgnB36FXFX7xg5V6KEbSJ4dpQuhkLyfD"  # the same, as `ipfs add` without options
 
 
 def test_raw_block_cid_matches_ipfs():
-    cid = Cid.of(Codec.RAW, b"hello world")
+    cid = Cid.of(Multicodec.RAW, b"hello world")
     assert str(cid) == HELLO_V1
     assert Cid.parse(HELLO_V1) == cid
 
@@ -32,7 +32,7 @@ def test_other_multibases_parse_to_the_same_cid():
 
 
 def test_verify_detects_corruption():
-    cid = Cid.of(Codec.RAW, b"right")
+    cid = Cid.of(Multicodec.RAW, b"right")
     cid.verify(b"right")
     with pytest.raises(CorruptBlockError):
         cid.verify(b"wrong")
@@ -68,7 +68,7 @@ def test_other_hash_functions_and_codecs_are_rejected():
             Cid.from_bytes(data)
 
 
-@pytest.mark.parametrize("codec", Codec)
+@pytest.mark.parametrize("codec", Multicodec)
 def test_fast_path_matches_multiformats(codec):
     cid = Cid.of(codec, b"a block")
     assert str(Cid.from_bytes(bytes(cid))) == multiformats.CID.decode(bytes(cid)).encode("base32")

@@ -4,9 +4,9 @@ from hypothesis import strategies as st
 
 from hydra_node.ipfs.errors import MalformedNodeError
 from hydra_node.ipfs.ipld import dag
-from hydra_node.ipfs.ipld.cid import Cid, Codec
+from hydra_node.ipfs.ipld.cid import Cid, Multicodec
 
-LEAF = Cid.of(Codec.RAW, b"leaf")
+LEAF = Cid.of(Multicodec.RAW, b"leaf")
 
 nodes = st.recursive(
     st.none()
@@ -15,7 +15,7 @@ nodes = st.recursive(
     | st.floats(allow_nan=False, allow_infinity=False)
     | st.text(max_size=8)
     | st.binary(max_size=8)
-    | st.binary(max_size=8).map(lambda data: Cid.of(Codec.RAW, data)),
+    | st.binary(max_size=8).map(lambda data: Cid.of(Multicodec.RAW, data)),
     lambda inner: st.lists(inner, max_size=4) | st.dictionaries(st.text(max_size=4), inner, max_size=4),
     max_leaves=20,
 )
@@ -31,7 +31,7 @@ def test_equal_maps_have_equal_bytes_whatever_their_order():
 
 
 def test_links_are_found_in_order():
-    other = Cid.of(Codec.DAG_CBOR, b"\x00")
+    other = Cid.of(Multicodec.DAG_CBOR, b"\x00")
     assert dag.links({"a": [LEAF, {"x": other}], "b": LEAF}) == [LEAF, other, LEAF]
 
 

@@ -10,7 +10,7 @@ import pytest
 from hydra_node.ipfs.disk import remove
 from hydra_node.ipfs.errors import MalformedNodeError, UnreadableFileError
 from hydra_node.ipfs.ipld import dagpb, filesystem, unixfs
-from hydra_node.ipfs.ipld.cid import Cid, Codec
+from hydra_node.ipfs.ipld.cid import Cid, Multicodec
 from tests.support.ipfs.known_content import CHUNK, content
 
 
@@ -65,8 +65,8 @@ def test_duplicate_entry_names_are_rejected(tmp_path):
     blocks: dict[Cid, bytes] = {}
     file = unixfs.import_stream(io.BytesIO(b"x"), blocks.__setitem__)
     links = [dagpb.Link(file.cid, "a", 1)] * 2
-    node = dagpb.encode(links, unixfs._UnixFs(Type=unixfs.Kind.DIRECTORY).SerializeToString())
-    root = Cid.of(Codec.DAG_PB, node)
+    node = dagpb.encode(links, unixfs._UnixFs(Type=unixfs.UnixfsKind.DIRECTORY).SerializeToString())
+    root = Cid.of(Multicodec.DAG_PB, node)
     with pytest.raises(MalformedNodeError, match="duplicate entry names"):
         export_tree(root, (blocks | {root: node}).__getitem__, tmp_path / "target")
 

@@ -5,9 +5,9 @@ import pytest
 
 from hydra_node.ipfs.errors import MalformedNodeError, TooLargeError
 from hydra_node.ipfs.ipld import dagpb, filesystem, unixfs
-from hydra_node.ipfs.ipld.cid import Cid, Codec
+from hydra_node.ipfs.ipld.cid import Cid, Multicodec
 from hydra_node.ipfs.ipld.dagpb import Link
-from hydra_node.ipfs.ipld.unixfs import Kind
+from hydra_node.ipfs.ipld.unixfs import UnixfsKind
 from tests.support.ipfs.known_content import CHUNK, EXPECTED, content
 
 
@@ -62,7 +62,7 @@ def test_directories_get_kubos_cids(tmp_path):
         assert (str(entry.cid), entry.total_size, unixfs.read_node(entry.cid, blocks[entry.cid]).kind) == (
             cid,
             total,
-            Kind.DIRECTORY,
+            UnixfsKind.DIRECTORY,
         )
     root = Cid.parse(expected[nested][0])
     assert [link.name for link in unixfs.list_directory(root, blocks[root])] == ["B", "b", "sub"]
@@ -82,7 +82,7 @@ def test_import_and_export_hold_a_few_chunks_at_a_time(tmp_path):
     blocks: dict[Cid, bytes] = {}
 
     def put(cid: Cid, block: bytes) -> None:
-        if cid.codec is Codec.DAG_PB:
+        if cid.codec is Multicodec.DAG_PB:
             blocks[cid] = block
         else:
             (tmp_path / str(cid)).write_bytes(block)
@@ -105,7 +105,7 @@ def test_import_and_export_hold_a_few_chunks_at_a_time(tmp_path):
 def test_a_file_that_is_too_large_is_rejected_before_any_leaf_is_read():
     blocks: dict[Cid, bytes] = {}
     cid = unixfs.import_file(io.BytesIO(content(CHUNK + 1)), blocks.__setitem__)
-    leaves = [key for key in blocks if key.codec is Codec.RAW]
+    leaves = [key for key in blocks if key.codec is Multicodec.RAW]
     for leaf in leaves:
         del blocks[leaf]
     with pytest.raises(TooLargeError):
@@ -113,17 +113,17 @@ def test_a_file_that_is_too_large_is_rejected_before_any_leaf_is_read():
 
 
 def _file_node(children: list[tuple[Cid, int]], size: int) -> bytes:
-    message = unixfs._UnixFs(Type=Kind.FILE, filesize=size, blocksizes=[s for _, s in children])
+    message = unixfs._UnixFs(Type=UnixfsKind.FILE, filesize=size, blocksizes=[s for _, s in children])
     return dagpb.encode([Link(cid, "", s) for cid, s in children], message.SerializeToString())
 
 
 def _stored(*parts: bytes) -> tuple[dict[Cid, bytes], Cid]:
-    blocks = {Cid.of(Codec.DAG_PB, part): part for part in parts}
-    return blocks, Cid.of(Codec.DAG_PB, parts[-1])
+    blocks = {Cid.of(Multicodec.DAG_PB, part): part for part in parts}
+    return blocks, Cid.of(Multicodec.DAG_PB, parts[-1])
 
 
-EMPTY = Cid.of(Codec.RAW, b"")
-LEAF = Cid.of(Codec.RAW, b"leaf")
+EMPTY = Cid.of(Multicodec.RAW, b"")
+LEAF = Cid.of(Multicodec.RAW, b"leaf")
 
 
 @pytest.mark.parametrize(
@@ -150,7 +150,7 @@ def test_malformed_files_are_rejected(node, why):
 def test_excessive_dag_depth_is_rejected():
     nodes = [_file_node([(LEAF, 4)], 4)]
     for _ in range(unixfs.MAX_DEPTH + 2):
-        nodes.append(_file_node([(Cid.of(Codec.DAG_PB, nodes[-1]), 4)], 4))
+        nodes.append(_file_node([(Cid.of(Multicodec.DAG_PB, nodes[-1]), 4)], 4))
     blocks, root = _stored(*nodes)
     with pytest.raises(MalformedNodeError, match="deeper"):
         list(unixfs.export_file(root, (blocks | {LEAF: b"leaf"}).__getitem__))

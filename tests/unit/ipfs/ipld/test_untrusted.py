@@ -12,10 +12,10 @@ from hydra_node.datasets import items, sealing
 from hydra_node.datasets.errors import MalformedSubmissionError
 from hydra_node.ipfs.errors import InvalidCidError, MalformedNodeError
 from hydra_node.ipfs.ipld import dag, dagpb, unixfs
-from hydra_node.ipfs.ipld.cid import Cid, Codec
+from hydra_node.ipfs.ipld.cid import Cid, Multicodec
 
-LONG_DIGEST = bytes((1, Codec.RAW, 0x12, 33)) + bytes(33)
-LEAF = Cid.of(Codec.RAW, b"leaf")
+LONG_DIGEST = bytes((1, Multicodec.RAW, 0x12, 33)) + bytes(33)
+LEAF = Cid.of(Multicodec.RAW, b"leaf")
 SCHEMA, ITEMS = items.Schema("f4", (1,), 0.5, 2), [items.Item(bytes(4), 1)]
 HASHES = [codec.code for codec in multicodec.table(tag="multihash")]
 
@@ -30,7 +30,7 @@ def mutations(draw, *originals: bytes) -> bytes:
 
 
 def binary_cid(hash_code: int, size: int) -> bytes:
-    return bytes((1, Codec.RAW, *varint.encode(hash_code), size)) + bytes(size)
+    return bytes((1, Multicodec.RAW, *varint.encode(hash_code), size)) + bytes(size)
 
 
 def pb_node(cid: bytes, name: bytes = b"") -> bytes:
@@ -47,7 +47,7 @@ def file_root() -> bytes:
     return blocks[unixfs.import_file(io.BytesIO(bytes(unixfs.CHUNK_BYTES + 1)), blocks.__setitem__)]
 
 
-binary_cids = mutations(bytes(LEAF), bytes(Cid(Codec.DAG_PB, LEAF.digest, 0))) | st.builds(
+binary_cids = mutations(bytes(LEAF), bytes(Cid(Multicodec.DAG_PB, LEAF.digest, 0))) | st.builds(
     binary_cid, st.just(0x12) | st.sampled_from(HASHES), st.integers(0, 65)
 )
 
@@ -80,7 +80,7 @@ def test_cid_text(prefix, text):
 @given(mutations(file_root(), pb_node(bytes(LEAF), b"name") + b"\x0a\x02\x08\x01"))
 @example(pb_node(bytes(LEAF), b"\xff") + b"\x0a\x02\x08\x01")
 def test_unixfs_nodes(block):
-    cid = Cid.of(Codec.DAG_PB, block)
+    cid = Cid.of(Multicodec.DAG_PB, block)
     with contextlib.suppress(MalformedNodeError):
         unixfs.FileWalk(cid).feed(block)
     with contextlib.suppress(MalformedNodeError):
@@ -107,7 +107,7 @@ def test_running_out_of_memory_does_not_make_a_node_malformed(monkeypatch):
 
 def test_binary_cids_avoid_the_slow_library(monkeypatch):
     monkeypatch.delattr("multiformats.CID")
-    old = Cid(Codec.DAG_PB, LEAF.digest, 0)
+    old = Cid(Multicodec.DAG_PB, LEAF.digest, 0)
     assert dagpb.decode(pb_node(bytes(old))).links[0].cid == old
     with pytest.raises(InvalidCidError):
         Cid.from_bytes(LONG_DIGEST)

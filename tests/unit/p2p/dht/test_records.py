@@ -19,7 +19,7 @@ from hydra_node.p2p.dht.records import (
     make_record,
     newest,
 )
-from hydra_node.p2p.errors import InvalidRecordError
+from hydra_node.p2p.errors import InvalidDhtRecordError
 from hydra_node.p2p.identity import Identity
 
 NOW = 1_700_000_000
@@ -41,7 +41,7 @@ def held_after(*records: Record, now: float = NOW) -> list[bytes]:
     for item in records:
         try:
             storage.put(LOCATION, item, now)
-        except InvalidRecordError:
+        except InvalidDhtRecordError:
             continue
     return [item.value for item in storage.get(LOCATION, now)]
 
@@ -86,23 +86,23 @@ def test_excessive_ttl_is_rejected() -> None:
 def test_a_forged_record_is_refused(change: dict[str, object]) -> None:
     good = record(b"good", sequence=5)
     forged = msgspec.structs.replace(good, **{"sequence": 6, **change})
-    with pytest.raises(InvalidRecordError):
+    with pytest.raises(InvalidDhtRecordError):
         check(forged, LOCATION, NOW)
     assert held_after(good, forged) == [b"good"]
 
 
 def test_a_record_of_another_key_is_refused() -> None:
-    with pytest.raises(InvalidRecordError, match="another key"):
+    with pytest.raises(InvalidDhtRecordError, match="another key"):
         RecordStore().put(LOCATION, record(key="provider/y"), NOW)
 
 
 def test_only_a_peer_itself_writes_its_peer_record() -> None:
     key = f"peer/{ALICE.peer_id}"
     check(record(key=key), location_of(key), NOW)
-    with pytest.raises(InvalidRecordError, match="by another peer"):
+    with pytest.raises(InvalidDhtRecordError, match="by another peer"):
         record(key=key, by=BOB)
     other = record(key="peer-/x", by=BOB)
-    with pytest.raises(InvalidRecordError):
+    with pytest.raises(InvalidDhtRecordError):
         check(msgspec.structs.replace(other, key=key), location_of(key), NOW)
 
 
@@ -144,9 +144,9 @@ def test_one_subnet_cannot_monopolize_the_store(monkeypatch: pytest.MonkeyPatch)
 
 def test_oversized_value_is_rejected() -> None:
     record(bytes(MAX_VALUE))
-    with pytest.raises(InvalidRecordError):
+    with pytest.raises(InvalidDhtRecordError):
         record(bytes(MAX_VALUE + 1))
-    with pytest.raises(InvalidRecordError):
+    with pytest.raises(InvalidDhtRecordError):
         decode(msgspec.msgpack.encode((KEY, bytes(MAX_VALUE + 1), ALICE.peer_id, 1, NOW, bytes(64))))
 
 
@@ -154,7 +154,7 @@ def test_oversized_value_is_rejected() -> None:
 def test_arbitrary_bytes_decode_or_raise_invalid_record(data: bytes) -> None:
     try:
         decode(data)
-    except InvalidRecordError:
+    except InvalidDhtRecordError:
         return
 
 

@@ -4,15 +4,15 @@ import pytest
 
 from hydra_node.p2p.address import PeerAddress
 from hydra_node.p2p.identity import Identity
-from hydra_node.p2p.node.reachability import DialBackResult, Observation, addresses, local_hosts
+from hydra_node.p2p.node.reachability import DialBackReport, DialBackResult, addresses, local_hosts
 
 ME, *OTHERS = (Identity.from_seed(bytes([n]) * 32).peer_id for n in range(5))
 HOME = PeerAddress("192.168.1.7", 4001, ME)
 RELAYS = [PeerAddress(f"203.0.113.{n}", 4001, peer) for n, peer in enumerate(OTHERS, 1)]
 
 
-def saw(place: int, host: str, failure: str = "", relays: bool = True) -> Observation:
-    return Observation(RELAYS[place], DialBackResult(host, failure, relays))
+def saw(place: int, host: str, failure: str = "", relays: bool = True) -> DialBackReport:
+    return DialBackReport(RELAYS[place], DialBackResult(host, failure, relays))
 
 
 def test_undialable_node_advertises_two_relays() -> None:

@@ -21,10 +21,10 @@ from hydra_node.p2p.transport.frames import (
     VERSION,
     Control,
     Event,
+    FrameKind,
     FrameReader,
-    Head,
-    Kind,
-    Limits,
+    InboundLimits,
+    MessageHeader,
     MessageReceived,
     MessageType,
     data_prefix,
@@ -32,7 +32,7 @@ from hydra_node.p2p.transport.frames import (
     encode_head,
 )
 
-SMALL = Limits(header=1024, payload=4096, open_streams=4, open_bytes=8192)
+SMALL = InboundLimits(header=1024, payload=4096, open_streams=4, open_bytes=8192)
 
 
 def feed(reader: FrameReader, data: bytes, step: int = 1 << 30) -> list[Event]:
@@ -40,8 +40,8 @@ def feed(reader: FrameReader, data: bytes, step: int = 1 << 30) -> list[Event]:
     return [event for at in range(0, len(data), step) for event in reader.feed(data[at : at + step])]
 
 
-def head(size: int = 0, *, body: bytes = b"", protocol: str = "p/1") -> Head:
-    return Head(MessageType.REQUEST, protocol, 0, body, size)
+def head(size: int = 0, *, body: bytes = b"", protocol: str = "p/1") -> MessageHeader:
+    return MessageHeader(MessageType.REQUEST, protocol, 0, body, size)
 
 
 def wire(messages: Iterable[tuple[int, bytes, bytes]]) -> bytes:
@@ -77,7 +77,7 @@ def test_random_bytes_parse_or_raise_frame_error(data: bytes, step: int) -> None
 
 
 @given(
-    kind=st.sampled_from([*Kind, 0, 6, 255]),
+    kind=st.sampled_from([*FrameKind, 0, 6, 255]),
     version=st.sampled_from([VERSION, VERSION, VERSION, 0, 2]),
     zero=st.sampled_from([0, 0, 0, 1]),
     length=st.integers(0, 2**32 - 1),
@@ -117,13 +117,13 @@ def test_a_flipped_byte_never_crashes(data: st.DataObject) -> None:
 @pytest.mark.parametrize(
     ("data", "error"),
     [
-        (PREFIX.pack(2, Kind.PING, 0, 0, 0), UnsupportedVersionError),
+        (PREFIX.pack(2, FrameKind.PING, 0, 0, 0), UnsupportedVersionError),
         (b"GET / HTTP/1.1\r\nHost: a\r\n\r\n", UnsupportedVersionError),
         (PREFIX.pack(VERSION, 9, 0, 0, 0), MalformedFrameError),
-        (PREFIX.pack(VERSION, Kind.PING, 0, 1, 0), FrameTooLargeError),
-        (PREFIX.pack(VERSION, Kind.HEAD, 0, SMALL.header + 1, 0), FrameTooLargeError),
-        (PREFIX.pack(VERSION, Kind.HEAD, 0, 3, 0) + b"\xc1\xc1\xc1", MalformedFrameError),
-        (PREFIX.pack(VERSION, Kind.HEAD, 0, 1000, 0) + b"\x91" * 1000, MalformedFrameError),
+        (PREFIX.pack(VERSION, FrameKind.PING, 0, 1, 0), FrameTooLargeError),
+        (PREFIX.pack(VERSION, FrameKind.HEAD, 0, SMALL.header + 1, 0), FrameTooLargeError),
+        (PREFIX.pack(VERSION, FrameKind.HEAD, 0, 3, 0) + b"\xc1\xc1\xc1", MalformedFrameError),
+        (PREFIX.pack(VERSION, FrameKind.HEAD, 0, 1000, 0) + b"\x91" * 1000, MalformedFrameError),
         (encode_head(1, head(SMALL.payload + 1)), FrameTooLargeError),
         (encode_head(1, head(5)) + encode_head(1, head(5)), UnexpectedFrameError),
         (encode_head(1, head(5)) + data_prefix(1, 6) + b"123456", UnexpectedFrameError),
@@ -143,9 +143,9 @@ def test_reset_frees_partial_message() -> None:
     reader = FrameReader(SMALL)
     for _ in range(20):
         events = feed(
-            reader, encode_head(1, head(4096)) + data_prefix(1, 10) + bytes(10) + encode_control(Kind.RESET, 1)
+            reader, encode_head(1, head(4096)) + data_prefix(1, 10) + bytes(10) + encode_control(FrameKind.RESET, 1)
         )
-        assert events == [Control(Kind.RESET, 1)]
+        assert events == [Control(FrameKind.RESET, 1)]
 
 
 def test_oversized_body_is_rejected_before_sending() -> None:
@@ -154,7 +154,7 @@ def test_oversized_body_is_rejected_before_sending() -> None:
 
 
 def test_memory_follows_the_bytes_that_have_arrived() -> None:
-    reader = FrameReader(Limits())
-    feed(reader, b"".join(encode_head(stream, head(Limits().payload)) for stream in range(4)))
+    reader = FrameReader(InboundLimits())
+    feed(reader, b"".join(encode_head(stream, head(InboundLimits().payload)) for stream in range(4)))
     feed(reader, data_prefix(1, 100) + bytes(100))
     assert reader.buffered <= 1000

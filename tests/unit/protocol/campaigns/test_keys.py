@@ -24,13 +24,13 @@ from hydra_node.chain.wallet.keystore import Wallet
 from hydra_node.chain.wallet.secrets import SecretStore
 from hydra_node.chain.wallet.signatures import recover_signer
 from hydra_node.datasets.sealing import Keys
-from hydra_node.ipfs.ipld.cid import Cid, Codec
+from hydra_node.ipfs.ipld.cid import Cid, Multicodec
 from hydra_node.protocol.campaigns import keys
 from hydra_node.protocol.campaigns.access import Access, get_access, is_revoked
 from hydra_node.protocol.campaigns.keyring import KEYS_FOLDER, KeyRecord, KeyRing
 from tests.support.events import FakeHistory, make_event
 
-PAYLOAD = Cid.of(Codec.RAW, b"payload")
+PAYLOAD = Cid.of(Multicodec.RAW, b"payload")
 SPONSOR, VALIDATOR, JUROR, STRANGER = ("0x" + digit * 40 for digit in "aBcD")
 
 ROOT = b"r" * 32

@@ -10,7 +10,7 @@ from unittest.mock import MagicMock
 import numpy as np
 import pytest
 
-from hydra_node.allreduce.core.certificate import Certificate as Votes
+from hydra_node.allreduce.core.certificate import CommitProof
 from hydra_node.allreduce.core.log import Entry
 from hydra_node.allreduce.core.record import genesis
 from hydra_node.allreduce.tensor.vectors import raw
@@ -19,14 +19,14 @@ from hydra_node.compute.engine.state import TrainState
 from hydra_node.p2p.host import Host
 from hydra_node.protocol.jobs import journal_sync
 from hydra_node.protocol.jobs.journal import Journal, state_file, step_file
-from hydra_node.protocol.jobs.journal_sync import JournalStatus, Sources, UnavailableError, serve_journal
+from hydra_node.protocol.jobs.journal_sync import JournalStatus, PeerJournals, UnavailableError, serve_journal
 from hydra_node.protocol.jobs.segments import InvalidStepError
 from tests.support.allreduce.records import bare_record
 from tests.support.training.programs import digits_program
 
 SEGMENT = 3
 PROTOCOL = "journal/test"
-GENESIS = Entry(genesis(b"", ("a",), (1,), 0), Votes(b"", 0, 0, 0, {}))
+GENESIS = Entry(genesis(b"", ("a",), (1,), 0), CommitProof(b"", 0, 0, 0, {}))
 
 
 @pytest.fixture(scope="module")
@@ -38,7 +38,7 @@ def advance(journal: Journal, program: Program, state: TrainState, head_step: in
     """Apply and journal one step with a random result, and return the digest of the state after it."""
     result = np.random.default_rng((state.step, branch)).normal(size=program.spec.parameters).astype(np.float32)
     record = bare_record(step=state.step, size=len(result))
-    journal.add_step(1, [GENESIS], Entry(record, Votes(b"", 1, 1, 0, {}), raw(result)))
+    journal.add_step(1, [GENESIS], Entry(record, CommitProof(b"", 1, 1, 0, {}), raw(result)))
     state.apply(result, state.sampler_state)
     journal.checkpoint(state, head_step, SEGMENT)
     return state.digest()
@@ -89,11 +89,11 @@ def test_a_new_branch_replaces_the_abandoned_one_and_the_remains_of_a_crash(tmp_
 
 
 @contextlib.asynccontextmanager
-async def network(folder: Path, program: Program, *journals: Journal) -> AsyncIterator[tuple[Sources, list[str]]]:
+async def network(folder: Path, program: Program, *journals: Journal) -> AsyncIterator[tuple[PeerJournals, list[str]]]:
     """Serve each journal from its own peer, and yield a client that knows their statuses."""
     async with contextlib.AsyncExitStack() as stack:
         client = await stack.enter_async_context(Host.start(folder / "client"))
-        sources, peers = Sources(client, PROTOCOL, program.spec), list[str]()
+        sources, peers = PeerJournals(client, PROTOCOL, program.spec), list[str]()
         for number, journal in enumerate(journals):
             host = await stack.enter_async_context(Host.start(folder / f"peer-{number}"))
             stack.enter_context(serve_journal(host, PROTOCOL, journal, lambda: JournalStatus(steps=8), lambda _: True))
@@ -131,7 +131,7 @@ async def test_sources_that_stall_or_lie_delay_a_slow_honest_one_but_never_repla
     program: Program, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(journal_sync, "POLL_SECONDS", 0.001)
-    sources = Sources(MagicMock(), PROTOCOL, program.spec)
+    sources = PeerJournals(MagicMock(), PROTOCOL, program.spec)
     stallers = [f"staller-{number}" for number in range(2 * journal_sync.MAX_PARALLEL)]
     sources.statuses = dict.fromkeys(stallers, JournalStatus())
     asked, lied = [], asyncio.Event()
@@ -161,7 +161,7 @@ async def test_sources_that_stall_or_lie_delay_a_slow_honest_one_but_never_repla
 
 
 async def test_a_fetch_ends_when_it_is_no_longer_wanted(program: Program) -> None:
-    sources = Sources(MagicMock(), PROTOCOL, program.spec)
+    sources = PeerJournals(MagicMock(), PROTOCOL, program.spec)
     sources.statuses = {"staller": JournalStatus()}
     wanted = iter([True, False])
     offers = sources.offers(lambda _: True, lambda _: asyncio.Event().wait(), 60, lambda: next(wanted))
@@ -173,7 +173,7 @@ async def test_a_step_cannot_make_a_validator_fetch_many_or_large_views(
     tmp_path: Path, program: Program, view: int
 ) -> None:
     journal = Journal(tmp_path / "job" / "journal")
-    bait = Entry(bare_record(step=0, view=view, size=8), Votes(b"", 1, 1, 0, {}), raw(np.zeros(8, np.float32)))
+    bait = Entry(bare_record(step=0, view=view, size=8), CommitProof(b"", 1, 1, 0, {}), raw(np.zeros(8, np.float32)))
     journal.add_step(1, [bait, bait], bait)
     async with network(tmp_path, program, journal) as (sources, (peer,)):
         with pytest.raises(InvalidStepError):

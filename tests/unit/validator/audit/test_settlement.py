@@ -18,7 +18,7 @@ from hydra_validator.audit.settlement import (
     rule_on_appeal,
     settle,
 )
-from hydra_validator.committee.judge import Proposal
+from hydra_validator.committee.judge import ProposedResult
 
 ANN, EVE = "0x" + "Aa" * 20, "0x" + "Ee" * 20
 SEGMENT = PaidSegment({"ann": 5, "eve": 7}, [StepMetrics(0, 100)])
@@ -99,7 +99,7 @@ def test_the_result_of_a_job_with_the_most_trainers_fits_into_one_block() -> Non
 
 def test_an_appeal_faults_only_a_result_that_is_false_on_its_own_inputs() -> None:
     ann, eve = ANN.lower(), EVE.lower()
-    true = Proposal(MagicMock(), settle(INPUTS, rewards(INPUTS))[0], "challenger")
+    true = ProposedResult(MagicMock(), settle(INPUTS, rewards(INPUTS))[0], "challenger")
     false = replace(true, result=settle(INPUTS, {eve: 120})[0])
     assert rule_on_appeal(INPUTS, INPUTS, true, fee=24) == ({ann: 50, eve: 70}, False)
     assert rule_on_appeal(INPUTS, INPUTS, false, fee=24) == ({ann: 50, eve: 70}, True)

@@ -21,7 +21,7 @@ from pydantic import ValidationError
 from hydra_node.datasets import items
 from hydra_node.ipfs.errors import MalformedNodeError, QuotaExceededError
 from hydra_node.ipfs.ipld import dag, dagpb, unixfs
-from hydra_node.ipfs.ipld.cid import Cid, Codec
+from hydra_node.ipfs.ipld.cid import Cid, Multicodec
 from hydra_node.p2p.host import Host
 from hydra_node.protocol.campaigns.policy import CampaignPolicy, ItemSchema
 from hydra_node.protocol.campaigns.scores import Scores
@@ -114,7 +114,7 @@ async def test_a_payload_that_is_not_what_was_promised(payload: bytes | None, re
     [
         (revealed(GOOD, count=10**9), "too-many-items"),
         (revealed(GOOD, licence="mine"), "licence-not-accepted"),
-        (replace(revealed(GOOD), cid=str(Cid.of(Codec.DAG_CBOR, b""))), "payload-malformed"),
+        (replace(revealed(GOOD), cid=str(Cid.of(Multicodec.DAG_CBOR, b""))), "payload-malformed"),
     ],
 )
 async def test_what_is_refused_before_it_is_fetched(event: Any, reason: str) -> None:
@@ -194,7 +194,7 @@ def file_node(store: Any, children: list[Cid], padding: int = 0) -> Cid:
     """Store a file node that declares one byte for each child."""
     data = unixfs._UnixFs(Type=2, filesize=len(children), blocksizes=[1] * len(children)).SerializeToString()
     block = dagpb.encode([dagpb.Link(child, "x" * padding, 1) for child in children], data)
-    store.put(cid := Cid.of(Codec.DAG_PB, block), block)
+    store.put(cid := Cid.of(Multicodec.DAG_PB, block), block)
     return cid
 
 

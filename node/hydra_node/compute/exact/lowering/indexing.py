@@ -10,10 +10,10 @@ from collections.abc import Sequence
 import numpy as np
 
 from hydra_node.compute.exact.builder import (
-    Kind,
     Operand,
     UnsupportedOperatorError,
     Value,
+    ValueKind,
     equal,
     gather,
     scatter_add,
@@ -45,7 +45,7 @@ def write_rows(table: Value, index: Value, rows: Value, accumulate: bool = False
         return (table + sums).to(table.kind)
     counts = scatter_add(fill(index, 1), index, length).reshape((length,) + (1,) * (table.rank - 1))
     writers = maximum(counts, 1)
-    means = sums / writers if table.kind is Kind.FLOAT else sums // writers
+    means = sums / writers if table.kind is ValueKind.FLOAT else sums // writers
     return where(counts > 0, means.to(table.kind), table)
 
 
@@ -120,7 +120,7 @@ class _Selection:
         return table.reshape([self._values.shape[axis] for axis in self._axes]).unpermute(self._axes)
 
     def rows(self) -> Value:
-        if any(index.kind is Kind.BOOL for index in self._indices.values()):
+        if any(index.kind is ValueKind.BOOL for index in self._indices.values()):
             raise UnsupportedOperatorError(
                 "the model indexes with a boolean mask, so a shape depends on values",
                 remedy="multiply by the mask, or use torch.where",
@@ -148,7 +148,7 @@ def index_read(values: Value, indices: Indices) -> Value:
 @lowers("index_put", "_unsafe_index_put", "_index_put_impl")
 def index_write(values: Value, indices: Indices, source: Value, accumulate: bool = False, *_: object) -> Value:
     mask = indices[0]
-    if len(indices) == 1 and mask is not None and mask.kind is Kind.BOOL and source.view.size == 1:
+    if len(indices) == 1 and mask is not None and mask.kind is ValueKind.BOOL and source.view.size == 1:
         number = source.reshape(()).to(values.kind)
         mask = mask.reshape(mask.shape + (1,) * (values.rank - mask.rank))
         return where(mask, values + number if accumulate else number, values)

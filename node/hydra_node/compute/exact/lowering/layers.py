@@ -3,7 +3,7 @@
 import enum
 from collections.abc import Sequence
 
-from hydra_node.compute.exact.builder import Kind, UnsupportedOperatorError, Value, equal, gather, matmul, where
+from hydra_node.compute.exact.builder import UnsupportedOperatorError, Value, ValueKind, equal, gather, matmul, where
 from hydra_node.compute.exact.lowering.indexing import gather_elements
 from hydra_node.compute.exact.lowering.pointwise import rsqrt
 from hydra_node.compute.exact.lowering.reductions import mean, total
@@ -160,7 +160,7 @@ def weight_norm_backward(gradient: Value, direction: Value, length: Value, norm:
 def _target_weights(target: Value, class_weights: Value | None, ignored: int) -> Value:
     counts = ~equal(target, ignored)
     if class_weights is None:
-        return counts.to(Kind.FLOAT)
+        return counts.to(ValueKind.FLOAT)
     return where(counts, gather(class_weights, target), 0.0)
 
 

@@ -4,7 +4,7 @@ import math
 import operator
 from collections.abc import Sequence
 
-from hydra_node.compute.exact.builder import Kind, Operand, Value, binary, equal, kind_of, promote, where
+from hydra_node.compute.exact.builder import Operand, Value, ValueKind, binary, equal, kind_of, promote, where
 from hydra_node.compute.exact.graph import Operator
 from hydra_node.compute.exact.lowering.registry import OPERATORS, lowers
 
@@ -70,7 +70,7 @@ def sign(values: Value) -> Value:
 
 @lowers("floor")
 def floor(values: Value) -> Value:
-    return values.apply(Operator.FLOOR) if values.kind is Kind.FLOAT else values
+    return values.apply(Operator.FLOOR) if values.kind is ValueKind.FLOAT else values
 
 
 @lowers("trunc")
@@ -80,7 +80,7 @@ def trunc(values: Value) -> Value:
 
 @lowers("round")
 def round_to_even(values: Value, decimals: int = 0) -> Value:
-    if values.kind is not Kind.FLOAT:
+    if values.kind is not ValueKind.FLOAT:
         return values
     scale = float(f"1e{decimals}")
     return (values * scale).apply(Operator.ROUND) / scale
@@ -107,7 +107,7 @@ def power(base: Operand, exponent: Operand) -> Value:
         if exponent < 0:
             return 1 / power(base, -exponent)
     base, exponent = promote(base, exponent)
-    if base.kind is not Kind.FLOAT:
+    if base.kind is not ValueKind.FLOAT:
         return _integer_power(base, exponent)
     magnitude = exp(log(abs(base)) * exponent)
     is_even = equal(exponent // 2 * 2, exponent)
@@ -213,9 +213,9 @@ OPERATORS.update(
     bitwise_xor=operator.xor,
     bitwise_not=operator.invert,
     ne=lambda left, right: ~equal(left, right),
-    logical_and=lambda left, right: left.to(Kind.BOOL) & right.to(Kind.BOOL),
-    logical_or=lambda left, right: left.to(Kind.BOOL) | right.to(Kind.BOOL),
-    logical_xor=lambda left, right: left.to(Kind.BOOL) ^ right.to(Kind.BOOL),
+    logical_and=lambda left, right: left.to(ValueKind.BOOL) & right.to(ValueKind.BOOL),
+    logical_or=lambda left, right: left.to(ValueKind.BOOL) | right.to(ValueKind.BOOL),
+    logical_xor=lambda left, right: left.to(ValueKind.BOOL) ^ right.to(ValueKind.BOOL),
     logical_not=lambda values: equal(values, 0),
     isnan=lambda values: ~equal(values, values),
     isinf=lambda values: equal(abs(values), math.inf),

@@ -5,7 +5,7 @@ from typing import Any
 
 import torch
 
-from hydra_node.compute.exact.builder import Builder, Kind, Operand, Value, binary
+from hydra_node.compute.exact.builder import Builder, Operand, Value, ValueKind, binary
 from hydra_node.compute.exact.graph import Operator, Shape
 from hydra_node.compute.exact.lowering.registry import Lowering
 
@@ -48,7 +48,7 @@ class KeyedRandom:
 
     def _uniform(self, shape: Shape) -> Value:
         """Return numbers in [0, 1). A tensor whose first axis does not span the samples uses the first one's key."""
-        keys = self._builder.input("key", Kind.INT, (self._samples,))
+        keys = self._builder.input("key", ValueKind.INT, (self._samples,))
         if not shape or shape[0] % self._samples:
             keys = keys.narrow(0, 0, 1)
         draw = torch.default_generator.initial_seed()

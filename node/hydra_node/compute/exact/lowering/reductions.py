@@ -3,7 +3,7 @@
 import math
 from collections.abc import Sequence
 
-from hydra_node.compute.exact.builder import Kind, Value, concat, equal, where
+from hydra_node.compute.exact.builder import Value, ValueKind, concat, equal, where
 from hydra_node.compute.exact.graph import Operator
 from hydra_node.compute.exact.lowering.pointwise import maximum, minimum, power
 from hydra_node.compute.exact.lowering.registry import lowers
@@ -36,7 +36,7 @@ def total(values: Value, axes: Axes = None, keepdim: bool = False) -> Value:
 
 @lowers("mean")
 def mean(values: Value, axes: Axes = None, keepdim: bool = False) -> Value:
-    return total(values.to(Kind.FLOAT), axes, keepdim) / _count(values, axes)
+    return total(values.to(ValueKind.FLOAT), axes, keepdim) / _count(values, axes)
 
 
 @lowers("var")
@@ -60,7 +60,7 @@ def norm(values: Value, order: float = 2, axes: Axes = None, keepdim: bool = Fal
     if order == -math.inf:
         return amin(abs(values), axes, keepdim)
     if order == 0:
-        return total(values.to(Kind.BOOL), axes, keepdim).to(Kind.FLOAT)
+        return total(values.to(ValueKind.BOOL), axes, keepdim).to(ValueKind.FLOAT)
     return power(total(power(abs(values), order), axes, keepdim), 1 / order)
 
 
@@ -76,21 +76,21 @@ def amin(values: Value, axes: Axes = None, keepdim: bool = False) -> Value:
 
 
 def _reverse_order(values: Value) -> Value:
-    return -values if values.kind is Kind.FLOAT else ~values
+    return -values if values.kind is ValueKind.FLOAT else ~values
 
 
 @lowers("any")
 def any_of(values: Value, axes: Axes = None, keepdim: bool = False) -> Value:
     if axes == []:  # unlike a sum, this reduces nothing
-        return values.to(Kind.BOOL)
-    return amax(values.to(Kind.BOOL), axes, keepdim)
+        return values.to(ValueKind.BOOL)
+    return amax(values.to(ValueKind.BOOL), axes, keepdim)
 
 
 @lowers("all")
 def all_of(values: Value, axes: Axes = None, keepdim: bool = False) -> Value:
     if axes == []:
-        return values.to(Kind.BOOL)
-    return amin(values.to(Kind.BOOL), axes, keepdim)
+        return values.to(ValueKind.BOOL)
+    return amin(values.to(ValueKind.BOOL), axes, keepdim)
 
 
 @lowers("argmax")
@@ -131,7 +131,7 @@ def smallest(values: Value, axis: int | Value | None = None, keepdim: bool = Fal
 @lowers("cumsum")
 def cumulative_sum(values: Value, axis: int) -> Value:
     """Add shifted copies at doubling distances (Hillis and Steele 1986)."""
-    sums = values.to(max(values.kind, Kind.INT))
+    sums = values.to(max(values.kind, ValueKind.INT))
     length = values.shape[axis]
     distance = 1
     while distance < length:

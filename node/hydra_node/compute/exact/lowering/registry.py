@@ -11,7 +11,7 @@ OPERATORS: dict[str, Lowering] = {}
 VIEWS: dict[str, Lowering] = {}
 """Operators whose result shares its elements with their first argument, so that writing to one changes both."""
 FACTORIES: dict[str, Lowering] = {}
-"""Operators without a tensor argument. They first receive the `Builder`, and the requested `Kind` or None."""
+"""Operators without a tensor argument. They first receive the `Builder`, and the requested `ValueKind` or None."""
 
 
 def lowers(*names: str, table: dict[str, Lowering] = OPERATORS) -> Callable[[_Function], _Function]:

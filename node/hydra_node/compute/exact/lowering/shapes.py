@@ -3,7 +3,7 @@
 import math
 from collections.abc import Sequence
 
-from hydra_node.compute.exact.builder import Builder, Kind, Operand, Value, concat, kind_of, matmul, where
+from hydra_node.compute.exact.builder import Builder, Operand, Value, ValueKind, concat, kind_of, matmul, where
 from hydra_node.compute.exact.graph import Operator
 from hydra_node.compute.exact.lowering.registry import FACTORIES, OPERATORS, VIEWS, lowers
 
@@ -39,7 +39,7 @@ def transpose_matrix(values: Value) -> Value:
     """Transpose a product by swapping its factors, so that a weight's gradient is laid out like the weight."""
     source = values.builder.nodes[values.view.node]
     if source.operator is Operator.MATMUL and source.shape == (1, *values.shape) and values.view.is_all_of(source):
-        left, right = (Value(values.builder, view, Kind.FLOAT) for view in source.operands)
+        left, right = (Value(values.builder, view, ValueKind.FLOAT) for view in source.operands)
         return matmul(right, left).reshape(values.shape[::-1])
     return transpose(values, 0, -1)
 
@@ -73,12 +73,12 @@ def select(values: Value, axis: int, index: int) -> Value:
 
 
 @lowers("zeros", "empty", "empty_strided", table=FACTORIES)
-def zeros(builder: Builder, _kind: Kind | None, shape: Sequence[int], _strides: object = None) -> Value:
+def zeros(builder: Builder, _kind: ValueKind | None, shape: Sequence[int], _strides: object = None) -> Value:
     return builder.constant(0.0).expand(shape)
 
 
 @lowers("arange", table=FACTORIES)
-def arange(builder: Builder, _kind: Kind | None, *bounds: float) -> Value:
+def arange(builder: Builder, _kind: ValueKind | None, *bounds: float) -> Value:
     if len(bounds) == 1:
         bounds = (0, *bounds)
     start, end, step = (*bounds, 1)[:3]
@@ -172,7 +172,7 @@ def upper_triangle(values: Value, diagonal: int = 0) -> Value:
 
 VIEWS.update(view=Value.reshape, _unsafe_view=Value.reshape, permute=Value.permute)
 FACTORIES.update(
-    scalar_tensor=lambda builder, kind, number: builder.constant(number, Kind.FLOAT if kind is None else kind),
+    scalar_tensor=lambda builder, kind, number: builder.constant(number, ValueKind.FLOAT if kind is None else kind),
     full=lambda builder, kind, shape, number: builder.constant(number, kind).expand(shape),
     ones=lambda builder, _kind, shape: builder.constant(1.0).expand(shape),
 )

@@ -13,7 +13,7 @@ from typing import Any
 
 import numpy as np
 
-from hydra_node.compute.exact.builder import Builder, Kind, Value, gather, matmul, scatter_add, where
+from hydra_node.compute.exact.builder import Builder, Value, ValueKind, gather, matmul, scatter_add, where
 from hydra_node.compute.exact.graph import Shape
 from hydra_node.compute.exact.lowering.indexing import flat_position
 from hydra_node.compute.exact.lowering.layers import Gradients, per_channel, requested, sum_per_channel
@@ -224,8 +224,8 @@ Taps = list[list[tuple[int, float]]]
 
 def _tables(builder: Builder, taps: Taps, rank: int) -> tuple[Value, Value]:
     padded = np.array(list(itertools.zip_longest(*taps, fillvalue=(-1, 0.0))))
-    weights = builder.table(padded[..., 1], Kind.FLOAT)
-    return builder.table(padded[..., 0], Kind.INT), weights.reshape(weights.shape + (1,) * (rank - 1))
+    weights = builder.table(padded[..., 1], ValueKind.FLOAT)
+    return builder.table(padded[..., 0], ValueKind.INT), weights.reshape(weights.shape + (1,) * (rank - 1))
 
 
 def _resample(images: Value, maps: Sequence[Taps]) -> Value:
