@@ -308,3 +308,33 @@ async def test_blocks_that_a_source_withholds_are_requested_again(
         await reader.request(one.peer_id, "echo/1")
         async with asyncio.timeout(blocks.REQUEST_SECONDS - 1):
             await mine.fetch(root)
+
+
+async def test_a_trickling_source_yields_its_place(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(download, "MAX_SOURCES", 1)
+    monkeypatch.setattr(download, "TURN_SECONDS", 0.2)
+    monkeypatch.setattr(download, "DISCOVERY_SECONDS", 0.1)
+    async with peer() as slow, peer(slow) as fast, peer(slow) as reader:
+        store = BlockStore(tmp_path / "source")
+        root = unixfs.import_file(io.BytesIO(data_of(8 * MB)), store.put)
+        has_place = asyncio.Event()
+        served_quickly = set()
+
+        async def trickle(_sender: PeerId, message: Message) -> Message:
+            cid = Cid.from_bytes(message.body)
+            if cid != root:
+                has_place.set()
+                await asyncio.sleep(0.5)
+            return Message(payload=store.get(cid))
+
+        async def serve_second(_sender: PeerId, message: Message) -> Message:
+            await has_place.wait()
+            cid = Cid.from_bytes(message.body)
+            served_quickly.add(cid)
+            return Message(payload=store.get(cid))
+
+        for source, handler in ((slow, trickle), (fast, serve_second)):
+            source.handle(PROTOCOL, handler)
+            await reader.request(source.peer_id, "echo/1")
+        await Member(reader, tmp_path / "mine").fetch(root)
+        assert served_quickly - {root}

@@ -30,6 +30,8 @@ STALL_POLL_SECONDS = 0.5
 STALL_SECONDS = 15.0
 LAST_BLOCKS_SECONDS = 3.0
 """Replaces STALL_SECONDS once every missing block has been requested, since a source may sit on its last ones."""
+TURN_SECONDS = 10.0
+"""How long a source keeps its place while all are taken, so that slow ones cannot shut out a fast one."""
 MAX_REFUSALS = 20
 """Refusals in a row after which a source gives up its place."""
 PAUSE_SECONDS = 0.02
@@ -107,7 +109,10 @@ class _Download:
 
     async def _take_blocks(self, peer: PeerId) -> None:
         refusals = 0
+        turn_ends = time.monotonic() + TURN_SECONDS
         while refusals < MAX_REFUSALS:
+            if self._places.locked() and time.monotonic() > turn_ends:
+                return
             try:
                 await self._take_block(peer)
                 refusals = 0
