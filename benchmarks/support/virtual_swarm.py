@@ -20,7 +20,7 @@ import numpy as np
 from benchmarks.support.devices import Device
 from hydra_node.allreduce.core import events as ev
 from hydra_node.allreduce.core import messages as msg
-from hydra_node.allreduce.core.certificate import CommitProof, founding_ballot
+from hydra_node.allreduce.core.commit_proof import CommitProof, founding_ballot
 from hydra_node.allreduce.core.context import Context
 from hydra_node.allreduce.core.log import Entry
 from hydra_node.allreduce.core.record import Ranges, digest, genesis

@@ -15,7 +15,7 @@ class InvalidRecordError(CollectiveError):
     """A record is malformed or does not extend the log."""
 
 
-class InvalidCertificateError(CollectiveError):
+class InvalidCommitProofError(CollectiveError):
     """A certificate does not prove that a majority of the view voted for the record."""
 
 

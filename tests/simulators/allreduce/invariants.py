@@ -8,12 +8,12 @@ from functools import lru_cache
 import numpy as np
 import numpy.typing as npt
 
-from hydra_node.allreduce.core import certificate as certificates
+from hydra_node.allreduce.core import commit_proof
 from hydra_node.allreduce.core import record as records
 from hydra_node.allreduce.core.log import Log
 from hydra_node.allreduce.core.record import EPOCH_VIEWS, Ranges, StepRecord, View
 from hydra_node.allreduce.core.workload import CommittedStep, StepConstraints
-from hydra_node.allreduce.errors import InvalidCertificateError, InvalidRecordError
+from hydra_node.allreduce.errors import InvalidCommitProofError, InvalidRecordError
 from hydra_node.allreduce.tensor.codec import BLOCK, Codec
 from hydra_node.allreduce.tensor.packing import quantize, rounding_key
 from hydra_node.allreduce.tensor.vectors import Vector, from_bytes, raw, vector_digest
@@ -92,8 +92,8 @@ class InvariantChecker:
             self._fail(f"{name} applies a conflicting result for step {record.step}")
         view = View(record.view, record.members, record.incarnations)
         try:
-            certificates.check(committed.certificate, record, view, FakeKeys(name))
-        except InvalidCertificateError as error:
+            commit_proof.check(committed.commit_proof, record, view, FakeKeys(name))
+        except InvalidCommitProofError as error:
             self._fail(f"{name} applies step {record.step} without a valid certificate: {error}")
         if seen is None:
             self._committed[epoch, record.step] = (digest, result)

@@ -5,7 +5,7 @@ import math
 import msgspec
 import numpy as np
 
-from hydra_node.allreduce.core import certificate as certificates
+from hydra_node.allreduce.core import commit_proof
 from hydra_node.allreduce.core import record as records
 from hydra_node.allreduce.core.log import Entry
 from hydra_node.allreduce.core.record import Commitment, Ranges, StepRecord
@@ -107,7 +107,7 @@ class Rival(ByzantineTrainer):
             entry = self._forge(template, state)
             state = state.after(entry.result)
             template = msgspec.structs.replace(
-                template, height=template.height + 1, previous_digest=entry.certificate.digest
+                template, height=template.height + 1, previous_digest=entry.commit_proof.digest
             )
         return StoredStep(original.views, entry)
 
@@ -142,9 +142,9 @@ class Rival(ByzantineTrainer):
         sum_signature = keys.sign(sum_messages(record, piece.digests)[author])
         record = msgspec.structs.replace(record, sum_signatures=(sum_signature,))
         digest = records.digest(record)
-        ballot = certificates.ballot(record.swarm, record.view, record.height, record.attempt, digest)
+        ballot = commit_proof.ballot(record.swarm, record.view, record.height, record.attempt, digest)
         votes = {peer: FakeKeys(peer).sign(ballot) for peer in accomplices}
-        proof = certificates.CommitProof(digest, record.height, record.view, record.attempt, votes)
+        proof = commit_proof.CommitProof(digest, record.height, record.view, record.attempt, votes)
         return Entry(record, proof, raw(vector))
 
 
@@ -169,8 +169,8 @@ class ByzantineValidator(Validator):
         if stored is not None and state is not None:
             after = state.after(stored.entry.result)
             cid = world.chain.store_segment([stored.entry])
-            moves.append(Certificate(after.step, stored.entry.certificate.digest, after.digest, cid))
-            moves.append(Certificate(after.step, stored.entry.certificate.digest, state.digest, cid))
+            moves.append(Certificate(after.step, stored.entry.commit_proof.digest, after.digest, cid))
+            moves.append(Certificate(after.step, stored.entry.commit_proof.digest, state.digest, cid))
             if world.rng.random() < 0.1:
                 world.chain.accusations.append(Accusation(world.rng.choice((state, after)), stored.entry))
         self._proposal = None

@@ -46,7 +46,7 @@ class SimulatedChain:
 
     def store_segment(self, steps: Sequence[Entry]) -> str:
         """Return the name of the file that holds `steps`."""
-        cid = hashlib.sha256(b"".join(entry.certificate.digest for entry in steps)).hexdigest()
+        cid = hashlib.sha256(b"".join(entry.commit_proof.digest for entry in steps)).hexdigest()
         self._segments[cid] = steps
         return cid
 

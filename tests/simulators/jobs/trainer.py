@@ -136,7 +136,7 @@ class Trainer(Node):
             first = self.journal.steps.get((head.attempt, head.step))
             return [] if first is None else [first.views[0]]
         last = self.journal.steps.get((head.attempt, head.step - 1))
-        return [] if last is None else [*last.views, Entry(last.entry.record, last.entry.certificate)]
+        return [] if last is None else [*last.views, Entry(last.entry.record, last.entry.commit_proof)]
 
     # network
 
@@ -231,13 +231,13 @@ class Trainer(Node):
             self.world.fail(f"{self.name} applies step {record.step} at step {state.step}")
         session.state = state = state.after(committed.result)
         session.steps = state.step
-        session.records[record.step] = committed.certificate.digest
-        entry = Entry(record, committed.certificate, committed.result)
+        session.records[record.step] = committed.commit_proof.digest
+        entry = Entry(record, committed.commit_proof, committed.result)
         self.journal.steps[session.attempt, record.step] = StoredStep(tuple(local_log.lineage[: record.view]), entry)
         self.journal.states[state.digest] = state
         is_own = session.member.context.incarnation in record.incarnations
         if self.name in record.contributors and is_own and count_samples(record.ranges.get(self.name, ())):
-            self._ledger[session.attempt].add(committed.certificate.digest)
+            self._ledger[session.attempt].add(committed.commit_proof.digest)
         return ev.Applied(record.step, state.digest, state.constraints)
 
 

@@ -98,7 +98,7 @@ class Validator(Node):
         if stored is None:
             is_valid = False
         elif needs_previous:
-            is_valid = stored.entry.certificate.digest == self._followed.record
+            is_valid = stored.entry.commit_proof.digest == self._followed.record
         else:
             is_valid = self._continues_log(stored) and is_signed_for(state, stored.entry)
         if stored is None or not is_valid:
@@ -139,7 +139,7 @@ class Validator(Node):
         self._checked[state.step] = entry
         self._state = after = state.after(entry.result)
         self.journal.states[after.digest] = after
-        self.certifier.on_checked(Checked(after.step, entry.certificate.digest, after.digest), world.now)
+        self.certifier.on_checked(Checked(after.step, entry.commit_proof.digest, after.digest), world.now)
         return True
 
     # accusations

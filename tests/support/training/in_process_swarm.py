@@ -2,7 +2,7 @@
 
 from collections.abc import Collection, Mapping
 
-from hydra_node.allreduce.core.certificate import CommitProof
+from hydra_node.allreduce.core.commit_proof import CommitProof
 from hydra_node.allreduce.core.record import StepRecord
 from hydra_node.allreduce.core.workload import CommittedStep, Contribution
 from hydra_node.allreduce.tensor.vectors import raw, vector_digest

@@ -49,7 +49,7 @@ async def main(options: dict[str, Any]) -> None:
         journal = Journal(Path(options["folder"], "journal"))
 
         def record(step: CommittedStep, _state: TrainState) -> None:
-            journal.add_step(1, (), Entry(step.record, step.certificate))
+            journal.add_step(1, (), Entry(step.record, step.commit_proof))
 
         with TrainingWorkload(program, samples, host.peer_id, options=worker, observer=observe) as workload:
             workload.on_applied = record

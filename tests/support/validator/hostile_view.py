@@ -8,7 +8,7 @@ from typing import Any, NamedTuple, Self, TypeVar
 import numpy as np
 from msgspec.structs import replace
 
-from hydra_node.allreduce.core import certificate, record
+from hydra_node.allreduce.core import commit_proof, record
 from hydra_node.allreduce.core import events as ev
 from hydra_node.allreduce.core import messages as msg
 from hydra_node.allreduce.core.context import Context
@@ -231,15 +231,15 @@ class HostileView:
 
     def _certified(self, made: Record, attempt: int, votes: dict[str, bytes]) -> Entry:
         digest = record.digest(made)
-        ballot = certificate.ballot(made.swarm, made.view, made.height, attempt, digest)
+        ballot = commit_proof.ballot(made.swarm, made.view, made.height, attempt, digest)
         votes = votes | {peer: keys.sign(ballot) for peer, keys in self._keys.items()}
-        return Entry(made, certificate.CommitProof(digest, made.height, made.view, attempt, votes))
+        return Entry(made, commit_proof.CommitProof(digest, made.height, made.view, attempt, votes))
 
     def _offer(self, donor: str, size: int, lineage: Position | None = None) -> None:
         steps = [each for each in self.position.log if isinstance(each.record, StepRecord)]
         height = steps[-1].record.height if steps else 1
         views = [each for each in (lineage or self.position).log[:height] if isinstance(each.record, ViewRecord)]
-        proof = [*views, *(Entry(each.record, each.certificate) for each in steps[-1:])]
+        proof = [*views, *(Entry(each.record, each.commit_proof) for each in steps[-1:])]
         self.send(msg.StateOffer(step=len(steps), size=size, payload=msg.pack_entries(proof)), donor)
 
     def _take(self, kind: type[M]) -> list[tuple[str, M]]:

@@ -10,7 +10,7 @@ from typing import Any, Self
 import numpy as np
 from msgspec import structs
 
-from hydra_node.allreduce.core import certificate, record
+from hydra_node.allreduce.core import commit_proof, record
 from hydra_node.allreduce.core.keys import IdentityKeys
 from hydra_node.allreduce.core.log import Entry
 from hydra_node.allreduce.core.record import Ranges, Record, StepRecord, View, ViewRecord
@@ -215,9 +215,9 @@ class Swarm:
     def voted(self, made: Record, voters: Collection[str] = ()) -> Entry:
         """Return a record with the votes of `voters`, by default of all members whose keys the swarm holds."""
         digest = record.digest(made)
-        ballot = certificate.ballot(made.swarm, made.view, made.height, 0, digest)
+        ballot = commit_proof.ballot(made.swarm, made.view, made.height, 0, digest)
         votes = {peer: self.keys[peer].sign(ballot) for peer in voters or self._view.members if peer in self.keys}
-        return Entry(made, certificate.CommitProof(digest, made.height, made.view, 0, votes))
+        return Entry(made, commit_proof.CommitProof(digest, made.height, made.view, 0, votes))
 
     def culprits(self, step: Step) -> dict[str, Offence]:
         """Check and replay a step as a validator does, on another model than the one that computed it."""

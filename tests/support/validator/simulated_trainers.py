@@ -75,7 +75,7 @@ class Trainer:
         assert self.member.log is not None
         known = self.steps[-1].record.view if self.steps else 0
         views = self.member.log.lineage[known : committed.record.view]
-        entry = Entry(committed.record, committed.certificate, memoryview(bytes(committed.result)))
+        entry = Entry(committed.record, committed.commit_proof, memoryview(bytes(committed.result)))
         self.steps.append(Step(views, entry, copy.deepcopy(self.workload.training)))
 
 

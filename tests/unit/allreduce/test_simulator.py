@@ -10,7 +10,7 @@ import pytest
 
 from hydra_node.allreduce.consensus.proposer import Proposal, Proposer
 from hydra_node.allreduce.consensus.slot import Slot
-from hydra_node.allreduce.core import certificate as certificates
+from hydra_node.allreduce.core import commit_proof
 from hydra_node.allreduce.core import messages as msg
 from hydra_node.allreduce.core.context import Context
 from hydra_node.allreduce.core.events import Action, Applied, Apply, Event, LeaveRequested, MemberRole, PeerDown
@@ -338,7 +338,7 @@ class AppliesEarly(Member):
         if self.slot is not None and self.log is not None:
             for record, result in self.slot.staged.values():
                 if isinstance(record, StepRecord) and record.step == self.log.step:
-                    proof = certificates.CommitProof(b"", 0, 0, 0, {})
+                    proof = commit_proof.CommitProof(b"", 0, 0, 0, {})
                     self.context.actions.append(Apply(CommittedStep(record, proof, raw(result))))
 
 

@@ -62,7 +62,7 @@ class Follower:
         """Take up the log after the certified step `previous`, whose record has `digest`. Raises InvalidStepError."""
         if records.digest(previous.record) != digest:
             raise InvalidStepError("a peer sent another step than the certified one")
-        last = Entry(previous.record, previous.certificate)
+        last = Entry(previous.record, previous.commit_proof)
         self._open_log([*views, last])
         self.views = list(views)
         self._last = last
@@ -104,7 +104,7 @@ class Follower:
 
         self.state.apply(result, sampler)
         self.views += new_views
-        self._last = Entry(record, entry.certificate)
+        self._last = Entry(record, entry.commit_proof)
         self._log = log
         if self.state.step % spec.segment_steps and self.state.step < spec.steps:
             return step

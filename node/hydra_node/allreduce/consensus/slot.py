@@ -13,11 +13,10 @@ import msgspec
 from hydra_node.allreduce.consensus import validity
 from hydra_node.allreduce.consensus.acceptor import Acceptor
 from hydra_node.allreduce.consensus.early_messages import EarlyMessages
-from hydra_node.allreduce.core import aliases
-from hydra_node.allreduce.core import certificate as certificates
+from hydra_node.allreduce.core import aliases, commit_proof
 from hydra_node.allreduce.core import messages as msg
 from hydra_node.allreduce.core import record as records
-from hydra_node.allreduce.core.certificate import CommitProof
+from hydra_node.allreduce.core.commit_proof import CommitProof
 from hydra_node.allreduce.core.context import Context, SignedContribution
 from hydra_node.allreduce.core.events import RequestContribution, Sum
 from hydra_node.allreduce.core.log import Entry, Log
@@ -490,4 +489,4 @@ class Slot:
         return {"height": self.log.height, "view": self.view.number, "attempt": attempt}
 
     def _ballot(self, attempt: int, digest: bytes) -> bytes:
-        return certificates.ballot(self.context.swarm, self.view.number, self.log.height, attempt, digest)
+        return commit_proof.ballot(self.context.swarm, self.view.number, self.log.height, attempt, digest)

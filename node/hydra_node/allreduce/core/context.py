@@ -92,7 +92,7 @@ class Context:
         return tuple(peer for peer in peers if peer != self.me)
 
     def log_from_proof(self, proof: Sequence[Entry]) -> Log:
-        """Return the log that `proof` leads to; raise InvalidRecordError or InvalidCertificateError."""
+        """Return the log that `proof` leads to; raise InvalidRecordError or InvalidCommitProofError."""
         return Log.from_proof(self.swarm, self.keys, self.options.history_bytes, proof, self.roster)
 
     @property

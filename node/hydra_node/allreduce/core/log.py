@@ -7,9 +7,9 @@ from collections.abc import Sequence
 
 import msgspec
 
-from hydra_node.allreduce.core import certificate as certificates
+from hydra_node.allreduce.core import commit_proof
 from hydra_node.allreduce.core import record as records
-from hydra_node.allreduce.core.certificate import CommitProof
+from hydra_node.allreduce.core.commit_proof import CommitProof
 from hydra_node.allreduce.core.keys import SigningKeys
 from hydra_node.allreduce.core.record import EPOCH_VIEWS, TAKEOVER_ATTEMPT, Record, StepRecord, View, ViewRecord
 from hydra_node.allreduce.core.roster import Roster
@@ -29,7 +29,7 @@ class Entry(msgspec.Struct, frozen=True):
     """A committed record, its certificate and its result bytes (empty for a view change)."""
 
     record: Record
-    certificate: CommitProof
+    commit_proof: CommitProof
     result: memoryview = memoryview(b"")
 
 
@@ -98,7 +98,7 @@ class Log:
         return workers
 
     def _check_proof(self, entry: Entry) -> None:
-        certificates.check(entry.certificate, entry.record, self.view, self._keys, has_roster=self._roster is not None)
+        commit_proof.check(entry.commit_proof, entry.record, self.view, self._keys, has_roster=self._roster is not None)
 
     def check_follows(self, record: Record) -> None:
         """Raise InvalidRecordError unless the record extends the log."""
@@ -141,7 +141,7 @@ class Log:
         )
 
     def append(self, entry: Entry) -> None:
-        """Validate and append an entry; raise InvalidRecordError or InvalidCertificateError."""
+        """Validate and append an entry; raise InvalidRecordError or InvalidCommitProofError."""
         record = entry.record
         self.check_follows(record)
         self._check_proof(entry)
@@ -164,7 +164,7 @@ class Log:
         else:
             self.step += 1
             self.size = record.size
-            bare = Entry(record, entry.certificate)
+            bare = Entry(record, entry.commit_proof)
             self._commit_points[self.step] = CommitPoint(self.height, self.head, bare)
             self._commit_points.pop(self.step - MAX_RETAINED, None)
         self._retain(entry)
@@ -199,7 +199,7 @@ class Log:
     def from_proof(
         cls, swarm: bytes, keys: SigningKeys, history_bytes: int, proof: Sequence[Entry], roster: Roster | None = None
     ) -> "Log":
-        """Rebuild a log from a snapshot's proof; raise InvalidRecordError or InvalidCertificateError."""
+        """Rebuild a log from a snapshot's proof; raise InvalidRecordError or InvalidCommitProofError."""
         if not proof:
             raise InvalidRecordError("snapshot proof is empty")
         log = cls(swarm, keys, history_bytes, proof[0], roster)

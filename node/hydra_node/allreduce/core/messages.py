@@ -376,7 +376,7 @@ def decode(body: bytes, payload: bytes | bytearray | memoryview, codec: Codec) -
 def pack_entries(entries: Sequence[Entry]) -> Buffers:
     """Serialize entries for `Committed` or `StateOffer`: records and certificates, then the packed results."""
     results = [_pack_result(entry) for entry in entries]
-    bare = [(Entry(each.record, each.certificate), len(result)) for each, result in zip(entries, results, strict=True)]
+    bare = [(Entry(each.record, each.commit_proof), len(result)) for each, result in zip(entries, results, strict=True)]
     head = _encoder.encode(bare)
     # Align the results, which the receiver uses in place.
     padding = b"\0" * (-len(head) % _LENGTH.size)
@@ -421,7 +421,7 @@ def unpack_state(payload: Buffers) -> tuple[list[Entry], memoryview]:
     entries = []
     at = _LENGTH.size + head + -head % _LENGTH.size
     for entry, length in headers:
-        entries.append(Entry(entry.record, entry.certificate, _unpack_result(entry.record, data[at : at + length])))
+        entries.append(Entry(entry.record, entry.commit_proof, _unpack_result(entry.record, data[at : at + length])))
         at += length
     if at > len(data):
         raise MalformedMessageError(f"committed entries need {at} bytes, but the payload has {len(data)}")

@@ -4,7 +4,7 @@ from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
 from typing import Protocol
 
-from hydra_node.allreduce.core.certificate import CommitProof
+from hydra_node.allreduce.core.commit_proof import CommitProof
 from hydra_node.allreduce.core.record import Ranges, StepRecord
 from hydra_node.allreduce.tensor.vectors import Vector, from_bytes
 from hydra_node.batching.telemetry import Telemetry
@@ -39,7 +39,7 @@ class CommittedStep:
     """
 
     record: StepRecord
-    certificate: CommitProof
+    commit_proof: CommitProof
     result: memoryview
 
     @property

@@ -15,7 +15,7 @@ also waits for those answers before it signs, and never signs if it lacks the st
 from collections.abc import Iterable, Sequence
 
 from hydra_node.allreduce.core import record as records
-from hydra_node.allreduce.core.certificate import CommitProof, founding_ballot
+from hydra_node.allreduce.core.commit_proof import CommitProof, founding_ballot
 from hydra_node.allreduce.core.context import Context
 from hydra_node.allreduce.core.log import Entry, is_genesis
 from hydra_node.allreduce.core.messages import Genesis, GenesisVote, Hello, Welcome

@@ -9,7 +9,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 
 from hydra_node.allreduce.core import record as records
-from hydra_node.allreduce.core.certificate import CommitProof, founding_ballot
+from hydra_node.allreduce.core.commit_proof import CommitProof, founding_ballot
 from hydra_node.allreduce.core.context import Context
 from hydra_node.allreduce.core.log import Entry, Log
 from hydra_node.allreduce.core.messages import Genesis, GenesisVote, Status

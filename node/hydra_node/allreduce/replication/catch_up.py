@@ -5,7 +5,7 @@ import logging
 from hydra_node.allreduce.core import events as ev
 from hydra_node.allreduce.core import messages as msg
 from hydra_node.allreduce.core.log import Log
-from hydra_node.allreduce.errors import CollectiveError, InvalidCertificateError, InvalidRecordError
+from hydra_node.allreduce.errors import CollectiveError, InvalidCommitProofError, InvalidRecordError
 from hydra_node.allreduce.recovery.learner import Learner
 from hydra_node.allreduce.replication.replica import Replica
 from hydra_node.p2p.transport.frames import Buffer
@@ -74,7 +74,7 @@ class CatchUp:
                 continue
             try:
                 local_log.append(entry)
-            except (InvalidRecordError, InvalidCertificateError) as error:
+            except (InvalidRecordError, InvalidCommitProofError) as error:
                 log.warning("rejected a log entry from %s: %s", sender, error)
                 self.learner.distrust(sender)
                 return

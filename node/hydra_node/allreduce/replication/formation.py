@@ -7,7 +7,7 @@ from hydra_node.allreduce.core import messages as msg
 from hydra_node.allreduce.core.events import MemberRole
 from hydra_node.allreduce.core.log import Entry, Log
 from hydra_node.allreduce.core.record import ViewRecord
-from hydra_node.allreduce.errors import InvalidCertificateError, InvalidRecordError
+from hydra_node.allreduce.errors import InvalidCommitProofError, InvalidRecordError
 from hydra_node.allreduce.membership.bootstrap import Bootstrap
 from hydra_node.allreduce.membership.quorum_recovery import QuorumRecovery
 from hydra_node.allreduce.replication.replica import Replica
@@ -85,7 +85,7 @@ class Formation:
         """Start the log from a genesis entry, and return whether that was valid."""
         try:
             new_log = self._context.log_from_proof([entry])
-        except (InvalidRecordError, InvalidCertificateError) as error:
+        except (InvalidRecordError, InvalidCommitProofError) as error:
             log.warning("rejected a peer's genesis entry: %s", error)
             return False
         if isinstance(entry.record, ViewRecord) and self.bootstrap.has_abandoned(entry.record):

@@ -214,7 +214,7 @@ class Replica:
         self.transfer.record_digest(record.step, record.state_digest)
         self.transfer.check(record.step, self.peers, now)
         self.transfer.begin_update()
-        context.actions.append(ev.Apply(CommittedStep(record, entry.certificate, entry.result)))
+        context.actions.append(ev.Apply(CommittedStep(record, entry.commit_proof, entry.result)))
 
     def _open_slot(self, local_log: Log, now: float) -> None:
         """Open the slot at the log's height if this peer is a voter."""

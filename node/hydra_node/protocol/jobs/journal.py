@@ -140,7 +140,7 @@ class Journal:
             views, last = self.read_step(head.attempt, head.step - 1, 0)
         except (FileNotFoundError, InvalidStepError):
             return []
-        return [*views, Entry(last.record, last.certificate)]
+        return [*views, Entry(last.record, last.commit_proof)]
 
     def rebuild(self, program: Program, step: int, digest: bytes, threads: int = 1) -> TrainState | None:
         """Return the state after `step` steps, or None unless this journal leads to one with that `digest`."""

@@ -317,7 +317,7 @@ class TrainingSession:
         uncertified = {step: digest for step, digest in part.records.items() if step >= head.step - 1}
         part.records = uncertified | {committed.step: records.digest(committed.record)}
         try:
-            entry = Entry(committed.record, committed.certificate, committed.result)
+            entry = Entry(committed.record, committed.commit_proof, committed.result)
             self._journal.add_step(part.head.attempt, swarm.lineage, entry)
             part.steps = state.step
             self._journal.checkpoint(state, head.step, self._spec.segment_steps)

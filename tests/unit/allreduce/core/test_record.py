@@ -4,13 +4,13 @@ import msgspec
 import numpy as np
 import pytest
 
-from hydra_node.allreduce.core import certificate as certificates
+from hydra_node.allreduce.core import commit_proof
 from hydra_node.allreduce.core import record as records
-from hydra_node.allreduce.core.certificate import CommitProof
+from hydra_node.allreduce.core.commit_proof import CommitProof
 from hydra_node.allreduce.core.keys import IdentityKeys
 from hydra_node.allreduce.core.log import Entry, Log
 from hydra_node.allreduce.core.record import Record, StepRecord, View, ViewRecord
-from hydra_node.allreduce.errors import InvalidCertificateError, InvalidRecordError
+from hydra_node.allreduce.errors import InvalidCommitProofError, InvalidRecordError
 from hydra_node.allreduce.tensor.vectors import raw, vector_digest
 from hydra_node.p2p.identity import Identity
 from tests.support.allreduce.records import bare_record
@@ -23,7 +23,7 @@ KEYS = IdentityKeys(next(iter(IDENTITIES.values())))
 
 def certify(record: Record, voters: tuple[str, ...], attempt: int = 0) -> CommitProof:
     digest = records.digest(record)
-    message = certificates.ballot(SWARM, record.view, record.height, attempt, digest)
+    message = commit_proof.ballot(SWARM, record.view, record.height, attempt, digest)
     votes = {peer: IdentityKeys(IDENTITIES[peer]).sign(message) for peer in voters}
     return CommitProof(digest, record.height, record.view, attempt, votes)
 
@@ -75,7 +75,7 @@ def test_non_canonical_encoding_is_rejected() -> None:
 def test_certificate_requires_a_quorum() -> None:
     log = new_log()
     record, result = step(log)
-    with pytest.raises(InvalidCertificateError):
+    with pytest.raises(InvalidCommitProofError):
         log.append(Entry(record, certify(record, NAMES[:1]), result))
     log.append(Entry(record, certify(record, NAMES[:2]), result))
     assert log.step == 1
@@ -84,7 +84,7 @@ def test_certificate_requires_a_quorum() -> None:
 def test_votes_of_non_members_are_ignored() -> None:
     log = new_log()
     record, result = step(log)
-    with pytest.raises(InvalidCertificateError):
+    with pytest.raises(InvalidCommitProofError):
         log.append(Entry(record, certify(record, (NAMES[0], NAMES[3])), result))
 
 
@@ -92,23 +92,23 @@ def test_votes_from_different_attempts_do_not_combine() -> None:
     log = new_log()
     record, result = step(log)
     mixed = certify(record, NAMES[:1], 0).votes | certify(record, NAMES[1:2], 3).votes
-    with pytest.raises(InvalidCertificateError):
+    with pytest.raises(InvalidCommitProofError):
         log.append(Entry(record, msgspec.structs.replace(certify(record, ()), votes=mixed), result))
 
 
 def test_genesis_requires_all_signatures() -> None:
     record = first().record
-    with pytest.raises(InvalidCertificateError):
+    with pytest.raises(InvalidCommitProofError):
         Log(SWARM, KEYS, 10**6, Entry(record, certify(record, NAMES[:2])))
 
 
 def test_genesis_with_forged_signatures_is_rejected() -> None:
-    record, proof = first().record, first().certificate
+    record, proof = first().record, first().commit_proof
     for forged in (dict.fromkeys(proof.votes, bytes(64)), {**proof.votes, NAMES[2]: proof.votes[NAMES[1]]}):
         entry = Entry(record, msgspec.structs.replace(proof, votes=forged))
-        with pytest.raises(InvalidCertificateError):
+        with pytest.raises(InvalidCommitProofError):
             Log(SWARM, KEYS, 10**6, entry)
-        with pytest.raises(InvalidCertificateError):
+        with pytest.raises(InvalidCommitProofError):
             Log.from_proof(SWARM, KEYS, 10**6, [entry])
 
 

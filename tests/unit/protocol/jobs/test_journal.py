@@ -10,7 +10,7 @@ from unittest.mock import MagicMock
 import numpy as np
 import pytest
 
-from hydra_node.allreduce.core.certificate import CommitProof
+from hydra_node.allreduce.core.commit_proof import CommitProof
 from hydra_node.allreduce.core.log import Entry
 from hydra_node.allreduce.core.record import genesis
 from hydra_node.allreduce.tensor.vectors import raw

@@ -5,7 +5,7 @@ import msgspec
 from hydra_node.allreduce.core.keys import SigningKeys
 from hydra_node.allreduce.core.record import GENESIS_VIEW, Record, View, ViewRecord
 from hydra_node.allreduce.core.record import digest as record_digest
-from hydra_node.allreduce.errors import InvalidCertificateError
+from hydra_node.allreduce.errors import InvalidCommitProofError
 
 _encoder = msgspec.msgpack.Encoder(order="deterministic")
 
@@ -34,13 +34,13 @@ def founding_ballot(record: ViewRecord) -> bytes:
 
 
 def check(certificate: CommitProof, record: Record, view: View, keys: SigningKeys, *, has_roster: bool = False) -> None:
-    """Raise InvalidCertificateError unless a majority of `view` signed `record`.
+    """Raise InvalidCommitProofError unless a majority of `view` signed `record`.
 
     A swarm without a roster has two exceptions: all members sign its genesis, and only the founder signs a takeover.
     """
     wanted = record_digest(record)
     if (certificate.digest, certificate.height, certificate.view) != (wanted, record.height, record.view):
-        raise InvalidCertificateError(f"certificate does not match the record at height {record.height}")
+        raise InvalidCommitProofError(f"certificate does not match the record at height {record.height}")
     voters = view.members
     needed = view.majority
     if isinstance(record, ViewRecord) and not has_roster:
@@ -50,13 +50,13 @@ def check(certificate: CommitProof, record: Record, view: View, keys: SigningKey
             voters = record.next.members
             needed = 1
     if record.view not in {GENESIS_VIEW, view.number}:
-        raise InvalidCertificateError(f"certificate is for view {record.view}", expected=f"view {view.number}")
+        raise InvalidCommitProofError(f"certificate is for view {record.view}", expected=f"view {view.number}")
     message = ballot(record.swarm, record.view, record.height, certificate.attempt, wanted)
     votes = certificate.votes
     valid = sum(1 for peer in voters if peer in votes and keys.verify(peer, message, votes[peer]))
     if valid < needed:
-        raise InvalidCertificateError(
+        raise InvalidCommitProofError(
             f"only {valid} valid votes for height {record.height}", expected=f"{needed} of view {view.number}"
         )
     if valid < len(votes):  # certificates are stored and posted as they are
-        raise InvalidCertificateError(f"the certificate for height {record.height} is padded with invalid votes")
+        raise InvalidCommitProofError(f"the certificate for height {record.height} is padded with invalid votes")
