@@ -21,7 +21,7 @@ class CopyCommitment(JobAgent):
         vote_id = opened.vote_id
         for other in self._history.find(BallotCommitted, vote_id=vote_id)[:1]:
             if await self._send(self._client.voting, "commit", vote_id, other.commitment):
-                self._report("committed", "copied a commitment", opened)
+                self._notify("committed", "copied a commitment", opened)
 
     async def _reveal(self, opened: VoteOpened) -> None:
         vote_id = opened.vote_id
@@ -29,7 +29,7 @@ class CopyCommitment(JobAgent):
             try:
                 await self._send(self._client.voting, "reveal", vote_id, other.ballot, bytes(32))
             except RevertedError as error:
-                self._announce("reveal_refused", str(error), opened, error=error.error_name)
+                self._notify_once("reveal_refused", str(error), opened, error=error.error_name)
 
     async def _review(self, proposed: ResultProposed) -> None:
         """Check nothing."""

@@ -1,5 +1,8 @@
 """One validator's duties in one job: accept it, follow it, vote in its rounds, appeal, and collect the fee.
 
+A vote has three phases. Validators report which inputs they hold, commit to a hash of their ballots, and only then
+reveal them, so that nobody can copy another's work. A validator that disagrees with the result may appeal to a jury.
+
 The next duty always follows from the chain, so the agent resumes after a restart or a reorg. Its only state on disk is
 a ballot between commit and reveal, and the disk space that it has reserved.
 """
@@ -8,7 +11,7 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import Any, NoReturn, TypeVar
+from typing import Any, NoReturn, TypeVar, TypeVarTuple
 
 from hydra_node.chain.abi.reverts import RevertedError, TokenRefusedError
 from hydra_node.chain.bindings import events
@@ -32,6 +35,7 @@ RETRY_SECONDS = 0.25
 MAX_RETRY_SECONDS = 15.0
 MARGIN = 0.1  # of a phase, left for the transaction
 MAX_REASON_BYTES = 256
+_CANCELED = 0  # as a deadline: it has always passed, so work that the chain no longer needs stops at once
 _ROUND_POLL_SECONDS = 60  # a reorg can bring a round forward
 # Estimates are too low for the transaction that happens to complete a quorum. Unused gas is refunded.
 _GAS = 700_000
@@ -41,6 +45,7 @@ _SUPERSEDED = {"OutsidePhase", "AlreadyVoted", "AcceptanceClosed", "AlreadyRespo
 
 _InRound = events.VoteOpened | events.ResultProposed | events.RoundSettled | events.RoundFailed
 T = TypeVar("T")
+Args = TypeVarTuple("Args")
 _log = logging.getLogger(__name__)
 
 
@@ -65,7 +70,7 @@ class JobAgent:
         self._checks: dict[int, Opinion] = {}  # by vote
         self._weights: dict[int, int] = {}  # by jury vote
         self._ask_for_round_at = 0
-        self._announced: set[str] = set()
+        self._notified: set[str] = set()
         self._key_prefix = f"ballot-{self._client.deployment.fingerprint}-{self._job_id}-"
 
     async def run(self) -> None:
@@ -84,7 +89,7 @@ class JobAgent:
                     self._repeat(self._advance),
                 ):
                     await self._watch.until(self._has_ended)
-                self._announce_outcomes()
+                self._notify_outcomes()
             await self._retry(lambda: self._watch.call(self._delete_ballots))
             # Collect the fee. The escrow keeps one balance for all of a validator's jobs.
             await self._retry(self._collect)
@@ -95,7 +100,7 @@ class JobAgent:
             await self._judge.follow()
 
     async def _take_part(self) -> None:
-        self._announce_outcomes()
+        self._notify_outcomes()
         await self._respond_to_draw()
         match self._stage():
             case None:
@@ -110,10 +115,10 @@ class JobAgent:
             async with self._services.collecting:
                 amount = await self._watch.call(funds.collect_fees, self._client, self._job_id)
         except TokenRefusedError as error:  # it is tried again after the next job
-            self._report("claim_refused", f"{error}. The fees stay in escrow for: {self._client.command('claim')}")
+            self._notify("claim_refused", f"{error}. The fees stay in escrow for: {self._client.command('claim')}")
             return
         if amount:
-            self._report("collected", f"collected {self._client.currency.format(amount)}", amount_wei=amount)
+            self._notify("collected", f"collected {self._client.currency.format(amount)}", amount_wei=amount)
 
     # Accepting
 
@@ -129,7 +134,7 @@ class JobAgent:
 
         def deadline() -> int:
             is_latest = len(self._find(events.DrawRequested)) == committee.draw
-            return committee.deadline if is_latest else 0
+            return committee.deadline if is_latest else _CANCELED
 
         if not tickets or has_answered or self._watch.now >= deadline():
             return
@@ -141,15 +146,15 @@ class JobAgent:
             if await self._send(self._client.committees, "decline", self._job_id, committee.draw, reason):
                 self._compute_seconds = None
                 await asyncio.to_thread(retention.release, self._services, self._job_id)
-            self._report("declined", f"declined: {error}")
+            self._notify("declined", f"declined: {error}")
             return
         if await self._send(self._client.committees, "accept", self._job_id, committee.draw):
             show = self._client.currency.format
-            self._report("accepted", f"accepted for a fee of {show(fee)}; allocated {show(allocation)}")
+            self._notify("accepted", f"accepted for a fee of {show(fee)}; allocated {show(allocation)}")
 
     async def _appraise(self, fee: int) -> int:
         """Return the stake that accepting allocates, if the job is worth it. The cheap checks come first."""
-        required = await self._read(self._client.committees.required_stake, self._me)
+        required = await self._call_job_view(self._client.committees.required_stake, self._me)
         self._policy.check_fee(fee, required, self._job.duration)
         await self._require_stake(required, bond=0)
         seconds = await self._assess()
@@ -175,6 +180,12 @@ class JobAgent:
             self._compute_seconds = await self._judge.assess()
         return self._compute_seconds
 
+    async def _assess_then(self, work: Callable[[*Args], Awaitable[T]], *args: *Args) -> T:
+        """Do `work`, but first make sure that a job which this validator never accepted fits its machine."""
+        if not self._watch.is_member(self._job_id):
+            await self._assess()
+        return await work(*args)
+
     # Voting
 
     async def _open_round(self) -> None:
@@ -192,7 +203,7 @@ class JobAgent:
         now = self._watch.now
         if now < self._ask_for_round_at:
             return False
-        due = await self._read(self._client.settlements.next_round_at)
+        due = await self._call_job_view(self._client.settlements.next_round_at)
         self._ask_for_round_at = min(due, now + _ROUND_POLL_SECONDS)
         return now >= due
 
@@ -230,14 +241,14 @@ class JobAgent:
     async def _report_holdings(self, opened: events.VoteOpened) -> None:
         vote = opened.vote
         target = int(vote.report_end - 2 * MARGIN * vote.window)
-        work = partial(self._judge.holdings, inputs_of(self._history, opened.vote_id).opened, target)
+        work = partial(self._assess_then, self._judge.holdings, inputs_of(self._history, opened.vote_id).opened, target)
         try:
-            holdings = await self._as_voter(work, vote.opened_at, lambda: schedule(self._history, opened).report_end)
+            holdings = await self._in_time(work, vote.opened_at, lambda: schedule(self._history, opened).report_end)
         except UnsuitableJobError:
             holdings = b""
         gas = _GAS + _GAS_PER_REPORT_BYTE * len(holdings)
         if await self._send(self._client.voting, "report", opened.vote_id, holdings, gas=gas):
-            self._report("reported", "reported its inputs" if holdings else "could not check the inputs", opened)
+            self._notify("reported", "reported its inputs" if holdings else "could not check the inputs", opened)
 
     async def _commit(self, opened: events.VoteOpened) -> None:
         vote_id = opened.vote_id
@@ -246,29 +257,30 @@ class JobAgent:
         if sealed is None:
             proposed = self._find(events.ResultProposed, round=opened.round)
             contested = proposal_of(self._history, proposed[0]) if proposed else None
-            work = partial(self._ballot, inputs_of(self._history, vote_id), contested)
+            work = partial(self._assess_then, self._ballot, inputs_of(self._history, vote_id), contested)
             try:
-                ballot = await self._as_voter(work, current().report_end, lambda: current().commit_end)
+                ballot = await self._in_time(work, current().report_end, lambda: current().commit_end)
             except UnsuitableJobError as error:
                 ballot = ABSTENTION
-                self._report("abstained", f"abstaining, which forfeits the fee: {error}", opened)
+                self._notify("abstained", f"abstaining, which forfeits the fee: {error}", opened)
             sealed = SealedBallot(ballot, SecretStore.new_salt())
             await self._watch.call(sealed.save, self._secrets, self._key(opened))
         if await self._send(self._client.voting, "commit", vote_id, sealed.commitment(self._client, vote_id)):
-            self._report("committed", "committed", opened)
+            self._notify("committed", "committed", opened)
 
     async def _ballot(self, inputs: Inputs, contested: ProposedResult | None) -> Ballot:
+        """Return the honest ballot. This is the hook that `adversaries` overrides to vote falsely."""
         return await self._judge.ballot(inputs, contested)
 
     async def _reveal(self, opened: events.VoteOpened) -> None:
         sealed = await self._watch.call(SealedBallot.load, self._secrets, self._key(opened))
         if sealed is None:
-            self._announce("ballot_lost", "cannot reveal: the ballot is not in this data directory", opened)
+            self._notify_once("ballot_lost", "cannot reveal: the ballot is not in this data directory", opened)
             return
         result = sealed.ballot.result
         gas = _GAS + _GAS_PER_PENALTY * len(result.penalties)
         if await self._send(self._client.voting, "reveal", opened.vote_id, sealed.ballot, sealed.salt, gas=gas):
-            self._report("revealed", "revealed", opened, root=result.root.hex(), total_wei=result.total)
+            self._notify("revealed", "revealed", opened, root=result.root.hex(), total_wei=result.total)
 
     # Appealing
 
@@ -282,34 +294,38 @@ class JobAgent:
         upheld = self._find(events.AppealDecided, round=proposed.round, review=Review.UPHELD)
         if backed or upheld or appealed or self._watch.now >= end:
             return
+
+        def deadline() -> int:
+            return end if self._stage() == proposed else _CANCELED
+
         if vote_id not in self._checks:
             target = int(end - 2 * MARGIN * (end - proposed.timestamp))
-            work = partial(self._judge.check, proposal_of(self._history, proposed), target)
+            work = partial(self._assess_then, self._judge.check, proposal_of(self._history, proposed), target)
             try:
-                check = await self._as_voter(work, proposed.timestamp, lambda: end if self._stage() == proposed else 0)
+                check = await self._in_time(work, proposed.timestamp, deadline)
             except UnsuitableJobError:
                 if self._stage() != proposed:
                     return
                 check = Opinion.UNKNOWN
             self._checks[vote_id] = check
-            self._report("checked", f"the proposed result {check.value}", proposed, check=check.name.lower())
+            self._notify("checked", f"the proposed result {check.value}", proposed, check=check.name.lower())
         if self._checks[vote_id].warrants_appeal:
             async with self._services.appealing:
                 await self._appeal(proposed)
 
     async def _appeal(self, proposed: events.ResultProposed) -> None:
         await self._watch.call(self._history.refresh)
-        fee = await self._read(self._client.settlements.appeal_fee)
+        fee = await self._call_job_view(self._client.settlements.appeal_fee)
         stake = await self._watch.call(self._client.stakes.stake_of, Role.VALIDATOR, self._me)
         spent = spent_on_appeals(self._history, self._me, self._watch.now)
         if not self._policy.affords_appeal(self._checks[proposed.vote_id], fee, stake, spent):
             remedy = f"raise --appeal-budget, or run: hydra-validator verify {self._job_id} --appeal"
             cost = self._client.currency.format(fee, "up")
-            self._announce("appeal_skipped", f"an appeal costs {cost}; {remedy}", proposed)
+            self._notify_once("appeal_skipped", f"an appeal costs {cost}; {remedy}", proposed)
         elif self._stage() == proposed:
             await self._watch.call(actions.appeal, self._client, self._job_id, proposed.round)
             await self._watch.call(self._history.refresh)
-            self._report("appealed", f"appealed for {self._client.currency.format(fee)}", proposed)
+            self._notify("appealed", f"appealed for {self._client.currency.format(fee)}", proposed)
 
     # Calls that anybody may make
 
@@ -331,7 +347,7 @@ class JobAgent:
             due = stage.appeal_end
         else:
             due = schedule(self._history, stage).reveal_end
-        if self._watch.now >= min(due, job.expiry) and await self._read(self._client.settlements.is_due):
+        if self._watch.now >= min(due, job.expiry) and await self._call_job_view(self._client.settlements.is_due):
             await self._stagger()
             await self._watch.call(lifecycle.advance, self._client, self._job_id)
 
@@ -343,18 +359,11 @@ class JobAgent:
 
     # Deadlines and retries
 
-    async def _as_voter(self, work: Callable[[], Awaitable[T]], start: int, end: Callable[[], int]) -> T:
-        """Like `_in_time`, but first make sure that a job which this validator never accepted fits its machine."""
-
-        async def assess_and_work() -> T:
-            if not self._watch.is_member(self._job_id):
-                await self._assess()
-            return await work()
-
-        return await self._in_time(assess_and_work, start, end)
-
     async def _in_time(self, work: Callable[[], Awaitable[T]], start: int, end: Callable[[], int]) -> T:
-        """Retry `work` until shortly before the chain time `end()`, which may move. Raises UnsuitableJobError."""
+        """Retry `work` until shortly before the chain time `end()`, then raise UnsuitableJobError.
+
+        `end` is asked again whenever the chain advances, since a phase can end early or become `_CANCELED`.
+        """
         reason = "the window was too short"
 
         def on_error(error: Exception) -> None:
@@ -380,7 +389,7 @@ class JobAgent:
             except Exception as error:  # noqa: BLE001  reported and retried
                 on_error(error)
                 _log.debug("job %d failed", self._job_id, exc_info=True)
-                self._report("retrying", f"retrying after {type(error).__name__}: {error}")
+                self._notify("retrying", f"retrying after {type(error).__name__}: {error}")
             await asyncio.sleep(pause)
             pause = min(2 * pause, MAX_RETRY_SECONDS)
 
@@ -412,7 +421,7 @@ class JobAgent:
         await self._watch.call(self._history.refresh)
         return True
 
-    async def _read(self, view: Callable[..., T], *args: Any) -> T:
+    async def _call_job_view(self, view: Callable[..., T], *args: Any) -> T:
         return await self._watch.call(view, self._job_id, *args)
 
     def _find(self, kind: type[E], /, **values: Any) -> list[E]:
@@ -425,24 +434,25 @@ class JobAgent:
         for key in self._secrets.pending(self._key_prefix):
             self._secrets.delete(key)
 
-    def _announce_outcomes(self) -> None:
+    def _notify_outcomes(self) -> None:
         for event in self._find(events.RoundSettled):
-            self._announce("round_settled", "settled", event, last=event.result.last)
+            self._notify_once("round_settled", "settled", event, last=event.result.last)
         for failed in self._find(events.RoundFailed):
-            self._announce("round_failed", "ended without a result", failed)
+            self._notify_once("round_failed", "ended without a result", failed)
         for slashed in self._find(events.Slashed, role=Role.VALIDATOR, operator=self._me):
-            self._announce(
+            self._notify_once(
                 "slashed", f"lost {self._client.currency.format(slashed.amount)} of stake for backing a false result"
             )
 
-    def _announce(self, kind: str, text: str, about: _InRound | None = None, **fields: object) -> None:
-        """Report something once."""
+    def _notify_once(self, kind: str, text: str, about: _InRound | None = None, **fields: object) -> None:
+        """Notify the operator of something that the agent finds again on every pass."""
         key = f"{about and about.round} {text}"
-        if key not in self._announced:
-            self._announced.add(key)
-            self._report(kind, text, about, **fields)
+        if key not in self._notified:
+            self._notified.add(key)
+            self._notify(kind, text, about, **fields)
 
-    def _report(self, kind: str, text: str, about: _InRound | None = None, **fields: object) -> None:
+    def _notify(self, kind: str, text: str, about: _InRound | None = None, **fields: object) -> None:
+        """Tell the operator what has happened. Nothing is sent to the chain."""
         if about is not None:
             text = f"round {about.round}: {text}"
             fields["round"] = about.round
