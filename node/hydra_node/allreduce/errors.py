@@ -16,7 +16,7 @@ class InvalidRecordError(CollectiveError):
 
 
 class InvalidCommitProofError(CollectiveError):
-    """A certificate does not prove that a majority of the view voted for the record."""
+    """A commit proof does not prove that a majority of the view voted for the record."""
 
 
 class UnknownStateError(CollectiveError):

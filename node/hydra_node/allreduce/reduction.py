@@ -1,30 +1,29 @@
-"""The data of one attempt at an all-reduce: its shards, reports and parts, and how long to wait for each.
+"""What one member holds during one attempt to average the swarm's gradients.
 
-The algorithm is a reduce-scatter followed by an all-gather. Each *owner* receives one *shard* of every contribution,
-sums them, and sends this *part* of the result to all members. This module sends nothing; `consensus.slot` does.
+So that nobody has to download every gradient, the leader's *plan* cuts the vector into *shards* and gives each an
+*owner*. An owner receives its shard of every contribution (reduce-scatter) and *reports* to the leader what it holds.
+The leader proposes a *record* of the contributions that count. Each owner sums those, and sends this *part* of the
+result to all members (all-gather). This module sends nothing; `consensus.slot` does.
 """
 
 import dataclasses
 import math
-from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 import msgspec
 from blake3 import blake3
 
 from hydra_node.allreduce.core.context import Context, SignedContribution
 from hydra_node.allreduce.core.contribution_buffer import BufferedContribution, ContributionBuffer
+from hydra_node.allreduce.core.deadlines import Deadlines
 from hydra_node.allreduce.core.events import Contributed, ResultPosition, Sum
-from hydra_node.allreduce.core.log import Log
-from hydra_node.allreduce.core.messages import Plan, Report, Shard, ShardReceipt
-from hydra_node.allreduce.core.record import Commitment, Range, StepRecord, View, commitment_message, count_samples
+from hydra_node.allreduce.core.messages import Part, Plan, Report, Shard, ShardReceipt
+from hydra_node.allreduce.core.record import Commitment, Range, StepRecord, View, commitment_message
 from hydra_node.allreduce.tensor import vectors
 from hydra_node.allreduce.tensor.piece import Piece, join
 from hydra_node.allreduce.tensor.vectors import Vector
-
-T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True)
@@ -83,33 +82,30 @@ class SignedSum(NamedTuple):
 
 
 class Reduction:
-    """State of one all-reduce attempt.
-
-    An owner collects `shards`. The leader collects `reports`, and notes the contributors that all owners have
-    `confirmed`. `parts` maps owners to their sums.
-    `record` is the leader's proposal, still without a result digest, and determines `spec_id`.
-    """
+    """Collects the shards, reports and parts of one attempt. A retry starts with a new instance."""
 
     def __init__(self, plan: Plan, context: Context, view: View, now: float) -> None:
         self.plan = plan
+        self.deadlines = Deadlines(plan, context, now)
         self._context = context
         self._view = view
-        self.started = now
-        self.shards: dict[str, tuple[ShardReceipt, tuple[Vector, ...]]] = {}
-        self.half_at: float | None = None
-        self.reported: tuple[str, ...] = ()
-        self.reports: dict[str, Report] = {}
-        self.confirmed: set[str] = set()
-        self.reports_half_at: float | None = None
-        self.record: StepRecord | None = None
-        self.decided_at = now
-        self.spec_id = b""
-        self.parts: dict[str, SignedSum] = {}
-        self.summing = b""
-        self.shards_sent = self.staged = False
-        self._reported_at: dict[str, float] = {}
-        self._part_at: dict[str, float] = {}
-        self._working_done_at = math.inf
+
+        # every member
+        self.shards_sent = False  # whether its own contribution is on its way to the owners
+        self.record: StepRecord | None = None  # the leader's proposal, still without a result digest
+        self.spec_id = b""  # identifies the sum that `record` asks for
+        self.parts: dict[str, SignedSum] = {}  # by owner
+        self.is_assembled = False  # whether the parts have been joined into the result
+
+        # an owner
+        self.shards: dict[str, tuple[ShardReceipt, tuple[Vector, ...]]] = {}  # receipt and chunks, by contributor
+        self.reported: tuple[str, ...] = ()  # the contributors in its latest report
+        self.own_sum_id: bytes | None = None  # the `ReduceSpec.id` of the sum that it has begun
+
+        # the leader
+        self.reports: dict[str, Report] = {}  # the latest of each member
+        self.confirmed: set[str] = set()  # contributors whose shards all owners have reported
+
         for peer in plan.participants:
             self.gather(peer)
 
@@ -158,23 +154,9 @@ class Reduction:
         fault = "" if math.isfinite(norm) else "values are not finite"
         return ShardReceipt.of(held.commitment, 0.0 if fault else norm, fault), tuple(values for values, _ in chunks)
 
-    def straggler_deadline(self, now: float) -> float:
-        """Return the time at which this owner stops waiting for contributions. Call whenever one may have arrived."""
-        context = self._context
-        plan = self.plan
-        # The local contribution says nothing about network latency.
-        others = len(context.others(self.shards))
-        if self.half_at is None and others and 2 * others >= len(plan.participants) - 1:
-            self.half_at = now
-        missing = [peer for peer in plan.participants if peer not in self.shards and peer not in context.down]
-        if not missing:
-            return now
-        if not any(count_samples(plan.ranges.get(peer, ())) for peer in missing):
-            # Members without samples have no pay to lose, and the slowest links are among them.
-            self._working_done_at = min(self._working_done_at, now)
-        half = math.inf if self.half_at is None else self.half_at
-        slower_half = half + context.options.straggler_timeout(half - self.started)
-        return min(slower_half, self._working_done_at + context.options.min_timeout)
+    def mark_reported(self) -> None:
+        """Note that the leader is told of the shards held now, which their senders then cannot replace."""
+        self.reported = tuple(self.shards)
 
     def predict_spec(self) -> ReduceSpec | None:
         """Predict the spec if nobody is late, rejected or clipped, so that summing can start before the proposal.
@@ -191,30 +173,8 @@ class Reduction:
         weights = vectors.weights([received.samples for received in held], (1.0,) * len(held))
         return ReduceSpec(senders, tuple(received.digest for received in held), weights, *sizes)
 
-    def matches(self, record: StepRecord) -> bool:
-        """Return whether a proposal has this attempt's shards."""
-        return (record.owners, record.shares) == (self.plan.owners, self.plan.shares)
-
-    def adopt(self, record: StepRecord, now: float) -> None:
-        """Adopt the leader's proposal and discard sums computed under any other spec."""
-        self.record = record
-        self.decided_at = now
-        self.spec_id = ReduceSpec.of(record).id
-        self.parts = {owner: part for owner, part in self.parts.items() if part.spec_id == self.spec_id}
-        if self.summing != self.spec_id:
-            self.summing = b""
-
-    def add_part(self, owner: str, part: SignedSum) -> bool:
-        """Store an owner's sum; return False if it is a duplicate or conflicts with the proposal."""
-        held = self.parts.get(owner)
-        spec = part.spec_id
-        if (held is not None and held.spec_id in {spec, self.spec_id}) or (self.spec_id and spec != self.spec_id):
-            return False
-        self.parts[owner] = part
-        return True
-
-    def build_sum(self, spec: ReduceSpec) -> Sum | None:
-        """Build the reduction of this member's shard; return None if the shard is empty or an input is missing."""
+    def begin_sum(self, spec: ReduceSpec) -> Sum | None:
+        """Mark this owner's sum as begun and return the work, unless its shard is empty or an input is missing."""
         start, stop = self.shard(self._context.me, spec.size)
         if start == stop:
             return None
@@ -224,10 +184,45 @@ class Reduction:
             if receipt is None or receipt.fault or (receipt.digest, receipt.size) != (digest, spec.size):
                 return None
             inputs.append(chunks)
+        self.own_sum_id = spec.id
         position = ResultPosition(self.plan.height, self.plan.view, self.plan.attempt, spec.size, start)
         return Sum(spec.id, position, self.plan.step, stop - start, tuple(inputs), spec.weights)
 
     # all members
+
+    def mark_shards_sent(self) -> None:
+        """Note that this member has contributed. From now on it only resends what was lost."""
+        self.shards_sent = True
+
+    def matches(self, record: StepRecord) -> bool:
+        """Return whether a proposal has this attempt's shards."""
+        return (record.owners, record.shares) == (self.plan.owners, self.plan.shares)
+
+    def adopt(self, record: StepRecord, now: float) -> None:
+        """Adopt the leader's proposal and discard sums computed under any other spec."""
+        self.record = record
+        self.deadlines.note_proposal(now)
+        self.spec_id = ReduceSpec.of(record).id
+        self.parts = {owner: part for owner, part in self.parts.items() if part.spec_id == self.spec_id}
+        if self.own_sum_id != self.spec_id:
+            self.own_sum_id = None
+
+    def add_part(self, owner: str, part: SignedSum) -> bool:
+        """Store an owner's sum; return False if it is a duplicate or conflicts with the proposal."""
+        held = self.parts.get(owner)
+        is_redundant = held is not None and held.spec_id in {part.spec_id, self.spec_id}
+        contradicts_proposal = self.record is not None and part.spec_id != self.spec_id
+        if is_redundant or contradicts_proposal:
+            return False
+        self.parts[owner] = part
+        return True
+
+    def receive_part(self, part: Part) -> None:
+        """Store a part if its owner has signed it, whichever member has relayed it."""
+        start, _ = self.shard(part.owner, part.size)
+        message = sum_message(self._context.swarm, self.plan.step, part.spec_id, start, part.payload.digests)
+        if self._context.keys.verify(part.owner, message, part.signature):
+            self.add_part(part.owner, SignedSum(part.spec_id, part.payload, part.signature))
 
     def missing_parts(self) -> tuple[str, ...]:
         """Return the owners whose reduced shards have not arrived."""
@@ -235,56 +230,11 @@ class Reduction:
             return ()
         return tuple(owner for owner in self.record.shards if owner not in self.parts)
 
-    @property
-    def transfer_seconds(self) -> float:
-        """The expected duration of the all-gather, according to the leader and to this member's own link.
+    def assemble_or_discard_parts(self) -> tuple[StepRecord, Vector] | None:
+        """Join the parts, and return the completed record and the result. Return None while a part is missing.
 
-        It is capped, because message loss and false reports inflate the measurements, and repairs wait for it.
+        A part that does not fit the record is discarded, so that it counts as missing and is requested again.
         """
-        options = self._context.options
-        limit = max(options.failure_timeout, options.grace) / 2
-        return min(limit, max(self.plan.gather_seconds, self._context.pace))
-
-    @property
-    def _scatter_seconds(self) -> float:
-        """The time until every owner had reported, which excludes disputes."""
-        return max(self._reported_at.values(), default=self.decided_at) - self.started
-
-    @property
-    def overdue_at(self) -> float:
-        """The time after which missing parts are presumed lost instead of in flight."""
-        return self.decided_at + 2 * self.transfer_seconds
-
-    @property
-    def relay_at(self) -> float:
-        """The time after which the leader resends others' parts. Without measurements they may take much longer."""
-        options = self._context.options
-        unmeasured = options.straggler_timeout(self._scatter_seconds) / 2
-        turn = self.transfer_seconds if self.plan.gather_seconds else unmeasured
-        return self.overdue_at + max(turn, options.heartbeat_interval)
-
-    def parts_deadline(self, now: float) -> float:
-        """Return the time at which the attempt is abandoned if a reduced shard is missing.
-
-        If the links are measured, the slower half of the owners is held to their speeds. A retry moves shards but
-        excludes no contribution, so `Options.grace` protects only the later attempts, and with them liveness.
-        """
-        options = self._context.options
-        half = self._parts_half_at(now)
-        allowed = options.straggler_factor * self.transfer_seconds
-        if half is not None and self.plan.gather_seconds and not self.plan.attempt:
-            return half + max(options.min_timeout, allowed, options.straggler_factor * (half - self.decided_at))
-        return self.decided_at + max(allowed, options.straggler_timeout(self._scatter_seconds))
-
-    def _parts_half_at(self, now: float) -> float | None:
-        """Return when half of the parts had arrived, but no earlier than the proposal, on which owners may depend."""
-        self._part_at = {owner: self._part_at.get(owner, now) for owner in self.parts}
-        times = sorted(self._part_at.values())
-        middle = (len(times) + len(self.missing_parts()) - 1) // 2
-        return max(self.decided_at, times[middle]) if 0 <= middle < len(times) else None
-
-    def result(self) -> tuple[StepRecord, Vector] | None:
-        """Return the completed record and the result, or None while a part is missing or does not fit the record."""
         record = self.record
         if record is None or self.missing_parts():
             return None
@@ -303,7 +253,11 @@ class Reduction:
         unsigned = unsigned_shards(record, digests, self._context.keys.verify)
         for owner in unsigned:
             del self.parts[owner]
-        return None if unsigned else (record, join([part.total for part in parts]))
+        if unsigned:
+            return None
+        result = join([part.total for part in parts])
+        self.is_assembled = True
+        return record, result
 
     # leader
 
@@ -314,112 +268,17 @@ class Reduction:
             new = [each for each in report.received if each.peer not in self.confirmed]
             report = msgspec.structs.replace(report, received=(*kept, *new))
         self.reports[sender] = report
-        if sender in self.plan.owners:
-            self._reported_at.setdefault(sender, now)
-        if self.reports_half_at is None and 2 * len(self._reported_at) >= len(self.plan.owners):
-            self.reports_half_at = now
+        self.deadlines.note_report(sender, now)
+
+    def confirm(self, contributors: Iterable[str]) -> None:
+        """Hold the owners to their receipts for these contributors, whatever they report later."""
+        self.confirmed.update(contributors)
 
     def observe_owners(self, now: float) -> None:
         """Measure the owners that delayed this attempt, so that one that overstates its speed loses its share."""
-        record = self.record
-        half = self._parts_half_at(now)
-        speeds = self._context.speeds
-        if record is None or half is None or self.reports_half_at is None:
-            return
-        slack = max(self.transfer_seconds, self._context.options.min_timeout / 2)
-        # The slowest contribution reaches the owners at different times.
-        skew = max(map(speeds.reported, self.plan.participants), default=0.0)
-        for owner, (start, stop) in record.shards.items():
-            late = max(0.0, self._reported_at.get(owner, 0.0) - self.reports_half_at - skew)
-            late += max(0.0, self._part_at.get(owner, now) - half)
-            if late > slack:
-                speeds.observe(owner, late * record.size / (stop - start) / max(1, len(record.members) - 1))
-
-    def build_record(self, log: Log) -> StepRecord | None:
-        """Choose the step's contributors, weights and clip factors; return None if the size or state is unknown.
-
-        A contribution is included if it reached all its owners with the same digest, is finite, has the common size and
-        was computed from the common state.
-        """
-        context = self._context
-        arrived, rejected = self._arrived(log.view)
-        if context.roster is None:
-            reported = (report.state_digest for report in self.reports.values() if report.state_digest)
-            state = _most_common(reported, context.state_digest)
-        elif context.synced:
-            state = context.state_digest
-        else:
-            return None
-        size = context.constraints.size if context.constraints is not None else 0
-        reported_sizes = (held.size for report in self.reports.values() for held in report.received)
-        size = size or _most_common(reported_sizes, log.size)
-        if size == 0:
-            return None
-        for peer in list(arrived):
-            reason = self._objection(arrived[peer], state, size)
-            if reason:
-                rejected[peer] = reason
-                del arrived[peer]
-        signed = list(arrived.values())
-        samples = tuple(received.samples for received in signed)
-        norms = tuple(received.norm for received in signed)
-        return StepRecord(
-            swarm=context.swarm,
-            height=log.height,
-            view=log.view.number,
-            attempt=self.plan.attempt,
-            step=log.step,
-            members=log.view.members,
-            incarnations=log.view.incarnations,
-            ranges=dict(self.plan.ranges),
-            size=size,
-            codec=context.options.codec,
-            contributors=tuple(arrived),
-            samples=samples,
-            norms=norms,
-            clip_factors=vectors.clip_factors(norms, samples, context.options.clip_slack),
-            contribution_digests=tuple(received.digest for received in signed),
-            contribution_signatures=tuple(received.signature for received in signed),
-            attachments=tuple(received.attachment for received in signed),
-            rejected=rejected,
-            owners=self.plan.owners,
-            shares=self.plan.shares,
-            state_digest=state,
-            previous_digest=log.head,
-        )
-
-    def _objection(self, receipt: ShardReceipt, state: bytes, size: int) -> str:
-        """Return why voters would refuse a step from `state` with this contribution, or an empty string."""
-        is_strict = self._context.roster is not None
-        if receipt.state != state and (receipt.state or is_strict):
-            return "computed from a different state"
-        if is_strict and receipt.samples != count_samples(self.plan.ranges.get(receipt.peer, ())):
-            return "not the assigned number of samples"
-        return "" if receipt.size == size else "vector size mismatch"
-
-    def _arrived(self, view: View) -> tuple[dict[str, ShardReceipt], dict[str, str]]:
-        """Return a signed receipt per fully delivered contribution in view order, and the rejection reasons."""
-        tables = {owner: {held.peer: held for held in self.reports[owner].received} for owner in self.plan.owners}
-        arrived: dict[str, ShardReceipt] = {}
-        rejected: dict[str, str] = {}
-        for peer in view.members:
-            held = [table[peer] for table in tables.values() if peer in table]
-            faults = [received.fault for received in held if received.fault]
-            norm = math.sqrt(sum(received.squared_norm for received in held))
-            signed = next(filter(self.is_signed, held), None)
-            if faults:
-                rejected[peer] = faults[0][:64]
-            elif len({received.digest for received in held}) > 1:
-                rejected[peer] = "equivocation: two different contributions"
-            elif not math.isfinite(norm):
-                rejected[peer] = "values are not finite"
-            elif signed is None:
-                continue  # voters would remove the leader for proposing what an owner has forged
-            elif not norm / vectors.NORM_SLACK <= signed.norm < math.inf:
-                rejected[peer] = "the norm is larger than declared"
-            elif len(held) == len(tables):
-                arrived[peer] = signed
-        return arrived, rejected
+        if self.record is not None:
+            self.deadlines.note_parts(self.parts, self.missing_parts(), now)
+            self.deadlines.downgrade_late_owners(self.record, now)
 
     def is_signed(self, receipt: ShardReceipt) -> bool:
         """Return whether the contributor has signed what an owner's receipt says about its contribution."""
@@ -452,9 +311,3 @@ def sign_contribution(context: Context, done: Contributed, waited: float) -> Sig
     )
     commitment = msgspec.structs.replace(bare, signature=context.keys.sign(bare.message()))
     return SignedContribution(done.step, done.ranges, commitment, vector, telemetry)
-
-
-def _most_common(values: Iterable[T], default: T) -> T:
-    """Return the most frequent value, or `default` if it ties for first place or there are no values."""
-    counts = Counter(values)
-    return max((default, *counts), key=counts.__getitem__)

@@ -83,7 +83,7 @@ class InvariantChecker:
         self._states.setdefault(digest, set()).add(work[2])
 
     def committed(self, name: str, committed: CommittedStep) -> None:
-        """Check that a step has one certified result per epoch: exactly the mean of its recorded contributions."""
+        """Check that a step has one committed result per epoch: exactly the mean of its recorded contributions."""
         record, result = committed.record, committed.result
         epoch = record.view // EPOCH_VIEWS
         seen = self._committed.get((epoch, record.step))
@@ -94,7 +94,7 @@ class InvariantChecker:
         try:
             commit_proof.check(committed.commit_proof, record, view, FakeKeys(name))
         except InvalidCommitProofError as error:
-            self._fail(f"{name} applies step {record.step} without a valid certificate: {error}")
+            self._fail(f"{name} applies step {record.step} without a valid commit proof: {error}")
         if seen is None:
             self._committed[epoch, record.step] = (digest, result)
             self._check_result(record, result)

@@ -5,6 +5,7 @@ from collections.abc import Callable, Iterable
 import msgspec
 import numpy as np
 
+from hydra_node.allreduce.consensus.drafting import build_record
 from hydra_node.allreduce.consensus.proposer import Proposal, Proposer
 from hydra_node.allreduce.consensus.slot import Slot
 from hydra_node.allreduce.core.context import SignedContribution
@@ -60,7 +61,7 @@ def censor(first: int, victim: str = "") -> type[Member]:
         def _propose_step(self, proposal: Proposal, current: Reduction, now: float) -> None:
             if self.slot.log.step < first:
                 super()._propose_step(proposal, current, now)
-            elif (record := current.build_record(self.slot.log)) is not None:
+            elif (record := build_record(self.context, current, self.slot.log)) is not None:
                 self._propose(proposal, record)
 
     return _member(proposer=Censor)

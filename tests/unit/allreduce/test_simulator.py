@@ -326,7 +326,7 @@ class IgnoresVotes(Proposer):
 class CommitsAlone(Slot):
     """Commits on its own vote."""
 
-    def _certified(self, votes: int) -> bool:
+    def _is_quorum(self, votes: int) -> bool:
         return votes >= 1
 
 
@@ -350,7 +350,7 @@ class ArrivalOrder(Slot):
 
     def _sum_shard(self, current: Reduction) -> None:
         super()._sum_shard(current)
-        if current.summing:
+        if current.own_sum_id is not None:
             work = self.context.actions.pop()
             order = self._order(current, current.record.contributors if current.record else current.plan.participants)
             inputs = {name: [getattr(work, name)[index] for index in order] for name in ("contributions", "weights")}
@@ -415,7 +415,7 @@ BUGS = {
     "no vote adoption": with_proposer(IgnoresVotes),
     "votes hidden from a new proposer": with_slot(HidesVote),
     "commit without a majority": with_slot(CommitsAlone),
-    "apply before the certificate": AppliesEarly,
+    "apply before the commit proof": AppliesEarly,
     "sum in arrival order": with_slot(ArrivalOrder),
     "two leaders": with_proposer(TwoLeaders),
     "another set for one shard": with_slot(OwnSet),

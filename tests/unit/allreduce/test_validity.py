@@ -79,7 +79,7 @@ def test_a_leader_that_forges_a_record_is_replaced(forgery: str, first: int) -> 
             super()._propose(proposal, record)
 
     class Gullible(Slot):
-        def _distrust(self, sender: str) -> None:
+        def _distrust(self, sender: str, reason: str) -> None:
             pass
 
     class Attacker(Member):

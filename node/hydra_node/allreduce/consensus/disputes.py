@@ -66,7 +66,7 @@ class Disputes:
                 self._requested_at[peer] = now
                 self._request(peer)
         # Honest owners wait at least this long for a member that is still computing.
-        computing = Delay(current.started + context.options.grace)
+        computing = Delay(current.deadlines.started + context.options.grace)
         self._is_open = now < computing.until
         delays = [self._check(peer, draft, now) for peer in computed if peer in self._requested_at]
         delays.append(computing if len(computed) < len(omitted) else None)

@@ -12,6 +12,7 @@ from dataclasses import dataclass, field
 
 from hydra_node.allreduce.consensus.acceptor import MAX_ATTEMPT_GAP
 from hydra_node.allreduce.consensus.disputes import MAX_UNPROVEN_RETRIES, Disputes
+from hydra_node.allreduce.consensus.drafting import build_record
 from hydra_node.allreduce.consensus.slot import Slot
 from hydra_node.allreduce.consensus.validity import Removal
 from hydra_node.allreduce.core import aliases
@@ -328,19 +329,16 @@ class Proposer:
         if preempted:
             # They ignore this attempt, and after an outage the deadline below can be minutes away.
             self._retry_at(proposal.started + self.context.options.min_timeout, now, preempted)
-        elif current.reports_half_at is not None:
-            options = self.context.options
-            elapsed = current.reports_half_at - current.started
-            deadline = current.reports_half_at + options.straggler_timeout(elapsed) + options.min_timeout
-            self._retry_at(deadline, now, silent)
+        else:
+            self._retry_at(current.deadlines.reports_deadline, now, silent)
 
     def _propose_step(self, proposal: Proposal, current: Reduction, now: float) -> None:
         """Propose the record that the owners' reports yield, once no contribution in it is disputed."""
-        draft = proposal.draft = proposal.draft or current.build_record(self.slot.log)
+        draft = proposal.draft = proposal.draft or build_record(self.context, current, self.slot.log)
         if draft is None:
             return
         disputes = proposal.disputes = proposal.disputes or Disputes(self.context, current)
-        current.confirmed.update(draft.contributors)
+        current.confirm(draft.contributors)
         delay = disputes.drive(draft, now) if self.context.options.grace else None
         if delay is not None:
             self._retry_at(delay.until, now, delay.owners)
@@ -360,9 +358,11 @@ class Proposer:
             missing = current.missing_parts()
             if any(owner in self.context.down for owner in missing):
                 self._begin(now)
-            elif missing:
-                self._retry_at(current.parts_deadline(now), now, missing)
-            elif now >= current.parts_deadline(now):
+                return
+            current.deadlines.note_parts(current.parts, missing, now)
+            if missing:
+                self._retry_at(current.deadlines.parts_deadline, now, missing)
+            elif now >= current.deadlines.parts_deadline:
                 equivocating = self.slot.find_equivocating_owners(now)
                 if equivocating:
                     self._retry_at(now, now, equivocating)

@@ -1,14 +1,14 @@
-"""One member's role in one log slot: contribute, reduce shards, stage the result, vote and commit.
+"""How one member helps to decide the next entry of the log: a training step, or a change of members.
 
-A slot lives until its entry is committed. It is driven by `receive` and `drive` and never blocks. Members advertise
-missing data in heartbeats, and `retransmit` resends it. Shards are resent until their owners acknowledge them.
+Each position in the log, a *slot*, is one instance of Paxos. A proposer makes numbered *attempts* to fill it. A member
+*stages* a proposed record once it holds the whole result, and then votes; the votes of a majority commit the record.
+Nothing here blocks: `receive` stores a message, `drive` does what has become possible, and heartbeats repair losses.
 """
 
 import logging
 import math
 from collections.abc import Iterable, Mapping
-
-import msgspec
+from typing import NamedTuple
 
 from hydra_node.allreduce.consensus import validity
 from hydra_node.allreduce.consensus.acceptor import Acceptor
@@ -32,20 +32,27 @@ log = logging.getLogger(__name__)
 MAX_BALLOTS = 64
 
 
+class ProposedRecord(NamedTuple):
+    """What a member is asked to vote for."""
+
+    attempt: int
+    record: Record
+
+
 class Slot:
-    """Holds the Paxos `acceptor`, the latest attempt's `reduction`, and fully received values in `staged`."""
+    """One member's state for one slot, which lives until its entry is committed. Start reading at `drive`."""
 
     def __init__(self, context: Context, log: Log) -> None:
         self.context = context
         self.log = log
         self.view = log.view
         self.acceptor = Acceptor()
-        self.reduction: Reduction | None = None
-        self.staged: dict[bytes, tuple[Record, Vector]] = {}
-        self.wanted = b""
-        self.proposal: tuple[int, Record] | None = None
+        self.reduction: Reduction | None = None  # of the latest attempt
+        self.staged: dict[bytes, tuple[Record, Vector]] = {}  # complete records and their results, by digest
+        self.wanted = b""  # the digest of a record whose result must be fetched from a peer
+        self.proposal: ProposedRecord | None = None
         self.wake_at = math.inf
-        self._votes: dict[tuple[int, bytes], dict[str, bytes]] = {}
+        self._votes: dict[tuple[int, bytes], dict[str, bytes]] = {}  # signatures, by attempt and digest, then voter
         self._own_vote: msg.Vote | None = None
         self._early = EarlyMessages()
         self._deferred_prepare: tuple[str, msg.Prepare] | None = None
@@ -57,7 +64,7 @@ class Slot:
         """
         self.wake_at = math.inf
         self._handle_deferred_prepare()
-        self._check_state()
+        self._distrust_other_state()
 
         # The leader's plan has assigned samples and shards. A view change has no plan, and goes straight to the vote.
         current = self.reduction
@@ -70,7 +77,7 @@ class Slot:
                 if current.record is None:
                     self._report_when_due(current, now)
                 # All-gather: sum the shards in the record's order. `summed` sends this part to everyone.
-                if not current.summing:
+                if current.own_sum_id is None:
                     self._sum_shard(current)
 
             # Join the owners' signed parts into the result, whose digest completes the record.
@@ -79,7 +86,7 @@ class Slot:
         # Vote only for a valid record whose result is here, so that every voter can supply it after a crash.
         self._vote()
 
-        # The votes of a majority are the certificate. Nothing is applied without it.
+        # The votes of a majority are the commit proof. Nothing is applied without it.
         return self._committed()
 
     # message handlers
@@ -112,8 +119,12 @@ class Slot:
     def _is_stale(self, attempt: int) -> bool:
         return attempt < self.acceptor.promised or not self.acceptor.is_plausible(attempt)
 
+    def _lacks_plan(self, attempt: int) -> bool:
+        return self.reduction is None or self.reduction.plan.attempt < attempt
+
     def _on_plan(self, sender: str, plan: msg.Plan, now: float) -> None:
-        if sender != self.view.leader or sender != self.view.proposer(plan.attempt) or plan.step != self.log.step:
+        is_from_leader = sender == self.view.leader == self.view.proposer(plan.attempt)
+        if not is_from_leader or plan.step != self.log.step:
             return
         if not records.are_valid_owners(plan.owners, plan.shares, self.view.members):
             return
@@ -133,26 +144,22 @@ class Slot:
         """Return whether a proposal violates the known constraints; if so, mark its proposer for removal."""
         if self.context.constraints is None or self.context.can_apply(self.log, ranges, size):
             return False
-        self._distrust(sender)
+        self._distrust(sender, "its samples or its size do not fit the workload")
         return True
 
-    def _distrust(self, sender: str) -> None:
+    def _distrust(self, sender: str, reason: str) -> None:
+        """Ignore a proposer for the rest of this slot, so that the next member in line takes over."""
         if sender not in self.context.faulty_proposers:
-            log.warning("invalid proposal for step %d from %s", self.log.step, sender)
+            log.warning("invalid proposal for step %d from %s: %s", self.log.step, sender, reason)
             self.context.faulty_proposers.add(sender)
 
     def _on_part(self, sender: str, part: msg.Part) -> None:
-        """Store a reduced shard. Any member may relay one that its owner has signed."""
+        """Store a part of the result, or set it aside if it has overtaken its plan."""
         current = self.reduction
         if current is None or part.attempt > current.plan.attempt:
             self._early.add(sender, part, self.view.members)
-            return
-        if part.attempt < current.plan.attempt or part.owner not in current.plan.owners:
-            return
-        start, _ = current.shard(part.owner, part.size)
-        message = sum_message(self.context.swarm, self.log.step, part.spec_id, start, part.payload.digests)
-        if self.context.keys.verify(part.owner, message, part.signature):
-            current.add_part(part.owner, SignedSum(part.spec_id, part.payload, part.signature))
+        elif part.attempt == current.plan.attempt and part.owner in current.plan.owners:
+            current.receive_part(part)
 
     def _on_contribution_request(self, sender: str, request: msg.ContributionRequest, now: float) -> None:
         signed = self.context.contribution
@@ -172,37 +179,39 @@ class Slot:
         record = message.record
         if sender != self.view.proposer(message.attempt):
             return
-        fresh = isinstance(record, StepRecord) and not record.result_digest
-        if fresh and (self.reduction is None or self.reduction.plan.attempt < message.attempt):
+        awaits_result = isinstance(record, StepRecord) and not record.result_digest
+        if awaits_result and self._lacks_plan(message.attempt):
             self._early.add(sender, aliases.shorten(message, self.view), self.view.members)
             return
-        if not self._is_valid(sender, record, message.attempt):
+        if not self._admit_or_distrust(sender, record, message.attempt):
             return
         self.acceptor.promise(message.attempt)
-        if self.proposal is not None and self.proposal[0] == message.attempt:
+        if self.proposal is not None and self.proposal.attempt == message.attempt:
             return
-        self.proposal = (message.attempt, record)
+        self.proposal = ProposedRecord(message.attempt, record)
         if isinstance(record, ViewRecord):
             self.staged[records.digest(record)] = (record, EMPTY_PIECE.values)
-        elif not fresh:
+        elif not awaits_result:
             self._request_value(records.digest(record))
         elif self.reduction is not None and self.reduction.record is None and self.reduction.matches(record):
             self.reduction.adopt(record, now)
 
-    def _is_valid(self, sender: str, record: Record, attempt: int) -> bool:
+    def _admit_or_distrust(self, sender: str, record: Record, attempt: int) -> bool:
         """Return whether a proposal may extend the log. Distrust its sender if no honest member could have made it."""
         try:
             records.check_well_formed(record)
-        except InvalidRecordError:
-            self._distrust(sender)
+        except InvalidRecordError as error:
+            self._distrust(sender, str(error))
+            return False
         try:
             self.log.check_follows(record)
-        except InvalidRecordError:
+        except InvalidRecordError as error:
+            log.debug("ignoring a proposal from %s: %s", sender, error)
             return False
         if isinstance(record, ViewRecord):
             return True
         if not validity.is_faithful(self.context, record, attempt):
-            self._distrust(sender)
+            self._distrust(sender, "it misstates its attempt, codec or contributions")
             return False
         return not self._reject_invalid(sender, record.ranges, record.size)
 
@@ -241,7 +250,8 @@ class Slot:
         """Count one vote per sender and attempt. The limit is per sender, so that junk displaces no other's vote."""
         key = (vote.attempt, vote.digest)
         cast = [each for each, votes in self._votes.items() if sender in votes]
-        if vote.attempt in dict(cast) or not self.context.keys.verify(sender, self._ballot(*key), vote.signature):
+        has_voted = vote.attempt in dict(cast)
+        if has_voted or not self.context.keys.verify(sender, self._ballot(*key), vote.signature):
             return
         if len(cast) >= MAX_BALLOTS:
             oldest = min(cast)
@@ -276,7 +286,7 @@ class Slot:
                 context.requested = (plan.step, ranges)
                 context.actions.append(RequestContribution(plan.step, ranges))
             return
-        current.shards_sent = True
+        current.mark_shards_sent()
         for owner in plan.owners:
             shard = current.shard(owner, len(signed.vector))
             self._send_shards(signed, owner, signed.upload.start((owner, self.view.incarnation(owner)), shard, now))
@@ -290,9 +300,8 @@ class Slot:
 
     def _sum_shard(self, current: Reduction) -> None:
         spec = ReduceSpec.of(current.record) if current.record is not None else current.predict_spec()
-        work = current.build_sum(spec) if spec is not None else None
+        work = current.begin_sum(spec) if spec is not None else None
         if work is not None:
-            current.summing = work.spec_id
             self.context.actions.append(work)
 
     def summed(self, work: Sum, total: Piece) -> None:
@@ -304,7 +313,7 @@ class Slot:
             return
         message = sum_message(self.context.swarm, work.step, work.spec_id, position.start, total.digests)
         part = SignedSum(work.spec_id, total, self.context.keys.sign(message))
-        if work.spec_id == current.summing and current.add_part(me, part):
+        if work.spec_id == current.own_sum_id and current.add_part(me, part):
             self._send_part(current, me, position.size, self.context.others(self.view.members))
 
     def _send_part(self, current: Reduction, owner: str, size: int, to: Iterable[str]) -> None:
@@ -321,7 +330,9 @@ class Slot:
         self.context.send(to, part)
 
     def _report_when_due(self, current: Reduction, now: float) -> None:
-        deadline = current.straggler_deadline(now)
+        missing = set(current.plan.participants) - current.shards.keys() - self.context.down
+        current.deadlines.note_shards(current.shards, missing, now)
+        deadline = current.deadlines.shards_deadline if missing else now
         if len(current.shards) == len(current.reported):
             return
         if current.reported or now >= deadline:
@@ -331,7 +342,7 @@ class Slot:
 
     def _report(self, current: Reduction) -> None:
         signed = self.context.contribution
-        current.reported = tuple(current.shards)
+        current.mark_reported()
         report = msg.Report(
             **self.fence(current.plan.attempt),
             received=tuple(received for received, _ in current.shards.values()),
@@ -341,19 +352,18 @@ class Slot:
         self.context.send((self.view.leader,), report)
 
     def _stage(self, current: Reduction) -> None:
-        if current.record is None or current.staged:
+        if current.record is None or current.is_assembled:
             return
-        result = current.result()
+        result = current.assemble_or_discard_parts()
         if result is None:
             return
         record, vector = result
         self.staged[records.digest(record)] = (record, vector)
-        current.staged = True
-        if self.proposal is not None and self.proposal[0] == current.plan.attempt:
-            self.proposal = (self.proposal[0], record)
+        if self.proposal is not None and self.proposal.attempt == current.plan.attempt:
+            self.proposal = ProposedRecord(self.proposal.attempt, record)
 
     def _vote(self) -> None:
-        if self.proposal is None or self._is_stale(self.proposal[0]):
+        if self.proposal is None or self._is_stale(self.proposal.attempt):
             return
         attempt, record = self.proposal
         if self._own_vote is not None and self._own_vote.attempt == attempt:
@@ -370,13 +380,13 @@ class Slot:
         self._votes.setdefault((attempt, digest), {})[self.context.me] = signature
         self.context.send(self.context.others(self.view.members), self._own_vote)
 
-    def _check_state(self) -> None:
+    def _distrust_other_state(self) -> None:
         """Give up on a proposer that names another state. With a roster, honest voters all hold the same one."""
         if self.context.roster is None or self.proposal is None:
             return
         attempt, record = self.proposal
         if isinstance(record, StepRecord) and validity.state_differs(self.context, record):
-            self._distrust(self.view.proposer(attempt))
+            self._distrust(self.view.proposer(attempt), "it starts from another state")
 
     def outvoted_by(self) -> tuple[str, ...]:
         """Return the voters for a step from a different state, if they make up at least half of the view.
@@ -395,23 +405,24 @@ class Slot:
     def find_equivocating_owners(self, now: float) -> list[str]:
         """Return the owners that split this attempt's votes by signing different sums; fetch the proof if needed."""
         current = self.reduction
-        if current is None or current.record is None or not current.staged:
+        if current is None or current.record is None or not current.is_assembled:
             return []
         completed = (record for record, _ in self.staged.values() if isinstance(record, StepRecord))
         signed = [record.sum_signatures for record in completed if record.proposal == current.record.proposal]
         rivals = [each for attempt, each in self._votes if attempt == current.plan.attempt and each not in self.staged]
         if rivals:
             # A vote may name a record that does not exist, so try each in turn.
-            turn = max(self.context.options.min_timeout, 2 * current.transfer_seconds)
+            turn = max(self.context.options.min_timeout, 2 * current.deadlines.transfer_seconds)
             self._request_value(rivals[int(now / turn) % len(rivals)])
         return [owner for owner, *each in zip(current.record.shards, *signed, strict=False) if len(set(each)) > 1]
 
     def _committed(self) -> Entry | None:
         for (attempt, digest), votes in self._votes.items():
-            if not self._certified(len(votes)):
+            if not self._is_quorum(len(votes)):
                 continue
             if digest not in self.staged:
-                if not self.wanted and (self.reduction is None or self.reduction.plan.attempt != attempt):
+                expects_parts = self.reduction is not None and self.reduction.plan.attempt == attempt
+                if not self.wanted and not expects_parts:
                     self._request_value(digest)
                 continue
             record, result = self.staged[digest]
@@ -419,25 +430,10 @@ class Slot:
             return Entry(record, proof, vectors.raw(result))
         return None
 
-    def _certified(self, votes: int) -> bool:
+    def _is_quorum(self, votes: int) -> bool:
         return votes >= self.view.majority
 
     # retransmission
-
-    def describe(self, status: msg.Status, now: float) -> msg.Status:
-        """Add to a heartbeat what this member has and what it is waiting for."""
-        current = self.reduction
-        return msgspec.structs.replace(
-            status,
-            promised=self.acceptor.promised,
-            planned=current.plan.attempt if current is not None else -1,
-            reported=current.plan.attempt if current is not None and current.reported else -1,
-            proposed=self.proposal[0] if self.proposal is not None else -1,
-            parts=current.missing_parts() if current is not None and now >= current.overdue_at else (),
-            down=tuple(sorted(self.context.down)) if self.context.me == self.view.leader else (),
-            value=self.wanted,
-            pace=self.context.pace,
-        )
 
     def resend_shards(self, now: float) -> None:
         """Resend the shards that are unacknowledged after twice the time that this member's link should need."""
@@ -446,7 +442,7 @@ class Slot:
         options = self.context.options
         if current is None or signed is None or not current.shards_sent:
             return
-        timeout = max(options.heartbeat_interval, 2 * self.context.pace or options.grace / options.straggler_factor)
+        timeout = current.deadlines.resend_seconds
         limit = max(options.failure_timeout, options.grace)
         for owner in dict.fromkeys((*current.plan.owners, self.view.leader)):
             due = signed.upload.overdue((owner, self.view.incarnation(owner)), now, timeout, limit)
@@ -457,9 +453,11 @@ class Slot:
         attempt = max(status.planned, status.proposed)
         if attempt < 0 or peer != self.view.proposer(attempt) or self._is_stale(attempt):
             return
-        plan = status.planned == attempt and (self.reduction is None or self.reduction.plan.attempt < attempt)
-        if plan or (status.proposed == attempt and (self.proposal is None or self.proposal[0] < attempt)):
-            self.context.send((peer,), msg.Resend(**self.fence(attempt), plan=plan))
+        lacks_proposal = self.proposal is None or self.proposal.attempt < attempt
+        lost_proposal = status.proposed == attempt and lacks_proposal
+        lost_plan = status.planned == attempt and self._lacks_plan(attempt)
+        if lost_plan or lost_proposal:
+            self.context.send((peer,), msg.Resend(**self.fence(attempt), plan=lost_plan))
 
     def retransmit(self, peer: str, status: msg.Status, now: float) -> None:
         """Resend the data that a member at the same height reports missing."""
@@ -468,9 +466,10 @@ class Slot:
         # The offsets of early parts are unknown until the proposal arrives.
         if current is not None and current.record is not None and status.promised == current.plan.attempt:
             # Parts are large, so the leader relays those of a live owner only after the owner has had its turn.
-            relays = me == self.view.leader and now >= current.relay_at
+            relays = me == self.view.leader and now >= current.deadlines.relay_at
             for owner in status.parts:
-                if owner in current.parts and (owner == me or relays or owner in self.context.down):
+                is_responsible = owner == me or relays or owner in self.context.down
+                if is_responsible and owner in current.parts:
                     self._send_part(current, owner, current.record.size, (peer,))
         record, result = self.staged.get(status.value, (None, EMPTY_PIECE.values))
         if isinstance(record, StepRecord):

@@ -1,4 +1,4 @@
-"""Signed votes and quorum certificates."""
+"""Commit proofs: a quorum's signed votes, which show a peer that did not vote that a record is committed."""
 
 import msgspec
 
@@ -33,14 +33,14 @@ def founding_ballot(record: ViewRecord) -> bytes:
     return ballot(record.swarm, record.view, record.height, record.attempt, record_digest(record))
 
 
-def check(certificate: CommitProof, record: Record, view: View, keys: SigningKeys, *, has_roster: bool = False) -> None:
+def check(proof: CommitProof, record: Record, view: View, keys: SigningKeys, *, has_roster: bool = False) -> None:
     """Raise InvalidCommitProofError unless a majority of `view` signed `record`.
 
     A swarm without a roster has two exceptions: all members sign its genesis, and only the founder signs a takeover.
     """
     wanted = record_digest(record)
-    if (certificate.digest, certificate.height, certificate.view) != (wanted, record.height, record.view):
-        raise InvalidCommitProofError(f"certificate does not match the record at height {record.height}")
+    if (proof.digest, proof.height, proof.view) != (wanted, record.height, record.view):
+        raise InvalidCommitProofError(f"commit proof does not match the record at height {record.height}")
     voters = view.members
     needed = view.majority
     if isinstance(record, ViewRecord) and not has_roster:
@@ -50,13 +50,13 @@ def check(certificate: CommitProof, record: Record, view: View, keys: SigningKey
             voters = record.next.members
             needed = 1
     if record.view not in {GENESIS_VIEW, view.number}:
-        raise InvalidCommitProofError(f"certificate is for view {record.view}", expected=f"view {view.number}")
-    message = ballot(record.swarm, record.view, record.height, certificate.attempt, wanted)
-    votes = certificate.votes
+        raise InvalidCommitProofError(f"commit proof is for view {record.view}", expected=f"view {view.number}")
+    message = ballot(record.swarm, record.view, record.height, proof.attempt, wanted)
+    votes = proof.votes
     valid = sum(1 for peer in voters if peer in votes and keys.verify(peer, message, votes[peer]))
     if valid < needed:
         raise InvalidCommitProofError(
             f"only {valid} valid votes for height {record.height}", expected=f"{needed} of view {view.number}"
         )
-    if valid < len(votes):  # certificates are stored and posted as they are
-        raise InvalidCommitProofError(f"the certificate for height {record.height} is padded with invalid votes")
+    if valid < len(votes):  # commit proofs are stored and posted as they are
+        raise InvalidCommitProofError(f"the commit proof for height {record.height} is padded with invalid votes")

@@ -26,7 +26,7 @@ TAKEN_OVER = "taken over"
 
 
 class Entry(msgspec.Struct, frozen=True):
-    """A committed record, its certificate and its result bytes (empty for a view change)."""
+    """A committed record, its commit proof and its result bytes (empty for a view change)."""
 
     record: Record
     commit_proof: CommitProof
@@ -51,7 +51,7 @@ def is_genesis(record: ViewRecord, swarm: bytes, roster: Roster | None) -> bool:
 
 
 class Log:
-    """Hash-chained log of entries, each certified by the view current at its height.
+    """Hash-chained log of entries, each committed by the view current at its height.
 
     `height` and `step` are the next to commit, and `head` is the latest record's digest. `lineage` holds all view
     entries. `genesis`, the digest of the first, distinguishes swarms with the same ID.
@@ -172,7 +172,7 @@ class Log:
     def since(self, height: int, budget: int) -> list[Entry] | None:
         """Return up to `budget` bytes of entries from `height` (at least one), or None if they were compacted."""
         oldest = self._retained[0]
-        # A log restored from a snapshot has the preceding step's certificate but not its result.
+        # A log restored from a snapshot has the preceding step's commit proof but not its result.
         lacks_result = isinstance(oldest.record, StepRecord) and not oldest.result
         if height < oldest.record.height or (height == oldest.record.height and lacks_result):
             return None

@@ -374,7 +374,7 @@ def decode(body: bytes, payload: bytes | bytearray | memoryview, codec: Codec) -
 
 
 def pack_entries(entries: Sequence[Entry]) -> Buffers:
-    """Serialize entries for `Committed` or `StateOffer`: records and certificates, then the packed results."""
+    """Serialize entries for `Committed` or `StateOffer`: records and commit proofs, then the packed results."""
     results = [_pack_result(entry) for entry in entries]
     bare = [(Entry(each.record, each.commit_proof), len(result)) for each, result in zip(entries, results, strict=True)]
     head = _encoder.encode(bare)

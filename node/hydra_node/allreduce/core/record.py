@@ -127,7 +127,7 @@ class StepRecord(msgspec.Struct, frozen=True, tag="step", kw_only=True):
 
 
 class ViewRecord(msgspec.Struct, frozen=True, tag="view", kw_only=True):
-    """A membership change certified by the previous view. `removed` maps peers to reasons; `step` is the next step."""
+    """A membership change committed by the previous view. `removed` maps peers to reasons; `step` is the next step."""
 
     swarm: bytes
     height: int

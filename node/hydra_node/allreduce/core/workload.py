@@ -34,7 +34,7 @@ class CommittedStep:
 
     Attributes:
         record: Log record with the contributors, weights and digests.
-        certificate: Quorum certificate over the record.
+        commit_proof: The quorum's signed votes for the record.
         result: Weighted mean of the contributions, as little-endian float32 bytes.
     """
 

@@ -29,7 +29,7 @@ TURN_TIMEOUTS = 4
 
 
 class Bootstrap:
-    """Exchanges `Hello` with discovered peers; `entry` is set once the genesis view is certified."""
+    """Exchanges `Hello` with discovered peers; `entry` is set once the genesis view is committed."""
 
     def __init__(self, context: Context) -> None:
         self._context = context

@@ -1,4 +1,11 @@
-"""Notices when the workload's state is missing or differs from the log, and downloads a snapshot to replace it."""
+"""Replaces a member's training state when it is missing, has diverged, or is too old for the log to bring up to date.
+
+The member downloads a *snapshot* of the state from one peer, its *donor*, so it is clear who is to blame for a bad one:
+
+    _Idle --request--> _Requested --usable offer--> _Downloading --last chunk--> _Idle
+
+When the `_RetryTimer` expires, the next donor is asked. A donor that fails or cheats makes it expire at once.
+"""
 
 import logging
 import math
@@ -11,6 +18,7 @@ from hydra_node.allreduce.core import messages as msg
 from hydra_node.allreduce.core.context import Context
 from hydra_node.allreduce.core.log import Log
 from hydra_node.allreduce.errors import CollectiveError
+from hydra_node.allreduce.options import Options
 from hydra_node.allreduce.recovery.donor import MAX_CHUNK
 from hydra_node.allreduce.recovery.learner import shuffle_peers
 
@@ -25,10 +33,22 @@ WINDOW = 4  # chunks in flight
 SNAPSHOT_VECTORS = 24  # weights and two moments in float32, measured in 4-bit vectors
 
 
+class _Idle:
+    """No snapshot is expected."""
+
+
 @dataclass(slots=True)
-class _Download:
+class _Requested:
+    """A donor has been asked, and has yet to make a usable offer."""
+
+    donor: str
+
+
+@dataclass(slots=True)
+class _Downloading:
     """The snapshot at the head of `log`, as it arrives in `state`."""
 
+    donor: str
     log: Log
     state: memoryview
     started: float
@@ -47,27 +67,53 @@ class _Download:
         return [self.pending[start] for start in starts]
 
 
-class StateTransfer:
-    """Tracks the workload's state and fetches one snapshot at a time; the last took `duration` seconds.
+class _RetryTimer:
+    """Limits how long one donor may take. Each request gets twice the time of the one before."""
 
-    A snapshot comes from a single donor that was asked for it, so it is clear who is to blame for a bad one.
-    """
+    def __init__(self, options: Options) -> None:
+        self._grace = options.grace
+        self._timeout = self._min_timeout = SNAPSHOT_TIMEOUT_HEARTBEATS * options.heartbeat_interval
+        self._deadline: float | None = None
+        self._give_up_at = math.inf  # even if chunks still arrive
+
+    def is_running(self, now: float) -> bool:
+        return self._deadline is not None and now < self._deadline
+
+    def start(self, now: float) -> None:
+        self._deadline = now + self._timeout
+        if self._grace:
+            # Otherwise a donor could keep a rival from earning by sending one chunk just before each timeout.
+            backoff = self._timeout / self._min_timeout
+            self._give_up_at = self._deadline + SNAPSHOT_VECTORS * self._grace * backoff
+        self._timeout *= 2
+
+    def extend(self, now: float) -> None:
+        self._deadline = min(now + self._timeout, self._give_up_at)
+
+    def expire(self) -> None:
+        self._deadline = None
+
+    def reset(self) -> None:
+        self.expire()
+        self._timeout = self._min_timeout
+
+
+class StateTransfer:
+    """Compares the workload's state with the log, and fetches one snapshot at a time."""
 
     def __init__(self, context: Context) -> None:
-        self.duration = 0.0
+        self.duration = 0.0  # of the last download, in seconds
         self._context = context
-        self._pending_updates = 0
+        self._phase: _Idle | _Requested | _Downloading = _Idle()
+        self._timer = _RetryTimer(context.options)
         self._epoch = 0
-        self._committed_digests: dict[int, bytes] = {}
-        self._asked: str | None = None  # the donor of the current request
-        self._give_up_at = math.inf  # even if chunks still arrive
-        self._deadline = -math.inf
-        self._timeout = self._min_timeout = SNAPSHOT_TIMEOUT_HEARTBEATS * context.options.heartbeat_interval
-        self._peers: tuple[str, ...] = ()
+        self._peers: tuple[str, ...] = ()  # the possible donors
         self._tried: set[str] = set()
-        self._download: _Download | None = None
-        self._donor: str | None = None  # of the installed snapshot
-        self._diverged = self._restore_failed = False
+        self._pending_updates = 0
+        self._committed_digests: dict[int, bytes] = {}  # by step
+        self._installed_from: str | None = None  # the donor to blame if the workload cannot restore its snapshot
+        self._needs_snapshot = False  # the state is known to be wrong, until a replacement is downloaded
+        self._lacks_state = False  # the workload has nothing to train on, until an update succeeds
 
     def begin_update(self) -> None:
         """Record that the workload was asked to apply a step or restore a snapshot."""
@@ -79,14 +125,14 @@ class StateTransfer:
         self._pending_updates -= 1
         self._context.synced = self._pending_updates == 0
         self._context.state_digest = digest
-        self._restore_failed = False
+        self._lacks_state = False
 
     def fail_update(self) -> str | None:
         """Record a failed update. Return the snapshot's donor the first time."""
         self._pending_updates -= 1
-        self._diverged = self._restore_failed = True
-        donor = self._donor
-        self._donor = None
+        self._needs_snapshot = self._lacks_state = True
+        donor = self._installed_from
+        self._installed_from = None
         return donor
 
     def record_digest(self, step: int, digest: bytes) -> None:
@@ -107,13 +153,13 @@ class StateTransfer:
 
     def resync(self, peers: Iterable[str], now: float) -> None:
         """Mark the local state as diverged and request a snapshot from one of `peers`."""
-        self._diverged = True
+        self._needs_snapshot = True
         self.request(peers, now)
 
     def fetch_first_state(self, peer: str, now: float) -> None:
         """Request a snapshot from `peer` if the workload has no usable state and is not about to get one."""
         if not self._context.synced and not self._pending_updates:
-            self._restore_failed = True
+            self._lacks_state = True
             self.resync((peer,), now)
 
     def change_epoch(self, epoch: int, peer: str, now: float) -> None:
@@ -121,8 +167,7 @@ class StateTransfer:
         if epoch > self._epoch:
             self._epoch = epoch
             self._peers = ()
-            self._deadline = -math.inf
-            self._timeout = self._min_timeout
+            self._timer.reset()
         # Retries need alternatives: the first peer to report the epoch may be a learner, which serves no snapshot.
         self._peers = tuple(dict.fromkeys((*self._peers, peer)))
         self.request(self._peers, now)
@@ -132,57 +177,59 @@ class StateTransfer:
 
         Repeated `Behind` messages do not shorten the backoff after an unusable snapshot.
         """
-        if now < self._deadline and (self._asked is not None or not self._diverged):
+        is_urgent = self._needs_snapshot and isinstance(self._phase, _Idle)
+        if self._timer.is_running(now) and not is_urgent:
             return
         self._peers = tuple(peer for peer in self._context.others(peers) if peer not in self._context.distrusted)
         if not self._peers:
             return
-        self._deadline = now + self._timeout
-        grace = self._context.options.grace
-        if grace:
-            # Otherwise a donor could keep a rival from earning by sending one chunk just before each timeout.
-            backoff = self._timeout / self._min_timeout
-            self._give_up_at = self._deadline + SNAPSHOT_VECTORS * grace * backoff
-        self._timeout *= 2
+        self._timer.start(now)
         self._end_download()
         if self._tried >= set(self._peers):
             self._tried.clear()
         donor = shuffle_peers(self._context.me, set(self._peers) - self._tried, int(now))[0]
         self._tried.add(donor)
-        self._asked = donor
+        self._phase = _Requested(donor)
         self._context.send((donor,), msg.StateRequest())
 
     def on_heartbeat(self, members: Iterable[str], now: float) -> None:
         """Repeat a request that has timed out, also with the current `members`, or the requests for overdue chunks."""
-        download = self._download
+        phase = self._phase
         patience = CHUNK_TIMEOUT_HEARTBEATS * self._context.options.heartbeat_interval
-        if (self._asked is not None or self._restore_failed) and now >= self._deadline:
-            self.request(dict.fromkeys((*self._peers, *members)) if self._restore_failed else self._peers, now)
-        elif download is not None and now >= download.active_at + patience:
-            download.active_at = now
-            self._tell_donor(*download.pending.values())
+        is_waiting = self._lacks_state or not isinstance(phase, _Idle)
+        if is_waiting and not self._timer.is_running(now):
+            self.request(dict.fromkeys((*self._peers, *members)) if self._lacks_state else self._peers, now)
+        elif isinstance(phase, _Downloading) and now >= phase.active_at + patience:
+            phase.active_at = now
+            self._send(phase.donor, *phase.pending.values())
 
     def on_offer(self, sender: str, offer: msg.StateOffer, local_log: Log, now: float) -> None:
         """Start to download a snapshot if it was requested and is usable. Otherwise release it."""
-        if sender == self._asked and self._download is None:
+        if self._phase == _Requested(sender):
             self._begin_download(sender, offer, local_log, now)
-        if sender != self._asked or self._download is None:
+        if self._download_from(sender) is None:
             self._context.send((sender,), msg.StateRelease(step=offer.step))
 
     def _begin_download(self, donor: str, offer: msg.StateOffer, local_log: Log, now: float) -> None:
         try:
             offered = self._context.log_from_proof(msg.unpack_entries(offer.payload))
             state = np.empty(offer.size, np.uint8).data
-        except (CollectiveError, MemoryError, ValueError) as error:
+        except MemoryError:
+            # Probably this machine's fault. But only the donor vouches for the size, so another one is tried.
+            log.warning("not enough local memory for the snapshot of %d bytes that %s offers", offer.size, donor)
+            self._exclude(donor)
+            return
+        except (CollectiveError, ValueError) as error:
             self._reject(donor, str(error))
             return
         if offered.genesis != local_log.genesis or offered.step != offer.step:
+            log.debug("ignoring a snapshot from %s: its proof is for another log or step", donor)
             return
         if self._select_log(offered, local_log) is None:
-            self._asked = None
+            self._phase = _Idle()
             return
-        self._download = _Download(offered, state, started=now, active_at=now)
-        self._tell_donor(*self._download.next_requests())
+        self._phase = _Downloading(donor, offered, state, started=now, active_at=now)
+        self._send(donor, *self._phase.next_requests())
 
     def on_chunk(self, sender: str, chunk: msg.Chunk, local_log: Log, now: float) -> tuple[Log, memoryview] | None:
         """Store a chunk. After the last, return the log to continue with (the local one if it matches) and the state.
@@ -190,8 +237,8 @@ class StateTransfer:
         Return None if one step was committed meanwhile; the snapshot is requested again if still needed. If a transfer
         spans several steps, none can ever arrive in time, so the member rolls back and replays the log.
         """
-        download = self._download
-        if download is None or sender != self._asked or chunk.step != download.log.step:
+        download = self._download_from(sender)
+        if download is None or chunk.step != download.log.step:
             return None
         request = download.pending.pop(chunk.start, None)
         if request is None:
@@ -201,53 +248,57 @@ class StateTransfer:
             return None
         download.state[request.start : request.stop] = chunk.payload[0]
         download.active_at = now
-        self._deadline = min(now + self._timeout, self._give_up_at)
-        self._tell_donor(*download.next_requests())
+        self._timer.extend(now)
+        self._send(sender, *download.next_requests())
         if download.pending:
             return None
 
         self._end_download()
-        self._asked = None
+        self._phase = _Idle()
         self.duration = now - download.started
         selected = self._select_log(download.log, local_log)
         if selected is None:
             return None
-        self._donor = sender
-        self._context.is_state_confirmed = self._diverged = False
-        self._deadline = -math.inf
-        self._timeout = self._min_timeout
+        self._installed_from = sender
+        self._context.is_state_confirmed = self._needs_snapshot = False
+        self._timer.reset()
         return selected, download.state
 
     def on_peer_down(self, peer: str) -> None:
         """If `peer` was sending a snapshot, ask another donor at the next heartbeat."""
-        if self._download is not None and peer == self._asked:
-            self._deadline = -math.inf
+        if self._download_from(peer) is not None:
+            self._timer.expire()
+
+    def _download_from(self, peer: str) -> _Downloading | None:
+        return self._phase if isinstance(self._phase, _Downloading) and self._phase.donor == peer else None
 
     def _reject(self, donor: str, reason: str) -> None:
         log.warning("rejected a snapshot from %s: %s", donor, reason)
+        self._exclude(donor)
+
+    def _exclude(self, donor: str) -> None:
         self._context.distrusted.add(donor)
         self._end_download()
-        self._deadline = -math.inf
+        self._timer.expire()
 
     def _end_download(self) -> None:
-        if self._download is not None:
-            self._tell_donor(msg.StateRelease(step=self._download.log.step))
-            self._download = None
+        if isinstance(self._phase, _Downloading):
+            self._send(self._phase.donor, msg.StateRelease(step=self._phase.log.step))
+            self._phase = _Requested(self._phase.donor)
 
-    def _tell_donor(self, *messages: msg.Message) -> None:
-        assert self._asked is not None
+    def _send(self, donor: str, *messages: msg.Message) -> None:
         for message in messages:
-            self._context.send((self._asked,), message)
+            self._context.send((donor,), message)
 
     def _select_log(self, offered: Log, local_log: Log) -> Log | None:
         """Return the log to continue with after installing a snapshot, or None if the snapshot is unusable."""
         mine = local_log.commit_point(offered.step)
         if mine is None or mine.head != offered.head:
             return offered if (offered.view.epoch, offered.height) > (local_log.view.epoch, local_log.height) else None
-        if not self._diverged:
+        if not self._needs_snapshot:
             # A peer merely claimed that this member is behind: keep the locally computed state.
             return None
         lag = local_log.step - offered.step
-        if lag == 1 and not self._restore_failed:
+        if lag == 1 and not self._lacks_state:
             return None
         return local_log if lag == 0 else offered

@@ -186,9 +186,8 @@ class Heartbeats:
         slot = self._replica.slot
         if slot is None or slot.reduction is None:
             return 0.0
-        return (
-            2 * slot.reduction.transfer_seconds if slot.reduction.plan.gather_seconds else now - slot.reduction.started
-        )
+        deadlines = slot.reduction.deadlines
+        return 2 * deadlines.transfer_seconds if slot.reduction.plan.gather_seconds else now - deadlines.started
 
     def _owes_answer(self, sender: str, ping: msg.Status, local_log: Log) -> bool:
         """Return whether the sender of a ping would otherwise hear nothing from this peer, and suspect it."""

@@ -3,6 +3,8 @@
 import logging
 from collections.abc import Callable
 
+import msgspec
+
 from hydra_node.allreduce.consensus.early_messages import EarlyMessages
 from hydra_node.allreduce.consensus.proposer import Proposer
 from hydra_node.allreduce.consensus.slot import Slot
@@ -116,7 +118,7 @@ class Replica:
             height=local_log.height,
             view=local_log.view.number,
         )
-        return status if self.slot is None else self.slot.describe(status, self.detector.now)
+        return status if self.slot is None else _add_progress(self.slot, status, self.detector.now)
 
     def saw_active_member(self, now: float) -> None:
         """Note that the swarm is running, so that a peer that has restarted from a checkpoint need not revive it."""
@@ -266,3 +268,19 @@ class Replica:
             context.send((sender,), ack)
             if slot is not None and slot.reduction is not None:
                 slot.reduction.gather(sender)
+
+
+def _add_progress(slot: Slot, status: msg.Status, now: float) -> msg.Status:
+    """Add to a heartbeat what this member has and what it is waiting for."""
+    current = slot.reduction
+    return msgspec.structs.replace(
+        status,
+        promised=slot.acceptor.promised,
+        planned=current.plan.attempt if current is not None else -1,
+        reported=current.plan.attempt if current is not None and current.reported else -1,
+        proposed=slot.proposal.attempt if slot.proposal is not None else -1,
+        parts=current.missing_parts() if current is not None and now >= current.deadlines.overdue_at else (),
+        down=tuple(sorted(slot.context.down)) if slot.context.me == slot.view.leader else (),
+        value=slot.wanted,
+        pace=slot.context.pace,
+    )

@@ -126,7 +126,7 @@ class Collective:
 
     @property
     def lineage(self) -> Sequence[Entry]:
-        """All committed views since genesis with their certificates, as needed to verify later certificates."""
+        """All committed views since genesis with their commit proofs, as needed to verify later commit proofs."""
         return () if self._member.log is None else tuple(self._member.log.lineage)
 
     @property

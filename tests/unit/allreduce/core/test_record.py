@@ -1,4 +1,4 @@
-"""Validation of records, certificates and log entries."""
+"""Validation of records, commit proofs and log entries."""
 
 import msgspec
 import numpy as np
@@ -21,7 +21,7 @@ NAMES = tuple(sorted(IDENTITIES))
 KEYS = IdentityKeys(next(iter(IDENTITIES.values())))
 
 
-def certify(record: Record, voters: tuple[str, ...], attempt: int = 0) -> CommitProof:
+def prove(record: Record, voters: tuple[str, ...], attempt: int = 0) -> CommitProof:
     digest = records.digest(record)
     message = commit_proof.ballot(SWARM, record.view, record.height, attempt, digest)
     votes = {peer: IdentityKeys(IDENTITIES[peer]).sign(message) for peer in voters}
@@ -30,7 +30,7 @@ def certify(record: Record, voters: tuple[str, ...], attempt: int = 0) -> Commit
 
 def first(members: tuple[str, ...] = NAMES[:3]) -> Entry:
     record = records.genesis(SWARM, members, (1,) * len(members), 0)
-    return Entry(record, certify(record, members))
+    return Entry(record, prove(record, members))
 
 
 def new_log() -> Log:
@@ -56,7 +56,7 @@ def step(log: Log, **changes: object) -> tuple[StepRecord, memoryview]:
 
 def grow(log: Log) -> Entry:
     record, result = step(log)
-    entry = Entry(record, certify(record, log.view.members[: log.view.majority]), result)
+    entry = Entry(record, prove(record, log.view.members[: log.view.majority]), result)
     log.append(entry)
     return entry
 
@@ -72,12 +72,12 @@ def test_non_canonical_encoding_is_rejected() -> None:
         records.decode(msgspec.msgpack.encode({**msgspec.to_builtins(record), "type": "step", "more": 1}))
 
 
-def test_certificate_requires_a_quorum() -> None:
+def test_commit_proof_requires_a_quorum() -> None:
     log = new_log()
     record, result = step(log)
     with pytest.raises(InvalidCommitProofError):
-        log.append(Entry(record, certify(record, NAMES[:1]), result))
-    log.append(Entry(record, certify(record, NAMES[:2]), result))
+        log.append(Entry(record, prove(record, NAMES[:1]), result))
+    log.append(Entry(record, prove(record, NAMES[:2]), result))
     assert log.step == 1
 
 
@@ -85,21 +85,21 @@ def test_votes_of_non_members_are_ignored() -> None:
     log = new_log()
     record, result = step(log)
     with pytest.raises(InvalidCommitProofError):
-        log.append(Entry(record, certify(record, (NAMES[0], NAMES[3])), result))
+        log.append(Entry(record, prove(record, (NAMES[0], NAMES[3])), result))
 
 
 def test_votes_from_different_attempts_do_not_combine() -> None:
     log = new_log()
     record, result = step(log)
-    mixed = certify(record, NAMES[:1], 0).votes | certify(record, NAMES[1:2], 3).votes
+    mixed = prove(record, NAMES[:1], 0).votes | prove(record, NAMES[1:2], 3).votes
     with pytest.raises(InvalidCommitProofError):
-        log.append(Entry(record, msgspec.structs.replace(certify(record, ()), votes=mixed), result))
+        log.append(Entry(record, msgspec.structs.replace(prove(record, ()), votes=mixed), result))
 
 
 def test_genesis_requires_all_signatures() -> None:
     record = first().record
     with pytest.raises(InvalidCommitProofError):
-        Log(SWARM, KEYS, 10**6, Entry(record, certify(record, NAMES[:2])))
+        Log(SWARM, KEYS, 10**6, Entry(record, prove(record, NAMES[:2])))
 
 
 def test_genesis_with_forged_signatures_is_rejected() -> None:
@@ -118,7 +118,7 @@ def test_genesis_with_forged_signatures_is_rejected() -> None:
 def test_malformed_genesis_is_rejected(view: View) -> None:
     record = msgspec.structs.replace(first().record, next=view)
     with pytest.raises(InvalidRecordError):
-        Log(SWARM, KEYS, 10**6, Entry(record, certify(record, tuple(set(view.members)))))
+        Log(SWARM, KEYS, 10**6, Entry(record, prove(record, tuple(set(view.members)))))
 
 
 def test_malformed_view_change_is_rejected() -> None:
@@ -128,7 +128,7 @@ def test_malformed_view_change_is_rejected() -> None:
             swarm=SWARM, height=1, view=1, attempt=0, step=0, next=view, removed={}, previous_digest=log.head
         )
         with pytest.raises(InvalidRecordError):
-            log.append(Entry(change, certify(change, NAMES[:3])))
+            log.append(Entry(change, prove(change, NAMES[:3])))
 
 
 @pytest.mark.parametrize(
@@ -138,14 +138,14 @@ def test_record_that_does_not_extend_the_log_is_rejected(wrong: dict[str, object
     log = new_log()
     record, result = step(log, **wrong)
     with pytest.raises(InvalidRecordError):
-        log.append(Entry(record, certify(record, NAMES[:3]), result))
+        log.append(Entry(record, prove(record, NAMES[:3]), result))
 
 
 def test_result_digest_mismatch_is_rejected() -> None:
     log = new_log()
     record, result = step(log)
     with pytest.raises(InvalidRecordError):
-        log.append(Entry(record, certify(record, NAMES[:3]), memoryview(bytes(result[:-4]) + bytes(4))))
+        log.append(Entry(record, prove(record, NAMES[:3]), memoryview(bytes(result[:-4]) + bytes(4))))
 
 
 def test_proof_rebuilds_the_log_at_a_commit_point() -> None:
@@ -155,9 +155,9 @@ def test_proof_rebuilds_the_log_at_a_commit_point() -> None:
     change = ViewRecord(
         swarm=SWARM, height=log.height, view=1, attempt=0, step=1, next=view, removed={}, previous_digest=log.head
     )
-    log.append(Entry(change, certify(change, NAMES[:2])))
+    log.append(Entry(change, prove(change, NAMES[:2])))
     record, result = step(log)
-    log.append(Entry(record, certify(record, NAMES[:3]), result))
+    log.append(Entry(record, prove(record, NAMES[:3]), result))
     commit_point = log.commit_point(2)
     assert commit_point is not None
     proof = log.proof(commit_point)

@@ -11,7 +11,7 @@ def test_requests_are_retried_at_a_constant_interval() -> None:
     asked: list[float] = []
     now = 10.0
     replica = Mock(context=Mock(options=Options(), send=lambda *_: asked.append(now)))
-    replica.slot.reduction = Mock(started=6.0, plan=Mock(gather_seconds=0.0))
+    replica.slot.reduction = Mock(deadlines=Mock(started=6.0), plan=Mock(gather_seconds=0.0))
     replica.status.return_value = Status(incarnation=1, genesis=b"", height=5, view=1)
     heartbeats = Heartbeats(replica, Mock(), Mock())
     while now < 30.0:
