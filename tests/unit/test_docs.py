@@ -69,3 +69,13 @@ def test_unknown_command_is_rejected() -> None:
 def test_commands_are_extracted_from_loops_and_redirections() -> None:
     page = "```bash\nfor name in a b; do hydra-node balance --wallet $name; done\nhydra-validator run > log &\n```"
     assert list(commands_in(page)) == [["hydra-node", "balance", "--wallet", "$name"], ["hydra-validator", "run"]]
+
+
+@pytest.mark.parametrize("page", ["audit.md", "architecture.md"])
+def test_the_reading_guides_name_functions_that_exist(page: str) -> None:
+    text = (ROOT / "docs" / "explanation" / page).read_text(encoding="utf-8")
+    rows = re.findall(r"(\w+)` \| `([\w/]+\.py)`", text)
+    assert rows
+    for function, file in rows:
+        [module] = [*ROOT.glob(f"node/hydra_node/{file}"), *ROOT.glob(f"validator/hydra_validator/{file}")]
+        assert f"def {function}(" in module.read_text(encoding="utf-8")

@@ -113,7 +113,7 @@ class CommitteeMember:
                 if evaluation is not None and self._alarm.rings(evaluation) and rate < 1:
                     self._replay_uncertified(number)
                 elif self._certifier.head.restarts == position.origin.restarts:
-                    self._mover.certify(outcome.step, outcome.state)
+                    self._mover.mark_checked(outcome.step, outcome.state)
                 return True
         return False
 

@@ -86,7 +86,7 @@ class HeadMover:
             self._steps = {number: step for number, step in self._steps.items() if number >= head.step}
         self._certifier.on_head(head, time.monotonic())
 
-    def certify(self, step: SignedStep, state_digest: bytes) -> None:
+    def mark_checked(self, step: SignedStep, state_digest: bytes) -> None:
         """Agree to sign for a checked step and the state after it. One certificate covers a segment of such steps."""
         self._steps[step.record.step] = step
         position = Checked(step.record.step + 1, records.digest(step.record), state_digest)

@@ -95,7 +95,7 @@ def _compare(folder: Path, ipfs: IpfsClient, spec: TrainingSpec, *, is_bundled: 
     recipe = read_recipe(program)
     assert isinstance(recipe, TransformersRecipe)
     task = recipe.task
-    if task in (Task.SEQ2SEQ, Task.TOKEN_CLASSIFICATION, Task.REGRESSION, Task.MULTI_LABEL):
+    if task not in (Task.TEXT_CLASSIFICATION, Task.IMAGE_CLASSIFICATION, Task.CAUSAL_LM):
         return []
     (folder / "initial").mkdir()
     save_model(program, program.read_parameters(), folder / "initial", is_own=True)

@@ -199,8 +199,8 @@ class Trainer:
             self._report("handover_failed", text)
         option = "" if self._options.follow else f" with --job {job_id}"  # the two cannot be combined
         text = (
-            f"to resume, rerun this command{option} before the job ends. Certified work is paid in any case: check"
-            f" with `hydra-node job show {job_id}`, and collect with `hydra-node claim`"
+            f"to resume, rerun this command{option} before the job ends. Certified work is paid even if you do not:"
+            f" check with `hydra-node job show {job_id}`, and collect with `hydra-node claim`"
         )
         self._report("interrupted", text)
 

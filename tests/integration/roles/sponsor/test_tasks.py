@@ -22,6 +22,7 @@ from tests.support.ipfs.datasets import picture, write_files
 from tests.support.pipelines import predict
 from tests.support.training.pretrained import save_model
 
+# The task that each kind of data gets by default. A task that only `--task` selects needs no entry.
 ROWS: dict[Task, list[dict]] = {
     Task.MULTI_LABEL: [{"text": text, "label": text.replace(" ", ",")} for text in ("good film", "good", "film")],
     Task.REGRESSION: [{"text": "good film", "score": 900.5}, {"text": "bad", "score": 700}],
