@@ -103,7 +103,7 @@ def main() -> None:
     parser.add_argument("names", nargs="*", metavar="NAME", help="benchmarks to run (default: all)")
     parser.add_argument("--list", action="store_true", help="list the benchmarks and exit")
     parser.add_argument("--results", type=Path, default=Path("build"), help="directory of the JSON results")
-    parser.add_argument("--out", type=Path, default=Path("build"), help="the published report is in docs/reference")
+    parser.add_argument("--out", type=Path, default=Path("build"), help="directory of the page and its plot")
     options = parser.parse_args()
     if options.list:
         for benchmark in BENCHMARKS:

@@ -14,7 +14,7 @@ from tests.support.paths import ROOT
 def test_page_lists_all_rows_and_absent_contenders(tmp_path: Path) -> None:
     rows = [
         result.row("4x100MB", "hydra", "time", "s", [0.3, 0.1, 0.2]),
-        result.row("4x100MB", "gloo", "time", "s", [1.0]),
+        result.row("4x100MB plain fp32 bare", "gloo", "time", "s", [1.23]),
     ]
     result.write(
         tmp_path / "one.json", "allreduce", rows, ("numpy", "no-such-package"), absent={"hivemind": "not named"}
@@ -26,7 +26,7 @@ def test_page_lists_all_rows_and_absent_contenders(tmp_path: Path) -> None:
     assert "| 4x100MB | hydra | time, s | 0.1 | 0.2 | 0.3 | 3 |" in page
     assert "Absent: hivemind (not named)." in page
     assert page.index("## allreduce") < page.index("## chain")
-    assert "<svg" in (tmp_path / "benchmarks" / "chain.svg").read_text()
+    assert ">1.23<" in (tmp_path / "benchmarks.svg").read_text()
 
 
 def test_every_benchmark_is_listed() -> None:
