@@ -95,6 +95,7 @@ def _program(
 ) -> Program:
     counts = package(folder, module, loss, feeds, micro_batch=micro_batch, buckets=buckets)
     spec = make(
+        segment_steps=1,
         dataset="random",
         program="local",
         first_gradient=UNKNOWN_DIGEST,
