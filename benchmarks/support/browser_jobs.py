@@ -95,14 +95,13 @@ def _program(
 ) -> Program:
     counts = package(folder, module, loss, feeds, micro_batch=micro_batch, buckets=buckets)
     spec = make(
-        segment_steps=1,
         dataset="random",
         program="local",
         first_gradient=UNKNOWN_DIGEST,
         optimizer={"name": "adamw", "lr": 1e-4},
         global_batch=micro_batch,
         steps=1000,
-        segment_steps=100,
+        segment_steps=1,
         seed=1,
         audit_rate=0,
         browser_wait=30,

@@ -216,7 +216,7 @@ def test_program_and_first_gradient_do_not_depend_on_the_sponsors_processor(ipfs
     (untrained / "model.safetensors").unlink()
     cases = [(save_model("bert", tmp_path / "bert"), TEXTS, 2), (untrained, ANSWERS, 0), ("cnn", PHOTOS, 0)]
     jobs = [(str(model), str(sharded.write(ipfs, *data, license_name="none")), lora) for model, data, lora in cases]
-    command = [sys.executable, "-c", FIRST_GRADIENTS, ipfs.api, json.dumps(jobs)]
+    command = [sys.executable, "-c", FIRST_GRADIENTS, ipfs._given, json.dumps(jobs)]
     native = subprocess.check_output(command, text=True)
     oldest_processor = {"ATEN_CPU_CAPABILITY": "default", "NUMBA_CPU_NAME": "generic"}
     baseline = subprocess.check_output(command, text=True, env=os.environ | oldest_processor)
