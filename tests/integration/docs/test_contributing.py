@@ -3,7 +3,6 @@
 import re
 import subprocess
 import sys
-from pathlib import Path
 
 import pytest
 
@@ -21,8 +20,7 @@ def test_there_is_an_example_of_each_kind_and_none_is_long() -> None:
 
 
 @pytest.mark.parametrize("title", EXAMPLES)
-def test_an_example_works_as_written(title: str, tmp_path: Path) -> None:
-    program = tmp_path / "example.py"
-    program.write_text(EXAMPLES[title], encoding="utf-8")
-    done = subprocess.run([sys.executable, str(program)], cwd=ROOT, capture_output=True, text=True, check=False)
+def test_an_example_works_as_written(title: str) -> None:
+    command = [sys.executable, "-c", EXAMPLES[title]]  # imports from the root, like a file that is saved there
+    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stderr

@@ -200,6 +200,6 @@ def _read_item(literal: str) -> Any:
     with suppress(ValueError):  # not JSON
         return json.loads(literal)
     try:
-        return ast.literal_eval(literal)
+        return ast.literal_eval(literal)  # runs no code, and `_ITEM` admits only one string, number or boolean
     except SyntaxError as error:
         raise ValueError(f"{literal[:60]!r} is not a valid list item") from error
