@@ -4,7 +4,9 @@ The member downloads a *snapshot* of the state from one peer, its *donor*, so it
 
     _Idle --request--> _Requested --usable offer--> _Downloading --last chunk--> _Idle
 
-When the `_RetryTimer` expires, the next donor is asked. A donor that fails or cheats makes it expire at once.
+When the `_RetryTimer` expires, the next donor is asked. It expires early if the donor goes down during the download,
+sends something invalid, or offers more than fits in memory. An aborted download returns to `_Requested`, and an offer
+that `_select_log` declines returns to `_Idle`.
 """
 
 import logging
@@ -205,7 +207,7 @@ class StateTransfer:
 
     def on_offer(self, sender: str, offer: msg.StateOffer, local_log: Log, now: float) -> None:
         """Start to download a snapshot if it was requested and is usable. Otherwise release it."""
-        if self._phase == _Requested(sender):
+        if self._phase == _Requested(sender) and sender not in self._context.distrusted:
             self._begin_download(sender, offer, local_log, now)
         if self._download_from(sender) is None:
             self._context.send((sender,), msg.StateRelease(step=offer.step))
@@ -232,11 +234,7 @@ class StateTransfer:
         self._send(donor, *self._phase.next_requests())
 
     def on_chunk(self, sender: str, chunk: msg.Chunk, local_log: Log, now: float) -> tuple[Log, memoryview] | None:
-        """Store a chunk. After the last, return the log to continue with (the local one if it matches) and the state.
-
-        Return None if one step was committed meanwhile; the snapshot is requested again if still needed. If a transfer
-        spans several steps, none can ever arrive in time, so the member rolls back and replays the log.
-        """
+        """Store a chunk. After the last, return the log and the state, unless `_select_log` declines the snapshot."""
         download = self._download_from(sender)
         if download is None or chunk.step != download.log.step:
             return None
@@ -291,7 +289,15 @@ class StateTransfer:
             self._context.send((donor,), message)
 
     def _select_log(self, offered: Log, local_log: Log) -> Log | None:
-        """Return the log to continue with after installing a snapshot, or None if the snapshot is unusable."""
+        """Return the log to continue with after installing a snapshot, or None to decline the snapshot.
+
+        A snapshot that is not on the local log must be ahead of it. One that is on it is taken only if the local state
+        needs replacing, and then its age decides:
+
+        - Current: keep the local log.
+        - One step old: decline it, since a retry may arrive in time. A member without a state rolls back instead.
+        - Older: no retry would arrive in time, so roll back to the offered log and replay the later steps.
+        """
         mine = local_log.commit_point(offered.step)
         if mine is None or mine.head != offered.head:
             return offered if (offered.view.epoch, offered.height) > (local_log.view.epoch, local_log.height) else None

@@ -80,6 +80,22 @@ def test_corrupt_snapshot_is_replaced_without_distrusting_honest_peers() -> None
 
 
 @pytest.mark.usefixtures("many_chunks")
+def test_a_rejected_donor_cannot_offer_again() -> None:
+    class Insistent(LongSteps):
+        """The first donor offers a snapshot with an invalid proof, and then one with a valid proof."""
+
+        def _deliver(self, source: str, target: str, message: msg.Message) -> None:
+            if isinstance(message, msg.StateOffer) and not self.byzantine:
+                self.byzantine.add(source)
+                super()._deliver(source, target, msgspec.structs.replace(message, payload=(memoryview(b"junk"),)))
+            super()._deliver(source, target, message)
+
+    sim = returning(Insistent)
+    assert sim.byzantine and sim.chunks
+    assert sim.byzantine.isdisjoint(sim.chunks)
+
+
+@pytest.mark.usefixtures("many_chunks")
 def test_lost_chunks_are_requested_again() -> None:
     rng = random.Random(1)
 
