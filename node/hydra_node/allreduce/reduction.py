@@ -124,7 +124,7 @@ class Reduction:
         # A reported shard may be in the proposal, so its sender must not be able to take it back.
         if held is None or (peer in self.shards and (peer in self.reported or not held.fault)):
             return
-        shard = self.receive_shard(held, self._context.me)
+        shard = self.extract_shard(held, self._context.me)
         if shard is not None:
             self.shards[peer] = shard
 
@@ -137,22 +137,24 @@ class Reduction:
         buffer = ContributionBuffer(context.swarm, context.keys)
         buffer.put(message.commitment, message.start, message.payload)
         held = buffer.find(self.plan.step, peer, self._view.incarnation(peer), self.plan.ranges.get(peer, ()))
-        shard = None if held is None or held.fault else self.receive_shard(held, context.me)
+        shard = None if held is None or held.fault else self.extract_shard(held, context.me)
         if shard is None:
             return False
         self.shards[peer] = shard
         return True
 
-    def receive_shard(self, held: BufferedContribution, owner: str) -> tuple[ShardReceipt, tuple[Vector, ...]] | None:
+    def extract_shard(self, held: BufferedContribution, owner: str) -> tuple[ShardReceipt, tuple[Vector, ...]] | None:
         """Return the receipt and the chunks of an owner's shard of a contribution, or None if it is incomplete."""
         if held.fault:
             return ShardReceipt.of(held.commitment, 0.0, held.fault), ()
         chunks = held.part(*self.shard(owner, held.commitment.size))
         if chunks is None:
             return None
-        norm = sum(norm for _, norm in chunks)
-        fault = "" if math.isfinite(norm) else "values are not finite"
-        return ShardReceipt.of(held.commitment, 0.0 if fault else norm, fault), tuple(values for values, _ in chunks)
+        values = tuple(chunk for chunk, _ in chunks)
+        squared_norm = sum(squares for _, squares in chunks)
+        if not math.isfinite(squared_norm):
+            return ShardReceipt.of(held.commitment, 0.0, "values are not finite"), values
+        return ShardReceipt.of(held.commitment, squared_norm, ""), values
 
     def mark_reported(self) -> None:
         """Note that the leader is told of the shards held now, which their senders then cannot replace."""
@@ -284,9 +286,17 @@ class Reduction:
         """Return whether the contributor has signed what an owner's receipt says about its contribution."""
         peer = receipt.peer
         context = self._context
-        work = (self._view.incarnation(peer) or 0, self.plan.ranges.get(peer, ()), receipt.samples, receipt.digest)
         message = commitment_message(
-            context.swarm, self.plan.step, peer, *work, receipt.state, norm=receipt.norm, attachment=receipt.attachment
+            swarm=context.swarm,
+            step=self.plan.step,
+            peer=peer,
+            incarnation=self._view.incarnation(peer) or 0,
+            ranges=self.plan.ranges.get(peer, ()),
+            samples=receipt.samples,
+            digest=receipt.digest,
+            state=receipt.state,
+            norm=receipt.norm,
+            attachment=receipt.attachment,
         )
         return context.keys.verify(peer, message, receipt.signature)
 
@@ -296,18 +306,18 @@ def sign_contribution(context: Context, done: Contributed, waited: float) -> Sig
     work = done.contribution
     vector = done.measured
     telemetry = dataclasses.replace(work.telemetry, wait_seconds=waited, send_seconds=context.send_seconds)
-    bare = Commitment(
-        context.swarm,
-        done.step,
-        context.me,
-        context.incarnation,
-        done.ranges,
-        work.samples,
-        len(vector),
-        vector.digests,
+    unsigned = Commitment(
+        swarm=context.swarm,
+        step=done.step,
+        peer=context.me,
+        incarnation=context.incarnation,
+        ranges=done.ranges,
+        samples=work.samples,
+        size=len(vector),
+        chunks=vector.digests,
+        state=done.state_digest,
+        norm=math.sqrt(sum(vector.norms)),
+        attachment=work.attachment,
     )
-    bare = msgspec.structs.replace(
-        bare, state=done.state_digest, norm=math.sqrt(sum(vector.norms)), attachment=work.attachment
-    )
-    commitment = msgspec.structs.replace(bare, signature=context.keys.sign(bare.message()))
+    commitment = msgspec.structs.replace(unsigned, signature=context.keys.sign(unsigned.message()))
     return SignedContribution(done.step, done.ranges, commitment, vector, telemetry)

@@ -58,7 +58,7 @@ class Swarm:
         self._workload: LoopWorkload | None = None
         self._local_batch: LocalBatch | None = None
         self._accumulator: Accumulator | None = None
-        self._retried: Indices | None = None  # positions that arrived while `step` waited for a commit
+        self._queued_positions: Indices | None = None  # positions that arrived while `step` waited for a commit
         # The micro-batch that awaits `step`: how many samples it has, and what its loss was.
         self._pending: tuple[int, LossObserver] | None = None
         self._observing = contextlib.ExitStack()
@@ -191,7 +191,7 @@ class Swarm:
             if positions is not None:
                 own = self._ranks.share(positions)
                 self._accumulator = Accumulator(model, own, len(positions), source.micro_batch_size)
-                self._submit_if_done(self._accumulator)  # a rank may have no samples
+                self._submit_and_wait_if_done(self._accumulator)  # a rank may have no samples
             elif self.steps == reported:
                 return
 
@@ -302,22 +302,23 @@ class Swarm:
     def _add(self, weight: float, metrics: Mapping[str, float]) -> None:
         assert self._accumulator is not None
         self._accumulator.add(weight, metrics)
-        self._submit_if_done(self._accumulator)
+        self._submit_and_wait_if_done(self._accumulator)
 
-    def _submit_if_done(self, accumulator: Accumulator) -> None:
+    def _submit_and_wait_if_done(self, accumulator: Accumulator) -> None:
+        """After the last micro-batch, submit the contribution and wait for the step or for more positions."""
         if not accumulator.is_done:
             return
         self._ranks.reduce(accumulator.vector)
         if self._local_batch is not None:
             self._local_batch.submit(accumulator.vector)
         before = self.steps
-        self._retried = self._wait(until=lambda: self.steps > before)
+        self._queued_positions = self._wait(until=lambda: self.steps > before)
 
     def _next_positions(self) -> Indices | None:
         """Return this member's next samples, or None once a step was applied or the swarm has ended."""
         before = self.steps
-        positions = self._retried
-        self._retried = None
+        positions = self._queued_positions
+        self._queued_positions = None
         if positions is None and before < self.job.steps:
             positions = self._wait(until=lambda: self.steps != before)
         if self._local_batch is not None:

@@ -96,7 +96,7 @@ class Disputes:
         current = self._reduction
         disputing = []
         for owner in current.plan.owners:
-            expected = current.receive_shard(copy, owner)
+            expected = current.extract_shard(copy, owner)
             assert expected is not None
             reported = next((each for each in reversed(current.reports[owner].received) if each.peer == peer), None)
             if reported is not None and _signed(reported) != _signed(expected[0]) and current.is_signed(reported):

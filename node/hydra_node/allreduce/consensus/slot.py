@@ -2,7 +2,7 @@
 
 Each position in the log, a *slot*, is one instance of Paxos. A proposer makes numbered *attempts* to fill it. A member
 *stages* a proposed record once it holds the whole result, and then votes; the votes of a majority commit the record.
-Nothing here blocks: `receive` stores a message, `drive` does what has become possible, and heartbeats repair losses.
+Nothing here blocks: `receive` handles a message, `drive` does what has become possible, and heartbeats repair losses.
 """
 
 import logging
@@ -29,7 +29,7 @@ from hydra_node.allreduce.tensor.vectors import Vector
 
 log = logging.getLogger(__name__)
 
-MAX_BALLOTS = 64
+MAX_BALLOTS = 64  # votes kept per sender
 
 
 class ProposedRecord(NamedTuple):
@@ -176,6 +176,11 @@ class Slot:
             self._report(self.reduction)
 
     def _on_accept(self, sender: str, message: msg.Accept, now: float) -> None:
+        """Take up a proposal (Paxos phase 2a). `_vote` answers it once its record is staged.
+
+        A change of members is staged at once. A step that is proposed again names its result, which is fetched.
+        A new step has no result yet: it waits for its plan, and `_stage` completes it from the owners' parts.
+        """
         record = message.record
         if sender != self.view.proposer(message.attempt):
             return
@@ -360,7 +365,7 @@ class Slot:
         record, vector = result
         self.staged[records.digest(record)] = (record, vector)
         if self.proposal is not None and self.proposal.attempt == current.plan.attempt:
-            self.proposal = ProposedRecord(self.proposal.attempt, record)
+            self.proposal = ProposedRecord(self.proposal.attempt, record)  # votes name the completed record
 
     def _vote(self) -> None:
         if self.proposal is None or self._is_stale(self.proposal.attempt):
@@ -414,7 +419,8 @@ class Slot:
             # A vote may name a record that does not exist, so try each in turn.
             turn = max(self.context.options.min_timeout, 2 * current.deadlines.transfer_seconds)
             self._request_value(rivals[int(now / turn) % len(rivals)])
-        return [owner for owner, *each in zip(current.record.shards, *signed, strict=False) if len(set(each)) > 1]
+        by_owner = zip(current.record.shards, *signed, strict=False)  # an owner, then its signature in each record
+        return [owner for owner, *signatures in by_owner if len(set(signatures)) > 1]
 
     def _committed(self) -> Entry | None:
         for (attempt, digest), votes in self._votes.items():

@@ -33,7 +33,7 @@ log = logging.getLogger(__name__)
 
 STATE_FILE = "dht.json"
 MAX_FOUND = 512
-MAX_STORED = 64
+MAX_LOADED_CONTACTS = 64
 REPUBLISH_SECONDS = 20.0
 """The first interval, which is short because a new network changes quickly. It doubles up to a third of the TTL."""
 SEQUENCE_MARGIN = 60_000
@@ -44,7 +44,7 @@ def load_state(state_file: Path) -> tuple[list[Address], int]:
     """Return the last run's contacts and a sequence number above all it used, in case its clock was ahead."""
     nodes, sequence = read_state(state_file, tuple[list[Address], int]) or ([], 0)
     valid = [(host, port) for host, port in nodes if is_unicast_ip(host) and 0 < port < 65536]
-    return valid[:MAX_STORED], sequence + SEQUENCE_MARGIN
+    return valid[:MAX_LOADED_CONTACTS], sequence + SEQUENCE_MARGIN
 
 
 @dataclass(slots=True)
@@ -57,7 +57,16 @@ class _Published:
 
 
 class Dht:
-    """A DHT node. `open` binds its socket, and `run` performs background maintenance."""
+    """A Kademlia node. A key holds one signed value per publisher, and the highest sequence number wins.
+
+    `open` binds the socket, and `run` bootstraps and republishes. An empty lookup does not prove that a key is unused.
+
+    Args:
+        identity: Signs this node's records.
+        bootstrap: UDP addresses of nodes through which to join.
+        state_file: Keeps the contacts and the sequence number across restarts.
+        clock: Unix time, for expiry and sequence numbers.
+    """
 
     def __init__(
         self,
