@@ -10,6 +10,7 @@ import select
 import socket
 import threading
 from contextlib import ExitStack
+from unittest import mock
 from unittest.mock import Mock
 
 import pytest
@@ -431,3 +432,14 @@ def test_idle_connections_do_not_block_the_server(server, client):
                 assert newcomer.cat(cid) == b"still here"
         ended, _, _ = select.select(left, [], [], 0)
         assert len(ended) >= 50
+
+
+def test_listing_a_directory_downloads_a_bounded_amount(client, monkeypatch):
+    """A sponsor hides data in the root blocks of its program's files, which validators list before they accept."""
+    entry = unixfs.import_stream(io.BytesIO(bytes(CHUNK_BYTES)), client.put_block, raw_leaves=False)
+    root = unixfs.put_directory({str(name): entry for name in range(200)}, client.put_block).cid
+    fetch = mock.Mock(wraps=client.block)
+    monkeypatch.setattr(client, "block", fetch)
+    with pytest.raises(TooLargeError):
+        client.ls(root)
+    assert fetch.call_count < 40

@@ -30,10 +30,10 @@ from hydra_node.ipfs.errors import (
 )
 from hydra_node.ipfs.ipld import dag, unixfs
 from hydra_node.ipfs.ipld.cid import MAX_BLOCK_BYTES, Cid, Multicodec
-from hydra_node.ipfs.ipld.dagpb import Link
 from hydra_node.ipfs.ipld.filesystem import import_tree, walk_tree
 from hydra_node.ipfs.ipld.unixfs import UnixfsKind
 
+MAX_LISTING_BYTES = 4 * MAX_BLOCK_BYTES  # of the root blocks of a directory's entries, which state their sizes
 DEFAULT_TIMEOUT = 60.0
 DEFAULT_MAX_BYTES = 256 * 1024 * 1024
 _TIMEOUT_MARGIN = 5.0
@@ -214,17 +214,29 @@ class IpfsClient:
         return writer.finish().cid == cid
 
     def ls(self, cid: Cid) -> list[DirectoryEntry]:
-        """Return a directory's entries in name order, or an empty list for a file."""
+        """Return a directory's entries in name order, or an empty list for a file. Raises as `cat` does."""
         if cid.codec is not Multicodec.DAG_PB:
             return []
         node = unixfs.read_node(cid, self.block(cid))
-        return [self._entry(link) for link in node.links] if node.kind is UnixfsKind.DIRECTORY else []
-
-    def _entry(self, link: Link) -> DirectoryEntry:
-        if link.cid.codec is not Multicodec.DAG_PB:
-            return DirectoryEntry(link.name, link.cid, link.total_size, UnixfsKind.FILE)
-        node = unixfs.read_node(link.cid, self.block(link.cid))
-        return DirectoryEntry(link.name, link.cid, node.size, node.kind)
+        if node.kind is not UnixfsKind.DIRECTORY:
+            return []
+        entries = []
+        allowance = MAX_LISTING_BYTES
+        timer = _StallTimer(cid, self.timeout)
+        for link in node.links:
+            if link.cid.codec is not Multicodec.DAG_PB:
+                entries.append(DirectoryEntry(link.name, link.cid, link.total_size, UnixfsKind.FILE))
+                continue
+            block = self.block(link.cid)
+            timer.advance(len(block))
+            allowance -= len(block)
+            if allowance < 0:
+                raise TooLargeError(
+                    f"the entries of {cid} are too large", expected=f"at most {MAX_LISTING_BYTES} bytes"
+                )
+            child = unixfs.read_node(link.cid, block)
+            entries.append(DirectoryEntry(link.name, link.cid, child.size, child.kind))
+        return entries
 
     # Blocks and nodes
 
