@@ -28,7 +28,7 @@ from hydra_node.p2p.identity import Identity, PeerId
 from hydra_node.p2p.node.peer import PeerNode
 from hydra_node.p2p.transport.tcp import MAX_PENDING
 from hydra_node.p2p.transport.upload_scheduler import UploadScheduler
-from tests.support.p2p.peers import peer, until
+from tests.support.p2p.peers import TIMEOUT, peer, until
 
 PROTOCOL = "test/1"
 
@@ -439,3 +439,19 @@ async def test_malformed_ticket_request_is_rejected() -> None:
         with pytest.raises(RemoteError) as caught:
             await source.request(target.peer_id, PROTOCOL, b"\xc1")
     assert caught.value.name == "MalformedFrameError"
+
+
+@pytest.mark.parametrize(("is_banned", "threads"), [(False, 1), (True, 0)])
+async def test_a_peer_gets_at_most_one_reader_thread(is_banned: bool, threads: int) -> None:
+    async with (
+        peer() as target,
+        peer(target) as source,
+        BulkTransport.start(target, PROTOCOL, Inbox().read, is_banned=lambda _: is_banned) as bulk,
+    ):
+        with contextlib.ExitStack() as senders:
+            for _ in range(10):
+                answer = await source.request(target.peer_id, PROTOCOL, msgspec.msgpack.encode(False))
+                ticket = msgspec.msgpack.decode(answer.body, type=Ticket).bind(source.peer_id, target.peer_id)
+                sender = await asyncio.to_thread(BulkSender.dial, "127.0.0.1", ticket, TIMEOUT)
+                senders.callback(sender.close)
+            await until(lambda: len(bulk._receivers) == threads)

@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 import socket
 import ssl
+import sys
 import threading
 
 import pytest
@@ -14,7 +15,7 @@ from hydra_node.p2p.node.handler_threads import HandlerThreads
 from hydra_node.p2p.tasks import cancel_all
 from hydra_node.p2p.transport import connection, manager, tcp
 from hydra_node.p2p.transport.frames import Message, MessageHeader, MessageType, encode_head
-from tests.support.p2p.peers import RawClient, peer
+from tests.support.p2p.peers import RawClient, peer, until
 
 
 async def test_a_peer_that_requests_without_reading_is_dropped(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -77,3 +78,21 @@ async def test_connection_flood_evicts_its_own_subnet(monkeypatch: pytest.Monkey
         await asyncio.wait(waiting[1:4])
         assert [task.done() for task in waiting] == [False, True, True, True, False, False]
         await cancel_all(waiting)
+
+
+async def test_an_idle_connection_does_not_keep_its_last_payload(monkeypatch: pytest.MonkeyPatch) -> None:
+    payloads = []
+
+    async def note(_peer: PeerId, message: Message) -> None:
+        payloads.append(message.payload)
+
+    monkeypatch.setattr(manager, "KEEPALIVE_SECONDS", 600)
+    async with peer() as node:
+        node.handle("note", note)
+        client = await RawClient.dial(node)
+        client.say(client.prove(Identity.generate(), await client.challenge()))
+        await client.result()
+        client.writer.write(encode_head(1, MessageHeader(MessageType.ONE_WAY, "note", 0, b"", 0)))
+        await until(lambda: bool(payloads))
+        await until(lambda: sys.getrefcount(payloads[0]) == 2)  # the list and the argument
+        client.writer.transport.abort()

@@ -12,7 +12,7 @@ from hydra_node.p2p.node.peer import PeerNode
 from hydra_node.p2p.transport import manager, tcp
 from hydra_node.p2p.transport.frames import MessageHeader, MessageType, encode_head
 from hydra_node.p2p.transport.handshake import Challenge, DuplicateConnectionError, refusal_error, refusal_of
-from hydra_node.p2p.transport.tls import client_context, make_certificate
+from hydra_node.p2p.transport.tls import client_context, make_certificate, server_context
 from tests.support.p2p.peers import TIMEOUT, RawClient, address_of, peer, until
 
 
@@ -167,3 +167,21 @@ async def test_a_certificate_that_only_openssl_can_read_is_refused(monkeypatch: 
     async with peer() as hostile, peer(hostile) as node:
         with pytest.raises(PeerUnreachableError, match="unreadable"):
             await node.request(hostile.peer_id, "echo/1")
+
+
+async def test_garbage_after_the_tls_handshake_is_a_peer_error() -> None:
+    attacker = Identity.generate()
+    context = server_context(attacker, make_certificate(attacker))
+    invalid_record = b"\x17\x03\x03\x00\x20" + bytes(32)
+
+    async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        incoming, outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
+        incoming.write(await reader.read(65536))
+        with pytest.raises(ssl.SSLWantReadError):
+            context.wrap_bio(incoming, outgoing, server_side=True).do_handshake()
+        writer.write(outgoing.read() + invalid_record)
+        writer.close()
+
+    async with await asyncio.start_server(serve, "127.0.0.1", 0) as server, peer() as node:
+        with pytest.raises(PeerUnreachableError):
+            await node.connect(PeerAddress("127.0.0.1", server.sockets[0].getsockname()[1], attacker.peer_id))

@@ -198,6 +198,7 @@ class Collective:
             self._read,
             encrypted=self._options.encrypted,
             uploads=self._uploads,
+            is_banned=eject,
         )
         try:
             async with payloads as bulk, asyncio.TaskGroup() as tasks:

@@ -14,7 +14,7 @@ import logging
 import secrets
 import socket
 import threading
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from typing import Self
@@ -78,8 +78,16 @@ class BulkTransport:
     """The bulk connections of one protocol on one node. Create it with `start`."""
 
     def __init__(
-        self, node: PeerNode, protocol: str, reader: Reader, *, encrypted: bool, uploads: UploadScheduler
+        self,
+        node: PeerNode,
+        protocol: str,
+        reader: Reader,
+        *,
+        encrypted: bool,
+        uploads: UploadScheduler,
+        is_banned: Callable[[PeerId], bool],
     ) -> None:
+        self._is_banned = is_banned
         self._uploads = uploads
         self._node = node
         self._protocol = protocol
@@ -101,13 +109,16 @@ class BulkTransport:
         *,
         encrypted: bool = True,
         uploads: UploadScheduler | None = None,
+        is_banned: Callable[[PeerId], bool] = lambda peer: False,
     ) -> AsyncIterator[Self]:
         """Run the transport for the duration of an `async with` block.
 
         Encryption is off only if both ends pass `encrypted=False`, which is meant for trusted private networks.
-        `uploads` limits the rate of sends.
+        `uploads` limits the rate of sends. Connections from a peer that `is_banned` are closed unread.
         """
-        bulk = cls(node, protocol, reader, encrypted=encrypted, uploads=uploads or UploadScheduler())
+        bulk = cls(
+            node, protocol, reader, encrypted=encrypted, uploads=uploads or UploadScheduler(), is_banned=is_banned
+        )
         listener = Listener(bulk._authenticate)
         async with contextlib.AsyncExitStack() as stack:
             stack.callback(bulk._close)
@@ -189,6 +200,9 @@ class BulkTransport:
         if channel is not None:
             channel.close()
         self._fallback.disconnected(peer)
+        self._stop_receiving(peer)
+
+    def _stop_receiving(self, peer: PeerId) -> None:
         for receiver, sender in self._receivers.copy().items():
             if sender == peer:
                 receiver.interrupt()
@@ -225,6 +239,11 @@ class BulkTransport:
         self._start_receiver(peer, connection, ticket)
 
     def _start_receiver(self, peer: PeerId, connection: socket.socket, ticket: Ticket | None = None) -> None:
+        """Give the peer its one reader thread, which replaces an earlier one."""
+        self._stop_receiving(peer)
+        if self._is_banned(peer):
+            connection.close()
+            return
         connection.setblocking(True)
         receiver = BulkReceiver(connection, ticket)
         self._receivers[receiver] = peer

@@ -189,6 +189,7 @@ class Connection:
                     if self._abort_reason:
                         return
                     self._dispatch(event)
+                    del event  # or an idle connection would keep its last payload, uncounted
                     await asyncio.sleep(0)  # lets quick handlers finish, or a burst would exceed MAX_HANDLERS
         except FrameError as error:
             log.warning("closing connection after a protocol violation: %s", error)

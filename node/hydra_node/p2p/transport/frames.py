@@ -137,7 +137,7 @@ class FrameReader:
     @property
     def buffered(self) -> int:
         """The bytes held for incomplete messages."""
-        return len(self._unparsed) + sum(len(message.payload) for message in self._open.values())
+        return len(self._unparsed) + sum(len(each.head.body) + len(each.payload) for each in self._open.values())
 
     def feed(self, data: bytes) -> Iterator[Event]:
         """Consume received bytes and yield the events that they complete. Raises FrameError."""

@@ -66,7 +66,10 @@ class TlsStream:
     @property
     def certificate(self) -> bytes:
         """The remote certificate (DER), which is empty if none was presented."""
-        return self.writer.get_extra_info("ssl_object").getpeercert(binary_form=True) or b""
+        try:
+            return self.writer.get_extra_info("ssl_object").getpeercert(binary_form=True) or b""
+        except ValueError:  # a fatal TLS error has followed the handshake
+            return b""
 
     def abort(self) -> None:
         self.writer.transport.abort()

@@ -168,3 +168,8 @@ def test_newest_record_wins_in_any_order(order: list[int]) -> None:
 def test_wire_round_trip() -> None:
     item = record()
     assert decode(encode(item)) == item
+
+
+def test_invalid_utf8_is_an_invalid_record() -> None:
+    with pytest.raises(InvalidDhtRecordError):
+        decode(b"\x96\xa1\xff" + bytes(5))
