@@ -147,7 +147,6 @@ class ViewRecord(msgspec.Struct, frozen=True, tag="view", kw_only=True):
 Record = StepRecord | ViewRecord
 
 _encoder = msgspec.msgpack.Encoder(order="deterministic")
-_decoder = msgspec.msgpack.Decoder(StepRecord | ViewRecord)
 
 
 def count_samples(ranges: Ranges) -> int:
@@ -158,18 +157,6 @@ def count_samples(ranges: Ranges) -> int:
 def encode(record: Record) -> bytes:
     """Return the canonical encoding."""
     return _encoder.encode(record)
-
-
-def decode(raw: bytes) -> Record:
-    """Decode a canonically encoded record, or raise InvalidRecordError."""
-    try:
-        record: Record = _decoder.decode(raw)
-    except (msgspec.DecodeError, RecursionError) as error:
-        raise InvalidRecordError(f"cannot decode record: {error}") from error
-    if encode(record) != raw:
-        raise InvalidRecordError("record encoding is not canonical")
-    check_well_formed(record)
-    return record
 
 
 def digest(record: Record) -> bytes:

@@ -63,13 +63,7 @@ def grow(log: Log) -> Entry:
 
 def test_record_encoding_round_trips() -> None:
     record, _ = step(new_log())
-    assert records.decode(records.encode(record)) == record
-
-
-def test_non_canonical_encoding_is_rejected() -> None:
-    record, _ = step(new_log())
-    with pytest.raises(InvalidRecordError):
-        records.decode(msgspec.msgpack.encode({**msgspec.to_builtins(record), "type": "step", "more": 1}))
+    assert msgspec.msgpack.decode(records.encode(record), type=records.StepRecord) == record
 
 
 def test_commit_proof_requires_a_quorum() -> None:
