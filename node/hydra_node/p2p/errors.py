@@ -82,10 +82,7 @@ class RemoteError(PeerError):
 
     def __init__(self, peer: str, protocol: str, name: str, text: str) -> None:
         super().__init__(f"peer {peer} refused a {public_name(protocol)} request with {name}: {text}")
-        self.peer = peer
-        self.protocol = protocol
         self.name = name
-        self.text = text
 
 
 class UnknownProtocolError(PeerError):

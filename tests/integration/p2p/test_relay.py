@@ -126,7 +126,7 @@ async def test_relay_redirecting_to_an_impostor_is_detected() -> None:
         async def diverting(sender: PeerId, message: Message) -> Message | None:
             routing = relay.decode(message)
             to = impostor.peer_id if routing.peer == far.peer_id else routing.peer
-            header = relay.encode(relay.RelayHeader(to, routing.circuit, routing.number))
+            header = msgspec.msgpack.encode(relay.RelayHeader(to, routing.circuit, routing.number))
             return await serve(far.peer_id if sender == impostor.peer_id else sender, Message(header, message.payload))
 
         middle._handlers[relay.HOP_PROTOCOL] = diverting
@@ -174,7 +174,7 @@ async def test_invalid_chunks_do_not_affect_other_circuits() -> None:
     async with peer() as middle, peer(middle) as far, peer(middle) as near:
         await only_through(middle, far, near)
         await near.request(far.peer_id, "echo/1")
-        for body in (b"", b"\xff", relay.encode(relay.RelayHeader(far.peer_id, bytes(16), 7))):
+        for body in (b"", b"\xff", msgspec.msgpack.encode(relay.RelayHeader(far.peer_id, bytes(16), 7))):
             with pytest.raises(Exception, match=r"MalformedFrameError|NotRelayedError"):
                 await near.request(middle.peer_id, relay.HOP_PROTOCOL, body)
         assert (await near.request(far.peer_id, "echo/1", b"x")).body == b"x"

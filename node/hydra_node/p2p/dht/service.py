@@ -89,13 +89,8 @@ class Dht:
         self._table = self._protocol.table
         self._bootstrapper = Bootstrapper(self._protocol)
 
-    @property
-    def server_mode(self) -> bool:
-        """Whether peers may add this node to their routing tables. False for an unreachable node."""
-        return self._protocol.server_mode
-
-    @server_mode.setter
-    def server_mode(self, server_mode: bool) -> None:
+    def set_server_mode(self, server_mode: bool) -> None:
+        """Set whether peers may add this node to their routing tables. False for an unreachable node."""
         self._protocol.server_mode = server_mode
 
     @property

@@ -263,7 +263,7 @@ class PeerNode:
         own = [PeerAddress(each, chosen, self.peer_id) for each in hosts[:MAX_ADDRESSES]]
         self.address = own[0]
         if self._options.client_mode:
-            self.dht.server_mode = False
+            self.dht.set_server_mode(False)
             return
         await self._publish(own, dialable=True)
 
@@ -281,7 +281,8 @@ class PeerNode:
     async def _publish(self, addresses: list[PeerAddress], dialable: bool) -> None:
         """Publish this node's addresses, and put the DHT in client mode if the node is not dialable."""
         self._transport.addresses = addresses
-        self.dht.server_mode = self._transport.dialable = dialable
+        self.dht.set_server_mode(dialable)
+        self._transport.dialable = dialable
         texts = [str(address) for address in addresses]
         await self.dht.publish(PEER_PREFIX + self.peer_id, msgspec.msgpack.encode(texts), PEER_TTL)
 

@@ -58,10 +58,6 @@ class RelayHeader(msgspec.Struct, frozen=True, array_like=True):
     host: Annotated[str, msgspec.Meta(max_length=45)] = ""
 
 
-def encode(routing: RelayHeader) -> bytes:
-    return msgspec.msgpack.encode(routing)
-
-
 def decode(message: Message) -> RelayHeader:
     """Decode a chunk's header. Raises MalformedFrameError, also if the chunk is oversized."""
     if len(message.payload) > MAX_CHUNK:
@@ -90,7 +86,7 @@ class Relay:
             raise NotRelayedError(f"peer {routing.peer} is not connected to this relay")
         source = self._connection(sender) if routing.port else None
         host = source.host if source else ""
-        header = encode(RelayHeader(sender, routing.circuit, routing.number, routing.port, host))
+        header = msgspec.msgpack.encode(RelayHeader(sender, routing.circuit, routing.number, routing.port, host))
         return await connection.request(STOP_PROTOCOL, Message(header, message.payload), CHUNK_TIMEOUT)
 
 
@@ -217,7 +213,7 @@ class Tunnels:
         connection = self._connection(relay)
         if connection is None:
             raise NotRelayedError(f"lost the connection to relay {relay}")
-        header = encode(RelayHeader(peer, name, number, port))
+        header = msgspec.msgpack.encode(RelayHeader(peer, name, number, port))
         await connection.request(HOP_PROTOCOL, Message(header, chunk), CHUNK_TIMEOUT)
 
     def _begin(self, circuit: Circuit) -> socket.socket:
