@@ -21,8 +21,9 @@ from hydra_node.datasets import items
 from hydra_node.datasets.campaign_manifest import Manifest, ManifestEntry
 from hydra_node.devnet import network_file
 from hydra_node.ipfs.blockstore.store import BlockStore
-from hydra_node.ipfs.ipld import dag, unixfs
+from hydra_node.ipfs.ipld import dag
 from hydra_node.ipfs.ipld.cid import Cid, Multicodec
+from tests.support.ipfs.files import import_file
 from tests.support.items import from_arrays
 
 Command = Callable[..., subprocess.CompletedProcess[str]]
@@ -120,6 +121,6 @@ def stored_digits(participant: Path, *, scale: float) -> str:
     digits = load_digits()
     schema = items.Schema("u1", (8, 8), scale, 10)
     payload = items.pack(schema, from_arrays(schema, digits.images[:200], digits.target[:200]))
-    stored = unixfs.import_file(io.BytesIO(payload), store.put)
+    stored = import_file(io.BytesIO(payload), store.put)
     entries = (entry_of(stored, 1, tuple(range(200))),)
     return str(node(store, Manifest(schema=schema, licence="CC0-1.0", rule="a rule", entries=entries).to_node()))

@@ -18,7 +18,7 @@ from typing import Any, NamedTuple, Protocol
 import numpy as np
 from numpy.typing import NDArray
 
-from hydra_node.datasets import merkle, records
+from hydra_node.datasets import records
 from hydra_node.datasets.columns import Column, abbreviate, check_columns
 from hydra_node.datasets.errors import MalformedManifestError, MalformedSubmissionError
 from hydra_node.ipfs.errors import MalformedNodeError
@@ -211,11 +211,6 @@ def item_hash(item: Item) -> bytes:
     else:
         prefix = _HASH_DOMAIN + b"-big" + str(item.label).encode() + b":"
     return hashlib.sha256(prefix + item.features).digest()
-
-
-def root(hashes: Sequence[bytes]) -> bytes:
-    """Return the 32-byte Merkle root of the ordered item hashes, which a submission commits to."""
-    return merkle.root(hashes)
 
 
 def to_arrays(schema: SchemaLike, items: Sequence[Item]) -> tuple[NDArray[np.float32], NDArray[np.int64]]:

@@ -22,11 +22,11 @@ from hydra_node.datasets.campaign_manifest import Manifest
 from hydra_node.datasets.features import to_features
 from hydra_node.datasets.sharded import open_dataset
 from hydra_node.ipfs.blockstore.store import BlockStore
-from hydra_node.ipfs.ipld import unixfs
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.p2p.host import Host
 from hydra_node.protocol.campaigns.keyring import KeyRecord, KeyRing
 from tests.support.commands import PASSWORD, entry_of, node, run_in
+from tests.support.ipfs.files import import_file
 from tests.support.items import from_arrays
 
 pytestmark = pytest.mark.slow
@@ -43,7 +43,7 @@ def dataset(tmp_path: Path) -> str:
     for number, accepted in ((1, (0, 2)), (2, (1,))):
         rows = slice(3 * number - 3, 3 * number)
         payload = items.pack(SCHEMA, from_arrays(SCHEMA, FEATURES[rows], np.full(3, number)))
-        stored = unixfs.import_file(io.BytesIO(payload), store.put)
+        stored = import_file(io.BytesIO(payload), store.put)
         entries.append(entry_of(stored, number, accepted))
     manifest = Manifest(schema=SCHEMA, licence="CC0-1.0", rule="a rule", entries=tuple(entries))
     return str(node(store, manifest.to_node()))
@@ -125,7 +125,7 @@ def test_sealed_dataset_is_opened(tmp_path: Path) -> None:
     store, ring = BlockStore(node_folder / "store"), KeyRing(SecretStore(node_folder / "keys"))
     keys = sealing.Keys.new()
     sealed = sealing.seal(SCHEMA, from_arrays(SCHEMA, FEATURES, np.arange(6)), keys)
-    payload = unixfs.import_file(io.BytesIO(sealed), store.put)
+    payload = import_file(io.BytesIO(sealed), store.put)
     entry = entry_of(payload, 1, (0, 4))
     dataset = str(node(store, Manifest(schema=SCHEMA, licence="MIT", rule="r", entries=(entry,)).to_node()))
 

@@ -16,6 +16,7 @@ from hydra_node.ipfs.blockstore.fetching import FetchingReader
 from hydra_node.ipfs.blockstore.store import BlockStore
 from hydra_node.ipfs.ipld import unixfs
 from hydra_node.ipfs.ipld.cid import Cid, Multicodec
+from tests.support.ipfs.files import export_file, import_file
 from tests.support.ipfs.integrity import corrupt_blocks
 from tests.support.seeds import SEED
 
@@ -29,7 +30,7 @@ IMPORTER = """
     print("ready", flush=True)
     for seed in range(int(sys.argv[2]), int(sys.argv[2]) + int(sys.argv[3])):
         data = random.Random(seed).randbytes(unixfs.CHUNK_BYTES * 3 + 1)
-        cid = unixfs.import_file(io.BytesIO(data), store.put)
+        cid = unixfs.import_stream(io.BytesIO(data), store.put).cid
         store.pin(cid)
         print(cid, flush=True)
 """
@@ -41,7 +42,7 @@ def _start(store: BlockStore, seed: int, count: int) -> subprocess.Popen:
 
 
 def _is_complete(store: BlockStore, cid: Cid) -> bool:
-    return len(b"".join(unixfs.export_file(cid, store.get))) == unixfs.CHUNK_BYTES * 3 + 1
+    return len(b"".join(export_file(cid, store.get))) == unixfs.CHUNK_BYTES * 3 + 1
 
 
 @pytest.mark.parametrize("imports_before", [0, 1, 2, 5])
@@ -77,7 +78,7 @@ def _work(store: BlockStore, source: BlockStore, seed: int, told: int) -> None:
         if kind == "collect":
             store.gc()
             continue
-        root = unixfs.import_file(io.BytesIO(data), source.put if kind == "fetch" else store.put)
+        root = import_file(io.BytesIO(data), source.put if kind == "fetch" else store.put)
         if kind == "import":
             store.pin(root)
         if kind == "fetch":

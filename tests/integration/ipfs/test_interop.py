@@ -8,7 +8,8 @@ from pathlib import Path
 import aleph_cid
 import pytest
 
-from hydra_node.ipfs.ipld import filesystem, unixfs
+from hydra_node.ipfs.ipld import filesystem
+from tests.support.ipfs.files import import_file
 
 CHUNK, NODE = 256 * 1024, 174 * 256 * 1024
 BOUNDARIES = [n * CHUNK + d for n in (0, 1, 2, 3) for d in (-1, 0, 1) if n * CHUNK + d >= 0]
@@ -47,7 +48,7 @@ def hydra_cid(path: Path) -> str:
     if path.is_dir():
         return str(filesystem.import_tree(path, put).cid)
     with path.open("rb") as stream:
-        return str(unixfs.import_file(stream, put))
+        return str(import_file(stream, put))
 
 
 def aleph(path: Path) -> str:

@@ -31,6 +31,7 @@ from hydra_node.ipfs.ipld.cid import Cid, Multicodec
 from hydra_node.ipfs.ipld.unixfs import CHUNK_BYTES, UnixfsKind
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.ipfs.kubo.server import KuboRpcServer
+from tests.support.ipfs.files import import_file
 from tests.support.ipfs.server import serving
 
 
@@ -187,12 +188,12 @@ def test_unreachable_node_raises(tmp_path):
 
 def _peer(tmp_path, data: bytes) -> tuple[BlockStore, Cid]:
     far = BlockStore(tmp_path / "far")
-    return far, unixfs.import_file(io.BytesIO(data), far.put)
+    return far, import_file(io.BytesIO(data), far.put)
 
 
 def test_pin_stops_downloading_content_that_exceeds_its_declared_size(store):
     blocks = {}
-    cid = unixfs.import_file(io.BytesIO(os.urandom(40 * CHUNK_BYTES)), blocks.__setitem__)
+    cid = import_file(io.BytesIO(os.urandom(40 * CHUNK_BYTES)), blocks.__setitem__)
     requests = []
 
     async def fetch(*wanted):

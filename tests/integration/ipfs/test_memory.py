@@ -12,7 +12,7 @@ PROGRAM = """
     import sys
     from pathlib import Path
     from hydra_node.ipfs.blockstore.store import BlockStore
-    from hydra_node.ipfs.ipld.unixfs import export_file, import_stream
+    from hydra_node.ipfs.ipld.unixfs import FileWalk, import_stream
 
     folder = Path(sys.argv[1])
     store = BlockStore(folder / "store")
@@ -20,7 +20,9 @@ PROGRAM = """
         root = import_stream(file, store.put).cid
         store.pin(root)
     with (folder / "again").open("wb") as file:
-        file.writelines(export_file(root, store.get))
+        walk = FileWalk(root)
+        while walk.wanted is not None:
+            file.write(walk.feed(store.get(walk.wanted)))
     print(Path("/proc/self/status").read_text())
 """
 

@@ -20,6 +20,7 @@ from hydra_node.p2p.host import Host
 from hydra_node.p2p.identity import PeerId
 from hydra_node.p2p.transport.connection import Handler
 from hydra_node.p2p.transport.frames import Message
+from tests.support.ipfs.files import export_file, import_file
 from tests.support.p2p.peers import address_of, peer, until
 
 FILE = os.urandom(3 * 1024 * 1024 + 17)
@@ -27,11 +28,11 @@ FILE = os.urandom(3 * 1024 * 1024 + 17)
 
 def filled(directory: Path, data: bytes = FILE) -> tuple[BlockStore, Cid]:
     store = BlockStore(directory)
-    return store, unixfs.import_file(io.BytesIO(data), store.put)
+    return store, import_file(io.BytesIO(data), store.put)
 
 
 def content(store: BlockStore, root: Cid) -> bytes:
-    return b"".join(unixfs.export_file(root, store.get))
+    return b"".join(export_file(root, store.get))
 
 
 async def fetch_all(exchange: BlockExchange, store: BlockStore, root: Cid) -> None:
@@ -82,13 +83,13 @@ async def test_fetch_succeeds_with_one_malicious_provider(tmp_path: Path) -> Non
         for _ in range(4):  # provider rotation reaches the malicious peer within a few files
             if exchange.banned.keys():
                 break
-            more = unixfs.import_file(io.BytesIO(os.urandom(1000)), store.put)
+            more = import_file(io.BytesIO(os.urandom(1000)), store.put)
             await honest.dht.publish(provider_key(more), b"", 600)
             await attacker.dht.publish(provider_key(more), b"", 600)
             await fetch_all(exchange, mine, more)
         assert exchange.banned.keys() == {attacker.peer_id}
         count = len(asked)
-        other = unixfs.import_file(io.BytesIO(os.urandom(1000)), store.put)
+        other = import_file(io.BytesIO(os.urandom(1000)), store.put)
         await honest.dht.publish(provider_key(other), b"", 600)
         await attacker.dht.publish(provider_key(other), b"", 600)
         await fetch_all(exchange, mine, other)
@@ -137,7 +138,7 @@ async def test_content_published_during_a_fetch_is_found(tmp_path: Path) -> None
         mine = BlockStore(tmp_path / "b")
         exchange = BlockExchange(b, mine)
         seeking = asyncio.create_task(exchange.fetch(unixfs.cid_of(FILE), timeout=60))
-        root = unixfs.import_file(io.BytesIO(FILE), store.put)
+        root = import_file(io.BytesIO(FILE), store.put)
         await there.provide(root)
         await seeking
         assert mine.has(root)

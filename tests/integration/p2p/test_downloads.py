@@ -26,6 +26,7 @@ from hydra_node.p2p.identity import PeerId
 from hydra_node.p2p.node.peer import PeerNode
 from hydra_node.p2p.transport.connection import Handler
 from hydra_node.p2p.transport.frames import Message
+from tests.support.ipfs.files import export_file, import_file
 from tests.support.ipfs.integrity import corrupt_blocks
 from tests.support.p2p.peers import TIMEOUT, peer, until
 
@@ -122,7 +123,7 @@ async def test_the_seeder_sends_little_more_than_one_copy(tmp_path: Path) -> Non
         await seeder.exchange.provide(file)
         await asyncio.gather(*(leecher.fetch(file) for leecher in leechers))
         for leecher in leechers:
-            assert b"".join(unixfs.export_file(file, leecher.store.get)) == data
+            assert b"".join(export_file(file, leecher.store.get)) == data
             assert corrupt_blocks(leecher.store) == []
         assert 1 <= seeder.exchange.uploads.sent / len(data) <= 2.5
 
@@ -140,7 +141,7 @@ async def test_all_finish_when_the_seeder_dies_as_soon_as_the_swarm_has_every_bl
         # This node starts empty, however far the others have progressed.
         await asyncio.gather(*pins, late.pin(file))
         for leecher in leechers:
-            assert b"".join(unixfs.export_file(file, leecher.store().get)) == data
+            assert b"".join(export_file(file, leecher.store().get)) == data
 
 
 @pytest.mark.slow
@@ -158,7 +159,7 @@ async def test_killed_leecher_resumes(tmp_path: Path) -> None:
             before = {path: path.stat().st_mtime_ns for path in leecher.folder.glob("store/blocks/*/*")}
         async with served(tmp_path / "leecher", seeder.address, cap=2) as again:
             await again.pin(file)
-            assert b"".join(unixfs.export_file(file, again.store().get)) == data
+            assert b"".join(export_file(file, again.store().get)) == data
             assert {path: path.stat().st_mtime_ns for path in before} == before, "a block was fetched again"
 
 
@@ -189,7 +190,7 @@ class Member:
 
 
 def seed(member: Member, data: bytes) -> Cid:
-    return unixfs.import_file(io.BytesIO(data), member.store.put)
+    return import_file(io.BytesIO(data), member.store.put)
 
 
 def corrupting_handler(store: BlockStore) -> Handler:
@@ -222,7 +223,7 @@ async def test_no_corrupt_block_is_stored_with_a_fifth_of_peers_malicious(tmp_pa
         await asyncio.gather(*(member.fetch(root) for member in honest))
         for member in honest:
             assert corrupt_blocks(member.store) == []
-            assert b"".join(unixfs.export_file(root, member.store.get)) == data
+            assert b"".join(export_file(root, member.store.get)) == data
             assert member.exchange.banned.keys() <= {attacker.node.peer_id for attacker in attackers}
         caught = set().union(*(member.exchange.banned.keys() for member in honest))
         assert caught == {attacker.node.peer_id for attacker in attackers}
@@ -239,7 +240,7 @@ async def test_a_provider_without_the_leaves_does_not_stall_download(tmp_path: P
         await exchange.provide(root)
         await seeder.exchange.provide(root)
         await mine.fetch(root)
-        assert b"".join(unixfs.export_file(root, mine.store.get)) == data
+        assert b"".join(export_file(root, mine.store.get)) == data
         assert mine.exchange.banned.keys() == frozenset()
 
 
@@ -294,7 +295,7 @@ async def test_blocks_that_a_source_withholds_are_requested_again(
     monkeypatch.setattr(download, "LAST_BLOCKS_SECONDS", 0.1)
     async with peer() as one, peer(one) as reader:
         store, mine = BlockStore(tmp_path / "source"), Member(reader, tmp_path / "mine")
-        root = unixfs.import_file(io.BytesIO(data_of(MB)), store.put)
+        root = import_file(io.BytesIO(data_of(MB)), store.put)
         asked = {root}
 
         async def ignore_first_request(_sender: PeerId, message: Message) -> Message:
@@ -316,7 +317,7 @@ async def test_a_trickling_source_yields_its_place(tmp_path: Path, monkeypatch: 
     monkeypatch.setattr(download, "DISCOVERY_SECONDS", 0.1)
     async with peer() as slow, peer(slow) as fast, peer(slow) as reader:
         store = BlockStore(tmp_path / "source")
-        root = unixfs.import_file(io.BytesIO(data_of(8 * MB)), store.put)
+        root = import_file(io.BytesIO(data_of(8 * MB)), store.put)
         has_place = asyncio.Event()
         served_quickly = set()
 

@@ -12,9 +12,10 @@ from hydra_node.datasets.campaign_manifest import ManifestEntry
 from hydra_node.datasets.items import Item, Schema
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.ipfs.errors import ContentNotFoundError
-from hydra_node.ipfs.ipld import dag, unixfs
+from hydra_node.ipfs.ipld import dag
 from hydra_node.ipfs.ipld.cid import Cid, Multicodec
 from hydra_node.ipfs.ipld.filesystem import import_tree
+from tests.support.ipfs.files import export_file, import_file
 
 SCHEMA = Schema("u1", (2, 2), 16, 10)
 
@@ -28,7 +29,7 @@ class Memory:
     def add(self, data: bytes | Path) -> Cid:
         if isinstance(data, Path):
             return import_tree(data, self.blocks.__setitem__).cid
-        return unixfs.import_file(io.BytesIO(data), self.blocks.__setitem__)
+        return import_file(io.BytesIO(data), self.blocks.__setitem__)
 
     def unpin(self, cid: Cid) -> None:
         pass
@@ -39,7 +40,7 @@ class Memory:
         return self.blocks[cid]
 
     def cat(self, cid: Cid, max_bytes: int = 2**30) -> bytes:
-        return b"".join(unixfs.export_file(cid, self.block, max_bytes))
+        return b"".join(export_file(cid, self.block, max_bytes))
 
     def put_node(self, node: dag.Node) -> Cid:
         data = dag.encode(node)

@@ -5,7 +5,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from hydra_node.datasets import items, merkle
+from hydra_node.datasets import items
 from hydra_node.datasets.errors import MalformedSubmissionError
 from hydra_node.datasets.items import Item, Schema
 from hydra_node.ipfs.ipld import dag
@@ -125,7 +125,6 @@ def test_item_hash_separates_features_and_labels():
         for label in (0, 1, -1, 2**63, 2**200)
     }
     assert len(hashes) == 15
-    assert items.root([items.item_hash(Item(b"a", 0))]) == merkle.root([items.item_hash(Item(b"a", 0))])
 
 
 def test_arrays_to_items_and_back():

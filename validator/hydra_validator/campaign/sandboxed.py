@@ -12,7 +12,7 @@ from functools import partial
 from types import MappingProxyType
 from typing import NamedTuple
 
-from hydra_node.datasets import items, sealing
+from hydra_node.datasets import items, merkle, sealing
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.protocol.campaigns.capacity import Capacity, payload_limit
@@ -139,7 +139,7 @@ def check_boxes(policy: CampaignPolicy, packed: bytes, max_items: int) -> None:
 def inspect(policy: CampaignPolicy, packed: bytes, max_items: int, keys: sealing.Keys | None) -> PayloadContents:
     """Decode a payload, with `keys` if it is sealed. Raises MalformedSubmissionError or WrongKeyError."""
     found = _unpack(policy, packed, max_items, keys)
-    return PayloadContents(len(found), items.root([items.item_hash(item) for item in found]))
+    return PayloadContents(len(found), merkle.root([items.item_hash(item) for item in found]))
 
 
 def count_reference(campaign: CampaignFiles) -> int:

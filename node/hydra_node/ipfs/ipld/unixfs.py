@@ -145,13 +145,8 @@ class FileWriter:
         self._push(level + 1, UnixfsEntry(cid, size, total))
 
 
-def import_file(stream: BinaryIO, put: Put) -> Cid:
-    """Import a file and return its root CID. `put` receives children before parents."""
-    return import_stream(stream, put).cid
-
-
 def import_stream(stream: BinaryIO, put: Put, *, raw_leaves: bool = True, version: int = 1) -> UnixfsEntry:
-    """Import a file and return its directory entry."""
+    """Import a file and return its directory entry. `put` receives children before parents."""
     writer = FileWriter(put, raw_leaves=raw_leaves, version=version)
     while chunk := stream.read(CHUNK_BYTES):
         writer.write(chunk)
@@ -257,15 +252,6 @@ class FileWalk:
         return node.data
 
 
-def export_file(cid: Cid, get: Get, max_bytes: int | None = None) -> Iterator[bytes]:
-    """Yield a file's chunks using `FileWalk`. `get` must return verified blocks."""
-    walk = FileWalk(cid, max_bytes)
-    while (wanted := walk.wanted) is not None:
-        chunk = walk.feed(get(wanted))
-        if chunk:
-            yield chunk
-
-
 def list_directory(cid: Cid, block: bytes) -> tuple[Link, ...]:
     """Return a directory's entries. Raises MalformedNodeError for other nodes."""
     node = read_node(cid, block)
@@ -302,7 +288,7 @@ def read_directory(cid: Cid, block: bytes, get: Get) -> Iterator[Link]:
 
 
 def cid_of(data: bytes) -> Cid:
-    """Return the CID that `import_file` would assign to `data`, without storing it."""
+    """Return the CID that `import_stream` would assign to `data`, without storing it."""
     writer = FileWriter(lambda _cid, _block: None)
     writer.write(data)
     return writer.finish().cid

@@ -14,7 +14,7 @@ from eth_utils.crypto import keccak
 
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.wallet.secrets import SecretStore
-from hydra_node.datasets import items, sealing
+from hydra_node.datasets import items, merkle, sealing
 from hydra_node.errors import HydraError
 from hydra_node.protocol.campaigns.policy import MIN_ITEMS, CampaignPolicy
 
@@ -82,7 +82,7 @@ def prepare_items(policy: CampaignPolicy, found: Sequence[items.Item], licence: 
     hashes = [items.item_hash(item) for item in found]
     return PreparedSubmission(
         payload=items.pack(schema, found),
-        items_root=items.root(hashes),
+        items_root=merkle.root(hashes),
         item_count=len(found),
         licence_hash=hashlib.sha256(licence.encode()).digest(),
         consent_hash=hashlib.sha256(policy.consent.encode()).digest(),

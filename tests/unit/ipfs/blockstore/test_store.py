@@ -16,8 +16,9 @@ from hydra_node.ipfs.errors import (
     StorageError,
     TooLargeError,
 )
-from hydra_node.ipfs.ipld import dag, unixfs
+from hydra_node.ipfs.ipld import dag
 from hydra_node.ipfs.ipld.cid import MAX_BLOCK_BYTES, Cid, Multicodec
+from tests.support.ipfs.files import export_file, import_file
 from tests.support.ipfs.integrity import corrupt_blocks
 from tests.support.ipfs.known_content import CHUNK, content
 
@@ -37,7 +38,7 @@ def _put(store: BlockStore, data: bytes) -> Cid:
 
 
 def _file(store: BlockStore, data: bytes, *, pin: bool) -> Cid:
-    cid = unixfs.import_file(io.BytesIO(data), store.put)
+    cid = import_file(io.BytesIO(data), store.put)
     if pin:
         store.pin(cid)
     return cid
@@ -52,9 +53,9 @@ def _corrupt(store: BlockStore, cid: Cid) -> None:
 
 def test_discard_preserves_blocks_shared_with_other_pins(tmp_path):
     store = BlockStore(tmp_path / "s")
-    shared = unixfs.import_file(io.BytesIO(b"shared"), store.put)
-    alone = unixfs.import_file(io.BytesIO(b"alone"), store.put)
-    loose = unixfs.import_file(io.BytesIO(b"not pinned"), store.put)
+    shared = import_file(io.BytesIO(b"shared"), store.put)
+    alone = import_file(io.BytesIO(b"alone"), store.put)
+    loose = import_file(io.BytesIO(b"not pinned"), store.put)
     nodes = []
     for members in ([shared, alone], [shared]):
         data = dag.encode(members)
@@ -150,7 +151,7 @@ def test_adding_again_replaces_a_corrupt_copy(store):
     cid = _file(store, data, pin=True)
     _corrupt(store, _raw(data[:CHUNK]))
     _file(store, data, pin=True)
-    assert b"".join(unixfs.export_file(cid, store.get)) == data
+    assert b"".join(export_file(cid, store.get)) == data
     _corrupt(store, _raw(data[CHUNK:]))
     _put(store, data[CHUNK:])
     assert store.get(_raw(data[CHUNK:])) == data[CHUNK:]
@@ -164,7 +165,7 @@ def test_a_quarantined_block_makes_only_its_own_pin_incomplete(store):
     with pytest.raises(CorruptBlockError):
         store.get(leaf)
     assert store.incomplete_pins() == [broken]
-    assert b"".join(unixfs.export_file(whole, store.get)) == content(CHUNK + 1)
+    assert b"".join(export_file(whole, store.get)) == content(CHUNK + 1)
     assert corrupt_blocks(store) == []
 
 
@@ -200,7 +201,7 @@ def test_gc_keeps_only_pinned_blocks(store):
     removed = store.gc()
     assert len(removed) == 4
     assert not store.has(dropped)
-    assert b"".join(unixfs.export_file(kept, store.get)) == content(3 * CHUNK + 1)
+    assert b"".join(export_file(kept, store.get)) == content(3 * CHUNK + 1)
     assert store.get(direct) == b"direct"
     assert store.get(_raw(b"below")) == b"below"
     assert store.pins() == {kept, root, direct}

@@ -11,13 +11,14 @@ from hydra_node.ipfs.disk import remove
 from hydra_node.ipfs.errors import MalformedNodeError, UnreadableFileError
 from hydra_node.ipfs.ipld import dagpb, filesystem, unixfs
 from hydra_node.ipfs.ipld.cid import Cid, Multicodec
+from tests.support.ipfs.files import export_file
 from tests.support.ipfs.known_content import CHUNK, content
 
 
 def export_tree(root: Cid, get: unixfs.Get, target: Path) -> int:
     """Write the files that `walk_tree` yields and return their total size."""
     files = filesystem.walk_tree(root, get, target)
-    return sum(path.write_bytes(b"".join(unixfs.export_file(cid, get))) for cid, path in files)
+    return sum(path.write_bytes(b"".join(export_file(cid, get))) for cid, path in files)
 
 
 def test_directory_round_trip(tmp_path):

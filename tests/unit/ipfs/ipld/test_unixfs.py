@@ -8,6 +8,7 @@ from hydra_node.ipfs.ipld import dagpb, filesystem, unixfs
 from hydra_node.ipfs.ipld.cid import Cid, Multicodec
 from hydra_node.ipfs.ipld.dagpb import Link
 from hydra_node.ipfs.ipld.unixfs import UnixfsKind
+from tests.support.ipfs.files import export_file, import_file
 from tests.support.ipfs.known_content import CHUNK, EXPECTED, content
 
 
@@ -15,10 +16,10 @@ from tests.support.ipfs.known_content import CHUNK, EXPECTED, content
 def test_files_match_kubo_cids_and_round_trip(size):
     blocks: dict[Cid, bytes] = {}
     data = content(size)
-    cid = unixfs.import_file(io.BytesIO(data), blocks.__setitem__)
+    cid = import_file(io.BytesIO(data), blocks.__setitem__)
     assert str(cid) == EXPECTED[size][0]
     assert unixfs.cid_of(data) == cid
-    assert b"".join(unixfs.export_file(cid, blocks.__getitem__)) == data
+    assert b"".join(export_file(cid, blocks.__getitem__)) == data
 
 
 @pytest.mark.parametrize("size", EXPECTED)
@@ -27,7 +28,7 @@ def test_cidv0_files_round_trip(size):
     entry = unixfs.import_stream(io.BytesIO(content(size)), blocks.__setitem__, raw_leaves=False, version=0)
     assert str(entry.cid) == EXPECTED[size][1]
     assert entry.size == size
-    assert b"".join(unixfs.export_file(entry.cid, blocks.__getitem__)) == content(size)
+    assert b"".join(export_file(entry.cid, blocks.__getitem__)) == content(size)
 
 
 @pytest.mark.parametrize("piece", [1000, CHUNK - 1, CHUNK, CHUNK + 1, 3 * CHUNK + 7])
@@ -93,8 +94,8 @@ def test_import_and_export_hold_a_few_chunks_at_a_time(tmp_path):
     tracemalloc.start()
     try:
         with path.open("rb") as file:
-            cid = unixfs.import_file(file, put)
-        total = sum(len(piece) for piece in unixfs.export_file(cid, get))
+            cid = import_file(file, put)
+        total = sum(len(piece) for piece in export_file(cid, get))
         peak = tracemalloc.get_traced_memory()[1]
     finally:
         tracemalloc.stop()
@@ -104,12 +105,12 @@ def test_import_and_export_hold_a_few_chunks_at_a_time(tmp_path):
 
 def test_a_file_that_is_too_large_is_rejected_before_any_leaf_is_read():
     blocks: dict[Cid, bytes] = {}
-    cid = unixfs.import_file(io.BytesIO(content(CHUNK + 1)), blocks.__setitem__)
+    cid = import_file(io.BytesIO(content(CHUNK + 1)), blocks.__setitem__)
     leaves = [key for key in blocks if key.codec is Multicodec.RAW]
     for leaf in leaves:
         del blocks[leaf]
     with pytest.raises(TooLargeError):
-        list(unixfs.export_file(cid, blocks.__getitem__, max_bytes=CHUNK))
+        list(export_file(cid, blocks.__getitem__, max_bytes=CHUNK))
 
 
 def _file_node(children: list[tuple[Cid, int]], size: int) -> bytes:
@@ -144,7 +145,7 @@ def test_malformed_files_are_rejected(node, why):
     blocks, root = _stored(node)
     blocks |= {EMPTY: b"", LEAF: b"leaf"}
     with pytest.raises(MalformedNodeError):
-        list(unixfs.export_file(root, blocks.__getitem__))
+        list(export_file(root, blocks.__getitem__))
 
 
 def test_excessive_dag_depth_is_rejected():
@@ -153,4 +154,4 @@ def test_excessive_dag_depth_is_rejected():
         nodes.append(_file_node([(Cid.of(Multicodec.DAG_PB, nodes[-1]), 4)], 4))
     blocks, root = _stored(*nodes)
     with pytest.raises(MalformedNodeError, match="deeper"):
-        list(unixfs.export_file(root, (blocks | {LEAF: b"leaf"}).__getitem__))
+        list(export_file(root, (blocks | {LEAF: b"leaf"}).__getitem__))

@@ -13,6 +13,7 @@ from hydra_node.datasets.errors import MalformedSubmissionError
 from hydra_node.ipfs.errors import InvalidCidError, MalformedNodeError
 from hydra_node.ipfs.ipld import dag, dagpb, unixfs
 from hydra_node.ipfs.ipld.cid import Cid, Multicodec
+from tests.support.ipfs.files import import_file
 
 LONG_DIGEST = bytes((1, Multicodec.RAW, 0x12, 33)) + bytes(33)
 LEAF = Cid.of(Multicodec.RAW, b"leaf")
@@ -44,7 +45,7 @@ def cbor_link(cid: bytes) -> bytes:
 
 def file_root() -> bytes:
     blocks: dict[Cid, bytes] = {}
-    return blocks[unixfs.import_file(io.BytesIO(bytes(unixfs.CHUNK_BYTES + 1)), blocks.__setitem__)]
+    return blocks[import_file(io.BytesIO(bytes(unixfs.CHUNK_BYTES + 1)), blocks.__setitem__)]
 
 
 binary_cids = mutations(bytes(LEAF), bytes(Cid(Multicodec.DAG_PB, LEAF.digest, 0))) | st.builds(

@@ -8,7 +8,7 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from hydra_node.datasets import items
+from hydra_node.datasets import items, merkle
 from hydra_node.datasets.errors import InvalidDataError
 from hydra_node.protocol.campaigns.policy import MAX_POLICY_BYTES, CampaignPolicy, InvalidPolicyError, ItemSchema
 from hydra_node.protocol.campaigns.scores import InvalidScoresError, Scores
@@ -77,7 +77,7 @@ def test_a_submission_commits_to_its_items_licence_and_consent(tmp_path: Path) -
     prepared = prepare(POLICY, save(tmp_path / "d.npz"), "MIT")
     payload = items.unpack(prepared.payload)
     assert prepared.item_count == len(payload.items) == 20
-    assert prepared.items_root == items.root([items.item_hash(item) for item in payload.items])
+    assert prepared.items_root == merkle.root([items.item_hash(item) for item in payload.items])
     assert prepared.licence_hash != prepare(POLICY, tmp_path / "d.npz", "CC0-1.0").licence_hash
 
 

@@ -18,7 +18,7 @@ import numpy as np
 import pytest
 from pydantic import ValidationError
 
-from hydra_node.datasets import items
+from hydra_node.datasets import items, merkle
 from hydra_node.ipfs.errors import MalformedNodeError, QuotaExceededError
 from hydra_node.ipfs.ipld import dag, dagpb, unixfs
 from hydra_node.ipfs.ipld.cid import Cid, Multicodec
@@ -30,6 +30,7 @@ from hydra_validator.campaign.payloads import Payloads, Reveal, read_file
 from hydra_validator.committee.workers import Workers
 from hydra_validator.scoring import report
 from hydra_validator.scoring.score import Submission, score_campaign
+from tests.support.ipfs.files import import_file
 from tests.support.validator.digits_campaign import SCHEMA, cast
 
 CAMPAIGN = cast(1)
@@ -41,7 +42,7 @@ POLICY = CampaignPolicy(
 
 def revealed(found: tuple[items.Item, ...], count: int | None = None, licence: str = "CC0-1.0") -> Reveal:
     hashes = (hashlib.sha256(text.encode()).digest() for text in (licence, POLICY.consent))
-    return Reveal(1, "", items.root([items.item_hash(item) for item in found]), count or len(found), "no CID", *hashes)
+    return Reveal(1, "", merkle.root([items.item_hash(item) for item in found]), count or len(found), "no CID", *hashes)
 
 
 def payloads(host: Any, stall_seconds: float = 30) -> Payloads:
@@ -51,7 +52,7 @@ def payloads(host: Any, stall_seconds: float = 30) -> Payloads:
 async def fetched(payload: bytes | None, reveal: Reveal) -> tuple[tuple[items.Item, ...], str]:
     blocks: dict[Any, bytes] = {}
     if payload is not None:
-        reveal = replace(reveal, cid=str(unixfs.import_file(io.BytesIO(payload), blocks.__setitem__)))
+        reveal = replace(reveal, cid=str(import_file(io.BytesIO(payload), blocks.__setitem__)))
     store = SimpleNamespace(has=blocks.__contains__, get=blocks.get)
     found = await payloads(SimpleNamespace(store=store, fetch=pytest.fail)).load(reveal)
     return sandboxed._load(SimpleNamespace(cat=lambda *_: payload), POLICY, found).items, found.fault
@@ -140,9 +141,7 @@ async def test_local_errors_propagate_and_a_fault_survives_garbage_collection(
     ):
         with monkeypatch.context() as patch:
             patch.setattr(unixfs, "CHUNK_BYTES", 100)
-            tiny_blocks = replace(
-                revealed(GOOD), cid=str(cid := unixfs.import_file(io.BytesIO(PACKED), source.store.put))
-            )
+            tiny_blocks = replace(revealed(GOOD), cid=str(cid := import_file(io.BytesIO(PACKED), source.store.put)))
         source.store.pin(cid)
         host.store.set_quota(1)
         with pytest.raises(QuotaExceededError):
