@@ -96,11 +96,11 @@ class LocalChain:
     process: subprocess.Popen[bytes] | None = None
     mnemonic: str = field(default=DEV_MNEMONIC, repr=False)
 
-    def deployer_key(self, index: int = 0) -> bytes:
-        """Return the private key of a developer account."""
+    def deployer_key(self) -> bytes:
+        """Return the private key of the first developer account."""
         from hydra_node.devnet.embedded.accounts import dev_accounts
 
-        return bytes(dev_accounts(self.mnemonic, index + 1)[index].key)
+        return bytes(dev_accounts(self.mnemonic, 1)[0].key)
 
     def stop(self) -> None:
         if self.process is not None and self.process.poll() is None:
