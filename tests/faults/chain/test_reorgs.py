@@ -67,7 +67,7 @@ def schedule(seed: int, rpc: Rpc, funder: Sender, proxy: FaultProxy, folder: Pat
         if chance.random() < 0.3:
             sender = Sender(Rpc(proxy.url), wallet, folder, finality=DEPTH, bump_seconds=0.5, bump_blocks=0)
     for _ in range(ROUNDS_TO_FINAL):
-        sender.refresh()
+        sender.tracker.refresh_all()
         unsettled = sender.outbox.unsettled()
         if not unsettled:
             break

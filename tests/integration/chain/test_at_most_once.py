@@ -133,7 +133,7 @@ def test_delivered_call_is_resumed_whatever_the_response(world: World, response:
         with pytest.raises(TransactionStatusUnknownError, match="rerun the command"):
             world.sender().send(world.gift, key=key, timeout=BRIEFLY)
         world.mine(FINALITY + 1)
-        world.sender().refresh()
+        world.sender().tracker.refresh_all()
     world.provider.lags = False
     world.sender().send(world.gift, key=key)
     assert (world.gifts(), world.count()) == (1, 1)
@@ -209,11 +209,11 @@ def test_call_whose_replacement_is_reorged_executes_once(world: World) -> None:
     submit(world.sender(), world.gift)
     snapshot = world.rpc.request("evm_snapshot")
     world.sender(world.rpc, "theirs").send(gift(world.wallet.address))
-    world.sender().refresh()
+    world.sender().tracker.refresh_all()
     world.rpc.request("evm_revert", snapshot)
     world.mine(FINALITY + 1)
     world.provider.response = None
-    world.sender().refresh()
+    world.sender().tracker.refresh_all()
     world.sender().send(world.gift)
     assert (world.gifts(), world.count()) == (1, 1)
 
@@ -244,7 +244,7 @@ def test_receipt_from_a_dead_fork_is_not_final(world: World) -> None:
     world.sender(StoppedOnTheFork(world.url)).send(world.gift)
     world.rpc.request("evm_revert", snapshot)
     world.mine(2 * FINALITY)
-    world.sender(StoppedOnTheFork(world.url)).refresh()
+    world.sender(StoppedOnTheFork(world.url)).tracker.refresh_all()
     world.sender().send(world.gift, timeout=10)
     assert (world.gifts(), world.count()) == (2, 2)
 
@@ -274,7 +274,7 @@ def test_invalid_transaction_does_not_block_the_account(world: World) -> None:
         sender.send(invalid, timeout=0)
     sender.send(world.gift, timeout=10)
     world.mine(FINALITY)
-    sender.refresh()
+    sender.tracker.refresh_all()
     assert [entry.state for entry in sender.outbox.entries()] == [TxState.REPLACED, TxState.FINAL]
 
 

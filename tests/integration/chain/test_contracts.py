@@ -51,13 +51,6 @@ def test_creation_receipt_has_a_checksummed_address(network: Network) -> None:
     assert int(network.rpc.request("eth_getCode", created, "latest"), 16)
 
 
-def test_view_reads_historical_state(network: Network) -> None:
-    client = network.client(tokens=HYDRA)
-    receipt = client.token.transfer(Wallet.create().address, HYDRA)
-    assert client.token.balance_of(client.address) == 0
-    assert client.token.view("balanceOf", client.address, at=receipt.block - 1) == HYDRA
-
-
 def test_open_job_and_campaign(network: Network) -> None:
     sponsor = network.client(tokens=100 * HYDRA)
     sponsor.token.approve(sponsor.escrow.address, 100 * HYDRA)

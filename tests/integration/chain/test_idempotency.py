@@ -92,13 +92,13 @@ def test_refresh_sends_nothing(anvil_network: Network, tmp_path: Path) -> None:
     with pytest.raises(TransactionStatusUnknownError):
         Sender(OutageBeforeSend(network.url), wallet, tmp_path).send(gift(receiver))
     sender = Sender(network.rpc, wallet, tmp_path)
-    sender.refresh()
+    sender.tracker.refresh_all()
     (entry,) = sender.recently_interrupted()
     assert (entry.state, balance(network, receiver)) == (TxState.SENT, 0)
     with mining_stopped(network):
         sender.cancel(entry.number)
         network.rpc.request("anvil_mine", "0x1")
-    sender.refresh()
+    sender.tracker.refresh_all()
     assert sender.outbox.entry(entry.number).state is TxState.REPLACED
     assert balance(network, receiver) == 0
     sender.send(gift(receiver))
@@ -197,5 +197,5 @@ def test_corruption_after_the_first_page_is_reported(anvil_network: Network, tmp
 
 def test_reading_creates_no_owner_lock(anvil_network: Network, tmp_path: Path) -> None:
     sender = Sender(anvil_network.rpc, anvil_network.account().wallet, tmp_path)
-    sender.refresh()
+    sender.tracker.refresh_all()
     assert not (tmp_path / "outbox" / "owners").exists()

@@ -77,16 +77,16 @@ def test_reorg_does_not_lose_a_transaction(anvil_network: Network, tmp_path: Pat
         network.rpc.request("anvil_rollback", 3)
         network.rpc.request("anvil_mine", "0x5")
         assert balance(network, receiver) == 0
-        sender.refresh()
+        sender.tracker.refresh_all()
         assert sender.outbox.entries()[0].state is TxState.SENT
     sender.send(gift(wallet.address))
-    sender.refresh()
+    sender.tracker.refresh_all()
     entry = sender.outbox.entries()[0]
     assert entry.state is TxState.MINED
     assert [attempt.tx_hash for attempt in entry.attempts] == [receipt.tx_hash]
     assert balance(network, receiver) == 7
     network.rpc.request("anvil_mine", "0x4")
-    sender.refresh()
+    sender.tracker.refresh_all()
     assert sender.outbox.unsettled() == []
     assert sender.outbox.entries()[0].state is TxState.FINAL
 

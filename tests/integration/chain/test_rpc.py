@@ -199,10 +199,9 @@ def test_web3_does_not_retry_a_send() -> None:
     assert asked == ["eth_sendRawTransaction"]
 
 
-@pytest.mark.parametrize("block", [None, 0, 7])
-def test_view_call_is_one_request(block: int | None) -> None:
+def test_view_call_is_one_request() -> None:
     with server([answer({**GOOD, "result": f"0x{5:064x}"})]) as (url, asked):
-        assert HydraToken(Rpc(url), ACCOUNT).view("balanceOf", ACCOUNT, at=block) == 5
+        assert HydraToken(Rpc(url), ACCOUNT).view("balanceOf", ACCOUNT) == 5
     assert asked == ["eth_call"]
 
 

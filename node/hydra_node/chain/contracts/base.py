@@ -71,8 +71,8 @@ class Contract:
         # IDs restart in every deployment, and an account may use several.
         return f"{self.address}/{key}"
 
-    def view(self, name: str, *args: Any, at: int | None = None) -> Any:
-        """Return the result of a view function, at the latest block or at block `at`. Raises `RevertedError`."""
+    def view(self, name: str, *args: Any) -> Any:
+        """Return the result of a view function at the latest block. Raises `RevertedError`."""
         from web3.exceptions import BadFunctionCallOutput
 
         eth = self._rpc.w3.eth
@@ -83,7 +83,7 @@ class Contract:
         title = f"{self.NAME}.{name}"
         outputs = function.abi["outputs"]
         try:
-            result = function(*to_abi(function.abi["inputs"], args, name)).call(block_identifier=at)
+            result = function(*to_abi(function.abi["inputs"], args, name)).call()
         except RpcError as error:
             data = revert_data(error)
             if data is None:
@@ -93,7 +93,7 @@ class Contract:
             raise reverted from None
         except BadFunctionCallOutput:
             remedy = "check that the deployment file belongs to this chain"
-            if eth.get_code(function.address, at):
+            if eth.get_code(function.address):
                 raise InvalidReturnDataError(f"cannot decode the return data of {title}", remedy=remedy) from None
             raise NotAContractError(f"there is no {self.NAME} at {self.address}", remedy=remedy) from None
         return from_abi(outputs[0], result) if len(outputs) == 1 else tuple(map(from_abi, outputs, result))

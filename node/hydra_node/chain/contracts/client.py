@@ -1,10 +1,9 @@
 """`ChainClient`, the entry point to all contracts of a deployment."""
 
 import hashlib
-from collections.abc import Mapping
 from functools import cached_property
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import TypeVar
 
 from hydra_node.chain.abi.reverts import explaining_reverts
 from hydra_node.chain.amounts import Currency
@@ -95,14 +94,6 @@ class ChainClient:
             NoWalletError: The client is read-only.
         """
         return require_sender(self.sender, "signing").wallet.sign_message(message)
-
-    def sign_typed_data(self, typed: Mapping[str, Any]) -> bytes:
-        """Return the 65-byte signature of a full EIP-712 message.
-
-        Raises:
-            NoWalletError: The client is read-only.
-        """
-        return require_sender(self.sender, "signing").wallet.sign_typed_data(typed)
 
     @cached_property
     def history(self) -> EventStore:

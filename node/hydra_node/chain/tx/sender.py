@@ -226,10 +226,6 @@ class Sender:
             raise failures[0]
         return receipts
 
-    def refresh(self) -> None:
-        """Update the status of all transactions that are not final, without sending anything."""
-        self.tracker.refresh_all()
-
     def recently_interrupted(self) -> list[OutboxEntry]:
         """Return the transactions that a user may be about to repeat: interrupted, and pending or under a day old."""
         with self._locked():

@@ -72,7 +72,7 @@ def load_adversary(client: ChainClient, role: str, name: str) -> Any:
 
 def _warn_unreported(sender: Sender) -> None:
     """Warn about transactions of interrupted commands, so that a user who retries knows their outcome."""
-    sender.refresh()
+    sender.tracker.refresh_all()
     for entry in sender.recently_interrupted():
         outcome = f"{entry.state} (number {entry.number} in hydra-node tx list); rerunning the same command resumes it"
         log.warning("%s was sent by an interrupted command and is now %s", entry.call.title, outcome)

@@ -138,7 +138,9 @@ async def test_a_decoy_commitment_does_not_cost_the_gateway_its_bond(scene: Scen
         await scene.opened(relayer)
     found = [Item(bytes([1, index] * 32), 0) for index in range(12)]
     draft = relayer.draft(scene.campaign, found, "CC0-1.0", account=attacker.address, payout="", subnet="a")
-    await asyncio.to_thread(relayer.accept, draft, signature := attacker.sign_typed_data(draft.authorization), b"")
+    assert attacker.sender is not None
+    signature = attacker.sender.wallet.sign_typed_data(draft.authorization)
+    await asyncio.to_thread(relayer.accept, draft, signature, b"")
     with actions.ensure_allowance(attacker, attacker.submissions.address, 50 * HYDRA):
         decoy = attacker.submissions.commit(scene.campaign, draft.submission.commitment, 10 * HYDRA).event(Committed)
     own = commit_for(scene.client, scene.campaign, attacker.address, draft.submission.commitment, signature)
