@@ -23,6 +23,7 @@ from hydra_node.ipfs.errors import ContentNotFoundError, InvalidCidError, Malfor
 from hydra_node.ipfs.ipld import unixfs
 from hydra_node.ipfs.ipld.cid import Cid, Multicodec
 from hydra_node.p2p.host import Host
+from hydra_node.p2p.tasks import cancel_all
 from hydra_node.protocol.campaigns.capacity import FETCHES_PER_SECOND, payload_limit
 from hydra_node.protocol.campaigns.keys import KeyExchange
 from hydra_node.protocol.campaigns.policy import CampaignPolicy
@@ -109,9 +110,7 @@ async def read_chunks(
                 raise TooLargeError(f"{cid} is too large", expected=f"at most {limit} bytes in {max_blocks} blocks")
             yield walk.feed(block)
     finally:
-        for task in ahead.values():
-            task.cancel()
-        await asyncio.gather(*ahead.values(), return_exceptions=True)
+        await cancel_all(ahead.values())
 
 
 def fault_tag(job_id: int) -> str:

@@ -31,6 +31,7 @@ from hydra_node.p2p.errors import MalformedFrameError, PeerError
 from hydra_node.p2p.host import Host
 from hydra_node.p2p.identity import PeerId
 from hydra_node.p2p.node.handler_threads import HandlerThreads
+from hydra_node.p2p.tasks import cancel_all
 from hydra_node.p2p.transport.frames import Message
 from hydra_node.protocol.campaigns.access import Access, get_access, is_revoked
 from hydra_node.protocol.campaigns.documents import download_scores
@@ -167,9 +168,7 @@ class KeyExchange:
                     log.debug("a peer sent wrong keys for %s: %s", payload, error)
             return None
         finally:
-            for request in requests:
-                request.cancel()
-            await asyncio.gather(*requests, return_exceptions=True)
+            await cancel_all(requests)
 
     async def _request_keys(self, peer: PeerId, body: bytes, private: X25519PrivateKey, context: bytes) -> Keys | None:
         try:

@@ -29,6 +29,7 @@ from hydra_node.errors import HydraError
 from hydra_node.p2p.errors import MalformedFrameError, PeerError
 from hydra_node.p2p.host import Host
 from hydra_node.p2p.identity import PeerId
+from hydra_node.p2p.tasks import cancel_all
 from hydra_node.p2p.transport.frames import Message
 from hydra_node.protocol.jobs.journal import FILE_NAME, Journal, parse_entry, state_file, step_file, view_file
 from hydra_node.protocol.jobs.segments import MAX_STEP_BYTES, InvalidStepError
@@ -229,8 +230,7 @@ class PeerJournals:
 
     async def _drop(self, running: dict[asyncio.Task[T], tuple[str, float]], task: asyncio.Task[T]) -> None:
         self._blame(*running.pop(task))
-        task.cancel()
-        await asyncio.gather(task, return_exceptions=True)
+        await cancel_all([task])
 
     def _blame(self, peer: str, started: float) -> None:
         """Charge so much for wasted time that all peers together can waste only a part of it."""
