@@ -13,7 +13,6 @@ from hydra_node.errors import HydraError, first_validation_error
 
 MAX_SPEC_BYTES = 64 * 1024
 MAX_TITLE_LENGTH = 100
-MAX_EPOCHS = 100_000
 MAX_BROWSER_WAIT = 300.0
 MAX_GLOBAL_BATCH = 1 << 20
 MAX_SEGMENT_STEPS = 1000
