@@ -11,10 +11,11 @@ from hydra_node.compute.data.feeds import Feed
 from hydra_node.compute.data.samples import Samples
 from hydra_node.compute.engine.program import Program, load_program
 from hydra_node.compute.exact.seeding import seeded
+from hydra_node.compute.exact.tracing import Loss
 from hydra_node.compute.spec import UNKNOWN_DIGEST, make
 from hydra_node.roles.sponsor import base_model, networks
 from hydra_node.roles.sponsor.draft import IGNORE_INDEX, classification_loss
-from hydra_node.roles.sponsor.packaging import Loss, package
+from hydra_node.roles.sponsor.packaging import package
 from hydra_node.roles.sponsor.recipe import SmallModel, Task, TransformersRecipe
 from hydra_node.roles.sponsor.tasks.generation import LanguageModeling
 from hydra_node.roles.sponsor.tasks.labeling import TextClassification

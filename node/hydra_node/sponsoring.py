@@ -20,6 +20,7 @@ from hydra_node.cli.console.job_payment import PaymentOptions
 from hydra_node.cli.console.jobs import require_job
 from hydra_node.cli.console.node_options import NodeOptions
 from hydra_node.cli.console.output import Output
+from hydra_node.compute.exact.tracing import Loss
 from hydra_node.compute.spec import TrainingSpec
 from hydra_node.errors import UnsupportedModelError
 from hydra_node.ipfs.kubo.client import IpfsClient
@@ -28,7 +29,6 @@ from hydra_node.protocol.jobs.job import open_program
 from hydra_node.roles.sponsor import custom, export
 from hydra_node.roles.sponsor.draft import Draft
 from hydra_node.roles.sponsor.options import TrainingOptions
-from hydra_node.roles.sponsor.packaging import Loss
 
 T = TypeVar("T")
 

@@ -26,7 +26,11 @@ __all__ = ["Batch", "Loss", "Traced", "UnsupportedOperatorError", "state", "trac
 Batch = Mapping[str, Tensor]
 """Named tensors whose first axis spans the same B samples."""
 Loss = Callable[[Any, Any], Tensor | Mapping[str, Tensor]]
-"""Maps a module and a batch to the loss (B,) of each sample, or to a mapping that has it under "loss"."""
+"""Maps a module and a batch to the loss of each sample, of shape (B,).
+
+It may instead return a mapping with that "loss" and, for the accuracy, the number of "correct" predictions and of
+"targets" in each sample.
+"""
 
 _LIBRARIES = (str(Path(torch.__file__).parent), str(Path(__file__).parent), contextlib.__file__)
 

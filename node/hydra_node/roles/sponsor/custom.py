@@ -10,6 +10,7 @@ from numpy.typing import NDArray
 from torch import Tensor, nn
 
 from hydra_node.compute.data.feeds import MAX_INT32, MIN_INT32, Feed
+from hydra_node.compute.exact.tracing import Loss
 from hydra_node.datasets.columns import Row
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.roles.sponsor.draft import Draft, count_trainable, store_samples
@@ -20,7 +21,7 @@ from hydra_node.roles.sponsor.options import (
     schedule,
     validation_size,
 )
-from hydra_node.roles.sponsor.packaging import Loss, evaluating
+from hydra_node.roles.sponsor.packaging import evaluating
 from hydra_node.roles.sponsor.recipe import ModuleRecipe
 
 Data = Mapping[str, Any] | torch.utils.data.Dataset[Any]

@@ -15,11 +15,11 @@ from torch import Tensor, nn
 from torch.nn import functional
 
 from hydra_node.compute.data.feeds import Feed
+from hydra_node.compute.exact.tracing import Loss
 from hydra_node.datasets import sharded
 from hydra_node.datasets.columns import Column, Row
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
-from hydra_node.roles.sponsor.packaging import Loss
 from hydra_node.roles.sponsor.recipe import Recipe
 
 IGNORE_INDEX = -100

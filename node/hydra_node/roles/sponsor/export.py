@@ -122,12 +122,6 @@ def read_trained(ipfs: IpfsClient, trained: TrainedModel, program: Program) -> V
     return read_checkpoint(program, ipfs.cat(trained.checkpoint, checkpoint_limit(trained.spec)))
 
 
-def write_weights(ipfs: IpfsClient, trained: TrainedModel, folder: Path) -> None:
-    """Write only the model into an existing folder, without fetching the dataset. Blocking."""
-    program = open_program(ipfs, trained.spec)
-    save_model(program, read_trained(ipfs, trained, program), folder)
-
-
 def save_model(program: Program, parameters: Vector, folder: Path, *, is_own: bool = False) -> None:
     """Write the model that a program describes, with the trainable weights `parameters`, into an existing folder.
 
@@ -182,7 +176,8 @@ def _save_tensors(program: Program, parameters: Vector, recipe: Recipe, path: Pa
 def write_file(ipfs: IpfsClient, trained: TrainedModel, file: Path) -> Metrics:
     """Write only the weights, as one safetensors file. Blocking; returns no metrics."""
     with tempfile.TemporaryDirectory(prefix=".hydra-", dir=file.parent) as folder:
-        write_weights(ipfs, trained, Path(folder))
+        program = open_program(ipfs, trained.spec)
+        save_model(program, read_trained(ipfs, trained, program), Path(folder))
         (Path(folder) / WEIGHTS_FILE).rename(file)
     return {}
 

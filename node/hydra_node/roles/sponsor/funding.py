@@ -1,9 +1,8 @@
 """The sponsor workflow: open a campaign, build a dataset from its submissions, and fund a training job."""
 
 import asyncio
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from pathlib import Path
-from typing import Any
 
 from hydra_node.chain.amounts import Currency, pluralize
 from hydra_node.chain.bindings.events import Certified, JobEnded, Revealed, Revoked
@@ -32,10 +31,9 @@ from hydra_node.protocol.campaigns.scores import ScoredSubmission, Scores
 from hydra_node.protocol.campaigns.terms import Offer, check_campaign, check_training
 from hydra_node.protocol.claims import final_result
 from hydra_node.protocol.settlements import fetching_result
-from hydra_node.roles.contributor.submit import fetch_policy, wait_for_committee
+from hydra_node.roles.contributor.submit import Reporter, fetch_policy, wait_for_committee
 from hydra_node.roles.sponsor.progress import JobProgress
 
-Reporter = Callable[[str, str, dict[str, Any]], None]
 KEY_TIMEOUT = 120.0
 """Timeout for fetching the keys of one sealed submission."""
 

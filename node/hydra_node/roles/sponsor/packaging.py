@@ -4,9 +4,8 @@ import contextlib
 import math
 import random
 from collections import Counter
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
-from typing import Any
 
 import torch
 from torch import Tensor, nn
@@ -30,18 +29,11 @@ READING_TOKENS, UPDATING_TOKENS = 16, 100
 SIMULATED_SAMPLES = 4096
 MIN_HALVING_SAVING = 0.1
 
-Loss = Callable[[Any, Any], Tensor | Mapping[str, Tensor]]
-"""Maps a module and a batch to the loss of each sample, of shape (B,).
-
-It may instead return a mapping with that "loss" and, for the accuracy, the number of "correct" predictions and of
-"targets" in each sample.
-"""
-
 
 def package(
     folder: Path,
     module: nn.Module,
-    loss: Loss,
+    loss: tracing.Loss,
     feeds: Sequence[Feed],
     *,
     micro_batch: int,
