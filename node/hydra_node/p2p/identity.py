@@ -4,8 +4,8 @@ Peer IDs use the libp2p format: the base58btc identity multihash of the protobuf
 always starts with `12D3KooW`. A peer ID is therefore enough to verify its owner's signatures.
 """
 
+import contextlib
 import os
-import tempfile
 from functools import lru_cache
 from pathlib import Path
 from typing import NewType, Self
@@ -22,7 +22,7 @@ from nacl.exceptions import CryptoError
 from nacl.signing import VerifyKey
 
 from hydra_node.p2p.errors import IdentityFileUnusableError, InvalidPeerIdError
-from hydra_node.system.filesystem import link_exclusively
+from hydra_node.system.filesystem import create_private
 
 PeerId = NewType("PeerId", str)
 
@@ -172,18 +172,9 @@ def _create_exclusively(path: Path, content: bytes) -> None:
     """Create `path` atomically, keeping the existing file if another process wins the race."""
     try:
         path.parent.mkdir(parents=True, exist_ok=True)
-        handle, name = tempfile.mkstemp(prefix=f".{path.name}.", dir=path.parent)  # with mode 600
+        with contextlib.suppress(FileExistsError):
+            create_private(path, content)
     except OSError as error:
         raise IdentityFileUnusableError(
             f"cannot create a file in {path.parent} ({error.strerror})", remedy="choose a writable directory"
         ) from error
-    try:
-        with os.fdopen(handle, "wb") as file:
-            file.write(content)
-            file.flush()
-            os.fsync(file.fileno())
-        link_exclusively(Path(name), path)
-    except FileExistsError:
-        return
-    finally:
-        Path(name).unlink(missing_ok=True)
