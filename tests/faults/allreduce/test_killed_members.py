@@ -17,12 +17,14 @@ async def swarm(tmp_path: Path) -> AsyncIterator[Swarm]:
 
 
 async def kill_one(swarm: Swarm, leader: bool) -> None:
+    spares = await swarm.load_spares()
     members = await swarm.start_four()
     seen = await next(iter(members.values()))[1].until("step", 10)
     victim = next(peer for peer in members if (peer == seen["leader"]) is leader)
     name, process = members.pop(victim)
     await process.kill()
-    restarted = await swarm.start(name)
+    restarted = spares[name]
+    restarted.release()
     survivors = [member for _, member in members.values()]
     assert_converged(await asyncio.gather(*(member.until("done") for member in (*survivors, restarted))))
     assert all(survivor.steps == list(range(STEPS)) for survivor in survivors)
@@ -52,13 +54,15 @@ async def test_suspended_leader_is_replaced_fenced_and_rejoins(swarm: Swarm) -> 
 
 async def test_catch_up_excludes_no_member_and_keeps_memory_bounded(swarm: Swarm) -> None:
     steps, seconds = 300, 0.02
+    spares = await swarm.load_spares(steps=steps, seconds=seconds)
     members = await swarm.start_four(steps=steps, seconds=seconds)
     seen = await next(iter(members.values()))[1].until("step", 20)
     name, victim = members.pop(next(peer for peer in members if peer != seen["leader"]))
     await victim.kill()
     survivors = [member for _, member in members.values()]
     await asyncio.gather(*(survivor.until("step", 160) for survivor in survivors))
-    restarted = await swarm.start(name, steps=steps, seconds=seconds)
+    restarted = spares[name]
+    restarted.release()
     done = await asyncio.gather(*(member.until("done") for member in (*survivors, restarted)))
     assert_converged(done, steps)
     for survivor in survivors:

@@ -92,7 +92,7 @@ async def test_an_idle_connection_does_not_keep_its_last_payload(monkeypatch: py
         client = await RawClient.dial(node)
         client.say(client.prove(Identity.generate(), await client.challenge()))
         await client.result()
-        client.writer.write(encode_head(1, MessageHeader(MessageType.ONE_WAY, "note", 0, b"", 0)))
+        client.write(encode_head(1, MessageHeader(MessageType.ONE_WAY, "note", 0, b"", 0)))
         await until(lambda: bool(payloads))
         await until(lambda: sys.getrefcount(payloads[0]) == 2)  # the list and the argument
-        client.writer.transport.abort()
+        await client.hang_up()

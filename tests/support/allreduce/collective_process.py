@@ -107,4 +107,6 @@ async def main() -> None:
 
 
 if __name__ == "__main__":
+    emit(event="loaded")
+    sys.stdin.read()  # until the test releases this process
     asyncio.run(main())
