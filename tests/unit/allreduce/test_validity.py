@@ -138,3 +138,30 @@ def test_nobody_votes_or_signs_from_a_planted_snapshot() -> None:
         assert sim.run().steps == 30
         assert not any(record.rejected for record in sim.records.values())
     assert planted
+
+
+def test_a_follower_cannot_make_itself_the_leader() -> None:
+    class Usurps(Proposer):
+        def drive(self, now: float) -> None:
+            log, view = self.slot.log, self.view
+            if log.step == 1 and self.rank and self.proposal is None:
+                self.proposal = Proposal(self.rank, now)
+                record = records.ViewRecord(
+                    swarm=self.context.swarm,
+                    height=log.height,
+                    view=view.number,
+                    attempt=self.rank,
+                    step=log.step,
+                    next=records.View(view.number + 1, view.members[::-1], view.incarnations[::-1]),
+                    removed={},
+                    previous_digest=log.head,
+                )
+                self._propose(self.proposal, record)
+            super().drive(now)
+
+    class Attacker(Member):
+        proposer_class = Usurps
+
+    sim = Validated(Schedule(1, 3, 4), FOLLOWER, Attacker)
+    assert sim.run().steps == 4
+    assert sim.records[3].members[0] == LEADER

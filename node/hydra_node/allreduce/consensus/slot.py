@@ -184,6 +184,8 @@ class Slot:
         record = message.record
         if sender != self.view.proposer(message.attempt):
             return
+        if message.attempt > self.acceptor.promised and not self._may_follow(sender):
+            return  # or any member could depose the leader by skipping `Prepare`
         awaits_result = isinstance(record, StepRecord) and not record.result_digest
         if awaits_result and self._lacks_plan(message.attempt):
             self._early.add(sender, aliases.shorten(message, self.view), self.view.members)
