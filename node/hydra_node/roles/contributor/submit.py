@@ -170,7 +170,9 @@ class Submitter:
         return opening
 
     def _name(self, prepared: PreparedSubmission) -> str:
-        content = keccak(prepared.items_root + prepared.licence_hash + self._client.address.encode())
+        # Deployments share the data directory and their job IDs overlap, but a commitment opens in only one.
+        scope = f"{self._client.deployment.chain_id}:{self._client.submissions.address}:{self._client.address}"
+        content = keccak(prepared.items_root + prepared.licence_hash + prepared.consent_hash + scope.encode())
         return f"job-{self._campaign}-{content.hex()[:32]}"
 
     async def _commit(self, opening: Opening) -> int:

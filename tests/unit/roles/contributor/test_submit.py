@@ -1,13 +1,15 @@
-"""Rerunning a sealed submission resumes it only while its keys exist."""
+"""Rerunning a submission resumes it only in the same deployment and, if it is sealed, while its keys exist."""
 
 from pathlib import Path
 from unittest.mock import MagicMock
+
+import pytest
 
 from hydra_node.chain.wallet.secrets import SecretStore
 from hydra_node.datasets import items
 from hydra_node.ipfs.ipld.unixfs import cid_of
 from hydra_node.protocol.campaigns.keyring import KEYS_FOLDER, KeyRing
-from hydra_node.roles.contributor.commitment import PreparedSubmission
+from hydra_node.roles.contributor.commitment import PreparedSubmission, commitment_of
 from hydra_node.roles.contributor.submit import Submitter
 
 
@@ -26,3 +28,21 @@ async def test_forgotten_data_counts_as_a_new_submission(tmp_path: Path) -> None
 
     KeyRing(SecretStore(tmp_path / KEYS_FOLDER)).forget(cid, 1)
     assert not await submitter.is_committed(prepared)
+
+
+@pytest.mark.parametrize(("chain", "registry", "consent"), [(2, "11", b"a"), (1, "22", b"a"), (1, "11", b"b")])
+def test_an_opening_is_not_reused_in_another_deployment(
+    tmp_path: Path, chain: int, registry: str, consent: bytes
+) -> None:
+    client = MagicMock()
+    client.address = client.submissions.address = "0x" + "11" * 20
+    client.deployment.chain_id = 1
+    submitter = Submitter(MagicMock(), client, SecretStore(tmp_path), 1, print)
+    cid = cid_of(b"")
+    submitter._store_opening(PreparedSubmission(b"", bytes(32), 1, bytes(32), b"a" * 32), cid)
+
+    client.deployment.chain_id = chain
+    client.submissions.address = "0x" + registry * 20
+    prepared = PreparedSubmission(b"", bytes(32), 1, bytes(32), consent * 32)
+    opening = submitter._store_opening(prepared, cid)
+    assert opening.commitment == commitment_of(client, 1, client.address, prepared.reveal_args(str(cid)), opening.salt)
