@@ -236,6 +236,7 @@ class BrowserPool:
         _log.info("browser %s returned a false gradient and forfeits its pay", browser.id.signer)
         self.ledger.state.delegated += batch.samples
         self.ledger.ban(browser.id)
+        self._save_ledger()  # this gradient may never be finished
         browser.reject("A result of this device was wrong, so its pay for this job is forfeited.")
         for delegation in work.delegated:
             if delegation.browser.id == browser.id:

@@ -202,3 +202,14 @@ def test_waiting_for_a_browser_can_be_canceled(tmp_path: Path) -> None:
 @pytest.mark.parametrize(("local_steps", "expected"), [(5, 50), (50, MAX_BROWSER_WAIT)])
 def test_a_planned_job_waits_for_browsers_in_each_local_step(local_steps: int, expected: float) -> None:
     assert with_local_steps(program(browser_wait=10, steps=1000).spec, local_steps).browser_wait == expected
+
+
+def test_a_ban_is_saved_before_the_step_ends(tmp_path: Path) -> None:
+    gateway = Gateway(tmp_path, phones=1)
+    gateway.train(2)
+    (liar,) = gateway.phones
+    saved: list[LedgerState] = []
+    liar.browser.reject = lambda _: saved.append(LedgerState.read(gateway.path))
+    liar.behavior = scaled(2.0)
+    gateway.train(1)
+    assert saved[0].accounts[liar.browser.id].banned
