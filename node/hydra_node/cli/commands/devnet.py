@@ -78,7 +78,8 @@ def up(
         with waiting_for("the validator and the trainers"):
             workers.up(folder, trainers, rpc=status.rpc, peer=address, user=user)
         text = (
-            f"a validator and {pluralize(trainers, 'trainer')} are running, and the wallet {account.wallet} is funded; "
+            f"a validator and {pluralize(trainers, 'trainer')} are running, and the wallet {account.wallet} "
+            "is topped up with test tokens; "
             "next, see: hydra-node job create --help"
         )
         output.event("ready", text, workers=workers.running(folder), wallet=account.wallet, address=user)

@@ -213,7 +213,7 @@ def claim(signer: SignerOptions, swarm: SwarmOptions, output: Output) -> None:
     if paid.unreadable:
         raise RewardsUnreadableError(_fetch_failure(client, paid.unreadable), remedy="claim again in a minute")
     if not (paid.amounts or collected or released or pending):
-        output.event("nothing_to_claim", "nothing to claim yet: pay follows once validators have confirmed the work")
+        output.event("nothing_to_claim", "nothing to claim; work is paid once validators have confirmed it")
 
 
 def _release_stake(client: ChainClient) -> int:

@@ -140,7 +140,8 @@ def cancel_job(client: ChainClient, number: int, kind: Kind, output: Interactive
     if job.ended_at:
         actions.collect(client, job.sponsor)
         amount = client.escrow.ledger(number).refunded
-        output.event("refunded", format_refund(kind, number, amount, client.currency), job=number, amount_wei=amount)
+        text = f"{format_refund(kind, number, amount, client.currency)}; it has ended"
+        output.event("refunded", text, job=number, amount_wei=amount)
     else:
         text = f"canceled; work shown by {format_timestamp(job.work_end)} is paid, and then the rest is refunded"
         output.event("canceled", text, job=number, work_end_at=job.work_end)

@@ -45,7 +45,7 @@ def locate(source: str, note: Note, *, allow_untrained: bool = False) -> tuple[P
     else:
         name, _, revision = source.partition("@")
         note(f"fetching {source} from the Hugging Face Hub")
-        remedy = "check the name and the connection; a gated model needs: hf auth login"
+        remedy = "check the name (OWNER/NAME) and the connection; a gated model needs: hf auth login"
         with library_errors(f"find {source!r} as a folder or on the Hugging Face Hub", remedy):
             folder = Path(
                 huggingface_hub.snapshot_download(

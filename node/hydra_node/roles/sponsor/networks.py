@@ -80,6 +80,12 @@ def draft(ipfs: IpfsClient, network: SmallModel, data: sharded.Dataset, options:
     shape = feature_shape(used_columns(data))
     if math.prod(shape) > MAX_FEATURES:
         raise InvalidRequestError(f"a row has {math.prod(shape):,} features", expected=f"at most {MAX_FEATURES:,}")
+    for column in with_role(data.columns, "input"):
+        if column.kind in ("text", "messages"):
+            raise InvalidRequestError(
+                f"--model {network.value} cannot learn from the text in column {column.name!r}",
+                remedy="use a pretrained text model, or leave the column out with --drop",
+            )
     names = class_names(data.columns)
     with seeded(options.seed):
         module = build(network, shape, len(names))

@@ -242,6 +242,7 @@ def test_job_starts_where_an_exported_one_ended(ipfs, draft, tmp_path):
         ("gpt2", ANSWERS, {"max_length": 4}, "no row can be trained on"),
         ("mlp", TABLE, {"lora": 2}, "need a pretrained model"),
         ("llama", ANSWERS, {"head_only": True}, "no separate head"),
+        ("mlp", ([Column("text", "text", shape=(32,)), LABEL], TEXTS[1]), {}, "cannot learn from the text"),
         ("cnn", TABLE, {}, "use --model mlp"),
         ("mlp", (TABLE[0], [*TABLE[1], {"x": 1e300, "label": 0}]), {}, "row 21: a feature is NaN or infinite"),
     ],
