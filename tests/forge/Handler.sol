@@ -398,9 +398,17 @@ contract Handler is Coalition {
         require(slashed == 0 || round.stage == Stage.Appealable || round.attempt != 0, "I1: slashed before appeals");
         bool faulted = round.voteId != 0 && voting.vote(round.voteId).faulted >= voting.vote(round.voteId).quorum;
         require(slashed == cheat - staked(EVE) || faulted, "I1: validator slashed without fault");
+        if (faulted) _limitWeights();
         // An idle job still shows its previous round, which has been priced.
         if (job.hasWork && round.stage != Stage.Idle) _price(id, round, escrow.ledger(id).feeSpent - spent);
         if (job.endedAt != 0) _close(id);
+    }
+
+    /// @dev Honest validators do this after every slashing; see `maintain_weights` in the validator.
+    function _limitWeights() private {
+        for (uint256 i = 0; i < CORRUPT; ++i) {
+            stakes.limitWeight(validator(i));
+        }
     }
 
     /// @dev Updates the allowance after a transition from `round` that paid out `fee`.

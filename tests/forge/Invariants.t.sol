@@ -84,6 +84,58 @@ contract InvariantsTest {
         afterInvariant();
     }
 
+    /// @notice Found by the fuzzer: the coalition replaces slashed stake, and would exceed a third if that kept its weight.
+    function test_costs_hold_after_slashed_stake_is_replaced() public {
+        _handler.interfere(160);
+        _handler.interfere(100000000000000000);
+        _handler.wait(148758552285693068335354324805304070457978563142835092005824611318);
+        _handler.wait(3307423120569206078658194114);
+        _handler.restake(10360709902713067130155630082858137987980511);
+        _handler.sponsor(15);
+        _handler.interfere(12264);
+        _handler.interfere(51197349085731244910606487991478970287747099558432707593);
+        _handler.restake(64);
+        _handler.wait(764457069517491555876869046836);
+        _handler.interfere(261955027074928879638240533936798520127035286101464922544323);
+        _handler.interfere(36828451064940659958215062851848064672208146817183);
+        _handler.interfere(200);
+        _handler.wait(104259067171233703);
+        _handler.sponsor(70324018412195);
+        _handler.wait(200000000000000000000000);
+        _handler.restake(51436);
+        _handler.interfere(200000000000000000000000);
+        _handler.wait(36244111805542158179997355131728);
+        _handler.restake(88632217502081430727328392530088237779566942416173818530367144052427557709207);
+        _handler.wait(13260);
+        _handler.sponsor(43336);
+        _handler.interfere(40366);
+        _handler.interfere(71812);
+        _handler.wait(15100000000000000000000);
+        _handler.sponsor(100000000000000000000);
+        _handler.restake(24104);
+        _handler.wait(2);
+        _handler.interfere(45936);
+        _handler.wait(91766154100524041451874120673071352620026301815635739349938408088775432018092);
+        _handler.sponsor(945287478037595);
+        _handler.wait(100000000000000000000);
+        _handler.sponsor(4418070034317317848798911779201903543002822645068275348141432533929002934005);
+        _handler.interfere(357352124755705060877407214736621660061990389375080383422416575562660);
+        _handler.interfere(3608991711054385078610);
+        _handler.sponsor(30964715281224448570826226935559349742008812126);
+        _handler.restake(2419200);
+        _handler.interfere(6671901);
+        _handler.wait(62615336721104697);
+        _handler.wait(720000000000000000000);
+        _handler.restake(67933924954927276486753);
+        _handler.interfere(14314176807);
+        _handler.wait(14139956154552779);
+        _handler.interfere(3974412028);
+        _handler.restake(9468264743658027224246459177605539852447256949465238445515019967973111305);
+        _handler.wait(38271079742099161855503423032394);
+        _handler.interfere(17702957422259506151418687537818348);
+        afterInvariant();
+    }
+
     /// @notice The invariants are not vacuous: runs like the fuzzer's reach every state. `-vv` prints the counts.
     function test_random_runs_reach_every_state() public {
         uint256[] memory counts = new uint256[](_states.length);
