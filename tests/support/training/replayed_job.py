@@ -1,4 +1,4 @@
-"""Digests of everything that a job computes. `python replayed_job.py FOLDER` prints them for a saved program."""
+"""Digests of everything that a job computes. Run as a module, it prints those of the program in a given folder."""
 
 import sys
 from dataclasses import replace

@@ -33,6 +33,7 @@ from hydra_node.protocol.jobs.segments import fetch_segment
 from tests.support.chain.history import wait_for_event
 from tests.support.chain.snapshots import deployed_chain
 from tests.support.items import from_arrays
+from tests.support.paths import ROOT
 from tests.support.training.programs import digits_program, publish
 
 HYDRA = 10**18
@@ -99,7 +100,8 @@ class TrainerProcess:
 
 async def launch(program: Path, folder: Path, *, within: Sequence[str] = ()) -> TrainerProcess:
     """Run a program with the folder's options.json; `within` is a wrapper command such as `ip netns exec`."""
-    return await run([*within, sys.executable, str(program), str(folder / "options.json")], folder)
+    module = ".".join(program.relative_to(ROOT).with_suffix("").parts)  # as a script, it could not import `tests`
+    return await run([*within, sys.executable, "-m", module, str(folder / "options.json")], folder)
 
 
 async def run(command: Sequence[str], folder: Path) -> TrainerProcess:

@@ -1,4 +1,4 @@
-"""Swarm member subprocess without a chain: `python training_process.py OPTIONS.json`."""
+"""Swarm member subprocess without a chain: `python -m tests.support.training.training_process OPTIONS.json`."""
 
 import asyncio
 import hashlib

@@ -26,7 +26,7 @@ def test_every_configuration_ends_in_one_state(tmp_path: Path) -> None:
     program = digits_program(hidden=(48, 32), dropout=0.1)
     write_folder(program, tmp_path)
     (tmp_path / replayed_job.SPEC_FILE).write_bytes(program.spec.canonical_bytes())
-    command = [sys.executable, "-W", "ignore", replayed_job.__file__, str(tmp_path)]
+    command = [sys.executable, "-W", "ignore", "-m", replayed_job.__name__, str(tmp_path)]
     generic = subprocess.run(
         command, env=os.environ | WITHOUT_VECTOR_EXTENSIONS, capture_output=True, text=True, check=True
     )
