@@ -105,8 +105,8 @@ class Submitter:
         opening = await asyncio.to_thread(self._store_opening, prepared, cid)
 
         submission = await self._commit(opening)
-        if not self._find(events.Revealed, submission_id=submission):
-            await self._reveal(submission, opening)
+        if not self._find(events.Revealed, submission_id=submission, contributor=self._client.address):
+            submission = await self._reveal(submission, opening)
         if not prepared.sealed:  # not before the reveal, when others could still commit to a copy
             await asyncio.to_thread(self._host.store.mark_public, cid)
         if not wait:
@@ -196,7 +196,16 @@ class Submitter:
         commits = self._find(events.Committed, contributor=self._client.address, job_id=self._campaign)
         return next((each.submission_id for each in commits if each.commitment == opening.commitment), None)
 
-    async def _reveal(self, submission: int, opening: Opening) -> None:
+    async def _final_id(self, opening: Opening) -> int:
+        """Wait until the commitment is final, and return its ID. Until then, a reorg can renumber the submissions."""
+        own = partial(self._find, events.Committed, contributor=self._client.address, commitment=opening.commitment)
+        commits = await lifecycle.wait_for(
+            self._client, self._campaign, lambda _: own(job_id=self._campaign, final=True), "the commitment was final"
+        )
+        return commits[0].submission_id
+
+    async def _reveal(self, submission: int, opening: Opening) -> int:
+        """Reveal a submission once that is allowed, and return its final ID."""
         start, end = await asyncio.to_thread(self._client.submissions.deadlines, self._campaign)
         bond = campaign_terms(self._client.history, self._campaign).bond
         again = f"rerun this command before {format_timestamp(end)}, or {self._describe_penalty()}"
@@ -206,6 +215,7 @@ class Submitter:
         try:
             now = await asyncio.to_thread(chain_time, self._client.rpc)
             await wait_until(self._client.rpc, start, max(0, start - now) + GRACE_SECONDS)
+            submission = await self._final_id(opening)
             await self._require_revealable(submission)
             await asyncio.to_thread(opening.reveal, self._client, submission)
         except asyncio.CancelledError:
@@ -213,6 +223,7 @@ class Submitter:
             raise
         text = f"submission {submission} revealed as {opening.cid}"
         self._report("revealed", text, {"submission": submission, "cid": opening.cid})
+        return submission
 
     async def _require_revealable(self, submission: int) -> None:
         """Raise NotRevealedError unless the submission is revealed or still can be."""

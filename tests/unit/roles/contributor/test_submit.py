@@ -1,14 +1,18 @@
 """Rerunning a submission resumes it only in the same deployment and, if it is sealed, while its keys exist."""
 
 from pathlib import Path
-from unittest.mock import MagicMock
+from unittest.mock import ANY, MagicMock
 
 import pytest
 
+from hydra_node.chain.bindings.events import Committed
+from hydra_node.chain.contracts import lifecycle
+from hydra_node.chain.rpc import clock
 from hydra_node.chain.wallet.secrets import SecretStore
 from hydra_node.datasets import items
 from hydra_node.ipfs.ipld.unixfs import cid_of
 from hydra_node.protocol.campaigns.keyring import KEYS_FOLDER, KeyRing
+from hydra_node.roles.contributor import submit
 from hydra_node.roles.contributor.commitment import PreparedSubmission, commitment_of
 from hydra_node.roles.contributor.submit import Submitter
 
@@ -46,3 +50,24 @@ def test_an_opening_is_not_reused_in_another_deployment(
     prepared = PreparedSubmission(b"", bytes(32), 1, bytes(32), consent * 32)
     opening = submitter._store_opening(prepared, cid)
     assert opening.commitment == commitment_of(client, 1, client.address, prepared.reveal_args(str(cid)), opening.salt)
+
+
+async def test_a_submission_that_a_reorg_renumbered_is_revealed(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def find(kind: type, *, final: bool = False, **_: object) -> list[MagicMock]:
+        return [MagicMock(submission_id=2 if final else 1, commitment=ANY)] if kind is Committed else []
+
+    client = MagicMock()
+    client.address = client.submissions.address = "0x" + "11" * 20
+    client.deployment.chain_id = 1
+    client.history.find = find
+    client.submissions.deadlines.return_value = (10, 20)
+    monkeypatch.setattr(lifecycle, "job_state", lambda *_: MagicMock(work_end=20))
+    monkeypatch.setattr(submit, "campaign_terms", MagicMock())
+    for module in (submit, clock):
+        monkeypatch.setattr(module, "chain_time", lambda _: 10)
+    submitter = Submitter(MagicMock(), client, SecretStore(tmp_path), 1, print)
+
+    assert await submitter.contribute(PreparedSubmission(b"", bytes(32), 1, bytes(32), bytes(32)), wait=False) == 2
+    assert client.submissions.reveal.call_args.args[0] == 2
