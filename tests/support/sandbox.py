@@ -81,6 +81,8 @@ def plant(target: str, trigger: str, effect: str) -> None:
 
 def sabotage(monkeypatch, folder: Path, *flaws: Flaw) -> None:
     """Plant flaws in every Python process that starts from now on, whether it is a sandbox or a validator."""
+    for target, _, _ in flaws:
+        pkgutil.resolve_name(target)  # Python ignores errors in sitecustomize, so a wrong name would plant nothing
     site = folder / "flaws"
     site.mkdir()
     lines = ["from tests.support.sandbox import plant", *(f"plant{flaw!r}" for flaw in flaws)]

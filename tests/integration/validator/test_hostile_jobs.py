@@ -76,7 +76,7 @@ async def test_a_validator_votes_and_stops_amid_hostile_jobs(world: World, monke
         monkeypatch,
         world.folder,
         ("hydra_node.compute.engine.program.load_program", "seed=666", "crash"),
-        ("hydra_node.datasets.parquet.Shard.__init__", "", "exhaust_memory"),
+        ("hydra_node.datasets.parquet.ParquetShard.__init__", "", "exhaust_memory"),
         ("hydra_validator.scoring.encoders.images.ImageEncoder.encode", "", "crash"),
     )
     async with audited_job(world, {"val": ("--stake", "9000 HYDRA")}, "eve", "ann", "ben") as job:
