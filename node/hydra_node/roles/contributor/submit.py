@@ -190,19 +190,22 @@ class Submitter:
         self._report(kind, text, fields)
         return submission
 
-    async def _find_submission(self, opening: Opening) -> int | None:
+    def _submission_id(self, opening: Opening, *, final: bool) -> int | None:
         """Return the ID of the contributor's submission with this commitment. Others may have copied the commitment."""
-        await asyncio.to_thread(self._client.history.refresh)
-        commits = self._find(events.Committed, contributor=self._client.address, job_id=self._campaign)
+        commits = self._find(events.Committed, final=final, contributor=self._client.address, job_id=self._campaign)
         return next((each.submission_id for each in commits if each.commitment == opening.commitment), None)
 
-    async def _final_id(self, opening: Opening) -> int:
+    async def _find_submission(self, opening: Opening) -> int | None:
+        await asyncio.to_thread(self._client.history.refresh)
+        return self._submission_id(opening, final=False)
+
+    async def _wait_for_finality(self, opening: Opening) -> int:
         """Wait until the commitment is final, and return its ID. Until then, a reorg can renumber the submissions."""
-        own = partial(self._find, events.Committed, contributor=self._client.address, commitment=opening.commitment)
-        commits = await lifecycle.wait_for(
-            self._client, self._campaign, lambda _: own(job_id=self._campaign, final=True), "the commitment was final"
-        )
-        return commits[0].submission_id
+
+        def final_id(_job: Job) -> int | None:
+            return self._submission_id(opening, final=True)
+
+        return await lifecycle.wait_for(self._client, self._campaign, final_id, "the commitment was final")
 
     async def _reveal(self, submission: int, opening: Opening) -> int:
         """Reveal a submission once that is allowed, and return its final ID."""
@@ -215,7 +218,7 @@ class Submitter:
         try:
             now = await asyncio.to_thread(chain_time, self._client.rpc)
             await wait_until(self._client.rpc, start, max(0, start - now) + GRACE_SECONDS)
-            submission = await self._final_id(opening)
+            submission = await self._wait_for_finality(opening)
             await self._require_revealable(submission)
             await asyncio.to_thread(opening.reveal, self._client, submission)
         except asyncio.CancelledError:
