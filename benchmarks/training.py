@@ -5,8 +5,8 @@
 Each process has one torch thread, and all retain freed memory as Hydra's do. Contenders are interleaved and restarted
 every round, because speed can differ by 20% between processes. Step times are for two members; hivemind's steps
 overshoot the global batch, so its time is scaled to that batch. In the second case, one of three members is killed in
-the middle of a step. The loss is how much longer the next steps take than as many later ones. DDP saves a checkpoint in
-every step there, and torchrun restarts it. All members share this machine, so the network costs nothing.
+the middle of a step. The loss is how much longer the next steps take than as many samples do later. DDP saves a
+checkpoint in every step there, and torchrun restarts it. All members share this machine, so the network costs nothing.
 """
 
 import argparse
@@ -20,7 +20,7 @@ import tempfile
 import threading
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 from benchmarks.support import result
 from benchmarks.support.processes import WORKERS
@@ -32,16 +32,29 @@ THIRD_PARTY = ("torchft", "hivemind")
 _ENVIRONMENT = {"MALLOC_MMAP_THRESHOLD_": str(2**27), "MALLOC_TRIM_THRESHOLD_": str(2**31 - 1), "RUST_LOG": "error"}
 
 
+class Interval(NamedTuple):
+    """A stretch of training, with its work in global batches."""
+
+    seconds: float
+    batches: float
+
+    @property
+    def seconds_per_batch(self) -> float:
+        return self.seconds / self.batches
+
+
 class Group:
     """The members of one contender, which all write to one pipe.
 
     Attributes:
         pids: The process of each rank.
-        samples: Samples so far, if the library has no fixed global batch.
     """
 
     def __init__(self, stack: contextlib.ExitStack, library: str, members: int, python: str, *, saves: bool) -> None:
-        self._stack, self._library, self.samples = stack, library, 0
+        self._stack = stack
+        self._library = library
+        self._samples = 0  # reported only by a library that has no fixed global batch
+        self._stepped_at = 0.0
         self.pids: dict[int, int] = {}
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory()))
         self._log = folder / "log"
@@ -62,18 +75,22 @@ class Group:
             self._read("time")
         self.steps(WARM_UP_STEPS)
 
-    def steps(self, count: int) -> list[float]:
-        """Return the times at which the first member completes its next steps."""
-        times: list[float] = []
-        while len(times) < count:
-            if (message := self._read("time"))["rank"] == 0:
-                times.append(message["time"])
-        return times
+    def steps(self, count: int) -> Interval:
+        """Wait for the first member's next steps, and return the interval since its previous one."""
+        started = self._stepped_at
+        self._samples = 0
+        for _ in range(count):
+            message = self._read("time")
+            while message["rank"] != 0:
+                message = self._read("time")
+            self._stepped_at = message["time"]
+        batches = self._samples / BATCH if self._samples else count
+        return Interval(self._stepped_at - started, batches)
 
     def _read(self, field: str) -> Any:
         for line in self._lines:
             message = json.loads(line)
-            self.samples += message.get("samples", 0)
+            self._samples += message.get("samples", 0)
             if "pid" in message:
                 self.pids[message["rank"]] = message["pid"]
             if field in message:
@@ -102,19 +119,20 @@ def running(library: str, members: int, others: str, *, saves: bool = False) -> 
 def step_time(library: str, members: int, others: str, steps: int) -> float:
     """Return the seconds per global batch."""
     with running(library, members, others) as group:
-        (started,), group.samples = group.steps(1), 0
-        return (group.steps(steps)[-1] - started) / (group.samples / BATCH or steps)
+        group.steps(1)
+        return group.steps(steps).seconds_per_batch
 
 
 def time_lost(library: str, others: str) -> float:
     """Return the seconds that training loses when a member is killed."""
     with running(library, 3, others, saves=True) as group:
-        before, last = group.steps(2)
-        (timer := threading.Timer((last - before) / 2, _kill, [group.pids[2]])).start()
-        times = group.steps(2 * RECOVERY_STEPS)
+        half_a_step = group.steps(1).seconds / 2
+        timer = threading.Timer(half_a_step, _kill, [group.pids[2]])
+        timer.start()
+        recovering = group.steps(RECOVERY_STEPS)
+        recovered = group.steps(RECOVERY_STEPS)
         timer.join()
-    recovered = times[RECOVERY_STEPS - 1]
-    return (recovered - last) - (times[-1] - recovered)
+    return recovering.seconds - recovering.batches * recovered.seconds_per_batch
 
 
 def measure(others: str, rounds: int, steps: int) -> list[result.Row]:
