@@ -76,8 +76,8 @@ BENCHMARKS = (
     Benchmark("browser_speed", "gradients in Chromium against the CPU executor"),
     Benchmark(
         "campaigns",
-        "who is accepted and paid for photos and texts",
-        datasets=(data.SUPPORT_REQUESTS, data.INTENTS, data.PHOTOS),
+        "who is accepted and paid for tables, texts and photos",
+        datasets=(data.CENSUS, data.SUPPORT_REQUESTS, data.INTENTS, data.PHOTOS),
     ),
     Benchmark("data_quality", "anomaly detection in tables", options=("--data",), datasets=(data.ANOMALIES,)),
     Benchmark("hate_speech", "what the hate speech filter refuses, by group"),
