@@ -77,7 +77,6 @@ class Run:
             local={"steps": LOCAL_STEPS} if self.mode == "local" else None,
             global_batch=self.global_batch,
             steps=self.steps,
-            segment_steps=self.steps,
             audit_rate=0,
             shares=self.policy,
             seed=seed,

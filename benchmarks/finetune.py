@@ -51,7 +51,6 @@ VALIDATORS = (Node("validator-a"), Node("validator-b"))
 WORK_SHARE = 0.65  # of the total time; the rest is startup and settlement
 PASSES = 5  # over each sample: the job, the baseline, audits, evaluation, and the slowdown from shared cores
 AUDIT_RATE = 0.5  # the job has few steps, and the cheat must be caught in the first of them
-STALL_SECONDS = 600  # the default assumes that every participant has a machine of its own
 RESTART_SECONDS = 120
 UNITS = {"loss": "nats", "slashed": "HYDRA", "paid": "HYDRA"}
 MAX_CPU_RATIO = 1.75
@@ -94,7 +93,7 @@ async def run_job(folder: Path, options: Sequence[str], minutes: float, report: 
             speed = (await cluster.event(SPONSOR, "plan"))["samples_per_s"] * (len(HONEST) - 1)
             limit = f"--cpu-limit={min(1, max(0.05, schedule.steps * schedule.batch / speed / RESTART_SECONDS)):.2f}"
             cluster.trainers = [replace(node, arguments=(*node.arguments, limit)) for node in cluster.trainers]
-        await cluster.open_job(f"--audit-rate={AUDIT_RATE}", f"--stall-seconds={STALL_SECONDS}", *options)
+        await cluster.open_job(f"--audit-rate={AUDIT_RATE}", *options)
 
         def has_worked_without_cheat() -> bool:
             step = cluster[KILLED.name].last("step")

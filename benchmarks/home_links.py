@@ -80,7 +80,6 @@ SCHEDULES = {"lora": (48, 48), "scratch": (100, 192)}
 ROW = 33
 """Bytes per sample of `scratch`."""
 GPT = {"model_type": "gpt2", "vocab_size": 257, "n_positions": ROW, "n_embd": 96, "n_layer": 4, "n_head": 4}
-SEGMENT_STEPS = 5
 STALL_SECONDS = 600  # the default assumes that every participant has a machine of its own
 LOW_PRIORITY = ("sh", "-c", '[ ! -w /proc/self/autogroup ] || echo 10 >/proc/self/autogroup; exec nice "$@"', "sh")
 """Leaves the validator the core that it would have on its own machine, since trainers wait when certificates lag."""
@@ -143,8 +142,6 @@ def job_options(folder: Path, case: str, arguments: argparse.Namespace) -> list[
     options = {
         "seed": arguments.seed,
         "min-trainers": COUNT,
-        "segment-steps": min(SEGMENT_STEPS, arguments.outer_steps),
-        "stall-seconds": STALL_SECONDS,
         "links": "home",
         "local-steps": inner,
         "batch": arguments.batch or SCHEDULES[case][1],

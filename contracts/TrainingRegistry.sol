@@ -12,15 +12,11 @@ import {Result} from "./Voting.sol";
 
 /// @param ratePerSample Wei for a certified sample.
 /// @param stake Wei that each trainer allocates, and loses if it cheats.
-/// @param segmentSteps The most steps that validators check before they propose a certificate.
-/// @param stallSeconds How long validators wait for a new step before they restart.
 /// @param minTrainers The minimum size of the first roster.
 struct TrainingTerms {
     uint96 ratePerSample;
     uint96 stake;
     uint32 steps;
-    uint32 segmentSteps;
-    uint32 stallSeconds;
     uint16 minTrainers;
 }
 
@@ -308,8 +304,6 @@ contract TrainingRegistry is IRegistry, Controlled {
         Bounds.check("validatorFee", job.validatorFee, minFee, job.reward * maxFeePercent / 100);
         Bounds.check("stake", terms_.stake, minTrainerStake, maxTrainerStake);
         Bounds.check("steps", terms_.steps, 1, type(uint32).max);
-        Bounds.check("segmentSteps", terms_.segmentSteps, 1, type(uint32).max);
-        Bounds.check("stallSeconds", terms_.stallSeconds, 1, job.duration);
         Bounds.check("minTrainers", terms_.minTrainers, 1, MAX_ROSTER);
     }
 

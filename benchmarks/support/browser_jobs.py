@@ -102,7 +102,6 @@ def _program(
         optimizer={"name": "adamw", "lr": 1e-4},
         global_batch=micro_batch,
         steps=1000,
-        segment_steps=1,
         seed=1,
         audit_rate=0,
         browser_wait=30,

@@ -104,7 +104,7 @@ async def served(
         escrow=SimpleNamespace(address="0xe5c0"),
     )
     service = ComputeService(cast(ChainClient, client), folder, ComputeOptions(), lambda _: certified_samples())
-    job = TrainingJob(JOB_ID, program, TrainingTerms(rate, stake, program.spec.steps, 1, 1, 1), samples, samples)
+    job = TrainingJob(JOB_ID, program, TrainingTerms(rate, stake, program.spec.steps, 1), samples, samples)
     server = Gateway(service.routes(), behind_proxy=True)
     async with server.running("127.0.0.1", 0) as port, service.serving(job) as remote:
         yield Served(f"http://127.0.0.1:{port}", remote)

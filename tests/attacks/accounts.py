@@ -11,7 +11,7 @@ from hydra_node.chain.bindings.events import Accepted, JobEnded, JobOpened, JobU
 from hydra_node.compute.engine.model import FlatModel
 from hydra_node.compute.engine.state import TrainState
 from hydra_node.protocol import settlements
-from hydra_node.protocol.jobs import verification
+from hydra_node.protocol.jobs import pace, verification
 from hydra_node.protocol.jobs.admission import enrollment_of
 from hydra_node.protocol.jobs.head import LEAD_SEGMENTS
 from hydra_node.protocol.jobs.segments import certified_samples
@@ -106,7 +106,7 @@ def _certified_pay(job: AuditedJob, segments: int) -> Counter[str]:
 
 def _assert_restarts_dropped_little(job: AuditedJob, attackers: Collection[str]) -> None:
     kept_until = [*(restart.step for restart in job.head.restarts[1:]), job.head.step]  # for each attempt
-    lead = LEAD_SEGMENTS * job.job.spec.segment_steps
+    lead = LEAD_SEGMENTS * pace.segment_steps(job.job.spec, job.job.terms)
     for name, agent in job.agents.items():
         for step in [] if name in attackers else agent.reported("step"):
             assert step["step"] < kept_until[step["attempt"] - 1] + lead, "I2: a restart drops at most two segments"

@@ -4,9 +4,11 @@
 """
 
 import asyncio
+import math
 from collections.abc import Callable, Iterator
 from dataclasses import replace
 from pathlib import Path
+from unittest import mock
 
 import numpy as np
 import pytest
@@ -17,12 +19,14 @@ from hydra_node.chain.bindings import events
 from hydra_node.chain.bindings.structs import Attempt, Certificate
 from hydra_node.chain.enums import Review
 from hydra_node.ipfs.ipld.unixfs import cid_of
+from hydra_node.protocol.jobs import deterrence
 from hydra_node.protocol.jobs.final_checkpoint import audit_warnings
 from hydra_node.protocol.jobs.registration import stake_up_to
 from hydra_node.protocol.jobs.segments import encode_segment
 from hydra_node.roles.adversaries.gradients import Adversary
 from hydra_node.roles.sponsor.options import AUDIT_RATE
 from hydra_validator.adversaries import FalseResult
+from hydra_validator.audit.replayer import Replayer
 from tests.attacks.accounts import close_accounts, first_false_step
 from tests.support.chain.committee import form_committee, make_move
 from tests.support.training.cheats import Cheat
@@ -173,8 +177,7 @@ async def test_a_certified_segment_that_is_flawed_pays_nobody(world: World, outc
 
 STEERED = {
     "steps": 40,
-    "segment_steps": 10,
-    "rate": 30 * RATE,  # nearly the most that validators accept for this stake
+    "rate": 30 * RATE,
     "optimizer": {"name": "sgd", "lr": 0.1, "momentum": 0.0},
     "validation_split": 0.3,
     "min_trainers": 1,
@@ -209,7 +212,9 @@ async def test_steering(world: World, outcome: Outcome, tickets: list[int], rate
     assert accounts.profit["eve"] == (pay - STAKE if was_caught else full_pay) and accounts.gain("ann") == 0
     assert rate < 1 or (was_caught and not pay), "I3"
     assert not (was_caught and pay) or accounts.document.false_steps == (0,)
-    name, unseen = f"steering at a rate of {rate:g} with a committee of {len(tickets)}", (1 - rate) ** len(tickets)
+    name = f"steering at a rate of {rate:g} with a committee of {len(tickets)}"
+    missed = 1 - deterrence.replay_probability(job.job.terms, 12)
+    unseen = math.prod(missed * (1 - deterrence.covered_steps(job.job.spec, count / 18) / 40) for count in tickets)
     row = {"attacker_gain": accounts.profit["eve"], "honest_loss": pay, "parties": accounts.profit}
     outcome(f"{name}: {'caught' if was_caught else 'not caught'}", **row, residual=rate < 1)
     if rate < 1:
@@ -217,15 +222,20 @@ async def test_steering(world: World, outcome: Outcome, tickets: list[int], rate
         outcome(f"{name}: expected, {unseen:.0%} unseen", attacker_gain=gain, honest_loss=loss, residual=True)
 
 
-async def test_a_false_update_that_raises_the_loss_is_found_without_sampling(world: World, outcome: Outcome) -> None:
-    fields = STEERED | {"steps": 8, "segment_steps": 4, "audit_rate": 0.0}
-    async with audited_job(world, {"val": Seat()}, "eve", "ann", **fields) as job, coalition(job, "eve") as eve:
-        swarm = await eve.swarm()
-        await job.train("ann")
-        await eve.train(swarm, 7)
-        ascend = {eve.peer("eve"): lambda claim: replace(claim, vector=claim.vector * np.float32(-1000))}
-        await eve.publish(swarm, [await asyncio.to_thread(swarm.step, ascend)])
-        accounts = await close_accounts(job, "eve")
-        assert await first_false_step(job) is None
-    outcome("a trainer ruins the model in the last step, which no validator has drawn", **accounts.row())
-    assert accounts.gain("eve") == -STAKE and job.agents["val"].reported("alarm")
+async def test_a_false_last_step_is_accused_after_its_certification(world: World, outcome: Outcome) -> None:
+    """The replay is slow, and nobody appeals. Only the member's late report keeps the job open for its accusation."""
+    replay_next = Replayer.replay_next
+
+    async def once_the_vote_is_open(replayer: Replayer) -> bool:
+        await job.event(events.VoteOpened)
+        return await replay_next(replayer)
+
+    async with audited_job(world, {"val": Seat()}, "eve", min_trainers=1, audit_rate=0.999999) as job:
+        with mock.patch.object(Replayer, "replay_next", once_the_vote_is_open):
+            async with coalition(job, "eve") as eve:
+                swarm = await eve.swarm()
+                await eve.train(swarm, 7)
+                await eve.publish(swarm, [await asyncio.to_thread(swarm.step, {eve.peer("eve"): negated})])
+                accounts = await close_accounts(job, "eve")
+    outcome("a trainer lies in the last step, which is certified before its replay", **accounts.row())
+    assert accounts.gain("eve") == -STAKE and accounts.document.false_steps == (7,)

@@ -12,14 +12,12 @@ contract TrainingRegistryTest is World {
     }
 
     function test_bounds_of_terms() public {
-        training.checkTerms(offer, TrainingTerms(0, 100_000 ether, 1, 1, DURATION, 64));
-        for (uint256 i = 0; i < 8; ++i) {
+        training.checkTerms(offer, TrainingTerms(0, 100_000 ether, 1, 64));
+        for (uint256 i = 0; i < 5; ++i) {
             TrainingTerms memory terms = trainingTerms;
             if (i < 2) terms.stake = i == 0 ? 10 ether - 1 : 100_000 ether + 1;
-            else if (i < 4) terms.stallSeconds = i == 2 ? 0 : DURATION + 1;
-            else if (i < 6) terms.minTrainers = i == 4 ? 0 : 65;
-            else if (i == 6) terms.steps = 0;
-            else terms.segmentSteps = 0;
+            else if (i < 4) terms.minTrainers = i == 2 ? 0 : 65;
+            else terms.steps = 0;
             outOfRange();
             training.openTraining(offer, terms);
         }

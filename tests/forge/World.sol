@@ -67,7 +67,7 @@ abstract contract World {
     uint256 internal validators;
     JobTerms internal offer = JobTerms("spec", CID, REWARD, FEE, DURATION, WINDOW);
     CampaignTerms internal campaignTerms = CampaignTerms(WINDOW, 1000, 64, SUBMISSION_BOND);
-    TrainingTerms internal trainingTerms = TrainingTerms(0.01 ether, TRAINER_STAKE, 100, 20, 60, 1);
+    TrainingTerms internal trainingTerms = TrainingTerms(0.01 ether, TRAINER_STAKE, 100, 1);
 
     /// @notice Six equal validators, so that every draw gives each three tickets and any four are a quorum.
     function setUp() public virtual {

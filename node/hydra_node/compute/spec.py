@@ -2,9 +2,9 @@
 
 import hashlib
 import json
-from typing import Annotated, Literal, Self
+from typing import Annotated, Literal
 
-from pydantic import BaseModel, ConfigDict, Field, ValidationError, model_validator
+from pydantic import BaseModel, ConfigDict, Field, ValidationError
 
 from hydra_node.allreduce.options import CodecName
 from hydra_node.allreduce.tensor.codec import CODECS
@@ -15,9 +15,7 @@ MAX_SPEC_BYTES = 64 * 1024
 MAX_TITLE_LENGTH = 100
 MAX_BROWSER_WAIT = 300.0
 MAX_GLOBAL_BATCH = 1 << 20
-MAX_SEGMENT_STEPS = 1000
-MAX_SEGMENT_BYTES = 256 << 20
-"""Of the results of one segment. Trainers and validators keep a few segments, so this bounds their disks."""
+HOME_LINK_SPEED = 625_000  # bytes per second
 UNKNOWN_DIGEST = "0" * 64
 """The `first_gradient` of a draft, until the sponsor has computed it."""
 
@@ -114,10 +112,9 @@ class TrainingSpec(FrozenConfig):
         steps: Number of steps (outer steps with DiLoCo).
         seed: Seed for shuffling, dropout and the validation split.
         local: DiLoCo settings, or None to all-reduce every gradient.
-        segment_steps: Steps that the committee certifies at once; at most `max_segment_steps`. Trainers work at most
-            two segments ahead of the last certified step.
         min_trainers: Trainers required to start; more can join later.
-        audit_rate: Probability with which each validator replays a step before it certifies it.
+        audit_rate: The share of the steps that the committee replays in full. At 1, every signer replays every step
+            before it certifies it. At 0, not even single contributions are replayed.
         min_link_speed: Slowest supported uplink in bytes per second, shared by the all-reduce and all validators.
             Default time limits follow from it.
         shares: Policy that sizes the local batches.
@@ -143,25 +140,15 @@ class TrainingSpec(FrozenConfig):
     steps: int = Field(ge=1, le=100_000_000)
     seed: int = Field(ge=0, lt=2**63)
     local: LocalSteps | None = None
-    segment_steps: int = Field(ge=1, le=MAX_SEGMENT_STEPS)
     min_trainers: int = Field(default=2, ge=1, le=64)
     audit_rate: float = Field(ge=0.0, le=1.0, allow_inf_nan=False)
-    min_link_speed: int = Field(default=625_000, ge=10_000, le=10**11)
+    min_link_speed: int = Field(default=HOME_LINK_SPEED, ge=10_000, le=10**11)
     shares: Literal["equal", "waterfill", "rl"] = "rl"
     validation_split: Fraction = 0.0
     codec: CodecName = "fp32"
     max_grad_norm: Annotated[float, Field(ge=0.0, le=1e6, allow_inf_nan=False)] = 0.0
     clip: Annotated[float, Field(ge=0.0, le=1e6, allow_inf_nan=False)] = 4.0
     browser_wait: float = Field(default=0.0, ge=0.0, le=MAX_BROWSER_WAIT, allow_inf_nan=False)
-
-    @model_validator(mode="after")
-    def _check_consistency(self) -> Self:
-        longest = max_segment_steps(self)
-        if self.segment_steps > longest:
-            raise ValueError(
-                f"segment_steps must be at most {longest} for {self.parameters:,} parameters in {self.codec}"
-            )
-        return self
 
     @property
     def inner_steps(self) -> int:
@@ -210,12 +197,6 @@ def parse_published(document: bytes, spec_hash: bytes) -> TrainingSpec:
 def vector_format(spec: TrainingSpec) -> VectorFormat:
     """Return the format of the job's contributions and results."""
     return VectorFormat(spec.parameters, CODECS[spec.codec])
-
-
-def max_segment_steps(spec: TrainingSpec) -> int:
-    """Return the length of the longest segment whose results fit MAX_SEGMENT_BYTES. One step is always allowed."""
-    fitting = MAX_SEGMENT_BYTES // vector_format(spec).width
-    return max(1, min(fitting, MAX_SEGMENT_STEPS))
 
 
 def total_parameter_count(spec: TrainingSpec) -> int:

@@ -1,11 +1,11 @@
-"""Learning curves: the losses that trainers sign with their contributions, and the committee's evaluations.
+"""The learning curve: the losses that trainers sign with their contributions.
 
-Values are integers in millionths, so that all validators compute identical curves.
+Values are integers in millionths, so that all validators compute the same curve.
 """
 
 import math
-from collections.abc import Mapping, Sequence
-from typing import Annotated, Self
+from collections.abc import Sequence
+from typing import Annotated
 
 from msgspec import Meta, Struct
 
@@ -17,24 +17,11 @@ _Count = Annotated[int, Meta(ge=0, le=2**32)]
 _Value = Annotated[int, Meta(ge=0, le=_MAX_VALUE)]
 
 
-class Evaluation(Struct, frozen=True, array_like=True):
-    """The loss and accuracy on the validation split after `step` steps."""
-
-    step: _Count
-    loss: _Value | None
-    accuracy: Annotated[int, Meta(ge=0, le=SCALE)] | None
-
-    @classmethod
-    def of(cls, step: int, loss: float, accuracy: float) -> Self:
-        return cls(step, to_fixed(loss), to_fixed(accuracy, SCALE))
-
-
 class StepMetrics(Struct, frozen=True):
-    """The mean `loss` of the samples of the zero-based `step`, and the `evaluation` that followed it, if any."""
+    """The mean `loss` of the samples of the zero-based `step`."""
 
     step: int
     loss: int | None
-    evaluation: Evaluation | None = None
 
 
 class Point(Struct, frozen=True, array_like=True):
@@ -45,45 +32,33 @@ class Point(Struct, frozen=True, array_like=True):
     count: _Count = 1
 
 
-_Series = Annotated[tuple[Point, ...], Meta(max_length=MAX_POINTS)]
+Curve = Annotated[tuple[Point, ...], Meta(max_length=MAX_POINTS)]
+"""Points in ascending order of steps."""
 
 
-class Curves(Struct, frozen=True):
-    """A job's curves, each in ascending order of steps."""
-
-    loss: _Series = ()
-    validation_loss: _Series = ()
-    validation_accuracy: _Series = ()
-
-    def extend(self, metrics: Sequence[StepMetrics], steps: int) -> "Curves":
-        """Append later steps, in ascending order.
-
-        Args:
-            metrics: One for each step.
-            steps: The job's total, which is divided into `MAX_POINTS` intervals of one point each.
-        """
-        evaluations = [each.evaluation for each in metrics if each.evaluation is not None]
-        return Curves(
-            _append(self.loss, {each.step + 1: each.loss for each in metrics}, steps),
-            _append(self.validation_loss, {each.step: each.loss for each in evaluations}, steps),
-            _append(self.validation_accuracy, {each.step: each.accuracy for each in evaluations}, steps),
-        )
+def to_fixed(value: float | None) -> int | None:
+    """Convert a loss to millionths within bounds, or to None if it is not finite."""
+    return round(min(max(0.0, value * SCALE), _MAX_VALUE)) if value is not None and math.isfinite(value) else None
 
 
-def to_fixed(value: float | None, limit: int = _MAX_VALUE) -> int | None:
-    """Convert a metric to millionths within 0..`limit`, or to None if it is not finite."""
-    return round(min(max(0.0, value * SCALE), limit)) if value is not None and math.isfinite(value) else None
+def extend(curve: Curve, metrics: Sequence[StepMetrics], steps: int) -> Curve:
+    """Append later steps to a curve.
 
+    Args:
+        curve: The points so far.
+        metrics: One for each step, in ascending order.
+        steps: The job's total, which is divided into `MAX_POINTS` intervals of one point each.
+    """
 
-def _append(series: tuple[Point, ...], values: Mapping[int, int | None], steps: int) -> tuple[Point, ...]:
     def interval(step: int) -> int:
         return (step - 1) * MAX_POINTS // steps
 
-    points = list(series)
-    for step, value in values.items():
-        if value is None:
+    points = list(curve)
+    for each in metrics:
+        if each.loss is None:
             continue
-        total = value
+        step = each.step + 1
+        total = each.loss
         count = 1
         if points and interval(points[-1].step) == interval(step):
             last = points.pop()

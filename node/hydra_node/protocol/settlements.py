@@ -17,7 +17,7 @@ from hydra_node.errors import HydraError
 from hydra_node.ipfs.errors import ContentNotFoundError, InvalidCidError, MalformedNodeError
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
-from hydra_node.protocol.curves import Curves
+from hydra_node.protocol.curves import Curve
 
 
 class InvalidSettlementError(HydraError):
@@ -72,7 +72,7 @@ class SettlementDocument(msgspec.Struct, frozen=True):
         segments: The number of certificates that cover them.
         model: CID of the parameters after them. Only a closing round names it.
         false_steps: The steps among them that an accusation has proved false. The model includes their updates.
-        curves: The losses that trainers signed, and the committee's evaluations.
+        losses: What the trainers signed as their losses.
     """
 
     leaves: list[Any]
@@ -81,7 +81,7 @@ class SettlementDocument(msgspec.Struct, frozen=True):
     segments: int = 0
     model: str = ""
     false_steps: tuple[int, ...] = ()
-    curves: Curves = Curves()
+    losses: Curve = ()
 
     def statement(self, account: str) -> TrainerStatement:
         return next((each for each in self.trainers if each.account == account.lower()), TrainerStatement(account))

@@ -60,7 +60,7 @@ def plan_job(host: Host, dataset: str) -> TrainingSpec:
     draft = planner.draft(host.ipfs, "mlp", Cid.parse(dataset), options, print)
     spec = planner.finalize(host.ipfs, planner.store(host.ipfs, draft, options)).spec
     provenance = spec.provenance.model_copy(update={"title": TITLE})
-    return spec.model_copy(update={"provenance": provenance, "audit_rate": 0.1, "segment_steps": 10})
+    return spec.model_copy(update={"provenance": provenance, "audit_rate": 0.1})
 
 
 @contextlib.asynccontextmanager
@@ -81,7 +81,7 @@ async def training(world: World) -> AsyncIterator[Host]:
             spec = await asyncio.to_thread(plan_job, host, data)
             cid = await asyncio.to_thread(host.ipfs.add, spec.canonical_bytes())
             await validator.wait_for("staked")
-            terms = TrainingTerms(HYDRA // 50, trainers.STAKE, spec.steps, spec.segment_steps, 30, 2)
+            terms = TrainingTerms(HYDRA // 50, trainers.STAKE, spec.steps, 2)
             await asyncio.to_thread(actions.open_job, sponsor, JobTerms(spec.digest(), str(cid), *OFFER), terms)
             yield host
         finally:
@@ -105,15 +105,14 @@ def scene(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Scene]:
 @pytest.mark.parametrize("width", [1200, 360])
 def test_follow_a_job_and_download_its_model(scene: Scene, width: int, tmp_path: Path) -> None:
     page = scene.open(width, 1)
-    expect(page.locator("#job-curves canvas")).to_have_count(2, timeout=TIMEOUT_MS)
+    expect(page.locator("#job-curves canvas")).not_to_have_count(0, timeout=TIMEOUT_MS)
     page.screenshot(path=SCREENSHOTS / f"job-early-{width}.png", full_page=True)
     expect(page.locator("#job-title")).to_contain_text("settled", timeout=2 * TIMEOUT_MS)
     expect(page.locator("#job-title")).to_contain_text(TITLE)
     expect(page.locator("#job-audits")).to_contain_text("Pay is settled for 100 steps.", timeout=TIMEOUT_MS)
-    for text in ("Validation accuracy", "100 of 100 steps", "138 HYDRA"):  # 128 of pay and 10 of fees
+    for text in ("100 of 100 steps", "138 HYDRA"):  # 128 of pay and 10 of fees
         expect(page.locator("#job-summary")).to_contain_text(text)
     expect(page.locator("#job-audits")).to_contain_text("No offence found")
-    expect(page.locator("#job-curves canvas")).to_have_count(2)
     expect(page.locator("#job-shares .flag").last).to_have_attribute(
         "title", re.compile("Step 100"), timeout=TIMEOUT_MS
     )
@@ -129,6 +128,8 @@ def test_follow_a_job_and_download_its_model(scene: Scene, width: int, tmp_path:
         archive.extractall(tmp_path)
     assert load_exported(tmp_path / "hydra-job-1")
     expect(page.locator("#job-model")).to_contain_text("after training")
+    expect(page.locator("#job-summary")).to_contain_text("Validation accuracy")
+    expect(page.locator("#job-curves canvas")).to_have_count(2)
     page.screenshot(path=SCREENSHOTS / f"job-{width}.png", full_page=True)
     page.evaluate(AXE.read_text(encoding="utf-8"))
     assert accessibility_issues(page) == []
@@ -144,7 +145,7 @@ def test_follow_a_job_and_download_its_model(scene: Scene, width: int, tmp_path:
 def test_see_a_canceled_job(scene: Scene, width: int) -> None:
     scene.world.validators[0].stop()  # it would decline the invalid spec, which ends the job
     client = scene.world.client("sponsor")
-    terms = TrainingTerms(1, trainers.STAKE, 10, 10, 5, 2)
+    terms = TrainingTerms(1, trainers.STAKE, 10, 2)
     job = actions.open_job(client, JobTerms(bytes(32), "<img src=x onerror=alert(1)>", *OFFER), terms)
     actions.collect(client)  # the refunds of earlier jobs
     before, page = client.token.balance_of(client.address), scene.open(width, job)

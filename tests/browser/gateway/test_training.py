@@ -28,7 +28,7 @@ TIMEOUT_MS = 180_000
 JOB = {
     "hidden": (128,), "scale": 1 / 16, "micro_batch": 8,
     "optimizer": {"name": "adamw", "lr": 0.01, "schedule": "linear"},
-    "steps": 140, "global_batch": 144, "segment_steps": 12, "audit_rate": 0.25, "validation_split": 0.4,
+    "steps": 140, "global_batch": 144, "audit_rate": 0.25, "validation_split": 0.4,
     "min_trainers": 3, "shares": "equal", "browser_wait": 10,
 }  # fmt: skip
 LIAR = """

@@ -48,7 +48,6 @@ MAX_SKEW_SECONDS = 300
 """Nodes tolerate twice this skew, see docs/explanation/p2p.md."""
 CAMPAIGN_TERMS = (*digits.CAMPAIGN_TERMS, "--commit-seconds=600", "--reveal-seconds=600")
 """Long enough for repeated restarts. `TimeWarp` ends the windows early."""
-JOB_TERMS = (*digits.JOB_TERMS, "--stall-seconds=15")
 PARAMETERS = Parameters(appeal_seconds=2, grace_seconds=30)
 """A copied commitment can complete a quorum, so the grace period must outlast a partition or a restart."""
 BLOCK_SECONDS = 1
@@ -246,7 +245,6 @@ def network() -> Iterator[Switch | None]:
 
 async def test_tokens_and_samples_are_conserved_under_faults(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(digits, "CAMPAIGN_TERMS", CAMPAIGN_TERMS)
-    monkeypatch.setattr(digits, "JOB_TERMS", JOB_TERMS)
     monkeypatch.setattr(clusters, "PARAMETERS", PARAMETERS)
     end, seed = time.monotonic() + 60 * MINUTES, SEED
     with network() as switch:

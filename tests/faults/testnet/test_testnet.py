@@ -78,7 +78,7 @@ async def collect_data(cluster: Cluster, seed: int) -> str:
 
 async def train(cluster: Cluster, dataset: str, seed: int) -> Outcome:
     model = ("--model=mlp", f"--data={dataset}", f"--seed={seed}", f"--steps={STEPS}", f"--batch={BATCH}")
-    pay = (f"--rate={RATE / USDC} USDC", f"--segment-steps={STEPS // 2}", "--links=lan")
+    pay = (f"--rate={RATE / USDC} USDC", "--links=lan")
     await cluster.spawn(Node(SPONSOR), NODE, "job", "create", *model, *pay, *TERMS)
     return await cluster.finish()
 

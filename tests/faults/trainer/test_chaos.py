@@ -14,17 +14,16 @@ from hydra_node.allreduce.core import record as records
 from hydra_node.chain.bindings.events import Certified
 from hydra_node.compute.data.sampler_state import SamplerState
 from hydra_node.compute.engine.baseline import train_single
+from hydra_node.compute.engine.evaluate import accuracy
 from hydra_node.compute.spec import AdamWSpec, TrainingSpec
-from hydra_node.protocol.curves import SCALE
 from hydra_node.protocol.jobs.job import load
-from hydra_node.protocol.jobs.segments import fetch_segment
-from hydra_validator.audit.follower import evaluated_samples
+from hydra_node.protocol.jobs.journal import Journal
 from tests.support.chain.history import wait_for_event
 from tests.support.data import mnist
 from tests.support.seeds import SEED
 from tests.support.training.chaos import Trainer, faults
 from tests.support.training.programs import mlp_program, publish, with_spec
-from tests.support.training.trainers import FIRST_TRAINER, SEGMENT_STEPS, World, is_
+from tests.support.training.trainers import FIRST_TRAINER, VALIDATOR, World, is_
 
 FAULTS = int(os.environ.get("HYDRA_FAULTS", "100"))
 TRAINERS = 6 if FAULTS > 20 else 4
@@ -78,7 +77,6 @@ async def test_chaos_loses_no_step_or_sample(tmp_path: Path, monkeypatch: pytest
             min_trainers=TRAINERS,
             optimizer=AdamWSpec(name="adamw", lr=1e-3),
             validation_split=0.2,
-            segment_steps=SEGMENT_STEPS,
         )
         spec = (await asyncio.to_thread(publish, world.host.ipfs, program)).spec
         job = await asyncio.to_thread(world.open_job, spec, window=7200)  # so many steps take long to audit
@@ -104,13 +102,14 @@ async def test_chaos_loses_no_step_or_sample(tmp_path: Path, monkeypatch: pytest
         head = await asyncio.to_thread(world.head, job)
         assert head.attempt == 1, "the committee restarted although a majority was always running"
         check_samples(spec, await asyncio.to_thread(world.certified_records, job))
-        segments = [await asyncio.to_thread(fetch_segment, world.host.ipfs, each) for each in head.certifications]
         await world.stop()
 
-        evaluation = [step.evaluation for segment in segments for step in segment if step.evaluation][-1]
-        as_long = with_spec(loaded.program, steps=evaluation.step)
-        alone = await asyncio.to_thread(train_single, as_long, loaded.samples, evaluated_samples(loaded))
-        assert evaluation.accuracy is not None
-        together = evaluation.accuracy / SCALE
-        print(f"accuracy after {evaluation.step} steps {together:.4f}, in one process {alone.test_accuracy:.4f}")
+        journal = Journal(next((world.folder / f"validator-{VALIDATOR}").rglob("journal")))
+        head = await asyncio.to_thread(world.head, job)
+        state = await asyncio.to_thread(journal.rebuild, loaded.program, head.step, head.state)
+        assert state is not None
+        as_long = with_spec(loaded.program, steps=head.step)
+        alone = await asyncio.to_thread(train_single, as_long, loaded.samples, loaded.validation)
+        together = await asyncio.to_thread(accuracy, loaded.program, state.parameters, loaded.validation)
+        print(f"accuracy after {head.step} steps {together:.4f}, in one process {alone.test_accuracy:.4f}")
         assert abs(together - alone.test_accuracy) <= 0.02

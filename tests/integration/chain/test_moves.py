@@ -16,7 +16,7 @@ from tests.support.chain.network import Network
 from tests.support.chain.projection_check import assert_projection_matches_contracts
 
 HYDRA = 10**18
-TERMS = TrainingTerms(rate_per_sample=1, stake=4 * HYDRA, steps=10, segment_steps=5, stall_seconds=60, min_trainers=1)
+TERMS = TrainingTerms(rate_per_sample=1, stake=4 * HYDRA, steps=10, min_trainers=1)
 CURVE_ORDER = 0xFFFFFFFFFFFFFFFFFFFFFFFFFFFFFFFEBAAEDCE6AF48A03BBFD25E8CD0364141
 
 

@@ -297,7 +297,7 @@ def test_a_window_that_validators_decline_is_reported_before_the_escrow(home: Pa
         "0.00001 HYDRA",
         "--dry-run",
     )
-    assert "raise --window" in hydra(*job, "--window", "1", "--stall-seconds", "1").stdout
+    assert "raise --window" in hydra(*job, "--window", "1").stdout
     assert "raise --window" not in (done := hydra(*job)).stdout and done.returncode == 0
 
 
@@ -335,7 +335,7 @@ def test_reference_that_validators_would_decline_costs_no_fee(
 
 
 BAD_JOBS: dict[str, tuple[list[str], str]] = {
-    "window overflows uint32": (["--stall-seconds", "4294967296"], "stall"),
+    "window overflows uint32": (["--window", "4294967296"], "window"),
     "a fee above the cap": (["--validator-fee", "200 HYDRA"], "validatorFee"),
     "a reward that does not pay for the samples": (["--rate", "1 HYDRA"], "at least 1040 HYDRA"),
 }
@@ -379,7 +379,7 @@ def test_job_with_unavailable_dataset_is_rejected(hydra: Command, balances: Bala
 
 def test_export_does_not_overwrite_a_file(home: Path, hydra: Command, tmp_path: Path) -> None:
     (tmp_path / "model").write_text("mine")
-    number = open_job(client_of(home, "me"), JOB, TrainingTerms(1, 10**18, 1, 1, 1, 1))
+    number = open_job(client_of(home, "me"), JOB, TrainingTerms(1, 10**18, 1, 1))
     assert_error(hydra("job", "export", str(number), "--out", str(tmp_path / "model")), "model exists")
 
 

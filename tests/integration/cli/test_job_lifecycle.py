@@ -23,7 +23,7 @@ def create(home: Path) -> tuple[str, ...]:
     for name in ("me", "vera", "tom"):
         assert run_in(home, "devnet", "fund", name, "--amount", "9000 HYDRA").returncode == 0
     dataset = stored_digits(home / "nodes" / "me", scale=16)
-    terms = ("--steps=4", "--segment-steps=2", "--min-trainers=1", "--rate=0.1 HYDRA")
+    terms = ("--steps=4", "--min-trainers=1", "--rate=0.1 HYDRA")
     return "job", "create", "--model=cnn", f"--data={dataset}", *terms
 
 

@@ -31,7 +31,7 @@ async def open_job(cluster: Cluster, *options: str) -> None:
     data = cluster.folder / "digits.npz"
     digits_scenario(1).reference.save(data)
     model = ("--model=mlp", f"--data={data}", "--scale=16", "--batch=64", "--validation-split=0")
-    await cluster.open_job(*model, "--segment-steps=20", "--reward=100 HYDRA", *options)
+    await cluster.open_job(*model, "--reward=100 HYDRA", *options)
 
 
 async def start_verifier(cluster: Cluster, node: Node, *options: str) -> Participant:
@@ -96,7 +96,7 @@ async def check_that_a_lying_committee_is_noticed(cluster: Cluster, model: str) 
 async def test_a_certified_false_step_is_found_and_accused(tmp_path: Path) -> None:
     trainers = [Node("ann"), Node("eve", ("--adversary", f"bit-flip@{FIRST_FALSE_STEP}"))]
     async with Cluster.start(tmp_path, trainers, [Node("validator")], others=["accuser"]) as cluster:
-        await open_job(cluster, "--steps=100000", "--audit-rate=0", "--stall-seconds=3600")
+        await open_job(cluster, "--steps=100000", "--audit-rate=0")
         await wait_for_head(cluster, 100)
         for trainer in trainers:  # so that the validator keeps its states
             await cluster[trainer.name].stop()

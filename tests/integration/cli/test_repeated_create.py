@@ -28,7 +28,7 @@ from tests.support.validator.validators import HYDRA, World, running_world
 
 pytestmark = pytest.mark.slow
 
-TRAINING = TrainingTerms(1, HYDRA, 1, 1, 1, 1)
+TRAINING = TrainingTerms(1, HYDRA, 1, 1)
 CRASHING_CLI = """
 import runpy, sys
 from hydra_node.chain.tx import sender
@@ -105,7 +105,7 @@ def test_a_killed_command_resumes_its_job(home: Path, hydra: Command, tmp_path: 
     inputs: tuple[str, ...]
     if noun == "job":
         dataset = stored_digits(home / "nodes" / "me", scale=16)
-        inputs = "--model=cnn", f"--data={dataset}", "--steps=4", "--segment-steps=2"
+        inputs = "--model=cnn", f"--data={dataset}", "--steps=4"
     else:
         inputs = "--reference", save(tmp_path / "reference.npz", 0, 100), "--scale", "16"
     command = (noun, "create", *inputs, "--reward", "50 HYDRA", "--no-wait", "--json")

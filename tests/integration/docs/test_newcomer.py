@@ -103,7 +103,7 @@ def test_first_training_job(home: Path, committee_member: ChainClient, newcomer:
     (training,) = documented_commands("how-to/run-a-trainer.md", "Start training")[:1]
     made = run_in(home, "dataset", "create", save(folder / "own.npz", 0, 200), "--scale", "16", "--json", password=None)
     job = ("job", "create", "--model=cnn", "--data", json.loads(made.stdout)["cid"], "--reward", "20 HYDRA")
-    with started(home, *job, "--steps", "4", "--segment-steps", "2", "--min-trainers", "1") as sponsor:
+    with started(home, *job, "--steps", "4", "--min-trainers", "1") as sponsor:
         number = until(sponsor.stdout, "job_created")[-1]["job"]
         form_committee(committee_member, number)
         with run_confirmed(folder, training) as lines:

@@ -56,7 +56,7 @@ def delete_steps(trainers: Coalition, stop: int) -> None:
 
 async def test_a_validator_that_is_killed_resumes_from_a_journal_of_bounded_size(world: World) -> None:
     async with (
-        audited_job(world, {"val": ()}, "ann", "ben", steps=64, segment_steps=8, audit_rate=0.1) as job,
+        audited_job(world, {"val": ()}, "ann", "ben", steps=64, audit_rate=0.1) as job,
         coalition(job, "ann", "ben") as trainers,
     ):
         swarm, (validator,) = await trainers.swarm(), world.validators
@@ -91,7 +91,7 @@ async def test_a_member_that_has_fallen_behind_downloads_a_checkpoint_and_signs(
     """Any two of the three members have a quorum."""
     committee = dict.fromkeys(("first", "second", "late"), Seat(6))
     async with (
-        audited_job(world, committee, "ann", "ben", steps=48, segment_steps=8) as job,
+        audited_job(world, committee, "ann", "ben", steps=48) as job,
         coalition(job, "ann", "ben") as trainers,
     ):
         swarm = await trainers.swarm()
@@ -163,7 +163,7 @@ async def test_a_new_juror_with_a_failing_store_reproduces_a_later_round(world: 
 
 async def test_certified_work_is_paid_after_the_committee_and_the_jury_have_failed(world: World) -> None:
     """The last resort replays no accusation, since that may be what the earlier votes could not do."""
-    async with audited_job(world, {}, "val", "ann", "eve", steps=1, segment_steps=1) as job:
+    async with audited_job(world, {}, "val", "ann", "eve", steps=1) as job:
         member, job_id = job.client("val"), job.job.job_id
         await asyncio.to_thread(form_committee, member, job_id)
         async with coalition(job, "ann", "eve") as trainers:
@@ -208,7 +208,7 @@ async def test_a_machine_that_fails_the_self_test_declines(world: World, monkeyp
 async def test_a_job_with_too_many_operations_is_declined_before_it_runs(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    changes: Any = {"hidden": (1000, 1000), "global_batch": 1 << 20, "steps": 1, "segment_steps": 1}
+    changes: Any = {"hidden": (1000, 1000), "global_batch": 1 << 20, "steps": 1}
     async with audited_job(world, {}, rate=1, window=60, **changes) as job:
         sabotage(monkeypatch, world.folder, ("hydra_node.compute.exact.execution.executor", "", "crash"))
         with pytest.raises(UnsuitableJobError, match="an audit may take"):

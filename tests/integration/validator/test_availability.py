@@ -22,7 +22,7 @@ def world(tmp_path: Path) -> Iterator[World]:
 async def test_large_vectors_on_a_slow_link_are_paid_although_chain_time_jumps(world: World) -> None:
     hidden = (1000, 1000)  # a result takes five requests, and longer than a lost quorum is tolerated
     async with (
-        audited_job(world, {"val": Seat()}, "ann", "ben", hidden=hidden, steps=1, segment_steps=1) as job,
+        audited_job(world, {"val": Seat()}, "ann", "ben", hidden=hidden, steps=1) as job,
         coalition(job, "ann", "ben", upload=350e3) as trainers,
     ):
         await trainers.train(await trainers.swarm(), 1)

@@ -6,6 +6,16 @@ from dataclasses import dataclass
 from enum import Enum
 
 from hydra_node.chain.bindings.structs import TrainingTerms
+from hydra_node.compute.spec import TrainingSpec
+from hydra_node.protocol.jobs import deterrence, estimate, pace
+from hydra_validator.audit.timing import Timing
+from tests.simulators.allreduce.invariants import BATCH, SIZE
+from tests.support.training.digits import digits_spec
+
+REPLAY_SPEED = BATCH
+"""A member replays one step in a second."""
+NOTICE_SECONDS = 30
+RATE = 1000
 
 
 class Attack(Enum):
@@ -48,6 +58,17 @@ class Split:
 
 
 @dataclass(frozen=True, slots=True)
+class FixedSegments(Timing):
+    """Gives a job of a few steps the segments of a long one."""
+
+    length: int
+
+    @property
+    def segment_steps(self) -> int:
+        return self.length
+
+
+@dataclass(frozen=True, slots=True)
 class JobSchedule:
     """All inputs of a simulation. Times are virtual seconds.
 
@@ -57,19 +78,30 @@ class JobSchedule:
         attacks_from: The first step that a trainer falsifies or forks.
         loss: The share of messages between trainers that are lost until `lossy_until`.
         limit: The time by which the job must be finished.
+        stop_at: When trainers must stop, because the sponsor cancels or the deadline is near.
+        work_end: From when the chain accepts no certificate.
     """
 
     seed: int
-    terms: TrainingTerms
+    timing: Timing
     trainers: dict[str, Attack | None]
     validators: dict[str, Betrayal | None]
-    audit_rate: float = 1.0
     attacks_from: int = 0
     outages: tuple[Outage, ...] = ()
     splits: tuple[Split, ...] = ()
     loss: float = 0.0
     lossy_until: float = 0.0
     limit: float = 600.0
+    stop_at: float = math.inf
+    work_end: float = math.inf
+
+    @property
+    def terms(self) -> TrainingTerms:
+        return self.timing.terms
+
+    @property
+    def audit_rate(self) -> float:
+        return self.timing.spec.audit_rate
 
     @property
     def honest_trainers(self) -> frozenset[str]:
@@ -84,7 +116,7 @@ class JobSchedule:
         if len(validators) > 1 and rng.random() < 0.6:
             validators[rng.choice(list(validators))] = rng.choice(list(Betrayal))
         steps = rng.randint(4, 8)
-        terms = terms_of(steps, segment_steps=rng.choice((1, 2, 2, 3)), stall_seconds=rng.choice((10, 10, 20)))
+        timing = timing_of(steps, rng.choice((1, 2, 2, 3)), rng.choice((10, 10, 20)), rng.choice((1.0, 1.0, 0.3)))
         nodes = [*trainers, *validators]
         splits = []
         for _ in range(rng.choice((0, 0, 1, 2))):
@@ -92,10 +124,9 @@ class JobSchedule:
             splits.append(Split(side, *_draw_period(rng)))
         return cls(
             seed,
-            terms,
+            timing,
             trainers,
             validators,
-            audit_rate=rng.choice((1.0, 1.0, 0.3)),
             attacks_from=rng.randrange(steps - 1),
             outages=_draw_outages(rng, trainers, list(validators)),
             splits=tuple(splits),
@@ -103,10 +134,39 @@ class JobSchedule:
             lossy_until=rng.uniform(1, 15),
         )
 
+    @classmethod
+    def draw_hostile_sponsor(cls, seed: int) -> "JobSchedule":
+        """Generate terms at the limits of what validators accept, and end the work at any moment. Nothing crashes."""
+        rng = random.Random(seed)
+        spec = _spec(rng.choice((1, 9, 20, 200)), rng.choice((0.0, 1e-9, 0.05, 0.99, 1.0)))
+        stake = deterrence.lowest_stake(spec, RATE) * rng.choice((1, 3, 10**9))
+        clock = pace.DEVNET_CLOCK
+        terms = TrainingTerms(RATE, stake, spec.steps, 1)
+        shortest = estimate.catch_up_seconds(spec, terms, REPLAY_SPEED, clock)
+        window = rng.choice((shortest, 3 * shortest))
+        duration = rng.choice((2 * shortest, 365 * 86_400))
+        timing = Timing(spec, terms, clock, duration, window, REPLAY_SPEED)
+        canceled_at = rng.uniform(3, 25)
+        return cls(
+            seed,
+            timing,
+            {"trainer0": None, "trainer1": None, "trainer2": rng.choice((None, Attack.SILENT))},
+            {f"validator{index}": None for index in range(3)} | {"validator3": rng.choice((None, *Betrayal))},
+            stop_at=min(canceled_at, duration - pace.closing_seconds(duration, window)),
+            work_end=min(canceled_at + NOTICE_SECONDS + window, duration),
+        )
 
-def terms_of(steps: int, segment_steps: int, stall_seconds: int) -> TrainingTerms:
-    """Return terms without pay or stake, which a simulation does not count."""
-    return TrainingTerms(0, 0, steps, segment_steps, stall_seconds, min_trainers=1)
+
+def timing_of(steps: int, segment_steps: int, stall_seconds: int, audit_rate: float = 1.0) -> Timing:
+    """Return a job with the lowest stake that allows such segments."""
+    spec = _spec(steps, audit_rate)
+    terms = TrainingTerms(RATE, deterrence.lowest_stake(spec, RATE, segment_steps), steps, 1)
+    clock = pace.DEVNET_CLOCK._replace(certify_seconds=stall_seconds, min_stall_seconds=stall_seconds)
+    return FixedSegments(spec, terms, clock, 600, 60, 16 * REPLAY_SPEED, segment_steps)
+
+
+def _spec(steps: int, audit_rate: float) -> TrainingSpec:
+    return digits_spec(steps=steps, audit_rate=audit_rate, global_batch=BATCH, parameters=SIZE, min_trainers=1)
 
 
 def _draw_trainers(rng: random.Random) -> dict[str, Attack | None]:

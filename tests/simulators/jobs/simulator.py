@@ -1,4 +1,4 @@
-"""Discrete-event simulation of a paid job, with production `Member` and `Certifier` state machines.
+"""Discrete-event simulation of a paid job, with production `Member`, `Certifier` and `Backlog` state machines.
 
     outcome = simulate(JobSchedule.draw(seed))      # InvariantViolationError names the seed that reproduces a failure
 
@@ -44,13 +44,13 @@ class JobSimulator:
         self._outages = Counter[str]()
 
     def run(self) -> Outcome:
-        """Run until the last step is certified, or raise InvariantViolationError."""
+        """Run until the last step is certified or the work ends, or raise InvariantViolationError."""
         world, schedule = self.world, self._schedule
         for name in (*schedule.trainers, *schedule.validators):
             self._start(name)
         for outage in schedule.outages:
             world.after(outage.start, partial(self._crash, outage))
-        while world.chain.head.step < schedule.terms.steps:
+        while world.chain.head.step < schedule.terms.steps and world.now < schedule.work_end:
             world.advance()
             if world.now > schedule.limit:
                 world.fail(f"the job is unfinished at step {world.chain.head.step}: {world.chain.head.restarts}")
@@ -90,7 +90,7 @@ class JobSimulator:
         for name in sorted(self._schedule.honest_trainers):
             for attempt, digests in self._ledgers[name].items():
                 lost = len(digests - self.world.chain.certified)
-                if lost > LEAD_SEGMENTS * self._schedule.terms.segment_steps:
+                if lost > LEAD_SEGMENTS * self._schedule.timing.segment_steps:
                     self.world.fail(f"{name} lost {lost} steps in attempt {attempt}")
                 most = max(most, lost)
         return most

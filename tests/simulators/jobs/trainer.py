@@ -100,7 +100,8 @@ class Trainer(Node):
         return not self.head.is_open_to(peer) or peer in self.head.expelled
 
     def _may_start(self, step: int) -> bool:
-        return self.head.is_due(step, self.world.schedule.terms.segment_steps)
+        schedule = self.world.schedule
+        return self.head.is_due(step, schedule.timing.segment_steps) and self.world.now < schedule.stop_at
 
     def _take_part(self, head: Head) -> None:
         """Return to the head, and found or join the swarm of its attempt."""

@@ -1,4 +1,4 @@
-"""A committee member: a real `Certifier`, under the rules of `hydra_validator.audit.member`."""
+"""A committee member: a real `Certifier` and `Backlog`, under the rules of `hydra_validator.audit.member`."""
 
 from collections import Counter
 from functools import partial
@@ -8,10 +8,13 @@ from hydra_node.allreduce.core.roster import Roster
 from hydra_node.allreduce.errors import CollectiveError
 from hydra_node.chain.bindings.structs import Attempt, Certificate
 from hydra_node.protocol.jobs.head import Head
+from hydra_validator.audit.backlog import Backlog
 from hydra_validator.audit.certifier import Certifier, Checked, Trainers
-from tests.simulators.jobs.arithmetic import VERIFIER, State, is_signed_for, replay
+from hydra_validator.audit.replayer import work_of
+from hydra_validator.audit.sampling import Sampling
+from tests.simulators.jobs.arithmetic import VERIFIER, State, is_signed_for, replay, step_record
 from tests.simulators.jobs.chain import Accusation, Move, swarm_id
-from tests.simulators.jobs.world import Claim, Journal, Node, StoredStep, World
+from tests.simulators.jobs.world import POLL_SECONDS, Claim, Journal, Node, StoredStep, World
 
 BLOCK_SECONDS = 0.3
 TURN_SECONDS = 2.0
@@ -23,7 +26,14 @@ class Validator(Node):
 
     def __init__(self, world: World, name: str, journal: Journal) -> None:
         super().__init__(world, name, journal)
-        self.certifier = Certifier(world.schedule.terms, int(world.schedule.limit), world.now)
+        schedule = world.schedule
+        secret = f"{schedule.seed} {name}".encode()
+        sampling = Sampling(schedule.timing.spec, schedule.terms, 1 / len(schedule.validators), secret)
+        self._backlog = Backlog(sampling, schedule.timing)
+        for _, entry in journal.drawn.values():
+            self._backlog.add(sampling.draw(work_of(step_record(entry))))
+        self._spare_samples = 0.0
+        self.certifier = Certifier(schedule.timing, self._backlog, world.now)
         self.online: frozenset[str] = frozenset()
         self._followed = Head()  # the head at which it resumed
         self._state: State | None = None
@@ -37,6 +47,7 @@ class Validator(Node):
         self._also_online: set[str] = set()
 
     def poll(self) -> None:
+        self._replay()
         self._observe()
         self._judge_accusations()
         for _ in range(STEPS_PER_POLL):
@@ -58,6 +69,7 @@ class Validator(Node):
         current = [claim for claim in claims.values() if claim.attempt == head.attempt]
         has_swarm = any(claim.is_training or claim.steps > checked for claim in current)
         self.online = frozenset(claims)
+        self.certifier.is_closing = world.now >= world.schedule.stop_at
         self.certifier.on_trainers(Trainers(active, self.online, has_swarm, barred), world.now)
 
     # following
@@ -105,8 +117,9 @@ class Validator(Node):
             self._failures[source.name] += 1
             self.journal.steps.pop((attempt, wanted), None)
             return False
-        if needs_previous or self._apply_unless_false(state, stored.entry):
-            self._last = self.journal.steps[attempt, wanted] = stored
+        if not needs_previous:
+            self._apply(state, stored.entry)
+        self._last = self.journal.steps[attempt, wanted] = stored
         return True
 
     def _choose_source(self, attempt: int, step: int) -> Node | None:
@@ -128,19 +141,31 @@ class Validator(Node):
             return False
         return True
 
-    def _apply_unless_false(self, state: State, entry: Entry) -> bool:
-        world = self.world
-        is_drawn = state.step >= self.certifier.head.step and world.rng.random() < world.schedule.audit_rate
-        culprits = replay(state, entry) if is_drawn else set()
-        if culprits:
-            self._convict(culprits)
-            world.after(BLOCK_SECONDS, partial(world.chain.accusations.append, Accusation(state, entry)))
-            return False
+    def _apply(self, state: State, entry: Entry) -> None:
+        work = work_of(step_record(entry))
+        if work.record not in self._backlog.records:
+            self._backlog.add(self._backlog.sampling.draw(work))
+            self.journal.drawn[work.record] = Accusation(state, entry)
         self._checked[state.step] = entry
         self._state = after = state.after(entry.result)
         self.journal.states[after.digest] = after
-        self.certifier.on_checked(Checked(after.step, entry.commit_proof.digest, after.digest), world.now)
-        return True
+        self.certifier.on_checked(work, after.digest, self.world.now)
+
+    def _replay(self) -> None:
+        """Finish the replays for which there was time since the last poll."""
+        world, backlog = self.world, self._backlog
+        self._spare_samples += POLL_SECONDS * world.schedule.timing.samples_per_s
+        while (drawn := backlog.next_replay()) and drawn.samples <= self._spare_samples:
+            self._spare_samples -= drawn.samples
+            saved = self.journal.drawn[drawn.record]
+            culprits = {peer for peer in replay(*saved) if drawn.peer in {None, peer}}
+            if culprits:
+                self._convict(culprits)
+                world.after(BLOCK_SECONDS, partial(world.chain.accusations.append, saved))
+            backlog.finish(drawn, culprits)
+        if not backlog.replays:
+            self._spare_samples = 0.0
+        self.journal.drawn = {each.record: self.journal.drawn[each.record] for each in backlog.replays}
 
     # accusations
 
@@ -177,7 +202,7 @@ class Validator(Node):
         head, schedule = self.certifier.head, self.world.schedule
         members = list(schedule.validators)
         rank = (members.index(self.name) + len(head.restarts) + len(head.certifications)) % len(members)
-        return min(rank * TURN_SECONDS, schedule.terms.stall_seconds / 4 * rank / (rank + 2))
+        return min(rank * TURN_SECONDS, schedule.timing.patience * rank / (rank + 2))
 
     def _propose(self, move: Move) -> None:
         world, link = self.world, self.certifier.head.link

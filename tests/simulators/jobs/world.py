@@ -11,7 +11,7 @@ from hydra_node.allreduce.core.log import Entry
 from hydra_node.protocol.jobs.head import Head
 from tests.simulators.allreduce.simulator import InvariantViolationError
 from tests.simulators.jobs.arithmetic import INITIAL_STATE, State
-from tests.simulators.jobs.chain import SimulatedChain
+from tests.simulators.jobs.chain import Accusation, SimulatedChain
 from tests.simulators.jobs.schedule import JobSchedule
 
 POLL_SECONDS = 1.0
@@ -34,10 +34,11 @@ class StoredStep(NamedTuple):
 
 @dataclass(slots=True)
 class Journal:
-    """What outlasts a crash: `steps` by attempt and number, and `states` by digest."""
+    """What outlasts a crash: `steps` by attempt and number, `states` by digest, and `drawn` steps by record."""
 
     steps: dict[tuple[int, int], StoredStep] = field(default_factory=dict)
     states: dict[bytes, State] = field(default_factory=dict)
+    drawn: dict[bytes, Accusation] = field(default_factory=dict)
 
     def state_at(self, head: Head) -> State | None:
         return self.states.get(head.state) if head.step else INITIAL_STATE

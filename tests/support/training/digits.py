@@ -24,7 +24,6 @@ def digits_spec(dataset: str = "bafy", **fields: Any) -> TrainingSpec:
         "global_batch": 128,
         "steps": 300,
         "seed": 1,
-        "segment_steps": 50,
         "audit_rate": 0.02,
     }
     return make(**defaults | fields)

@@ -15,6 +15,7 @@ from hydra_node.devnet.chains import DEV_MNEMONIC
 from hydra_node.devnet.embedded.accounts import dev_accounts
 from hydra_node.errors import HydraError
 from hydra_node.p2p.host import Host
+from hydra_node.protocol.jobs import pace
 from hydra_node.roles.adversaries.gradients import Adversary
 from hydra_node.roles.trainer import agent
 from hydra_node.roles.trainer.agent import Trainer
@@ -41,6 +42,7 @@ def report(kind: str, text: str, fields: dict[str, Any]) -> None:
 async def main(options: dict[str, Any]) -> None:
     asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, asyncio.current_task().cancel)  # type: ignore[union-attr]  # there is one
     folder = Path(options["folder"])
+    pace.MAX_SEGMENT_STEPS = options.get("max_segment_steps", pace.MAX_SEGMENT_STEPS)
     wallet = Wallet.from_key(dev_accounts(DEV_MNEMONIC, options["account"] + 1)[options["account"]].key)
     client = connect(options["rpc"], Path(options["deployment"]), wallet, folder)
     adversary = Adversary.parse(options["adversary"]) if options.get("adversary") else None

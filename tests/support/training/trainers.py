@@ -45,7 +45,6 @@ SEGMENT_STEPS = 20
 PROGRAM = Path(__file__).with_name("trainer_process.py")
 VALIDATOR_PROGRAM = Path(__file__).with_name("validator_process.py")
 VALIDATOR_STAKE = 15 * STAKE
-STALL_SECONDS = 60
 HUNG_SECONDS = 300.0
 """Timeout long enough to indicate a hang even on the slowest machine."""
 
@@ -136,6 +135,7 @@ class World:
     deployment: Path
     host: Host
     trainers: list[TrainerProcess] = field(default_factory=list)
+    max_segment_steps: int = SEGMENT_STEPS  # so that an endless job is certified often
 
     @classmethod
     @contextlib.asynccontextmanager
@@ -182,15 +182,13 @@ class World:
         manifest = campaign_manifest.Manifest(schema=schema, licence="CC0-1.0", rule="all", entries=(entry,))
         return str(self.host.ipfs.put_node(manifest.to_node()))
 
-    def open_job(
-        self, spec: TrainingSpec, spec_cid: str = "", *, stall_seconds: int = STALL_SECONDS, **changes: int
-    ) -> int:
+    def open_job(self, spec: TrainingSpec, spec_cid: str = "", **changes: int) -> int:
         """Open a job (blocking). `spec_cid` and `changes` override its terms. It starts once validators accept it."""
         cid = spec_cid or str(self.host.ipfs.add(spec.canonical_bytes()))
         offer = JobTerms(
             spec.digest(), cid, 1_000 * HYDRA, 50 * HYDRA, **{"duration": 86_400, "window": 600, **changes}
         )
-        terms = TrainingTerms(rate_of(spec), STAKE, spec.steps, spec.segment_steps, stall_seconds, spec.min_trainers)
+        terms = TrainingTerms(rate_of(spec), STAKE, spec.steps, spec.min_trainers)
         return actions.open_job(self.client(SPONSOR), offer, terms)
 
     async def validate(self, account: int = VALIDATOR, **options: Any) -> TrainerProcess:
@@ -212,6 +210,7 @@ class World:
                     "rpc": self.rpc_url,
                     "deployment": str(self.deployment),
                     "stake": STAKE,
+                    "max_segment_steps": self.max_segment_steps,
                     "bootstrap": [str(self.host.address)],
                     **options,
                 }
@@ -251,7 +250,7 @@ def rate_of(spec: TrainingSpec) -> int:
 
 def job_spec(world: World, steps: int, **fields: Any) -> TrainingSpec:
     """Add a digits dataset and a program to the sponsor's store, and return the spec of a job on them."""
-    defaults = {"seed": 4, "steps": steps, "segment_steps": SEGMENT_STEPS, "global_batch": 60}
+    defaults = {"seed": 4, "steps": steps, "global_batch": 60}
     return publish(world.host.ipfs, digits_program(world.add_dataset(), **defaults | fields)).spec
 
 
@@ -259,9 +258,10 @@ async def begin(
     world: World, steps: int, *accounts: int, segment_steps: int = SEGMENT_STEPS, **options: Any
 ) -> tuple[int, list[TrainerProcess]]:
     """Start a validator and trainers, open a job once they are waiting, and return its ID and the trainers."""
+    world.max_segment_steps = segment_steps
     validator = await world.validate()
     trainers = [await world.train(account, **options) for account in accounts]
-    spec = await asyncio.to_thread(job_spec, world, steps, min_trainers=len(accounts), segment_steps=segment_steps)
+    spec = await asyncio.to_thread(job_spec, world, steps, min_trainers=len(accounts))
     for trainer in trainers:
         await trainer.wait_for(is_("waiting"))
     await validator.wait_for(is_("staked"))

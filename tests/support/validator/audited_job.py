@@ -7,6 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, NamedTuple, TypeVar
+from unittest import mock
 
 import numpy as np
 
@@ -25,7 +26,7 @@ from hydra_node.p2p.host import Host
 from hydra_node.p2p.tasks import TaskOwner
 from hydra_node.protocol import settlements
 from hydra_node.protocol.claims import claim_everything
-from hydra_node.protocol.jobs import accusations, registration
+from hydra_node.protocol.jobs import accusations, pace, registration
 from hydra_node.protocol.jobs.head import Head, head_of
 from hydra_node.protocol.jobs.job import TrainingJob, load
 from hydra_node.protocol.jobs.segments import SignedStep
@@ -209,12 +210,14 @@ async def audited_job(
     first_gradient: str = "",
     rate: int = RATE,
     stall_seconds: int = 600,
+    duration: int = 7 * 86_400,
     window: int = 3600,
     **changes: Any,
 ) -> AsyncIterator[AuditedJob]:
     """Fund everyone, start the `validators`, and open a job whose spec has the given `changes`.
 
     A validator without a `Seat` is a process, and is given by its options. A `first_gradient` replaces the true one.
+    Those with a `Seat` wait `stall_seconds` for a step.
     """
     names = ("sponsor", *validators, *others)
     seats = {name: each for name, each in validators.items() if isinstance(each, Seat)}
@@ -222,6 +225,8 @@ async def audited_job(
     # Agents block these threads while they wait for their storage nodes, which need such threads too.
     asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(8 * len(names)))
     async with contextlib.AsyncExitStack() as stack:
+        clock = pace.DEVNET_CLOCK._replace(min_stall_seconds=stall_seconds)
+        stack.enter_context(mock.patch.object(pace, "DEVNET_CLOCK", clock))
         host = await stack.enter_async_context(Host.start(world.folder / "host"))
         for name, seat in seats.items():
             await asyncio.to_thread(actions.stake, world.client(name), Role.VALIDATOR, seat.tickets * TICKET)
@@ -239,8 +244,8 @@ async def audited_job(
         made = (await asyncio.to_thread(publish, host.ipfs, program)).spec
         made = made.model_copy(update={"first_gradient": first_gradient or made.first_gradient})
         sponsor, cid = world.client("sponsor"), await asyncio.to_thread(host.ipfs.add, made.canonical_bytes())
-        offer = JobTerms(made.digest(), str(cid), 400 * HYDRA, FEE, duration=7 * 86_400, window=window)
-        terms = TrainingTerms(rate, STAKE, made.steps, made.segment_steps, stall_seconds, made.min_trainers)
+        offer = JobTerms(made.digest(), str(cid), 400 * HYDRA, FEE, duration=duration, window=window)
+        terms = TrainingTerms(rate, STAKE, made.steps, made.min_trainers)
         await asyncio.to_thread(skip_time, sponsor, 2)  # the stake matures
         job_id = await asyncio.to_thread(actions.open_job, sponsor, offer, terms)
 

@@ -72,7 +72,7 @@ class RecordedJob:
         services.watch.seed_after = AsyncMock(side_effect=lambda event: event.block_hash)
         services.host.configure_mock(ipfs=ipfs, directory=folder, store=store, api=api)
         published = publish(ipfs, program(dataset=_write_samples(ipfs)))
-        self.job = TrainingJob(JOB_ID, published, TrainingTerms(RATE, 1000, 8, 4, 60, 2), DATA, DATA.head(0))
+        self.job = TrainingJob(JOB_ID, published, TrainingTerms(RATE, 1000, 8, 2), DATA, DATA.head(0))
         self.model = FlatModel.of(self.job.program)
         self.bench = Workbench(services, JOB_ID, self.job.spec, self.job.terms, window=60)
         self.attempt = self.step = 0

@@ -42,7 +42,6 @@ FIELDS = {
     "global_batch": 12,
     "steps": 8,
     "seed": 5,
-    "segment_steps": 4,
     "audit_rate": 1.0,
     "shares": "equal",
 }

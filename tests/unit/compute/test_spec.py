@@ -60,8 +60,7 @@ def test_rejects_non_canonical_encoding_with_matching_hash() -> None:
         ({"optimizer": {"name": "sgd", "lr": "fast"}}, "optimizer.sgd.lr"),
         ({"optimizer": {"name": "sgd", "lr": 0}}, "optimizer.sgd.lr"),
         ({"surprise": 1}, "surprise"),
-        ({"segment_steps": 1001}, "segment_steps"),
-        ({"parameters": 10**7, "segment_steps": 7}, "segment_steps must be at most 6"),
+        ({"segment_steps": 7}, "segment_steps"),
     ],
 )
 def test_invalid_field_is_reported_in_one_line(fields: dict, change: dict, named: str) -> None:

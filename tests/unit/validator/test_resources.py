@@ -16,7 +16,7 @@ PUBLIC, TESTNET, DEVNET = map(limits_of, ("public", "testnet", "devnet"))
 
 
 def test_the_ceilings_admit_a_full_fine_tune_of_135m_parameters():
-    job = spec(parameters=135_000_000, steps=1000, segment_steps=1, audit_rate=0.1)
+    job = spec(parameters=135_000_000, steps=1000, audit_rate=0.1)
     assert state_bytes(job) >= 14 * 4 * 135e6
     activations, disk = 10**10, validator_disk_bytes(job, 10**10)
     Ceilings.of(PUBLIC).check("", memory=state_bytes(job) + activations, disk=disk)

@@ -11,7 +11,7 @@ from hydra_validator.audit import certifier
 from hydra_validator.audit.certifier import Certifier
 from tests.simulators.allreduce.simulator import InvariantViolationError
 from tests.simulators.jobs import validator
-from tests.simulators.jobs.schedule import Attack, Betrayal, JobSchedule, Outage, terms_of
+from tests.simulators.jobs.schedule import Attack, Betrayal, JobSchedule, Outage, timing_of
 from tests.simulators.jobs.simulator import simulate
 from tests.support.seeds import SEED
 
@@ -25,7 +25,7 @@ COMMITTEE = {"validator0": None, "validator1": None, "validator2": Betrayal.SIGN
 def job_with(attack: Attack | None, steps: int = 8) -> JobSchedule:
     """Return a job without faults, in which two trainers of three play `attack`."""
     trainers = {"trainer0": attack, "trainer1": attack, "trainer2": None}
-    return JobSchedule(1, terms_of(steps, segment_steps=2, stall_seconds=10), trainers, COMMITTEE, attacks_from=2)
+    return JobSchedule(1, timing_of(steps, segment_steps=2, stall_seconds=10), trainers, COMMITTEE, attacks_from=2)
 
 
 @pytest.mark.parametrize("seed", range(FAST_SCHEDULES))
@@ -40,6 +40,14 @@ def test_invariants_hold_under_many_schedules(block: int) -> None:
     first = FIRST + BLOCK * block
     for seed in range(first, first + BLOCK):
         simulate(JobSchedule.draw(seed))
+    for seed in range(first, first + BLOCK // 10):
+        test_no_terms_and_no_cancellation_leave_a_committed_step_unpaid(seed)
+
+
+@pytest.mark.parametrize("seed", range(FAST_SCHEDULES // 4))
+def test_no_terms_and_no_cancellation_leave_a_committed_step_unpaid(seed: int) -> None:
+    schedule = JobSchedule.draw_hostile_sponsor(seed)
+    assert simulate(schedule).most_lost == 0, schedule
 
 
 def test_an_honest_job_needs_one_attempt_although_a_validator_proposes_restarts() -> None:

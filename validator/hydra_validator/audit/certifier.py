@@ -9,8 +9,11 @@ from dataclasses import dataclass
 from typing import NamedTuple
 
 from hydra_node.allreduce.options import MAX_FIRST_VIEW
-from hydra_node.chain.bindings.structs import Attempt, TrainingTerms
+from hydra_node.chain.bindings.structs import Attempt
 from hydra_node.protocol.jobs.head import Head, Restart
+from hydra_validator.audit.backlog import Backlog
+from hydra_validator.audit.sampling import StepWork
+from hydra_validator.audit.timing import Timing
 
 RECOVERY_SECONDS = 8.0
 """For which no trainer must have had a quorum before a restart."""
@@ -50,27 +53,30 @@ class Certifier:
     """One member's view of a job, from which it proposes and endorses moves.
 
     Args:
-        terms: The job's terms.
-        duration: The job's seconds of work.
+        timing: The times that this member keeps.
+        backlog: Its replays, for which a certificate may have to wait.
         now: The current time.
 
     Attributes:
         head: The latest head on chain.
         trainers: What this member last saw of them.
         is_checking: Set while this member computes, because its own delay is not the trainers' fault.
+        is_closing: Set once trainers must stop, because the job was canceled or nears its deadline.
     """
 
-    def __init__(self, terms: TrainingTerms, duration: int, now: float) -> None:
+    def __init__(self, timing: Timing, backlog: Backlog, now: float) -> None:
         self.head = Head()
         self.is_checking = False
-        self._terms = terms
-        # A swarm that needs longer for a segment cannot meet the deadline, however steadily it works.
-        self._segment_seconds = terms.stall_seconds + duration * min(1.0, terms.segment_steps / terms.steps)
+        self.is_closing = False
+        self.timing = timing
+        self._backlog = backlog
+        self._terms = timing.terms
+        self._segment_steps = timing.segment_steps
         self._checked: dict[int, Checked] = {}
         self._convicted: set[str] = set()
         self.trainers = Trainers({})
         self._target: int | None = None
-        self._moved_at = self._checked_at = self._swarm_seen_at = self._too_few_at = now
+        self._moved_at = self._checked_at = self._swarm_seen_at = self._too_few_at = self._observed_at = now
         self._segment_from = 0
         self._segment_began_at = now
 
@@ -84,7 +90,7 @@ class Certifier:
         if is_new_attempt:
             self._checked.clear()
             self._swarm_seen_at = now
-        if is_new_attempt or head.step >= self._segment_from + self._terms.segment_steps:
+        if is_new_attempt or head.step >= self._segment_from + self._segment_steps:
             self._segment_from = head.step
             self._segment_began_at = now
         self._checked = {step: each for step, each in self._checked.items() if step >= head.step}
@@ -93,6 +99,12 @@ class Certifier:
         self._moved_at = now
 
     def on_trainers(self, trainers: Trainers, now: float) -> None:
+        """Note what the trainers say about themselves. Call this regularly, since it also lets time pass."""
+        self._backlog.on_time(now)
+        if self._is_behind:  # the trainers may be waiting for this member, so their clocks stand still
+            self._checked_at = now
+            self._segment_began_at = min(now, self._segment_began_at + now - self._observed_at)
+        self._observed_at = now
         self.trainers = trainers
         if trainers.has_swarm:
             self._swarm_seen_at = now
@@ -102,11 +114,13 @@ class Certifier:
     def on_resumed(self, position: Checked) -> None:
         """Forget all uncertified steps, because this member continues from `position`, which is the head."""
         self._checked = {position.step: position}
+        self._backlog.on_resumed(position.step)
         self._target = None
 
-    def on_checked(self, position: Checked, now: float) -> None:
-        """Note that the next step has passed this member's checks, including its replay if it was drawn."""
-        self._checked[position.step] = position
+    def on_checked(self, work: StepWork, state: bytes, now: float) -> None:
+        """Note that the next step has passed this member's checks, and has led to the state with this digest."""
+        self._checked[work.step + 1] = Checked(work.step + 1, work.record, state)
+        self._backlog.on_checked(work, now)
         self._checked_at = now
 
     def on_convicted(self, wallets: Collection[str]) -> None:
@@ -127,43 +141,52 @@ class Certifier:
         return own is not None and (own.record, own.state) == (self.head.record, self.head.state)
 
     def may_check(self, step: int) -> bool:
-        """Return whether the zero-based `step` could be certified, and is therefore worth checking."""
-        limit = min(self._terms.steps, self.head.step_limit(self._terms.segment_steps))
-        return step < limit and not self.culprits
+        """Return whether to check the zero-based `step` now: it is or could be certified, and could be replayed."""
+        limit = self.head.step if self.culprits else self.head.step_limit(self._segment_steps)
+        return step < min(self._terms.steps, limit) and not self._backlog.is_full
 
     # certifying
 
     def certifiable(self, step: int) -> Checked | None:
         """Return the position after `step` steps, if this member would sign a certificate for it."""
-        if step <= self.head.step or not self.is_on_head or self.culprits:
+        if not self.head.step < step <= self._signable_tip or not self.is_on_head or self.culprits:
             return None
         return self._checked.get(step)
 
     def step_to_certify(self, now: float) -> int | None:
         """Return how far to propose a certificate. The answer stays until the head moves, so others can catch up."""
-        if self.certifiable(self._tip) is None:
+        if self.certifiable(self._signable_tip) is None:
             return None
         if self._target is None:
             self._target = self._choose_target(now)
         return self._target
 
     def _choose_target(self, now: float) -> int | None:
-        tip = self._tip
-        terms = self._terms
-        boundary = tip - tip % terms.segment_steps
-        if tip == terms.steps:
+        tip = self._signable_tip
+        boundary = tip - tip % self._segment_steps
+        if tip == self._terms.steps or self.is_closing:
             return tip
         if boundary > self.head.step:
             return boundary
-        is_old = now >= self._moved_at + terms.stall_seconds
-        # What is checked should be certified before a restart drops it.
-        is_abandoned = not self.trainers.has_swarm and not self.is_checking
-        may_restart = is_abandoned or now >= self._checked_at + terms.stall_seconds / 2
-        return tip if is_old or may_restart else None
+        is_old = now >= self._moved_at + self.timing.clock.certify_seconds
+        # What is checked should be certified before a restart drops it. A trainer's status can only hasten that.
+        is_abandoned = not self.trainers.has_swarm and not self.is_checking and not self._is_behind
+        may_stall = now >= self._checked_at + self._stall_seconds / 2
+        return tip if is_old or is_abandoned or may_stall or self._is_too_slow(now) else None
 
     @property
     def _tip(self) -> int:
         return max(self._checked, default=self.head.step)
+
+    @property
+    def _signable_tip(self) -> int:
+        held = self._backlog.first_held_step()
+        return self._tip if held is None else min(held, self._tip)
+
+    @property
+    def _is_behind(self) -> bool:
+        """Whether replays keep this member from checking or signing."""
+        return self._backlog.is_full or max(self._signable_tip, self.head.step) < self._tip
 
     # restarting
 
@@ -182,7 +205,7 @@ class Certifier:
         candidates = {wallet: joined for wallet, joined in self.trainers.active.items() if wallet in seen}
         if len(candidates) < (1 if self.head.attempt else self._terms.min_trainers):
             return None
-        roster, opens_at = choose_roster(self.head, candidates, culprits, self._terms.segment_steps)
+        roster, opens_at = choose_roster(self.head, candidates, culprits, self._segment_steps)
         return Attempt(roster, culprits, min(opens_at, self._terms.steps))
 
     def endorses(self, attempt: Attempt, now: float) -> bool:
@@ -197,12 +220,23 @@ class Certifier:
             return everyone_is_here or now >= self._too_few_at + GATHER_SECONDS
         if self.culprits:
             return True
-        if self.is_checking:
+        if self.is_checking or self.is_closing or self._is_behind:
             return False
-        has_lost_quorum = now >= self._swarm_seen_at + RECOVERY_SECONDS and self._tip == self.head.step
-        has_stalled = now >= max(self._moved_at, self._checked_at) + self._terms.stall_seconds
-        is_too_slow = now >= self._segment_began_at + self._segment_seconds
-        return has_lost_quorum or has_stalled or is_too_slow
+        # If checked steps have found no quorum for so long, the members are on rival branches.
+        if now >= max(self._moved_at, self._checked_at) + self._stall_seconds:
+            return True
+        has_lost_quorum = now >= self._swarm_seen_at + RECOVERY_SECONDS
+        return self._tip == self.head.step and (has_lost_quorum or self._is_too_slow(now))
+
+    def _is_too_slow(self, now: float) -> bool:
+        """Return whether the swarm takes so long for a segment that it cannot meet the deadline."""
+        allowed = self.timing.duration * self._segment_steps / self._terms.steps
+        return now >= self._segment_began_at + self._stall_seconds + allowed
+
+    @property
+    def _stall_seconds(self) -> float:
+        fruitless = sum(began.step == ended.step for began, ended in itertools.pairwise(self.head.restarts))
+        return self.timing.stall_seconds(fruitless)
 
 
 def choose_roster(

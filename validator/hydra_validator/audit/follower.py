@@ -1,8 +1,6 @@
-"""Check a job's steps: always their signatures and their place in the log, and at random their arithmetic."""
+"""Check a job's steps: their signatures and their place in the log. That needs no model; replays come later."""
 
-import math
-import secrets
-from collections.abc import Collection, Sequence
+from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass
 
 from hydra_node.allreduce.core import record as records
@@ -12,23 +10,17 @@ from hydra_node.allreduce.core.roster import Roster
 from hydra_node.allreduce.errors import CollectiveError
 from hydra_node.allreduce.tensor.vectors import from_bytes
 from hydra_node.compute.data.sampler_state import SamplerState
-from hydra_node.compute.data.samples import SampleSource
-from hydra_node.compute.engine.evaluate import EvalResult
-from hydra_node.compute.engine.model import FlatModel
 from hydra_node.compute.engine.state import TrainState
-from hydra_node.protocol.curves import Evaluation
-from hydra_node.protocol.jobs.job import TrainingJob
-from hydra_node.protocol.jobs.replay import Offence, replay, sampler_after
+from hydra_node.compute.spec import TrainingSpec
+from hydra_node.protocol.jobs.replay import Offence, false_sample_counts, sampler_after
 from hydra_node.protocol.jobs.segments import InvalidStepError, SignedStep, Verifier, check_signed
 
-EVALUATED_SHARE = 8  # a segment's evaluation covers one held-out sample for this many trained ones
-MIN_EVALUATED = 64
 EMPTY_STEPS = 8  # that a job may have beyond half of its steps
 
 
 @dataclass(frozen=True, slots=True)
 class RefutedStep:
-    """A step that a replay has refuted, with the offence of each culprit's peer."""
+    """A step whose record refutes itself, with the offence of each culprit's peer."""
 
     step: SignedStep
     culprits: dict[str, Offence]
@@ -38,8 +30,7 @@ class Follower:
     """A validator's copy of one attempt's log and state. Blocking and not thread-safe.
 
     Args:
-        job: The job.
-        model: Runs its program.
+        spec: The job.
         state: The state at the head, which the follower takes over.
         swarm: The attempt's swarm ID.
         roster: Its first members and first step.
@@ -48,11 +39,10 @@ class Follower:
         views: The attempt's views so far, each signed by the one before it.
     """
 
-    def __init__(self, job: TrainingJob, model: FlatModel, state: TrainState, swarm: bytes, roster: Roster) -> None:
+    def __init__(self, spec: TrainingSpec, state: TrainState, swarm: bytes, roster: Roster) -> None:
         self.state = state
         self.views: list[Entry] = []
-        self._job = job
-        self._model = model
+        self._spec = spec
         self._swarm = swarm
         self._roster = roster
         self._last: Entry | None = None
@@ -68,7 +58,11 @@ class Follower:
         self._last = last
 
     def check(
-        self, new_views: Sequence[Entry], entry: Entry, trainers: Collection[str], rate: float
+        self,
+        new_views: Sequence[Entry],
+        entry: Entry,
+        trainers: Collection[str],
+        keep: Callable[[SignedStep, TrainState], None],
     ) -> SignedStep | RefutedStep:
         """Check the next step, and apply it unless it is false.
 
@@ -76,7 +70,7 @@ class Follower:
             new_views: The views that were committed since the last step.
             entry: The step, with its votes and its result.
             trainers: The peers whose stake backs their signatures.
-            rate: The probability with which to replay the step.
+            keep: Called with the checked step and the state before it, which is the last chance to save that state.
 
         Returns:
             The step as a segment holds it, or what is false about it. Only in the first case has the state advanced.
@@ -84,31 +78,27 @@ class Follower:
         Raises:
             InvalidStepError: The step cannot be certified, though nobody has provably lied. Nothing has changed.
         """
-        spec = self._job.spec
+        spec = self._spec
         record = entry.record
         if not isinstance(record, StepRecord):
             raise InvalidStepError("a peer sent a view in place of a step")
         log = self._extended_log(new_views, entry)
         result = from_bytes(entry.result)
         step = SignedStep.of(record, result)
-        check_signed(step, {self._swarm}, trainers, self._model.size)
+        check_signed(step, {self._swarm}, trainers, spec.parameters)
         sampler = sampler_after(spec, self.state, record)
         self._check_terms(record, sampler)
 
-        # Nobody can know this draw, and the record is already signed.
-        is_drawn = secrets.SystemRandom().random() < rate
-        if is_drawn or not record.has_assigned_samples():
-            verdict = replay(self._model, self._job.samples, self.state, step)
-            if verdict.culprits:
-                return RefutedStep(step, verdict.culprits)
+        culprits = false_sample_counts(record)
+        if culprits:
+            return RefutedStep(step, culprits)
 
+        keep(step, self.state)
         self.state.apply(result, sampler)
         self.views += new_views
         self._last = Entry(record, entry.commit_proof)
         self._log = log
-        if self.state.step % spec.segment_steps and self.state.step < spec.steps:
-            return step
-        return SignedStep(record, step.chunks, self._evaluate())
+        return step
 
     def _extended_log(self, new_views: Sequence[Entry], entry: Entry) -> Log:
         """Check that the step continues the swarm's log, so that no minority of trainers can take its work."""
@@ -132,43 +122,9 @@ class Follower:
 
     def _check_terms(self, record: StepRecord, sampler: SamplerState) -> None:
         """Refuse steps that would use up the job without training it, even if every signer is truthful."""
-        spec = self._job.spec
+        spec = self._spec
         if record.codec != spec.codec or not record.is_clipped_correctly(spec.clip):
             raise InvalidStepError(f"step {record.step} has another codec or other clip factors than the job")
         trained = sum(sampler.credited.values())
         if 2 * trained < (record.step + 1 - 2 * EMPTY_STEPS) * spec.global_batch:
             raise InvalidStepError(f"the steps up to {record.step} leave out more than half of their samples")
-
-    def _evaluate(self) -> Evaluation | None:
-        samples = evaluated_samples(self._job)
-        if not len(samples):
-            return None
-        self._model.load(self.state.parameters)
-        batches = samples.batches(self._job.program.manifest.micro_batch)
-        quality = EvalResult.of(self._model.score(batch) for batch in batches)
-        return Evaluation.of(self.state.step, quality.loss, quality.accuracy)
-
-
-def evaluated_samples(job: TrainingJob) -> SampleSource:
-    """Return the held-out samples on which validators evaluate each segment."""
-    spec = job.spec
-    return job.validation.head(max(MIN_EVALUATED, spec.segment_steps * spec.global_batch // EVALUATED_SHARE))
-
-
-class LossAlarm:
-    """Decides when a held-out loss is suspicious enough to replay everything. It is local policy and convicts nobody.
-
-    Each alarm doubles the jump that the next one needs, so a sponsor's noisy loss cannot multiply a validator's work.
-    """
-
-    def __init__(self) -> None:
-        self._previous = math.inf
-        self._tolerance = 0.25
-
-    def rings(self, evaluation: Evaluation) -> bool:
-        loss = math.inf if evaluation.loss is None else evaluation.loss
-        has_jumped = loss > (1 + self._tolerance) * self._previous
-        self._previous = loss
-        if has_jumped:
-            self._tolerance *= 2
-        return has_jumped

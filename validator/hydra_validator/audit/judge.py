@@ -18,13 +18,15 @@ from hydra_node.ipfs.errors import ContentNotFoundError
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.p2p.tasks import race
 from hydra_node.protocol import settlements
-from hydra_node.protocol.jobs import registration
-from hydra_node.protocol.jobs.estimate import validator_disk_bytes
+from hydra_node.protocol.jobs import pace, registration
+from hydra_node.protocol.jobs.estimate import audit_seconds, validator_disk_bytes
 from hydra_node.protocol.jobs.head import head_of
-from hydra_validator.audit import settlement, suitability
+from hydra_validator.audit import sandboxed, settlement, suitability
 from hydra_validator.audit.member import CommitteeMember
 from hydra_validator.audit.rounds import Holdings, TrainingRound
+from hydra_validator.audit.sampling import Sampling
 from hydra_validator.audit.settlement import RoundInputs
+from hydra_validator.audit.timing import Timing
 from hydra_validator.audit.workbench import Workbench, journal_of
 from hydra_validator.committee.judge import Inputs, Judge, Opinion, ProposedResult, Services
 from hydra_validator.committee.retention import keep
@@ -40,6 +42,8 @@ class TrainingJudge(Judge):
         self._bench: Workbench | None = None
         self._report = partial(services.report_job, job_id)
         self._round: TrainingRound | None = None
+        self._samples_per_s = 0.0
+        self._member: CommitteeMember | None = None
         self._loading = ThreadPoolExecutor(2, "inputs")  # a sponsor can make these threads wait
 
     async def run(self) -> None:
@@ -53,7 +57,7 @@ class TrainingJudge(Judge):
             await self._watch.next_update()
         if self._bench is not None:
             self._bench.close()
-        self._bench = self._round = None
+        self._bench = self._round = self._member = None
         await self._release_bonds()
         await asyncio.to_thread(self._delete_all)
 
@@ -61,18 +65,34 @@ class TrainingJudge(Judge):
         bench = await self._load()
         if job_state(self._client.history, self.job_id).started_at:
             return 0.0  # a juror needs the model only for accusations
-        seconds = await suitability.assess(self.services, bench.setting, bench.terms, self._loading)
+        self._samples_per_s = await suitability.assess(self.services, bench.setting, bench.terms, self._loading)
         # The stored blocks count, since a manifest can understate its size.
         inputs = [Cid.parse(cid) for cid in (bench.spec.dataset, bench.spec.program)]
         sizes = await asyncio.to_thread(self.services.host.store.present_sizes, inputs)
         self.pending_bytes = validator_disk_bytes(bench.spec, 0)
         self.retained_bytes = sum(sizes) + 4 * bench.spec.parameters
         self.spare_stake = await self._watch.call(self._client.training.bond_of, self.job_id)
-        return seconds
+        return audit_seconds(bench.spec, bench.terms, self._samples_per_s, self._tickets_share())
 
     async def follow(self) -> None:
         bench = await self._load()
-        await race(CommitteeMember(bench).run(), self._keep_segments(bench))
+        if not self._samples_per_s:  # another process has accepted the job
+            self._samples_per_s = await bench.compute("the model", partial(sandboxed.measure, bench.setting))
+        job = job_state(self._client.history, self.job_id)
+        clock = pace.clock_of(self._client.deployment.chain_id)
+        timing = Timing(bench.spec, bench.terms, clock, job.duration, job.window, self._samples_per_s)
+        # Ed25519 signatures are deterministic, so the secret outlasts the process. It is never sent.
+        secret = self.services.host.identity.sign(bench.protocol.encode(), domain="audit-sampling")
+        self._member = CommitteeMember(bench, Sampling(bench.spec, bench.terms, self._tickets_share(), secret), timing)
+        await race(self._member.run(), self._keep_segments(bench))
+
+    def has_finished(self) -> bool:
+        return self._member is not None and self._member.has_finished
+
+    def _tickets_share(self) -> float:
+        """Return this validator's part of the committee's tickets."""
+        draws = self._watch.find(events.CommitteeDrawn, job_id=self.job_id)
+        return draws[-1].holders.count(self._client.address) / len(draws[-1].holders) if draws else 1.0
 
     async def _keep_segments(self, bench: Workbench) -> None:
         """Keep every certified segment, including those that this member did not sign."""

@@ -7,28 +7,27 @@ from collections.abc import AsyncGenerator
 from dataclasses import dataclass
 from functools import partial
 
+from hydra_node.allreduce.core.record import StepRecord
 from hydra_node.allreduce.core.roster import Roster
 from hydra_node.chain.bindings.events import Accused, RoundOpened, RoundSettled
 from hydra_node.chain.contracts.lifecycle import job_state
-from hydra_node.chain.enums import Role
-from hydra_node.errors import HydraError
-from hydra_node.protocol.jobs import accusations
 from hydra_node.protocol.jobs.accusation_outcome import open_accusations
 from hydra_node.protocol.jobs.admission import Enrollment, committee_peers, enrollment_of
 from hydra_node.protocol.jobs.head import Head, head_of
 from hydra_node.protocol.jobs.job import swarm_id
 from hydra_node.protocol.jobs.journal_sync import Activity, JournalStatus, serve_journal
+from hydra_node.protocol.jobs.registration import seconds_left
 from hydra_node.protocol.jobs.segments import InvalidStepError
 from hydra_node.system.sandbox.process import CouldNotCheckError
 from hydra_validator.audit import sandboxed
+from hydra_validator.audit.backlog import Backlog
 from hydra_validator.audit.certifier import Certifier, Checked, Trainers
-from hydra_validator.audit.follower import LossAlarm
 from hydra_validator.audit.moves import HeadMover
+from hydra_validator.audit.replayer import RETRY_SECONDS, Replayer, work_of
+from hydra_validator.audit.sampling import Sampling
 from hydra_validator.audit.sandboxed import FollowerLostError, OfferedStep, Passed, Refuted
+from hydra_validator.audit.timing import Timing
 from hydra_validator.audit.workbench import Workbench
-
-PATIENCE_SHARE = 1 / 6  # of `stall_seconds`, after which a further source is asked for a step
-RETRY_SECONDS = 15
 
 
 @dataclass
@@ -51,9 +50,9 @@ class _Position:
 
 
 class CommitteeMember:
-    """Moves a job's head together with the other members. Everything that it needs after a crash is in its journal."""
+    """Moves a job's head together with the other members. Everything that it needs after a crash is on its disk."""
 
-    def __init__(self, bench: Workbench) -> None:
+    def __init__(self, bench: Workbench, sampling: Sampling, timing: Timing) -> None:
         self._bench = bench
         self._job_id = bench.job_id
         self._report = bench.report
@@ -61,18 +60,24 @@ class CommitteeMember:
         self._watch = bench.services.watch
         self._client = self._watch.client
         self._history = self._client.history
-        self._certifier = Certifier(bench.terms, job_state(self._history, self._job_id).duration, time.monotonic())
+        self._backlog = Backlog(sampling, timing)
+        self._certifier = Certifier(timing, self._backlog, time.monotonic())
+        self._replayer = Replayer(bench, self._backlog, self._certifier.on_convicted)
         self._mover = HeadMover(bench, self._certifier)
         self._enrollment = Enrollment()
         self._position: _Position | None = None
-        self._alarm = LossAlarm()
-        self._replay_all_until = 0
-        self._interrupted: set[int] = set()  # steps whose check did not finish
-        self._unsent: asyncio.Queue[tuple[str, set[str]]] = asyncio.Queue()  # each file, with its culprits
+        self._followed_to = -1  # the head when this member last found no step to check
+
+    @property
+    def has_finished(self) -> bool:
+        """Whether this member has drawn from every step that it can get, and has replayed what it drew."""
+        has_followed = max(self._followed_to, self._status().steps) >= head_of(self._history, self._job_id).step
+        return has_followed and self._replayer.is_idle
 
     async def run(self) -> None:
         """Work until canceled."""
         bench = self._bench
+        await self._replayer.restore()
         self._observe()
         serving = serve_journal(bench.services.host, bench.protocol, bench.journal, self._status, lambda _: True)
         with serving, self._mover.answering():
@@ -81,11 +86,11 @@ class CommitteeMember:
                 group.create_task(self._keep_observing())
                 group.create_task(self._follow())
                 group.create_task(self._move_head())
-                group.create_task(self._send_accusations())
+                group.create_task(self._replayer.run())
                 group.create_task(self._judge_accusations())
 
     async def audit_next_step(self, position: _Position) -> bool:
-        """Fetch the next step, replay it with some probability, and certify or accuse it. False if nobody has it."""
+        """Fetch and check the next step, draw its replays, and agree to certify it. False if nobody has it."""
         number = position.step
         # Follow: ask one source after another, since any of them may lie.
         async with contextlib.aclosing(self._offers(position)) as offers:
@@ -94,25 +99,29 @@ class CommitteeMember:
                     if position.needs_previous:
                         await self._locate(position, source, offer)
                         return True
-                    # Replay: `Follower.check` verifies the signatures, and draws in private whether to recompute.
-                    rate = self._replay_rate(number)
-                    outcome = await self._check(number, source, offer, rate)
+                    record = offer.entry.record
+                    if not isinstance(record, StepRecord):
+                        raise InvalidStepError("a peer sent a view in place of a step")
+                    # Draw in private. The record is already signed, so a trainer cannot react.
+                    work = work_of(record)
+                    replays = self._replayer.draw(work)
+                    save_as = str(self._replayer.file_of(work.record)) if replays else ""
+                    outcome = await self._check(number, source, offer, save_as)
                 except Exception as error:  # noqa: BLE001  a stranger's step must not stop this member's other duties
                     self._refuse(number, offer, error)
                     continue
 
-                # Accuse, so that the others replay this step too. A restart then expels the culprits.
                 if isinstance(outcome, Refuted):
-                    self._accuse(number, outcome)
-                    return True
+                    self._replayer.accuse(number, work.record, outcome)
+                    return False
+
+                # Replay in the background. A false step is accused there, whether or not it is certified by then.
+                self._replayer.add(replays)
 
                 # Certify. Once a quorum has signed, the next round pays for the step's samples.
                 position.step += 1
                 position.views += len(offer.views)
-                evaluation = outcome.step.evaluation
-                if evaluation is not None and self._alarm.rings(evaluation) and rate < 1:
-                    self._replay_uncertified(number)
-                elif self._certifier.head.restarts == position.origin.restarts:
+                if self._certifier.head.restarts == position.origin.restarts:
                     self._mover.mark_checked(outcome.step, outcome.state)
                 return True
         return False
@@ -122,7 +131,10 @@ class CommitteeMember:
     async def _follow(self) -> None:
         while True:
             try:
+                head_step = self._certifier.head.step
                 if not await self._advance():
+                    if not self._backlog.is_full:
+                        self._followed_to = head_step
                     await self._watch.next_update()
             except FollowerLostError:
                 self._position = None
@@ -134,7 +146,7 @@ class CommitteeMember:
         """Audit one step, or return to the head if this member's log is not on it. Return whether that was progress."""
         position = self._position
         if not self._certifier.head.attempt:
-            await self._bench.compute("the model", partial(sandboxed.prepare, self._bench.setting))
+            await self._bench.follow("the inputs", partial(sandboxed.prepare, self._bench.setting))
             return False
         if position is None or self._has_left_head(position):
             return await self._resume()
@@ -158,9 +170,9 @@ class CommitteeMember:
         swarm = swarm_id(self._client, self._job_id, head.attempt)
         roster = Roster(self._enrollment.peers(head.roster), head.first_step)
         call = partial(sandboxed.resume, bench.setting, head.step, head.state, swarm, roster)
-        if not await bench.compute("the state", call):
+        if not await bench.follow("the state", call):
             has_state = await bench.download_state(head, lambda: self._certifier.head.restarts == head.restarts)
-            if not has_state or not await bench.compute("the state", call):
+            if not has_state or not await bench.follow("the state", call):
                 return False
         self._position = _Position(head, head.step, needs_previous=head.step > head.first_step)
         self._certifier.on_resumed(Checked(head.step, head.record, head.state))
@@ -185,7 +197,7 @@ class CommitteeMember:
         offers = self._sources.offers(
             has_it=lambda status: status.attempt == attempt and status.steps > wanted,
             fetch=fetch,
-            patience=PATIENCE_SHARE * self._bench.terms.stall_seconds,
+            patience=self._certifier.timing.patience,
             is_wanted=lambda: self._certifier.head.attempt == attempt and self._position is position,
         )
         async with contextlib.aclosing(offers):
@@ -206,35 +218,20 @@ class CommitteeMember:
 
     async def _locate(self, position: _Position, source: str, offer: OfferedStep) -> None:
         call = partial(sandboxed.locate, self._bench.setting, offer, position.origin.record)
-        await self._bench.compute(f"{source}'s step {position.step}", call)
+        await self._bench.follow(f"{source}'s step {position.step}", call)
         position.views = len(offer.views)
         position.needs_previous = False
 
-    # Replaying
-
-    def _replay_rate(self, number: int) -> float:
-        """Return the probability with which to replay a step."""
-        if number < self._certifier.head.step:  # this member is only catching up
-            return 0.0
-        if number < self._replay_all_until:
-            return 1.0
-        return self._bench.spec.audit_rate
-
-    async def _check(self, number: int, source: str, offer: OfferedStep, rate: float) -> Passed | Refuted:
+    async def _check(self, number: int, source: str, offer: OfferedStep, save_as: str) -> Passed | Refuted:
         """Run `Follower.check` in the job's sandbox."""
-        if rate and number in self._interrupted:
-            rate = 1.0  # with a new draw, a false step could escape by crashing its replay
         # The signers of a stored or certified step had stake when it was first checked.
         was_checked = offer.is_stored or number < self._certifier.head.step
         trainers = frozenset(self._enrollment.wallets) if was_checked else self._enrollment.liable()
         floor, keep = self._needed_states()
-        call = partial(sandboxed.check, self._bench.setting, offer, trainers, rate, floor=floor, keep=keep)
+        call = partial(sandboxed.check, self._bench.setting, offer, trainers, save_as, floor=floor, keep=keep)
         self._certifier.is_checking = True
         try:
-            return await self._bench.compute(f"{source}'s step {number}", call)
-        except CouldNotCheckError:
-            self._interrupted.add(number)
-            raise
+            return await self._bench.follow(f"{source}'s step {number}", call)
         finally:
             self._certifier.is_checking = False
 
@@ -250,32 +247,7 @@ class CommitteeMember:
             floor = min(floor, step)
         return floor, [step]
 
-    def _replay_uncertified(self, last: int) -> None:
-        self._report("alarm", f"the held-out loss jumped at step {last}; replaying all uncertified steps")
-        self._replay_all_until = last + 1
-        self._position = None
-
-    # Accusing
-
-    def _accuse(self, number: int, false: Refuted) -> None:
-        offences = {self._enrollment.wallets[peer]: offence.value for peer, offence in false.culprits.items()}
-        self._unsent.put_nowait((false.evidence, set(offences)))
-        self._certifier.on_convicted(offences)
-        for wallet, offence in offences.items():
-            self._report("convicted", f"step {number} is false: {wallet} {offence}", step=number, trainer=wallet)
-
-    async def _send_accusations(self) -> None:
-        """Put this member's findings on chain, so that the others replay them too."""
-        while True:
-            cid, culprits = await self._unsent.get()
-            if culprits <= self._enrollment.slashed:  # the accusation would be dismissed
-                continue
-            try:
-                await self._watch.call(accusations.accuse, self._client, self._job_id, Role.VALIDATOR, cid)
-            except HydraError as error:
-                self._report("accusation_delayed", f"cannot accuse yet: {error}")
-                self._unsent.put_nowait((cid, culprits))
-                await self._watch.until_time(self._watch.now + RETRY_SECONDS)
+    # Judging
 
     async def _judge_accusations(self) -> None:
         """Replay each accusation as it appears, unless a final round has already judged it."""
@@ -297,6 +269,7 @@ class CommitteeMember:
                 await self._watch.until_time(self._watch.now + RETRY_SECONDS)
                 continue
             self._certifier.on_convicted(judgment.culprits)
+            self._replayer.accused.update(judgment.culprits)
             outcome = f"convicts {', '.join(judgment.culprits)}" if judgment.culprits else "proves nothing"
             self._report("judged", f"accusation {accused.number} {outcome}", culprits=list(judgment.culprits))
             return
@@ -319,6 +292,8 @@ class CommitteeMember:
     def _observe(self) -> None:
         self._enrollment = enrollment_of(self._client, self._job_id)
         self._mover.on_head(head_of(self._history, self._job_id))
+        self._certifier.is_closing = not seconds_left(job_state(self._history, self._job_id), self._watch.now)
+        self._backlog.is_judging = self._bench.is_judging
         self._certifier.on_trainers(self._trainers(), time.monotonic())
 
     def _trainers(self) -> Trainers:

@@ -10,7 +10,6 @@ from typing import Annotated
 
 import msgspec
 
-from hydra_node.allreduce.core import record as records
 from hydra_node.chain.abi.reverts import RevertedError
 from hydra_node.chain.bindings.events import Accepted, CommitteeDrawn
 from hydra_node.chain.bindings.structs import Attempt, Certificate
@@ -23,7 +22,8 @@ from hydra_node.p2p.transport.frames import Message
 from hydra_node.protocol.jobs.admission import committee_peers
 from hydra_node.protocol.jobs.head import Head, head_of
 from hydra_node.protocol.jobs.segments import SignedStep, encode_segment, store_evidence
-from hydra_validator.audit.certifier import Certifier, Checked
+from hydra_validator.audit.certifier import Certifier
+from hydra_validator.audit.replayer import work_of
 from hydra_validator.audit.workbench import Workbench
 
 ANSWER_SECONDS = 5.0
@@ -89,8 +89,7 @@ class HeadMover:
     def mark_checked(self, step: SignedStep, state_digest: bytes) -> None:
         """Agree to sign for a checked step and the state after it. One certificate covers a segment of such steps."""
         self._steps[step.record.step] = step
-        position = Checked(step.record.step + 1, records.digest(step.record), state_digest)
-        self._certifier.on_checked(position, time.monotonic())
+        self._certifier.on_checked(work_of(step.record), state_digest, time.monotonic())
 
     async def propose_if_due(self) -> None:
         """Propose a restart or a certificate. Members wait their turn, so that usually only one pays the gas."""
@@ -167,7 +166,7 @@ class HeadMover:
         """Return how long to wait for the members before this one. The order rotates, and no wait causes a stall."""
         members = sorted(self._weights())
         rank = (members.index(self._client.address) + len(head.restarts) + len(head.certifications)) % len(members)
-        return min(rank * self._watch.turn_seconds, self._bench.terms.stall_seconds / 4 * rank / (rank + 2))
+        return min(rank * self._watch.turn_seconds, self._certifier.timing.patience * rank / (rank + 2))
 
     async def _collect_signatures(self, link: bytes, move: Move) -> list[bytes] | None:
         """Ask those that have not signed yet. Return as soon as a quorum has, so that no absent member delays it."""

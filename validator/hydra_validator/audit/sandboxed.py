@@ -1,11 +1,12 @@
 """Everything that reads a training job's graphs, samples and states. A validator calls these functions in a sandbox.
 
-The model and the follower stay in the child between calls. A new child loads the model again; its follower is resumed
-from the journal.
+A job has two sandboxes, so that following never waits for a replay. One keeps the follower between calls, and the
+other the model. A new child loads the model again, and its follower is resumed from the journal.
 """
 
 import functools
-import math
+import time
+from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 from typing import NamedTuple
@@ -19,16 +20,18 @@ from hydra_node.compute.data.sampler import Sampler
 from hydra_node.compute.engine import profiler
 from hydra_node.compute.engine.evaluate import checkpoint_buffers
 from hydra_node.compute.engine.model import FlatModel, check_first_gradient
+from hydra_node.compute.engine.state import TrainState
 from hydra_node.compute.spec import TrainingSpec
 from hydra_node.errors import HydraError
+from hydra_node.ipfs.disk import atomic_write
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.protocol.jobs import accusations, estimate
 from hydra_node.protocol.jobs.job import TrainingJob, open_program, open_samples
 from hydra_node.protocol.jobs.journal import Journal
 from hydra_node.protocol.jobs.journal_sync import checkpoint_interval
-from hydra_node.protocol.jobs.replay import Offence
+from hydra_node.protocol.jobs.replay import Offence, Verdict, replay_contribution, replay_in_parts
 from hydra_node.protocol.jobs.segments import SignedStep, store_evidence
-from hydra_validator.audit.follower import Follower, RefutedStep, evaluated_samples
+from hydra_validator.audit.follower import Follower, RefutedStep
 from hydra_validator.committee.workers import StoreAccess
 
 MAX_OPERATIONS_PER_SECOND = 2e11  # more than one processor core achieves
@@ -83,6 +86,14 @@ class Refuted(msgspec.Struct, tag=True):
     evidence: str
 
 
+class Progress(NamedTuple):
+    """Whether a replay `is_finished`, the processor `seconds` that it has taken so far, and what it has `refuted`."""
+
+    is_finished: bool
+    seconds: float
+    refuted: Refuted | None = None
+
+
 # Before accepting
 
 
@@ -93,7 +104,7 @@ def working_bytes(setting: Setting) -> int:
 
 
 def rehearse(setting: Setting, window: int) -> float:
-    """Read every sample, try the model, and return the seconds that auditing the whole job takes.
+    """Read every sample, try the model, and return the samples per second that this machine replays.
 
     Raises:
         HydraError: An input is invalid, or this machine is too small, or too slow for a `window` of that many seconds.
@@ -102,12 +113,9 @@ def rehearse(setting: Setting, window: int) -> float:
         job = _open_job(ipfs, setting)
         operations = max(1.0, _mean_operations(ipfs, job))
         _check_window(job.spec, MAX_OPERATIONS_PER_SECOND / operations, window)
-        evaluations = _evaluation_operations(job)
         samples_per_s = profiler.measure(_build_model(job, setting.device), job.samples)
     _check_window(job.spec, samples_per_s, window)
-    # The sponsor chooses the evaluation's graphs and samples too, so they are priced by their counted operations.
-    evaluation_seconds = evaluations / operations / samples_per_s
-    return float(max(estimate.audit_seconds(job.spec, samples_per_s), evaluation_seconds))
+    return samples_per_s
 
 
 def _open_job(ipfs: IpfsClient, setting: Setting) -> TrainingJob:
@@ -143,16 +151,16 @@ def _mean_operations(ipfs: IpfsClient, job: TrainingJob) -> float:
     return operations / (samples * program.manifest.micro_batch)
 
 
-def _evaluation_operations(job: TrainingJob) -> int:
-    """Check the held-out samples, and return the counted operations of all of the job's evaluations."""
-    program = job.program
-    operations = 0
-    for batch in evaluated_samples(job).batches(program.manifest.micro_batch):
-        operations += sum(program.graphs[each.bucket].evaluation.operations for each in program.micro_batches(batch))
-    return operations * math.ceil(job.spec.steps / job.spec.segment_steps)
-
-
 # Following
+
+
+@dataclass
+class _StepReplay:
+    """The replay of the whole step in `file`, between two of its parts."""
+
+    file: str
+    parts: Iterator[Verdict | None]
+    seconds: float = 0.0
 
 
 @dataclass
@@ -161,9 +169,14 @@ class _Loaded:
 
     ipfs: IpfsClient
     job: TrainingJob
-    model: FlatModel
+    device: str
     journal: Journal
     follower: Follower | None = None
+    step_replay: _StepReplay | None = None
+
+    @functools.cached_property
+    def model(self) -> FlatModel:
+        return _build_model(self.job, self.device)
 
     def require_follower(self) -> Follower:
         if self.follower is None:
@@ -175,11 +188,11 @@ class _Loaded:
 def _load(setting: Setting) -> _Loaded:
     ipfs = setting.store.connect()
     job = _open_job(ipfs, setting)
-    return _Loaded(ipfs, job, _build_model(job, setting.device), Journal(Path(setting.journal)))
+    return _Loaded(ipfs, job, setting.device, Journal(Path(setting.journal)))
 
 
 def prepare(setting: Setting) -> None:
-    """Load the model, so that the first step need not wait for it."""
+    """Open the job, so that the first step need not wait for it."""
     _load(setting)
 
 
@@ -197,7 +210,7 @@ def resume(setting: Setting, step: int, digest: bytes, swarm: bytes, roster: Ros
     loaded = _load(setting)
     state = loaded.journal.rebuild(loaded.job.program, step, digest)
     if state is not None:
-        loaded.follower = Follower(loaded.job, loaded.model, state, swarm, roster)
+        loaded.follower = Follower(setting.spec, state, swarm, roster)
     return state is not None
 
 
@@ -209,10 +222,11 @@ def locate(setting: Setting, offer: OfferedStep, digest: bytes) -> None:
 
 
 def check(
-    setting: Setting, offer: OfferedStep, trainers: frozenset[str], rate: float, *, floor: int, keep: list[int]
+    setting: Setting, offer: OfferedStep, trainers: frozenset[str], save_as: str, *, floor: int, keep: list[int]
 ) -> Passed | Refuted:
     """Run `Follower.check`, and store the step or the evidence against it.
 
+    If the step was drawn, it is also saved for `replay` in the file `save_as`, which is otherwise empty.
     The journal must still reach the step `floor`, and retain the checkpoints of the steps in `keep`.
 
     Raises:
@@ -221,7 +235,13 @@ def check(
     """
     loaded = _load(setting)
     follower = loaded.require_follower()
-    outcome = follower.check(offer.views, offer.entry, trainers, rate)
+
+    def save(step: SignedStep, before: TrainState) -> None:
+        if save_as:
+            with atomic_write(Path(save_as)) as file:
+                file.writelines(accusations.encode_evidence(step, before))
+
+    outcome = follower.check(offer.views, offer.entry, trainers, save)
     if isinstance(outcome, RefutedStep):
         evidence = accusations.publish_evidence(loaded.ipfs, outcome.step, follower.state, setting.tag)
         return Refuted(outcome.culprits, evidence)
@@ -229,6 +249,59 @@ def check(
         loaded.journal.add_step(offer.attempt, follower.views, offer.entry)
     loaded.journal.checkpoint(follower.state, floor, checkpoint_interval(setting.spec), keep)
     return Passed(outcome, follower.state.digest())
+
+
+# Replaying
+
+
+def load_model(setting: Setting) -> int:
+    """Load the model unless that is done, and return its number of trainable parameters."""
+    return _load(setting).model.size
+
+
+def measure(setting: Setting) -> float:
+    """Return the samples per second that this machine replays."""
+    loaded = _load(setting)
+    return profiler.measure(loaded.model, loaded.job.samples)
+
+
+def replay(setting: Setting, file: str, peer: str | None) -> Progress:
+    """Recompute one contribution of a saved step: that of `peer`, or else the next part of the whole step.
+
+    Raises:
+        InvalidStepError: The sponsor's samples cannot be read.
+    """
+    loaded = _load(setting)
+    model = loaded.model
+    started = time.process_time()
+    if peer is None:
+        verdict, seconds = _replay_next_part(loaded, file)
+    else:
+        step, state = _read_saved(loaded, file)
+        verdict = replay_contribution(model, loaded.job.samples, state, step.record, peer)
+        seconds = time.process_time() - started
+    if verdict is None or not verdict.culprits:
+        return Progress(verdict is not None, seconds)
+    evidence = accusations.publish_evidence(loaded.ipfs, *_read_saved(loaded, file), setting.tag)
+    return Progress(True, seconds, Refuted(verdict.culprits, evidence))
+
+
+def _replay_next_part(loaded: _Loaded, file: str) -> tuple[Verdict | None, float]:
+    started = time.process_time()
+    running = loaded.step_replay
+    loaded.step_replay = None  # after an error, the replay begins anew
+    if running is None or running.file != file:
+        step, state = _read_saved(loaded, file)
+        running = _StepReplay(file, replay_in_parts(loaded.model, loaded.job.samples, state, step))
+    verdict = next(running.parts)
+    running.seconds += time.process_time() - started
+    if verdict is None:
+        loaded.step_replay = running
+    return verdict, running.seconds
+
+
+def _read_saved(loaded: _Loaded, file: str) -> tuple[SignedStep, TrainState]:
+    return accusations.parse_evidence(Path(file).read_bytes(), loaded.model)
 
 
 # Voting

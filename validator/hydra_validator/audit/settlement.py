@@ -11,6 +11,7 @@ from hydra_node.chain.bindings.structs import Result
 from hydra_node.chain.rewards import Reward, RewardTree
 from hydra_node.ipfs.ipld import dag
 from hydra_node.ipfs.ipld.cid import Cid, Multicodec
+from hydra_node.protocol import curves
 from hydra_node.protocol.curves import StepMetrics
 from hydra_node.protocol.jobs.accusations import Judgment
 from hydra_node.protocol.settlements import Penalty, SettlementDocument, TrainerStatement
@@ -93,7 +94,7 @@ def settle(inputs: RoundInputs, pay: Mapping[str, int]) -> tuple[Result, bytes]:
         segments=previous.segments + len(inputs.segments),
         model="" if inputs.is_cut_short else inputs.model or previous.model,
         false_steps=tuple(sorted({*previous.false_steps, *inputs.false_steps})[:MAX_FALSE_STEPS]),
-        curves=previous.curves.extend(metrics, inputs.steps),
+        losses=curves.extend(previous.losses, metrics, inputs.steps),
     )
     block = dag.encode(msgspec.msgpack.decode(msgspec.msgpack.encode(document)))
     cid = str(Cid.of(Multicodec.DAG_CBOR, block))

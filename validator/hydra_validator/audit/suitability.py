@@ -15,7 +15,7 @@ from hydra_node.datasets.errors import INVALID_DATA
 from hydra_node.errors import HydraError
 from hydra_node.ipfs.blockstore import tags
 from hydra_node.ipfs.errors import InvalidCidError, MalformedNodeError, StorageError, TooLargeError
-from hydra_node.protocol.jobs import deterrence, estimate
+from hydra_node.protocol.jobs import deterrence, estimate, pace
 from hydra_node.protocol.jobs.job import PROGRAM_EXTRA_BYTES, input_bytes, load_spec, pin_inputs
 from hydra_validator.audit import sandboxed
 from hydra_validator.committee.judge import Services, UnsuitableJobError
@@ -60,7 +60,7 @@ def fetch_inputs(services: Services, job_id: int, spec: TrainingSpec) -> None:
 
 
 async def assess(services: Services, setting: sandboxed.Setting, terms: TrainingTerms, thread: Executor) -> float:
-    """Try a job before accepting it, and return the seconds to audit it. Downloads block `thread`."""
+    """Try a job before accepting it, and return this machine's samples per second. Downloads block `thread`."""
     job_id = setting.job_id
     spec = setting.spec
     workers = services.workers
@@ -74,7 +74,7 @@ async def assess(services: Services, setting: sandboxed.Setting, terms: Training
         await loop.run_in_executor(thread, fetch_inputs, services, job_id, spec)
         if spec.steps * spec.global_batch * terms.rate_per_sample > state.reward - state.validator_fee:
             raise UnsuitableJobError("the reward does not cover the pay for all samples")
-        deterrence.check(spec, terms.rate_per_sample, terms.stake, services.watch.client.currency)
+        deterrence.check(spec, terms, services.watch.client.currency)
 
         async with workers.trial():
             memory = _DECODED_SIZE * min(size, PROGRAM_EXTRA_BYTES)
@@ -87,4 +87,14 @@ async def assess(services: Services, setting: sandboxed.Setting, terms: Training
             seconds = size / _SLOWEST_READING + memory / _SLOWEST_LOADING
             limits = workers.limits(min(seconds, state.window), memory)
             rehearsal = partial(sandboxed.rehearse, setting, state.window)
-            return await workers.run(f"the model and the samples of job {job_id}", rehearsal, limits)
+            samples_per_s = await workers.run(f"the model and the samples of job {job_id}", rehearsal, limits)
+
+    clock = pace.clock_of(services.watch.client.deployment.chain_id)
+    needed = estimate.catch_up_seconds(spec, terms, samples_per_s, clock)
+    if pace.closing_seconds(state.duration, state.window) < needed:
+        raise UnsuitableJobError(
+            f"certifying the last steps may take {needed:,} s",
+            expected="a window as long, and a duration twice as long",
+            remedy="raise --window or --duration",
+        )
+    return samples_per_s

@@ -23,7 +23,6 @@ from hydra_node.protocol.jobs.journal_sync import PeerJournals, UnavailableError
 from hydra_node.protocol.jobs.segments import InvalidEvidenceError, SignedStep, fetch_segment, segment_limit
 from hydra_node.system.sandbox.process import CouldNotCheckError, Sandbox
 from hydra_validator.audit import sandboxed, suitability
-from hydra_validator.audit.follower import EVALUATED_SHARE
 from hydra_validator.committee.judge import Services
 from hydra_validator.committee.retention import input_tag
 from hydra_validator.committee.workers import StoreAccess
@@ -63,9 +62,9 @@ class Workbench:
             journal=str(self.journal.folder.absolute()),
             tag=self.tag,
         )
-        # A window suffices for a step. The last step of a segment is also evaluated.
-        self._limits = services.workers.limits(window * (1 + spec.segment_steps / EVALUATED_SHARE))
+        self._limits = services.workers.limits(window)  # which suffices for a step
         self._sandbox = Sandbox()
+        self._follower_sandbox = Sandbox()
         self._has_inputs = False
         self._judgments: dict[tuple[int, str], Judgment] = {}
         self._judging = asyncio.Lock()
@@ -73,14 +72,27 @@ class Workbench:
         self._transfers = ThreadPoolExecutor(TRANSFER_THREADS, "evidence")
 
     async def compute(self, subject: str, call: partial[T]) -> T:
-        """Call a function of `sandboxed` in the job's sandbox. See `Workers.run`."""
+        """Call a function of `sandboxed` in the sandbox that has the model. See `Workers.run`."""
+        return await self._run(subject, call, self._sandbox)
+
+    async def follow(self, subject: str, call: partial[T]) -> T:
+        """Like `compute`, in the sandbox that has the follower."""
+        return await self._run(subject, call, self._follower_sandbox)
+
+    @property
+    def is_judging(self) -> bool:
+        """Whether the evidence of an accusation has arrived, and awaits its replay."""
+        return self._judging.locked()
+
+    async def _run(self, subject: str, call: partial[T], sandbox: Sandbox) -> T:
         if not self._has_inputs:
             await self.transfer(lambda: suitability.fetch_inputs(self.services, self.job_id, self.spec))
             self._has_inputs = True
-        return await self.services.workers.run(f"{subject} of job {self.job_id}", call, self._limits, self._sandbox)
+        return await self.services.workers.run(f"{subject} of job {self.job_id}", call, self._limits, sandbox)
 
     def close(self) -> None:
-        """Give up the sandbox and its model."""
+        """Give up the sandboxes and the model."""
+        self._follower_sandbox.close()
         self._sandbox.close()
 
     async def transfer(self, work: Callable[[], T]) -> T:
@@ -93,7 +105,7 @@ class Workbench:
         async def save(peer: str, copy: Journal) -> bool:
             call = partial(sandboxed.import_state, self.setting, str(copy.folder.absolute()), head.step, head.state)
             try:
-                return await self.compute(f"{peer}'s state", call)
+                return await self.follow(f"{peer}'s state", call)
             except CouldNotCheckError as error:
                 raise UnavailableError(error.what) from error
 

@@ -79,8 +79,8 @@ class JobAgent:
         async with in_background(self._retry(self._judge.run)) as (housekeeping,):
             if not self._has_ended():
                 async with in_background(
-                    # Follow the work. In a training job, `CommitteeMember.audit_next_step` replays steps at random,
-                    # and certifies or accuses each.
+                    # Follow the work. In a training job, a `CommitteeMember` certifies steps, replays some of them,
+                    # and accuses those that are false.
                     self._repeat(self._follow),
                     # Accept a seat, and vote in the rounds that turn certified work into pay.
                     self._repeat(self._take_part),
@@ -246,9 +246,22 @@ class JobAgent:
             holdings = await self._in_time(work, vote.opened_at, lambda: schedule(self._history, opened).report_end)
         except UnsuitableJobError:
             holdings = b""
+        await self._finish_following(opened)
         gas = _GAS + _GAS_PER_REPORT_BYTE * len(holdings)
         if await self._send(self._client.voting, "report", opened.vote_id, holdings, gas=gas):
             self._notify("reported", "reported its inputs" if holdings else "could not check the inputs", opened)
+
+    async def _finish_following(self, opened: events.VoteOpened) -> None:
+        """Keep a closing round open for this member's last findings, but not at the cost of its report."""
+        is_closing = inputs_of(self._history, opened.vote_id).opened.closing
+        if not is_closing or not self._watch.is_member(self._job_id):
+            return
+
+        def is_late() -> bool:
+            end = schedule(self._history, opened).report_end
+            return self._watch.now >= end - 3 * MARGIN * (end - opened.vote.opened_at)
+
+        await self._watch.until(lambda: self._judge.has_finished() or is_late())
 
     async def _commit(self, opened: events.VoteOpened) -> None:
         vote_id = opened.vote_id

@@ -93,7 +93,7 @@ class Services:
 
     def report_job(self, job_id: int, kind: str, text: str, /, **fields: object) -> None:
         """Tell the operator about a job."""
-        self.report(kind, f"job {job_id}: {text}", {"job": job_id, **fields})
+        self.report(kind, text and f"job {job_id}: {text}", {"job": job_id, **fields})
 
 
 class Judge(ABC):
@@ -129,6 +129,10 @@ class Judge(ABC):
     @abstractmethod
     async def follow(self) -> None:
         """Do a committee member's work between votes, such as fetching inputs as they appear, until canceled."""
+
+    def has_finished(self) -> bool:
+        """Return whether `follow` has nothing left to do. A member waits for that in a closing round."""
+        return True
 
     async def wants_round(self) -> bool:
         """Return whether an interim round would settle anything new. Polled while no round is open."""

@@ -83,8 +83,6 @@ class TrainingTerms:
     rate_per_sample: int
     stake: int
     steps: int
-    segment_steps: int
-    stall_seconds: int
     min_trainers: int
 
 

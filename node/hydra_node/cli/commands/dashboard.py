@@ -18,6 +18,7 @@ from hydra_node.cli.console import session
 from hydra_node.cli.console.node_options import NodeOptions
 from hydra_node.cli.console.options import reject_conflicts
 from hydra_node.cli.console.output import Output
+from hydra_node.cli.console.settings import home
 from hydra_node.devnet import network_file
 from hydra_node.errors import HydraError
 from hydra_node.p2p.host import parse_listen
@@ -73,9 +74,9 @@ def dashboard(
         async with contextlib.AsyncExitStack() as stack:
             host, _ = await stack.enter_async_context(node.exclusive(client))
             client.rpc.outages.patience = RETRY_SECONDS  # from now on, the page shows an outage and asks again
-            watcher = Watcher(client, host.ipfs, keystores)
+            watcher = Watcher(client, host.ipfs, keystores, home())
             stack.callback(watcher.close)
-            exporter = Exporter(client, host.ipfs, host.directory / "export")
+            exporter = Exporter(client, host.ipfs, host.directory / "export", home())
             stack.push_async_callback(exporter.aclose)
             server = Dashboard(watcher, exporter, secret)
             async with server.running(address, port) as chosen:

@@ -16,6 +16,7 @@ from hydra_node.cli.console.jobs import FETCH_TIMEOUT, UNAVAILABLE, NumberArgume
 from hydra_node.cli.console.node_options import GuestOptions, NodeOptions, SwarmOptions
 from hydra_node.cli.console.options import InvalidOptionError
 from hydra_node.cli.console.output import InteractiveOutput, Output, waiting_for
+from hydra_node.cli.console.settings import home
 from hydra_node.compute.spec import TrainingSpec, describe_model, job_title
 from hydra_node.errors import HydraError
 from hydra_node.ipfs.disk import atomic_create
@@ -23,6 +24,7 @@ from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.protocol import settlements
 from hydra_node.protocol.jobs.accusation_outcome import outcome_of
 from hydra_node.protocol.jobs.head import head_of
+from hydra_node.roles.sponsor import evaluations
 
 
 def wait(number: NumberArgument, node: NodeOptions, output: Output) -> None:
@@ -74,8 +76,6 @@ def show(number: NumberArgument, chain: ChainOptions, swarm: SwarmOptions, outpu
         "rate_per_sample_wei": terms.rate_per_sample,
         "min_stake_wei": terms.stake,
         "steps": terms.steps,
-        "segment_steps": terms.segment_steps,
-        "stall_seconds": terms.stall_seconds,
         "certified_steps": head.step,
         "certified_state": head.state.hex() or None,
         "attempt": head.attempt,
@@ -97,7 +97,7 @@ def show(number: NumberArgument, chain: ChainOptions, swarm: SwarmOptions, outpu
         output.event("job", **fields, pay=pay)
         return
     if spec:  # people count optimizer steps, whereas the chain counts one step per all-reduce
-        for name in ("steps", "segment_steps", "certified_steps"):
+        for name in ("steps", "certified_steps"):
             fields[name] *= spec.inner_steps
         fields["global_batch"] //= spec.inner_steps
     output.details("job", fields, client.currency)
@@ -157,6 +157,8 @@ def export(
                 what = f"job {number}'s dataset, which the metrics need,"
                 with settlements.fetching_result(client.history, number, what, ", or use --out FILE.safetensors"):
                     metrics = await asyncio.to_thread(write, host.ipfs, trained, temporary)
+        if metrics:
+            evaluations.save(home(), str(trained.checkpoint), metrics)
         lines = [f"{out}: the model of job {number}, {trained.checkpoint}"]
         lines += [f"{stage} training: {describe_metrics(each)}" for stage, each in metrics.items()]
         fields = {"job": number, "cid": str(trained.checkpoint), "file": str(out), "metrics": metrics}

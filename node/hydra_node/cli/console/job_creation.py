@@ -25,8 +25,9 @@ from hydra_node.compute.engine.profiler import state_bytes
 from hydra_node.compute.spec import MAX_TITLE_LENGTH, TrainingSpec, describe_model, job_title, vector_format
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.protocol.jobs.deterrence import describe_guarantee
-from hydra_node.protocol.jobs.estimate import audit_window, check_ceilings
+from hydra_node.protocol.jobs.estimate import audit_window, catch_up_seconds, check_ceilings
 from hydra_node.protocol.jobs.job import load_spec
+from hydra_node.protocol.jobs.pace import clock_of
 from hydra_node.roles.sponsor import planner
 from hydra_node.roles.sponsor.draft import Draft
 from hydra_node.roles.sponsor.funding import Sponsor
@@ -140,8 +141,8 @@ class JobCreation:
             self.provisional.add(spec.program)
             del draft  # its weights are about to be loaded again, as a trainer would load them
             release_freed_memory()
-            # Fail before the slow part. The segments can only be checked once the codec is known.
-            await asyncio.to_thread(quote, self.client, replace(self.payment, segment_steps=1), spec, math.inf, 0)
+            # Fail before the slow part.
+            await asyncio.to_thread(quote, self.client, self.payment, spec, math.inf, 0)
             with waiting_for("the first gradient"):
                 plan = await asyncio.to_thread(planner.finalize, host.ipfs, spec, self.links, self.overrides)
         release_freed_memory()
@@ -169,7 +170,8 @@ class JobCreation:
             rate_wei=price.terms.rate_per_sample,
             cost_wei=price.cost,
             stake_wei=price.terms.stake,
-            stall_seconds=price.terms.stall_seconds,
+            fee_wei=price.offer.validator_fee,
+            audit_overhead=price.overhead,
             window_seconds=price.offer.window,
             duration_seconds=price.offer.duration,
             retention_days=RETENTION_DAYS,
@@ -181,11 +183,14 @@ class JobCreation:
             hint = "training starts once they accept the job; see: hydra-validator run --help"
             self.output.event("no_validators", f"this chain has no validators yet: {hint}")
         check_ceilings(self.client.ceilings, plan.spec, plan.input_bytes, plan.working_bytes)
-        needed = audit_window(plan.spec, plan.samples_per_s)
-        if price.offer.window < needed:
+        catch_up = catch_up_seconds(
+            plan.spec, price.terms, plan.samples_per_s, clock_of(self.client.deployment.chain_id)
+        )
+        needed = max(audit_window(plan.spec, plan.samples_per_s), catch_up)
+        if price.offer.window < needed or price.offer.duration < 2 * catch_up:
             text = (
-                f"validators as fast as this machine will decline a window below {needed:,} s, "
-                "and the opening fee is then lost: raise --window"
+                f"validators as fast as this machine will decline a window below {needed:,} s or a duration below "
+                f"{2 * catch_up:,} s, and the opening fee is then lost: raise --window or --duration"
             )
             self.output.event("short_window", text, needed_seconds=needed)
 
@@ -195,6 +200,21 @@ def choose_links(client: ChainClient, kind: Literal["home", "lan"] | None, local
     if kind is None:
         kind = "lan" if client.deployment.chain_id in LOCAL_CHAINS else "home"
     return Links(kind, local_steps)
+
+
+def _describe_checking(price: Quote) -> str:
+    """Compare the validators' expected computation with their fee."""
+    fee_share = price.offer.validator_fee / price.trainer_pay
+    text = (
+        f"{pluralize(price.validators, 'validator')} will compute about {price.overhead:.0%} as much as "
+        f"{pluralize(price.spec.min_trainers, 'trainer')}, for {fee_share:.0%} as much pay"
+    )
+    if fee_share >= price.overhead:
+        return text
+    return (
+        f"{text}, so they may decline. A job with few steps or few trainers is expensive to check; "
+        "a higher --min-stake or --min-trainers, or a lower --audit-rate, makes it cheaper"
+    )
 
 
 def _describe(plan: JobPlan, price: Quote, links: Links, currency: Currency) -> dict[str, str]:
@@ -218,8 +238,7 @@ def _describe(plan: JobPlan, price: Quote, links: Links, currency: Currency) -> 
         "gradient": f"the first one has the digest {spec.first_gradient[:16]} on every machine",
         "exchange": f"{exchange}, {spec.codec} vectors of {decimal(vector_format(spec).width)}",
         "audits": describe_guarantee(spec, price.terms.stake, currency),
-        "segments": f"validators certify {pluralize(spec.segment_steps * spec.inner_steps, 'step')} at a time, "
-        f"and restart a swarm that is idle for {timedelta(seconds=price.terms.stall_seconds)}",
+        "checking": _describe_checking(price),
         "time": f"about {duration}, with {pluralize(spec.min_trainers, 'trainer')} as fast as one "
         f"core here ({plan.samples_per_s:,.1f} samples/s)",
         "traffic": f"{decimal(needs.download_bytes)} to download, then {decimal(needs.upload_bytes)} sent per trainer",

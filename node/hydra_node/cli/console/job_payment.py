@@ -1,8 +1,6 @@
 """What a sponsor offers for a training job, and the on-chain terms that follow from it."""
 
-import math
 from dataclasses import dataclass
-from fractions import Fraction
 from typing import Annotated, NamedTuple
 
 import typer
@@ -13,15 +11,22 @@ from hydra_node.chain.contracts.projection import validator_weights
 from hydra_node.chain.finality import LOCAL_CHAINS
 from hydra_node.cli.console.options import InvalidOptionError, positive_amount, require_tokens
 from hydra_node.compute.spec import TrainingSpec, make
-from hydra_node.protocol.campaigns.terms import Offer, check_training, default_fee, default_window, usual_stake
-from hydra_node.protocol.jobs import deterrence, estimate
+from hydra_node.protocol.campaigns.terms import (
+    BOND_DIVISOR,
+    Offer,
+    check_training,
+    committee_collateral,
+    default_window,
+    usual_stake,
+    validator_stake,
+)
+from hydra_node.protocol.jobs import deterrence, estimate, pricing
 from hydra_node.protocol.jobs.estimate import Estimate
-from hydra_node.roles.sponsor.links import LOCAL_AUDIT_RATE
+from hydra_node.protocol.jobs.pace import clock_of
 
 DEVNET_REWARD = "2000"
 JOIN_SECONDS = 24 * 3600  # added to the default duration, for trainers to find the job
 MIN_FEE_MULTIPLE = 4  # of the deployment's minimum fee, as in TrainingRegistry
-MAX_FEE_PERCENT = 20  # of the reward, as in JobEscrow
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -31,24 +36,21 @@ class PaymentOptions:
     Attributes:
         reward: The total to escrow. What is not spent is refunded. Required, except on a devnet.
         rate: Pay per certified sample. Default: the reward, less the validator fee, divided by the samples.
-        validator_fee: The validators' part of the reward. Default: 5%.
-        min_stake: Stake per trainer, lost for cheating. Default: 100 tokens (testnet: 10), if that deters.
-        audit_rate: Fraction of the steps that each validator replays. Default: enough to deter cheating.
-        segment_steps: Steps that validators certify at once. Default: by time, size and stake.
+        validator_fee: The validators' part of the reward. Default: 5% to 20%, by their expected computation.
+        min_stake: Stake per trainer, lost for cheating. Default: at least 100 tokens (testnet: 10), and up to four
+            hours of a trainer's pay if that makes the audits cheaper.
+        audit_rate: Fraction of the steps that the committee replays in full. Default: 0.05.
         window: Seconds per phase of a vote. Default: by the job's size.
         duration: Time limit in seconds. Default: by the job's size.
-        stall_seconds: Time without a step after which validators restart the swarm. Default: by the job's size.
     """
 
     reward: Annotated[str, typer.Option(help=f"Total to escrow. Default, on devnets only: {DEVNET_REWARD}.")] = ""
     rate: Annotated[str, typer.Option(help="Pay per certified sample. Default: from --reward.")] = ""
-    validator_fee: Annotated[str, typer.Option(help="The validators' part of --reward. Default: 5%.")] = ""
-    min_stake: Annotated[str, typer.Option(help="Stake per trainer. Default: enough to deter cheating.")] = ""
+    validator_fee: Annotated[str, typer.Option(help="The validators' part of --reward. Default: by work.")] = ""
+    min_stake: Annotated[str, typer.Option(help="Stake per trainer. Default: up to four hours of pay.")] = ""
     audit_rate: Annotated[float | None, typer.Option(help="Fraction of steps to replay.", min=0, max=1)] = None
-    segment_steps: Annotated[int | None, typer.Option(help="Steps certified at once.", min=1, max=1000)] = None
     window: Annotated[int | None, typer.Option(help="Seconds per phase of a vote. Default: by size.", min=1)] = None
     duration: Annotated[int | None, typer.Option(help="Time limit in seconds. Default: by size.", min=1)] = None
-    stall_seconds: Annotated[int | None, typer.Option(help="Idle time until a restart.", min=1)] = None
 
     def reward_wei(self, client: ChainClient) -> int:
         """Return the reward in wei. Raises InvalidOptionError if it is missing where tokens may be worth something."""
@@ -65,7 +67,10 @@ class PaymentOptions:
 
 
 class Quote(NamedTuple):
-    """The final spec, its checked terms, what a trainer needs for it, and its cost in wei."""
+    """The final spec, its checked terms, what a trainer needs for it, and its cost in wei.
+
+    The `overhead` is what all `validators` are expected to compute, as a share of what all trainers do.
+    """
 
     spec: TrainingSpec
     offer: Offer
@@ -73,6 +78,8 @@ class Quote(NamedTuple):
     needs: Estimate
     trainer_pay: int
     opening_fee: int
+    validators: int
+    overhead: float
 
     @property
     def cost(self) -> int:
@@ -95,50 +102,53 @@ def quote(
     Raises:
         InvalidOptionError: An amount is invalid, or the reward leaves no pay for trainers.
         InvalidTermsError: The reward does not cover the job, or the deployment does not admit the terms.
-        InvalidSpecError: The chosen segments are too long.
-        InsufficientDeterrenceError: Cheating would be profitable.
+        HydraError: The stake would not deter cheating.
     """
     currency = client.currency
     samples = spec.steps * spec.global_batch
     reward = payment.reward_wei(client)
     limits = client.escrow.limits()
-    least_fee = MIN_FEE_MULTIPLE * limits.min_validator_fee
-    usual_fee = max(default_fee(client, reward), least_fee)
-    fee = positive_amount(payment.validator_fee, currency) if payment.validator_fee else usual_fee
-    rate = positive_amount(payment.rate, currency) if payment.rate else estimate.sample_rate(spec, reward - fee)
-    if not rate:
+    if payment.audit_rate is not None:
+        spec = make(**spec.model_dump() | {"audit_rate": payment.audit_rate})
+
+    def chosen(amount: str) -> int:
+        return positive_amount(amount, currency) if amount else 0
+
+    market = _market(client, reward)
+    choices = pricing.Choices(reward, chosen(payment.validator_fee), chosen(payment.rate), chosen(payment.min_stake))
+    terms, pay, fee, overhead = pricing.price(spec, samples_per_s, market, choices)
+    if not pay:
         raise InvalidOptionError(
             "the reward leaves no pay for trainers",
             expected=f"more than the validator fee of {currency.format(fee, 'up')}, "
             f"by at least {currency.format(1)} for each of the {samples:,} samples",
             remedy="raise --reward",
         )
-    least_reward = least_fee * 100 // MAX_FEE_PERCENT
+    least_reward = market.least_fee * 100 // pricing.MAX_FEE_PERCENT
     if reward < least_reward:  # the contracts would blame the fee, although no fee fits
         raise InvalidOptionError(
             f"a reward of {currency.format(reward)} is too small for this deployment",
             expected=f"at least {currency.format(least_reward, 'up')}",
             remedy="raise --reward",
         )
-    chain_id = client.deployment.chain_id
-    stake = _stake(client, spec, payment, rate)
-    segment_steps = payment.segment_steps or estimate.default_segment_steps(chain_id, spec, samples_per_s, rate, stake)
-    audit_rate = _default_audit_rate(spec, rate, stake) if payment.audit_rate is None else payment.audit_rate
-    spec = make(**spec.model_dump() | {"audit_rate": audit_rate, "segment_steps": min(segment_steps, spec.steps)})
-    stall_seconds = payment.stall_seconds or estimate.default_stall_seconds(chain_id, spec, samples_per_s)
-    terms = TrainingTerms(rate, stake, spec.steps, spec.segment_steps, stall_seconds, spec.min_trainers)
 
-    needs = estimate.estimate(spec, samples_per_s, input_bytes, count_auditors(client) or 1)
+    needs = estimate.estimate(spec, terms, samples_per_s, input_bytes, market.validators)
     audit_seconds = estimate.audit_window(spec, samples_per_s, input_bytes)
-    window = default_window(client, estimate.with_margin(audit_seconds, limits.max_window))
+    slow_validator = samples_per_s / estimate.TIME_MARGIN
+    catch_up = estimate.catch_up_seconds(spec, terms, slow_validator, clock_of(market.chain_id))
+    ample = max(estimate.with_margin(audit_seconds, limits.max_window), min(catch_up, limits.max_window))
+    window = payment.window or default_window(client, ample)
     training_seconds = needs.slow_link_seconds + round(spec.steps * spec.browser_wait)
     join_seconds = min(JOIN_SECONDS, limits.max_duration // 2)
-    duration = join_seconds + estimate.with_margin(training_seconds, limits.max_duration - join_seconds)
-    offer = Offer(reward, fee, payment.duration or duration, payment.window or window)
+    working = join_seconds + estimate.with_margin(training_seconds, limits.max_duration - join_seconds)
+    # Trainers stop a window before the deadline, which must be at most half of the duration.
+    with_closing = max(working, window) + window
+    duration = max(working, min(with_closing, limits.max_duration))
+    offer = Offer(reward, fee, payment.duration or duration, window)
 
     check_training(client, offer, terms, samples)
-    deterrence.check(spec, rate, stake, currency)
-    return Quote(spec, offer, terms, needs, samples * rate, client.escrow.opening_fee(reward))
+    deterrence.check(spec, terms, currency)
+    return Quote(spec, offer, terms, needs, pay, client.escrow.opening_fee(reward), market.validators, overhead)
 
 
 def count_auditors(client: ChainClient) -> int:
@@ -147,17 +157,16 @@ def count_auditors(client: ChainClient) -> int:
     return min(len(validator_weights(client.history)), client.committees.tickets())
 
 
-def _stake(client: ChainClient, spec: TrainingSpec, payment: PaymentOptions, rate: int) -> int:
-    """Return the chosen stake, or else the usual one, raised if no audit rate or segment length makes it deter."""
-    if payment.min_stake:
-        return positive_amount(payment.min_stake, client.currency)
-    audit_rate = 1.0 if payment.audit_rate is None else payment.audit_rate
-    strictest = spec.model_copy(update={"audit_rate": audit_rate, "segment_steps": payment.segment_steps or 1})
-    unit = client.currency.unit
-    deterring = math.ceil(Fraction(deterrence.lowest_stake(strictest, rate), unit)) * unit
-    return min(max(usual_stake(client), deterring), client.training.max_trainer_stake())
-
-
-def _default_audit_rate(spec: TrainingSpec, rate: int, stake: int) -> float:
-    usual = LOCAL_AUDIT_RATE if spec.local else spec.audit_rate
-    return max(usual, deterrence.lowest_audit_rate(rate * spec.global_batch, stake))
+def _market(client: ChainClient, reward: int) -> pricing.Market:
+    validators = count_auditors(client) or 1
+    # A member that cannot post an accusation's bond declines. Half of the average is left for the smaller ones.
+    spare_stake = max(0, validator_stake(client) - committee_collateral(client, reward))
+    bond = spare_stake // validators // 2
+    return pricing.Market(
+        chain_id=client.deployment.chain_id,
+        validators=validators,
+        unit=client.currency.unit,
+        least_fee=MIN_FEE_MULTIPLE * client.escrow.limits().min_validator_fee,
+        usual_stake=usual_stake(client),
+        highest_stake=min(BOND_DIVISOR * bond, client.training.max_trainer_stake()),
+    )

@@ -22,8 +22,7 @@ from hydra_node.devnet.time_warp import TimeWarp
 from hydra_node.system.filesystem import write_private
 
 STEPS = 160
-SEGMENT_STEPS = 20
-CHEAT_FROM_STEP = 2 * SEGMENT_STEPS  # by then a segment is certified, from which the others will continue
+CHEAT_FROM_STEP = 40  # by then a segment is certified, from which the others will continue
 VALIDATOR_STAKE = "300 HYDRA"
 TRAINER_STAKE = "120 HYDRA"
 LICENSE = "--licence=CC0-1.0"
@@ -44,12 +43,11 @@ JOB_TERMS = (
     "--batch=192",
     "--lr=3e-3",
     "--validation-split=0",  # the sponsor has a test set of its own
-    f"--segment-steps={SEGMENT_STEPS}",
     "--reward=500 HYDRA",
     "--rate=0.005 HYDRA",
     "--min-stake=100 HYDRA",
     "--validator-fee=90 HYDRA",
-    "--audit-rate=0.1",  # higher than deterrence requires, so that the cheat is caught within this short job
+    "--audit-rate=0.3",  # higher than usual, so that the cheat is caught within this short job
     "--window=120",
 )
 

@@ -24,7 +24,6 @@ _OPTIONS = {
     "maxSubmissions": "--max-submissions",
     "reward": "--reward",
     "stake": "--min-stake",
-    "stallSeconds": "--stall-seconds",
     "validatorFee": "--validator-fee",
     "window": "--window",
 }
@@ -92,6 +91,12 @@ def validator_stake(client: ChainClient) -> int:
     return client.stakes.total_weight_at(chain_time(client.rpc) - 1)
 
 
+def committee_collateral(client: ChainClient, reward: int) -> int:
+    """Return the stake that a whole committee allocates to a job with this reward, in wei."""
+    committees = client.committees
+    return reward * committees.collateral_percent() * committees.tickets() // (100 * committees.quorum())
+
+
 def check_campaign(client: ChainClient, offer: Offer, terms: CampaignTerms) -> None:
     """Raise InvalidTermsError or InvalidArgumentError if the terms are invalid."""
     _check_phases(client, offer.duration - terms.reveal_seconds, terms.reveal_seconds)
@@ -138,8 +143,7 @@ def _check(client: ChainClient, offer: Offer, check_bounds: Callable[[JobTerms],
     except RevertedError as error:
         option = _OPTIONS.get(error.error_args.get("name", ""))
         raise InvalidTermsError(error.reason, remedy=f"change {option}" if option else "") from error
-    committees = client.committees
-    collateral = offer.reward * committees.collateral_percent() * committees.tickets() // (100 * committees.quorum())
+    collateral = committee_collateral(client, offer.reward)
     needed = collateral + bond
     staked = validator_stake(client)
     if not staked and client.stakes.maturity_seconds():

@@ -2,6 +2,7 @@
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
+from pathlib import Path
 from typing import Self
 
 import msgspec
@@ -76,11 +77,22 @@ def evidence_limit(spec: TrainingSpec) -> int:
     return _LENGTH_BYTES + MAX_STEP_BYTES + max_state_bytes(spec)
 
 
+def encode_evidence(step: SignedStep, state: TrainState) -> list[memoryview]:
+    """Return the consecutive parts of the file from which anyone can replay a step. They alias `state`."""
+    header = msgspec.msgpack.encode(step, order="deterministic")
+    return [memoryview(len(header).to_bytes(_LENGTH_BYTES) + header), *state.buffers()]
+
+
+def read_step(file: Path) -> SignedStep:
+    """Return only the step in a file of evidence that this machine has written. Blocking."""
+    with file.open("rb") as opened:
+        header_bytes = int.from_bytes(opened.read(_LENGTH_BYTES))
+        return decode_canonical(opened.read(header_bytes), SignedStep)
+
+
 def publish_evidence(ipfs: IpfsClient, step: SignedStep, state: TrainState, tag: str) -> str:
     """Store the file that proves a step false, keep it under `tag`, and return its CID. Blocking."""
-    header = msgspec.msgpack.encode(SignedStep(step.record, step.chunks), order="deterministic")
-    prefix = memoryview(len(header).to_bytes(_LENGTH_BYTES) + header)
-    return store_evidence(ipfs, [prefix, *state.buffers()], tag)
+    return store_evidence(ipfs, encode_evidence(step, state), tag)
 
 
 def accuse(client: ChainClient, job_id: int, role: Role, cid: str) -> Accused | None:
@@ -111,7 +123,7 @@ def judge(ipfs: IpfsClient, job: TrainingJob, model: FlatModel, case: Case) -> J
         StorageError: No peer provides the file, or the local store failed.
     """
     try:
-        step, state = _parse(read_evidence(ipfs, case.cid, evidence_limit(job.spec)), model)
+        step, state = parse_evidence(read_evidence(ipfs, case.cid, evidence_limit(job.spec)), model)
         check_signed(step, case.swarms, case.wallets, model.size)
         verdict = replay(model, job.samples, state, step)
     except (InvalidEvidenceError, InvalidStepError):
@@ -122,7 +134,8 @@ def judge(ipfs: IpfsClient, job: TrainingJob, model: FlatModel, case: Case) -> J
     return Judgment(culprits, step.record.step, records.digest(step.record))
 
 
-def _parse(data: bytes, model: FlatModel) -> tuple[SignedStep, TrainState]:
+def parse_evidence(data: bytes, model: FlatModel) -> tuple[SignedStep, TrainState]:
+    """Decode the output of `encode_evidence`. Raises InvalidEvidenceError."""
     header_bytes = int.from_bytes(data[:_LENGTH_BYTES])
     if header_bytes > MAX_STEP_BYTES:
         raise InvalidEvidenceError(f"the accused step has {header_bytes:,} bytes")

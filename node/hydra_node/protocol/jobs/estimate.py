@@ -3,22 +3,20 @@
 import math
 from typing import NamedTuple
 
+from hydra_node.chain.bindings.structs import TrainingTerms
 from hydra_node.chain.contracts.ceilings import Ceilings
-from hydra_node.chain.finality import LOCAL_CHAINS
-from hydra_node.compute.spec import SgdSpec, TrainingSpec, max_segment_steps, vector_format
+from hydra_node.compute.spec import SgdSpec, TrainingSpec, vector_format
 from hydra_node.protocol.jobs import deterrence
+from hydra_node.protocol.jobs.head import LEAD_SEGMENTS
+from hydra_node.protocol.jobs.pace import Clock, max_segment_steps, segment_steps
 
 LATENCY_SECONDS = 1.0  # of one step's message rounds between homes
 LAN_SPEED = 100e6  # bytes per second
 PARAMETERS_PER_SECOND = 6e6  # that one process exchanges, hashes, stores and updates
 TIME_MARGIN = 4  # trainers and validators may be this much slower than the sponsor
-SEGMENT_SECONDS = 600  # shorter segments cost more gas, and longer ones lose more work in a restart
-DEVNET_SEGMENT_SECONDS = 60
-MIN_SEGMENTS = 4  # so that validators check one part of a short job while trainers compute the next
-MIN_STALL_SECONDS = 900
-MIN_DEVNET_STALL_SECONDS = 30
 
-_EVALUATED_SHARE = 1 / 8  # held-out samples that a validator evaluates for each trained one
+_BACKLOG_BYTES = 1 << 30
+_MIN_BACKLOG_STEPS, _MAX_BACKLOG_STEPS = 4, 64
 _ACCUSATIONS = 4  # that a validator is expected to hold, or to judge in one round
 _RECORD_BYTES_PER_TRAINER = 1024  # its part of a step's record, and its vote
 _LARGE_SWARM = 64
@@ -42,7 +40,9 @@ class Estimate(NamedTuple):
     disk_bytes: int
 
 
-def estimate(spec: TrainingSpec, samples_per_s: float, input_bytes: int, validators: int) -> Estimate:
+def estimate(
+    spec: TrainingSpec, terms: TrainingTerms, samples_per_s: float, input_bytes: int, validators: int
+) -> Estimate:
     """Estimate a job's needs from one trainer's throughput and the size of the job's weights and data."""
     trainers = spec.min_trainers
     # Reduce-scatter and all-gather each send (n - 1) / n of the vector. Each validator fetches it from one trainer.
@@ -50,7 +50,8 @@ def estimate(spec: TrainingSpec, samples_per_s: float, input_bytes: int, validat
     upload = spec.steps * vectors_per_step * vector_format(spec).width
     traffic = input_bytes + upload
     # Trainers wait for validators that fall behind.
-    compute = max(spec.steps * _step_seconds(spec, samples_per_s, trainers), audit_seconds(spec, samples_per_s))
+    auditing = audit_seconds(spec, terms, samples_per_s, 1 / max(1, validators))
+    compute = max(spec.steps * step_seconds(spec, samples_per_s, trainers), auditing)
     return Estimate(
         lan_seconds=math.ceil(compute + traffic / LAN_SPEED),
         slow_link_seconds=math.ceil(compute + traffic / spec.min_link_speed + spec.steps * LATENCY_SECONDS),
@@ -74,24 +75,42 @@ def trainer_disk_bytes(spec: TrainingSpec, input_bytes: int) -> int:
     It keeps a certified checkpoint, a newer one, and the results since the first: up to two certified segments and two
     uncertified ones.
     """
-    results = 4 * spec.segment_steps
+    results = 4 * max_segment_steps(spec)
     return input_bytes + 2 * checkpoint_bytes(spec) + results * vector_format(spec).width
 
 
 def validator_disk_bytes(spec: TrainingSpec, input_bytes: int) -> int:
     """Return a validator's peak disk use. Only the records grow with the number of steps."""
-    states = 5 + _ACCUSATIONS  # an accusation holds the state before its step
-    uncertified_steps = 2 * spec.segment_steps
-    steps_between_checkpoints = max(16, 2 * spec.segment_steps)
+    states = 5 + _ACCUSATIONS + backlog_steps(spec)  # accusations and drawn steps hold the state before them
+    uncertified_steps = 2 * max_segment_steps(spec)
+    steps_between_checkpoints = max(16, 2 * max_segment_steps(spec))
     results = 2 * steps_between_checkpoints + uncertified_steps
     records = _record_bytes(spec, _LARGE_SWARM)
     return input_bytes + states * checkpoint_bytes(spec) + results * vector_format(spec).width + records
 
 
-def audit_seconds(spec: TrainingSpec, samples_per_s: float) -> float:
-    """Return how long a validator computes for the whole job: it replays some steps, applies all, and evaluates."""
-    samples = (spec.audit_rate + _EVALUATED_SHARE) * spec.steps * spec.global_batch
-    return samples / samples_per_s + spec.steps * spec.parameters / PARAMETERS_PER_SECOND
+def backlog_steps(spec: TrainingSpec) -> int:
+    """Return how many drawn steps a validator keeps for replay, at most."""
+    return max(_MIN_BACKLOG_STEPS, min(_BACKLOG_BYTES // checkpoint_bytes(spec), _MAX_BACKLOG_STEPS))
+
+
+def audit_seconds(spec: TrainingSpec, terms: TrainingTerms, samples_per_s: float, tickets_share: float) -> float:
+    """Return how long a member with this share of the tickets computes, if `min_trainers` equal machines train.
+
+    It applies every step, and replays some whole steps and some contributions. More trainers make the contributions
+    smaller, and with them the probability of a replay.
+    """
+    replayed_steps = deterrence.covered_steps(spec, tickets_share)
+    if 0 < spec.audit_rate < 1:
+        replayed_steps += spec.steps * deterrence.replay_probability(terms, spec.global_batch / spec.min_trainers)
+    return replayed_steps * spec.global_batch / samples_per_s + spec.steps * spec.parameters / PARAMETERS_PER_SECOND
+
+
+def audit_overhead(spec: TrainingSpec, terms: TrainingTerms, samples_per_s: float, validators: int) -> float:
+    """Return what a committee of equal members computes, as a share of what `min_trainers` trainers do."""
+    auditing = validators * audit_seconds(spec, terms, samples_per_s, 1 / validators)
+    training = spec.min_trainers * spec.steps * step_seconds(spec, samples_per_s, spec.min_trainers)
+    return auditing / training
 
 
 def audit_window(spec: TrainingSpec, samples_per_s: float, input_bytes: int = 0) -> int:
@@ -101,31 +120,22 @@ def audit_window(spec: TrainingSpec, samples_per_s: float, input_bytes: int = 0)
     records and a checkpoint, and replays only the steps that are accused.
     """
     download = input_bytes + _record_bytes(spec, spec.min_trainers) + checkpoint_bytes(spec)
-    replays = _ACCUSATIONS * _step_seconds(spec, samples_per_s, trainers=1)
+    replays = _ACCUSATIONS * step_seconds(spec, samples_per_s, trainers=1)
     return math.ceil(download / spec.min_link_speed + replays)
 
 
-def default_segment_steps(
-    chain_id: int, spec: TrainingSpec, samples_per_s: float, rate_per_sample: int, stake: int
-) -> int:
-    """Return the steps of SEGMENT_SECONDS, or fewer if the job's length, its results' size or its stake demand that."""
-    seconds = DEVNET_SEGMENT_SECONDS if chain_id in LOCAL_CHAINS else SEGMENT_SECONDS
-    by_time = math.ceil(seconds / _step_seconds(spec, samples_per_s, spec.min_trainers))
-    by_length = max(1, spec.steps // MIN_SEGMENTS)
-    by_stake = deterrence.longest_segment(rate_per_sample * spec.global_batch, stake)
-    return min(by_time, by_length, by_stake, max_segment_steps(spec))
+def catch_up_seconds(spec: TrainingSpec, terms: TrainingTerms, samples_per_s: float, clock: Clock) -> int:
+    """Return the `pace.closing_seconds` that a validator with this throughput needs.
 
-
-def default_stall_seconds(chain_id: int, spec: TrainingSpec, samples_per_s: float) -> int:
-    """Return how long validators should wait for a step before they restart the swarm.
-
-    After a restart, an honest trainer may have to download a checkpoint over the slowest link and compute a step alone.
+    When trainers stop, they may be two segments ahead. A sponsor could have those for nothing if it made them too
+    costly to check before the work ends. Checking may take half of the time; the rest is for delayed certificates.
     """
-    # The all-reduce sends up to two vectors, and a validator fetches a third.
-    transfer = (checkpoint_bytes(spec) + 3 * vector_format(spec).width) / spec.min_link_speed
-    step = _step_seconds(spec, samples_per_s, trainers=1) + spec.browser_wait + LATENCY_SECONDS
-    minimum = MIN_DEVNET_STALL_SECONDS if chain_id in LOCAL_CHAINS else MIN_STALL_SECONDS
-    return max(minimum, math.ceil(TIME_MARGIN * (transfer + step)))
+    lead = min(LEAD_SEGMENTS * segment_steps(spec, terms), spec.steps)
+    following = lead * (vector_format(spec).width / clock.link_speed + spec.parameters / PARAMETERS_PER_SECOND)
+    # At worst, this member holds all tickets, and one trainer has computed everything.
+    replayed_share = spec.audit_rate + deterrence.replay_probability(terms, spec.global_batch)
+    replaying = (1 + lead * replayed_share) * spec.global_batch / samples_per_s
+    return math.ceil(2 * (following + replaying + clock.accuse_seconds))
 
 
 def with_margin(seconds: int, limit: int) -> int:
@@ -149,14 +159,8 @@ def check_ceilings(ceilings: Ceilings, spec: TrainingSpec, input_bytes: int = 0,
     ceilings.check("choose a smaller model, --lora, shorter samples or fewer steps", memory=memory, disk=disk)
 
 
-def sample_rate(spec: TrainingSpec, budget: int) -> int:
-    """Return the pay per sample that spends almost all of `budget`, in wei with three significant digits."""
-    wei = max(0, budget) // (spec.steps * spec.global_batch)
-    unit: int = 10 ** max(0, len(str(wei)) - 3)
-    return wei - wei % unit
-
-
-def _step_seconds(spec: TrainingSpec, samples_per_s: float, trainers: int) -> float:
+def step_seconds(spec: TrainingSpec, samples_per_s: float, trainers: int) -> float:
+    """Return how long equal trainers compute for one step."""
     return spec.global_batch / (samples_per_s * trainers) + spec.parameters / PARAMETERS_PER_SECOND
 
 

@@ -155,10 +155,9 @@ def load_spec(
     document = ipfs.cat(cid, MAX_SPEC_BYTES)
     spec = parse_published(document, opened[0].terms.spec_hash)
     pin(ipfs, cid, MAX_SPEC_DAG_BYTES, tag, "spec")
-    if (spec.steps, spec.segment_steps, spec.min_trainers) != (terms.steps, terms.segment_steps, terms.min_trainers):
+    if (spec.steps, spec.min_trainers) != (terms.steps, terms.min_trainers):
         raise InvalidJobError(
-            f"job {job_id}: the spec has {spec.steps} steps in segments of {spec.segment_steps}"
-            f" for {spec.min_trainers} or more trainers",
-            expected=f"the terms: {terms.steps} in segments of {terms.segment_steps} for {terms.min_trainers}",
+            f"job {job_id}: the spec has {spec.steps} steps for {spec.min_trainers} or more trainers",
+            expected=f"the terms: {terms.steps} for {terms.min_trainers}",
         )
     return spec, terms

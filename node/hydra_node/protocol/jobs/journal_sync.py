@@ -32,6 +32,7 @@ from hydra_node.p2p.identity import PeerId
 from hydra_node.p2p.tasks import cancel_all
 from hydra_node.p2p.transport.frames import Message
 from hydra_node.protocol.jobs.journal import FILE_NAME, Journal, parse_entry, state_file, step_file, view_file
+from hydra_node.protocol.jobs.pace import max_segment_steps
 from hydra_node.protocol.jobs.segments import MAX_STEP_BYTES, InvalidStepError
 
 RANGE_BYTES = 1 << 20
@@ -95,7 +96,7 @@ def step_limit(spec: TrainingSpec) -> int:
 
 def checkpoint_interval(spec: TrainingSpec) -> int:
     """Return the fewest steps between two checkpoints of a validator."""
-    return max(CHECKPOINT_STEPS, spec.segment_steps)
+    return max(CHECKPOINT_STEPS, max_segment_steps(spec))
 
 
 @contextlib.contextmanager

@@ -11,8 +11,7 @@ from hydra_node.chain.rpc.clock import chain_time
 from hydra_node.errors import HydraError
 from hydra_node.p2p.identity import Identity
 from hydra_node.protocol.jobs.admission import sign_binding
-
-CERTIFY_MARGIN_SECONDS = 60
+from hydra_node.protocol.jobs.pace import closing_seconds
 
 
 class RegistrationError(HydraError):
@@ -56,7 +55,7 @@ def has_joined(client: ChainClient, job_id: int) -> bool:
 
 def seconds_left(job: Job, now: int) -> int:
     """Return how long training may continue, leaving time for a certificate before the end of work."""
-    margin = min(job.duration // 10, CERTIFY_MARGIN_SECONDS + job.window // 10)
+    margin = closing_seconds(job.duration, job.window)
     return 0 if job.ended_at or job.cancelled_at else max(0, job.work_end - margin - now)
 
 

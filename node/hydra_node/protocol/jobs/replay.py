@@ -4,6 +4,7 @@ Validators, jurors and `hydra-node job verify` all call `replay`. It is exact, s
 signed and the job's spec, so an accuser cannot frame anybody by changing the rest of a record.
 """
 
+from collections.abc import Iterator
 from dataclasses import dataclass
 from enum import Enum
 
@@ -42,7 +43,7 @@ class Verdict:
 
     Attributes:
         culprits: The offence of each peer that signed something false. Empty if the step is true.
-        result: The step's true result, or None if a contribution was false.
+        result: The step's true result, or None if a contribution was false or only one was replayed.
     """
 
     culprits: dict[str, Offence]
@@ -64,28 +65,50 @@ def replay(model: FlatModel, samples: SampleSource, state: TrainState, step: Sig
     Raises:
         InvalidStepError: The step does not follow from `state`, or the sponsor's samples are invalid.
     """
+    return next(verdict for verdict in replay_in_parts(model, samples, state, step) if verdict is not None)
+
+
+def replay_in_parts(
+    model: FlatModel, samples: SampleSource, state: TrainState, step: SignedStep
+) -> Iterator[Verdict | None]:
+    """Like `replay`, but yield None after each contribution, so that other work can use the model in between."""
     spec = model.program.spec
     record = step.record
     sampler_after(spec, state, record)  # also bounds the work
 
-    culprits: dict[str, Offence] = {}
+    culprits = false_sample_counts(record)
     # Negative zero is the additive identity that also keeps the sign of a zero, as in an owner's sum.
     total = np.full(model.size, -0.0, vectors.DTYPE)
     weights = vectors.weights(record.samples, record.clip_factors)
     for index, peer in enumerate(record.contributors):
-        if record.samples[index] != length(record.ranges.get(peer, ())):
-            culprits[peer] = Offence.SAMPLES
-        elif record.samples[index]:
+        if record.samples[index] and peer not in culprits:
             computed = _recompute(model, samples, state, record, peer)
             offence = _judge_contribution(record, index, computed)
             if offence is not None:
                 culprits[peer] = offence
             vectors.sum_into(total, [computed.vector], [weights[index]], initial=total)
+            yield None
     if culprits:
-        return Verdict(culprits)
+        yield Verdict(culprits)
+        return
 
     result = quantize(total, CODECS[spec.codec], rounding_key(record.step))
-    return Verdict(dict.fromkeys(_false_owners(step, result), Offence.SUM), result)
+    yield Verdict(dict.fromkeys(_false_owners(step, result), Offence.SUM), result)
+
+
+def replay_contribution(
+    model: FlatModel, samples: SampleSource, state: TrainState, record: StepRecord, peer: str
+) -> Verdict:
+    """Recompute only what `peer` contributed to a checked step. `replay` convicts whomever this does."""
+    computed = _recompute(model, samples, state, record, peer)
+    offence = _judge_contribution(record, record.contributors.index(peer), computed)
+    return Verdict({} if offence is None else {peer: offence})
+
+
+def false_sample_counts(record: StepRecord) -> dict[str, Offence]:
+    """Return the contributors that claim other samples than they were assigned. That takes no computation."""
+    claims = zip(record.contributors, record.samples, strict=True)
+    return {peer: Offence.SAMPLES for peer, count in claims if count != length(record.ranges.get(peer, ()))}
 
 
 def sampler_after(spec: TrainingSpec, state: TrainState, record: StepRecord) -> SamplerState:

@@ -22,7 +22,7 @@ from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.ipld.unixfs import cid_of
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.p2p.identity import verify
-from hydra_node.protocol.curves import Evaluation, StepMetrics, to_fixed
+from hydra_node.protocol.curves import StepMetrics, to_fixed
 from hydra_node.protocol.jobs.head import Certification
 
 MAX_STEP_BYTES = 256 << 10
@@ -45,12 +45,10 @@ class SignedStep(msgspec.Struct, frozen=True):
     Attributes:
         record: The step's record, with the signature of each contributor and each shard's owner.
         chunks: The digests of the chunks of the step's result, which the owners signed.
-        evaluation: The committee's evaluation of the model after this step, if it is the last of a full segment.
     """
 
     record: StepRecord
     chunks: tuple[bytes, ...]
-    evaluation: Evaluation | None = None
 
     @classmethod
     def of(cls, record: StepRecord, result: vectors.Vector) -> Self:
@@ -67,7 +65,7 @@ class SignedStep(msgspec.Struct, frozen=True):
                 total += samples * attached_loss(attached)
         count = sum(self.record.samples)
         loss = to_fixed(total / count) if count else None
-        return StepMetrics(self.record.step, loss, self.evaluation)
+        return StepMetrics(self.record.step, loss)
 
 
 @dataclass(frozen=True, slots=True)

@@ -30,6 +30,7 @@ from hydra_node.protocol import settlements
 from hydra_node.protocol.jobs.final_checkpoint import audit_warnings, checkpoint_limit, pin_model
 from hydra_node.protocol.jobs.head import Certification, head_of
 from hydra_node.protocol.jobs.job import load_spec, open_program, open_samples
+from hydra_node.roles.sponsor.evaluations import Metrics
 from hydra_node.roles.sponsor.recipe import (
     RECIPE_FILE,
     RECIPE_KEY,
@@ -81,9 +82,6 @@ model = AutoModelForSeq2SeqLM.from_pretrained(".")
 tokens = model.generate(tokenizer("YOUR TEXT", return_tensors="pt").input_ids, max_new_tokens=200)
 print(tokenizer.decode(tokens[0], skip_special_tokens=True))"""
 _log = logging.getLogger(__name__)
-
-Metrics = dict[str, dict[str, float]]
-"""The `loss`, `samples` and any `accuracy` on the validation split, `before` and `after` training."""
 
 
 class TrainedModel(NamedTuple):
@@ -245,18 +243,18 @@ def _usage(recipe: Recipe) -> str:
 
 
 def describe_coverage(audit_rate: float, certifications: Sequence[Certification]) -> str:
-    """Say what share of the certified steps at least one signer replayed, if each sampled them independently."""
+    """Say how much of the certified work an honest committee has replayed."""
     if not certifications:
         return "No step was certified."
-    replayed = 0.0
-    for each in certifications:
-        missed_by_all = (1 - audit_rate) ** each.signers
-        replayed += (each.certificate.step - each.first_step) * (1 - missed_by_all)
-    share = replayed / certifications[-1].certificate.step
     fewest = min(each.signers for each in certifications)
+    certified = f"Each step was certified by at least {pluralize(fewest, 'validator')}."
+    if audit_rate == 0:
+        return f"{certified} They checked its signatures, and replayed nothing."
+    if audit_rate == 1:
+        return f"{certified} Each of them replayed it first."
     return (
-        f"Each step was certified by at least {pluralize(fewest, 'validator')}, and each of them replays "
-        f"{100 * audit_rate:g}% of the steps at random. In expectation, {share:.1%} of the work was replayed."
+        f"{certified} The committee was paid to replay {100 * audit_rate:g}% of the steps in full, and enough single "
+        "contributions that skipping work loses money. That does not exclude a false step."
     )
 
 

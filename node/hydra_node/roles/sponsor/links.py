@@ -17,7 +17,6 @@ from hydra_node.protocol.jobs.estimate import LATENCY_SECONDS
 COMPUTE_RATIO = 15  # of computation to communication, which leaves 90% utilization to somewhat faster trainers
 MIN_OUTER_STEPS = 20  # fewer cost too much accuracy
 MIN_LOCAL_STEPS, MAX_LOCAL_STEPS = 20, 500  # the minimum sends 100 times less than synchronous float32
-LOCAL_AUDIT_RATE = 0.02  # outer steps are long, so few replays add up to much computation
 OUTER_OPTIMIZER = {"lr": 1.0, "momentum": 0.7}
 INNER_BETA1 = 0.5  # AdamW restarts at every outer step, so 0.9 would overweight its first batches and waste the last
 INNER_EPS = 1e-5  # keeps a restarted AdamW from turning vanishing gradients into full-size updates
@@ -79,6 +78,5 @@ def with_local_steps(spec: TrainingSpec, count: int) -> TrainingSpec:
         "steps": steps,
         "global_batch": spec.global_batch * count,
         "browser_wait": min(spec.browser_wait * count, MAX_BROWSER_WAIT),
-        "segment_steps": min(spec.segment_steps, steps),
     }
     return make(**fields | changes | {"local": {"steps": count, **OUTER_OPTIMIZER}})

@@ -14,7 +14,7 @@ from hydra_node.roles.sponsor.recipe import Task
 
 TRAFFIC_TARGET = 8e9
 """Bytes of gradients per trainer above which the default batch size grows, to take fewer steps."""
-AUDIT_RATE = 0.05  # unless the sponsor chooses one, or deterrence needs more
+AUDIT_RATE = 0.05  # unless the sponsor chooses one
 MIN_STEPS = 50
 MAX_DEFAULT_EPOCHS = 20
 MAX_DEFAULT_BATCH = 512
@@ -182,7 +182,6 @@ def schedule(
         "max_grad_norm": 1.0,
         "global_batch": batch,
         "steps": steps,
-        "segment_steps": 1,  # until the job is priced, since the stake limits it
         # The half keeps `int(samples * validation_split)` from rounding down to one less.
         "validation_split": (validation + 0.5) / samples if validation else 0.0,
         "audit_rate": AUDIT_RATE,

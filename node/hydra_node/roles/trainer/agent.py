@@ -151,7 +151,7 @@ class Trainer:
     async def _give_up_if_stalled(self) -> None:
         """Stop once the job has paid next to nothing for a while, unless the operator has chosen to stay."""
         spec = self.job.spec
-        step_seconds = estimate(spec, self._samples_per_s, 0, 0).slow_link_seconds / spec.steps
+        step_seconds = estimate(spec, self.job.terms, self._samples_per_s, 0, 0).slow_link_seconds / spec.steps
         while self._options.follow:
             credited = self._session.credited
             had_begun = self._has_begun()

@@ -247,7 +247,7 @@ def require_feasible(client: ChainClient, job_id: int, samples: int) -> None:
 
 
 def require_worthwhile(client: ChainClient, job_id: int, batch: int, samples_per_s: float, min_pay: int) -> None:
-    """Raise RegistrationError unless this machine earns `min_pay` wei per hour and has time for a segment.
+    """Raise RegistrationError unless this machine earns `min_pay` wei per hour and has time for a step.
 
     Stake stays allocated until a job ends, even if the job stalls. A long one therefore needs the operator's choice.
     """
@@ -260,10 +260,10 @@ def require_worthwhile(client: ChainClient, job_id: int, batch: int, samples_per
             expected=f"at least {client.currency.format(min_pay, 'up')} (--min-pay)",
             remedy=remedy,
         )
-    needed = min(terms.steps, terms.segment_steps) * batch / terms.min_trainers / samples_per_s
+    needed = batch / terms.min_trainers / samples_per_s
     left = registration.seconds_left(client.escrow.job(job_id), chain_time(client.rpc))
     if left < needed:
-        raise RegistrationError(f"it ends in {left} s", expected=f"{needed:.0f} s for a segment", remedy=remedy)
+        raise RegistrationError(f"it ends in {left} s", expected=f"{needed:.0f} s for a step", remedy=remedy)
     if left > MAX_UNATTENDED_DAYS * 86_400:
         raise RegistrationError(
             f"it may hold the stake for {left // 86_400} days", expected=f"at most {MAX_UNATTENDED_DAYS}", remedy=remedy

@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 import logging
 import math
+import time
 from collections.abc import AsyncIterator
 from contextlib import AbstractContextManager
 from dataclasses import asdict, dataclass, field
@@ -28,6 +29,7 @@ from hydra_node.compute.engine.workload import StepReport, TrainingWorkload, Wor
 from hydra_node.compute.spec import TrainingSpec, vector_format
 from hydra_node.p2p.host import Host
 from hydra_node.p2p.tasks import in_background, race
+from hydra_node.protocol.jobs import pace
 from hydra_node.protocol.jobs.head import LEAD_SEGMENTS, Head
 from hydra_node.protocol.jobs.job import swarm_id
 from hydra_node.protocol.jobs.journal import Journal
@@ -72,6 +74,7 @@ class _Participation:
         checkpoint: The state at the head with its place in the log, until the swarm takes it over.
         state_digest: The digest of the workload's state, if that is the attempt's first.
         records: The digest of each uncertified step.
+        committed_at: The monotonic time of each.
     """
 
     head: Head
@@ -82,6 +85,7 @@ class _Participation:
     state_digest: bytes = b""
     swarm: Collective | None = None
     records: dict[int, bytes] = field(default_factory=dict)
+    committed_at: dict[int, float] = field(default_factory=dict)
 
 
 class TrainingSession:
@@ -100,6 +104,8 @@ class TrainingSession:
         self._options = options
         self._job = chosen.job
         self._spec = chosen.job.spec
+        self._segment_steps = pace.segment_steps(self._spec, chosen.job.terms)
+        self._samples_per_s = chosen.samples_per_s
         self._folder = options.folder / f"job-{monitor.job_id}"
         self._journal = Journal(self._folder / "journal")
         self._protocol = protocol_of(swarm_id(monitor.client, monitor.job_id, 0))
@@ -226,12 +232,17 @@ class TrainingSession:
             return self._monitor.head.step >= self._part.steps
 
         spec = self._spec
-        transfer = LEAD_SEGMENTS * spec.segment_steps * vector_format(spec).width / spec.min_link_speed
+        transfer = LEAD_SEGMENTS * self._segment_steps * vector_format(spec).width / spec.min_link_speed
         decided = self._monitor.until(lambda: is_certified() or self._has_restarted())
         await race(decided, asyncio.sleep(HANDOVER_SECONDS + transfer))
         return is_certified()
 
     # When to stop
+
+    def _may_start(self, step: int) -> bool:
+        """Bound the work that stays unpaid if the committee never certifies again."""
+        head = self._monitor.head
+        return head.is_due(step, self._segment_steps) and not pace.is_lead_too_long(self._part.committed_at, head.step)
 
     def _should_stop(self) -> bool:
         return self._is_superseded() or self._is_left_out() or not self.may_train
@@ -252,7 +263,9 @@ class TrainingSession:
         return not self._has_restarted() and self._part.records.get(head.step - 1, head.record) != head.record
 
     def _is_left_out(self) -> bool:
-        tolerated = self._spec.segment_steps * self._spec.global_batch + OMITTED_FRACTION * self.credited
+        batch = self._spec.global_batch
+        by_time = max(batch, pace.MAX_LEAD_SECONDS * self._samples_per_s)
+        tolerated = min(self._segment_steps * batch, by_time) + OMITTED_FRACTION * self.credited
         return self._workload.omitted > tolerated
 
     # The swarm
@@ -291,7 +304,7 @@ class TrainingSession:
             self._workload,
             Options(clip_slack=spec.clip, codec=spec.codec, grace=self._grace),
             roster=Roster(monitor.enrollment.peers(head.roster), head.first_step),
-            may_start=lambda step: monitor.head.is_due(step, spec.segment_steps),
+            may_start=self._may_start,
             uploads=self._host.exchange.uploads,
             member_class=adversary.member_class() if adversary is not None else Member,
         )
@@ -316,11 +329,13 @@ class TrainingSession:
         head = self._monitor.head
         uncertified = {step: digest for step, digest in part.records.items() if step >= head.step - 1}
         part.records = uncertified | {committed.step: records.digest(committed.record)}
+        now = time.monotonic()
+        part.committed_at = {step: part.committed_at.get(step, now) for step in part.records}
         try:
             entry = Entry(committed.record, committed.commit_proof, committed.result)
             self._journal.add_step(part.head.attempt, swarm.lineage, entry)
             part.steps = state.step
-            self._journal.checkpoint(state, head.step, self._spec.segment_steps)
+            self._journal.checkpoint(state, head.step, self._segment_steps)
         except OSError as error:
             if not self._journal_failed:
                 _log.warning("cannot write the journal (%s); validators now depend on the other trainers", error)

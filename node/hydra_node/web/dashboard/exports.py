@@ -11,6 +11,7 @@ from typing import Any
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.errors import HydraError
 from hydra_node.ipfs.kubo.client import IpfsClient
+from hydra_node.roles.sponsor import evaluations
 from hydra_node.system.allocator import release_freed_memory
 
 log = logging.getLogger(__name__)
@@ -28,9 +29,13 @@ class _State(StrEnum):
 
 
 class Exporter:
-    """Runs `job export` in the background. Only the latest archive is kept, in `folder`, which it owns."""
+    """Runs `job export` in the background. Only the latest archive is kept, in `folder`, which it owns.
 
-    def __init__(self, client: ChainClient, ipfs: IpfsClient, folder: Path) -> None:
+    The metrics are kept in the user's `home`.
+    """
+
+    def __init__(self, client: ChainClient, ipfs: IpfsClient, folder: Path, home: Path) -> None:
+        self._home = home
         self._client = client
         self._ipfs = ipfs
         self._folder = folder
@@ -80,6 +85,7 @@ class Exporter:
         files = self._folder / f"hydra-job-{job}"
         self._folder.mkdir(parents=True)
         metrics = export.write_folder(self._ipfs, trained, files)
+        evaluations.save(self._home, str(trained.checkpoint), metrics)
         with zipfile.ZipFile(files.with_suffix(".zip"), "w") as archive:
             for path in sorted(files.rglob("*")):
                 archive.write(path, path.relative_to(self._folder))

@@ -4,6 +4,7 @@ Pages count steps as users do. With local steps, each step on chain stands for `
 """
 
 import math
+from itertools import pairwise
 from typing import Any
 
 from hydra_node.chain.bindings import events
@@ -14,8 +15,9 @@ from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.protocol import settlements
 from hydra_node.protocol.campaigns.documents import FETCH_TIMEOUT
-from hydra_node.protocol.curves import SCALE, Curves
+from hydra_node.protocol.curves import SCALE, extend
 from hydra_node.protocol.jobs.head import Head, head_of
+from hydra_node.protocol.jobs.pace import clock_of
 from hydra_node.protocol.settlements import SettlementDocument
 from hydra_node.web.cache import Loaded
 from hydra_node.web.dashboard.timeline import SegmentSummary, sample_segments, timeline
@@ -41,7 +43,7 @@ def row(view: ChainView, number: int) -> dict[str, Any]:
     if not loaded.value and not loaded.error:
         unsettled = []  # until the result has arrived, it is unknown which segments are needed
     sampled = sample_segments(view, unsettled, ROW_SEGMENTS)
-    curves = _curves(final, sampled, view.projection.trainings[number].steps, _inner_steps(spec))
+    curves = _curves(view, final, sampled, view.projection.trainings[number].steps, _inner_steps(spec))
     thinned = {name: _thinned(points) for name, points in curves.items()}
     return _headline(view, number, spec, head) | {"curves": thinned}
 
@@ -61,7 +63,7 @@ def details(view: ChainView, number: int) -> dict[str, Any]:
     sampled = sample_segments(view, head.certifications, PAGE_SEGMENTS)
     return {
         **_headline(view, number, spec, head),
-        "curves": _curves(final, sampled, terms.steps, inner_steps),
+        "curves": _curves(view, final, sampled, terms.steps, inner_steps),
         "timeline": timeline(view, number, sampled, inner_steps),
         "segments": {"read": len(sampled), "certified": len(head.certifications)},
         "audits": {
@@ -143,8 +145,8 @@ def _progress(view: ChainView, number: int, head: Head, inner_steps: int) -> dic
     end_at = stalled_at = None
     if is_training:
         (first, start), (last, latest) = marks[0], marks[-1]
-        # Validators certify or restart at least once in `stall_seconds`.
-        if view.now > latest + 2 * terms.stall_seconds:
+        longest_gap = max((later - earlier for (_, earlier), (_, later) in pairwise(marks)), default=0)
+        if view.now > latest + 2 * max(longest_gap, clock_of(view.chain_id).min_stall_seconds):
             stalled_at = latest
         elif last > first:
             end_at = min(job.work_end, latest + (latest - start) * (terms.steps - last) // (last - first))
@@ -152,15 +154,17 @@ def _progress(view: ChainView, number: int, head: Head, inner_steps: int) -> dic
 
 
 def _curves(
-    final: SettlementDocument, sampled: list[SegmentSummary], steps: int, inner_steps: int
+    view: ChainView, final: SettlementDocument, sampled: list[SegmentSummary], steps: int, inner_steps: int
 ) -> dict[str, list[tuple[int, float]]]:
-    """Return the final result's curves, continued from later segments, as pairs of a step and a value."""
+    """Return the training loss and the held-out metrics of an exported model, as pairs of a step and a value."""
     later = [each for segment in sampled for each in segment.metrics if each.step >= final.steps]
-    curves = final.curves.extend(later, steps)
-    return {
-        name: [(point.step * inner_steps, point.value / SCALE) for point in getattr(curves, name)]
-        for name in Curves.__struct_fields__
-    }
+    curves = {"loss": [(point.step * inner_steps, point.value / SCALE) for point in extend(final.losses, later, steps)]}
+    measured = view.evaluation_of(final.model)
+    step_of = {"before": 0, "after": final.steps * inner_steps}
+    for name in ("loss", "accuracy"):
+        points = [(step_of[stage], values.get(name, math.nan)) for stage, values in measured.items()]
+        curves[f"validation_{name}"] = [(step, value) for step, value in points if math.isfinite(value)]
+    return curves
 
 
 def _thinned(points: list[tuple[int, float]]) -> list[tuple[int, float]]:

@@ -2,6 +2,7 @@
 
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -12,6 +13,7 @@ from hydra_node.chain.events.store import EventStore
 from hydra_node.chain.rpc.clock import chain_time
 from hydra_node.chain.wallet.keystore import WalletStore
 from hydra_node.ipfs.kubo.client import IpfsClient
+from hydra_node.roles.sponsor import evaluations
 from hydra_node.web.cache import DocumentCache, Loaded
 
 _CACHE_ENTRIES = 1024  # a spec, a result and a few segments for every job of the overview
@@ -19,7 +21,10 @@ _CACHE_ENTRIES = 1024  # a spec, a result and a few segments for every job of th
 
 @dataclass(frozen=True, slots=True)
 class ChainView:
-    """The chain at the time `now`. `load` is a `DocumentCache.load`, and `wallets` names the local addresses."""
+    """The chain at the time `now`. `load` is a `DocumentCache.load`, and `wallets` names the local addresses.
+
+    `evaluation_of` returns the metrics of a model, by its CID, if it was exported on this machine.
+    """
 
     chain_id: int
     training_registry: str
@@ -29,6 +34,7 @@ class ChainView:
     projection: Projection
     load: Callable[..., Loaded[Any]]
     wallets: Mapping[str, str]
+    evaluation_of: Callable[[str], evaluations.Metrics]
 
     def name(self, account: str) -> str:
         """Return an account's local wallet name, or its abbreviated address."""
@@ -36,9 +42,10 @@ class ChainView:
 
 
 class Watcher:
-    """Follows the chain for the dashboard. `keystores` contain the local wallets."""
+    """Follows the chain for the dashboard. `keystores` contain the local wallets, and `home` the evaluations."""
 
-    def __init__(self, client: ChainClient, ipfs: IpfsClient, keystores: Sequence[Path]) -> None:
+    def __init__(self, client: ChainClient, ipfs: IpfsClient, keystores: Sequence[Path], home: Path) -> None:
+        self._home = home
         self._client = client
         self._keystores = keystores
         # Unavailable documents of other jobs must not delay the job that is being viewed.
@@ -69,5 +76,6 @@ class Watcher:
             history=client.history,
             projection=self._projection,
             load=self._listed.load if overview else self._viewed.load,
+            evaluation_of=partial(evaluations.load, self._home),
             wallets={entry.address: entry.name for folder in self._keystores for entry in WalletStore(folder).list()},
         )

@@ -56,7 +56,7 @@ async def test_added_csv_is_trained_on_and_the_model_fetched_with_ipfs_get(tmp_p
         trainers = [Node("embedded"), Node("bridged", ("--ipfs-api", workers.api))]
         validators = [Node("validator", env={"HYDRA_IPFS_API": workers.api})]
         async with Cluster.start(tmp_path / "cluster", trainers, validators) as cluster:
-            job = ("--model", "mlp", "--data", data, "--steps", "20", "--segment-steps", "10", "--reward", "100 HYDRA")
+            job = ("--model", "mlp", "--data", data, "--steps", "20", "--reward", "100 HYDRA")
             await cluster.open_job(*job, "--ipfs-api", sponsors.api)
             await cluster.event("bridged", "trainer_started")
             workers.kill()

@@ -5,42 +5,34 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from hydra_node.chain.amounts import HYDRA_TOKEN
+from hydra_node.chain.bindings.structs import TrainingTerms
+from hydra_node.errors import HydraError
 from hydra_node.protocol.jobs import deterrence
-from hydra_node.protocol.jobs.deterrence import InsufficientDeterrenceError
 from tests.support.training.digits import digits_spec
 
 HYDRA = 10**18
 RATE = HYDRA // 100  # one HYDRA for a step of 100 samples
 
 
-@pytest.mark.parametrize(
-    ("fields", "stake", "complaint"),
-    [
-        ({"segment_steps": 30, "audit_rate": 1.0}, 80, "can spoil"),
-        ({"segment_steps": 30, "audit_rate": 0.0}, 80, "can spoil"),
-        ({"segment_steps": 30, "audit_rate": 1.0, "steps": 45}, 60, "can spoil"),
-        ({"segment_steps": 1, "audit_rate": 0.3, "global_batch": 900}, 40, "cheating is profitable"),
-    ],
-)
-def test_the_smallest_sufficient_stake_is_accepted_and_named(fields: dict, stake: int, complaint: str) -> None:
-    spec = digits_spec(**{"global_batch": 100, **fields})
-    assert deterrence.lowest_stake(spec, RATE) == stake * HYDRA
-    deterrence.check(spec, RATE, stake * HYDRA, HYDRA_TOKEN)
-    with pytest.raises(InsufficientDeterrenceError, match=f"(?s){complaint}.*at least {stake} HYDRA"):
-        deterrence.check(spec, RATE, stake * HYDRA - 1, HYDRA_TOKEN)
+@pytest.mark.parametrize("audit_rate", [0.0, 0.05, 1.0])
+@pytest.mark.parametrize(("steps", "stake"), [(1, 4), (1000, 8)])
+def test_the_smallest_sufficient_stake_is_accepted_and_named(steps: int, stake: int, audit_rate: float) -> None:
+    spec = digits_spec(global_batch=300, steps=steps, audit_rate=audit_rate)
+    deterrence.check(spec, TrainingTerms(RATE, stake * HYDRA, steps, 1), HYDRA_TOKEN)
+    with pytest.raises(HydraError, match=f"(?s)can spoil.*at least {stake} HYDRA"):
+        deterrence.check(spec, TrainingTerms(RATE, stake * HYDRA - 1, steps, 1), HYDRA_TOKEN)
 
 
-@given(rate=st.integers(1, 10**20), steps_covered=st.integers(3, 1000), rest=st.integers(0, 100))
-def test_the_defaults_pass_the_check(rate: int, steps_covered: int, rest: int) -> None:
-    step_pay = 100 * rate
-    stake = steps_covered * step_pay + rest
-    spec = digits_spec(
-        steps=10_000,
-        global_batch=100,
-        audit_rate=deterrence.lowest_audit_rate(step_pay, stake),
-        segment_steps=deterrence.longest_segment(step_pay, stake),
-    )
-    deterrence.check(spec, rate, stake, HYDRA_TOKEN)
+@given(batches=st.lists(st.integers(1, 300), min_size=1, max_size=200), stake=st.integers(800, 100_000))
+def test_no_sequence_of_false_contributions_pays_against_one_member(batches: list[int], stake: int) -> None:
+    """Once a contribution is drawn, the cheat gets all the exposure that is allowed, and then accuses itself."""
+    penalty = float(deterrence.penalty(stake))
+    undetected, gain = 1.0, 0.0
+    for samples in batches:
+        drawn = deterrence.replay_probability(TrainingTerms(1, stake, 1000, 1), samples)
+        gain += undetected * ((1 - drawn) * samples + drawn * (deterrence.EXPOSURE_SHARE - 1) * penalty)
+        undetected *= 1 - drawn
+        assert gain < 0
 
 
 def test_the_guarantee_has_the_figures_of_the_job() -> None:
@@ -50,7 +42,7 @@ def test_the_guarantee_has_the_figures_of_the_job() -> None:
         )
 
     assert "replays 20%" in sentence(0.2)
-    assert "about 4.0 false steps" in sentence(0.2)
+    assert "test tokens deters nobody" in sentence(0.2)
     assert "loses 75 HYDRA" in sentence(0.2)
     assert "no false update passes" in sentence(1)
     assert "nothing is guaranteed" in sentence(0)

@@ -2,28 +2,27 @@
 
 import pytest
 
+from hydra_node.chain.bindings.structs import TrainingTerms
 from hydra_node.compute.engine.model import FlatModel
 from hydra_node.compute.engine.state import TrainState
-from hydra_node.compute.spec import TrainingSpec, max_segment_steps
+from hydra_node.compute.spec import TrainingSpec
 from hydra_node.protocol.jobs import estimate
 from tests.support.training.digits import digits_spec
 from tests.support.training.programs import digits_program
 
 DISTILBERT = 66_955_010
-PUBLIC, DEVNET = 1, 1337
-AMPLE_STAKE = 10**30
+TERMS = TrainingTerms(rate_per_sample=1, stake=10**30, steps=1000, min_trainers=2)
 
 
 def distilbert(steps: int, codec: str = "fp32") -> TrainingSpec:
-    """Return a full fine-tune with the longest segments that a spec may have."""
-    spec = digits_spec(parameters=DISTILBERT, steps=steps, codec=codec, segment_steps=1)
-    return spec.model_copy(update={"segment_steps": max_segment_steps(spec)})
+    """Return a full fine-tune."""
+    return digits_spec(parameters=DISTILBERT, steps=steps, codec=codec)
 
 
 @pytest.mark.parametrize("codec", ["fp32", "int8", "int4"])
 def test_a_full_fine_tune_of_distilbert_needs_at_most_4_gb_however_long_it_is(codec: str) -> None:
     inputs = 4 * DISTILBERT + 100 * 10**6
-    short, long = (estimate.estimate(distilbert(steps, codec), 10.0, inputs, 5) for steps in (50, 10**6))
+    short, long = (estimate.estimate(distilbert(steps, codec), TERMS, 10.0, inputs, 5) for steps in (100, 10**6))
     assert short.disk_bytes == long.disk_bytes <= 4 * 10**9
 
 
@@ -47,23 +46,6 @@ def test_checkpoint_bytes_match_a_real_state(fields: dict) -> None:
     assert len(state.to_bytes()) == pytest.approx(estimate.checkpoint_bytes(program.spec), abs=1024)
 
 
-def test_the_default_segment_is_the_shortest_of_four_bounds() -> None:
-    spec = digits_spec(steps=10_000, global_batch=100, min_trainers=2)
-    assert estimate.default_segment_steps(DEVNET, spec, 50.0, 1, AMPLE_STAKE) == 60
-    assert estimate.default_segment_steps(PUBLIC, spec, 50.0, 1, AMPLE_STAKE) == 600
-    assert estimate.default_segment_steps(DEVNET, spec, 50.0, 1, stake=4000) == 15
-    assert estimate.default_segment_steps(DEVNET, digits_spec(steps=40), 1e6, 1, AMPLE_STAKE) == 10
-    assert estimate.default_segment_steps(DEVNET, digits_spec(steps=2), 1e6, 1, AMPLE_STAKE) == 1
-    assert estimate.default_segment_steps(DEVNET, distilbert(1000), 1e6, 1, AMPLE_STAKE) == 1
-
-
-def test_a_swarm_has_time_to_load_a_checkpoint_before_it_counts_as_stalled() -> None:
-    assert estimate.default_stall_seconds(DEVNET, digits_spec(), 1e4) == 30
-    assert estimate.default_stall_seconds(PUBLIC, digits_spec(), 1e4) == 900
-    large = distilbert(100)
-    assert estimate.default_stall_seconds(PUBLIC, large, 10.0) > 4 * 12 * DISTILBERT / large.min_link_speed
-
-
 def test_a_job_takes_as_long_as_its_validators_need() -> None:
     spec = digits_spec(min_trainers=8, audit_rate=1.0)
-    assert estimate.estimate(spec, 10.0, 0, 1).lan_seconds >= spec.steps * spec.global_batch / 10.0
+    assert estimate.estimate(spec, TERMS, 10.0, 0, 1).lan_seconds >= spec.steps * spec.global_batch / 10.0

@@ -31,7 +31,7 @@ GENESIS = Entry(genesis(b"", ("a",), (1,), 0), CommitProof(b"", 0, 0, 0, {}))
 
 @pytest.fixture(scope="module")
 def program() -> Program:
-    return digits_program(steps=100, segment_steps=SEGMENT)
+    return digits_program(steps=100)
 
 
 def advance(journal: Journal, program: Program, state: TrainState, head_step: int, branch: int = 0) -> bytes:

@@ -77,9 +77,7 @@ def test_jobs_in_progress_come_before_newer_jobs() -> None:
 )
 def test_unsuitable_jobs_are_refused(change: dict[str, int], message: str, monkeypatch: pytest.MonkeyPatch) -> None:
     job = SimpleNamespace(reward=110, validator_fee=10, work_end=9000, duration=9000, window=600, ended_at=0)
-    vars(job).update(
-        cancelled_at=0, rate_per_sample=1, min_trainers=1, steps=10, segment_steps=5, stake=9, active=9, allocated=0
-    )
+    vars(job).update(cancelled_at=0, rate_per_sample=1, min_trainers=1, steps=10, stake=9, active=9, allocated=0)
     client = chain(states={}, joined={}, reached={})
     client.rpc = client.escrow.job = client.training.terms = lambda _: job
     client.stakes, client.command = SimpleNamespace(account_of=lambda *_: job), str

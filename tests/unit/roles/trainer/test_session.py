@@ -31,7 +31,7 @@ def session(tmp_path: Path) -> TrainingSession:
     """A session in the first attempt."""
     monitor = JobMonitor(MagicMock(), 7, lambda *_: None)
     monitor.head = BEGUN
-    job: Any = SimpleNamespace(job_id=7, spec=digits_program(steps=12, segment_steps=4, global_batch=20).spec)
+    job: Any = SimpleNamespace(job_id=7, spec=digits_program(steps=12, global_batch=20).spec)
     session = TrainingSession(MagicMock(peer_id="a"), monitor, ChosenJob(job, 100), TrainerOptions(tmp_path))
     session._part = sessions._Participation(BEGUN)
     return session

@@ -1,7 +1,6 @@
-"""Every devnet adversary is caught by a replay, and no way of cheating pays in expectation."""
+"""Every devnet adversary is caught by a replay."""
 
 import random
-import secrets
 from typing import Any
 
 import numpy as np
@@ -11,13 +10,12 @@ from hydra_node.allreduce.consensus.slot import Slot
 from hydra_node.allreduce.core.events import Sum
 from hydra_node.allreduce.member import Member
 from hydra_node.allreduce.tensor.piece import Piece, measure
-from hydra_node.protocol.jobs import deterrence
-from hydra_node.protocol.jobs.replay import Offence
+from hydra_node.protocol.jobs.replay import Offence, replay_contribution
 from hydra_node.protocol.jobs.segments import SignedStep
 from hydra_node.roles.adversaries.gradients import ATTACKS, Adversary
 from hydra_validator.audit.follower import RefutedStep
 from tests.support.validator.following import follow, follower_of
-from tests.support.validator.scripted_swarm import ANN, DATA, EVE, MEMBERS, PEERS, negated, program, three_trainers
+from tests.support.validator.scripted_swarm import ANN, DATA, EVE, MEMBERS, PEERS, program, three_trainers
 from tests.support.validator.simulated_trainers import VirtualSwarm, VirtualTimeAdversary
 
 FALSE_CONTRIBUTIONS = sorted(set(ATTACKS) - {"slow"})
@@ -33,7 +31,10 @@ def test_every_cheat_is_named_from_its_first_false_step(kind: str, codec: str, f
     swarm = three_trainers(codec=codec, **fields)
     swarm.cheats[EVE] = Adversary(kind, first=1)
     offence = Offence.EXECUTION if kind == "copy" else Offence.GRADIENT
-    assert [swarm.culprits(step) for step in swarm.train(2)] == [{}, {EVE: offence}]
+    true, false = swarm.train(2)
+    assert [swarm.culprits(true), swarm.culprits(false)] == [{}, {EVE: offence}]
+    alone = [replay_contribution(swarm.model, DATA, false.before, false.record, peer).culprits for peer in (ANN, EVE)]
+    assert alone == [{}, {EVE: offence}]
 
 
 @WITH_AND_WITHOUT_LOCAL_STEPS
@@ -64,26 +65,6 @@ def test_an_owner_cannot_spoil_the_work_of_others_with_an_unpackable_sum() -> No
     with VirtualSwarm(job, DATA, MEMBERS, {EVE: OffGridOwner("false-sum")}) as swarm:
         steps = [swarm.next_step(ANN) for _ in range(2)]
     assert [type(each) for each in follow(follower_of(job, swarm.roster), steps)] == [SignedStep, SignedStep]
-
-
-@pytest.mark.parametrize("rate", [0.05, 0.3])
-def test_cheating_loses_money_at_the_lowest_stake_that_validators_accept(
-    rate: float, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """EVE lies in every step and has every sample. She stops at the job's end, and accuses herself if she is caught."""
-    draws = random.Random(1)
-    monkeypatch.setattr(secrets, "SystemRandom", lambda: draws)
-    swarm, jobs, wei_per_sample = three_trainers(hidden=(5,), steps=10, segment_steps=1, audit_rate=rate), 200, 1000
-    steps = [swarm.step({EVE: negated}, batches={EVE: 12}) for _ in range(10)]
-    penalty = deterrence.penalty(deterrence.lowest_stake(swarm.program.spec, wei_per_sample))
-    accepted = caught = 0
-    for _ in range(jobs):
-        outcomes = follow(follower_of(swarm.program, swarm.roster), steps, rate)
-        caught += isinstance(outcomes[-1], RefutedStep)
-        accepted += sum(isinstance(each, SignedStep) for each in outcomes)
-    assert caught / (accepted + caught) == pytest.approx(rate, rel=0.3)
-    # Checking a step earns its pay with the probability 1 - rate, and costs the penalty otherwise.
-    assert (1 - rate) * 12 * wei_per_sample < rate * penalty
 
 
 @pytest.mark.slow

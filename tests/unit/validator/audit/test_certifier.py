@@ -2,10 +2,11 @@
 
 import itertools
 from dataclasses import replace
+from typing import Any
 
 import pytest
 
-from hydra_node.chain.bindings.structs import Attempt, Certificate, TrainingTerms
+from hydra_node.chain.bindings.structs import Attempt, Certificate
 from hydra_node.protocol.jobs.head import Certification, Head, Restart
 from hydra_validator.audit.certifier import (
     GATHER_SECONDS,
@@ -15,9 +16,10 @@ from hydra_validator.audit.certifier import (
     Trainers,
     choose_roster,
 )
+from hydra_validator.audit.sampling import StepWork
+from tests.support.validator.members import BATCH, CLOCK, certifier_of
 
-SEGMENT, STEPS, STALL, DURATION = 10, 95, 60, 9500
-TERMS = TrainingTerms(1, 100, STEPS, SEGMENT, STALL, 2)
+SEGMENT, STALL = 10, CLOCK.min_stall_seconds
 JOINED = {"a": 0, "b": 0, "c": 0}
 TRAINING = Trainers(JOINED, frozenset(JOINED), has_swarm=True)
 _links = itertools.count(1)
@@ -36,19 +38,24 @@ def certified(head: Head, step: int, branch: bytes = b"") -> Head:
     return replace(head, certifications=(*head.certifications, certification), link=next(_links).to_bytes(32))
 
 
-def following(steps: int, now: float = 0.0) -> Certifier:
+def check(certifier: Certifier, step: int, now: float) -> None:
+    after = position(step)
+    certifier.on_checked(StepWork(step - 1, after.record, {"a": BATCH}), after.state, now)
+
+
+def following(steps: int, now: float = 0.0, **changes: Any) -> Certifier:
     """Return a member that has checked the first `steps` steps of the first attempt."""
-    certifier = Certifier(TERMS, DURATION, now)
+    certifier = certifier_of(now, **changes)
     certifier.on_head(restarted(Head(), Attempt(list(JOINED), [], 0)), now)
     certifier.on_trainers(TRAINING, now)
     certifier.on_resumed(position(0))
     for step in range(1, steps + 1):
-        certifier.on_checked(position(step), now)
+        check(certifier, step, now)
     return certifier
 
 
 def test_the_first_attempt_waits_for_enough_trainers_and_briefly_for_the_rest() -> None:
-    certifier = Certifier(TERMS, DURATION, 0)
+    certifier = certifier_of()
     certifier.on_trainers(Trainers(JOINED, frozenset("a")), 100)
     assert certifier.attempt_to_start(1000) is None
     certifier.on_trainers(Trainers(JOINED, frozenset("ab")), 101)
@@ -63,7 +70,7 @@ def test_a_full_segment_is_proposed_at_once_and_the_proposal_holds_until_the_hea
     certifier = following(SEGMENT + 2)
     assert certifier.step_to_certify(1) == SEGMENT
     for step in range(SEGMENT + 3, 2 * SEGMENT + 1):
-        certifier.on_checked(position(step), 2)
+        check(certifier, step, 2)
     assert certifier.step_to_certify(2) == SEGMENT
     certifier.on_head(certified(certifier.head, SEGMENT), 3)
     assert certifier.step_to_certify(3) == 2 * SEGMENT
@@ -76,6 +83,41 @@ def test_checked_steps_are_certified_before_a_loss_of_quorum_restarts_the_job() 
     assert (certifier.step_to_certify(late), certifier.attempt_to_start(late)) == (3, None)
     certifier.on_head(certified(certifier.head, 3), late)
     assert certifier.attempt_to_start(late) == Attempt(["c"], [], 3)
+
+
+def test_a_trainer_that_claims_to_train_delays_no_certificate() -> None:
+    assert following(3).step_to_certify(CLOCK.certify_seconds) == 3
+    canceled = following(3)
+    canceled.is_closing = True
+    assert canceled.step_to_certify(0) == 3 and canceled.attempt_to_start(10 * STALL) is None
+
+
+def test_an_impossible_deadline_drops_no_checked_step() -> None:
+    certifier = following(0, duration=1)
+    check(certifier, 1, STALL + 1)
+    certifier.on_trainers(TRAINING, STALL + 1)
+    assert (certifier.attempt_to_start(STALL + 1), certifier.step_to_certify(STALL + 1)) == (None, 1)
+
+
+def test_trainers_that_wait_for_a_delayed_certificate_have_not_stalled() -> None:
+    certifier = following(2, stake=3 * BATCH, clock=CLOCK._replace(accuse_seconds=3 * STALL))
+    certifier.on_trainers(TRAINING, 3 * STALL)
+    assert (certifier.attempt_to_start(3 * STALL), certifier.certifiable(1)) == (None, None)
+    later = 3 * STALL + 5
+    certifier.on_trainers(TRAINING, later)
+    assert (certifier.attempt_to_start(later), certifier.step_to_certify(later)) == (None, 2)
+
+
+def test_trainers_that_are_much_slower_than_the_committee_get_more_time() -> None:
+    certifier, step_seconds, now = following(0, samples_per_s=BATCH / 20), 500, 0
+    for _ in range(4):
+        now += step_seconds
+        certifier.on_trainers(TRAINING, now)
+        attempt = certifier.attempt_to_start(now)
+        if attempt is None:
+            return
+        certifier.on_head(restarted(certifier.head, attempt), now)
+    pytest.fail("no attempt lasted for a step")
 
 
 def test_the_last_step_gets_no_certificate_of_its_own_because_the_trainers_have_finished() -> None:
@@ -118,13 +160,13 @@ def test_trainers_that_only_claim_to_train_are_restarted_but_the_members_own_wor
 
 
 def test_a_step_just_before_each_timeout_does_not_hold_a_job_until_its_deadline() -> None:
-    certifier = Certifier(TERMS, DURATION // 10, 0)
+    certifier = certifier_of(duration=1000)
     certifier.on_head(following(0).head, 0)
     certifier.on_resumed(position(0))
     for step in range(1, SEGMENT):
         now = step * (STALL - 1)
         certifier.on_trainers(TRAINING, now)
-        certifier.on_checked(position(step), now)
+        check(certifier, step, now)
         certifier.on_head(certified(certifier.head, step), now)
         if certifier.attempt_to_start(now):
             return

@@ -45,11 +45,11 @@ def task() -> tuple[Program, Samples, Samples]:
     """Return the program, its training samples and its test samples."""
     if EVERYTHING:
         data = labeled(*mnist())
-        fields: dict[str, Any] = {"steps": 240, "global_batch": 256, "segment_steps": 12, "audit_rate": 0.1}
+        fields: dict[str, Any] = {"steps": 240, "global_batch": 256, "audit_rate": 0.1}
         program = mlp_program((28, 28), (32,), 10, scale=1 / 255, seed=3, shares="equal", **fields)
     else:
         data = digits_samples()
-        program = digits_program(hidden=(128,), seed=3, shares="equal", steps=24, segment_steps=6, audit_rate=0.3)
+        program = digits_program(hidden=(128,), seed=3, shares="equal", steps=24, audit_rate=0.3)
     rest = len(data) * 4 // 5
     return program, data.take(np.arange(rest)), data.take(np.arange(rest, len(data)))
 

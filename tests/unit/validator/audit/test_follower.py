@@ -11,10 +11,9 @@ from msgspec import structs
 from hydra_node.allreduce.core import record
 from hydra_node.allreduce.tensor import vectors
 from hydra_node.compute.data.sampler_state import MAX_LISTED, SamplerState
-from hydra_node.protocol.curves import Evaluation
 from hydra_node.protocol.jobs.replay import Offence
-from hydra_node.protocol.jobs.segments import InvalidStepError, SignedStep
-from hydra_validator.audit.follower import EMPTY_STEPS, LossAlarm, RefutedStep
+from hydra_node.protocol.jobs.segments import InvalidStepError
+from hydra_validator.audit.follower import EMPTY_STEPS, RefutedStep
 from tests.support.training.positions import trained_positions
 from tests.support.validator.following import follow, follower_of
 from tests.support.validator.scripted_swarm import (
@@ -26,30 +25,21 @@ from tests.support.validator.scripted_swarm import (
     PEERS,
     Step,
     Swarm,
-    negated,
     program,
     three_trainers,
 )
 
 
 @pytest.mark.parametrize("rate", [0.0, 1.0])
-def test_a_follower_reaches_the_trainers_state_across_views_and_evaluates_each_segment(rate: float) -> None:
+def test_a_follower_reaches_the_trainers_state_across_views(rate: float) -> None:
     swarm = three_trainers(steps=6)
     steps = swarm.train(2)
     swarm.change_view([BEN, ANN])
     steps += swarm.train(4)
-    follower = follower_of(swarm.program, swarm.roster, held_out=20)
+    follower = follower_of(swarm.program, swarm.roster)
     outcomes = follow(follower, steps, rate)
     assert follower.state.digest() == swarm.state.digest() and follower.views == swarm.views
-    assert [each.evaluation.step for each in outcomes if isinstance(each, SignedStep) and each.evaluation] == [4, 6]
-
-
-def test_a_false_step_passes_only_if_it_is_not_drawn() -> None:
-    swarm = three_trainers()
-    step, follower = swarm.step({EVE: negated}), follower_of(swarm.program, swarm.roster)
-    assert follow(follower, [step], rate=1.0) == [RefutedStep(step.signed, {EVE: Offence.GRADIENT})]
-    assert follower.state.digest() == step.before.digest()
-    assert follow(follower, [step], rate=0.0) == [step.signed]
+    assert outcomes == [step.signed for step in steps]
 
 
 def test_claiming_more_samples_is_caught_without_a_draw() -> None:
@@ -130,7 +120,7 @@ def test_a_signature_without_stake_behind_it_is_refused() -> None:
     swarm = three_trainers()
     for step in (swarm.fork().step(owners=(ANN,)), swarm.fork().step(omitted=[EVE])):  # as contributor, and as owner
         with pytest.raises(InvalidStepError, match="without stake"):
-            follower_of(swarm.program, swarm.roster).check(step.views, step.entry, {ANN, BEN}, 0.0)
+            follower_of(swarm.program, swarm.roster).check(step.views, step.entry, {ANN, BEN}, lambda *_: None)
 
 
 def test_a_swarm_cannot_use_up_a_job_with_empty_steps() -> None:
@@ -159,9 +149,3 @@ def test_fragmented_plans_do_not_grow_the_state() -> None:
         fragments = tuple((start, start + 1) for start in range(state.cursor + 1, state.cursor + 1024, 2))
         state = state.after({"leader": fragments}, (), 1024)
     assert len(state.retries) == len(state.skipped) == MAX_LISTED and not trained_positions(state)
-
-
-def test_each_alarm_needs_a_larger_jump_than_the_last() -> None:
-    alarm, losses = LossAlarm(), [1.0, 1.2, 1.6, 1.0, 1.4, 2.2, float("nan")]
-    rings = [alarm.rings(Evaluation.of(step, loss, 0.5)) for step, loss in enumerate(losses)]
-    assert rings == [False, False, True, False, False, True, True]

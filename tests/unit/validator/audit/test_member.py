@@ -1,8 +1,8 @@
 """A member keeps the means to return to every head that it has signed for, whatever its sources do afterward."""
 
 import asyncio
+from dataclasses import replace
 from functools import partial
-from types import SimpleNamespace
 from unittest.mock import AsyncMock
 
 import pytest
@@ -14,27 +14,38 @@ from hydra_node.protocol.jobs.journal_sync import Activity, JournalStatus
 from hydra_node.system.sandbox.process import CouldNotCheckError
 from hydra_validator.audit import member
 from hydra_validator.audit.member import CommitteeMember
-from hydra_validator.audit.sandboxed import OfferedStep
+from hydra_validator.audit.sampling import Sampling
+from hydra_validator.committee.workers import Workers
 from tests.support.sandbox import crash_in, forget_job
+from tests.support.validator.members import timing_of
 from tests.support.validator.recorded_job import JOB_ID, RecordedJob
 from tests.support.validator.scripted_swarm import ANN, EVE, negated, wallet_of
 
 
-async def follow(job: RecordedJob) -> CommitteeMember:
+async def follow(job: RecordedJob, audit_rate: float = 0.0) -> CommitteeMember:
     """Start a member, as a new process would, and let it check steps until no more are available."""
-    await job.bench.compute("forgetting", partial(forget_job))
-    vars(job.bench.services.watch)["next_update"] = AsyncMock(side_effect=asyncio.CancelledError)
-    started = CommitteeMember(job.bench)
+    bench = job.bench
+    await bench.follow("forgetting", partial(forget_job))
+    vars(bench.services.watch)["next_update"] = AsyncMock(side_effect=asyncio.CancelledError)
+    spec = bench.spec.model_copy(update={"audit_rate": audit_rate, "steps": 100})
+    timing = timing_of(spec=spec, terms=replace(bench.terms, stake=10**6))
+    started = CommitteeMember(bench, Sampling(spec, timing.terms, 1.0, b"secret"), timing)
+    await started._replayer.restore()
     started._observe()
     with pytest.raises(asyncio.CancelledError):
         await started._follow()
     return started
 
 
+@pytest.fixture(autouse=True)
+def running_job(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(member, "job_state", lambda *_: None)
+    monkeypatch.setattr(member, "seconds_left", lambda *_: 86_400)
+
+
 async def test_a_certificate_that_was_held_back_still_finds_its_steps(
     job: RecordedJob, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(member, "job_state", lambda *_: SimpleNamespace(duration=86_400, work_end=10**12))
     swarm = job.restart()
     steps = swarm.train(3)
     job.bench.sources.statuses[ANN] = JournalStatus(Activity.TRAINING, 1, len(steps))
@@ -60,20 +71,26 @@ async def test_a_certificate_that_was_held_back_still_finds_its_steps(
 
 
 @pytest.mark.slow
-async def test_a_false_step_that_crashed_its_replay_convicts_nobody_and_gets_no_new_draw(
+async def test_a_drawn_step_outlasts_its_certification_a_crashed_replay_and_the_process(
     job: RecordedJob, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(member, "job_state", lambda *_: SimpleNamespace(duration=86_400, work_end=10**12))
-    false = job.restart().step({EVE: negated})
-    offer, started = OfferedStep(1, list(false.views), false.entry, is_stored=False), await follow(job)
-    await job.bench.compute("sabotage", partial(crash_in, "hydra_validator.audit.follower.replay"))
-    with pytest.raises(CouldNotCheckError):
-        await started._check(0, EVE, offer, rate=1.0)
-    assert not started._certifier.culprits and not started._certifier.certifiable(1)
-
-    job.bench.spec = job.bench.spec.model_copy(update={"audit_rate": 1e-12})
+    swarm = job.restart()
+    false = swarm.step({EVE: negated})
     job.bench.sources.statuses[ANN] = JournalStatus(Activity.TRAINING, 1, 1)
-    monkeypatch.setattr(job.bench.sources, "read_step", AsyncMock(return_value=(offer.views, offer.entry)))
-    with pytest.raises(asyncio.CancelledError):
-        await started._follow()
-    assert started._certifier.culprits == [wallet_of(EVE)]
+    monkeypatch.setattr(job.bench.sources, "read_step", AsyncMock(return_value=(list(false.views), false.entry)))
+    started = await follow(job, audit_rate=0.999999)
+    assert started._certifier.certifiable(1), "no certificate waits for the replay"
+    job.certify(swarm, [false])
+
+    await job.bench.compute("sabotage", partial(crash_in, "hydra_validator.audit.sandboxed.replay_in_parts"))
+    with pytest.raises(CouldNotCheckError):
+        await started._replayer.replay_next()
+    assert not started._certifier.culprits and not started.has_finished
+
+    job.bench.sources.statuses.clear()
+    vars(job.bench.services)["workers"] = Workers()
+    restarted = await follow(job, audit_rate=0.999999)
+    while await restarted._replayer.replay_next():
+        pass
+    assert restarted._certifier.culprits == [wallet_of(EVE)]
+    assert not restarted.has_finished, "the accusation is not on chain yet"

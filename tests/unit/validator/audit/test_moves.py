@@ -10,7 +10,8 @@ from hydra_node.chain.bindings.structs import TrainingTerms
 from hydra_node.p2p.identity import PeerId
 from hydra_node.p2p.transport.frames import Message
 from hydra_validator.audit import moves
-from hydra_validator.audit.certifier import Certifier, Trainers
+from hydra_validator.audit.certifier import Trainers
+from tests.support.validator.members import certifier_of
 
 MEMBERS = "abcd"
 
@@ -26,7 +27,7 @@ async def test_a_refusal_teaches_the_proposer_and_a_silent_member_delays_no_quor
         return await movers[peer]._answer(PeerId("a"), Message(body))
 
     def member(name: str, online: str) -> Any:
-        bench = MagicMock(terms=TrainingTerms(10, 1000, 8, 4, 60, 1))
+        bench = MagicMock(terms=TrainingTerms(10, 1000, 8, 1))
         bench.services.host.node.request = request
         watch = bench.services.watch
         watch.configure_mock(call=AsyncMock(), turn_seconds=0)
@@ -34,7 +35,7 @@ async def test_a_refusal_teaches_the_proposer_and_a_silent_member_delays_no_quor
         watch.find.return_value = [
             MagicMock(validator=each, weight=1, committee=MagicMock(quorum=3)) for each in MEMBERS
         ]
-        certifier = Certifier(bench.terms, 1000, now=-1000)
+        certifier = certifier_of(now=-1000, terms=bench.terms)
         certifier.on_trainers(Trainers({"x": 0, "y": 0}, frozenset(online)), now=-1000)
         return moves.HeadMover(bench, certifier)
 

@@ -24,7 +24,7 @@ from hydra_node.chain.rewards import NO_ROOT
 from hydra_node.compute.spec import UNKNOWN_DIGEST, make
 from hydra_node.errors import HydraError
 from hydra_node.ipfs.ipld.unixfs import cid_of
-from hydra_node.protocol.curves import Evaluation, StepMetrics
+from hydra_node.protocol.curves import StepMetrics
 from hydra_node.protocol.jobs.head import Certification
 from hydra_node.web.cache import DocumentCache, Loaded
 from hydra_node.web.dashboard import pages
@@ -51,7 +51,7 @@ def training_page(later: list[Event], now: int, load: Any = lambda *_: Loaded(),
     )
     seen.projection.jobs[1], seen.projection.trainings[1] = (
         test_pages.job(Kind.TRAINING, work_end=5000, window=600),
-        replace(TRAINING, steps=1000, stall_seconds=100),
+        replace(TRAINING, steps=1000),
     )
     seen.projection.rewards.clear()
     if result:
@@ -92,19 +92,19 @@ def test_a_titled_job_with_local_steps_and_no_accuracy() -> None:
         steps=8,
         seed=0,
         local={"steps": 5},
-        segment_steps=4,
         audit_rate=1,
     )
-    segment = SegmentSummary(4, [StepMetrics(3, 500_000, Evaluation(4, 750_000, None))], [])
+    segment = SegmentSummary(4, [StepMetrics(3, 500_000)], [])
     seen = snapshot(
         certified(4, 200),
+        evaluation_of=lambda _: {"before": {"loss": 0.75}, "after": {"loss": float("nan")}},
         load=lambda read, *_: Loaded(spec if read is _read_spec else segment),
         projection=Projection({1: test_pages.job(Kind.TRAINING, validator_fee=7)}, trainings={1: TRAINING}),
     )
     for page in (pages.job_page(seen, 1), pages.overview(seen)["jobs"][0]):
         assert page["title"] == "House prices"
         assert (page["progress"]["certified"], page["progress"]["steps"]) == (20, 40)
-        assert page["curves"] == {"loss": [(20, 0.5)], "validation_loss": [(20, 0.75)], "validation_accuracy": []}
+        assert page["curves"] == {"loss": [(20, 0.5)], "validation_loss": [(0, 0.75)], "validation_accuracy": []}
         assert page["spent_wei"] == str(4 * 10 + 7)
 
 

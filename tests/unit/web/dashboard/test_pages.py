@@ -30,7 +30,7 @@ HYDRA = 10**18
 ADA, BOB = "0x" + "a" * 40, "0x" + "b" * 40
 REGISTRY = "0x" + "1" * 40
 TERMS = CampaignTerms(100, 100, 64, HYDRA)
-TRAINING = TrainingTerms(1, 1, 8, 4, 5, 1)
+TRAINING = TrainingTerms(1, 1, 8, 1)
 RESULT = Result(b"root", 30 * HYDRA, True, (), "")
 
 
@@ -60,7 +60,7 @@ def snapshot(*events: Event, now: int = 0, **fields: Any) -> ChainView:
         "load": lambda *_: Loaded(),
         "wallets": {ADA: "ada"},
     }
-    return ChainView(**values | fields)
+    return ChainView(**values | {"evaluation_of": lambda _: {}} | fields)
 
 
 @pytest.mark.parametrize(

@@ -22,7 +22,7 @@ export function validationMetric(curves) {
 function metricTile({ curves, configuration: { spec } }) {
   const metric = validationMetric(curves);
   if (metric) return tile(`Validation ${metric.name}`, metric.latest, `at step ${count(metric.step)}`);
-  return tile("Validation", "–", spec?.validation_split === 0 ? "no data is held out" : "not measured yet");
+  return tile("Validation", "–", spec?.validation_split === 0 ? "no data is held out" : "measured when you export the model");
 }
 
 function timeTile({ progress, ended, ended_at: endedAt, work_end: deadline }) {
@@ -77,7 +77,7 @@ export function shares({ timeline: { edges, bands, marks }, segments, progress: 
   if (!segments.certified) return null;
   const incidents = marks.filter((mark) => mark.kind !== "audit");
   const key = [
-    h("li", {}, symbol("audit"), "Audit passed"),
+    h("li", {}, symbol("audit"), "Certified"),
     incidents.map((mark) => h("li", {}, symbol(mark.kind), `Step ${count(mark.step)}: ${mark.text}`)),
   ];
   return panel(

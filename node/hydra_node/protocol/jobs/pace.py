@@ -1,0 +1,76 @@
+"""How far training may run ahead of its certification, in steps and in time.
+
+Validators serve every step that they have checked, so a sponsor has a step as soon as it is computed, and owes for it
+only once it is certified. The distance between the two is therefore no term of the job. It follows from these rules.
+"""
+
+from collections.abc import Mapping
+from typing import NamedTuple
+
+from hydra_node.chain.bindings.structs import TrainingTerms
+from hydra_node.chain.finality import LOCAL_CHAINS
+from hydra_node.compute.spec import TrainingSpec, vector_format
+from hydra_node.protocol.jobs import deterrence
+
+MIN_SEGMENTS = 10
+"""Of a job with at least as many steps. Trainers work two segments ahead, so at most a fifth of it is uncertified."""
+MAX_SEGMENT_STEPS = 1000
+MAX_SEGMENT_BYTES = 256 << 20
+"""Of the results of one segment. Trainers and validators keep a few segments, so this bounds their disks."""
+MAX_LEAD_SECONDS = 1200
+"""Of uncertified work, after which a trainer waits."""
+
+
+class Clock(NamedTuple):
+    """The times that all committees on a chain keep.
+
+    Attributes:
+        certify_seconds: The longest time between two certificates, while there are steps to certify.
+        min_stall_seconds: The shortest time without a step after which a swarm is restarted.
+        accuse_seconds: From a member's finding until the others see its accusation on chain.
+        link_speed: The bytes per second at which they then fetch its evidence.
+    """
+
+    certify_seconds: float
+    min_stall_seconds: float
+    accuse_seconds: float
+    link_speed: float
+
+
+PUBLIC_CLOCK = Clock(certify_seconds=600, min_stall_seconds=900, accuse_seconds=60, link_speed=2.5e6)
+DEVNET_CLOCK = Clock(certify_seconds=30, min_stall_seconds=60, accuse_seconds=2, link_speed=50e6)
+
+
+def clock_of(chain_id: int) -> Clock:
+    """Return a chain's clock. On a devnet, gas is free and blocks come at once."""
+    return DEVNET_CLOCK if chain_id in LOCAL_CHAINS else PUBLIC_CLOCK
+
+
+def max_segment_steps(spec: TrainingSpec) -> int:
+    """Return the length of a job's segments if its stake is ample."""
+    by_length = spec.steps // MIN_SEGMENTS
+    by_size = MAX_SEGMENT_BYTES // vector_format(spec).width
+    return max(1, min(by_length, by_size, MAX_SEGMENT_STEPS))
+
+
+def segment_steps(spec: TrainingSpec, terms: TrainingTerms) -> int:
+    """Return after how many steps the committee certifies, unless its clock comes first."""
+    by_stake = deterrence.longest_segment(spec.global_batch * terms.rate_per_sample, terms.stake)
+    return min(by_stake, max_segment_steps(spec))
+
+
+def closing_seconds(duration: int, window: int) -> int:
+    """Return how long before a job's deadline trainers stop, so that the committee can certify their last steps.
+
+    The notice after a cancellation is longer. Validators decline a job in which this time does not suffice.
+    """
+    return min(window, duration // 2)
+
+
+def is_lead_too_long(committed_at: Mapping[int, float], head_step: int) -> bool:
+    """Return whether a trainer should wait for a certificate, given when its swarm committed each step, in seconds.
+
+    The current time plays no part, so that a trainer never abandons a step that it has begun.
+    """
+    uncertified = [time for step, time in committed_at.items() if step >= head_step]
+    return bool(uncertified) and max(uncertified) - min(uncertified) >= MAX_LEAD_SECONDS

@@ -1,0 +1,124 @@
+"""The default stake, pay and validator fee of a training job. Pure functions; all amounts are in wei.
+
+The larger the stake, the less validators must replay. So the stake rises first, as far as trainers can be asked for it.
+The fee then pays for the validators' computation at the price that trainers get for theirs.
+"""
+
+import math
+from dataclasses import dataclass
+from fractions import Fraction
+from typing import NamedTuple
+
+from hydra_node.chain.bindings.structs import TrainingTerms
+from hydra_node.chain.finality import LOCAL_CHAINS
+from hydra_node.compute.spec import TrainingSpec
+from hydra_node.protocol.campaigns.terms import DEFAULT_FEE_PERCENT
+from hydra_node.protocol.jobs import deterrence, estimate, pace
+
+MAX_FEE_PERCENT = 20  # of the reward, as in JobEscrow
+DETERRENCE_OVERHEAD = Fraction(1, 10)
+"""The share of the contributions that all members together should have to replay."""
+MAX_STAKE_SECONDS = 4 * 3600
+"""Of one trainer's pay."""
+EXPECTED_TRAINERS = 4
+"""Among whom a trainer must expect to share a job's pay, even if the job can start with fewer."""
+
+
+@dataclass(frozen=True, slots=True)
+class Market:
+    """What a deployment and its validators allow.
+
+    Attributes:
+        validators: How many a committee can have.
+        unit: One token.
+        least_fee: The lowest validator fee.
+        usual_stake: What every trainer is expected to have.
+        highest_stake: The most that the contracts admit, and for which validators can post an accusation's bond.
+    """
+
+    chain_id: int
+    validators: int
+    unit: int
+    least_fee: int
+    usual_stake: int
+    highest_stake: int
+
+
+class Choices(NamedTuple):
+    """A sponsor's reward, and the terms that it has chosen itself. Those that it leaves open are 0."""
+
+    reward: int
+    fee: int = 0
+    rate: int = 0
+    stake: int = 0
+
+
+class Price(NamedTuple):
+    """A job's terms, with the `pay` of all trainers and the validators' `fee`.
+
+    The `overhead` is what all validators are expected to compute, as a share of what all trainers do.
+    """
+
+    terms: TrainingTerms
+    pay: int
+    fee: int
+    overhead: float
+
+    @property
+    def covers_audits(self) -> bool:
+        """Whether computation earns validators at least as much as it earns trainers."""
+        return self.fee >= self.overhead * self.pay
+
+
+def price(spec: TrainingSpec, samples_per_s: float, market: Market, choices: Choices) -> Price:
+    """Fill in the open terms, with the lowest fee that covers the audits, or else the highest that is possible.
+
+    The result is not checked: its rate is 0 if the reward leaves nothing for trainers.
+    """
+    samples = spec.steps * spec.global_batch
+    for fee in _possible_fees(market, choices, samples):
+        rate = choices.rate or _sample_rate(choices.reward - fee, samples)
+        stake = choices.stake or _default_stake(spec, samples_per_s, market, rate)
+        terms = TrainingTerms(rate, stake, spec.steps, spec.min_trainers)
+        overhead = estimate.audit_overhead(spec, terms, samples_per_s, market.validators)
+        found = Price(terms, samples * rate, fee, overhead)
+        if found.covers_audits:
+            break
+    return found
+
+
+def _possible_fees(market: Market, choices: Choices, samples: int) -> list[int]:
+    """Return one or more fees, in ascending order."""
+    if choices.fee:
+        return [choices.fee]
+    percents = range(DEFAULT_FEE_PERCENT, MAX_FEE_PERCENT + 1)
+    lowest, *higher = (max(market.least_fee, choices.reward * percent // 100) for percent in percents)
+    left_by_trainers = choices.reward - samples * max(1, choices.rate)
+    return [lowest, *(fee for fee in higher if fee <= left_by_trainers)]
+
+
+def _sample_rate(budget: int, samples: int) -> int:
+    """Return the pay per sample that spends almost all of `budget`, with three significant digits."""
+    wei = max(0, budget) // samples
+    unit: int = 10 ** max(0, len(str(wei)) - 3)
+    return wei - wei % unit
+
+
+def _default_stake(spec: TrainingSpec, samples_per_s: float, market: Market, rate: int) -> int:
+    step_pay = spec.global_batch * rate
+    step_seconds = estimate.step_seconds(spec, samples_per_s, spec.min_trainers)
+    contribution_pay = Fraction(step_pay, spec.min_trainers)
+
+    wanted = Fraction(0)
+    if 0 < spec.audit_rate < 1:
+        penalty = market.validators * deterrence.REPLAYS_PER_PENALTY * contribution_pay / DETERRENCE_OVERHEAD
+        wanted = penalty / deterrence.PENALTY_SHARE
+    if market.chain_id not in LOCAL_CHAINS:  # a small stake forces short segments, and each costs gas
+        segment = min(math.ceil(pace.PUBLIC_CLOCK.certify_seconds / step_seconds), pace.max_segment_steps(spec))
+        wanted = max(wanted, Fraction(deterrence.lowest_stake(spec, rate, segment)))
+
+    hours_of_pay = contribution_pay * Fraction(MAX_STAKE_SECONDS / step_seconds)
+    expected_pay = Fraction(spec.steps * step_pay, max(spec.min_trainers, EXPECTED_TRAINERS))
+    raised = int(min(wanted, hours_of_pay, expected_pay, market.highest_stake)) // market.unit * market.unit
+    required = math.ceil(Fraction(deterrence.lowest_stake(spec, rate), market.unit)) * market.unit
+    return max(market.usual_stake, required, raised)

@@ -1,0 +1,174 @@
+"""Work off a member's backlog of replays in the background, and accuse what is false.
+
+Each drawn step is saved with the state before it, in the format of an accusation's evidence. The file stays until its
+replays have passed or its accusation is on chain, so a member that is killed loses neither a draw nor a finding.
+"""
+
+import asyncio
+from collections.abc import Callable, Collection
+from functools import partial
+from pathlib import Path
+from typing import NamedTuple
+
+from hydra_node.allreduce.core import record as records
+from hydra_node.chain.enums import Role
+from hydra_node.errors import HydraError
+from hydra_node.protocol.jobs import accusations
+from hydra_node.protocol.jobs.admission import enrollment_of
+from hydra_validator.audit import sandboxed
+from hydra_validator.audit.backlog import Backlog
+from hydra_validator.audit.sampling import Replay, StepWork
+from hydra_validator.audit.sandboxed import Refuted
+from hydra_validator.audit.workbench import Workbench
+
+RETRY_SECONDS = 15
+
+
+class _Finding(NamedTuple):
+    """The digest of a false step's record, the CID of its evidence, and the wallets of its culprits."""
+
+    record: bytes
+    evidence: str
+    culprits: frozenset[str]
+
+
+def work_of(record: records.StepRecord) -> StepWork:
+    """Return what sampling needs of a record, which may still be unchecked."""
+    samples = dict(zip(record.contributors, record.samples, strict=False))
+    return StepWork(record.step, records.digest(record), samples)
+
+
+class Replayer:
+    """Runs the replays in `backlog`, and calls `on_convicted` with the wallets of their culprits.
+
+    Attributes:
+        accused: The wallets that some accusation on chain convicts, as far as this member has judged.
+    """
+
+    def __init__(self, bench: Workbench, backlog: Backlog, on_convicted: Callable[[Collection[str]], None]) -> None:
+        self.accused: set[str] = set()
+        self._bench = bench
+        self._backlog = backlog
+        self._on_convicted = on_convicted
+        self._watch = bench.services.watch
+        self._folder = bench.journal.folder.absolute().with_name("backlog")
+        self._has_work = asyncio.Event()
+        self._unsent: list[_Finding] = []
+        self._sent: set[str] = set()  # the wallets that this member has accused
+        self._cannot_accuse = False
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether all draws are replayed, and all findings are on chain that can be."""
+        return not self._backlog.replays and (not self._unsent or self._cannot_accuse)
+
+    def file_of(self, record: bytes) -> Path:
+        """Return where to save a drawn step."""
+        return self._folder / record.hex()
+
+    def draw(self, work: StepWork) -> list[Replay]:
+        """Return the replays of a step, unless they are already in hand. Save its file, and then call `add`."""
+        return [] if work.record in self._needed_records() else self._backlog.sampling.draw(work)
+
+    def add(self, replays: Collection[Replay]) -> None:
+        self._backlog.add(replays)
+        self._has_work.set()
+
+    async def restore(self) -> None:
+        """Take up the steps that an earlier process has saved."""
+        for work in await asyncio.to_thread(self._read_saved):
+            self.add(self.draw(work))
+
+    async def run(self) -> None:
+        """Work until canceled."""
+        async with asyncio.TaskGroup() as group:
+            group.create_task(self._keep_replaying())
+            group.create_task(self._keep_accusing())
+
+    async def replay_next(self) -> bool:
+        """Recompute one contribution, by itself or as the next part of a whole step. Return False if none is left."""
+        replay = self._backlog.next_replay()
+        if replay is None:
+            return False
+        bench = self._bench
+        call = partial(sandboxed.replay, bench.setting, str(self.file_of(replay.record)), replay.peer)
+        try:
+            progress = await bench.compute(f"the replay of step {replay.step}", call)
+        except HydraError:
+            self._backlog.finish(replay)
+            self._backlog.add([replay])  # at the end of the queue, so that it holds up no other
+            raise
+        if progress.is_finished:
+            needed = self._needed_records()
+            refuted = progress.refuted
+            if refuted is not None:  # before `finish`, which lets this member sign for the step
+                self.accuse(replay.step, replay.record, refuted)
+            self._backlog.finish(replay, refuted.culprits if refuted else ())
+            self._delete_unneeded(needed)
+            whole = replay.peer is None
+            bench.report(
+                "replayed", "", step=replay.step, samples=replay.samples, whole=whole, seconds=progress.seconds
+            )
+        return True
+
+    def accuse(self, number: int, record: bytes, false: Refuted) -> None:
+        """Stop signing for the culprits of a step, and have the other members replay it too."""
+        wallets = enrollment_of(self._watch.client, self._bench.job_id).wallets
+        offences = {wallets[peer]: offence.value for peer, offence in false.culprits.items()}
+        self._unsent.append(_Finding(record, false.evidence, frozenset(offences)))
+        self._on_convicted(offences)
+        for wallet, offence in offences.items():
+            self._bench.report("convicted", f"step {number} is false: {wallet} {offence}", step=number, trainer=wallet)
+
+    async def _keep_replaying(self) -> None:
+        while True:
+            try:
+                # Loading the model in advance keeps the first finding from being late.
+                await self._bench.compute("the model", partial(sandboxed.load_model, self._bench.setting))
+                await self._has_work.wait()
+                while await self.replay_next():
+                    pass
+                self._has_work.clear()
+            except HydraError as error:
+                self._bench.report("input_missing", str(error))
+                await self._watch.until_time(self._watch.now + RETRY_SECONDS)
+
+    async def _keep_accusing(self) -> None:
+        while True:
+            await self._watch.until(lambda: self._unsent)
+            finding = self._unsent[0]
+            try:
+                await self._send(finding)
+            except HydraError as error:
+                self._cannot_accuse = True
+                self._bench.report("accusation_delayed", f"cannot accuse yet: {error}")
+                await self._watch.until_time(self._watch.now + RETRY_SECONDS)
+            else:
+                self._cannot_accuse = False
+                self._unsent.remove(finding)
+                self._delete_unneeded({finding.record})
+
+    async def _send(self, finding: _Finding) -> None:
+        """Accuse a step, unless that would only tie up a bond."""
+        client = self._watch.client
+        enrollment = enrollment_of(client, self._bench.job_id)
+        # A cheat could accuse itself with evidence that only this member gets. An expulsion shows that a quorum has it.
+        dealt_with = enrollment.slashed | self._sent | (enrollment.expelled & self.accused)
+        if not finding.culprits <= dealt_with:
+            await self._watch.call(accusations.accuse, client, self._bench.job_id, Role.VALIDATOR, finding.evidence)
+            self._sent |= finding.culprits
+
+    def _needed_records(self) -> set[bytes]:
+        return self._backlog.records | {finding.record for finding in self._unsent}
+
+    def _delete_unneeded(self, candidates: set[bytes]) -> None:
+        # Not in a thread: the same step could be saved again meanwhile.
+        for record in candidates - self._needed_records():
+            self.file_of(record).unlink(missing_ok=True)
+
+    def _read_saved(self) -> list[StepWork]:
+        self._folder.mkdir(parents=True, exist_ok=True)
+        for unfinished in self._folder.glob(".*"):
+            unfinished.unlink()
+        saved = [work_of(accusations.read_step(file).record) for file in self._folder.iterdir()]
+        return sorted(saved, key=lambda work: work.step)

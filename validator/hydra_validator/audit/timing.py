@@ -1,0 +1,54 @@
+"""The times that a member keeps in one job. They follow from the chain's clock and from the member's own speed."""
+
+from dataclasses import dataclass
+
+from hydra_node.chain.bindings.structs import TrainingTerms
+from hydra_node.compute.spec import HOME_LINK_SPEED, TrainingSpec, vector_format
+from hydra_node.protocol.jobs import estimate, pace
+
+MAX_STALL_DOUBLINGS = 4
+
+
+@dataclass(frozen=True, slots=True)
+class Timing:
+    """A job of `duration` seconds with a `window`, on a member that replays `samples_per_s`."""
+
+    spec: TrainingSpec
+    terms: TrainingTerms
+    clock: pace.Clock
+    duration: int
+    window: int
+    samples_per_s: float
+
+    @property
+    def segment_steps(self) -> int:
+        return pace.segment_steps(self.spec, self.terms)
+
+    @property
+    def longest_delay(self) -> float:
+        """The most seconds for which replays may delay a certificate, which must still precede the end of work."""
+        return pace.closing_seconds(self.duration, self.window) / 2
+
+    @property
+    def patience(self) -> float:
+        """The seconds to wait for a source's step, or for another member's proposal, before turning elsewhere."""
+        return min(self.stall_seconds() / 6, self.longest_delay / 4)
+
+    @property
+    def accusation_seconds(self) -> float:
+        """The time from a member's finding until the others have its evidence."""
+        return self.clock.accuse_seconds + estimate.checkpoint_bytes(self.spec) / self.clock.link_speed
+
+    def stall_seconds(self, fruitless_attempts: int = 0) -> float:
+        """Return how long to wait for a step before a restart.
+
+        An honest trainer may have to download a checkpoint at home and compute a step alone. It may also be much slower
+        than this member, so the time to compute doubles with each attempt in which no step was certified.
+        """
+        spec = self.spec
+        # The all-reduce sends up to two vectors, and a validator fetches a third.
+        transfer = (estimate.checkpoint_bytes(spec) + 3 * vector_format(spec).width) / HOME_LINK_SPEED
+        slowdown: int = 2 ** min(fruitless_attempts, MAX_STALL_DOUBLINGS)
+        compute = slowdown * estimate.step_seconds(spec, self.samples_per_s, trainers=1)
+        needed = transfer + compute + spec.browser_wait + estimate.LATENCY_SECONDS
+        return max(self.clock.min_stall_seconds, estimate.TIME_MARGIN * needed)
