@@ -56,6 +56,7 @@ BENCHMARKS = (
     Benchmark("allreduce", "all-reduce time against Gloo, torchft and hivemind"),
     Benchmark("recovery", "the pause after a member crashes, hangs or is cut off", options=("--trials", "50")),
     Benchmark("training", "one PyTorch loop under DDP, torchft, hivemind and Hydra"),
+    Benchmark("audit_cost", "simulated work of validators, and what cheating earns"),
     Benchmark("batch_sizing", "simulated step time under each batch policy"),
     Benchmark("batch_processes", "job time and pay of real trainers under each batch policy"),
     Benchmark("scale", "simulated swarms, DHTs and gas for up to 10,000 machines"),

@@ -10,7 +10,8 @@ import pytest
 
 from hydra_node.chain.bindings.events import Restarted
 from hydra_node.chain.contracts.lifecycle import job_state
-from hydra_node.compute.engine.program import Program, evaluation_file, load_program
+from hydra_node.compute.engine.manifest import evaluation_file
+from hydra_node.compute.engine.program import Program, load_program
 from hydra_node.compute.exact.graph import DType, Graph, Node, Operator, View
 from hydra_node.protocol.jobs import pace
 from hydra_validator.audit.judge import TrainingJudge

@@ -4,6 +4,7 @@ import math
 import random
 from dataclasses import dataclass
 from enum import Enum
+from functools import cached_property
 
 from hydra_node.chain.bindings.structs import TrainingTerms
 from hydra_node.compute.spec import TrainingSpec
@@ -57,13 +58,13 @@ class Split:
     stop: float
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class FixedSegments(Timing):
     """Gives a job of a few steps the segments of a long one."""
 
     length: int
 
-    @property
+    @cached_property
     def segment_steps(self) -> int:
         return self.length
 

@@ -19,7 +19,7 @@ from hydra_validator.audit.sampling import Replay, Sampling, StepWork
 from hydra_validator.audit.timing import Timing
 
 
-class _Exposed(NamedTuple):
+class _Recent(NamedTuple):
     """A checked step, and the time by which a member that had drawn a part of it would have accused it."""
 
     work: StepWork
@@ -40,7 +40,11 @@ class Backlog:
         self.is_judging = False
         self._timing = timing
         self._replays_first = sampling.spec.audit_rate == 1
-        self._exposed: deque[_Exposed] = deque()
+        self._exposure_limit = int(deterrence.EXPOSURE_SHARE * deterrence.penalty(sampling.terms.stake))
+        # The recent steps in order: first those that may be certified, with each peer's samples in them, then the rest.
+        self._exposed: deque[_Recent] = deque()
+        self._exposure = Counter[str]()
+        self._held: deque[_Recent] = deque()
         self._expected_idle_at = -math.inf
 
     # The queue
@@ -80,11 +84,15 @@ class Backlog:
         # The drawn contribution waits for the queue and for one that is already running, and then takes its own time.
         largest = max(work.samples.values(), default=0) / timing.samples_per_s
         delay = min(queued + 2 * largest + timing.accusation_seconds, timing.longest_delay)
-        self._exposed.append(_Exposed(work, now + delay))
+        self._held.append(_Recent(work, now + delay))
+        self._release()
 
     def on_resumed(self, step: int) -> None:
         """Forget the exposure of the steps from `step` on, which will not be paid unless they are checked again."""
-        self._exposed = deque(each for each in self._exposed if each.work.step < step)
+        self._held = deque(each for each in (*self._exposed, *self._held) if each.work.step < step)
+        self._exposed.clear()
+        self._exposure.clear()
+        self._release()
 
     def on_time(self, now: float) -> None:
         """End the exposure of the oldest steps, as far as it is over."""
@@ -95,16 +103,25 @@ class Backlog:
             return
         else:  # this binds only a member that is further behind than anybody expects
             awaited = {replay.record for replay in self.replays if replay.peer is not None}
-        while self._exposed and self._exposed[0].until <= now and self._exposed[0].work.record not in awaited:
-            self._exposed.popleft()
+        while recent := self._exposed or self._held:
+            work, until = recent[0]
+            if until > now or work.record in awaited:
+                break
+            if self._exposed:
+                self._exposure.subtract(work.samples)
+            recent.popleft()
+        self._release()
 
     def first_held_step(self) -> int | None:
         """Return the first checked step that must not be certified yet, if there is one."""
-        terms = self.sampling.terms
-        limit = int(deterrence.EXPOSURE_SHARE * deterrence.penalty(terms.stake))
-        samples = Counter[str]()
-        for work, _ in self._exposed:
-            samples.update(work.samples)
-            if self._replays_first or max(samples.values(), default=0) * terms.rate_per_sample > limit:
-                return work.step
-        return None
+        return self._held[0].work.step if self._held else None
+
+    def _release(self) -> None:
+        """Stop holding steps for as long as every trainer's exposure stays within the limit."""
+        while self._held and not self._replays_first:
+            samples = self._held[0].work.samples
+            largest = max((self._exposure[peer] + count for peer, count in samples.items()), default=0)
+            if largest * self.sampling.terms.rate_per_sample > self._exposure_limit:
+                return
+            self._exposure.update(samples)
+            self._exposed.append(self._held.popleft())

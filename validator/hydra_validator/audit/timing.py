@@ -1,6 +1,7 @@
 """The times that a member keeps in one job. They follow from the chain's clock and from the member's own speed."""
 
 from dataclasses import dataclass
+from functools import cached_property
 
 from hydra_node.chain.bindings.structs import TrainingTerms
 from hydra_node.compute.spec import HOME_LINK_SPEED, TrainingSpec, vector_format
@@ -9,7 +10,7 @@ from hydra_node.protocol.jobs import estimate, pace
 MAX_STALL_DOUBLINGS = 4
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class Timing:
     """A job of `duration` seconds with a `window`, on a member that replays `samples_per_s`."""
 
@@ -20,7 +21,7 @@ class Timing:
     window: int
     samples_per_s: float
 
-    @property
+    @cached_property
     def segment_steps(self) -> int:
         return pace.segment_steps(self.spec, self.terms)
 

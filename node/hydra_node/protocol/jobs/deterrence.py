@@ -34,8 +34,8 @@ def penalty(stake: int) -> Fraction:
 
 def replay_probability(terms: TrainingTerms, samples: float) -> float:
     """Return the probability with which each member replays a contribution of this many samples."""
-    per_sample = REPLAYS_PER_PENALTY * terms.rate_per_sample / penalty(terms.stake)
-    return min(1.0, samples * float(per_sample))
+    pay = samples * terms.rate_per_sample
+    return min(1.0, float(REPLAYS_PER_PENALTY) * pay / (float(PENALTY_SHARE) * terms.stake))
 
 
 def covered_steps(spec: TrainingSpec, tickets_share: float) -> float:

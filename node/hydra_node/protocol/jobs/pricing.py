@@ -119,6 +119,6 @@ def _default_stake(spec: TrainingSpec, samples_per_s: float, market: Market, rat
 
     hours_of_pay = contribution_pay * Fraction(MAX_STAKE_SECONDS / step_seconds)
     expected_pay = Fraction(spec.steps * step_pay, max(spec.min_trainers, EXPECTED_TRAINERS))
-    raised = int(min(wanted, hours_of_pay, expected_pay, market.highest_stake)) // market.unit * market.unit
+    raised = min(wanted, hours_of_pay, expected_pay, Fraction(market.highest_stake)) // market.unit * market.unit
     required = math.ceil(Fraction(deterrence.lowest_stake(spec, rate), market.unit)) * market.unit
     return max(market.usual_stake, required, raised)

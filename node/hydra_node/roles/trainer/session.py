@@ -9,7 +9,7 @@ from collections.abc import AsyncIterator
 from contextlib import AbstractContextManager
 from dataclasses import asdict, dataclass, field
 from enum import Enum, auto
-from functools import partial
+from functools import cached_property, partial
 
 from hydra_node.allreduce.core import messages
 from hydra_node.allreduce.core import record as records
@@ -104,7 +104,6 @@ class TrainingSession:
         self._options = options
         self._job = chosen.job
         self._spec = chosen.job.spec
-        self._segment_steps = pace.segment_steps(self._spec, chosen.job.terms)
         self._samples_per_s = chosen.samples_per_s
         self._folder = options.folder / f"job-{monitor.job_id}"
         self._journal = Journal(self._folder / "journal")
@@ -238,6 +237,10 @@ class TrainingSession:
         return is_certified()
 
     # When to stop
+
+    @cached_property
+    def _segment_steps(self) -> int:
+        return pace.segment_steps(self._spec, self._job.terms)
 
     def _may_start(self, step: int) -> bool:
         """Bound the work that stays unpaid if the committee never certifies again."""

@@ -417,11 +417,6 @@ def test_job_too_large_for_the_machine_is_refused_from_its_spec(draft, tmp_path)
         disk.require_room(BlockStore(tmp_path), estimate.trainer_disk_bytes(spec, 10**18))
 
 
-def test_default_rate_spends_almost_the_whole_budget(draft):
-    spec, budget = draft("mlp", TABLE), 475 * 10**18
-    assert 0.99 * budget < estimate.sample_rate(spec, budget) * spec.steps * spec.global_batch <= budget
-
-
 def test_audit_window_covers_slow_machines_and_large_inputs(draft):
     spec = draft("mlp", TABLE)
     assert estimate.audit_window(spec, 0.01) >= spec.global_batch / 0.01

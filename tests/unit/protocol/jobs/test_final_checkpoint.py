@@ -56,8 +56,9 @@ def test_an_early_end_and_false_work_are_reported() -> None:
     assert "1 trainer convicted" in warnings(trainers=(eve,))
 
 
-def test_the_share_that_was_replayed_grows_with_the_signers() -> None:
+def test_the_model_card_says_what_was_replayed() -> None:
     first = Certification(1, 0, Certificate(30, b"", b"", ""), signers=1)
     second = Certification(1, 30, Certificate(40, b"", b"", ""), signers=2)
     text = describe_coverage(0.5, [first, second])
-    assert "at least 1 validator," in text and "56.2% of the work" in text
+    assert "at least 1 validator." in text and "50% of the steps" in text and "does not exclude" in text
+    assert "replayed nothing" in describe_coverage(0, [first]) and "replayed it first" in describe_coverage(1, [first])

@@ -27,7 +27,8 @@ def price_of(steps: int, trainers: int, market: Market = MARKET, **choices: int)
 @given(steps=st.integers(1, 10**5), trainers=st.integers(1, 64), validators=st.integers(1, 18))
 def test_the_fee_covers_the_audits_or_is_the_highest_allowed(steps: int, trainers: int, validators: int) -> None:
     found = price_of(steps, trainers, replace(MARKET, validators=validators))
-    assert found.pay + found.fee <= REWARD and (found.covers_audits or found.fee == REWARD // 5)
+    assert 0.99 * REWARD < found.pay + found.fee <= REWARD
+    assert found.covers_audits or found.fee == REWARD // 5
 
 
 def test_the_stake_rises_to_four_hours_of_pay_before_the_fee_does() -> None:

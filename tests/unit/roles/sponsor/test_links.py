@@ -5,6 +5,7 @@ from unittest import mock
 
 import pytest
 
+from hydra_node.chain.bindings.structs import TrainingTerms
 from hydra_node.compute.engine.model import FlatModel
 from hydra_node.compute.engine.profiler import is_overhead_bound, measure
 from hydra_node.compute.optim.optimizers import Optimizer
@@ -31,7 +32,8 @@ def test_home_links_compute_most_of_the_time_and_send_100_times_less(speed: int)
     spec = chosen(Links("home"), speed)
     computing = spec.global_batch / spec.min_trainers / speed
     assert spec.codec == "int4" and computing / (computing + exchange_seconds(spec)) > 0.9
-    assert 100 * estimate(spec, speed, 0, 1).upload_bytes < estimate(SPEC, speed, 0, 1).upload_bytes
+    terms = TrainingTerms(1, 10**9, spec.steps, spec.min_trainers)
+    assert 100 * estimate(spec, terms, speed, 0, 1).upload_bytes < estimate(SPEC, terms, speed, 0, 1).upload_bytes
     assert 1 <= spec.steps * spec.global_batch / (SPEC.steps * SPEC.global_batch) < 1.05
 
 

@@ -70,7 +70,7 @@ def test_jobs_in_progress_come_before_newer_jobs() -> None:
         ({"cancelled_at": 1}, "open for trainers"),
         ({"work_end": 60}, "open for trainers"),
         ({"work_end": 90 * 86_400}, "may hold the stake"),
-        ({"work_end": 130}, "for a segment"),
+        ({"work_end": 605}, "for a step"),
         ({"rate_per_sample": 0}, "--min-pay"),
         ({"allocated": 1}, "unallocated"),
     ],

@@ -10,7 +10,7 @@ from unittest.mock import MagicMock
 
 import pytest
 
-from hydra_node.chain.bindings.structs import Attempt, Certificate
+from hydra_node.chain.bindings.structs import Attempt, Certificate, TrainingTerms
 from hydra_node.compute.engine.workload import TrainingWorkload
 from hydra_node.protocol.jobs.head import Certification, Head, Restart
 from hydra_node.protocol.jobs.journal import Journal, step_file
@@ -31,7 +31,9 @@ def session(tmp_path: Path) -> TrainingSession:
     """A session in the first attempt."""
     monitor = JobMonitor(MagicMock(), 7, lambda *_: None)
     monitor.head = BEGUN
-    job: Any = SimpleNamespace(job_id=7, spec=digits_program(steps=12, global_batch=20).spec)
+    job: Any = SimpleNamespace(
+        job_id=7, terms=TrainingTerms(1, 1000, 40, 1), spec=digits_program(steps=40, global_batch=20).spec
+    )
     session = TrainingSession(MagicMock(peer_id="a"), monitor, ChosenJob(job, 100), TrainerOptions(tmp_path))
     session._part = sessions._Participation(BEGUN)
     return session

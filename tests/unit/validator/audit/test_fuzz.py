@@ -13,6 +13,7 @@ from hydra_node.allreduce.tensor import vectors
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.protocol import settlements
 from hydra_node.protocol.jobs.journal import parse_entry
+from hydra_node.protocol.jobs.replay import replay
 from hydra_node.protocol.jobs.segments import InvalidStepError, SignedStep, encode_segment
 from tests.support.validator.following import follow, follower_of
 from tests.support.validator.recorded_job import JOB_ID, RATE, RecordedJob
@@ -89,7 +90,9 @@ def test_a_follower_accepts_or_refuses_whatever_a_majority_votes_for() -> None:
             follow(follower, [first], rate=0.0)
             with contextlib.suppress(InvalidStepError):
                 received = entry or parse_entry(damaged(file, rng))
-                assert isinstance(follower.check(views, received, PEERS, 1.0), SignedStep)
+                checked = follower.check(views, received, PEERS, lambda *_: None)
+                assert isinstance(checked, SignedStep)
+                assert not replay(follower.model, follower.data, second.before, checked).culprits
                 assert follower.state.digest() == swarm.state.digest()
 
 

@@ -50,7 +50,7 @@ async def test_rounds_add_up_across_attempts_and_the_closing_one_names_the_model
     closing = await job.settle()
     document = document_of(job, closing)
     assert paid_samples(job, closing) == [20, 4, 8] and (document.steps, document.segments) == (3, 2)
-    assert [point.step for point in document.curves.loss] == [1, 2, 3]
+    assert [point.step for point in document.losses] == [1, 2, 3]
     model = read_checkpoint(job.job.program, job.ipfs.cat(Cid.parse(document.model)))
     assert np.array_equal(model, swarm.state.parameters)
 

@@ -144,7 +144,7 @@ def test_a_long_job_causes_few_fetches() -> None:
 
 @pytest.mark.timeout(60)
 def test_a_final_result_alone_provides_the_curve_and_the_model() -> None:
-    document = {"leaves": [], "steps": 1000, "model": "bafy", "curves": {"loss": [[1000, 250_000, 1]]}}
+    document = {"leaves": [], "steps": 1000, "model": "bafy", "losses": [[1000, 250_000, 1]]}
     result = replace(RESULT, root=NO_ROOT, total=0, penalties=[], evidence_cid=str(cid_of(b"")))
     with closing(DocumentCache(SimpleNamespace(get_node=lambda *_, **__: document))) as cache:
         while not (page := training_page([certified(1000, 150)], 200, cache.load, result))["model"]:
