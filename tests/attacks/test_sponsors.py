@@ -61,8 +61,8 @@ async def test_checked_steps_are_paid_although_a_mole_claims_to_train(
 def with_endless_evaluation(*args: Any, **fields: Any) -> Program:
     program = mlp_program(*args, **fields)
     graph = program.graphs[0].evaluation
-    zeros = View(len(graph.nodes), (1, 1, 1 << 30), (0, 0, 0), 0)
-    long_sums = [Node(Operator.SUM, DType.FLOAT, (1, 1), (zeros,)) for _ in range(500)]
+    zeros = View(len(graph.nodes), (1, 32, 1 << 25), (0, 0, 0), 0)
+    long_sums = [Node(Operator.SUM, DType.FLOAT, (1, 32), (zeros,)) for _ in range(400)]
     padded = Graph.checked([*graph.nodes, Node(Operator.CONSTANT, DType.FLOAT, ()), *long_sums], graph.outputs)
     name = evaluation_file(0)
     return load_program(program.spec, {**program.files, name: MemoryFile(name, padded.to_bytes())}.values())

@@ -8,6 +8,7 @@ from unittest.mock import AsyncMock, MagicMock
 
 import pytest
 
+from hydra_node.chain.bindings.structs import TrainingTerms
 from hydra_node.chain.rpc.errors import WrongChainError
 from hydra_node.p2p.tasks import in_background
 from hydra_node.roles.trainer import scheduler
@@ -50,6 +51,7 @@ def make_trainer(
     monkeypatch.setattr(JobMonitor, "until_ended", forever)
     monkeypatch.setattr(Trainer, "_join", AsyncMock())
     job: Any = SimpleNamespace(job_id=7, spec=digits_spec("x", seed=1, steps=9), program=None, samples=None)
+    job.terms = TrainingTerms(1, 1000, 9, 1)
     chosen = ChosenJob(job, 100.0)
     trainer = Trainer(
         MagicMock(peer_id="me"), MagicMock(), options, lambda *event: events.put_nowait(event[:2]), chosen
