@@ -1,6 +1,7 @@
 """`ChainClient`, the entry point to all contracts of a deployment."""
 
 import hashlib
+from contextlib import AbstractContextManager
 from functools import cached_property
 from pathlib import Path
 from typing import TypeVar
@@ -86,6 +87,10 @@ class ChainClient:
         """Send a call and wait until it is mined. Raises `NoWalletError` and the errors of `Sender.send`."""
         with explaining_reverts(lambda: self.currency):
             return require_sender(self.sender, "this operation").send(call, key=key)
+
+    def operation(self) -> AbstractContextManager[object]:
+        """Keep a block's transactions resumable until it has ended; see `Sender.operation`. Raises `NoWalletError`."""
+        return require_sender(self.sender, "this operation").operation()
 
     def sign_message(self, message: bytes) -> bytes:
         """Return the 65-byte signature of an EIP-191 personal message.

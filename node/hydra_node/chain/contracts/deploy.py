@@ -78,14 +78,15 @@ def deploy(
         for call in _calls(factory, plan.contracts_of(factory, values)):
             submit(call)
         receipts = sender.wait(batch, timeout=timeout)
-    deployment = Deployment(
-        chain_id=rpc.chain_id,
-        block=receipts[0].block,
-        addresses=plan.addresses_of(factory, values),
-        origin=Origin(factory=factory, parameters=values),
-    )
-    deployment.check(rpc)
-    deployment.save(path)
+        # Still within the batch, so that a failure to save the file does not cost a second deployment.
+        deployment = Deployment(
+            chain_id=rpc.chain_id,
+            block=receipts[0].block,
+            addresses=plan.addresses_of(factory, values),
+            origin=Origin(factory=factory, parameters=values),
+        )
+        deployment.check(rpc)
+        deployment.save(path)
     return deployment
 
 

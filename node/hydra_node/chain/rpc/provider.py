@@ -12,6 +12,7 @@ while the original is being mined. `Sender` first checks whether the node has it
 import logging
 import threading
 import time
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, cast
@@ -20,9 +21,11 @@ from eth_abi.codec import ABICodec
 from eth_abi.decoding import StringDecoder
 from eth_abi.registry import registry
 from web3 import Web3
+from web3.eth import Eth
+from web3.method import Method
 from web3.middleware import FormattingMiddlewareBuilder
 from web3.providers import BaseProvider, JSONBaseProvider
-from web3.types import RPCResponse
+from web3.types import BlockData, BlockIdentifier, RPCEndpoint, RPCResponse
 
 from hydra_node.chain.finality import LOCAL_CHAINS
 from hydra_node.chain.rpc.endpoints import ChainInfo, EndpointPool
@@ -35,8 +38,27 @@ from hydra_node.chain.rpc.transport import HttpEndpoint
 INITIAL_TIMEOUT = 2.0
 SEND = "eth_sendRawTransaction"
 _TIMEOUT_FACTOR = 4.0
+_HASH_DIGITS = 64
 
 log = logging.getLogger(__name__)
+
+
+class _ThreadSafeEth(Eth):
+    """Names the RPC method of `get_block` itself.
+
+    web3.py stores its choice between the two methods on an object that all threads share, so one thread could send a
+    hash with another's method. Its filters, and its lookups of uncles and transactions by block, have the same race.
+    Hydra uses none of them.
+    """
+
+    _by_hash: Method[Callable[..., BlockData]] = Method(RPCEndpoint("eth_getBlockByHash"))
+    _by_number: Method[Callable[..., BlockData]] = Method(RPCEndpoint("eth_getBlockByNumber"))
+
+    def get_block(self, block_identifier: BlockIdentifier, full_transactions: bool = False) -> BlockData:
+        is_written_hash = isinstance(block_identifier, str) and len(block_identifier.removeprefix("0x")) == _HASH_DIGITS
+        if is_written_hash or isinstance(block_identifier, bytes):
+            return self._by_hash(block_identifier, full_transactions)
+        return self._by_number(block_identifier, full_transactions)
 
 
 def create_web3(provider: BaseProvider | None = None) -> Web3:
@@ -44,6 +66,7 @@ def create_web3(provider: BaseProvider | None = None) -> Web3:
     formatters = {method: partial(parse_result, method, ()) for method in RESULTS}
     middleware = FormattingMiddlewareBuilder.build(result_formatters=formatters)
     w3 = Web3(provider or BaseProvider(), middleware=[middleware], ens=cast(Any, None))
+    w3.eth = _ThreadSafeEth(w3)
     # Solidity does not validate UTF-8, so with strict decoding anyone could emit a log that stops every reader.
     lenient = cast(Any, registry).copy()
     lenient.unregister_decoder("string")

@@ -10,6 +10,7 @@ from filelock import FileLock, Timeout
 
 from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.rpc.outages import Outages
+from hydra_node.chain.tx.cleanup import cleaning_up
 from hydra_node.chain.tx.outbox import Outbox, OutboxEntry, TxState
 from hydra_node.errors import HydraError
 
@@ -41,7 +42,8 @@ def lock_account(file: Path, address: str, seconds: float, outages: Outages) -> 
     try:
         yield
     finally:
-        lock.release()
+        with cleaning_up(f"cannot release {file}"):
+            lock.release()
 
 
 def next_nonce(rpc: Rpc, address: str, outbox: Outbox) -> int:

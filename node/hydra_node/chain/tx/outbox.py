@@ -24,6 +24,7 @@ import msgspec
 from filelock import FileLock, Timeout
 
 from hydra_node.chain.database import open_database
+from hydra_node.chain.tx.cleanup import cleaning_up
 from hydra_node.chain.tx.fees import Fees
 from hydra_node.chain.tx.transactions import ContractCall
 from hydra_node.errors import HydraError
@@ -252,8 +253,10 @@ class Outbox:
 
 
 def _remove(lock: FileLock) -> None:
-    Path(lock.lock_file).unlink(missing_ok=True)
-    lock.release()
+    # Windows cannot delete an open file. Releasing it first is safe, since no later owner has the same name.
+    with cleaning_up("cannot remove a lock file"):
+        lock.release()
+        Path(lock.lock_file).unlink(missing_ok=True)
 
 
 def _to_json(value: object) -> str:

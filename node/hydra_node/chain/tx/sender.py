@@ -9,6 +9,7 @@ a copy that a proxy has already delivered. Outcomes come from blocks alone; see 
 """
 
 import logging
+import threading
 import time
 from collections.abc import Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager
@@ -25,6 +26,7 @@ from hydra_node.chain.finality import poll_seconds
 from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.rpc.clock import format_timestamp
 from hydra_node.chain.rpc.errors import RpcError, RpcUnavailableError, WrongChainError
+from hydra_node.chain.tx.cleanup import cleaning_up
 from hydra_node.chain.tx.fees import TRANSFER_GAS, Fees, data_fee, data_gas, market_fees
 from hydra_node.chain.tx.nonces import AccountBusyError, lock_account, next_nonce
 from hydra_node.chain.tx.outbox import SCHEMA_VERSION, Outbox, OutboxEntry, TxAttempt, TxState
@@ -58,10 +60,22 @@ log = logging.getLogger(__name__)
 
 
 @dataclass(frozen=True, slots=True)
-class TxBatch:
-    """The transactions that one caller waits for, in order. `owner` marks them in the outbox."""
+class Operation:
+    """A caller's unit of work. `owner` marks its outbox entries, and `finished` numbers those that have an outcome."""
 
     owner: str
+    finished: list[int] = field(default_factory=list)
+
+
+class _ThreadState(threading.local):
+    operation: Operation | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class TxBatch:
+    """The transactions that one caller waits for, in order."""
+
+    operation: Operation
     entries: list[OutboxEntry] = field(default_factory=list)
 
 
@@ -101,6 +115,7 @@ class Sender:
         self.tracker = Tracker(rpc, wallet.address, self.outbox, finality=finality)
         self._locked = partial(lock_account, path.with_suffix(".lock"), self.address, LOCK_SECONDS, rpc.outages)
         self._allowances = path.with_suffix(".allowances.lock")
+        self._thread = _ThreadState()
 
     def lock_allowances(self) -> AbstractContextManager[None]:
         """Lock the account's token allowances against other local senders. Raises `AccountBusyError`."""
@@ -165,10 +180,37 @@ class Sender:
             number += 1
 
     @contextmanager
+    def operation(self) -> Iterator[Operation]:
+        """Keep this thread's transactions resumable until the block has ended.
+
+        Print or save a result inside the block. If that fails, repeating the calls returns their receipts and pays
+        nothing more. A nested block belongs to the outer one.
+        """
+        if self._thread.operation is not None:
+            yield self._thread.operation
+            return
+        with self.outbox.new_owner() as owner:
+            operation = self._thread.operation = Operation(owner)
+            try:
+                yield operation
+            except (RevertedError, TransactionReplacedError):
+                self._mark_reported(operation)  # these are outcomes too, after which a retry is a new attempt
+                raise
+            else:
+                self._mark_reported(operation)
+            finally:
+                self._thread.operation = None
+
+    def _mark_reported(self, operation: Operation) -> None:
+        # All at once, or repeating an interrupted operation would send its first calls again.
+        with cleaning_up("the next identical transaction will be taken for a rerun of this one"):
+            self.outbox.mark_reported(operation.finished)
+
+    @contextmanager
     def batch(self) -> Iterator[TxBatch]:
         """Open a batch for `submit` and `wait`. Identical calls resume it if the block ends before `wait` does."""
-        with self.outbox.new_owner() as owner:
-            batch = TxBatch(owner)
+        with self.operation() as operation:
+            batch = TxBatch(operation)
             try:
                 yield batch
             except TransactionStatusUnknownError:
@@ -201,13 +243,13 @@ class Sender:
                 nonce = next_nonce(self._rpc, self.address, self.outbox)
                 signed = self._sign(call, nonce, fees)
                 # From here on the call has its nonce for good: after any crash, `_find_earlier` finds it.
-                entry = self.outbox.add(call, key, batch.owner, nonce, signed)
+                entry = self.outbox.add(call, key, batch.operation.owner, nonce, signed)
                 self._broadcast(entry)
             elif key is None:
                 # Its caller stopped before it had the outcome, so this is a rerun and not a second payment.
                 sent_at = format_timestamp(int(entry.created))
                 log.warning("resuming %s of %s instead of sending it again", call.title, sent_at)
-                self.outbox.set_owner(entry.number, batch.owner)
+                self.outbox.set_owner(entry.number, batch.operation.owner)
         batch.entries.append(entry)
         return entry
 
@@ -220,8 +262,7 @@ class Sender:
                 receipts.append(self._wait_for(entry.number, timeout))
             except (RevertedError, TransactionReplacedError) as failure:
                 failures.append(failure)
-        # All at once, or repeating an interrupted batch would send its first calls again.
-        self.outbox.mark_reported([entry.number for entry in batch.entries])
+        batch.operation.finished.extend(entry.number for entry in batch.entries)
         if failures:
             raise failures[0]
         return receipts

@@ -19,6 +19,7 @@ from hydra_node.chain.events.logs import BlockReplacedError, LogDecoder
 from hydra_node.chain.finality import finality_depth
 from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.rpc.errors import RpcError
+from hydra_node.chain.tx.cleanup import cleaning_up
 from hydra_node.chain.tx.outbox import Outbox, OutboxEntry, TxAttempt, TxState
 from hydra_node.chain.tx.simulation import explain_failure
 from hydra_node.chain.tx.transactions import Receipt, TransactionReplacedError, UnconfirmedRevertError
@@ -125,7 +126,8 @@ class Tracker:
         except BlockReplacedError:
             return None  # a reorg removed the block, or this node does not have it yet
         is_final = self._finality == 0 or self._is_buried(receipt)
-        self._outbox.set_state(entry.number, TxState.FINAL if is_final else TxState.MINED, receipt.block)
+        with cleaning_up(f"{entry.call.title} was mined, but is listed as pending until the next refresh"):
+            self._outbox.set_state(entry.number, TxState.FINAL if is_final else TxState.MINED, receipt.block)
         return receipt
 
     def _inspect_nonce(self, entry: OutboxEntry) -> None:

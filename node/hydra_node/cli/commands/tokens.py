@@ -48,9 +48,10 @@ def stake(
     wei = positive_amount(amount, client.currency)
     require_tokens(client, wei)
     output.confirm(f"Stake {client.currency.format(wei, 'exact')} as {role} from {client.address}?")
-    with waiting_for("the chain"):
-        actions.stake(client, chosen, wei)
-    output.event("staked", f"{client.currency.format(wei, 'exact')} staked as {role}", role=role, amount_wei=wei)
+    with client.operation():
+        with waiting_for("the chain"):
+            actions.stake(client, chosen, wei)
+        output.event("staked", f"{client.currency.format(wei, 'exact')} staked as {role}", role=role, amount_wei=wei)
 
 
 def unstake(
@@ -70,12 +71,13 @@ def unstake(
     if wei:
         with waiting_for("the chain"):
             _require_unallocated(client, chosen, wei)
-            ready = client.stakes.request_withdraw(chosen, wei).event(WithdrawRequested).ready_at
-        then = f"hydra-node unstake --role {role} --wallet {signer.wallet}"
-        text = (
-            f"{client.currency.format(wei, 'exact')} can be withdrawn from {format_timestamp(ready)}; then run: {then}"
-        )
-        output.event("unstaking", text, role=role, amount_wei=wei, ready_at=ready)
+        with client.operation():
+            with waiting_for("the chain"):
+                ready = client.stakes.request_withdraw(chosen, wei).event(WithdrawRequested).ready_at
+            then = f"hydra-node unstake --role {role} --wallet {signer.wallet}"
+            unbonding = client.currency.format(wei, "exact")
+            text = f"{unbonding} can be withdrawn from {format_timestamp(ready)}; then run: {then}"
+            output.event("unstaking", text, role=role, amount_wei=wei, ready_at=ready)
         return
     with waiting_for("the chain"):
         paid = client.stakes.withdraw(chosen).event(Withdrawn).amount
@@ -115,9 +117,12 @@ def transfer(
     wei = positive_amount(amount, client.currency)
     require_tokens(client, wei)
     output.confirm(f"Send {client.currency.format(wei, 'exact')} from {client.address} to {receiver}?")
-    with waiting_for("the chain"):
-        actions.transfer(client, receiver, wei)
-    output.event("sent", f"{client.currency.format(wei, 'exact')} sent to {receiver}", address=receiver, amount_wei=wei)
+    with client.operation():
+        with waiting_for("the chain"):
+            actions.transfer(client, receiver, wei)
+        output.event(
+            "sent", f"{client.currency.format(wei, 'exact')} sent to {receiver}", address=receiver, amount_wei=wei
+        )
 
 
 def balance(account: AccountOptions, swarm: SwarmOptions, output: Output) -> None:

@@ -93,7 +93,8 @@ class SwarmOptions:
     @contextlib.asynccontextmanager
     async def ephemeral_host(self, client: ChainClient | None = None) -> AsyncIterator[Host]:
         """Run a peer with temporary storage to fetch documents. With `client`, also discover peers on chain."""
-        with tempfile.TemporaryDirectory(prefix="hydra-") as folder:
+        # A file that cannot be deleted must not fail a command such as `claim`, whose transactions are mined by then.
+        with tempfile.TemporaryDirectory(prefix="hydra-", ignore_cleanup_errors=True) as folder:
             options = GuestOptions(data_dir=Path(folder), bootstrap=self.bootstrap, ipfs_api=self.ipfs_api)
             async with options.guest(client) as host:
                 yield host
