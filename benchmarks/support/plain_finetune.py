@@ -17,6 +17,7 @@ from benchmarks.support.job_data import JobData
 from hydra_node.compute.spec import AdamWSpec
 from hydra_node.datasets import images
 from hydra_node.datasets.columns import Row, with_role
+from hydra_node.roles.sponsor import token_rows
 from hydra_node.roles.sponsor.recipe import Task
 
 IGNORE = -100
@@ -93,6 +94,8 @@ class PlainModel:
     def weights(self) -> torch.Tensor:
         """Merge any adapters into the model and return a copy of all parameters as one vector."""
         if isinstance(self.model, peft.PeftModel):
+            if self.settings.trained_tokens:
+                token_rows.merge(self.model)
             self.model = self.model.merge_and_unload()
         return torch.cat([each.detach().flatten() for _, each in sorted(self.model.named_parameters())])
 
@@ -116,6 +119,8 @@ class PlainModel:
             self.model = peft.get_peft_model(
                 model, peft.LoraConfig(r=rank, lora_alpha=2 * rank, target_modules=targets, fan_in_fan_out=transposed)
             )
+            if self.settings.trained_tokens:
+                token_rows.make_trainable(model, self.settings.trained_tokens)
             adapters = {name: torch.from_numpy(each) for name, each in self.data.adapters.items()}
             unexpected = self.model.load_state_dict(adapters, strict=False).unexpected_keys
             assert not unexpected, unexpected

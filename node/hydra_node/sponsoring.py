@@ -125,7 +125,15 @@ def create_job(
 
     async def make_draft(ipfs: IpfsClient) -> Draft:
         return await asyncio.to_thread(
-            custom.draft, ipfs, model, loss, data, options, padding=padding or {}, license_name=license_name
+            custom.draft,
+            ipfs,
+            model,
+            loss,
+            data,
+            options,
+            padding=padding or {},
+            license_name=license_name,
+            note=creation.output.note,
         )
 
     def key_of(planned: TrainingSpec) -> str:

@@ -2,7 +2,7 @@
 
 import math
 from collections.abc import Sequence
-from typing import Any, Literal
+from typing import Any, Literal, NotRequired, TypedDict
 
 import msgspec
 
@@ -13,15 +13,35 @@ MAX_ROW_BYTES = 64 * 1024 * 1024
 
 LabelKind = Literal["category", "categories", "tags", "number"]
 Kind = Literal["text", "words", "messages", "image", "array", "tokens", LabelKind]
-Role = Literal["input", "label", "prompt", "completion", "unused"]
+Role = Literal["input", "label", "prompt", "completion", "system", "tools", "unused"]
+"""The texts `system` and `tools` go with a conversation: its system prompt, and its tools' schemas as a JSON list."""
 
 Row = dict[str, Any]
 """Values by column name. A missing value is None. Otherwise the type follows the column's kind:
 
-text: `str`; messages: `[{"role": str, "content": str}, ...]`; image: the encoded file as `bytes`; number: `float`;
+text: `str`; messages: `list[Message]`; image: the encoded file as `bytes`; number: `float`;
 category: an index into `names`; array: a read-only ndarray; tokens: a read-only 1-D int32 ndarray of any length;
 words: `list[str]`; categories: a sorted list of indices into `names`; tags: a list with such an index for each word.
 """
+
+
+class ToolCall(TypedDict):
+    """An assistant's call of a tool. `function` has its `name`, and its `arguments` as a mapping."""
+
+    id: NotRequired[str]
+    type: str
+    function: dict[str, Any]
+
+
+class Message(TypedDict):
+    """One turn of a conversation, as transformers' chat templates read it."""
+
+    role: str
+    content: str
+    reasoning_content: NotRequired[str]
+    tool_calls: NotRequired[list[ToolCall]]
+    tool_call_id: NotRequired[str]
+    name: NotRequired[str]
 
 
 class Column(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):

@@ -19,7 +19,6 @@ DATA_FILE = "train.parquet"
 _BATCH_BYTES = 4 * 1024 * 1024
 _EXPORT_TYPES = {
     "text": pa.string(),
-    "messages": pa.list_(pa.struct({"role": pa.string(), "content": pa.string()})),
     "image": pa.struct({"bytes": pa.binary(), "path": pa.string()}),
     "number": pa.float64(),
     "category": pa.int64(),
@@ -52,7 +51,7 @@ def export_parquet(data: Dataset, path: Path) -> None:
     declared = {column.name: _class_feature(column) for column in columns if column.names}
     declared |= {column.name: {"_type": "Image"} for column in data.columns if column.kind == "image"}
     metadata = {"huggingface": json.dumps({"info": {"features": declared}})}
-    schema = pa.schema({column.name: _export_type(column) for column in columns}, metadata)
+    schema = pa.schema({column.name: _export_type(data, column) for column in columns}, metadata)
     with pq.ParquetWriter(path, schema) as writer:
         for rows in _batches(data):
             cells = {name: [_export_value(row[name]) for row in rows] for name in schema.names}
@@ -74,7 +73,11 @@ def _class_feature(column: Column) -> dict[str, Any]:
     return {"_type": "Sequence", "feature": feature}
 
 
-def _export_type(column: Column) -> Any:
+def _export_type(data: Dataset, column: Column) -> Any:
+    if column.kind == "messages":
+        used = {name for row in data for message in row[column.name] or () for name in message}
+        names = ["role", "content", *sorted(used - {"role", "content"})]
+        return pa.list_(pa.struct(dict.fromkeys(names, pa.string())))
     if column.kind != "array":
         return _EXPORT_TYPES[column.kind]
     nested = pa.type_for_alias(column.dtype)
@@ -86,6 +89,10 @@ def _export_type(column: Column) -> Any:
 def _export_value(value: Any) -> Any:
     if isinstance(value, bytes):
         return {"bytes": value}
+    if isinstance(value, list):
+        return list(map(_export_value, value))
+    if isinstance(value, dict) and "tool_calls" in value:  # their arguments have no fixed type
+        return value | {"tool_calls": json.dumps(value["tool_calls"], ensure_ascii=False)}
     return value.tolist() if isinstance(value, np.ndarray) else value
 
 

@@ -148,6 +148,12 @@ def _join_messages(column: Column, messages: list[dict[str, str]]) -> str:
             f"column {column.name!r}: the roles are {abbreviate(sorted(roles))}",
             expected="an assistant, and no others than system and user",
         )
+    further_fields = sorted({name for message in messages for name in message} - {"role", "content"})
+    if further_fields:
+        raise InvalidDataError(
+            f"column {column.name!r}: a message has {abbreviate(further_fields)}",
+            expected="only a role and content in a campaign's conversations",
+        )
     if any(_MESSAGE.search(message["content"]) for message in messages):
         raise InvalidDataError(f"column {column.name!r}: a message has a control character from U+0001 to U+0003")
     return "".join(ROLE_MARKS[message["role"]] + message["content"] for message in messages)

@@ -8,14 +8,14 @@ import io
 import math
 import re
 from collections.abc import Sequence
-from typing import Any, TypedDict
+from typing import Any
 
 import msgspec
 import numpy as np
 import pyarrow as pa
 import pyarrow.parquet as pq
 
-from hydra_node.datasets.columns import MAX_COLUMNS, MAX_ROW_BYTES, Column, Row
+from hydra_node.datasets.columns import MAX_COLUMNS, MAX_ROW_BYTES, Column, Message, Row
 from hydra_node.datasets.errors import InvalidDataError, MalformedManifestError
 
 MAX_SHARD_BYTES = 2 * MAX_ROW_BYTES
@@ -27,11 +27,6 @@ _OBJECT_BYTES = 64
 # what this header claims, whatever the footer says, and has no option to limit it.
 _INT = rb"\x15([\x80-\xff]{0,4}[\x00-\x7f])"
 _PAGE_HEADER = re.compile(rb"\x15\x00%b%b\x2c%b\x15\x00\x15\x06\x15\x06(?:\x1c\x00)?\x00\x00" % (_INT, _INT, _INT))
-
-
-class _Message(TypedDict):
-    role: str
-    content: str
 
 
 def to_cell(column: Column, value: Any) -> Any:
@@ -157,4 +152,4 @@ def _from_json(column: Column, cell: bytes) -> list[Any]:
         if not all(0 <= index < len(column.names) for index in indices):
             raise ValueError(f"column {column.name!r} refers to a category that it does not have")
         return indices
-    return msgspec.json.decode(cell, type=list[_Message])
+    return msgspec.json.decode(cell, type=list[Message])

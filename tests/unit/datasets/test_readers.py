@@ -163,7 +163,7 @@ INVALID: dict[str, tuple] = {
     "absent_text.jsonl": ('{"text": "a"}\n{"txt": "b"}', "line 2, column 'text'"),
     "surrogate_key.jsonl": ('{"\\ud83d": 1, "label": 0}', "line 1"),
     "weight.jsonl": (json.dumps({"messages": [CHAT[0], CHAT[1] | {"weight": 0}]}), "message 2"),
-    "function.jsonl": (json.dumps({"messages": [CHAT[0], CHAT[1] | {"function_call": {"name": "f"}}]}), "message 2"),
+    "function.jsonl": (json.dumps({"messages": [CHAT[0], CHAT[1] | {"function_call": {"name": ""}}]}), "message 2"),
     "date.parquet": (parquet({"text": pa.array([2**31 - 1], pa.date32())}), "cannot be read"),
     "dictionary.parquet": (parquet({"text": pa.DictionaryArray.from_arrays([0] * 200, ["a" * 50_000])}), "bomb"),
     "header.npz": (zipped({"X.npy": b"\x93NUMPY\x01\x00\x04\x00{'a("}), "cannot be read"),

@@ -124,8 +124,8 @@ async def export_and_read(cluster: Cluster, outcome: Outcome, read: Callable[[Ip
 def sample_origins(ipfs: IpfsClient, spec: TrainingSpec) -> tuple[SampleSource, SampleSource]:
     """Return, for the training and the held-out samples, the source `row` of each and its `index` within that row."""
     prepared = open_dataset(ipfs, Cid.parse(spec.dataset))
-    rows = np.array([int(sample["row"]) for sample in prepared])
-    train, validation = Samples({"row": rows, "index": np.arange(len(rows)) - np.searchsorted(rows, rows)}).split(spec)
+    rows, parts = np.array([(sample["row"], sample["part"]) for sample in prepared], np.int64).T
+    train, validation = Samples({"row": rows, "index": parts}).split(spec)
     if not len(validation):
         raise MissingDataError("the job held out no samples", remedy="raise --validation-split")
     return train, validation

@@ -22,6 +22,11 @@ class InvalidSamplesError(HydraError):
     """The samples do not match the job's program."""
 
 
+def split_order(seed: int, size: int) -> Sampler:
+    """Return the order of a job's `size` samples in which the held-out ones come first."""
+    return Sampler((seed + 1) % 2**63, size)
+
+
 class SampleSource(ABC):
     """An indexable collection of samples."""
 
@@ -77,7 +82,7 @@ class SampleSource(ABC):
         count = int(len(self) * spec.validation_split)
         if not count:
             return self, self.head(0)
-        order = Sampler((spec.seed + 1) % 2**63, len(self))
+        order = split_order(spec.seed, len(self))
         return (
             LazySamples(len(self) - count, lambda indices: self.take(order.permute(indices + count))),
             LazySamples(count, lambda indices: self.take(order.permute(indices))),

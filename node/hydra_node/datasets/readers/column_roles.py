@@ -34,7 +34,8 @@ _PAIRS = (
     ("question", "sentence"),
     ("question", "answer"),
 )
-_PROMPTS = ("system", "system_prompt", "instruction", "context", "prompt", "question", "problem", "query", "input")
+_SYSTEM_PROMPTS = ("system", "system_prompt")
+_PROMPTS = (*_SYSTEM_PROMPTS, "instruction", "context", "prompt", "question", "problem", "query", "input")
 _COMPLETIONS = (("completion", "response", "output"), ("solution",), ("answer",))
 _INDEX = re.compile(r"(?i:id|idx|index|uuid|rownames)|Unnamed: \d+|__index_level_\d+__")
 _KEY = re.compile(r".*([_ ](?i:id)|[a-z]I[dD])")
@@ -65,7 +66,7 @@ def assign(profiles: Profiles, options: ReadOptions, declared: Collection[str]) 
     if not (options.label or options.label_kind or options.text or options.image):
         roles = _generation(profiles, options)
         if roles:
-            return roles
+            return roles | _conversation_context(profiles, roles)
     if options.prompt or options.completion or options.messages:
         raise InvalidDataError("--prompt, --completion and --messages cannot be combined with other column options")
     label = find_label(profiles, options)
@@ -145,6 +146,17 @@ def _generation(profiles: Profiles, options: ReadOptions) -> Roles:
     if explicit:
         raise _unclear("the prompt or completion", profiles, "both --prompt and --completion")
     return _source_and_target(profiles)
+
+
+def _conversation_context(profiles: Profiles, roles: Roles) -> Roles:
+    """Return the roles of the columns that go with conversations: a system prompt, and the tools on offer."""
+    context: Roles = {}
+    if any(kind == "messages" for kind, _ in roles.values()):
+        for name in _named(_of_kind(profiles, "text", "category"), _SYSTEM_PROMPTS)[:1]:
+            context[name] = "text", "system"
+        for name in _named(profiles, ("tools", "functions"))[:1]:
+            context[name] = "text", "tools"
+    return context
 
 
 def _inputs(profiles: Profiles, label: ColumnProfile | None) -> Roles:

@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Any
 
 import numpy as np
+import pyarrow as pa
 import pyarrow.parquet as pq
 
 from hydra_node.datasets.columns import MAX_ROW_BYTES
@@ -198,13 +199,28 @@ def read_parquet(file: File) -> Records:
         _require_unique(source.schema_arrow.names)
         classes = _declared_classes(source.schema_arrow)
         file.context.names |= {name: tuple(names.values()) for name, names in classes.items()}
+        lists_of_objects = [each.name for each in source.schema_arrow if _is_list_of_objects(each.type)]
         size = min(256, 1 + _BUFFER_BYTES * source.metadata.num_rows // (1 + parquet_bytes(file.path)))
         # Every row of a batch may repeat a dictionary value as large as its row group.
         size = min(size, 1 + _MAX_BATCH_BYTES // (1 + max(_row_group_bytes(source.metadata), default=0)))
         limit = archives.FREE_BYTES + _MAX_PARQUET_RATIO * file.path.stat().st_size
         for number, row in enumerate(_bounded_rows(source.iter_batches(size, use_threads=False), limit), 1):
             named = {name: _name_classes(row[name], names) for name, names in classes.items()}
-            yield f"{file.name}, row {number}", row | named
+            objects = {name: _without_nulls(row[name]) for name in lists_of_objects}
+            yield f"{file.name}, row {number}", row | named | objects
+
+
+def _is_list_of_objects(arrow_type: Any) -> bool:
+    return isinstance(arrow_type, pa.ListType | pa.LargeListType) and pa.types.is_struct(arrow_type.value_type)
+
+
+def _without_nulls(value: Any) -> Any:
+    """Parquet gives every object the fields of all others, so a tool call would gain the arguments of every tool."""
+    if isinstance(value, dict):
+        return {name: _without_nulls(each) for name, each in value.items() if each is not None}
+    if isinstance(value, list):
+        return list(map(_without_nulls, value))
+    return value
 
 
 def _declared_classes(schema: Any) -> dict[str, dict[int, str]]:

@@ -24,7 +24,7 @@ _PROGRESS_SECONDS = 10
 _SHOWN = 30
 _NOTES: dict[Form, str] = {
     "pages": "have several pages or frames, of which only the first is used",
-    "message fields": "have message fields besides role and content, which are left out",
+    "message fields": "have message fields that chat templates do not know, which are left out",
 }
 
 
@@ -202,7 +202,7 @@ class Table:
             )
         if column.kind == "number":
             self._check_separators(name)
-        if column.kind in ("text", "category") and column.role != "unused":
+        if column.kind in ("text", "category") and column.role not in ("unused", "tools"):
             for form in sorted(first.keys() & {"nested", "array", "messages", "image"}):
                 raise _invalid(first[form], name, "got a list, object or file instead of a single value")
 
@@ -278,7 +278,7 @@ class Table:
             spellings = ", ".join(map(repr, sorted(profile.placeholders & self.gap_spellings))) or "absent"
             facts.append(f"{gaps:,} missing ({spellings})")
         facts += _doubts_about_names(column, profile)
-        if column.kind == "text":
+        if column.kind == "text" and column.role != "tools":
             empty = self.count - profile.scalars - counts["placeholder"]
             facts.append(f"up to {profile.longest:,} bytes" + (f", {empty:,} empty" if empty else ""))
         if column.kind == "image":

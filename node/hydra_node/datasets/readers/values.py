@@ -14,6 +14,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from hydra_node.datasets.columns import Column, abbreviate
+from hydra_node.datasets.readers import conversations
 
 NULLS = frozenset({"NaN", "nan", "NAN", "NULL", "Null", "null", "<NA>", "#N/A", "\\N"})
 """What programs write for a missing value. It is a class only if the source declares it as one."""
@@ -22,7 +23,6 @@ MISSING = NULLS | {"", "NA", "N/A", "n/a", "None", "?"}
 MAX_NAME = 200
 _NUMBER = re.compile(r"[-+]?((\d+\.?\d*|\.\d+|(\d+|\d{1,3}(\.\d{3})+),\d+)(e[-+]?\d+)?|inf|infinity)", re.A | re.I)
 _MAX_FLOAT32 = float(np.finfo(np.float32).max)
-_SPEAKERS = {"human": "user"} | dict.fromkeys(("gpt", "chatgpt", "bing", "bard", "model", "bot", "ai"), "assistant")
 _ITEM = re.compile(r"""'(?:[^'\\]|\\.)*+'|"(?:[^"\\]|\\.)*+"|-?\d++(?:\.\d*+)?+|true|false|True|False""")
 _WRITTEN_LIST = re.compile(rf"\s*+\[\s*+(?:(?:{_ITEM.pattern})[,\s]*+)*+\]\s*+")
 
@@ -53,6 +53,8 @@ def parse(text: str) -> tuple[str, float | None]:
 
 def converter(column: Column) -> Callable[[Any], Any]:
     """Return a function that converts a value for `column`, or raises ValueError or TypeError with the reason."""
+    if column.role == "tools":
+        return conversations.to_tools
     indices = {name: index for index, name in enumerate(column.names)}
     converters: dict[str, Callable[[Any], Any]] = {
         "text": to_text,
@@ -62,12 +64,13 @@ def converter(column: Column) -> Callable[[Any], Any]:
         "tags": partial(_to_indices, indices),
         "words": _to_words,
         "image": to_image,
-        "messages": _to_messages,
+        "messages": conversations.to_messages,
         "array": partial(_to_array, column),
     }
     is_open = column.kind == "category" and column.shape and column.role == "input"
     convert = to_name if is_open else converters[column.kind]
-    optional = column.role in ("unused", "prompt") or (column.role == "input" and column.kind in ("number", "category"))
+    is_table_cell = column.role == "input" and column.kind in ("number", "category")
+    optional = is_table_cell or column.role in ("unused", "prompt", "system")
 
     def checked(value: Any) -> Any:
         result = None if value is None else convert(value)
@@ -135,29 +138,6 @@ def _to_array(column: Column, value: Any) -> NDArray[Any]:
     if not np.isfinite(stored).all():
         raise ValueError("values are not finite")
     return stored.reshape(column.shape)
-
-
-def _to_messages(value: Any) -> list[dict[str, str]]:
-    turns = json.loads(value) if isinstance(value, str) else value
-    if not (isinstance(turns, list) and turns and all(isinstance(turn, dict) for turn in turns)):
-        raise ValueError('not a conversation such as [{"role": "user", "content": "Hi"}]')
-    return [_to_message(number, turn) for number, turn in enumerate(turns, 1)]
-
-
-def _to_message(number: int, turn: dict[str, Any]) -> dict[str, str]:
-    """Convert a message in the format of OpenAI or of ShareGPT."""
-    speaker = turn.get("role", turn.get("from"))
-    content = turn.get("content", turn.get("value"))
-    if isinstance(content, list) and all(isinstance(part, dict) and part.get("text") is not None for part in content):
-        content = "".join(part["text"] for part in content)
-    calls_tools = turn.get("tool_calls") or turn.get("function_call")
-    if calls_tools or not (isinstance(speaker, str) and isinstance(content, str)):
-        raise ValueError(f"message {number} must have a role and text content, and no tool calls")
-    role = _SPEAKERS.get(speaker.lower(), speaker.lower())
-    if role == "assistant" and turn.get("weight") == 0:
-        raise ValueError(f"message {number} has weight 0, but every assistant message is trained on")
-    (role + content).encode()  # rejects unpaired surrogates
-    return {"role": role, "content": content}
 
 
 def is_list(value: Any) -> bool:

@@ -15,6 +15,7 @@ from hydra_node.compute.exact.seeding import seeded
 from hydra_node.compute.pretrained import library_errors, parse_config
 from hydra_node.datasets.errors import SUPPORTED_TASKS
 from hydra_node.errors import UnsupportedModelError
+from hydra_node.roles.sponsor import token_rows
 from hydra_node.roles.sponsor.options import Note
 from hydra_node.roles.sponsor.recipe import Task, TransformersRecipe
 
@@ -229,6 +230,9 @@ def select_trainable(model: Any, recipe: TransformersRecipe) -> Any:
         if recipe.task.generates:
             head = []
         model = _add_lora(model, backbone, recipe.lora)
+        if recipe.trained_tokens:
+            with library_errors("train the special tokens", "pass --lora 0"):
+                token_rows.make_trainable(model, recipe.trained_tokens)
     elif recipe.head_only:
         model.requires_grad_(False)
     for parameter in head:

@@ -12,6 +12,7 @@ from transformers.utils.chat_template_utils import render_jinja_template
 
 ORIGINAL_FILE = "chat_template.original.txt"
 """Holds the sponsor's template. No library reads a file of this name."""
+ORIGINAL_TOOLS_FILE = "chat_template.tool_use.original.txt"
 MAX_PROBE_CHARACTERS = 1 << 16
 _MARKER = "hydra0message"
 _TURNS = ("user", "assistant", "user", "assistant")
@@ -19,8 +20,9 @@ _log = logging.getLogger(__name__)
 
 # A last message has a key of its own, since some templates give only the last answer room for reasoning.
 _REPLACEMENT = """\
+{%- set uses_tools = tools or messages | selectattr("tool_calls") | list -%}
 {%- macro join(key) -%}
-    {%- if tools or key not in between -%}
+    {%- if uses_tools or key not in between -%}
         {{- raise_exception("This template formats only plain conversations. See chat_template.original.txt.") -}}
     {%- endif -%}
     {{- between[key] -}}

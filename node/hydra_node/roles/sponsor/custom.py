@@ -1,7 +1,9 @@
 """The draft of a job that trains the sponsor's own module, with its own loss, on arrays or a torch dataset."""
 
 import copy
+import logging
 from collections.abc import Iterator, Mapping
+from functools import partial
 from typing import Any
 
 import numpy as np
@@ -14,20 +16,25 @@ from hydra_node.compute.exact.tracing import Loss
 from hydra_node.datasets.columns import Row
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.roles.sponsor.draft import Draft, count_trainable, store_samples
+from hydra_node.roles.sponsor.input_fields import find_input_fields
 from hydra_node.roles.sponsor.options import (
     FROM_SCRATCH,
     InvalidRequestError,
+    Note,
     TrainingOptions,
     schedule,
     validation_size,
 )
 from hydra_node.roles.sponsor.packaging import evaluating
 from hydra_node.roles.sponsor.recipe import ModuleRecipe
+from hydra_node.roles.sponsor.splitting import EncodedRow, fingerprint, split_rows
 
 Data = Mapping[str, Any] | torch.utils.data.Dataset[Any]
 """Arrays of equal length by name, or a map-style dataset whose items are mappings or tuples of arrays."""
 
 Sample = dict[str, NDArray[Any]]
+
+_log = logging.getLogger(__name__)
 
 
 def draft(
@@ -39,10 +46,11 @@ def draft(
     *,
     padding: Mapping[str, int],
     license_name: str,
+    note: Note = _log.info,
 ) -> Draft:
     """Check and store the sponsor's samples, and return the draft of a job that trains a copy of `module` on them.
 
-    See `hydra_node.create_job` for the arguments.
+    See `hydra_node.create_job` for the arguments. `note` receives what was found out about the data.
 
     Raises:
         InvalidRequestError: A sample is invalid, or the loss fails on it or does not return one value per sample.
@@ -62,18 +70,28 @@ def draft(
         return loss(model, tuple(tensors.values()) if is_tuple else tensors)
 
     samples = _checked_samples(module, stored_loss, feeds, (_read_sample(data, index) for index in range(count)))
-    dataset, lengths = store_samples(ipfs, feeds, samples, license_name)
-    held_out = validation_size(options, FROM_SCRATCH, count)
+    wanted = partial(validation_size, options, FROM_SCRATCH)
+    with split_rows(_with_fingerprints(module, stored_loss, feeds, samples), wanted, options, note) as split:
+        dataset, lengths = store_samples(ipfs, feeds, split.samples, license_name)
     return Draft(
         module=module,
         loss=stored_loss,
         dataset=dataset,
         feeds=feeds,
-        schedule=schedule(options, FROM_SCRATCH, count, held_out, max(1, count_trainable(module))),
+        schedule=schedule(options, FROM_SCRATCH, count, split.held_out, max(1, count_trainable(module))),
         provenance={"description": type(module).__name__},
         recipe=ModuleRecipe(tuple(module.state_dict())),
         lengths=lengths,
     )
+
+
+def _with_fingerprints(module: nn.Module, loss: Loss, feeds: list[Feed], rows: Iterator[Row]) -> Iterator[EncodedRow]:
+    inputs: list[str] = []
+    for row in rows:
+        if not inputs:
+            length = max((len(row[feed.name]) for feed in feeds if feed.is_sequence), default=0)
+            inputs = find_input_fields(module, loss, _two_copies(feeds, row, length))
+        yield EncodedRow([row], [fingerprint(*(row[name] for name in inputs))])
 
 
 def _checked_samples(module: nn.Module, loss: Loss, feeds: list[Feed], samples: Iterator[Sample]) -> Iterator[Row]:

@@ -16,7 +16,7 @@ from hydra_node.compute import pretrained
 from hydra_node.compute.data.sampler import Sampler
 from hydra_node.compute.exact.seeding import seeded
 from hydra_node.datasets import sharded
-from hydra_node.datasets.columns import Column, Row, with_role
+from hydra_node.datasets.columns import Column, Row, abbreviate, with_role
 from hydra_node.errors import HydraError
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.roles.sponsor import base_model, tasks
@@ -34,6 +34,7 @@ from hydra_node.roles.sponsor.options import (
     validation_size,
 )
 from hydra_node.roles.sponsor.recipe import Task, TransformersRecipe
+from hydra_node.roles.sponsor.splitting import EncodedRow, split_rows
 from hydra_node.roles.sponsor.tasks.base import Preprocessor
 
 PROGRESS_SECONDS = 10.0
@@ -78,17 +79,23 @@ def draft(ipfs: IpfsClient, source: str, data: sharded.Dataset, options: Trainin
         feeds = preprocessor.prepare()
     held_out_rows = validation_size(options, defaults, len(data))
     rows = held_out_rows + rows_needed(options, defaults, len(data) - held_out_rows)
-    dataset, lengths = store_samples(ipfs, feeds, _samples(preprocessor, data, rows), data.license_name)
-    samples = len(sharded.open_dataset(ipfs, dataset))  # a row may give many, or none
-    held_out = validation_size(options, defaults, samples)
-    if rows < len(data):
-        held_out = min(math.ceil(held_out_rows * samples / rows), samples - 1)
-        if options.epochs:
-            options = replace(options, epochs=1)  # of the rows that were kept
+
+    def wanted(samples: int) -> int:  # a row may give many, or none
+        if rows == len(data):
+            return validation_size(options, defaults, samples)
+        return min(math.ceil(held_out_rows * samples / rows), samples - 1)
+
+    with split_rows(_encode_rows(preprocessor, data, rows), wanted, options, note) as split:
+        dataset, lengths = store_samples(ipfs, feeds, split.samples, data.license_name)
+    if rows < len(data) and options.epochs:
+        options = replace(options, epochs=1)  # of the rows that were kept
 
     # Keep what an export needs, and then add the adapters.
     files = _export_files(model, preprocessor)
-    recipe = TransformersRecipe(task, options.lora or 0, options.head_only, preprocessor.output_scaling)
+    tokens = preprocessor.special_targets() if options.lora else ()
+    if tokens:
+        note(f"also training the special tokens {abbreviate(preprocessor.processor.convert_ids_to_tokens(tokens))}")
+    recipe = TransformersRecipe(task, options.lora or 0, options.head_only, preprocessor.output_scaling, tokens)
     with seeded(options.seed):
         module = base_model.select_trainable(model, recipe).eval()
     method = "from scratch" if from_scratch else recipe.describe()
@@ -97,11 +104,11 @@ def draft(ipfs: IpfsClient, source: str, data: sharded.Dataset, options: Trainin
         loss=preprocessor.loss,
         dataset=dataset,
         feeds=feeds,
-        schedule=schedule(options, defaults, samples, held_out, count_trainable(module)),
+        schedule=schedule(options, defaults, split.size, split.held_out, count_trainable(module)),
         provenance={**origin, "description": f"{task}, {method}", "dataset": str(data.cid)},
         recipe=recipe,
         lengths=lengths,
-        targets_per_sample=round(preprocessor.targets / samples, 2) or 1.0,
+        targets_per_sample=round(preprocessor.targets / split.size, 2) or 1.0,
         files=files,
     )
 
@@ -148,18 +155,22 @@ def _export_files(model: Any, preprocessor: Preprocessor) -> dict[str, bytes]:
         return {path.name: path.read_bytes() for path in Path(folder).iterdir()}
 
 
-def _samples(preprocessor: Preprocessor, data: sharded.Dataset, count: int) -> Iterator[Row]:
-    """Yield the samples of `count` randomly chosen rows, each with the index of its row."""
+def _encode_rows(preprocessor: Preprocessor, data: sharded.Dataset, count: int) -> Iterator[EncodedRow]:
+    """Yield the samples of `count` randomly chosen rows, each with the index of its `row` and its `part` of it."""
     is_empty = True
     for index, row in _random_rows(data, count, preprocessor.options.seed, preprocessor.note):
         try:
             with pretrained.library_errors("preprocess it"):
                 samples = list(preprocessor.encode(row))
         except HydraError as error:
-            raise InvalidRequestError(f"row {index + 1:,}: {error}", remedy="correct or remove the row") from error
-        for sample in samples:
+            remedy = error.remedy or "correct or remove the row"
+            raise InvalidRequestError(
+                f"row {index + 1:,}: {error.what}", expected=error.expected, remedy=remedy
+            ) from error
+        if samples:
             is_empty = False
-            yield sample | {"row": float(index)}
+            numbered = [sample | {"row": float(index), "part": float(part)} for part, sample in enumerate(samples)]
+            yield EncodedRow(numbered, preprocessor.fingerprints(samples))
     for change, rows in preprocessor.changes.items():
         preprocessor.note(f"{pluralize(rows, 'row')} {change}")
     if is_empty:

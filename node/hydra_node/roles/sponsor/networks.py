@@ -2,6 +2,7 @@
 
 import math
 from collections.abc import Iterator, Mapping, Sequence
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -14,7 +15,7 @@ from hydra_node.compute.data.feeds import Feed
 from hydra_node.compute.engine import serialization
 from hydra_node.compute.exact.seeding import seeded
 from hydra_node.datasets import sharded
-from hydra_node.datasets.columns import MAX_ROW_BYTES, Column, Row, with_role
+from hydra_node.datasets.columns import MAX_ROW_BYTES, Column, with_role
 from hydra_node.datasets.errors import InvalidDataError
 from hydra_node.datasets.features import feature_shape, to_features
 from hydra_node.datasets.readers.values import converter
@@ -24,12 +25,14 @@ from hydra_node.roles.sponsor.draft import Draft, classification_loss, count_tra
 from hydra_node.roles.sponsor.options import (
     FROM_SCRATCH,
     InvalidRequestError,
+    Note,
     TrainingOptions,
     class_names,
     schedule,
     validation_size,
 )
 from hydra_node.roles.sponsor.recipe import RECIPE_KEY, WEIGHTS_FILE, NetworkRecipe, SmallModel, decode_recipe
+from hydra_node.roles.sponsor.splitting import EncodedRow, fingerprint, split_rows
 
 MAX_FEATURES = MAX_ROW_BYTES // 8
 _READ_VALUES = 1 << 20
@@ -68,7 +71,7 @@ def network_loss(module: nn.Module, batch: Mapping[str, Tensor]) -> dict[str, Te
     return classification_loss(module(batch["input"]), batch["label"])
 
 
-def draft(ipfs: IpfsClient, network: SmallModel, data: sharded.Dataset, options: TrainingOptions) -> Draft:
+def draft(ipfs: IpfsClient, network: SmallModel, data: sharded.Dataset, options: TrainingOptions, note: Note) -> Draft:
     """Build a network for a dataset, and store the dataset's rows as normalized features.
 
     Raises:
@@ -91,8 +94,9 @@ def draft(ipfs: IpfsClient, network: SmallModel, data: sharded.Dataset, options:
         module = build(network, shape, len(names))
 
     columns = [Column("input", "array", shape=shape, dtype="float32"), Column("label", "category", "label", names)]
-    dataset = sharded.write(ipfs, columns, _encode_rows(data, shape), license_name=data.license_name)
-    held_out = validation_size(options, FROM_SCRATCH, len(data))
+    wanted = partial(validation_size, options, FROM_SCRATCH)
+    with split_rows(_encode_rows(data, shape), wanted, options, note) as split:
+        dataset = sharded.write(ipfs, columns, split.samples, license_name=data.license_name)
     return Draft(
         module=module,
         loss=network_loss,
@@ -101,7 +105,7 @@ def draft(ipfs: IpfsClient, network: SmallModel, data: sharded.Dataset, options:
             Feed(name="input", dtype="float32", shape=shape),
             Feed(name="label", dtype="int32", minimum=0, maximum=len(names) - 1),
         ],
-        schedule=schedule(options, FROM_SCRATCH, len(data), held_out, count_trainable(module)),
+        schedule=schedule(options, FROM_SCRATCH, len(data), split.held_out, count_trainable(module)),
         provenance={"description": network.value, "dataset": str(data.cid)},
         recipe=NetworkRecipe(network, used_columns(data)),
     )
@@ -117,7 +121,7 @@ def used_columns(data: sharded.Dataset) -> tuple[Column, ...]:
     return tuple(replace(column, names=column.names[: limits.get(column.name)]) for column in used)
 
 
-def _encode_rows(data: sharded.Dataset, shape: tuple[int, ...]) -> Iterator[Row]:
+def _encode_rows(data: sharded.Dataset, shape: tuple[int, ...]) -> Iterator[EncodedRow]:
     columns = used_columns(data)
     step = max(1, min(4096, _READ_VALUES // math.prod(shape)))
     for start in range(0, len(data), step):
@@ -129,7 +133,7 @@ def _encode_rows(data: sharded.Dataset, shape: tuple[int, ...]) -> Iterator[Row]
                 raise InvalidRequestError(
                     f"row {index + 1:,}: a feature is NaN or infinite", remedy="correct or remove the row"
                 )
-            yield {"input": values, "label": int(label)}
+            yield EncodedRow([{"input": values, "label": int(label)}], [fingerprint(values)])
 
 
 def load_exported(path: str | Path) -> nn.Module:

@@ -71,7 +71,7 @@ def draft(ipfs: IpfsClient, model: str, dataset: Cid, options: TrainingOptions, 
     for name, limit in data.crowded_columns().items():
         note(f"column {name!r} has over {limit:,} categories; built-in networks read the rarest new ones as missing")
     if model in tuple(SmallModel):
-        return networks.draft(ipfs, SmallModel(model), data, options)
+        return networks.draft(ipfs, SmallModel(model), data, options, note)
     from hydra_node.roles.sponsor import finetuning  # importing transformers takes seconds
 
     return finetuning.draft(ipfs, model, data, options, note)

@@ -13,7 +13,7 @@ import torch
 from hydra_node.compute import pretrained
 from hydra_node.datasets.columns import abbreviate
 from hydra_node.errors import UnsupportedModelError
-from hydra_node.roles.sponsor import base_model, chat_format
+from hydra_node.roles.sponsor import base_model, chat_format, token_rows
 from hydra_node.roles.sponsor.recipe import TransformersRecipe
 
 _VOCABULARIES = (
@@ -74,6 +74,8 @@ def _build(recipe: TransformersRecipe, config: Any, weights: dict[str, torch.Ten
     with pretrained.library_errors("merge the adapters"), torch.no_grad():
         for name, adapter in adapters.items():
             adapter.copy_(weights[name])
+        if recipe.trained_tokens:
+            token_rows.merge(adapted)
         return adapted.merge_and_unload()
 
 
@@ -113,8 +115,11 @@ def _has_text(value: object) -> bool:
 
 
 def _save_chat_template(template: Any, settings: dict[str, Any], folder: Path) -> None:
-    if isinstance(template, list):  # several named ones, of which training has used the default
-        template = {each["name"]: each["template"] for each in template}.get("default")
+    if isinstance(template, list):  # several named ones, of which transformers chooses between these two
+        named = {each["name"]: each["template"] for each in template}
+        template = named.get("default")
+        if "tool_use" in named:
+            (folder / chat_format.ORIGINAL_TOOLS_FILE).write_text(named["tool_use"], encoding="utf-8")
     if not template:
         return
     tokens = {name: value for name, value in settings.items() if name.endswith("_token") and isinstance(value, str)}

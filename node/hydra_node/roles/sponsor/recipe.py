@@ -16,6 +16,7 @@ WEIGHTS_FILE = "model.safetensors"
 RECIPE_KEY = "hydra"
 """The entry of the weights' metadata that holds their recipe."""
 MAX_LORA_RANK = 1024
+MAX_TRAINED_TOKENS = 64
 _ONE_CLASS = "single_label_classification"
 _SEVERAL_CLASSES = "multi_label_classification"
 _BY_WORD = 'aggregation_strategy="first"'
@@ -98,12 +99,14 @@ class TransformersRecipe(msgspec.Struct, frozen=True, tag="transformers"):
     """A transformers model, whose config and tokenizer or image processor are next to the recipe.
 
     `output_scaling` is the factor and the offset that turn a regression's output into the unit of its labels.
+    `trained_tokens` are the IDs whose rows of the output layer are trained along with LoRA adapters.
     """
 
     task: Task
     lora: Annotated[int, msgspec.Meta(ge=0, le=MAX_LORA_RANK)] = 0
     head_only: bool = False
     output_scaling: tuple[float, float] | None = None
+    trained_tokens: Annotated[tuple[int, ...], msgspec.Meta(max_length=MAX_TRAINED_TOKENS)] = ()
 
     def describe(self) -> str:
         """Return which weights are trained, such as "LoRA rank 8"."""

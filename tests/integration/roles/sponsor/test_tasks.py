@@ -111,7 +111,10 @@ def test_an_unsupported_model_is_refused_with_what_works(draft, tmp_path, config
 )
 def test_the_export_gives_the_answer_that_it_was_taught(ipfs, draft, tmp_path, monkeypatch, task, model, answer):
     monkeypatch.setattr(export, "call_once", lambda call, _limits: call())  # a sandbox would import transformers again
-    rows, out = ROWS[task] * 20, tmp_path / "out"
+    # Copies are never held out apart from each other, so one row has an input of its own.
+    name, value = next(iter(ROWS[task][1].items()))
+    unseen = ROWS[task][1] | {name: ["film", "bad"] if isinstance(value, list) else f"very {value}"}
+    rows, out = [*ROWS[task] * 20, unseen], tmp_path / "out"
     spec = planner.store(ipfs, draft(model, rows, steps=80, batch=8, lr=0.02), TrainingOptions())
     program = open_program(ipfs, spec)
     train, validation = open_samples(ipfs, program).split(spec)
@@ -144,7 +147,7 @@ def test_the_export_gives_the_answer_that_it_was_taught(ipfs, draft, tmp_path, m
 def test_the_demo_shows_outputs_for_held_out_rows(ipfs, draft, tmp_path, model, columns):
     answers = {"good film": "yes", "bad film": "no"}
     rows = [dict(zip(columns, pair, strict=True)) for pair in answers.items()] * 40
-    spec = planner.store(ipfs, draft(model, rows), TrainingOptions())
+    spec = planner.store(ipfs, draft(model, rows, validation_split=0.5), TrainingOptions())
     folder = tmp_path / "demo"
     folder.mkdir()
     (folder / "model").symlink_to("initial")

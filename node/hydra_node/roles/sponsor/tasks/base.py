@@ -12,6 +12,7 @@ from torch import Tensor
 from hydra_node.compute.data.feeds import Feed
 from hydra_node.datasets.columns import Column, Row, abbreviate, with_role
 from hydra_node.roles.sponsor.options import InvalidRequestError, Note, TrainingOptions
+from hydra_node.roles.sponsor.splitting import fingerprint
 
 Batch = Mapping[str, Tensor]
 
@@ -53,6 +54,14 @@ class Preprocessor(ABC):
     @abstractmethod
     def loss(self, model: Any, batch: Batch) -> dict[str, Tensor]:
         """Return the "loss" of each sample, and optionally its numbers of "correct" predictions and "targets"."""
+
+    def fingerprints(self, samples: Sequence[Row]) -> list[int]:
+        """Return the `inputs` of an `EncodedRow` with these samples, by which its copies are recognized."""
+        return [fingerprint(sample["input"]) for sample in samples]
+
+    def special_targets(self) -> tuple[int, ...]:
+        """Return the special tokens that the samples so far teach the model to write."""
+        return ()
 
     def _select(self, kinds: tuple[str, ...], limit: int = 1) -> list[str]:
         """Return the names of the input columns of the given kinds, and report the others as ignored."""

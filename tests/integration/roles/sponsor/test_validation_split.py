@@ -1,0 +1,101 @@
+"""No input of a held-out sample is trained on, whatever the task."""
+
+import json
+from types import SimpleNamespace
+
+import numpy as np
+import pytest
+from torch import nn
+
+from hydra_node.compute.data.samples import Samples
+from hydra_node.datasets import importing, sharded
+from hydra_node.datasets.readers import ReadOptions
+from hydra_node.errors import HydraError
+from hydra_node.roles.sponsor import custom, planner
+from hydra_node.roles.sponsor.options import TrainingOptions
+from tests.support.ipfs.datasets import picture, write_files
+from tests.support.training.pretrained import save_model
+
+INPUTS, COPIES = 10, 3
+
+
+def words(number):
+    return [("good", "bad")[int(bit)] for bit in f"{number:04b}"]
+
+
+def text(number):
+    return " ".join(words(number))
+
+
+def chat(*texts):
+    return {"messages": [{"role": ("user", "assistant")[n % 2], "content": each} for n, each in enumerate(texts)]}
+
+
+# The model, and copy `k` of the row with input `n`. Copies differ in all but their input.
+KINDS = {
+    "classes": ("bert", lambda n, k: {"text": text(n).upper() if k else text(n), "label": "abc"[k]}),
+    "numbers": ("bert", lambda n, k: {"text": text(n), "score": k + 0.5}),
+    "tags": ("bert", lambda n, k: {"tokens": words(n), "tags": ["abc"[k]] * 4}),
+    "photos": ("vit", lambda n, k: {"image": f"{n}.png", "label": "abc"[k]}),
+    "translations": ("t5", lambda n, k: {"src": text(n), "tgt": text(k)}),
+    "answers": ("gpt2", lambda n, k: {"prompt": text(n), "completion": text(k)}),
+    "windows": ("gpt2", lambda n, _: {"text": text(n) * 7}),
+    "continued chats": ("llama", lambda n, k: chat("Hi", "Hi", str(n), "a", *["more", "b"] * k)),
+}
+
+
+def sides(ipfs, drafted):
+    """Return the stored training and validation samples."""
+    stored = sharded.open_dataset(ipfs, drafted.dataset)
+    parts = Samples({"at": np.arange(len(stored))}).split(SimpleNamespace(**drafted.schedule))
+    return [stored.take(part.read_all().tensors["at"]) for part in parts]
+
+
+@pytest.fixture
+def split(ipfs, tmp_path):
+    def split(model, rows, **options):
+        if model != "mlp":
+            model = str(save_model(model, tmp_path / model))
+        (tmp_path / "rows.json").write_text(json.dumps(rows))
+        data = importing.create(ipfs, str(tmp_path / "rows.json"), ReadOptions(), license_name="none", report=print)
+        return sides(ipfs, planner.draft(ipfs, model, data, TrainingOptions(**options), print))
+
+    return split
+
+
+@pytest.mark.parametrize("kind", KINDS)
+def test_copies_stay_on_one_side(split, tmp_path, capsys, kind):
+    model, make_row = KINDS[kind]
+    write_files(tmp_path, {f"{n}.png": picture(f"#{n}00") for n in range(INPUTS)})
+    rows = [make_row(n, k) for k in range(COPIES) for n in range(INPUTS)]
+    train, held_out = ({each["row"] for each in side} for side in split(model, rows, validation_split=0.3))
+    assert (len(train), len(held_out)) == (21, 9)
+    assert not {row % INPUTS for row in train} & {row % INPUTS for row in held_out}
+    assert "found 20 rows with the input of another" in capsys.readouterr().out
+
+
+def test_a_table_keeps_every_row_and_holds_out_only_new_ones(split):
+    rows = [{"x": n + 0.5, "label": label} for label in "abcd" for n in range(150)]
+    train, held_out = ({(each["input"].item(), each["label"]) for each in side} for side in split("mlp", rows))
+    assert (len(train), len(held_out)) == (540, 60)
+    assert not dict(train).keys() & dict(held_out).keys()
+
+
+def test_the_inputs_of_a_sponsors_own_loss_are_told_from_its_labels(ipfs):
+    def loss(module, batch):
+        return (module(batch["user"]) * module(batch["item"]) - batch["wanted"]).square().sum(1)
+
+    numbers = np.arange(200)
+    data = {"wanted": np.random.default_rng(0).random((200, 8)), "user": numbers % 5, "item": numbers % 8}
+    drafted = custom.draft(ipfs, nn.Embedding(8, 8), loss, data, TrainingOptions(), padding={}, license_name="none")
+    train, held_out = ({(each["user"].item(), each["item"].item()) for each in side} for side in sides(ipfs, drafted))
+    assert (len(train), len(held_out)) == (36, 4) and not train & held_out
+
+
+def test_half_of_the_inputs_are_held_out_only_on_request(split, capsys):
+    rows = [{"x": 0.5, "label": "a"}, {"x": 1.5, "label": "b"}] * 20
+    assert list(map(len, split("mlp", rows))) == [40, 0]
+    assert "holding out 0 samples instead of 4" in capsys.readouterr().out
+    assert list(map(len, split("mlp", rows, validation_split=0.1))) == [20, 20]
+    with pytest.raises(HydraError, match="nothing can be held out"):
+        split("mlp", [row | {"x": 0.5} for row in rows], validation_split=0.1)
