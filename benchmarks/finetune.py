@@ -38,7 +38,7 @@ from benchmarks.support.stopwatch import Stopwatch
 from hydra_node.chain.amounts import HYDRA_TOKEN
 from hydra_node.cli.console import session
 from hydra_node.cli.demo import finetune_job, workspace
-from hydra_node.cli.demo.cluster import SPONSOR, Cluster, Node, Outcome
+from hydra_node.cli.demo.cluster import SPONSOR, Cluster, Node, Outcome, with_defaults
 from hydra_node.cli.demo.screen import Screen
 from hydra_node.devnet.supervisor import Event
 from hydra_node.errors import HydraError
@@ -93,7 +93,7 @@ async def run_job(folder: Path, options: Sequence[str], minutes: float, report: 
             speed = (await cluster.event(SPONSOR, "plan"))["samples_per_s"] * (len(HONEST) - 1)
             limit = f"--cpu-limit={min(1, max(0.05, schedule.steps * schedule.batch / speed / RESTART_SECONDS)):.2f}"
             cluster.trainers = [replace(node, arguments=(*node.arguments, limit)) for node in cluster.trainers]
-        await cluster.open_job(f"--audit-rate={AUDIT_RATE}", *options)
+        await cluster.open_job(*with_defaults(options, f"--audit-rate={AUDIT_RATE}"))
 
         def has_worked_without_cheat() -> bool:
             step = cluster[KILLED.name].last("step")

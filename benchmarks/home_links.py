@@ -60,7 +60,7 @@ from benchmarks.support.utilisation import StepTime, Work, step_time, utilisatio
 from hydra_node.cli.console import session
 from hydra_node.cli.console.node_options import StoreOptions
 from hydra_node.cli.demo import workspace
-from hydra_node.cli.demo.cluster import SPONSOR, Cluster, Node, Outcome
+from hydra_node.cli.demo.cluster import SPONSOR, Cluster, Node, Outcome, with_defaults
 from hydra_node.cli.demo.screen import Screen
 from hydra_node.compute.engine.evaluate import read_checkpoint
 from hydra_node.compute.engine.workload import Timing
@@ -160,7 +160,7 @@ def job_options(folder: Path, case: str, arguments: argparse.Namespace) -> list[
         job_file.write_text(tomlkit.dumps({"spec": overrides | arguments.spec}))
         options |= {"model": model, "data": data, "file": job_file, "validation-split": 0.05}
     given = arguments.create if case == "lora" else []
-    return [*(f"--{name}={value}" for name, value in options.items()), *given]
+    return with_defaults(given, *(f"--{name}={value}" for name, value in options.items()))
 
 
 async def run_job(network: SlowLinks, folder: Path, arguments: argparse.Namespace, report: Report) -> Trained:
@@ -184,7 +184,7 @@ async def run_job(network: SlowLinks, folder: Path, arguments: argparse.Namespac
         await stack.enter_async_context(forward_port(network, range(COUNT + 1), rpc_port))
         options = job_options(cluster.folder, report.case, arguments)
         opened = time.time()
-        await cluster.open_job("--reward", "100 HYDRA", *options)
+        await cluster.open_job(*with_defaults(options, "--reward=100 HYDRA"))
         await cluster.until(sample_traffic, "the first step")
         outcome = await cluster.finish()
         sent, ended = list(network.sent), time.time()

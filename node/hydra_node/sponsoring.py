@@ -28,7 +28,7 @@ from hydra_node.p2p import event_loop
 from hydra_node.protocol.jobs.job import open_program
 from hydra_node.roles.sponsor import custom, export
 from hydra_node.roles.sponsor.draft import Draft
-from hydra_node.roles.sponsor.options import TrainingOptions
+from hydra_node.roles.sponsor.options import InvalidRequestError, TrainingOptions
 
 T = TypeVar("T")
 
@@ -83,7 +83,8 @@ def create_job(
         batch: Samples per optimizer step, over all trainers. Default: 64.
         micro_batch: Samples that a trainer computes at once. Default: by the size of a sample, at most 16.
         lr: Peak learning rate of AdamW. Default: 0.002 at a batch of 64.
-        validation_split: Fraction of the data to hold out. Default: a tenth, at most 2,000 samples.
+        validation_split: Fraction of the data to hold out. Default: a tenth, at most 2,000 samples. Samples stay on
+            one side of the split if they agree in all fields that reach the module's layers.
         seed: Seed of the sample order, dropout and the validation split.
         min_trainers: Trainers required to start.
         links: The trainers' network. Default: "home", except on a devnet.
@@ -91,7 +92,7 @@ def create_job(
         padding: For each field that holds integer sequences of varying length, the value that pads them on the right.
             All such fields of a batch are padded to one length. The fields of a tuple are named "0", "1" and so on.
         spec: Fields of the training spec that replace the planned ones, such as `{"optimizer": {"name": "sgd"}}`.
-        payment: Further terms, such as the stake or the audit rate. Its own `reward` is ignored.
+        payment: Further terms, such as the stake or the audit rate.
         license_name: License of the data, for the model card.
         wallet: Name of the paying wallet. Default: the configured one.
         request_id: A new name opens a second job for an identical request.
@@ -117,6 +118,8 @@ def create_job(
         seed=seed,
         min_trainers=min_trainers,
     )
+    if payment and payment.reward not in ("", reward):
+        raise InvalidRequestError("reward and payment.reward differ", remedy="remove payment.reward")
     node = _configured_node(wallet)
     client = node.client()
     network = choose_links(client, links, local_steps)

@@ -14,6 +14,7 @@ from hydra_node.cli.console.campaigns import ScoringOptions, load_located, locat
 from hydra_node.cli.console.data_options import FORMATS, SchemaOptions
 from hydra_node.cli.console.jobs import appeal_round, confirm_stake
 from hydra_node.cli.console.node_options import SwarmOptions, WorkerNodeOptions
+from hydra_node.cli.console.options import reject_conflicts, reject_without
 from hydra_node.cli.console.output import InteractiveOutput, Output, waiting_for
 from hydra_node.protocol.campaigns.wants import parse_wants
 from hydra_validator import validator
@@ -82,6 +83,7 @@ def run(
 
 @app.command()
 def score(
+    context: typer.Context,
     submissions: Annotated[list[Path] | None, typer.Argument(help="Data to score, in the order of commitment.")] = None,
     *,
     reference: Annotated[Path | None, typer.Option(help=f"Clean reference set: {FORMATS}.")] = None,
@@ -97,6 +99,10 @@ def score(
 
     Example: hydra-validator score --reference clean-photos my-photos
     """
+    if not submissions:
+        reject_without(context, "a submission", "show_items")
+    if campaign:
+        reject_conflicts(context, "--campaign", "label_kind")
     from hydra_validator.campaign.local import LocalCampaign
 
     options = columns.read_options(drop=())  # --drop applies to the reference only
@@ -133,6 +139,7 @@ def score(
 
 @app.command()
 def verify(
+    context: typer.Context,
     *,
     job: Annotated[int, typer.Argument(min=1, help="Campaign or job ID.")],
     appeal: Annotated[bool, typer.Option("--appeal", help="Appeal a wrong result, paying from --wallet.")] = False,
@@ -148,6 +155,8 @@ def verify(
     """
     if force and not appeal:
         raise typer.BadParameter("--force requires --appeal")
+    if force:
+        reject_conflicts(context, "--force", "device")
     client = signer.client() if appeal else signer.reader()
 
     async def main() -> tuple[ResultProposed | RoundSettled, Opinion]:

@@ -31,3 +31,8 @@ class InvalidDataError(StorageError):
 
 INVALID_DATA = (MalformedSubmissionError, MalformedManifestError, InvalidDataError)
 """The errors that follow from a dataset's content alone, so that every reader gets them."""
+
+
+def no_effect(option: str, lacking: str) -> InvalidDataError:
+    """Return the error for an option that needs something, such as "images", which the data is `lacking`."""
+    return InvalidDataError(f"{option} has no effect, because the data has no {lacking}", remedy=f"remove {option}")

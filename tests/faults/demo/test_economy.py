@@ -27,7 +27,7 @@ from hydra_node.chain.contracts.deploy import Parameters
 from hydra_node.chain.rpc.client import Rpc
 from hydra_node.cli.demo import cluster as clusters
 from hydra_node.cli.demo import digits
-from hydra_node.cli.demo.cluster import NODE, SPONSOR, Cluster, Node
+from hydra_node.cli.demo.cluster import NODE, SPONSOR, Cluster, Node, with_defaults
 from hydra_node.cli.demo.participants import PARTICIPANTS, Actor, of_kind
 from hydra_node.cli.demo.screen import Screen
 from hydra_node.devnet.supervisor import Participant
@@ -46,7 +46,7 @@ ROLES = (
 FAULT_TARGETS = [role.name for role in ROLES if role.name != SPONSOR]
 MAX_SKEW_SECONDS = 300
 """Nodes tolerate twice this skew, see docs/explanation/p2p.md."""
-CAMPAIGN_TERMS = (*digits.CAMPAIGN_TERMS, "--commit-seconds=600", "--reveal-seconds=600")
+CAMPAIGN_TERMS = with_defaults(["--commit-seconds=600", "--reveal-seconds=600"], *digits.CAMPAIGN_TERMS)
 """Long enough for repeated restarts. `TimeWarp` ends the windows early."""
 PARAMETERS = Parameters(appeal_seconds=2, grace_seconds=30)
 """A copied commitment can complete a quorum, so the grace period must outlast a partition or a restart."""

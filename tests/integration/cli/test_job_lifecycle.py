@@ -8,6 +8,7 @@ import pytest
 
 from hydra_node.chain.contracts.actions import stake
 from hydra_node.chain.enums import Role
+from hydra_node.cli.demo.cluster import with_defaults
 from tests.support.commands import Command, client_of, run_in, started, stored_digits, until
 
 HYDRA = 10**18
@@ -75,7 +76,8 @@ def test_leaving_and_canceling_free_stake_and_reward(home: Path, hydra: Command,
 
 @pytest.mark.usefixtures("validator")
 def test_sponsor_learns_why_validators_declined(home: Path, hydra: Command, create: tuple[str, ...]) -> None:
-    done = hydra(*create, "--steps", "1000000", "--rate", "1 wei", "--window", "60", "--yes", timeout=180)
+    endless = with_defaults(["--steps=1000000", "--rate=1 wei", "--window=60"], *create)
+    done = hydra(*endless, "--yes", timeout=180)
     assert done.returncode == 2 and "too few validators accepted it" in done.stderr and "window" in done.stderr
     escrow = client_of(home, "me").escrow
     assert escrow.ledger(escrow.job_count()).refunded == 2000 * HYDRA

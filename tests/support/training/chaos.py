@@ -46,7 +46,7 @@ class Trainer:
             "--bootstrap": str(world.host.address),
             "--cpu-limit": "0.02",
         }
-        words = [word for pair in options.items() for word in pair]
+        words = [word for pair in options.items() if pair[0] not in arguments for word in pair]
         command = [sys.executable, "-m", "hydra_node", "stake-and-train", "--wallet", "me", "--yes", "--json", *words]
         self.processes.append(await run([*command, *arguments], folder))
         world.trainers.append(self.processes[-1])

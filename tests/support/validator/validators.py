@@ -24,6 +24,7 @@ from hydra_node.chain.deployment import Deployment
 from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.tx.sender import Sender
 from hydra_node.chain.wallet.keystore import Kdf, Wallet, WalletStore
+from hydra_node.cli.demo.cluster import with_defaults
 from hydra_node.devnet.chains import LocalChain
 from hydra_node.devnet.time_warp import TimeWarp
 from hydra_node.protocol.campaigns.terms import Offer
@@ -110,13 +111,13 @@ class ValidatorProcess:
 
     def start(self) -> None:
         home = self.world.folder / self.name
-        command = [
-            *(sys.executable, "-m", "hydra_validator", "run", "--json", "--yes", "--stake", f"{300 * HYDRA} wei"),
-            *("--rpc", self.world.chain.rpc_url, "--deployment", str(self.world.folder / "deployment.json")),
-            *("--keystore", str(home / "keystore"), "--wallet", self.name),
-            *("--password-file", str(home / "password"), "--data-dir", str(home / "data")),
-            *("--bootstrap", self.bootstrap, *self.options),
-        ]
+        options = with_defaults(
+            ["--bootstrap", self.bootstrap, *self.options],
+            *(f"--rpc={self.world.chain.rpc_url}", f"--deployment={self.world.folder / 'deployment.json'}"),
+            *(f"--keystore={home / 'keystore'}", f"--wallet={self.name}", f"--stake={300 * HYDRA} wei"),
+            *(f"--password-file={home / 'password'}", f"--data-dir={home / 'data'}"),
+        )
+        command = [sys.executable, "-m", "hydra_validator", "run", "--json", "--yes", *options]
         environment = {**os.environ, "HYDRA_HOME": str(home / "home"), "OMP_NUM_THREADS": "1"}
         with self.log.open("ab") as out, (home / "errors.txt").open("ab") as err:
             self.process = subprocess.Popen(command, stdout=out, stderr=err, env=environment)

@@ -9,7 +9,7 @@ from hydra_node.chain.amounts import HYDRA_TOKEN, pluralize
 from hydra_node.chain.wallet.keystore import WalletNotFoundError
 from hydra_node.chain.wallet.password import read_password
 from hydra_node.cli.console.account_options import KeystoreOptions, UnlockOptions
-from hydra_node.cli.console.options import InvalidOptionError, positive_amount
+from hydra_node.cli.console.options import InvalidOptionError, given_options, positive_amount, reject_without
 from hydra_node.cli.console.output import Output, waiting_for
 from hydra_node.cli.console.settings import default_devnet
 from hydra_node.devnet import chains, lifecycle, network_file, services, workers
@@ -18,6 +18,7 @@ from hydra_node.p2p.host import parse_listen
 
 
 def up(
+    context: typer.Context,
     trainers: Annotated[
         int | None, typer.Option(min=0, max=16, help="Run this many trainers and a validator, and fund --wallet.")
     ] = None,
@@ -35,6 +36,8 @@ def up(
 
     Example: hydra-node devnet up --trainers 2
     """
+    if trainers is None:
+        reject_without(context, "--trainers", "wallet", "keystore", "password_file")
     kind = chains.parse_kind(chain)
     if kind is None:
         raise chains.UnknownChainError(f"cannot start external chain {chain}", expected=", ".join(chains.PROGRAMS))
@@ -43,6 +46,8 @@ def up(
     peer = services.peer(folder)
     proxy = services.proxy(folder)
     running = lifecycle.running(folder)
+    if running:
+        _require_same_settings(context, running)
     mines_on_demand = (running.block_time if running else block_time) == 0
     if trainers is not None and mines_on_demand:
         raise InvalidOptionError("with --block-time 0, no deadline of a job passes", remedy="restart with another")
@@ -83,6 +88,16 @@ def up(
             "next, see: hydra-node job create --help"
         )
         output.event("ready", text, workers=workers.running(folder), wallet=account.wallet, address=user)
+
+
+def _require_same_settings(context: typer.Context, running: lifecycle.ChainRecord) -> None:
+    """Raise InvalidOptionError if the user asks for a setting that the running chain does not have."""
+    for name, actual in (("chain", running.kind), ("block_time", running.block_time)):
+        given = given_options(context, name)
+        if given and context.params[name] != actual:
+            raise InvalidOptionError(
+                f"the devnet already runs with {given[0]} {actual}", remedy="stop it first: hydra-node devnet down"
+            )
 
 
 def _find_or_create_wallet(account: UnlockOptions) -> str:

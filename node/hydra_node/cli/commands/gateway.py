@@ -13,7 +13,7 @@ from hydra_node.chain.enums import Role
 from hydra_node.cli.console import session
 from hydra_node.cli.console.jobs import confirm_stake
 from hydra_node.cli.console.node_options import WorkerNodeOptions
-from hydra_node.cli.console.options import positive_amount
+from hydra_node.cli.console.options import positive_amount, reject_without
 from hydra_node.cli.console.output import InteractiveOutput, TrainingLog
 from hydra_node.cli.daemon.registry import Registration
 from hydra_node.p2p.host import Host, parse_listen
@@ -31,6 +31,7 @@ MIN_PAYOUT = "0.001"
 
 
 def gateway(
+    context: typer.Context,
     web: Annotated[str, typer.Option(help="HOST:PORT of the page; 0.0.0.0:8480 for other devices.")] = "127.0.0.1:8480",
     public_url: Annotated[str, typer.Option(help="URL that browsers use, if it has a DNS name or a proxy.")] = "",
     behind_proxy: Annotated[bool, typer.Option("--behind-proxy", help="Trust a proxy's X-Forwarded-For.")] = False,
@@ -55,6 +56,8 @@ def gateway(
 
     Example: hydra-node gateway --wallet alice --web 0.0.0.0:8480
     """
+    if not (stake or job):
+        reject_without(context, "--stake", "commission", "check_rate")
     if public_url and not public_url.startswith(("http://", "https://")):
         raise typer.BadParameter("expected a URL such as https://hydra.example.org", param_hint="--public-url")
     if ":" not in web:

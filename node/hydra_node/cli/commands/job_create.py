@@ -18,7 +18,8 @@ from hydra_node.chain.enums import Kind
 from hydra_node.cli.console import following, session
 from hydra_node.cli.console.data_options import ImportOptions, LicenseOption
 from hydra_node.cli.console.following import RequestIdOption, request_key
-from hydra_node.cli.console.job_file import SPEC_OVERRIDES, apply_job_file
+from hydra_node.cli.console.groups import StrictCommand
+from hydra_node.cli.console.job_file import SPEC_OVERRIDES, apply_job_file, overridden_keys
 from hydra_node.cli.console.job_payment import PaymentOptions, Quote
 from hydra_node.cli.console.jobs import escrow_fields
 from hydra_node.cli.console.node_options import NodeOptions
@@ -41,7 +42,7 @@ _READ_OPTIONS = tuple(field.name for field in fields(ImportOptions))
 _COMMON_OPTIONS = ("model", "data", "title", "reward", "label", "epochs", "batch", "lr", "lora", "file", "dry_run")
 
 
-class CreateCommand(TyperCommand):
+class CreateCommand(StrictCommand):
     """Keeps `--help` to the common options."""
 
     def format_options(self, ctx: Any, formatter: Any) -> None:
@@ -108,6 +109,8 @@ def create(
     Example: hydra-node job create --model distilbert/distilgpt2 --data a.jsonl
     """
     _check_options(context)
+    for name in overridden_keys(context):
+        output.note(f"--{name} replaces the value in {file}")
     client = node.client()
     key = ""
     if not dry_run:  # settle what needs no plan first, because planning takes long
@@ -139,7 +142,7 @@ def create(
 def _check_options(context: typer.Context) -> None:
     given = context.params
     for name, other in (("lora", "head_only"), ("steps", "epochs")):
-        if given[name]:
+        if given[name] is not None:
             reject_conflicts(context, f"--{name}", other)
     if not (given["model"] and given["data"]):
         raise InvalidOptionError("missing model or data", remedy="pass --model and --data")

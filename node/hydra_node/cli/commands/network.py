@@ -71,15 +71,13 @@ def deploy(
         raise AlreadyDeployedError(
             f"{out} already exists", remedy="choose another path: this file may be the only record of a deployment"
         )
+    changed = _parse_overrides(overrides, token)
     signer = wallet.unlock()
     chain = Rpc(session.endpoint(rpc))
     local = chain.chain_id in LOCAL_CHAINS
     profile = profile or ("devnet" if local else "public")
     if profile != "devnet":
         chain.treat_as_hosted()
-    changed = dict(each.partition("=")[::2] for each in overrides)
-    if token:
-        changed["token"] = token
     parameters = Parameters(profile, **changed)
     sender = Sender(chain, signer, session.accounts_dir(), max_fee=session.max_fee())
     check_parameters(chain, signer.address, parameters)
@@ -94,6 +92,16 @@ def deploy(
     text = f"deployed {len(deployment.addresses)} contracts to chain {chain.chain_id}, paying in {money}; "
     text += f"to use them, run: hydra-node config set deployment {out}"
     output.event("deployed", text, chain_id=chain.chain_id, contracts=deployment.addresses, path=str(out))
+
+
+def _parse_overrides(overrides: list[str], token: str) -> dict[str, str]:
+    """Return the parameters of `--set` and `--token` by name. Raises InvalidOptionError if one has two values."""
+    changed = {"token": token} if token else {}
+    for override in overrides:
+        name, _, value = override.partition("=")
+        if changed.setdefault(name, value) != value:
+            raise InvalidOptionError(f"the parameter {name} is set more than once", remedy="remove one --set")
+    return changed
 
 
 def invite(

@@ -14,6 +14,7 @@ from hydra_node.chain.finality import LOCAL_CHAINS
 from hydra_node.cli.console import background, session
 from hydra_node.cli.console.account_options import AccountOptions
 from hydra_node.cli.console.node_options import DataDirOption, NodeOptions, StoreOptions
+from hydra_node.cli.console.options import reject_conflicts
 from hydra_node.cli.console.output import Output
 from hydra_node.cli.daemon.duties import Duties, DutyList
 from hydra_node.cli.daemon.election import Candidate
@@ -28,6 +29,7 @@ DEVNET_GRACE_SECONDS = 30.0
 
 
 def start(
+    context: typer.Context,
     foreground: Annotated[bool, typer.Option("--foreground", help="Run in this terminal, until Ctrl-C.")] = False,
     locked: Annotated[bool, typer.Option("--locked", help="Sign nothing: do not reveal data or claim.")] = False,
     until_idle: Annotated[bool, typer.Option("--until-idle", help="Exit when the wallet has no duty left.")] = False,
@@ -44,6 +46,8 @@ def start(
 
     Example: hydra-node node start --foreground --locked --listen 127.0.0.1:4001
     """
+    if locked:
+        reject_conflicts(context, "--locked", "password_file")
     # A wrong password or endpoint is reported here, not in the background node's log.
     client = None
     daemon = foreground and not until_idle  # the latter must notice that a devnet has stopped

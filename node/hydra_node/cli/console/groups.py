@@ -8,6 +8,7 @@ other field keeps its default. A command offers all options of a group by taking
 Groups extend each other, and a command takes the smallest that it needs, so it offers no option that it ignores.
 """
 
+import copy
 import dataclasses
 import functools
 import inspect
@@ -15,8 +16,28 @@ from collections.abc import Callable
 from typing import Annotated, Any, TypeVar, get_origin, get_type_hints
 
 import typer
+from typer.core import TyperCommand, TyperOption
 
 Command = TypeVar("Command", bound=Callable[..., Any])
+
+
+class StrictCommand(TyperCommand):
+    """Refuses an option that is given twice with different values, of which typer would silently keep the last."""
+
+    def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
+        single = [each for each in self.params if isinstance(each, TyperOption) and not each.multiple]
+        parser = self.make_parser(ctx)
+        for option in single:
+            repeatable = copy.copy(option)
+            repeatable.multiple = True
+            repeatable.add_to_parser(parser, ctx)
+        given, _, _ = parser.parse_args(list(args))
+        for option in single:
+            if len(set(given.get(str(option.name), ()))) > 1 and not ctx.resilient_parsing:
+                # The values are not shown, because a URL may contain an API key.
+                names = " / ".join([*option.opts, *option.secondary_opts])
+                ctx.fail(f"{names} is given more than once, but takes only one value; remove the others")
+        return super().parse_args(ctx, args)
 
 
 class Commands(typer.Typer):
@@ -24,6 +45,7 @@ class Commands(typer.Typer):
 
     def command(self, name: str | None = None, **settings: Any) -> Callable[[Command], Command]:
         """Return a decorator that registers a function as a command, and leaves the function unchanged."""
+        settings.setdefault("cls", StrictCommand)
         register = super().command(name, **settings)
 
         def decorate(function: Command) -> Command:

@@ -130,6 +130,7 @@ class JobCreation:
     async def _plan(self, make_draft: Callable[[IpfsClient], Awaitable[Draft]]) -> tuple[JobPlan, Quote]:
         """Trace a model, store the job's inputs on the sponsor's node and price the job. Moves no funds."""
         check_overrides(self.overrides)
+        self.training.reject_overridden(self.overrides)
         if len(self.title) > MAX_TITLE_LENGTH or not self.title.isprintable():
             raise InvalidOptionError("invalid title", expected=f"one line of at most {MAX_TITLE_LENGTH} characters")
         async with self.node.guest(self.client) as host:

@@ -54,6 +54,16 @@ def apply_job_file(context: typer.Context, path: Path | None) -> Path | None:
     return path
 
 
+def overridden_keys(context: typer.Context) -> list[str]:
+    """Return the keys of the job file whose options were also given on the command line."""
+    keys = []
+    for option in context.command.params:
+        source = context.get_parameter_source(str(option.name))
+        if option.name in (context.default_map or {}) and source is not None and source.name == "COMMANDLINE":
+            keys.append(option.opts[0].removeprefix("--"))
+    return keys
+
+
 def _read(path: Path) -> tuple[dict[str, Any], dict[str, Any]]:
     """Return a file's options and its `[spec]` table."""
     try:

@@ -12,13 +12,26 @@ class InvalidOptionError(HydraError):
     """Invalid value or combination of command-line options."""
 
 
-def reject_conflicts(context: typer.Context, option: str, *parameters: str) -> None:
-    """Raise InvalidOptionError if any of `parameters`, which `option` overrides, was given by the user."""
+def given_options(context: typer.Context, *parameters: str) -> list[str]:
+    """Return the flags of those `parameters` that the user set on the command line or in a job file."""
+    given = []
     for name in parameters:
         source = context.get_parameter_source(name)
         if source is not None and source.name in ("COMMANDLINE", "DEFAULT_MAP") and context.params[name] is not False:
-            given = next(each.opts[0] for each in context.command.params if each.name == name)
-            raise InvalidOptionError(f"{given} cannot be used with {option}", remedy=f"remove {given} or {option}")
+            given.append(next(each.opts[0] for each in context.command.params if each.name == name))
+    return given
+
+
+def reject_conflicts(context: typer.Context, option: str, *parameters: str) -> None:
+    """Raise InvalidOptionError if any of `parameters`, which `option` overrides, was given by the user."""
+    for given in given_options(context, *parameters):
+        raise InvalidOptionError(f"{given} cannot be used with {option}", remedy=f"remove {given} or {option}")
+
+
+def reject_without(context: typer.Context, missing: str, *parameters: str) -> None:
+    """Raise InvalidOptionError if any of `parameters`, which need what is `missing`, was given by the user."""
+    for given in given_options(context, *parameters):
+        raise InvalidOptionError(f"{given} has no effect without {missing}", remedy=f"remove it, or add {missing}")
 
 
 def require_tokens(client: ChainClient, wei: int) -> None:

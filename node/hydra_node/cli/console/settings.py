@@ -72,7 +72,10 @@ def load() -> dict[str, str]:
     path = config_file()
     try:
         with path.open("rb") as file:
-            found = tomllib.loads(file.read(MAX_FILE_BYTES).decode())
+            content = file.read(MAX_FILE_BYTES + 1)
+        if len(content) > MAX_FILE_BYTES:
+            raise ValueError(f"it has more than {MAX_FILE_BYTES:,} bytes")
+        found = tomllib.loads(content.decode())
     except FileNotFoundError:
         return {}
     except ValueError as error:

@@ -235,3 +235,9 @@ def _create_wallet(home: Path) -> str:
     password = f"password of {home.name}"
     write_private(home / "password", password.encode())
     return WalletStore(home / "keystore", kdf=Kdf.LIGHT).new(home.name, password).address
+
+
+def with_defaults(given: Sequence[str], *defaults: str) -> list[str]:
+    """Return the arguments `given`, after those `defaults` of the form --NAME=VALUE that they do not set."""
+    names = {argument.partition("=")[0] for argument in given}
+    return [*(default for default in defaults if default.partition("=")[0] not in names), *given]

@@ -12,7 +12,8 @@ from typing import NamedTuple, TypeVar
 import numpy as np
 from transformers.models.auto import modeling_auto
 
-from hydra_node.cli.demo.cluster import SPONSOR, Cluster, Outcome
+from hydra_node.cli.console.options import InvalidOptionError
+from hydra_node.cli.demo.cluster import SPONSOR, Cluster, Outcome, with_defaults
 from hydra_node.cli.demo.facts import MissingDataError
 from hydra_node.compute.data.samples import Samples, SampleSource
 from hydra_node.compute.spec import TrainingSpec, parse
@@ -61,35 +62,48 @@ def model_options(model: str, given: Sequence[str], note: Note, *, full: bool) -
     config = json.loads((locate(model, note, allow_untrained=True)[0] / "config.json").read_bytes())
     name = config.get("model_type", "")
     kind = ModelKind.ENCODER
-    options = ["--model", model, "--reward", "100 HYDRA"]
+    options = [f"--model={model}", "--reward=100 HYDRA"]
     if name in modeling_auto.MODEL_FOR_IMAGE_CLASSIFICATION_MAPPING_NAMES:
         kind = ModelKind.VISION
         if name.startswith(_ANY_IMAGE_SIZE):
-            options += ["--image-size", "112"]
+            options += ["--image-size=112"]
     elif config.get("is_encoder_decoder") or name not in modeling_auto.MODEL_FOR_MASKED_LM_MAPPING_NAMES:
         kind = ModelKind.DECODER
-        options += ["--max-length", "384"]
+        options += ["--max-length=384"]
     if not any(each.startswith(("--lora", "--head-only")) for each in given):
         if full and kind is not ModelKind.DECODER:
-            options += ["--lora", "0"]
+            options += ["--lora=0"]
         else:
-            options += ["--head-only"] if kind is ModelKind.VISION else ["--lora", "8"]
-    return kind, [*options, *given]
+            options += ["--head-only"] if kind is ModelKind.VISION else ["--lora=8"]
+    return kind, with_defaults(given, *options)
 
 
 async def fit_job(
     cluster: Cluster, options: Sequence[str], seconds: float, passes: int = 1
 ) -> tuple[Schedule, list[str]]:
     """Complete `job create` options, using a dry run, so that `passes` over its samples take about `seconds`."""
-    parser = argparse.ArgumentParser(add_help=False, allow_abbrev=False)
-    for name, parse_value in (("--steps", int), ("--batch", int), ("--epochs", float), ("--validation-split", float)):
-        parser.add_argument(name, type=parse_value)
-    given, rest = parser.parse_known_args(["--min-trainers", str(len(cluster.trainers)), *options])
+    given, rest = _parse_schedule(with_defaults(options, f"--min-trainers={len(cluster.trainers)}"))
     schedule = Schedule(given.steps, given.batch, given.validation_split)
     if not all(schedule):
-        await cluster.command("job", "create", *rest, "--audit-rate", "0", "--dry-run")
+        await cluster.command("job", "create", *with_defaults(rest, "--audit-rate=0"), "--dry-run")
         schedule = _schedule(cluster, await cluster.event(SPONSOR, "plan"), given, seconds, passes)
     return schedule, [*rest, *(f"--{name.replace('_', '-')}={value}" for name, value in schedule._asdict().items())]
+
+
+def _parse_schedule(options: Sequence[str]) -> tuple[argparse.Namespace, list[str]]:
+    """Separate the options that determine a job's duration from the rest. Raises InvalidOptionError."""
+    names = [option.partition("=")[0] for option in options]
+    parser = argparse.ArgumentParser(add_help=False, allow_abbrev=False)
+    for name, parse_value in (("--steps", int), ("--batch", int), ("--epochs", float), ("--validation-split", float)):
+        if names.count(name) > 1:
+            raise InvalidOptionError(f"{name} is given more than once", remedy="remove the others")
+        parser.add_argument(name, type=parse_value)
+    given, rest = parser.parse_known_args(options)
+    if given.steps and given.epochs:
+        raise InvalidOptionError("--epochs cannot be used with --steps", remedy="remove one of them")
+    if 0 in vars(given).values():
+        raise InvalidOptionError("--steps, --batch, --epochs and --validation-split must be above 0 here")
+    return given, rest
 
 
 def _schedule(cluster: Cluster, plan: Event, given: argparse.Namespace, seconds: float, passes: int) -> Schedule:

@@ -4,7 +4,7 @@ import re
 from collections.abc import Collection, Iterable, Sequence
 
 from hydra_node.datasets.columns import Kind, Role, abbreviate
-from hydra_node.datasets.errors import SUPPORTED_TASKS, InvalidDataError
+from hydra_node.datasets.errors import SUPPORTED_TASKS, InvalidDataError, no_effect
 from hydra_node.datasets.readers import ReadOptions, labels
 from hydra_node.datasets.readers.profile import ColumnProfile
 
@@ -61,6 +61,7 @@ def assign(profiles: Profiles, options: ReadOptions, declared: Collection[str]) 
     Raises:
         InvalidDataError: The roles are ambiguous, or the data is for an unsupported task.
     """
+    _reject_conflicts(options)
     if not (options.label or options.text or options.image or options.completion or options.messages):
         _refuse_other_tasks(profiles)
     if not (options.label or options.label_kind or options.text or options.image):
@@ -85,6 +86,29 @@ def assign(profiles: Profiles, options: ReadOptions, declared: Collection[str]) 
     if kind == "tags":
         roles = {_single(list(roles), "--text"): ("words", "input")}
     return roles | {label: (kind, "label")}
+
+
+def _reject_conflicts(options: ReadOptions) -> None:
+    if options.text and options.image:
+        raise InvalidDataError("--text cannot be used with --image", remedy="remove one of them")
+    if options.messages and (options.prompt or options.completion):
+        raise InvalidDataError("--messages cannot be used with --prompt or --completion", remedy="remove one of them")
+    if options.completion and options.completion in options.prompt.split(","):
+        raise InvalidDataError("--prompt and --completion name the same column", remedy="use --text for plain text")
+
+
+def reject_unused_options(options: ReadOptions, roles: Roles) -> None:
+    """Raise InvalidDataError if an option applies to no column."""
+    label_kinds = [kind for kind, role in roles.values() if role == "label"]
+    has_numbers = any(kind in ("number", "array") for kind, _ in roles.values())
+    if options.scale is not None and not has_numbers:
+        raise no_effect("--scale", "numbers or arrays")
+    if options.classes and label_kinds != ["category"]:
+        raise no_effect("--classes", "label with one class per row")
+    if options.label_kind and not label_kinds:
+        raise InvalidDataError("the data has no labels for --task or --label-kind", remedy="name them with --label")
+    if options.skip_unlabeled and not label_kinds:
+        raise no_effect("--skip-unlabeled", "labels")
 
 
 def _label_kind(profiles: Profiles, label: str, inputs: Roles, has_known_classes: bool) -> Kind:

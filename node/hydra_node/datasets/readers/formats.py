@@ -66,6 +66,8 @@ class File:
         """The given encoding, or the one that the entire file is consistent with."""
         with self.path.open("rb") as file:
             marked = next((name for name, marks in _BOMS.items() if file.peek(4).startswith(marks)), "")
+            if marked and self.context.encoding:
+                self.context.report(f"{self.name} is marked as {marked}, which takes precedence over --encoding")
             if marked or self.context.encoding:
                 return marked or self.context.encoding
             if any(set(file.peek(16)[first:16:2]) == {0} for first in (0, 1)):

@@ -10,7 +10,7 @@ from typing import Any
 
 from hydra_node.datasets import images
 from hydra_node.datasets.columns import MAX_ROW_BYTES, abbreviate
-from hydra_node.datasets.errors import InvalidDataError
+from hydra_node.datasets.errors import InvalidDataError, no_effect
 from hydra_node.datasets.readers import ReadOptions, Report, column_roles, formats, hub
 from hydra_node.datasets.readers.archives import ARCHIVES, Extractor, format_of, reading
 from hydra_node.datasets.readers.formats import TABLES, File, Records, SourceContext
@@ -63,6 +63,8 @@ class Source:
         """Choose the files to read, and the columns that may refer to images."""
         found = list(self._walk(Path())) if self._is_folder else [Path(self._path.name)]
         paths = self._select_split(self._select_kind(found), split)
+        if options.encoding and all(format_of(path) in (*_IMAGES, ".parquet", ".npz") for path in paths):
+            raise no_effect("--encoding", "local text files")
         self._report_files(paths)
         self._labels = {} if self._kind == "table" else _folder_labels(paths, self.context.report)
         self._files = {path: self._open(path) for path in paths}

@@ -88,6 +88,7 @@ class Table:
         """Return the typed columns by name, and report them."""
         try:
             assigned = column_roles.assign(self.profiles, self.options, self._source.context.names)
+            column_roles.reject_unused_options(self.options, assigned)
         except InvalidDataError as error:
             raise InvalidDataError(f"{self.name}: {error.what}", expected=error.expected, remedy=error.remedy) from None
         tabular = any(kind in ("number", "category") and role == "input" for kind, role in assigned.values())

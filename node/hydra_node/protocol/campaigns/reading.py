@@ -13,7 +13,7 @@ from numpy.typing import NDArray
 
 from hydra_node.datasets import features, items, records
 from hydra_node.datasets.columns import Column, Row, abbreviate, to_node, with_role
-from hydra_node.datasets.errors import InvalidDataError
+from hydra_node.datasets.errors import InvalidDataError, no_effect
 from hydra_node.datasets.readers import ReadOptions, Report, column_roles
 from hydra_node.datasets.readers.table import Table, open_table
 from hydra_node.datasets.readers.values import MISSING
@@ -47,6 +47,10 @@ def infer_schema(table: Table, *, text_bytes: int | None = None, image_size: int
             remedy=f"name another --label, pass --label-kind category if these are classes, or --drop {labels[0].name}",
         )
     first = inputs[0]
+    if image_size and first.kind != "image":
+        raise no_effect("--image-size", "image files")
+    if text_bytes and not any(column.kind in ("text", "messages", "category") for column in inputs):
+        raise no_effect("--text-bytes", "texts or categories")
     dtype = features.raw_dtype(inputs)
     is_text = first.kind in ("text", "messages")
     if is_text:
@@ -88,6 +92,7 @@ def to_items(table: Table, schema: ItemSchema) -> list[items.Item]:
     if table.count > limit:
         raise InvalidDataError(f"{table.name} has {table.count:,} items", expected=f"at most {limit:,} of this size")
     matched = _match_columns(table, schema.typed_columns())
+    _require_named_columns(table.options, matched)
     extra = [name for name in table.profiles if name not in matched]
     if extra:
         table.report(f"left out columns that the campaign does not collect: {abbreviate(extra)}")
@@ -181,6 +186,18 @@ def _match_columns(table: Table, columns: tuple[Column, ...]) -> dict[str, Colum
         if pixels and len(shape) == 2 and profile.counts["color"]:
             table.report("converted color images to the campaign's grayscale")
     return matched
+
+
+def _require_named_columns(options: ReadOptions, matched: dict[str, Column]) -> None:
+    """Raise InvalidDataError if an option names a column that the campaign does not read."""
+    used = {*matched, *(column.name for column in matched.values())}
+    for option in ("label", "text", "image", "prompt", "completion", "messages"):
+        named = getattr(options, option)
+        if named and named not in used and not used.issuperset(named.split(",")):
+            raise InvalidDataError(
+                f"--{option} has no effect, because the campaign reads only {abbreviate(list(matched), 20)}",
+                remedy=f"remove --{option}, or rename your columns",
+            )
 
 
 def _source_name(table: Table, column: Column, *, alone: bool) -> str:

@@ -60,8 +60,20 @@ class TrainingOptions:
         if self.steps and self.epochs:
             raise InvalidRequestError("both steps and epochs are given", remedy="remove one of them")
 
+    def reject_overridden(self, overrides: Mapping[str, Any]) -> None:
+        """Raise InvalidRequestError if spec fields that the sponsor sets directly would undo one of these options."""
+        optimizer = overrides.get("optimizer")
+        if self.lr and isinstance(optimizer, Mapping) and optimizer.get("lr", self.lr) != self.lr:
+            raise InvalidRequestError("both lr and the spec's optimizer.lr are given", remedy="remove one of them")
+        if self.browsers and overrides.get("browser_wait") == 0:
+            raise InvalidRequestError("the spec's browser_wait of 0 undoes --browsers", remedy="remove one of them")
+
     def for_reading(self, given: ReadOptions) -> ReadOptions:
         """Return how to read the job's data: a task that the sponsor names settles what kind of label it has."""
+        if self.task and self.task.generates and (given.label or given.label_kind):
+            raise InvalidRequestError(
+                f"--task {self.task} uses no label", remedy="name the columns with --prompt and --completion instead"
+            )
         if self.task is None or given.label_kind:
             return given
         return replace(given, label_kind=self.task.traits.label_kind)
