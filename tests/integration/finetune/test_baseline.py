@@ -17,7 +17,7 @@ TURNS = [{"role": "user", "content": "hi"}, {"role": "assistant", "content": "he
 ROWS = {
     "a few long documents": [{"text": f"document {n} " * 200} for n in range(9)],
     "completions": [{"prompt": f"twice {n}?", "completion": f"it is {2 * n}"} for n in range(30)],
-    "conversations": [{"messages": TURNS * (1 + n % 2)} for n in range(30)],
+    "conversations": [{"messages": [{"role": "system", "content": str(n)}, *TURNS * (1 + n % 2)]} for n in range(30)],
 }
 
 

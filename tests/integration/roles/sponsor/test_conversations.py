@@ -86,8 +86,8 @@ class Sponsor:
     def __init__(self, ipfs, folder):
         self.ipfs, self.folder, self.notes = ipfs, folder, []
 
-    def save(self, template, adds="<s> $A", kind="llama", **config):
-        self.model = save_model(kind, self.folder / "model", vocab_size=400, max_position_embeddings=512, **config)
+    def save(self, template, adds="<s> $A", **config):
+        self.model = save_model("llama", self.folder / "model", vocab_size=400, max_position_embeddings=512, **config)
         (self.model / "chat_template.jinja").unlink(missing_ok=True)
         self.tokenizer = tokenizer = transformers.AutoTokenizer.from_pretrained(self.model, bos_token="<s>")
         tokenizer.add_tokens(["<turn>", "<end>", "<wait>"], special_tokens=True)
@@ -175,6 +175,15 @@ def test_a_text_has_one_bos_and_one_eos_token(sponsor, adds):
         for row in ({"text": f"{start}a b{end}"}, {"prompt": f"{start}a ", "completion": f"b{end}"}):
             [(ids, _)] = sponsor.samples(row)
             assert sponsor.tokenizer.decode(ids) == "<s>a b</s>"
+
+
+def test_a_source_and_a_target_have_one_eos_token(sponsor):
+    sponsor.save(None, "$A </s>")
+    model = save_model("t5", sponsor.folder / "t5")
+    sponsor.tokenizer.save_pretrained(model)
+    sponsor.model = model
+    [sample] = sharded.open_dataset(sponsor.ipfs, sponsor.draft([{"src": "a</s>", "tgt": "b</s>"}]).dataset)
+    assert [sponsor.tokenizer.decode(sample[name]) for name in ("input", "label")] == ["a</s>", "b</s>"]
 
 
 def test_tool_calls_survive_parquet_but_are_no_campaign_items(sponsor, tmp_path):

@@ -110,7 +110,7 @@ class Conversation:
         shared = _common_length(prompt, ids)
         if shared >= len(prompt) - 1:  # the prompt's last token may have merged with the response's first
             return shared
-        # The template rewrites the prompt once it is answered, so look for the prompt's end in what precedes any answer.
+        # The template rewrites the prompt once it is answered, so find its end in what precedes any answer.
         other = replace(self, messages=[*self.messages[:turn], Message(role="assistant", content=PROBE)])
         latest = _common_length(other.ids(), ids)
         starts = (start for start in range(latest, shared, -1) if ids[start - 2 : start] == prompt[-2:])

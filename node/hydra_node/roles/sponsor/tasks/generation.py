@@ -106,7 +106,7 @@ class LanguageModeling(TextPreprocessor):
         self.note("to call tools, the exported model needs the original chat template, which is saved beside it")
         text = conversation.first(calls[0] + 1).text().rstrip()
         last = self.processor(text, add_special_tokens=False)["input_ids"][-1]
-        if last in self._markers:
+        if last in self._markers and self.processor.added_tokens_decoder[last].special:
             self._stop_at(last)
 
     def _stop_at(self, token: int) -> None:
@@ -122,13 +122,13 @@ class LanguageModeling(TextPreprocessor):
         end = self.processor.eos_token or ""
         if not text.rstrip().endswith(end):
             text += end
-        encoded = self.processor(text, return_offsets_mapping=True)
-        # The tokens that a tokenizer adds belong to no sequence. Those at the end would follow the EOS token.
-        written = [index for index, sequence in enumerate(encoded.sequence_ids()) if sequence is not None]
+        encoded = self.processor(text, return_special_tokens_mask=True, return_offsets_mapping=bool(prompt))
+        # The mask marks what the tokenizer has added. Whatever it appends would follow the EOS token.
+        written = [index for index, is_added in enumerate(encoded["special_tokens_mask"]) if not is_added]
         if not written:
             return MaskedTokens([], [])
         ids = [encoded["input_ids"][index] for index in written]
-        is_target = [encoded["offset_mapping"][index][1] > len(prompt) for index in written]
+        is_target = [not prompt or encoded["offset_mapping"][index][1] > len(prompt) for index in written]
         opening = encoded["input_ids"][: written[0]]
         if opening and text.lstrip().startswith(self.processor.decode(opening)):
             opening = []
