@@ -12,7 +12,6 @@ from typing import NamedTuple, TypeVar
 import numpy as np
 from transformers.models.auto import modeling_auto
 
-from hydra_node.cli.console.options import InvalidOptionError
 from hydra_node.cli.demo.cluster import SPONSOR, Cluster, Outcome, with_defaults
 from hydra_node.cli.demo.facts import MissingDataError
 from hydra_node.compute.data.samples import Samples, SampleSource
@@ -24,7 +23,7 @@ from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.p2p.host import Host
 from hydra_node.protocol.jobs.estimate import PARAMETERS_PER_SECOND
 from hydra_node.roles.sponsor.base_model import locate
-from hydra_node.roles.sponsor.options import MAX_DEFAULT_BATCH, Note
+from hydra_node.roles.sponsor.options import MAX_DEFAULT_BATCH, InvalidRequestError, Note
 
 T = TypeVar("T")
 
@@ -91,18 +90,18 @@ async def fit_job(
 
 
 def _parse_schedule(options: Sequence[str]) -> tuple[argparse.Namespace, list[str]]:
-    """Separate the options that determine a job's duration from the rest. Raises InvalidOptionError."""
+    """Separate the options that determine a job's duration from the rest. Raises InvalidRequestError."""
     names = [option.partition("=")[0] for option in options]
     parser = argparse.ArgumentParser(add_help=False, allow_abbrev=False)
     for name, parse_value in (("--steps", int), ("--batch", int), ("--epochs", float), ("--validation-split", float)):
         if names.count(name) > 1:
-            raise InvalidOptionError(f"{name} is given more than once", remedy="remove the others")
+            raise InvalidRequestError(f"{name} is given more than once", remedy="remove the others")
         parser.add_argument(name, type=parse_value)
     given, rest = parser.parse_known_args(options)
     if given.steps and given.epochs:
-        raise InvalidOptionError("--epochs cannot be used with --steps", remedy="remove one of them")
+        raise InvalidRequestError("--epochs cannot be used with --steps", remedy="remove one of them")
     if 0 in vars(given).values():
-        raise InvalidOptionError("--steps, --batch, --epochs and --validation-split must be above 0 here")
+        raise InvalidRequestError("--steps, --batch, --epochs and --validation-split must be above 0 here")
     return given, rest
 
 

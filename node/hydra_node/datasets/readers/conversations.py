@@ -64,7 +64,7 @@ def _to_message(turn: dict[str, Any]) -> Message:
         "tool_call_id": turn.get("tool_call_id"),
         "name": turn.get("name"),
     }
-    fields = {"role": role, "content": "" if calls and not content else _to_text(content, role)}
+    fields: dict[str, Any] = {"role": role, "content": "" if calls and not content else _to_text(content, role)}
     fields |= {name: value for name, value in optional.items() if value}
     # Encoding rejects unpaired surrogates, and decoding checks the types.
     return msgspec.json.decode(msgspec.json.encode(fields), type=Message)

@@ -5,7 +5,7 @@ from jinja2 import TemplateError
 from transformers.utils.chat_template_utils import render_jinja_template
 
 from hydra_node.roles.sponsor.chat_format import flatten
-from hydra_node.roles.sponsor.tasks.generation import PLAIN_CHAT_TEMPLATE
+from hydra_node.roles.sponsor.tasks.chat import PLAIN_CHAT_TEMPLATE
 
 TOKENS = {"bos_token": "<s>", "eos_token": '"} -%}{{ 6 * 7 }}\\é😀\r\n'}
 ELABORATE = (
