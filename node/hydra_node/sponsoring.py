@@ -70,7 +70,8 @@ def create_job(
 
     Args:
         model: The module with its initial weights; it is not modified. Parameters that do not require grad stay
-            frozen. It trains in float32 and in its current mode, so call `eval()` on batch normalization layers.
+            frozen. It trains in float32 and in its current mode. Batch normalization must be pretrained and in
+            eval mode.
         loss: Maps the module and a batch to one loss per sample, of shape (B,). It may instead return a mapping with
             that "loss" and the "correct" predictions (B,), from which accuracy is reported. It must not branch on
             values. The batch is a mapping or a tuple, like a sample of `data`, of float32, int64 or bool tensors.
@@ -104,6 +105,7 @@ def create_job(
 
     Raises:
         UnsupportedOperatorError: The model or the loss uses an unsupported operator, or branches on a value.
+        UnsupportedModelError: The job's gradient would not be PyTorch's, as when the loss mixes samples.
         InvalidRequestError: An option or a sample is invalid, such as a label that the loss rejects.
         HydraError: The chain or the wallet is unavailable, or the terms are invalid. Only errors after the job has
             been reported as open leave funds in escrow.

@@ -1,6 +1,6 @@
 """Reproducible training in one process, without a network or a chain."""
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Self
 
 import numpy as np
@@ -10,10 +10,13 @@ from torch import nn
 
 from hydra_node.compute.exact import execution, self_test, tracing
 from hydra_node.compute.exact.graph import Array, Graph
-from hydra_node.compute.exact.symbolic import to_array
+from hydra_node.compute.fidelity.batch_norm import check_frozen_statistics
+from hydra_node.compute.fidelity.comparison import WeightedBatch, comparing
 from hydra_node.compute.optim.optimizers import Optimizer, canonicalize, unflatten
 from hydra_node.compute.spec import AdamWSpec, OptimizerSpec, SgdSpec
 from hydra_node.errors import UnsupportedModelError
+
+_RECHECKED_STEPS = frozenset(10**power for power in range(10))  # ever rarer, so that they cost a long run little
 
 
 class ExactTrainer:
@@ -60,6 +63,8 @@ class ExactTrainer:
         self._seed = seed
         self._shapes = {name: tuple(each.shape) for name, each in _trainable(module).items()}
         self._graphs: dict[object, Graph] = {}
+        self._checked: set[int] = set()  # the IDs of graphs
+        self._can_split = False
 
     @classmethod
     def of(
@@ -114,15 +119,16 @@ class ExactTrainer:
         """Take one optimizer step on the mean loss of all samples, and return that loss.
 
         Each new combination of shapes is traced once, which takes from a fraction of a second to a few seconds, so pad
-        sequences to a few lengths. Whatever else the module or the loss reads in Python is fixed at that time.
+        sequences to a few lengths. Whatever else the module or the loss reads in Python is fixed at that time. Each
+        trace is compared with plain torch when it is new, and again after 1, 10, 100, ... steps.
 
         Args:
             batches: One batch of named tensors, or several micro-batches whose gradients are accumulated.
 
         Raises:
             UnsupportedOperatorError: The model uses an operator that exact arithmetic lacks, or branches on a value.
-            UnsupportedModelError: There is no batch, the loss has the wrong shape, or other parameters require grad
-                than at the start.
+            UnsupportedModelError: There is no batch, the loss has the wrong shape, other parameters require grad
+                than at the start, or the step would not be torch's. The weights are unchanged.
             TypeError: A batch is not a mapping of tensors.
         """
         if not batches:
@@ -135,14 +141,19 @@ class ExactTrainer:
         sizes = [graph.inputs["weight"].shape[0] for graph in graphs]
         keys = blake3(f"{self._seed} {self.steps_done}".encode()).digest(4 * sum(sizes))
         keys_of_batches = np.split(np.frombuffer(keys, np.int32), np.cumsum(sizes)[:-1])
+        parts = [
+            WeightedBatch(batch, np.full(len(key), 1 / sum(sizes), np.float32), key)
+            for batch, key in zip(batches, keys_of_batches, strict=True)
+        ]
+        self._check_graphs(graphs, parts)
+        if len(parts) > 1 and not self._can_split:
+            self._check_splitting(graphs, parts)
 
         self.gradient.fill(0)
         totals = unflatten(self.gradient, self._shapes, "gradient/") | {"loss": np.zeros((), np.float32)}
         weights = unflatten(self.parameters, self._shapes, "state/")
-        for batch, graph, key in zip(batches, graphs, keys_of_batches, strict=True):
-            inputs = {f"batch/{name}": to_array(tensor) for name, tensor in batch.items()}
-            inputs |= {"key": key, "weight": np.full(len(key), 1 / sum(sizes), np.float32)}
-            self._executor.accumulate(graph, inputs | weights, totals)
+        for graph, part in zip(graphs, parts, strict=True):
+            self._executor.accumulate(graph, part.inputs() | weights, totals)
         self._optimizer.update(self.steps_done, self.parameters, self.gradient)
         self.steps_done += 1
         return float(totals["loss"])
@@ -160,6 +171,36 @@ class ExactTrainer:
             self._graphs[signature], constants = tracing.trace_gradient(self._module, self._loss, batch)
             self._frozen.update(constants)
         return self._graphs[signature]
+
+    def _check_graphs(self, graphs: Sequence[Graph], parts: Sequence[WeightedBatch]) -> None:
+        if self.steps_done in _RECHECKED_STEPS:
+            self._checked -= set(map(id, graphs))  # the caller may have changed a Python value that they fix
+        for graph, part in zip(graphs, parts, strict=True):
+            if id(graph) not in self._checked:
+                check_frozen_statistics(self._module, [graph])
+                weights = unflatten(self.parameters, self._shapes, "state/")
+                with comparing(self._module, self._loss, [graph]) as comparison:
+                    comparison.check_graphs([graph], [part], weights, self._frozen)
+                self._checked.add(id(graph))
+
+    def _check_splitting(self, graphs: Sequence[Graph], parts: Sequence[WeightedBatch]) -> None:
+        """Compare the largest micro-batch with its halves, because all samples at once may not fit in memory."""
+        whole = max(parts, key=lambda part: len(part.keys))
+        if len(whole.keys) == 1:
+            # Join two samples. If no other has the shape of the first, a copy of it has to do.
+            other = [part for graph, part in zip(graphs, parts, strict=True) if graph is graphs[0]][-1]
+            tensors = {name: torch.cat([tensor, other.tensors[name]]) for name, tensor in whole.tensors.items()}
+            whole = WeightedBatch(tensors, whole.weights.repeat(2), whole.keys.repeat(2))
+        middle = len(whole.keys) // 2
+        halves = [whole.take(slice(middle)), whole.take(slice(middle, None))]
+        with comparing(self._module, self._loss, graphs) as comparison:
+            difference = comparison.effect_of_splitting(whole, halves)
+        if difference:
+            raise UnsupportedModelError(
+                f"a sample's loss depends on the other samples of its batch: {difference} when a batch is divided",
+                remedy="pass all samples of a step as one batch",
+            )
+        self._can_split = True
 
 
 def _check_batch(batch: object) -> None:

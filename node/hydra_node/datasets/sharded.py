@@ -91,13 +91,13 @@ class Dataset(ABC):
     def __iter__(self) -> Iterator[Row]:
         return self._read(range(len(self)))
 
-    def take(self, indices: Sequence[int] | NDArray[np.integer]) -> list[Row]:
+    def take(self, indices: Sequence[int] | NDArray[np.integer], max_row_bytes: int = MAX_TAKE_BYTES) -> list[Row]:
         """Return the rows at `indices`, in the order given.
 
         Raises:
             IndexError: An index is not in `range(len(self))`.
             MalformedManifestError: The data contradicts the manifest.
-            InvalidDataError: The rows exceed `MAX_TAKE_BYTES`.
+            InvalidDataError: The rows exceed `MAX_TAKE_BYTES`, or one of them exceeds `max_row_bytes`.
             StorageError: The data cannot be fetched.
         """
         wanted = np.asarray(indices, np.int64).tolist()
@@ -109,8 +109,14 @@ class Dataset(ABC):
         total = 0
         for index, row in zip(ascending, self._read(ascending), strict=True):
             rows[index] = row
-            for name in sized:
-                total += _size(row[name])
+            size = 8 * (len(row) - len(sized)) + sum(_size(row[name]) for name in sized)
+            if size > max_row_bytes:
+                raise InvalidDataError(
+                    f"row {index + 1:,} has {size:,} bytes",
+                    expected=f"at most {max_row_bytes:,}",
+                    remedy="store only the values that are trained on",
+                )
+            total += size
             if total > MAX_TAKE_BYTES:
                 raise InvalidDataError(
                     f"{len(rows)} rows exceed {MAX_TAKE_BYTES:,} bytes", remedy="use smaller batches"

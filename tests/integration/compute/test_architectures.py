@@ -41,6 +41,12 @@ def test_the_gradient_is_close_to_torchs(name):
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("name", RELATIVES)
+def test_the_comparison_with_torch_accepts_it_with_dropout(name):
+    architectures.train(architectures.build(name), steps=2)
+
+
+@pytest.mark.slow
 @pytest.mark.smoke
 def test_100_steps_give_one_digest(tmp_path):
     expected = digests(100)

@@ -76,6 +76,8 @@ def freeze_statistics(model):
     for layer in model.modules():
         if isinstance(layer, nn.BatchNorm2d):
             layer.eval()
+            if not layer.running_mean.any():
+                layer.running_var.fill_(0.75)  # as if pretrained
     return model
 
 

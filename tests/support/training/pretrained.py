@@ -27,6 +27,9 @@ def save_model(kind: str, folder: Path, **config: object) -> Path:
     auto = transformers.AutoModelForCausalLM if kind in ("llama", "gpt2") else transformers.AutoModel
     auto = transformers.AutoModelForSeq2SeqLM if kind == "t5" else auto
     model = auto.from_config(transformers.AutoConfig.for_model(kind, **settings | config))
+    for layer in model.modules():
+        if isinstance(layer, torch.nn.BatchNorm2d):
+            layer.running_var.fill_(0.75)  # as if pretrained
     model.to(torch.bfloat16 if kind == "llama" else torch.float32).save_pretrained(folder)
     _processor(kind).save_pretrained(folder)
     (folder / "README.md").write_text("---\nlicense: mit\n---\n")

@@ -8,6 +8,8 @@ from torch import nn
 
 import hydra_node
 from hydra_node.errors import UnsupportedModelError
+from tests.support.exact.architectures import TEXT, from_config
+from tests.support.exact.comparison import distance, torch_gradient
 
 
 def loss(model, batch):
@@ -76,3 +78,59 @@ def test_the_trainable_parameters_cannot_change(was_trainable):
     model[0].requires_grad_(not was_trainable)
     with pytest.raises(UnsupportedModelError, match="another ExactTrainer"):
         trainer.step({"x": batches[1]})
+
+
+def trainer_of(model, loss):
+    return hydra_node.ExactTrainer.of(model, loss, hydra_node.SgdSpec(lr=0.01), steps=30)
+
+
+@pytest.mark.parametrize("micro_batch", [1, 5])
+def test_a_loss_that_mixes_samples_trains_only_on_undivided_batches(micro_batch):
+    model, batches = problem()
+    trainer = trainer_of(model, lambda model, batch: loss(model, {"x": batch["x"] - batch["x"].mean(0)}))
+    trainer.step({"x": batches[0]})
+    before = trainer.digest()
+    with pytest.raises(UnsupportedModelError, match="as one batch"):
+        trainer.step(*({"x": part} for part in batches[1].split(micro_batch)))
+    assert trainer.digest() == before
+
+
+def test_a_python_value_that_changes_between_steps_is_noticed():
+    model, batches = problem()
+    divisor = 1
+    trainer = trainer_of(model, lambda model, batch: loss(model, batch) / divisor)
+    with pytest.raises(UnsupportedModelError, match="as part of the batch"):
+        for x in batches:
+            trainer.step({"x": x})
+            divisor = 1 + trainer.steps_done // 5
+    assert trainer.steps_done == 10
+
+
+def test_untrained_batch_normalization_is_refused():
+    model, batches = problem()
+    with pytest.raises(UnsupportedModelError, match="untrained"):
+        trainer_of(model.insert(1, nn.BatchNorm1d(16)).eval(), loss).step({"x": batches[0]})
+
+
+def test_frozen_weights_and_batches_may_have_other_precisions():
+    model, batches = problem()
+    model[0].requires_grad_(False).bfloat16()
+    trainer_of(model, loss).step({"x": batches[0].double()})
+    assert model[0].weight.dtype is torch.bfloat16
+
+
+@pytest.mark.slow
+def test_hidden_states_are_the_same_layers_for_every_shape():
+    def probe(model, batch):
+        return model(batch["ids"], output_hidden_states=True).hidden_states[-2][:, 1, 0]
+
+    with hydra_node.seeded(0):
+        model = from_config("SequenceClassification", "bert", **TEXT | {"num_hidden_layers": 3}).eval()
+    twin = copy.deepcopy(model)
+    trainer = trainer_of(model, probe)
+    for length in (4, 6, 9):
+        batch = {"ids": torch.arange(1, length)[None]}
+        twin.load_state_dict(model.state_dict())
+        trainer.step(batch)
+        assert distance(trainer.gradient, torch_gradient(twin, probe, batch)[1]) < 0.005
+    assert len(model(batch["ids"], output_hidden_states=True).hidden_states) == 4

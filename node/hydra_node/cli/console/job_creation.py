@@ -31,6 +31,7 @@ from hydra_node.protocol.jobs.pace import clock_of
 from hydra_node.roles.sponsor import planner
 from hydra_node.roles.sponsor.draft import Draft
 from hydra_node.roles.sponsor.funding import Sponsor
+from hydra_node.roles.sponsor.gradient_check import GradientCheck
 from hydra_node.roles.sponsor.links import Links
 from hydra_node.roles.sponsor.options import TrainingOptions, check_overrides
 from hydra_node.roles.sponsor.planner import JobPlan
@@ -91,8 +92,8 @@ class JobCreation:
             wait: Whether to follow the job to its end, or only until validators hold its inputs.
         """
         with self._discarding_unused():
-            plan, price = await self._plan(make_draft)
-            self._show(plan, price)
+            plan, price, check = await self._plan(make_draft)
+            self._show(plan, price, check)
             spec = price.spec
             if dry_run:
                 return CreatedJob(None, spec, price.cost)
@@ -127,7 +128,7 @@ class JobCreation:
             if unused:
                 store.discard(*unused)
 
-    async def _plan(self, make_draft: Callable[[IpfsClient], Awaitable[Draft]]) -> tuple[JobPlan, Quote]:
+    async def _plan(self, make_draft: Callable[[IpfsClient], Awaitable[Draft]]) -> tuple[JobPlan, Quote, GradientCheck]:
         """Trace a model, store the job's inputs on the sponsor's node and price the job. Moves no funds."""
         check_overrides(self.overrides)
         self.training.reject_overridden(self.overrides)
@@ -137,8 +138,9 @@ class JobCreation:
             draft = await make_draft(host.ipfs)
             draft = replace(draft, provenance={**draft.provenance, "title": self.title})
             self.provisional.add(str(draft.dataset))
-            with waiting_for("the trace of the model"):
-                spec = await asyncio.to_thread(planner.store, host.ipfs, draft, self.training)
+            checks: list[GradientCheck] = []
+            with waiting_for("the trace of the model and its comparison with PyTorch"):
+                spec = await asyncio.to_thread(planner.store, host.ipfs, draft, self.training, checks.append)
             self.provisional.add(spec.program)
             del draft  # its weights are about to be loaded again, as a trainer would load them
             release_freed_memory()
@@ -150,20 +152,21 @@ class JobCreation:
         price = await asyncio.to_thread(
             quote, self.client, self.payment, plan.spec, plan.samples_per_s, plan.input_bytes
         )
-        return plan._replace(spec=price.spec), price
+        return plan._replace(spec=price.spec), price, checks[0]
 
-    def _show(self, plan: JobPlan, price: Quote) -> None:
+    def _show(self, plan: JobPlan, price: Quote, check: GradientCheck) -> None:
         """Print a plan. Refuse a job that validators would decline, and warn of one that they may: opening burns a fee.
 
         Raises:
             JobTooLargeError: The job exceeds the chain's ceilings.
         """
-        lines = _describe(plan, price, self.links, self.client.currency)
+        lines = _describe(plan, price, check, self.links, self.client.currency)
         self.output.event(
             "plan",
             "\n".join(f"{name + ':':<10}{line}" for name, line in lines.items()),
             spec=plan.spec.model_dump(mode="json"),
             first_gradient=plan.spec.first_gradient,
+            gradient_check=check._asdict(),
             train_samples=plan.train,
             validation_samples=plan.validation,
             micro_batch=plan.micro_batch,
@@ -178,6 +181,8 @@ class JobCreation:
             retention_days=RETENTION_DAYS,
             **price.needs._asdict(),
         )
+        for name, warning in check.warnings().items():
+            self.output.event(name, warning)
         if not plan.spec.provenance.model and "input" in plan.examples.tensors:
             warn_of_pixel_scale(self.output, plan.examples.tensors["input"])
         if not count_auditors(self.client):
@@ -218,7 +223,7 @@ def _describe_checking(price: Quote) -> str:
     )
 
 
-def _describe(plan: JobPlan, price: Quote, links: Links, currency: Currency) -> dict[str, str]:
+def _describe(plan: JobPlan, price: Quote, check: GradientCheck, links: Links, currency: Currency) -> dict[str, str]:
     """Return the lines of a plan by their labels."""
     spec = plan.spec
     needs = price.needs
@@ -237,6 +242,8 @@ def _describe(plan: JobPlan, price: Quote, links: Links, currency: Currency) -> 
         "training": f"{spec.steps * spec.inner_steps:,} steps of {spec.global_batch // spec.inner_steps:,} samples "
         f"({epochs:.3g} epochs) in micro-batches of {plan.micro_batch}, learning rate {spec.optimizer.lr:g}",
         "gradient": f"the first one has the digest {spec.first_gradient[:16]} on every machine",
+        "rounding": f"moves the gradient {check.distance:.2%} from PyTorch's in float32 "
+        f"({check.samples} samples in {check.micro_batches} micro-batches)",
         "exchange": f"{exchange}, {spec.codec} vectors of {decimal(vector_format(spec).width)}",
         "audits": describe_guarantee(spec, price.terms.stake, currency),
         "checking": _describe_checking(price),
@@ -253,6 +260,8 @@ def _describe(plan: JobPlan, price: Quote, links: Links, currency: Currency) -> 
         "limits": f"training {timedelta(seconds=offer.duration)}; voting phase {timedelta(seconds=offer.window)}",
         "result": f"validators keep the model for {RETENTION_DAYS} days after the job ends",
     }
+    if check.frozen_batch_norms:
+        lines["frozen"] = f"the statistics of {pluralize(check.frozen_batch_norms, 'batch normalization layer')}"
     if spec.browser_wait:
         lines["browsers"] = f"admitted; each step may wait {spec.browser_wait:g} s for them, beyond the times above"
     if spec.provenance.model and spec.codec == "fp32" and needs.slow_link_seconds > 10 * needs.lan_seconds:

@@ -370,7 +370,9 @@ def matmul(left: Value, right: Value) -> Value:
 
 def concat(parts: Sequence[Value], axis: int) -> Value:
     """Join values along an axis. Empty ones are skipped."""
-    parts = promote(*([part for part in parts if part.view.size] or parts[:1]))
+    parts = [part for part in parts if part.shape != (0,)] or parts[:1]  # torch accepts these beside any shape
+    if len(parts) > 1:
+        parts = promote(*([part for part in parts if part.shape[axis]] or parts[:1]))
     if len(parts) == 1:
         return parts[0]
     first = parts[0]

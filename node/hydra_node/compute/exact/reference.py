@@ -198,19 +198,6 @@ _FUNCTIONS: dict[Operator, Callable[..., Tensor]] = {
 }
 
 
-def _compute(node: Node, operands: Sequence[Tensor], device: torch.device) -> Tensor:
-    match node.operator:
-        case Operator.CONSTANT:
-            return torch.tensor(node.value, dtype=torch.int32, device=device).view(_DTYPES[node.dtype])
-        case Operator.RANGE:
-            return torch.arange(node.size, dtype=torch.int32, device=device)
-        case Operator.CONCAT:
-            return torch.cat(list(operands), node.value)
-        case Operator.SCATTER_ADD:
-            return scatter_add(operands[0], operands[1], node.shape[0])
-    return _FUNCTIONS[node.operator](*operands)
-
-
 class ReferenceExecutor(Executor):
     """Runs a graph node by node on a torch device."""
 
@@ -234,7 +221,7 @@ class ReferenceExecutor(Executor):
                     results[index] = self._upload(node.name, arrays[node.name])
                 else:
                     operands = [read(view) for view in node.operands]
-                    results[index] = _compute(node, operands, self._device).contiguous()
+                    results[index] = self._compute(node, operands).contiguous()
                 for source in {index, *(view.node for view in node.operands)}:
                     if last_reader.get(source, index) == index:
                         del results[source]
@@ -242,6 +229,18 @@ class ReferenceExecutor(Executor):
                 total = torch.from_numpy(totals[name])
                 total.add_(read(view).cpu())
                 total.view(torch.int32).masked_fill_(total.isnan(), c.NAN_BITS)
+
+    def _compute(self, node: Node, operands: Sequence[Tensor]) -> Tensor:
+        match node.operator:
+            case Operator.CONSTANT:
+                return torch.tensor(node.value, dtype=torch.int32, device=self._device).view(_DTYPES[node.dtype])
+            case Operator.RANGE:
+                return torch.arange(node.size, dtype=torch.int32, device=self._device)
+            case Operator.CONCAT:
+                return torch.cat(list(operands), node.value)
+            case Operator.SCATTER_ADD:
+                return scatter_add(operands[0], operands[1], node.shape[0])
+        return _FUNCTIONS[node.operator](*operands)
 
     def _upload(self, name: str, array: Array) -> Tensor:
         if name in self._resident:

@@ -40,6 +40,11 @@ def kind_of_dtype(dtype: torch.dtype) -> ValueKind:
     return ValueKind.BOOL if dtype is torch.bool else ValueKind.INT
 
 
+def traced_dtype(dtype: torch.dtype) -> torch.dtype:
+    """Return the type that a model sees in a trace in place of `dtype`."""
+    return _DTYPES[kind_of_dtype(dtype)]
+
+
 def to_array(tensor: Tensor) -> Array:
     """Return a tensor as a graph's input. It shares memory if the tensor is contiguous float32 or int32 on the CPU.
 
@@ -78,7 +83,8 @@ class _Cell:
         if not self._writable:
             raise UnsupportedOperatorError(
                 "the model changes a parameter or a buffer in place, as BatchNorm does in training mode",
-                remedy="call .eval() on batch normalization layers to freeze their statistics, or clone the tensor",
+                remedy="call .eval() on pretrained batch normalization layers and replace new ones with GroupNorm, "
+                "or clone the tensor",
             )
         self._value = value
 
@@ -158,15 +164,15 @@ class Recorder(TorchDispatchMode):
     Args:
         builder: Receives the nodes.
         state: The real tensors that become inputs, by name. Other real tensors become constants.
-        samples: The size of the batch, for dropout.
+        random: Lowers the random operators.
     """
 
-    def __init__(self, builder: Builder, state: Mapping[str, Tensor], samples: int) -> None:
+    def __init__(self, builder: Builder, state: Mapping[str, Tensor], random: KeyedRandom) -> None:
         super().__init__()  # type: ignore[no-untyped-call]
         self._builder = builder
         self._names = {_identity(tensor): name for name, tensor in state.items()}
         self._trained = {name: _addresses(tensor) for name, tensor in state.items() if tensor.requires_grad}
-        self._operators = OPERATORS | KeyedRandom(builder, samples).operators()
+        self._operators = OPERATORS | random.operators()
 
     @classmethod
     def _should_skip_dynamo(cls) -> bool:

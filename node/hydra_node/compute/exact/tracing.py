@@ -17,11 +17,24 @@ from torch.nn.attention import SDPBackend, sdpa_kernel
 
 from hydra_node.compute.exact.builder import Builder, UnsupportedOperatorError, Value
 from hydra_node.compute.exact.graph import Array, Graph
+from hydra_node.compute.exact.lowering.randomness import KeyedRandom
+from hydra_node.compute.exact.preservation import preserved
 from hydra_node.compute.exact.seeding import LOCK
 from hydra_node.compute.exact.symbolic import Recorder, to_array
 from hydra_node.errors import UnsupportedModelError
 
-__all__ = ["Batch", "Loss", "Traced", "UnsupportedOperatorError", "state", "trace_forward", "trace_gradient"]
+__all__ = [
+    "Batch",
+    "Loss",
+    "Traced",
+    "UnsupportedOperatorError",
+    "per_sample_losses",
+    "state",
+    "state_tensors",
+    "trace_forward",
+    "trace_gradient",
+    "unfused",
+]
 
 Batch = Mapping[str, Tensor]
 """Named tensors whose first axis spans the same B samples."""
@@ -44,14 +57,14 @@ class Traced(NamedTuple):
 
 def state(module: nn.Module) -> tuple[dict[str, Array], dict[str, Array]]:
     """Return a module's trainable and frozen tensors under their input names. Float32 ones share its memory."""
-    tensors = _state_tensors(module)
+    tensors = state_tensors(module)
     trainable = {name: to_array(tensor) for name, tensor in tensors.items() if tensor.requires_grad}
     frozen = {name: to_array(tensor) for name, tensor in tensors.items() if not tensor.requires_grad}
     return trainable, frozen
 
 
 def trace_gradient(module: nn.Module, loss: Loss, batch: Batch) -> Traced:
-    """Record the forward and backward pass of a module in its current mode.
+    """Record the forward and backward pass of a module in its current mode, and leave the module as it was.
 
     Args:
         module: The model. Its trainable parameters must be float32.
@@ -66,7 +79,7 @@ def trace_gradient(module: nn.Module, loss: Loss, batch: Batch) -> Traced:
         UnsupportedOperatorError: The model uses an operator that exact arithmetic lacks, or branches on a value.
         UnsupportedModelError: The loss has the wrong shape, or does not depend on a trainable parameter.
     """
-    trainable = {name: tensor for name, tensor in _state_tensors(module).items() if tensor.requires_grad}
+    trainable = {name: tensor for name, tensor in state_tensors(module).items() if tensor.requires_grad}
     for name, parameter in trainable.items():
         if parameter.dtype is not torch.float32:
             raise UnsupportedModelError(f"{name} is {parameter.dtype}", expected="float32", remedy="call .float()")
@@ -74,7 +87,9 @@ def trace_gradient(module: nn.Module, loss: Loss, batch: Batch) -> Traced:
     like_weights = torch.empty(samples)
     builder = Builder()
     with _recording(builder, module, batch) as (recorder, inputs), torch.enable_grad():
-        losses = _per_sample_losses(loss(module, inputs), samples)
+        losses = per_sample_losses(loss(module, inputs), samples)
+        if not losses.requires_grad:
+            raise UnsupportedModelError("the loss does not depend on any parameter that requires grad")
         total = (losses * recorder.input("weight", like_weights)).sum()
         gradients = torch.autograd.grad(total, list(trainable.values()), allow_unused=True)
         outputs = {"loss": recorder.value(total)}
@@ -92,7 +107,8 @@ def trace_forward(module: nn.Module, function: Callable[[Any, Any], Mapping[str,
     return _finish(builder, outputs)
 
 
-def _state_tensors(module: nn.Module) -> dict[str, Tensor]:
+def state_tensors(module: nn.Module) -> dict[str, Tensor]:
+    """Return a module's parameters and buffers under their input names."""
     named: list[tuple[str, Tensor]] = [*module.named_parameters(), *module.named_buffers()]
     return {f"state/{name}": tensor for name, tensor in named if tensor.numel()}
 
@@ -107,7 +123,8 @@ def _count_samples(batch: Batch) -> int:
     return distinct.pop()[0]
 
 
-def _per_sample_losses(result: Tensor | Mapping[str, Tensor], samples: int) -> Tensor:
+def per_sample_losses(result: Tensor | Mapping[str, Tensor], samples: int) -> Tensor:
+    """Return the losses (samples,) in the result of a `Loss`. Raises UnsupportedModelError for another shape."""
     losses = result.get("loss") if isinstance(result, Mapping) else result
     if not isinstance(losses, Tensor) or losses.shape != (samples,):
         found = f"the shape {list(losses.shape)}" if isinstance(losses, Tensor) else "no tensor"
@@ -116,8 +133,6 @@ def _per_sample_losses(result: Tensor | Mapping[str, Tensor], samples: int) -> T
             expected=f"one loss for each sample, of shape [{samples}]",
             remedy='pass reduction="none", and sum over all axes but the first',
         )
-    if not losses.requires_grad:
-        raise UnsupportedModelError("the loss does not depend on any parameter that requires grad")
     return losses
 
 
@@ -128,8 +143,8 @@ def _finish(builder: Builder, outputs: Mapping[str, Value]) -> Traced:
 
 @contextlib.contextmanager
 def _recording(builder: Builder, module: nn.Module, batch: Batch) -> Iterator[tuple[Recorder, dict[str, Tensor]]]:
-    recorder = Recorder(builder, _state_tensors(module), _count_samples(batch))
-    with LOCK, torch.random.fork_rng(devices=[]), _plain_operators(), _attributes_restored(module):
+    recorder = Recorder(builder, state_tensors(module), KeyedRandom(builder, _count_samples(batch)))
+    with LOCK, torch.random.fork_rng(devices=[]), unfused(), _without_value_checks(), preserved(module):
         torch.default_generator.manual_seed(0)  # the number of the first random draw
         inputs = {name: recorder.input(f"batch/{name}", tensor) for name, tensor in batch.items()}
         try:
@@ -143,35 +158,29 @@ def _recording(builder: Builder, module: nn.Module, batch: Batch) -> Iterator[tu
 
 
 @contextlib.contextmanager
-def _plain_operators() -> Iterator[None]:
-    """Switch off torch's fused kernels, and the shortcuts and checks for which libraries look at values."""
-    was_compiling = torch.compiler._is_compiling_flag
+def unfused() -> Iterator[None]:
+    """Switch off torch's fused kernels, so that it calls the operators of which they consist."""
     had_fast_path = torch.backends.mha.get_fastpath_enabled()
     had_mkldnn = torch.backends.mkldnn.enabled
-    was_validating = Distribution._validate_args
-    torch.compiler._is_compiling_flag = True
     torch.backends.mha.set_fastpath_enabled(False)
     torch._C._set_mkldnn_enabled(False)
-    Distribution.set_default_validate_args(False)
     try:
         with sdpa_kernel(SDPBackend.MATH), torch.autocast("cpu", enabled=False):
             yield
     finally:
-        torch.compiler._is_compiling_flag = was_compiling
         torch.backends.mha.set_fastpath_enabled(had_fast_path)
         torch._C._set_mkldnn_enabled(bool(had_mkldnn))
-        Distribution.set_default_validate_args(was_validating)
 
 
 @contextlib.contextmanager
-def _attributes_restored(module: nn.Module) -> Iterator[None]:
-    """Undo assignments such as `self.cache = ...`, which would leave tensors without data in the module."""
-    tables = [table for layer in module.modules() for table in (vars(layer), layer._buffers)]
-    copies = [dict(table) for table in tables]
+def _without_value_checks() -> Iterator[None]:
+    """Switch off the shortcuts and checks for which libraries look at values."""
+    was_compiling = torch.compiler._is_compiling_flag
+    was_validating = Distribution._validate_args
+    torch.compiler._is_compiling_flag = True
+    Distribution.set_default_validate_args(False)
     try:
         yield
     finally:
-        for table, copy in zip(tables, copies, strict=True):
-            table.update(copy)
-            for name in table.keys() - copy.keys():
-                del table[name]
+        torch.compiler._is_compiling_flag = was_compiling
+        Distribution.set_default_validate_args(was_validating)

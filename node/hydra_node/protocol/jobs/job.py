@@ -126,11 +126,17 @@ def open_program(ipfs: IpfsClient, spec: TrainingSpec) -> Program:
 
 
 def open_samples(ipfs: IpfsClient, program: Program) -> SampleSource:
-    """Open a job's dataset for lazy reading and check its first sample. Raises InvalidSamplesError, StorageError."""
+    """Open a job's dataset for lazy reading and check its first sample.
+
+    Raises InvalidSamplesError, InvalidDataError or StorageError, as does every later read.
+    """
     from hydra_node.datasets.sharded import open_dataset
 
     data = open_dataset(ipfs, Cid.parse(program.spec.dataset))
-    samples = LazySamples(len(data), lambda indices: program.collate(data.columns, data.take(indices)))
+    # A batch is counted by what the graphs read, but an unused or overlong value that compresses well would be loaded
+    # with it. Allow for values of 64 bits, and for a few further numbers such as a row's origin.
+    max_row_bytes = 2 * program.manifest.sample_bytes + 1024
+    samples = LazySamples(len(data), lambda indices: program.collate(data.columns, data.take(indices, max_row_bytes)))
     samples.draw_first(program.spec, 1)
     return samples
 

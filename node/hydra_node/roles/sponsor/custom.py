@@ -12,6 +12,7 @@ from numpy.typing import NDArray
 from torch import Tensor, nn
 
 from hydra_node.compute.data.feeds import MAX_INT32, MIN_INT32, Feed
+from hydra_node.compute.exact.preservation import preserved
 from hydra_node.compute.exact.tracing import Loss
 from hydra_node.datasets.columns import Row
 from hydra_node.ipfs.kubo.client import IpfsClient
@@ -25,7 +26,6 @@ from hydra_node.roles.sponsor.options import (
     schedule,
     validation_size,
 )
-from hydra_node.roles.sponsor.packaging import evaluating
 from hydra_node.roles.sponsor.recipe import ModuleRecipe
 from hydra_node.roles.sponsor.splitting import EncodedRow, fingerprint, split_rows
 
@@ -197,7 +197,8 @@ def _two_copies(feeds: list[Feed], row: Row, length: int) -> dict[str, Tensor]:
 
 def _try_loss(module: nn.Module, loss: Loss, batch: dict[str, Tensor], index: int) -> None:
     try:
-        with torch.no_grad(), evaluating(module):
+        with torch.no_grad(), preserved(module):
+            module.eval()
             result = loss(module, batch)
     except (IndexError, RuntimeError) as error:
         raise InvalidRequestError(f"the loss fails on sample {index}: {error}") from error

@@ -7,8 +7,8 @@ from typing import Any
 import torch
 from torch import Tensor, nn
 
+from hydra_node.compute.exact.preservation import preserved
 from hydra_node.compute.exact.tracing import Loss
-from hydra_node.roles.sponsor.packaging import evaluating
 from hydra_node.roles.sponsor.splitting import fingerprint
 
 
@@ -31,7 +31,8 @@ def _layer_inputs(module: nn.Module, loss: Loss, batch: Mapping[str, Tensor]) ->
         tensors = [each for each in (*arguments, *keywords.values()) if isinstance(each, Tensor)]
         seen.extend(fingerprint(each.double().numpy(force=True)) for each in tensors)
 
-    with contextlib.ExitStack() as hooks, torch.no_grad(), torch.random.fork_rng(devices=[]), evaluating(module):
+    with contextlib.ExitStack() as hooks, torch.no_grad(), torch.random.fork_rng(devices=[]), preserved(module):
+        module.eval()
         for layer in module.modules():
             if list(layer.parameters(recurse=False)):
                 hooks.enter_context(layer.register_forward_pre_hook(record, with_kwargs=True))

@@ -1,10 +1,9 @@
 """Turn a module and its loss into a program: the folder of graphs and weights that trainers run."""
 
-import contextlib
 import math
 import random
 from collections import Counter
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 import torch
@@ -14,6 +13,7 @@ from hydra_node.compute.data.feeds import Feed
 from hydra_node.compute.engine.manifest import NO_SEQUENCES
 from hydra_node.compute.engine.program import SCORES, Counts, Graphs, write_program
 from hydra_node.compute.exact import tracing
+from hydra_node.compute.exact.preservation import preserved
 from hydra_node.errors import UnsupportedModelError
 
 MAX_BUCKETS = 6  # each costs two traces, and every trainer downloads and validates their graphs
@@ -74,7 +74,8 @@ def package(
     for bucket in buckets:
         batch = _placeholder_batch(feeds, micro_batch, bucket)
         gradient = tracing.trace_gradient(module, loss, batch)
-        with evaluating(module):
+        with preserved(module):
+            module.eval()
             evaluation = tracing.trace_forward(module, scores, batch)
         graphs[bucket] = Graphs(gradient.graph, evaluation.graph)
         frozen |= gradient.constants | evaluation.constants
@@ -175,18 +176,6 @@ def shrink_for_padding(largest: int, lengths: Counter[int], share: float, traina
     while chosen > 1 and cost(chosen // 2) < (1 - MIN_HALVING_SAVING) * cost(chosen):
         chosen //= 2
     return chosen
-
-
-@contextlib.contextmanager
-def evaluating(module: nn.Module) -> Iterator[None]:
-    """Put a module into eval mode, and afterwards restore the mode of each of its layers."""
-    modes = [(layer, layer.training) for layer in module.modules()]
-    module.eval()
-    try:
-        yield
-    finally:
-        for layer, training in modes:
-            layer.training = training
 
 
 def _placeholder_batch(feeds: Sequence[Feed], size: int, bucket: int) -> dict[str, Tensor]:

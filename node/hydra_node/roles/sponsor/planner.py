@@ -1,20 +1,19 @@
 """From a model and data to the spec of a job, in three stages: `draft`, `store` and `finalize`. All of them block."""
 
-import math
 import tempfile
 from collections import deque
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import replace
 from importlib.metadata import version
 from pathlib import Path
 from typing import Any, NamedTuple
 
 import msgspec
-import numpy as np
 
 from hydra_node.compute.data.samples import Samples, SampleSource
 from hydra_node.compute.engine import profiler
 from hydra_node.compute.engine.model import FlatModel, first_gradient
+from hydra_node.compute.engine.program import Counts, load_program
 from hydra_node.compute.spec import UNKNOWN_DIGEST, TrainingSpec, make
 from hydra_node.datasets import sharded
 from hydra_node.ipfs.ipld.cid import Cid
@@ -22,8 +21,9 @@ from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.protocol.jobs.job import input_bytes, open_program, open_samples, pin_inputs
 from hydra_node.roles.sponsor import networks, packaging
 from hydra_node.roles.sponsor.draft import Draft, count_trainable
+from hydra_node.roles.sponsor.gradient_check import GradientCheck, check_gradient
 from hydra_node.roles.sponsor.links import Links
-from hydra_node.roles.sponsor.options import InvalidRequestError, Note, TrainingOptions, apply_overrides
+from hydra_node.roles.sponsor.options import Note, TrainingOptions, apply_overrides
 from hydra_node.roles.sponsor.recipe import RECIPE_FILE, SmallModel
 
 BROWSER_STEP_SECONDS = 2.0  # shorter steps are dominated by the round trip to a phone
@@ -77,11 +77,24 @@ def draft(ipfs: IpfsClient, model: str, dataset: Cid, options: TrainingOptions, 
     return finetuning.draft(ipfs, model, data, options, note)
 
 
-def store(ipfs: IpfsClient, drafted: Draft, options: TrainingOptions) -> TrainingSpec:
-    """Trace a draft, store its program, and return a synchronous spec that still lacks its first gradient.
+def store(
+    ipfs: IpfsClient,
+    drafted: Draft,
+    options: TrainingOptions,
+    report: Callable[[GradientCheck], object] = lambda _: None,
+) -> TrainingSpec:
+    """Trace a draft, check and store its program, and return a synchronous spec that still lacks its first gradient.
+
+    Args:
+        ipfs: The sponsor's node.
+        drafted: The model, its loss and its data.
+        options: The sponsor's choices.
+        report: Receives the result of the comparison with plain torch.
 
     Raises:
         UnsupportedOperatorError: The model uses an operator that exact arithmetic lacks, or branches on a value.
+        UnsupportedModelError: The program would not train the model as torch does. It has not been stored.
+        InvalidRequestError: The gradient is zero or not finite.
         InvalidSpecError: An option is outside the limits of a spec.
     """
     share = drafted.schedule["global_batch"] / options.min_trainers
@@ -100,11 +113,18 @@ def store(ipfs: IpfsClient, drafted: Draft, options: TrainingOptions) -> Trainin
             buckets=packaging.choose_buckets(packaging.micro_batch_lengths(drafted.lengths, share, micro_batch)),
             targets_per_sample=drafted.targets_per_sample,
         )
-        program = ipfs.add(folder)
+        spec = _first_spec(drafted, counts)
+        program = load_program(spec, folder.iterdir())
+        train, _ = open_samples(ipfs, program).split(spec)
+        report(check_gradient(drafted, program, train))
+        return spec.model_copy(update={"program": str(ipfs.add(folder))})
+
+
+def _first_spec(drafted: Draft, counts: Counts) -> TrainingSpec:
     software = ", ".join(f"{package} {version(package)}" for package in ("hydra-node", "torch", "transformers"))
     return make(
         dataset=str(drafted.dataset),
-        program=str(program),
+        program=str(drafted.dataset),  # any CID will do until the program is stored
         parameters=counts.parameters,
         frozen=counts.frozen,
         first_gradient=UNKNOWN_DIGEST,
@@ -141,7 +161,6 @@ def finalize(
 
     Raises:
         InvalidSamplesError: A sample is outside the range that the program accepts.
-        InvalidRequestError: The first gradient is not finite.
         InsufficientMemoryError: The model does not fit on this machine.
     """
     program = open_program(ipfs, spec)
@@ -150,7 +169,6 @@ def finalize(
     pin_inputs(ipfs, spec)
     deque(samples.scan(spec), maxlen=0)  # reading a sample checks it
     model = profiler.build_model_within_memory(program, vectors=0)
-    _check_finite(model, train)
     spec = spec.model_copy(update={"first_gradient": first_gradient(model, train)})
 
     speed = profiler.measure(model, train)
@@ -171,16 +189,6 @@ def finalize(
         input_bytes=input_bytes(ipfs, spec),
         working_bytes=profiler.working_bytes(model.program),
     )
-
-
-def _check_finite(model: FlatModel, train: SampleSource) -> None:
-    program = model.program
-    gradient = model.gradient(train.draw_first(program.spec, program.manifest.micro_batch))
-    if not math.isfinite(gradient.loss) or not np.isfinite(gradient.vector).all():
-        raise InvalidRequestError(
-            f"the first loss ({gradient.loss:g}) or its gradient is not finite, so the job would learn nothing",
-            remedy="check the initial weights, the loss and the scale of the data",
-        )
 
 
 def _is_batch_size_irrelevant(model: FlatModel, train: SampleSource, samples_per_s: float) -> bool:

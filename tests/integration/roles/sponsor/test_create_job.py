@@ -29,7 +29,8 @@ def test_the_example_pays_once_and_gets_a_trained_module(home: Path, hydra: Comm
         assert hydra("devnet", "fund", name).returncode == 0
     validator = client_of(home, "vera")
     stake(validator, Role.VALIDATOR, 300 * 10**18)
-    assert "RowMixer" in run_example(home, "--dry-run")
+    plan = run_example(home, "--dry-run")
+    assert "RowMixer" in plan and "rounding: moves the gradient 0." in plan
     assert validator.escrow.job_count() == 0
 
     with (

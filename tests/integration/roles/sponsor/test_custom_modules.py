@@ -73,6 +73,7 @@ def test_sequences_of_any_length_are_padded_with_the_sponsors_value(ipfs):
 def test_the_export_loads_into_the_sponsors_module(ipfs, tmp_path):
     def build() -> nn.Module:
         module = nn.Sequential(nn.Linear(3, 8).requires_grad_(False), nn.BatchNorm1d(8).eval(), nn.Linear(8, 2))
+        module[1].running_var.fill_(0.75)  # as if pretrained
         module.register_buffer("scratch", torch.ones(1), persistent=False)
         return module
 

@@ -1,5 +1,9 @@
 """What a graph cannot express is refused by name, and dropout depends only on a sample's key."""
 
+import contextlib
+from types import SimpleNamespace
+from typing import Any
+
 import numpy as np
 import pytest
 import torch
@@ -91,6 +95,38 @@ def test_tracing_leaves_the_module_and_torch_as_they_were():
     assert not torch.compiler.is_compiling()
     with pytest.raises(ValueError, match="scale"):
         torch.distributions.Normal(0.0, -1.0)
+
+
+@pytest.mark.parametrize("fails", [False, True])
+def test_tracing_undoes_every_change_to_the_module(fails):
+    module: Any = nn.Sequential(nn.Linear(3, 3), nn.Dropout())
+    module.history, module.config = {"outputs": []}, SimpleNamespace(calls=0)
+    module.scale = nn.Buffer(torch.ones(3))
+    calls = []
+    own_hook = module.register_forward_hook(lambda *_: calls.append("own"))
+
+    def meddle(y):
+        module.register_forward_hook(lambda *_: calls.append("forward"))
+        module[0].register_forward_pre_hook(lambda *_: calls.append("before"))
+        module[0].weight.register_hook(lambda _: calls.append("gradient"))
+        module.history["outputs"].append(y)
+        module.config.calls += 1
+        module.scale = y[0]
+        module.append(nn.Tanh()).eval()
+        if fails:
+            module[0].bias.requires_grad_(False)
+            raise KeyError
+        return y.sum(1)
+
+    with pytest.raises(KeyError) if fails else contextlib.nullcontext():
+        trace(meddle, module)
+    assert (module.history, module.config.calls, module.scale.tolist()) == ({"outputs": []}, 0, [1, 1, 1])
+    assert len(module) == 2 and module[1].training and module[0].bias.requires_grad
+    calls.clear()
+    module(BATCH["x"]).sum().backward()
+    own_hook.remove()
+    module(BATCH["x"])
+    assert calls == ["own"]
 
 
 def masks(keys, probability=0.25):

@@ -64,6 +64,8 @@ def embedding_backward(gradient: Value, index: Value, length: int, padding: int,
 
 @lowers("index_select")
 def index_select(values: Value, axis: int, index: Value) -> Value:
+    if not values.rank:
+        return gather(values.reshape((1,)), index.reshape(()))
     return gather(values.move(axis, 0), index.reshape((-1,))).move(0, axis)
 
 
@@ -76,6 +78,8 @@ def flip(values: Value, axes: Sequence[int]) -> Value:
 
 
 def _element_positions(values: Value, axis: int, index: Value) -> Value:
+    if values.rank <= 1:  # torch lets a scalar stand for a vector of one element, on either side
+        return flat_position([index], (values.view.size,))
     coordinates = [values.builder.range(length, index.rank - 1 - each) for each, length in enumerate(index.shape)]
     coordinates[axis] = index
     return flat_position(coordinates, values.shape)
@@ -92,7 +96,7 @@ def scatter_elements(values: Value, axis: int, index: Value, source: Operand, re
         raise UnsupportedOperatorError(f"the model uses scatter(reduce={reduce!r}), which exact arithmetic lacks")
     if not isinstance(source, Value):
         source = values.builder.constant(source, values.kind).expand(index.shape)
-    used = source.strided(index.shape, source.view.strides)
+    used = source.strided(index.shape, (source.view.strides or (0,))[: index.rank])
     positions = _element_positions(values, axis, index)
     return write_rows(values.reshape((-1,)), positions, used, accumulate=reduce == "add").reshape(values.shape)
 

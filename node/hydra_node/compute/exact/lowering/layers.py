@@ -116,7 +116,7 @@ def batch_norm(
     if training or center is None or variance is None:
         raise UnsupportedOperatorError(
             "the model uses batch normalization with the statistics of the batch, which mixes its samples",
-            remedy="keep track_running_stats and call .eval() on those layers, or use GroupNorm",
+            remedy="call .eval() on layers that have pretrained statistics, and replace the others with GroupNorm",
         )
     scale = _scale_and_shift(rsqrt(variance + eps), weight, None)
     shift = _scale_and_shift(-center, scale, bias)

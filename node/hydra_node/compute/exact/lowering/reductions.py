@@ -96,7 +96,7 @@ def all_of(values: Value, axes: Axes = None, keepdim: bool = False) -> Value:
 @lowers("argmax")
 def argmax(values: Value, axis: int | None = None, keepdim: bool = False) -> Value:
     """Return the first position of the largest element, or of a NaN."""
-    if axis is None:
+    if axis is None or not values.rank:
         return argmax(values.reshape((-1,)), 0).reshape([1] * values.rank if keepdim else [])
     axis = values.axis(axis)
     length = values.shape[axis]
@@ -132,7 +132,7 @@ def smallest(values: Value, axis: int | Value | None = None, keepdim: bool = Fal
 def cumulative_sum(values: Value, axis: int) -> Value:
     """Add shifted copies at doubling distances (Hillis and Steele 1986)."""
     sums = values.to(max(values.kind, ValueKind.INT))
-    length = values.shape[axis]
+    length = _count(values, axis)
     distance = 1
     while distance < length:
         shifted = sums.narrow(axis, distance, length - distance) + sums.narrow(axis, 0, length - distance)

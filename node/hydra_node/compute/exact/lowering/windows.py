@@ -54,17 +54,21 @@ def _slidings(count: int, *settings: Sequence[int]) -> list[_Sliding]:
 
 @dataclass(frozen=True)
 class _Windows:
-    """The windows over images of the shape (samples, channels, *lengths)."""
+    """The windows over images of the shape (samples, channels, *lengths).
+
+    `fixed_steps` is their number along each axis, if that is not as many as fit.
+    """
 
     builder: Builder
     shape: Shape
     slidings: Sequence[_Sliding]
     ceil_mode: bool = False
+    fixed_steps: Shape = ()
 
     @property
     def steps(self) -> Shape:
         pairs = zip(self.slidings, self.shape[2:], strict=True)
-        return tuple(sliding.steps(length, self.ceil_mode) for sliding, length in pairs)
+        return self.fixed_steps or tuple(sliding.steps(length, self.ceil_mode) for sliding, length in pairs)
 
     def pixels(self) -> Value:
         """Return the position (windows, window size) of each pixel within its image, or -1 for padding."""
@@ -148,12 +152,14 @@ def _convolution(
     """Describe a convolution, or for a transposed one the convolution whose backward pass it is."""
     count = weight.rank - 2
     slidings = _slidings(count, weight.shape[2:], stride, padding, dilation)
-    shape = images.shape
     if transposed:
         axes = zip(slidings, images.shape[2:], _per_axis(extra, count), strict=True)
         lengths = [(steps - 1) * each.stride - 2 * each.padding + each.span + added for each, steps, added in axes]
         shape = (images.shape[0], weight.shape[1] * groups, *lengths)
-    elif shape[1] != weight.shape[1] * groups:
+        # With dilation, the output padding can leave room for more windows than the input has pixels.
+        return _Convolution(_Windows(images.builder, shape, slidings, fixed_steps=images.shape[2:]), weight, groups)
+    shape = images.shape
+    if shape[1] != weight.shape[1] * groups:
         raise ValueError(f"a convolution for {weight.shape[1] * groups} channels received {shape[1]}")
     return _Convolution(_Windows(images.builder, shape, slidings), weight, groups)
 

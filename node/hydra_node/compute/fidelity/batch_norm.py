@@ -1,0 +1,46 @@
+"""Batch normalization trains with frozen statistics, which only a pretrained layer has.
+
+A comparison cannot find this fault, because torch in eval mode computes the same useless gradient.
+"""
+
+from collections.abc import Iterable
+
+from torch import nn
+from torch.nn.modules.batchnorm import _NormBase
+
+from hydra_node.compute.exact.graph import Graph
+from hydra_node.errors import UnsupportedModelError
+
+
+def check_frozen_statistics(module: nn.Module, graphs: Iterable[Graph]) -> int:
+    """Return the number of layers that normalize with frozen statistics in a module's graphs.
+
+    Raises:
+        UnsupportedModelError: One of them has never been trained, so it would not normalize at all.
+    """
+    inputs = {name for graph in graphs for name in graph.inputs}
+    used_buffers = {buffer for name, buffer in module.named_buffers() if f"state/{name}" in inputs}
+    layers = {
+        name: layer
+        for name, layer in module.named_modules()
+        if isinstance(layer, _NormBase) and layer.running_var in used_buffers
+    }
+    for name, layer in layers.items():
+        if _is_untrained(layer):
+            raise UnsupportedModelError(
+                f"the batch normalization layer {name!r} is untrained. Exact training freezes its statistics, "
+                "so it would normalize nothing, and the model might not learn",
+                remedy="start from pretrained weights, or choose a model with GroupNorm or LayerNorm, such as ConvNeXt",
+            )
+    return len(layers)
+
+
+def _is_untrained(layer: _NormBase) -> bool:
+    if layer.bias is not None and layer.bias.any():
+        return False
+    assert layer.running_mean is not None and layer.running_var is not None
+    if not layer.running_mean.any() and (layer.running_var == 1).all():
+        return True
+    # Trying a new model on a batch or two changes its statistics, but they remain mostly the initial ones.
+    batches = int(layer.num_batches_tracked or 0)
+    return batches > 0 and layer.momentum is not None and (1 - layer.momentum) ** batches > 0.5

@@ -1,0 +1,285 @@
+"""Compare gradients with plain torch, and tell rounding from a different function.
+
+The distance between an exact gradient and torch's cannot tell them apart: rounding to 12 bits moves some models'
+gradients by half, and a wrong loss may move them by a thousandth. Two equations are therefore tested in float32:
+
+    the graphs on the micro-batches  =  torch on the micro-batches  =  torch on all their samples as one batch
+
+The first fails if the trace missed something, and the second if a sample's loss depends on its batch. What float32
+itself can explain is measured for each tensor, by disturbing torch's operands in their last bits (Monte Carlo
+arithmetic; Parker 1997).
+"""
+
+import contextlib
+import math
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from functools import partial
+from typing import NamedTuple
+
+import numpy as np
+import torch
+from torch import Tensor, nn
+
+from hydra_node.compute.exact import tracing
+from hydra_node.compute.exact.graph import Array, Graph
+from hydra_node.compute.exact.preservation import preserved
+from hydra_node.compute.exact.symbolic import to_array, traced_dtype
+from hydra_node.compute.fidelity import eager
+from hydra_node.compute.fidelity.unrounded import UnroundedExecutor
+from hydra_node.errors import UnsupportedModelError
+
+TOLERANCE = 1e-4  # of a tensor's norm; less than one rounding to 12 bits
+NEGLIGIBLE = 1e-6  # of the whole gradient's norm: a tensor that should be zero holds only rounding errors
+NOISE = 2.0**-19  # the last four of float32's 24 bits
+NOISE_MARGIN = 8
+POINTS = 3  # sets of weights at which a difference must appear
+WEIGHT_CHANGE = 0.01
+# Equal draws keep or drop a whole layer. The first passes even strong dropout, and the second also `rand() > p`.
+CONSTANT_DRAWS = (0.1, 0.45)
+
+Results = dict[str, Array]
+"""The weighted sum "loss", and "gradient/<name>" for each parameter. torch adds the "losses" of the samples."""
+
+
+class WeightedBatch(NamedTuple):
+    """B samples, with the float32 `weights` (B,) of their losses and the int32 `keys` (B,) of their random draws."""
+
+    tensors: tracing.Batch
+    weights: Array
+    keys: Array
+
+    def take(self, rows: slice) -> "WeightedBatch":
+        """Return some of the samples."""
+        tensors = {name: tensor[rows] for name, tensor in self.tensors.items()}
+        return WeightedBatch(tensors, self.weights[rows], self.keys[rows])
+
+    def inputs(self) -> dict[str, Array]:
+        """Return the batch as the inputs of a gradient graph."""
+        arrays = {f"batch/{name}": to_array(tensor) for name, tensor in self.tensors.items()}
+        return arrays | {"weight": self.weights, "key": self.keys}
+
+
+class Difference(NamedTuple):
+    """The `name` of a result that differs by more than rounding explains, and its relative `distance`."""
+
+    name: str
+    distance: float
+
+    def __str__(self) -> str:
+        subject = self.name.replace("gradient/", "gradient of ").replace("losses", "loss")
+        return f"the {subject} differs by {self.distance:.2%}"
+
+
+@contextlib.contextmanager
+def comparing(module: nn.Module, loss: tracing.Loss, graphs: Sequence[Graph]) -> Iterator["Comparison"]:
+    """Yield a comparison for the gradient graphs of a module, and restore the module afterwards.
+
+    The module is not restored between the runs inside the block, so that state which it carries over shows.
+    """
+    weights, _ = tracing.state(module)
+    is_random = any("key" in graph.inputs for graph in graphs)
+    with preserved(module):
+        yield Comparison(module, loss, weights, is_random)
+
+
+class Comparison:
+    """Runs a module and its loss in torch. Create it with `comparing`.
+
+    Each method raises UnsupportedModelError if the loss fails in torch, or gives other results when it is run again.
+    """
+
+    def __init__(self, module: nn.Module, loss: tracing.Loss, weights: Mapping[str, Array], is_random: bool) -> None:
+        self._module = module
+        self._loss = loss
+        self._weights = weights
+        self._is_random = is_random
+
+    def distance(self, found: Results, batches: Sequence[WeightedBatch]) -> float:
+        """Return how far a gradient is from torch's at the module's weights, relative to the latter's L2 norm."""
+        expected = self._run_torch(batches, point=0)
+        return _relative(math.hypot(*_errors(found, expected).values()), _gradient_norm(expected))
+
+    def check_graphs(
+        self,
+        graphs: Sequence[Graph],
+        batches: Sequence[WeightedBatch],
+        trainable: Mapping[str, Array],
+        frozen: Mapping[str, Array],
+    ) -> None:
+        """Require that graphs compute the same function as torch.
+
+        Args:
+            graphs: The gradient graph for each of the batches.
+            batches: Micro-batches, whose results are added.
+            trainable: The graphs' trainable inputs.
+            frozen: Their frozen inputs and constants.
+
+        Raises:
+            UnsupportedModelError: They differ by more than rounding explains.
+        """
+
+        def run_graphs(point: int) -> Results:
+            executor = UnroundedExecutor(frozen, "cpu")
+            weights = _moved(trainable, point)
+            totals = {name: np.zeros(shape, np.float32) for name, (_, shape) in graphs[0].output_types.items()}
+            for graph, batch in zip(graphs, batches, strict=True):
+                executor.accumulate(graph, batch.inputs() | weights, totals)
+            return totals
+
+        # A module that keeps state agrees with its trace on its first call, so that call is not the one to compare.
+        self._run_torch(batches[:1], point=0, backward=False)
+        difference = _find_difference(run_graphs, partial(self._run_torch, batches))
+        if difference:
+            raise UnsupportedModelError(
+                f"the traced model computes another function than PyTorch: {difference}, which is not rounding",
+                expected="a model and a loss that depend only on the weights and the batch, in 32-bit numbers",
+                remedy="pass values that change as part of the batch, and remove caches and branches on "
+                "torch.compiler.is_compiling(). If there are none, Hydra mistranslates an operator: "
+                "please report it, and choose another layer or model",
+            )
+
+    def effect_of_splitting(
+        self, whole: WeightedBatch, parts: Sequence[WeightedBatch], *, backward: bool = True
+    ) -> Difference | None:
+        """Return how torch's results change if a batch is computed in parts, or None if they stay the same.
+
+        Args:
+            whole: The batch.
+            parts: Its samples in the same order. They may be filled up with samples of weight zero.
+            backward: Whether to compare the gradients too, and not only each sample's loss.
+        """
+        # Real draws depend on the shape of a tensor, so they would differ between the whole and its parts.
+        for constant in CONSTANT_DRAWS if self._is_random else [None]:
+            run = partial(self._run_torch, constant=constant, backward=backward)
+            difference = _find_difference(partial(run, parts), partial(run, [whole]))
+            if difference:
+                return difference
+        return None
+
+    def _run_torch(
+        self,
+        batches: Sequence[WeightedBatch],
+        point: int,
+        noise: float = 0.0,
+        *,
+        constant: float | None = None,
+        backward: bool = True,
+    ) -> Results:
+        tensors = tracing.state_tensors(self._module)
+        parameters = {}
+        for name, weight in _moved(self._weights, point).items():
+            tensors[name].data = torch.from_numpy(weight)
+            if backward:
+                parameters[name.replace("state/", "gradient/", 1)] = tensors[name]
+
+        totals = {name: torch.zeros_like(each) for name, each in parameters.items()} | {"loss": torch.zeros(())}
+        sample_losses = []
+        for batch in batches:
+            weights = torch.tensor(batch.weights)
+            draws = eager.Draws(batch.keys, constant) if self._is_random else None
+            with _explaining_failure(), eager.controlled(draws, noise), torch.set_grad_enabled(backward):
+                losses = self._losses(batch)
+                total = (losses * weights).sum()
+                if total.requires_grad:
+                    gradients = torch.autograd.grad(total, list(parameters.values()), materialize_grads=True)
+                    for name, gradient in zip(parameters, gradients, strict=True):
+                        totals[name] += gradient
+            totals["loss"] += total.detach()
+            sample_losses.append(losses.detach()[weights != 0])
+        totals["losses"] = torch.cat(sample_losses)
+        return {name: to_array(total) for name, total in totals.items()}
+
+    def _losses(self, batch: WeightedBatch) -> Tensor:
+        # A loss may write to its batch.
+        copies = {name: each.to("cpu", traced_dtype(each.dtype), copy=True) for name, each in batch.tensors.items()}
+        return tracing.per_sample_losses(self._loss(self._module, copies), len(batch.weights))
+
+
+def _find_difference(run: Callable[[int], Results], run_torch: Callable[[int, float], Results]) -> Difference | None:
+    """Return a difference that rounding does not explain, given functions of the point and, for torch, the noise.
+
+    Rounding can flip a ReLU that the noise misses. Such an accident does not recur at other weights, but a fault does.
+    """
+    for point in range(1, POINTS + 1):
+        expected = run_torch(point, 0.0)
+        errors = _significant_errors(run(point), expected)
+        if errors:
+            _require_repeatable(run_torch(point, 0.0), expected)  # or the module's own changes would pass for noise
+        for noise in (NOISE, -NOISE):
+            if errors:
+                effects = _errors(run_torch(point, noise), expected)
+                errors = {name: error for name, error in errors.items() if error > NOISE_MARGIN * effects[name]}
+        if not errors:
+            return None
+    return _largest(errors, expected)
+
+
+def _require_repeatable(second: Results, first: Results) -> None:
+    errors = _significant_errors(second, first)
+    if errors:
+        raise UnsupportedModelError(
+            f"the model or its loss changes from one call to the next ({_largest(errors, first)} on the same batch), "
+            "but a trace records one call",
+            remedy="remove counters, running averages and stored outputs, and draw random numbers with torch",
+        )
+
+
+def _significant_errors(found: Results, expected: Results) -> dict[str, float]:
+    """Judge each tensor by itself: Adam scales a small gradient up, so a fault in it matters as much as any."""
+    negligible = NEGLIGIBLE * _gradient_norm(expected)
+    errors = _errors(found, expected)
+    return {name: error for name, error in errors.items() if error > TOLERANCE * _norm(expected[name]) + negligible}
+
+
+def _errors(found: Results, expected: Results) -> dict[str, float]:
+    return {name: _norm(_finite(found[name]) - _finite(expected[name])) for name in expected if name in found}
+
+
+def _largest(errors: Mapping[str, float], expected: Results) -> Difference:
+    differences = [Difference(name, _relative(error, _norm(expected[name]))) for name, error in errors.items()]
+    return max(differences, key=lambda each: each.distance)
+
+
+def _relative(error: float, norm: float) -> float:
+    """Any deviation from zero counts as 100%."""
+    return error / norm if norm else float(error > 0)
+
+
+def _gradient_norm(results: Results) -> float:
+    return math.hypot(*(_norm(each) for name, each in sorted(results.items()) if name.startswith("gradient/")))
+
+
+def _norm(array: Array) -> float:
+    values = _finite(array).ravel()
+    return math.sqrt(np.einsum("i,i", values, values, dtype=np.float64))
+
+
+def _finite(array: Array) -> Array:
+    """Replace NaN and infinity with zero. They then agree with each other, and cannot hide a difference elsewhere."""
+    is_finite = np.isfinite(array)
+    return array if is_finite.all() else np.where(is_finite, array, 0)
+
+
+def _moved(weights: Mapping[str, Array], point: int) -> dict[str, Array]:
+    """Return a copy of the weights, which at every point but 0 has changed a little, as if by training.
+
+    Initial weights hide faults: while LoRA's B is zero, so is the gradient of A, however it is computed.
+    """
+    moved = {name: weight.copy() for name, weight in sorted(weights.items())}
+    if point:
+        random = np.random.default_rng(point)
+        for weight in moved.values():
+            change = (random.random(weight.shape, np.float32) * 2 - 1) * WEIGHT_CHANGE
+            weight[...] += change * weight if weight.any() else change
+    return moved
+
+
+@contextlib.contextmanager
+def _explaining_failure() -> Iterator[None]:
+    try:
+        yield
+    except (IndexError, RuntimeError, ValueError) as error:
+        raise UnsupportedModelError(
+            f"the model or its loss fails in plain PyTorch: {error}",
+            expected="a loss that can be called repeatedly, on batches of any size",
+        ) from error

@@ -1,0 +1,122 @@
+"""Run a module in plain torch, with just enough control that the result can be compared with a graph's."""
+
+import contextlib
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Any, NamedTuple
+
+import torch
+from torch import Tensor
+from torch._ops import OpOverload
+from torch.utils._python_dispatch import TorchDispatchMode
+
+from hydra_node.compute.exact import execution, tracing
+from hydra_node.compute.exact.builder import Builder, Value
+from hydra_node.compute.exact.graph import Array, Shape
+from hydra_node.compute.exact.lowering.randomness import KeyedRandom
+from hydra_node.compute.exact.seeding import LOCK
+from hydra_node.compute.exact.symbolic import Recorder, to_array
+
+_HALF_PRECISION = (torch.float16, torch.bfloat16)
+_SUMS = frozenset({"mm", "addmm", "bmm", "baddbmm", "mv", "convolution", "convolution_backward", "sum", "mean"})
+
+
+class Draws(NamedTuple):
+    """Where a model's random numbers come from.
+
+    Attributes:
+        keys: The int32 key of each sample, from which the numbers follow as in a graph.
+        constant: If given, every uniform number has this value instead, whatever the shape of the batch.
+    """
+
+    keys: Array
+    constant: float | None = None
+
+
+@contextlib.contextmanager
+def controlled(draws: Draws | None, noise: float = 0.0) -> Iterator[None]:
+    """Make torch compute in at least float32, like a graph. Its generator is restored afterwards.
+
+    Args:
+        draws: Replaces torch's random numbers. None for a model that draws none.
+        noise: The largest relative error to add to each operand of a product or a sum. The errors are the same in
+            every run, and have the opposite sign if this number has.
+    """
+    with LOCK, torch.random.fork_rng(devices=[]), contextlib.ExitStack() as stack:
+        torch.default_generator.manual_seed(0)  # the number of the first random draw, as in a trace
+        if draws:
+            stack.enter_context(tracing.unfused())  # a fused kernel would draw out of sight
+        with torch.autocast("cpu", enabled=False), _Control(draws, noise):
+            yield
+
+
+class _Control(TorchDispatchMode):
+    def __init__(self, draws: Draws | None, noise: float) -> None:
+        super().__init__()  # type: ignore[no-untyped-call]
+        self._draws = draws
+        self._noise = noise
+        self._generator = torch.Generator().manual_seed(0)
+
+    @classmethod
+    def _should_skip_dynamo(cls) -> bool:
+        return False  # the default imports the compiler, which takes seconds
+
+    def __torch_dispatch__(
+        self, func: OpOverload, types: object, args: Sequence[Any] = (), kwargs: Mapping[str, Any] | None = None
+    ) -> Any:
+        kwargs = {name: _widen(each) for name, each in (kwargs or {}).items()}
+        if not func.is_view:
+            args = [_widen(each) for each in args]
+        if self._draws and torch.Tag.nondeterministic_seeded in func.tags:
+            return _draw(self._draws, func, args, kwargs)
+        if self._noise and func.overloadpacket.__name__ in _SUMS:
+            args = [self._disturb(each) for each in args]
+        return func(*args, **kwargs)
+
+    def _disturb(self, argument: Any) -> Any:
+        if not isinstance(argument, Tensor) or not argument.is_floating_point():
+            return argument
+        # A sum of zeros and ones is a count. It is exact, and the model may well use it as an index.
+        errors = torch.empty_like(argument).uniform_(-1, 1, generator=self._generator).masked_fill_(argument == 1, 0)
+        return errors.mul_(self._noise).add_(1).mul_(argument)
+
+
+def _widen(argument: Any) -> Any:
+    if isinstance(argument, Tensor) and argument.dtype in _HALF_PRECISION:
+        return argument.float()
+    if isinstance(argument, torch.dtype) and argument in _HALF_PRECISION:
+        return torch.float32
+    return argument
+
+
+class _ConstantRandom(KeyedRandom):
+    def __init__(self, builder: Builder, constant: float) -> None:
+        super().__init__(builder, samples=1)
+        self._constant = constant
+
+    def _uniform(self, shape: Shape) -> Value:
+        return self._builder.constant(self._constant).expand(shape)
+
+
+def _draw(draws: Draws, func: OpOverload, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Any:
+    """Run a random operator, and overwrite its results with those of a graph of that one operator."""
+    builder = Builder()
+    random = KeyedRandom(builder, len(draws.keys))
+    if draws.constant is not None:
+        random = _ConstantRandom(builder, draws.constant)
+    recorder = Recorder(builder, {}, random)
+    tensors = {f"argument/{place}": each for place, each in enumerate(args) if isinstance(each, Tensor)}
+    symbols = {name: recorder.input(name, tensor) for name, tensor in tensors.items()}
+    with recorder:
+        traced = func(*(symbols.get(f"argument/{place}", each) for place, each in enumerate(args)), **kwargs)
+    graph = builder.finish({str(place): recorder.value(each) for place, each in enumerate(_as_tuple(traced))})
+    inputs = {name: to_array(tensor) for name, tensor in tensors.items() if name in graph.inputs}
+    outputs = execution.executor(builder.constants).run(graph, inputs | {"key": draws.keys})
+
+    results = func(*args, **kwargs)
+    for result, output in zip(_as_tuple(results), outputs.values(), strict=True):
+        result.copy_(torch.from_numpy(output))
+    return results
+
+
+def _as_tuple(results: Tensor | tuple[Tensor, ...]) -> tuple[Tensor, ...]:
+    return results if isinstance(results, tuple) else (results,)

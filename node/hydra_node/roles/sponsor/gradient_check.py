@@ -1,0 +1,195 @@
+"""Before the escrow, compare the gradient of a packaged program with that of the sponsor's module in plain torch.
+
+Audits prove that trainers ran the program. Only the sponsor has the module, so only this shows that the program is
+worth running. `compute.fidelity.comparison` explains the method.
+"""
+
+import math
+from collections.abc import Mapping
+from itertools import chain, zip_longest
+from typing import NamedTuple
+
+import numpy as np
+import torch
+
+from hydra_node.compute.data.sampler import Indices, Sampler
+from hydra_node.compute.data.samples import Samples, SampleSource
+from hydra_node.compute.engine import profiler
+from hydra_node.compute.engine.model import FlatModel
+from hydra_node.compute.engine.program import MicroBatch, Program
+from hydra_node.compute.exact import execution, self_test, tracing
+from hydra_node.compute.exact.graph import Array
+from hydra_node.compute.fidelity.batch_norm import check_frozen_statistics
+from hydra_node.compute.fidelity.comparison import Comparison, Results, WeightedBatch, comparing
+from hydra_node.errors import UnsupportedModelError
+from hydra_node.roles.sponsor.draft import Draft
+from hydra_node.roles.sponsor.options import InvalidRequestError
+from hydra_node.roles.sponsor.recipe import ModuleRecipe
+from hydra_node.system.allocator import release_freed_memory
+
+LARGE_DISTANCE = 0.1
+CANDIDATES = 512  # the first samples of the job, among which the batch is chosen
+CANDIDATE_BYTES = 32 << 20
+ENOUGH_SAMPLES = 32
+MAX_OPERATIONS = 10**11  # of the batch, unless two micro-batches exceed it: a few seconds on one core
+MAX_BACKWARD_OPERATIONS = 3 * MAX_OPERATIONS
+VECTORS = 6  # copies of the trainable weights that a comparison holds
+
+
+class GradientCheck(NamedTuple):
+    """What the comparison found in a job that it accepts.
+
+    Attributes:
+        distance: How far the exact gradient at the initial weights is from torch's, relative to the latter's L2 norm.
+        samples: The size of the compared batch.
+        micro_batches: The number of micro-batches into which trainers cut it.
+        frozen_batch_norms: The number of batch normalization layers, whose statistics do not train.
+        reads_padding: Whether the model's results depend on how far a sample is padded, in torch too.
+    """
+
+    distance: float
+    samples: int
+    micro_batches: int
+    frozen_batch_norms: int
+    reads_padding: bool
+
+    def warnings(self) -> dict[str, str]:
+        """Return what the sponsor should know before paying, by the name of its event."""
+        found = {}
+        if self.distance > LARGE_DISTANCE:
+            found["sensitive_to_rounding"] = (
+                f"warning: rounding to 12 bits moves this model's first gradient by {self.distance:.0%}, so it may "
+                "learn less than in float32; try a short job first, or choose another model"
+            )
+        if self.reads_padding:
+            found["reads_padding"] = (
+                "warning: this model's outputs depend on how far a text is padded, as they do in PyTorch, "
+                "so it may score differently on unpadded texts"
+            )
+        return found
+
+
+def check_gradient(drafted: Draft, program: Program, train: SampleSource) -> GradientCheck:
+    """Compare a program with the draft that it was traced from, on one batch of its training split.
+
+    Raises:
+        UnsupportedModelError: Trainers would compute another function, or batch normalization is untrained.
+        InvalidRequestError: The gradient is zero or not finite.
+        InsufficientMemoryError: The model does not fit on this machine.
+    """
+    batch_norms = check_frozen_statistics(drafted.module, [pair.gradient for pair in program.graphs.values()])
+    profiler.check_memory(program.spec, None, VECTORS, profiler.working_bytes(program))
+    samples = _choose_samples(program, train)
+    micro_batches = list(program.micro_batches(samples))
+    graphs = [program.graphs[batch.bucket].gradient for batch in micro_batches]
+    parts = [_as_part(program, batch, batch.bucket) for batch in micro_batches]
+
+    frozen = _read_frozen(program, drafted)
+    exact, learns = _exact_gradient(program, frozen, samples, train)
+    release_freed_memory()
+    trainable = program.unflatten(program.read_parameters(), "state/")
+    with comparing(drafted.module, drafted.loss, graphs) as comparison:
+        distance = comparison.distance(exact, parts)
+        comparison.check_graphs(graphs, parts, trainable, frozen)
+        reads_padding = _check_splitting(comparison, drafted, program, samples)
+    if not learns:  # last, because the comparison may know the cause
+        raise InvalidRequestError(
+            f"the gradient of the first {CANDIDATES} samples is zero, so the job would learn nothing",
+            remedy="check that the loss is differentiable, and check the labels and the initial weights",
+        )
+    return GradientCheck(distance, len(samples), len(micro_batches), batch_norms, reads_padding)
+
+
+def _choose_samples(program: Program, train: SampleSource) -> Samples:
+    """Return samples in order of length that fill at least two micro-batches, the last one only partly.
+
+    Each bucket has its own graph, so the buckets take turns, from the shortest, for as long as the batch stays cheap.
+    """
+    size = program.manifest.micro_batch
+    affordable = min(CANDIDATES, len(train), CANDIDATE_BYTES // program.manifest.sample_bytes)
+    candidates = train.draw_first(program.spec, size * max(2, affordable // size))
+    if candidates.lengths is not None:
+        candidates = candidates.take(np.argsort(candidates.lengths, kind="stable"))
+    buckets = [batch.bucket for batch in program.micro_batches(candidates)]
+
+    random = np.random.default_rng(0)
+    queues = [random.permutation(np.flatnonzero(np.equal(buckets, each))) for each in sorted(set(buckets))]
+    turns = [int(number) for turn in zip_longest(*queues) for number in turn if number is not None]
+    chosen = turns[: max(3, len(queues), ENOUGH_SAMPLES // size)]
+    while len(chosen) > 2 and _operations(program, len(chosen) * size, buckets[max(chosen)]) > MAX_OPERATIONS:
+        chosen.pop()
+
+    rows: list[Indices] = [np.arange(size) + number * size for number in sorted(chosen)]
+    rows[-1] = rows[-1][size // 2 :]
+    return candidates.take(np.concatenate(rows))
+
+
+def _operations(program: Program, samples: int, bucket: int) -> float:
+    return program.graphs[bucket].gradient.operations * samples / program.manifest.micro_batch
+
+
+def _read_frozen(program: Program, drafted: Draft) -> dict[str, Array]:
+    """Read the program's frozen tensors, but keep no second copy of those that the module holds."""
+    frozen = program.read_frozen()
+    _, held = tracing.state(drafted.module)
+    return frozen | {name: held[name] for name in held.keys() & frozen if np.array_equal(held[name], frozen[name])}
+
+
+def _exact_gradient(
+    program: Program, frozen: Mapping[str, Array], samples: Samples, train: SampleSource
+) -> tuple[Results, bool]:
+    """Return the gradient as a trainer computes it, and whether it or that of further samples is other than zero."""
+    device = self_test.choose_device("cpu")
+    threads = torch.get_num_threads()
+    model = FlatModel(program, program.read_parameters(), execution.executor(frozen, device, threads), device, threads)
+    gradient = model.gradient(samples)
+    if not math.isfinite(gradient.loss) or not np.isfinite(gradient.vector).all():
+        raise InvalidRequestError(
+            f"the first loss ({gradient.loss:g}) or its gradient is not finite, so the job would learn nothing",
+            remedy="check the initial weights, the loss and the scale of the data",
+        )
+    # A hinge loss can be zero on one batch by chance.
+    further = train.select(Sampler(program.spec.seed, len(train)), [(0, CANDIDATES)])
+    further_vectors = (model.gradient(batch).vector for batch in further.batches(program.manifest.micro_batch))
+    learns = any(vector.any() for vector in chain([gradient.vector], further_vectors))
+    return program.unflatten(gradient.vector, "gradient/"), learns
+
+
+def _check_splitting(comparison: Comparison, drafted: Draft, program: Program, samples: Samples) -> bool:
+    """Require that micro-batches add up to the whole batch, and return `GradientCheck.reads_padding`."""
+    micro_batches = list(program.micro_batches(samples))
+    length = 0 if samples.lengths is None else int(samples.lengths.max())
+    weights = np.full(len(samples), 1 / (len(samples) * drafted.targets_per_sample), np.float32)
+    whole = WeightedBatch(_padded(program, samples.tensors, length), weights, np.zeros(len(samples), np.int32))
+    # The backward pass of a large model on the whole batch would take more memory than any trainer needs.
+    backward = _operations(program, len(samples), micro_batches[-1].bucket) <= MAX_BACKWARD_OPERATIONS
+
+    parts = [_as_part(program, batch, batch.bucket) for batch in micro_batches]
+    difference = comparison.effect_of_splitting(whole, parts, backward=backward)
+    if not difference:
+        return False
+    equally_padded = [_as_part(program, batch, length) for batch in micro_batches]
+    if not length or comparison.effect_of_splitting(whole, equally_padded, backward=backward):
+        raise UnsupportedModelError(
+            f"a sample's loss depends on the other samples of its batch or on their number: {difference} when "
+            f"{len(samples)} samples are divided into micro-batches, as trainers will divide them",
+            remedy="use no statistics of the batch, and store whatever a sample is compared with, such as its "
+            "negatives, in the sample itself",
+        )
+    # A sponsor can mask its own module, but some published architectures read their padding by design.
+    if isinstance(drafted.recipe, ModuleRecipe):
+        raise UnsupportedModelError(
+            f"a sample's loss depends on how far it is padded: {difference} with the padding that trainers will use",
+            remedy="mask the padding in the model and the loss, or pad all samples to one length and omit padding=",
+        )
+    return True
+
+
+def _as_part(program: Program, batch: MicroBatch, length: int) -> WeightedBatch:
+    arrays = {feed.name: batch.inputs[f"batch/{feed.name}"] for feed in program.manifest.feeds}
+    return WeightedBatch(_padded(program, arrays, length), batch.inputs["weight"], batch.inputs["key"])
+
+
+def _padded(program: Program, arrays: Mapping[str, Array], length: int) -> tracing.Batch:
+    sequences = {feed.name: feed.pad(arrays[feed.name], length) for feed in program.manifest.feeds if feed.is_sequence}
+    return {name: torch.tensor(array) for name, array in {**arrays, **sequences}.items()}
