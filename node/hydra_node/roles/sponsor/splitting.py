@@ -5,13 +5,14 @@ input, and moves whole groups to those positions, so trainers and validators nee
 """
 
 import hashlib
-import pickle
+import io
 import tempfile
 from array import array
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from typing import IO, NamedTuple
 
+import msgspec
 import numpy as np
 from numpy.typing import ArrayLike, NDArray
 
@@ -95,7 +96,7 @@ class _Spool:
 
     def __init__(self, file: IO[bytes]) -> None:
         self._file = file
-        self._offsets = array("q")
+        self._offsets = array("q", [0])
         self.sample_counts = array("q")
         self._inputs = array("q")
         self._further_inputs = array("q")  # pairs of a row's input and one that it answers too
@@ -107,12 +108,13 @@ class _Spool:
             self._further_inputs.extend((own, other))
         self.sample_counts.append(len(row.samples))
         for sample in row.samples:
+            self._file.write(msgspec.msgpack.encode(sample, enc_hook=_encode_array))
             self._offsets.append(self._file.tell())
-            pickle.dump(sample, self._file)
 
     def read(self, index: int) -> Row:
-        self._file.seek(self._offsets[index])
-        sample: Row = pickle.load(self._file)  # noqa: S301  this process wrote it, to a file without a name
+        start, stop = self._offsets[index : index + 2]
+        self._file.seek(start)
+        sample: Row = msgspec.msgpack.decode(self._file.read(stop - start), ext_hook=_decode_array)
         return sample
 
     def group_rows(self) -> Indices:
@@ -134,6 +136,16 @@ class _Spool:
         for own, other in np.searchsorted(inputs, pairs):
             parents[root(own)] = root(other)
         return np.fromiter(map(root, groups), np.int64)
+
+
+def _encode_array(values: ArrayLike) -> msgspec.msgpack.Ext:
+    encoded = io.BytesIO()
+    np.save(encoded, values, allow_pickle=False)
+    return msgspec.msgpack.Ext(0, encoded.getvalue())
+
+
+def _decode_array(_code: int, data: memoryview) -> object:
+    return np.load(io.BytesIO(data), allow_pickle=False)
 
 
 def _hold_out(groups: Indices, shuffled: Indices, wanted: int, *, is_required: bool) -> NDArray[np.bool_]:
