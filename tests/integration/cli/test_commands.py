@@ -278,6 +278,7 @@ def test_a_dry_run_prints_the_first_gradient_and_keeps_nothing(home: Path, hydra
     done = hydra("job", "create", *job, "--micro-batch=4", "--dry-run", "--json")
     [plan] = (event for event in map(json.loads, done.stdout.splitlines()) if event["event"] == "plan")
     assert plan["first_gradient"] == plan["spec"]["first_gradient"] != "0" * 64
+    assert 0 < plan["gradient_check"]["distance"] < 0.1 and plan["gradient_check"]["micro_batches"] > 1
     assert (plan["micro_batch"], plan["spec"]["optimizer"]["name"]) == (4, "sgd")
     assert plan["spec"]["provenance"]["title"] == "Digits"
     assert store.pins() == before
