@@ -213,7 +213,8 @@ contract Settlements {
         Round storage round_ = _rounds[jobId];
         bytes32 contested = round_.appealEnd == 0 ? bytes32(0) : voting.vote(round_.committeeVoteId).winner;
         (round_.stage, round_.attempt) = (Stage.Voting, attempt);
-        round_.voteId = voting.open(jobId, round_.number, _window(job, attempt), attempt, contested);
+        uint32 window = _window(job, attempt);
+        round_.voteId = voting.open(jobId, round_.number, round_.openedAt, window, attempt, contested);
     }
 
     function _tally(uint256 jobId, Job memory job) private {

@@ -25,6 +25,8 @@ contract StakeManager is Controlled {
     /// @param allocated Part of `active`.
     /// @param maturesAt When a validator's latest deposit can gain weight; zero once it has.
     /// @param number A validator's place in the sortition tree.
+    /// @param leaseEnd From when anyone may call `lapse`, unless the validator renews.
+    /// @param warned Whether the lease has run out once, so that `leaseEnd` is the end of the grace period.
     struct Account {
         uint96 active;
         uint96 allocated;
@@ -32,12 +34,18 @@ contract StakeManager is Controlled {
         uint40 readyAt;
         uint96 thawing;
         uint64 number;
+        uint40 leaseEnd;
+        bool warned;
     }
+
+    /// @dev The grace period is the lease divided by this.
+    uint40 private constant GRACE_DIVISOR = 4;
 
     IERC20 public immutable token;
     uint96 public immutable minValidatorStake;
     uint40 public immutable maturitySeconds;
     uint40 public immutable thawSeconds;
+    uint40 public immutable leaseSeconds;
 
     mapping(Role => mapping(address => Account)) private _accounts;
     /// @dev Each validator's matured stake over time.
@@ -52,6 +60,7 @@ contract StakeManager is Controlled {
     event Released(Role indexed role, address indexed operator, uint256 indexed jobId, uint256 amount);
     event Slashed(Role indexed role, address indexed operator, uint256 indexed jobId, uint256 amount);
     event WeightChanged(address indexed operator, uint96 weight);
+    event LeaseChanged(address indexed operator, uint40 leaseEnd, bool warned);
 
     error ZeroAmount();
     error BelowMinimumStake(uint256 active, uint256 minimum);
@@ -60,17 +69,20 @@ contract StakeManager is Controlled {
     error NothingThawing(Role role, address operator);
     error StillThawing(Role role, address operator, uint40 readyAt);
     error NothingToMature(address operator);
+    error NothingToLapse(address operator);
 
     constructor(
         IERC20 token_,
         uint96 minValidatorStake_,
         uint40 maturitySeconds_,
         uint40 thawSeconds_,
+        uint40 leaseSeconds_,
         address deployer
     ) Controlled(deployer) {
         Bounds.check("minValidatorStake", minValidatorStake_, 1, type(uint96).max);
+        Bounds.check("leaseSeconds", leaseSeconds_, GRACE_DIVISOR, type(uint32).max);
         (token, minValidatorStake) = (token_, minValidatorStake_);
-        (maturitySeconds, thawSeconds) = (maturitySeconds_, thawSeconds_);
+        (maturitySeconds, thawSeconds, leaseSeconds) = (maturitySeconds_, thawSeconds_, leaseSeconds_);
     }
 
     /// @notice Add stake; needs an allowance. This restarts the delay of a validator's stake that has not matured.
@@ -88,8 +100,29 @@ contract StakeManager is Controlled {
             account.number = uint64(_tree.append());
             _validators[account.number] = msg.sender;
         }
-        account.maturesAt = uint40(block.timestamp) + maturitySeconds;
-        if (maturitySeconds == 0) mature(msg.sender);
+        _setLease(msg.sender, leaseSeconds, false);
+        _startMaturing(msg.sender);
+    }
+
+    /// @notice Keep the caller's weight for another `leaseSeconds`. Weight that has lapsed matures anew.
+    function renew() external {
+        Account storage account = _accounts[Role.Validator][msg.sender];
+        if (account.active < minValidatorStake) revert BelowMinimumStake(account.active, minValidatorStake);
+        _setLease(msg.sender, leaseSeconds, false);
+        if (_weights[msg.sender].latest() == 0 && account.maturesAt == 0) _startMaturing(msg.sender);
+    }
+
+    /// @notice Warn a validator whose lease has ended; after the grace period, take its weight. It keeps its stake, its
+    /// seats, and its vote in the rounds that are open. Anyone may call this.
+    /// @dev When a chain resumes after a long halt, every lease has ended. Without the warning, the first validator to
+    /// act could lapse all others.
+    function lapse(address operator) external {
+        Account storage account = _accounts[Role.Validator][operator];
+        if (_weights[operator].latest() == 0 || block.timestamp < account.leaseEnd) revert NothingToLapse(operator);
+        if (!account.warned) return _setLease(operator, leaseSeconds / GRACE_DIVISOR, true);
+        // Otherwise a stranger could bring the weight back with `mature`.
+        delete account.maturesAt;
+        _setWeight(operator, 0);
     }
 
     /// @notice Raise a validator's weight to its stake, from `maturesAt` on. Anyone may call this.
@@ -179,6 +212,17 @@ contract StakeManager is Controlled {
         for (uint256 i = 0; i < count; ++i) {
             holders[i] = _validators[numbers[i]];
         }
+    }
+
+    function _startMaturing(address operator) private {
+        _accounts[Role.Validator][operator].maturesAt = uint40(block.timestamp) + maturitySeconds;
+        if (maturitySeconds == 0) mature(operator);
+    }
+
+    function _setLease(address operator, uint40 duration, bool warned) private {
+        Account storage account = _accounts[Role.Validator][operator];
+        (account.leaseEnd, account.warned) = (uint40(block.timestamp) + duration, warned);
+        emit LeaseChanged(operator, account.leaseEnd, warned);
     }
 
     function _setWeight(address operator, uint96 matured) private {

@@ -107,7 +107,9 @@ contract Voting is Controlled {
     }
 
     /// @param attempt Zero for the committee; counts from one for the jury.
-    function open(uint256 jobId, uint32 round, uint32 window, uint8 attempt, bytes32 contested)
+    /// @param roundOpenedAt Every jury of a round has the weights from before this time, so that nobody can stake for a
+    /// dispute that is already known, or lapse a juror in the middle of it.
+    function open(uint256 jobId, uint32 round, uint40 roundOpenedAt, uint32 window, uint8 attempt, bytes32 contested)
         external
         onlyController
         returns (uint64 voteId)
@@ -123,7 +125,7 @@ contract Voting is Controlled {
             Committee memory committee = committees.committee(jobId);
             (vote_.total, vote_.quorum) = (committee.total, committee.quorum);
         } else {
-            vote_.snapshot = vote_.openedAt - 1;
+            vote_.snapshot = roundOpenedAt - 1;
             vote_.total = stakes.totalWeightAt(vote_.snapshot);
             vote_.quorum = vote_.total / 2 + 1;
         }

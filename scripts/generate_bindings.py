@@ -33,7 +33,8 @@ FUNCTIONS = {
     "JobEscrow": "burned claim claimed collect job job_count ledger limits opening_fee owed",
     "Settlements": "advance appeal appeal_fee cancel continue_payout is_due next_round_at round unpaid",
     "StakeManager": (
-        "account_of limit_weight mature maturity_seconds request_withdraw stake stake_of total_weight_at withdraw"
+        "account_of lease_seconds limit_weight mature maturity_seconds min_validator_stake "
+        "request_withdraw stake stake_of total_weight_at withdraw"
     ),
     "SubmissionRegistry": (
         "check_terms commit deadlines max_bond nonces open_campaign reveal revoke settle_bond submission "
@@ -50,7 +51,7 @@ EVENTS = {
     "HydraToken": "Transfer",
     "JobEscrow": "Claimed Collected JobEnded JobOpened JobUpdated",
     "Settlements": "AppealDecided Appealed FeePaid PayoutSuspended ResultProposed RoundFailed RoundOpened RoundSettled",
-    "StakeManager": "Allocated Slashed Staked WeightChanged WithdrawRequested Withdrawn",
+    "StakeManager": "Allocated LeaseChanged Slashed Staked WeightChanged WithdrawRequested Withdrawn",
     "SubmissionRegistry": "BondSettled CampaignOpened Committed Revealed Revoked",
     "TrainingRegistry": (
         "Accused AccuserRewarded BondForfeited Certified PeerAnnounced PeerBound Restarted TrainerBanned "

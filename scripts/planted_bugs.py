@@ -45,6 +45,11 @@ RULES = {
         "account.active - account.allocated": "account.active",
         "account.thawing = 0;": "",
         "active < _weights[operator].latest()": "false",
+        " || block.timestamp < account.leaseEnd": "",
+        "!account.warned": "false",
+        "leaseSeconds / GRACE_DIVISOR": "0",
+        "delete account.maturesAt;": "",
+        " && account.maturesAt == 0": "",
     },
     "JobEscrow": {
         "terms.reward + openingFee(terms.reward)": "terms.reward",
@@ -79,7 +84,7 @@ RULES = {
         "voteId, validator, ballot, salt": "voteId, ballot, salt",
         "abi.encode(result_)": "abi.encode(result_.root, result_.total)",
         "total / 2 + 1": "total / 2",
-        "vote_.openedAt - 1": "vote_.openedAt",
+        "roundOpenedAt - 1": "roundOpenedAt",
         " && hash != vote_.contested": "",
         "vote_.attempt != 0 || ": "vote_.attempt > 1 || ",
         " || acted < vote_.quorum": "",
@@ -88,6 +93,7 @@ RULES = {
     },
     "Settlements": {
         "uint40(block.timestamp) + job.appealSeconds": "uint40(block.timestamp)",
+        "round_.openedAt, window": "uint40(block.timestamp), window",
         "APPEAL_FEE_MULTIPLE = 2": "APPEAL_FEE_MULTIPLE = 0",
         "vote.faulted >= vote.quorum": "vote.faulted != 0",
         "committees.slash(jobId, backers[i])": "0",

@@ -62,6 +62,7 @@ class World:
         wait_until(now() + 8 * DAY)
         for validator in self.validators:
             self.send("stake, mature", validator, self.stakes.mature, validator)
+            self.send("stake, renew", validator, self.stakes.renew)
         wait_until(now() + 1)
 
     def send(self, action, sender, function, *arguments):

@@ -75,7 +75,8 @@ contract DeploymentTest is World {
         _invalid("DrandBeacon", abi.encode(1, 2, 3, 4, 0, 3, 0), DrandBeacon.InvalidKey.selector);
         _invalid("HydraToken", abi.encode(TREASURY, 2 ** 96), HydraToken.SupplyTooLarge.selector);
         bytes4 range = Bounds.OutOfRange.selector;
-        _invalid("StakeManager", abi.encode(token, 0, 1, 1, TREASURY), range);
+        _invalid("StakeManager", abi.encode(token, 0, 1, 1, 4, TREASURY), range);
+        _invalid("StakeManager", abi.encode(token, 1, 1, 1, 3, TREASURY), range);
         _invalid("DrandBeacon", bytes.concat(system.parameter("drand_key"), abi.encode(2 * START, 3, 0)), range);
         _invalid("DrandBeacon", bytes.concat(system.parameter("drand_key"), abi.encode(START, 0, 0)), range);
         _invalid("JobEscrow", abi.encode(token, Limits(1, 1, 1, 1, 1, 1, 1, 1, 0, 0, 0), TREASURY, GUARDIAN), range);

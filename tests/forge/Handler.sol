@@ -99,8 +99,16 @@ contract Handler is Coalition {
         wait(random);
     }
 
-    /// @notice Move stake between the coalition's accounts, staying under a third.
+    /// @notice Try to lapse the honest validators, and move stake between the coalition's accounts, staying under a third.
     function restake(uint256 random) external {
+        for (uint256 i = CORRUPT; i < validators; ++i) {
+            attempt(EVE, address(stakes), abi.encodeCall(stakes.lapse, (validator(i))));
+            attempt(EVE, address(stakes), abi.encodeCall(stakes.lapse, (validator(i))));
+            // They renew as late as they can: only once they are warned.
+            if (!stakes.accountOf(Role.Validator, validator(i)).warned) continue;
+            by(validator(i));
+            stakes.renew();
+        }
         address account = validator(_pick(random, "account", CORRUPT));
         uint256 room = CORRUPT_STAKE;
         for (uint256 i = 0; i < CORRUPT; ++i) {
@@ -130,6 +138,9 @@ contract Handler is Coalition {
     /// @notice I1: whoever follows the protocol loses no stake. `_advance` checks when the coalition may.
     function checkHonestStake() public view {
         vm.assertEq(honestStake(), HONEST_STAKE, "I1: validator slashed");
+        for (uint256 i = CORRUPT; i < validators; ++i) {
+            vm.assertEq(stakes.weightAt(validator(i), uint40(block.timestamp)), staked(validator(i)), "weight lapsed");
+        }
         vm.assertEq(staked(WORKER), _workerStake, "I1: trainer slashed");
         vm.assertEq(staked(WATCHER), _watcherStake, "I1: accuser slashed");
     }

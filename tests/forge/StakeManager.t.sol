@@ -21,7 +21,7 @@ contract StakeManagerTest is World {
     }
 
     function test_stake_counts_at_once_without_a_maturity_delay() public {
-        stakes = new StakeManager(token, 1, 0, 1, TREASURY);
+        stakes = new StakeManager(token, 1, 0, 1, 4, TREASURY);
         by(WORKER);
         token.approve(address(stakes), 5);
         stake(Role.Validator, WORKER, 5);
@@ -87,6 +87,100 @@ contract StakeManagerTest is World {
         }
         eq(balance(validator(127)) - before, 2 * uint256(FEE) * STAKE / (161 * STAKE + 33));
         eq(settlements.unpaid(voteId) + unowed(), 0);
+    }
+
+    function test_weight_lapses_only_after_the_lease_and_the_grace_period() public {
+        reach(START + 28 days - 1);
+        fails(StakeManager.NothingToLapse.selector);
+        stakes.lapse(validator(0));
+        skip(1);
+        stakes.lapse(validator(0));
+        skip(7 days - 1);
+        fails(StakeManager.NothingToLapse.selector);
+        stakes.lapse(validator(0));
+        skip(1);
+        stakes.lapse(validator(0));
+        eq(_weight(0, 0), 0);
+        eq(_weight(0, 1), STAKE);
+        fails(StakeManager.NothingToLapse.selector);
+        stakes.lapse(validator(0));
+        unstake(Role.Validator, validator(0), STAKE);
+        fails(StakeManager.BelowMinimumStake.selector);
+        _renew(0);
+    }
+
+    function test_a_halted_chain_costs_no_running_validator_its_weight() public {
+        for (uint256 halts = 0; halts < 2; ++halts) {
+            skip(365 days);
+            stakes.lapse(validator(0));
+            _renew(0);
+            skip(7 days);
+            fails(StakeManager.NothingToLapse.selector);
+            stakes.lapse(validator(0));
+            eq(_weight(0, 0), STAKE);
+        }
+    }
+
+    function test_only_its_owner_brings_lapsed_weight_back_and_it_matures_anew() public {
+        stake(Role.Validator, validator(0), 1);
+        _warn(0, 1);
+        _lapse(0, 1);
+        fails(StakeManager.NothingToMature.selector);
+        stakes.mature(validator(0));
+        _renew(0);
+        skip(7 days - 1);
+        _renew(0);
+        fails(StakeManager.NothingToMature.selector);
+        stakes.mature(validator(0));
+        skip(1);
+        stakes.mature(validator(0));
+        eq(_weight(0, 0), STAKE + 1);
+    }
+
+    function test_jobs_start_again_once_those_who_left_have_lapsed() public {
+        _warn(2, 6);
+        _lapse(2, 6);
+        uint256 id = open(Kind.Training, SPONSOR);
+        draw(id, SALT);
+        accept(id, 0, 2);
+        require(jobOf(id).state == State.Active);
+    }
+
+    function test_every_jury_of_a_round_has_the_weights_from_before_it_opened() public {
+        _warn(0, 5);
+        uint256 id = work(openTraining());
+        stake(Role.Validator, STRANGER, 10 * STAKE);
+        next(id);
+        stakes.mature(STRANGER);
+        _lapse(0, 5);
+        decide(id, 6, paying(id, WORKER, PAY));
+        appeal(id, STRANGER);
+        for (uint256 attempt = 1; attempt <= 2; ++attempt) {
+            eq(voteOf(id).attempt, attempt);
+            eq(voteOf(id).total, 6 * STAKE);
+            eq(voting.weightOf(roundOf(id).voteId, STRANGER), 0);
+            eq(voting.weightOf(roundOf(id).voteId, validator(0)), STAKE);
+            next(id);
+        }
+    }
+
+    /// @dev Lets the leases of the validators in the range [from, to) end, and then their grace periods.
+    function _warn(uint256 from, uint256 to) private {
+        skip(28 days);
+        _lapse(from, to);
+        skip(7 days);
+    }
+
+    function _lapse(uint256 from, uint256 to) private {
+        for (uint256 i = from; i < to; ++i) {
+            stakes.lapse(validator(i));
+        }
+        skip(1);
+    }
+
+    function _renew(uint256 i) private {
+        by(validator(i));
+        stakes.renew();
     }
 
     function _weight(uint256 i, uint256 ago) private view returns (uint256) {

@@ -49,3 +49,7 @@ class ContentNotFoundError(StorageError):
 
 class UnreadableFileError(StorageError):
     """A user-supplied file is missing, empty, corrupt or of an unsupported type."""
+
+
+INVALID_CONTENT = (InvalidCidError, MalformedNodeError, TooLargeError)
+"""The errors that follow from the content alone, so that every node that has it refuses it too."""

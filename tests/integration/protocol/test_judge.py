@@ -220,3 +220,17 @@ async def test_only_trusted_models_are_run(world: World, monkeypatch: pytest.Mon
         else:
             with pytest.raises(UnsuitableJobError, match="not a trusted one"):
                 await assess(services, campaign.id)
+
+
+async def test_a_juror_scores_a_campaign_whose_terms_it_would_have_declined(world: World) -> None:
+    async with validator(world) as services:
+        client, campaign = services.watch.client, await open_campaign(world, services.host)
+        policy = campaign.policy.model_copy(update={"max_items": 5000})
+        job = await campaign.sponsor.open_campaign(policy, OFFER, replace(TERMS, max_items=5000))
+        with pytest.raises(UnsuitableJobError, match="too short"):
+            await assess(services, job)
+        form_committee(client, job)
+        actions.commit_submission(client, job, bytes(32))
+        skip_time(client, OFFER.duration)
+        lifecycle.advance(client, job)
+        assert await assess(services, job) < WINDOW

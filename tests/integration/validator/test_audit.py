@@ -12,7 +12,7 @@ import numpy as np
 import pytest
 
 from hydra_node.allreduce.core import record
-from hydra_node.chain.bindings.events import BallotRevealed, ResultProposed, RoundOpened, Slashed
+from hydra_node.chain.bindings.events import BallotRevealed, ResultProposed, RoundOpened
 from hydra_node.chain.bindings.structs import Attempt, Certificate
 from hydra_node.compute.engine.evaluate import read_checkpoint
 from hydra_node.ipfs import errors
@@ -23,14 +23,14 @@ from hydra_node.protocol.jobs.journal import Journal, step_file
 from hydra_node.protocol.jobs.journal_sync import CHECKPOINT_STEPS
 from hydra_node.protocol.jobs.segments import encode_segment
 from hydra_validator.audit.judge import TrainingJudge
-from hydra_validator.audit.rounds import Holdings
+from hydra_validator.audit.reports import Holdings
 from hydra_validator.committee.judge import Opinion, ProposedResult, Services, UnsuitableJobError
 from hydra_validator.committee.votes import ABSTENTION, proposal_of
 from hydra_validator.watch import Watch
 from tests.support.chain.committee import decide, form_committee, make_move
 from tests.support.chain.projection_check import assert_projection_matches_contracts
 from tests.support.sandbox import sabotage
-from tests.support.validator.audited_job import FEE, RATE, AuditedJob, Seat, audited_job
+from tests.support.validator.audited_job import FEE, RATE, STAKE, AuditedJob, Seat, audited_job
 from tests.support.validator.coalition import Coalition, coalition
 from tests.support.validator.scripted_swarm import negated
 from tests.support.validator.validators import World, quiet, running_world
@@ -161,8 +161,7 @@ async def test_a_new_juror_with_a_failing_store_reproduces_a_later_round(world: 
             assert not ballot.fault and document.rewards()[censored.challenger] == 48 * RATE
 
 
-async def test_certified_work_is_paid_after_the_committee_and_the_jury_have_failed(world: World) -> None:
-    """The last resort replays no accusation, since that may be what the earlier votes could not do."""
+async def test_work_is_paid_and_cheats_are_slashed_after_the_committee_and_the_jury_have_failed(world: World) -> None:
     async with audited_job(world, {}, "val", "ann", "eve", steps=1) as job:
         member, job_id = job.client("val"), job.job.job_id
         await asyncio.to_thread(form_committee, member, job_id)
@@ -178,8 +177,8 @@ async def test_certified_work_is_paid_after_the_committee_and_the_jury_have_fail
         for _ in range(2):
             await asyncio.to_thread(decide, member, job_id, ABSTENTION.result)
         job.validate("val")
-        assert await job.profit("ann") == await job.profit("eve") == 6 * RATE
-        assert not job.sponsor.history.find(Slashed)
+        assert await job.profit("ann") == 6 * RATE + STAKE // 4
+        assert await job.profit("eve") == 6 * RATE - STAKE
 
 
 def judge_of(job: AuditedJob) -> TrainingJudge:

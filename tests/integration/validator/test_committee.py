@@ -19,6 +19,7 @@ from hydra_node.chain.bindings.events import (
     BallotCommitted,
     BallotRevealed,
     JobEnded,
+    Reported,
     ResultProposed,
     RoundSettled,
     VoteRescheduled,
@@ -68,6 +69,14 @@ class BrokenJudge(FixedJudge):
         raise OSError("disk full")
 
 
+class StalledJudge(FixedJudge):
+    """Receives an input so slowly that it uses all of its time."""
+
+    async def holdings(self, opened: Event, deadline: int) -> bytes:
+        await self.services.watch.until_time(deadline)
+        return b"some"
+
+
 class NeverReveals(JobAgent):
     async def _reveal(self, opened: Event) -> None: ...
 
@@ -92,12 +101,14 @@ class Scenario:
         actions.commit_submission(self.sponsor, self.job, bytes(32))
         skip_time(self.sponsor, JOB.duration)
 
-    def propose_falsely(self) -> ChainClient:
+    def propose_falsely(self) -> tuple[ChainClient, ChainClient]:
+        """Return the committee's only member, and a juror that has staked before the round."""
         liar = self.world.client("c")
         form_committee(liar, self.job)
+        (juror,) = self.stake("a")
         self.finish_work()
         decide(liar, self.job, FALSE)
-        return liar
+        return liar, juror
 
     @contextlib.asynccontextmanager
     async def agent(
@@ -136,8 +147,9 @@ class Scenario:
 
 
 @pytest.fixture
-def scenario(tmp_path: Path) -> Iterator[Scenario]:
-    for world in running_world(tmp_path, block_time=0, appeal_seconds=WINDOW, grace_seconds=WINDOW):
+def scenario(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[Scenario]:
+    grace = getattr(request, "param", WINDOW)
+    for world in running_world(tmp_path, block_time=0, appeal_seconds=WINDOW, grace_seconds=grace):
         yield Scenario(world)
 
 
@@ -176,7 +188,7 @@ async def test_a_member_votes_while_other_jobs_occupy_every_shared_thread(scenar
 
 @pytest.mark.slow
 async def test_a_validator_appeals_a_false_result_once_its_budget_allows(scenario: Scenario) -> None:
-    liar, (watcher,) = scenario.propose_falsely(), scenario.stake("a")
+    liar, watcher = scenario.propose_falsely()
     async with scenario.agent(watcher, appeal_budget=2 * FEE - 1):
         await eventually(lambda: "appeal_skipped" in scenario.logged, "the warning")
     assert scenario.profit(watcher) == 0
@@ -208,3 +220,15 @@ async def test_an_underpaid_job_is_declined_and_refunded(scenario: Scenario, pol
         assert (await scenario.event(JobEnded)).refund == JOB.reward
     assert not scenario.sponsor.history.find(Allocated)
     assert "raise --validator-fee" in lifecycle.end_reason(scenario.sponsor.history, scenario.job)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("scenario", [1000], indirect=True)
+async def test_a_stalled_member_reports_although_a_quorum_has_cut_the_phase_short(scenario: Scenario) -> None:
+    a, b, stalled = scenario.stake("a", "b", "c")
+    async with scenario.agent(a), scenario.agent(b), scenario.agent(stalled, StalledJudge):
+        await scenario.event(Accepted, 3)
+        scenario.finish_work()
+        report_end = (await scenario.event(VoteRescheduled)).report_end
+        skip_time(a, report_end - chain_time(a.rpc) - 190)
+        assert (await scenario.event(Reported, 3)).holdings == b"some"

@@ -24,7 +24,8 @@ from hydra_node.protocol.jobs.admission import sign_binding
 from hydra_node.protocol.jobs.job import TrainingJob, swarm_id
 from hydra_node.protocol.jobs.segments import SignedStep, encode_segment
 from hydra_validator.audit import settlement
-from hydra_validator.audit.rounds import Holdings, TrainingRound
+from hydra_validator.audit.reports import Holdings, Reports
+from hydra_validator.audit.rounds import TrainingRound
 from hydra_validator.audit.workbench import Workbench
 from hydra_validator.committee.judge import Inputs
 from hydra_validator.committee.workers import Workers
@@ -70,12 +71,16 @@ class RecordedJob:
         services = MagicMock(workers=Workers(), device="cpu")
         services.watch.configure_mock(client=self.client, find=self.history.find)
         services.watch.seed_after = AsyncMock(side_effect=lambda event: event.block_hash)
-        services.host.configure_mock(ipfs=ipfs, directory=folder, store=store, api=api)
+        services.host.configure_mock(ipfs=ipfs, directory=folder, store=store, api=api, fetch=AsyncMock())
         published = publish(ipfs, program(dataset=_write_samples(ipfs)))
         self.job = TrainingJob(JOB_ID, published, TrainingTerms(RATE, 1000, 8, 2), DATA, DATA.head(0))
         self.model = FlatModel.of(self.job.program)
         self.bench = Workbench(services, JOB_ID, self.job.spec, self.job.terms, window=60)
         self.attempt = self.step = 0
+
+    def new_bench(self) -> Workbench:
+        """Return the validator's bench after a restart, which has forgotten every judgment."""
+        return Workbench(self.bench.services, JOB_ID, self.job.spec, self.job.terms, window=60)
 
     def join(self, key: Identity) -> None:
         wallet = wallet_of(key.peer_id)
@@ -107,9 +112,9 @@ class RecordedJob:
     def accuse(self, step: SignedStep, state: TrainState) -> events.Accused:
         return self.accuse_file(accusations.publish_evidence(self.ipfs, step, state, "accuser"))
 
-    def accuse_file(self, cid: str) -> events.Accused:
+    def accuse_file(self, cid: str, accuser: str = "accuser") -> events.Accused:
         number = len(self.history.find(events.Accused))
-        return self._emit(events.Accused, number=number, accuser=wallet_of("accuser"), bond=250, cid=cid)
+        return self._emit(events.Accused, number=number, accuser=wallet_of(accuser), bond=250, cid=cid)
 
     def judge(self, accused: events.Accused) -> accusations.Judgment:
         return accusations.judge(self.ipfs, self.job, self.model, accusations.Case.of(self.client, accused))
@@ -122,7 +127,8 @@ class RecordedJob:
 
     async def result(self, round_: TrainingRound, vote: Inputs | None = None) -> Result:
         """Compute a round's result, and store its document. By default, nobody has reported anything missing."""
-        inputs = await round_.inputs(vote or vote_of(round_))
+        reports = Reports.of(vote or vote_of(round_))
+        inputs = await round_.inputs(reports, trusting=reports)
         result, block = settlement.settle(inputs, settlement.rewards(inputs))
         self.ipfs.put_block(Cid.parse(result.evidence_cid), block)
         return result
@@ -144,9 +150,9 @@ def _write_samples(ipfs: IpfsClient) -> str:
     return str(sharded.write(ipfs, columns, rows, license_name="CC0-1.0"))
 
 
-def vote_of(round_: TrainingRound, *reports: tuple[int, Holdings], last_resort: bool = False) -> Inputs:
+def vote_of(round_: TrainingRound, *reports: tuple[int, Holdings], by_jury: bool = False) -> Inputs:
     """Return a vote in which voters of some weights have reported their holdings."""
-    return Inputs(round_.opened, 1, QUORUM, tuple((weight, held.encode()) for weight, held in reports), last_resort)
+    return Inputs(round_.opened, 1, QUORUM, tuple((weight, held.encode()) for weight, held in reports), by_jury)
 
 
 @contextlib.contextmanager

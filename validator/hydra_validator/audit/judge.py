@@ -23,11 +23,12 @@ from hydra_node.protocol.jobs.estimate import audit_seconds, validator_disk_byte
 from hydra_node.protocol.jobs.head import head_of
 from hydra_validator.audit import sandboxed, settlement, suitability
 from hydra_validator.audit.member import CommitteeMember
-from hydra_validator.audit.rounds import Holdings, TrainingRound
+from hydra_validator.audit.reports import Reports
+from hydra_validator.audit.rounds import STATE_SHARE, TrainingRound
 from hydra_validator.audit.sampling import Sampling
 from hydra_validator.audit.settlement import RoundInputs
 from hydra_validator.audit.timing import Timing
-from hydra_validator.audit.workbench import Workbench, journal_of
+from hydra_validator.audit.workbench import Workbench, accusation_tag, journal_of
 from hydra_validator.committee.judge import Inputs, Judge, Opinion, ProposedResult, Services
 from hydra_validator.committee.retention import keep
 
@@ -110,46 +111,20 @@ class TrainingJudge(Judge):
         return any(event.timestamp >= since for event in (*find(events.Certified), *find(events.Accused)))
 
     async def holdings(self, opened: events.RoundOpened, deadline: int) -> bytes:
-        bench = await self._load()
         round_ = await self._round_of(opened)
-        segments = 0
-        judged: set[int] = set()
-        has_state = False
-
-        async def fetch_segments() -> None:
-            nonlocal segments
-            for index in range(round_.previous.segments, len(round_.head.certifications)):
-                await round_.segment(index)
-                segments += 1
-
-        async def fetch_accusation(accused: events.Accused) -> None:
-            await bench.judgment(accused)
-            judged.add(accused.number)
-
-        async def fetch_state() -> None:
-            nonlocal has_state
-            await round_.keep_state()
-            has_state = True
-            await round_.trace()  # so that the ballot need not wait for it
-
-        async def fetch_all() -> None:
-            fetches = [fetch_segments(), fetch_state(), *map(fetch_accusation, round_.accusations)]
-            # What fails is missing, and never false. A stranger's input must not keep this validator from voting.
-            for error in await asyncio.gather(*fetches, return_exceptions=True):
-                if error is not None:
-                    self._report("input_missing", f"could not check an input: {error}")
-
-        await race(fetch_all(), self._watch.until_time(deadline))
-        return Holdings(segments, frozenset(judged), has_state).encode()
+        await race(round_.gather(), self._watch.until_time(deadline))
+        return round_.holdings().encode()
 
     async def ballot(self, inputs: Inputs, contested: ProposedResult | None) -> Ballot:
         round_ = await self._round_of(inputs.opened)
-        own = await round_.inputs(inputs)
+        reports = Reports.of(inputs)
+        own = await round_.inputs(reports, trusting=reports)
         if contested is None:
             ruling = settlement.Ruling(settlement.rewards(own))
         else:
-            has_their_inputs = round_.included(inputs).covers(round_.included(contested.inputs))
-            theirs = await round_.inputs(contested.inputs) if has_their_inputs else None
+            committee = Reports.of(contested.inputs)
+            has_their_inputs = round_.can_recompute(committee, reports)
+            theirs = await round_.inputs(committee, trusting=reports) if has_their_inputs else None
             fee = job_state(self._client.history, self.job_id).validator_fee
             ruling = settlement.rule_on_appeal(own, theirs, contested, fee)
         result = await self._publish(own, ruling.pay)
@@ -165,7 +140,7 @@ class TrainingJudge(Judge):
     async def _check(self, proposal: ProposedResult) -> Opinion:
         round_ = await self._round_of(proposal.inputs.opened)
         try:
-            theirs = await round_.inputs(proposal.inputs)
+            theirs = await round_.inputs(Reports.of(proposal.inputs))
         except ContentNotFoundError:
             return Opinion.WITHHELD
         pay = settlement.rewards(theirs)
@@ -180,7 +155,7 @@ class TrainingJudge(Judge):
         """Return whether the segments that a vote excluded can be fetched and are worth more than an appeal."""
         bench = await self._load()
         omitted = Counter[str]()
-        first = round_.previous.segments + round_.included(vote).segments
+        first = round_.previous.segments + Reports.of(vote).segments(len(round_.certifications))
         with contextlib.suppress(ContentNotFoundError):
             for index in range(first, len(round_.head.certifications)):
                 segment = await round_.segment(index)
@@ -192,12 +167,15 @@ class TrainingJudge(Judge):
 
     async def _witness(self, round_: TrainingRound, vote: Inputs) -> int:
         """Return the ballot's hash of the common draw. A voter without it loses its fee, but still votes."""
-        if vote.last_resort or not round_.included(vote).has_state:
+        if not Reports.of(vote).has_state():
             return 0
+        bench = await self._load()
         try:
-            trace = await round_.trace()
-        except HydraError as error:
-            self._report("no_witness", f"voting without a witness, which forfeits the fee: {error}")
+            async with asyncio.timeout(STATE_SHARE * bench.window):  # a peer may send the state as slowly as it likes
+                trace = await round_.trace()
+        except (HydraError, OSError) as error:  # OSError covers the timeout and a full disk
+            reason = str(error) or "timed out"
+            self._report("no_witness", f"voting without a witness, which forfeits the fee: {reason}")
             return 0
         return int.from_bytes(execution_hash(trace, "validator", vote.vote_id)[:8], signed=True)
 
@@ -232,8 +210,11 @@ class TrainingJudge(Judge):
     async def _clean_up_round(self, settled: events.RoundSettled) -> None:
         (opened,) = self._watch.find(events.RoundOpened, job_id=self.job_id, round=settled.round)
         accused = self._watch.find(events.Accused, job_id=self.job_id)
-        pending = {event.cid for event in accused if event.position() > opened.position()}
-        judged = {f"audit/{self.job_id}/{event.cid}" for event in accused if event.cid not in pending}
+        covered = [event for event in accused if event.position() < opened.position()]
+        judged = {accusation_tag(event) for event in covered}
+        if self._client.sender is not None:
+            own = [event for event in covered if event.accuser == self._client.address]
+            judged.update(f"audit/{self.job_id}/evidence/{event.cid}" for event in own)
         if judged:
             await asyncio.to_thread(tags.discard, self.services.host.store, judged.__contains__)
         await self._release_bonds()

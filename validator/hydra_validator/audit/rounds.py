@@ -2,15 +2,12 @@
 
 import asyncio
 from collections import Counter
-from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import partial
 from typing import TypeVar
 
-import msgspec
-
 from hydra_node.allreduce.core import record as records
-from hydra_node.chain.bindings.events import RoundOpened, RoundSettled
+from hydra_node.chain.bindings.events import Accused, RoundOpened, RoundSettled
 from hydra_node.ipfs.errors import ContentNotFoundError
 from hydra_node.protocol import settlements
 from hydra_node.protocol.jobs.accusation_outcome import open_accusations
@@ -19,47 +16,20 @@ from hydra_node.protocol.jobs.admission import committee_peers, enrollment_of
 from hydra_node.protocol.jobs.head import Certification, head_of
 from hydra_node.protocol.jobs.job import swarm_id
 from hydra_node.protocol.jobs.segments import (
-    InvalidEvidenceError,
     InvalidStepError,
     SignedStep,
     check_signed,
-    decode_canonical,
 )
+from hydra_node.system.sandbox.process import CouldNotCheckError
 from hydra_validator.audit import sandboxed
+from hydra_validator.audit.reports import Finding, Holdings, Reports
 from hydra_validator.audit.settlement import PaidSegment, RoundInputs
 from hydra_validator.audit.workbench import Workbench
-from hydra_validator.committee.judge import Inputs
+
+STATE_SHARE = 1 / 4
+"""The part of a window for which anything else waits for the state at the head."""
 
 T = TypeVar("T")
-
-
-class Holdings(msgspec.Struct, frozen=True, array_like=True):
-    """The inputs of a round that a voter holds, or that a vote includes.
-
-    Attributes:
-        segments: How many of the new segments, from the first on.
-        accusations: The numbers of the accusations.
-        has_state: Whether the state at the round's head is among them.
-    """
-
-    segments: int = 0
-    accusations: frozenset[int] = frozenset()
-    has_state: bool = False
-
-    def encode(self) -> bytes:
-        return msgspec.msgpack.encode(self, order="deterministic")
-
-    @staticmethod
-    def decode(data: bytes) -> "Holdings | None":
-        try:
-            return decode_canonical(data, Holdings)
-        except InvalidEvidenceError:
-            return None
-
-    def covers(self, other: "Holdings") -> bool:
-        """Return whether these holdings include all of `other`."""
-        has_files = self.segments >= other.segments and self.accusations >= other.accusations
-        return has_files and (self.has_state or not other.has_state)
 
 
 @dataclass(frozen=True, slots=True)
@@ -83,6 +53,8 @@ class TrainingRound:
         self._bench = bench
         self._enrollment = enrollment_of(client, bench.job_id, before=opened)
         self._segments: dict[int, Segment | None] = {}
+        self._findings: dict[int, Finding] = {}
+        self._undelivered: set[int] = set()
         self._model: str | None = None
         self._trace: bytes | None = None
 
@@ -95,40 +67,91 @@ class TrainingRound:
             return cls(bench, opened, settlements.SettlementDocument([]))
         return cls(bench, opened, await bench.transfer(lambda: settlements.read(bench.services.host.ipfs, earlier[-1])))
 
-    def included(self, vote: Inputs) -> Holdings:
-        """Return the inputs of a vote: all, except those that a quorum has reported missing."""
-        excluded = vote.exclusion(Holdings.decode)
+    # Reporting
 
-        def has_segment(index: int) -> bool:
-            return not excluded(lambda held: held.segments <= index)
+    async def gather(self) -> None:
+        """Try once to fetch and check every input. `holdings` says how far that got, also if it is canceled."""
+        state = asyncio.ensure_future(self._gather_state())
+        accusations = (self._gather_accusation(accused, after=state) for accused in self.accusations)
+        # What fails is missing, and never false. A stranger's input must not keep this validator from voting.
+        for error in await asyncio.gather(self._gather_segments(), state, *accusations, return_exceptions=True):
+            if error is not None:
+                self._bench.report("input_missing", f"could not check an input: {error}")
 
-        def has_accusation(number: int) -> bool:
-            return not excluded(lambda held: number not in held.accusations)
+    def holdings(self) -> Holdings:
+        """Return this validator's report."""
+        segments = 0
+        while self._segments.get(self.previous.segments + segments) is not None:
+            segments += 1
+        numbers = [accused.number for accused in sorted(self.accusations, key=self._bench.rank)]
+        findings = {number: self._findings[number] for number in numbers if number in self._findings}
+        return Holdings(segments, findings, frozenset(self._undelivered - findings.keys()), self._model)
 
-        return Holdings(
-            segments=sum(1 for index in range(len(self.certifications)) if has_segment(index)),
-            accusations=frozenset(each.number for each in self.accusations if has_accusation(each.number)),
-            has_state=not excluded(lambda held: not held.has_state),
-        )
+    async def _gather_segments(self) -> None:
+        for index in range(self.previous.segments, len(self.head.certifications)):
+            if await self.segment(index) is None:
+                return
 
-    async def inputs(self, vote: Inputs) -> RoundInputs:
-        """Read what a vote includes. A last resort runs no model, so that no accusation or state can hold up pay."""
-        included = self.included(vote)
+    async def _gather_state(self) -> None:
+        await self.keep_state()
+        await self.trace()  # so that the ballot need not wait for it
+
+    async def _gather_accusation(self, accused: Accused, after: asyncio.Future[None]) -> None:
+        try:
+            await self._bench.fetch_evidence(accused)
+        except (ContentNotFoundError, asyncio.CancelledError):  # any other error is this machine's own
+            self._undelivered.add(accused.number)
+            raise
+        self._undelivered.discard(accused.number)
+        if not self._bench.has_judged(accused):
+            # The state needs the same sandbox, and slow replays must not cost the sponsor its model.
+            await asyncio.wait([after], timeout=STATE_SHARE * self._bench.window)
+        try:
+            await self.finding(accused)
+        except CouldNotCheckError:
+            self._undelivered.add(accused.number)
+            raise
+
+    # Computing the result
+
+    def can_recompute(self, contested: Reports, jury: Reports) -> bool:
+        """Return whether a jury's vote has every input of the committee's."""
+        certified = len(self.certifications)
+        has_findings = all(jury.hears(each.number) for each in self.accusations if contested.hears(each.number))
+        has_model = jury.has_state() or not self._names_model(contested)
+        return jury.segments(certified) >= contested.segments(certified) and has_findings and has_model
+
+    async def inputs(self, vote: Reports, trusting: Reports | None = None) -> RoundInputs:
+        """Read what a vote includes.
+
+        Args:
+            vote: The reports of the vote.
+            trusting: Reports whose findings and model are adopted if they `are_binding`. Otherwise both are computed.
+        """
+        jury = trusting if trusting and trusting.are_binding else None
+        first = self.previous.segments
         segments = []
-        for index in range(self.previous.segments, self.previous.segments + included.segments):
+        for index in range(first, first + vote.segments(len(self.certifications))):
             segment = await self.segment(index)
             if segment is None:
                 break
             segments.append(segment.paid)
 
-        judgments = {}
-        accusations = [] if vote.last_resort else self.accusations
-        for accused in accusations:
-            is_included = accused.number in included.accusations
-            judgments[accused.number] = await self._bench.judgment(accused) if is_included else Judgment()
+        findings = {}
+        for accused in self.accusations:
+            if vote.hears(accused.number):
+                adopted = jury.finding(accused.number) if jury else None
+                findings[accused.number] = adopted or await self.finding(accused)
+            elif vote.dismisses(accused.number):
+                findings[accused.number] = Finding()
 
-        names_model = self.opened.closing and self.head.step and included.has_state and not vote.last_resort
-        paid_segments = self.previous.segments + len(segments)
+        model = ""
+        if self._names_model(vote):
+            adopted_model = jury.model() if jury else None
+            model = adopted_model or await self.keep_state()
+
+        paid_steps = self.previous.steps + sum(len(segment.metrics) for segment in segments)
+        refuted = [finding.judgment.step for finding in findings.values() if finding.is_certified]
         return RoundInputs(
             job_id=self._bench.job_id,
             steps=self._bench.spec.steps,
@@ -138,10 +161,15 @@ class TrainingRound:
             slashed=self._enrollment.slashed,
             segments=segments,
             is_cut_short=len(segments) < len(self.certifications),
-            judgments=judgments,
-            false_steps=await self._certified_false_steps(list(judgments.values()), paid_segments),
-            model=await self.keep_state() if names_model else "",
+            judgments={number: finding.judgment for number, finding in findings.items()},
+            false_steps=[step for step in refuted if step < paid_steps],
+            model=model,
         )
+
+    def _names_model(self, vote: Reports) -> bool:
+        return self.opened.closing and self.head.step > 0 and vote.has_state()
+
+    # Single inputs
 
     async def segment(self, index: int) -> Segment | None:
         """Return the job's segment number `index`, or None if the committee has certified something invalid."""
@@ -169,16 +197,19 @@ class TrainingRound:
         paid = PaidSegment(samples, [step.metrics() for step in steps])
         return Segment(paid, frozenset(records.digest(step.record) for step in steps))
 
-    async def _certified_false_steps(self, judgments: Sequence[Judgment], paid_segments: int) -> list[int]:
-        """Return the steps that were proved false although one of the first `paid_segments` segments holds them."""
-        steps = []
-        for judgment in (each for each in judgments if each.culprits):
-            for index, certification in enumerate(self.head.certifications[:paid_segments]):
-                if certification.first_step <= judgment.step < certification.certificate.step:
-                    segment = await self.segment(index)
-                    if segment is not None and judgment.record in segment.records:
-                        steps.append(judgment.step)
-        return steps
+    async def finding(self, accused: Accused) -> Finding:
+        """Judge an accusation on this machine. Also raises CouldNotCheckError."""
+        judgment = await self._bench.judgment(accused)
+        finding = Finding(judgment, await self._is_certified(judgment)) if judgment.culprits else Finding()
+        self._findings[accused.number] = finding
+        return finding
+
+    async def _is_certified(self, judgment: Judgment) -> bool:
+        for index, certification in enumerate(self.head.certifications):
+            if certification.first_step <= judgment.step < certification.certificate.step:
+                segment = await self.segment(index)
+                return segment is not None and judgment.record in segment.records
+        return False
 
     async def keep_state(self) -> str:
         """Keep the state at the head for the other voters, and return the model's CID if the round is closing."""

@@ -14,7 +14,8 @@ from hydra_node.compute.spec import TrainingSpec
 from hydra_node.datasets.errors import INVALID_DATA
 from hydra_node.errors import HydraError
 from hydra_node.ipfs.blockstore import tags
-from hydra_node.ipfs.errors import InvalidCidError, MalformedNodeError, StorageError, TooLargeError
+from hydra_node.ipfs.errors import INVALID_CONTENT, StorageError
+from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.protocol.jobs import deterrence, estimate, pace
 from hydra_node.protocol.jobs.job import PROGRAM_EXTRA_BYTES, input_bytes, load_spec, pin_inputs
 from hydra_validator.audit import sandboxed
@@ -35,7 +36,7 @@ def _declining() -> Iterator[None]:
     except UnsuitableJobError:
         raise
     except HydraError as error:
-        invalid = isinstance(error, (InvalidCidError, MalformedNodeError, TooLargeError, *INVALID_DATA))
+        invalid = isinstance(error, (*INVALID_CONTENT, *INVALID_DATA))
         if isinstance(error, StorageError | RpcError | RpcUnavailableError) and not invalid:
             raise
         raise UnsuitableJobError(error.what) from error
@@ -52,7 +53,7 @@ def fetch_inputs(services: Services, job_id: int, spec: TrainingSpec) -> None:
     check_memory(spec, None)
     store = services.host.store
     size = input_bytes(services.host.ipfs, spec)
-    missing = {spec.dataset, spec.program} - {str(tags.read(store, pin)[1]) for pin in store.pins()}
+    missing = {Cid.parse(spec.dataset), Cid.parse(spec.program)} - {tags.read(store, pin)[1] for pin in store.pins()}
     # The data of earlier jobs is never evicted for a new one.
     if missing and estimate.validator_disk_bytes(spec, 2 * size) > free_disk(store):
         raise UnsuitableJobError("not enough disk space")

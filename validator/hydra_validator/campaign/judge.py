@@ -27,9 +27,10 @@ from hydra_node.protocol.campaigns.scores import InvalidScoresError, submission_
 from hydra_node.protocol.campaigns.terms import InvalidTermsError
 from hydra_node.system.sandbox.process import CouldNotCheckError
 from hydra_validator.campaign import sandboxed
-from hydra_validator.campaign.payloads import UNAVAILABLE, Payloads, Reveal, fault_tag, read_chunks, read_file
+from hydra_validator.campaign.payloads import UNAVAILABLE, Payloads, Reveal, fault_tag
 from hydra_validator.campaign.sandboxed import Scoring
 from hydra_validator.committee import resources
+from hydra_validator.committee.files import read_chunks, read_file
 from hydra_validator.committee.judge import (
     LOST_INPUT_DIVISOR,
     Inputs,
@@ -89,13 +90,14 @@ class CampaignJudge(Judge):
         await asyncio.to_thread(tags.discard, self._host.store, lambda name: name == fault_tag(self.job_id))
 
     async def assess(self) -> float:
+        if self._find(RoundOpened):
+            return await self._assess_as_juror()
         try:
             campaign = await self._load()
             terms = self._terms
             capacity = campaign.scoring.capacity(terms.max_submissions, min(campaign.policy.max_items, terms.max_items))
             capacity.check(self._job.window)
-            if not self._job.started_at:  # a juror tries even a job that it would have declined
-                await self._watch.call(lambda: capacity.check_ceilings(self._client.ceilings))
+            await self._watch.call(lambda: capacity.check_ceilings(self._client.ceilings))
             await asyncio.to_thread(self._check_machine, capacity)
             if not self._job.started_at:
                 await self._require_keys()
@@ -110,6 +112,21 @@ class CampaignJudge(Judge):
             raise UnsuitableJobError(str(error)) from error
         self.pending_bytes = capacity.disk_bytes
         self.retained_bytes = capacity.disk_bytes + payload_limit(capacity.schema, capacity.reference_items)
+        return capacity.compute_seconds
+
+    async def _assess_as_juror(self) -> float:
+        """Check only that what was revealed fits this machine.
+
+        If jurors refused terms that they would have declined, a committee could accept such terms to escape appeals.
+        """
+        try:
+            campaign = await self._load()
+        except _UNUSABLE as error:
+            raise UnsuitableJobError(str(error)) from error
+        counts = [each.item_count for each in self._reveals() if each.item_count <= campaign.policy.max_items]
+        mean_count = math.ceil(sum(counts) / max(1, len(counts)))
+        capacity = campaign.scoring.capacity(len(counts), mean_count)
+        await asyncio.to_thread(self._check_machine, capacity)
         return capacity.compute_seconds
 
     async def follow(self) -> None:
@@ -369,10 +386,13 @@ class CampaignJudge(Judge):
 
     async def _is_at_fault(self, contested: ProposedResult) -> bool:
         """Return whether a result is false on its own inputs, by more than another library release could explain."""
-        if not self._included(contested.inputs) <= (await self._load()).payloads.held:
+        if not self._included(contested.inputs) <= await self._scorable():
             return False
         claimed = contested.result
-        correct = await self._result(contested.inputs, None)
+        try:
+            correct = await self._result(contested.inputs, None)
+        except CouldNotCheckError:  # the committee chose these inputs, so they must not cost the jury its own result
+            return False
         if claimed == correct:
             return False
         try:

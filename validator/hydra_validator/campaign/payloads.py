@@ -6,10 +6,9 @@ Nor is one that its sandbox does not survive: that need not happen on other mach
 """
 
 import asyncio
-import contextlib
 import hashlib
 from collections import Counter
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import partial
 from typing import Self, TypeVar
@@ -18,18 +17,17 @@ from hydra_node.chain.bindings.events import Revealed
 from hydra_node.datasets import sealing
 from hydra_node.datasets.errors import KeyMissingError, MalformedSubmissionError, WrongKeyError
 from hydra_node.ipfs.blockstore import tags
-from hydra_node.ipfs.blockstore.fetching import FetchingReader, first_error
+from hydra_node.ipfs.blockstore.fetching import first_error
 from hydra_node.ipfs.errors import ContentNotFoundError, InvalidCidError, MalformedNodeError, TooLargeError
-from hydra_node.ipfs.ipld import unixfs
 from hydra_node.ipfs.ipld.cid import Cid, Multicodec
 from hydra_node.p2p.host import Host
-from hydra_node.p2p.tasks import cancel_all
 from hydra_node.protocol.campaigns.capacity import FETCHES_PER_SECOND, payload_limit
 from hydra_node.protocol.campaigns.keys import KeyExchange
 from hydra_node.protocol.campaigns.policy import CampaignPolicy
 from hydra_node.system.sandbox.process import CallLimits, CouldNotCheckError
 from hydra_validator.campaign import sandboxed
 from hydra_validator.campaign.sandboxed import StoredSubmission
+from hydra_validator.committee.files import read_file
 from hydra_validator.committee.retention import keep
 from hydra_validator.committee.workers import BASE_BYTES, Turns, Workers
 
@@ -42,8 +40,6 @@ TOO_MANY = "too-many-items"
 LICENCE = "licence-not-accepted"
 CONSENT = "consent-differs"
 
-_READ_AHEAD = 4
-_BLOCK_OVERHEAD = 256
 DECODING_SECONDS = 120.0  # the largest payload takes a few
 _TURN_SECONDS = 10.0
 _MAX_UNCHECKED = 3
@@ -70,47 +66,6 @@ class Reveal:
 
     def rejected(self, fault: str) -> StoredSubmission:
         return StoredSubmission(self.id, self.contributor, fault=fault)
-
-
-async def read_file(host: Host, cid: Cid, limit: int, stall_seconds: float, blocks: list[Cid]) -> bytes:
-    """Return the whole file that `read_chunks` yields."""
-    return b"".join([chunk async for chunk in read_chunks(host, cid, limit, stall_seconds, blocks)])
-
-
-async def read_chunks(
-    host: Host, cid: Cid, limit: int, stall_seconds: float, blocks: list[Cid]
-) -> AsyncIterator[bytes]:
-    """Fetch a file of at most `limit` bytes, appending each block that was read to `blocks`.
-
-    Raises:
-        ContentNotFoundError: No block arrived for `stall_seconds`. Another call resumes the transfer.
-        TooLargeError: The file is too large, or has tiny or padded blocks, which could prolong the transfer.
-        MalformedNodeError: It is not a UnixFS file. Like the previous error, this follows from `blocks` alone.
-    """
-    reader = FetchingReader(host.store, partial(host.fetch, timeout=stall_seconds))
-    walk = unixfs.FileWalk(cid, limit)
-    max_blocks = 2 * (limit // unixfs.CHUNK_BYTES + 1)
-    allowance = limit + _BLOCK_OVERHEAD * max_blocks
-    ahead: dict[Cid, asyncio.Task[None]] = {}
-    try:
-        while (wanted := walk.wanted) is not None:
-            if wanted.codec is Multicodec.DAG_CBOR:  # merely storing such a block can take seconds, to decode its links
-                raise MalformedNodeError(f"{wanted} is not part of a file")
-            # Never wait for a later block: a validator that relays a malformed file has none beyond the fault.
-            for each in walk.upcoming(_READ_AHEAD)[1:]:
-                if each not in ahead and each.codec is not Multicodec.DAG_CBOR and not host.store.has(each):
-                    ahead[each] = asyncio.create_task(reader.prefetch([each]))
-            if ahead:  # on a slow link, the others may use up the time of the first request
-                with contextlib.suppress(ContentNotFoundError):
-                    await (ahead.pop(wanted, None) or reader.prefetch([wanted]))
-            block = await reader.get(wanted)
-            blocks.append(wanted)
-            allowance -= len(block)
-            if allowance < 0 or len(blocks) > max_blocks:
-                raise TooLargeError(f"{cid} is too large", expected=f"at most {limit} bytes in {max_blocks} blocks")
-            yield walk.feed(block)
-    finally:
-        await cancel_all(ahead.values())
 
 
 def fault_tag(job_id: int) -> str:

@@ -240,8 +240,7 @@ class JobAgent:
 
     async def _report_holdings(self, opened: events.VoteOpened) -> None:
         vote = opened.vote
-        target = int(vote.report_end - 2 * MARGIN * vote.window)
-        work = partial(self._assess_then, self._judge.holdings, inputs_of(self._history, opened.vote_id).opened, target)
+        work = partial(self._assess_then, self._holdings, opened)
         try:
             holdings = await self._in_time(work, vote.opened_at, lambda: schedule(self._history, opened).report_end)
         except UnsuitableJobError:
@@ -262,6 +261,26 @@ class JobAgent:
             return self._watch.now >= end - 3 * MARGIN * (end - opened.vote.opened_at)
 
         await self._watch.until(lambda: self._judge.has_finished() or is_late())
+
+    async def _holdings(self, opened: events.VoteOpened) -> bytes:
+        """Return the judge's report in time, even if a quorum's reports bring the end of the phase forward.
+
+        Otherwise an attacker could silence the other members by sending them an input slowly.
+        """
+        round_opened = inputs_of(self._history, opened.vote_id).opened
+
+        def target() -> int:
+            end = schedule(self._history, opened).report_end
+            return int(end - 2 * MARGIN * (end - opened.vote.opened_at))
+
+        planned = target()
+
+        async def cut_short() -> bytes:
+            await self._watch.until(lambda: target() < planned and self._watch.now >= target())
+            return b""
+
+        holdings = await race(self._judge.holdings(round_opened, planned), cut_short())
+        return holdings or await self._judge.holdings(round_opened, target())
 
     async def _commit(self, opened: events.VoteOpened) -> None:
         vote_id = opened.vote_id

@@ -1,8 +1,18 @@
-"""A validator's tokens: stake them, keep weights in line with stakes, and collect fees."""
+"""A validator's tokens: stake them, keep weights in line with stakes and leases, and collect fees."""
 
 import math
 
-from hydra_node.chain.bindings.events import BallotRevealed, JobEnded, PayoutSuspended, Slashed, Staked, VoteOpened
+from hydra_node.chain.abi.reverts import RevertedError
+from hydra_node.chain.bindings.events import (
+    BallotRevealed,
+    JobEnded,
+    LeaseChanged,
+    PayoutSuspended,
+    Slashed,
+    Staked,
+    VoteOpened,
+    WeightChanged,
+)
 from hydra_node.chain.contracts import actions
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.projection import validator_weights
@@ -14,6 +24,8 @@ from hydra_validator.committee.judge import Services
 
 RETRY_SECONDS = 10
 MAX_RETRY_SECONDS = 3600
+# If the latest block has changed a weight, an estimate overwrites the checkpoints that the transaction must append.
+_WEIGHT_GAS = 700_000
 
 
 class CannotValidateError(HydraError):
@@ -55,26 +67,60 @@ def top_up(services: Services, target: int) -> None:
 
 
 async def maintain_weights(services: Services) -> None:
-    """Update weights at the start, after each deposit or slashing, and when a deposit matures, until canceled."""
+    """Update weights at the start, whenever a lease or a stake has changed, and when one is due, until canceled."""
     watch = services.watch
     seen = None
     due_at = math.inf
     pause = RETRY_SECONDS
     while True:
         await watch.next_update()
-        deposits = watch.find(Staked, role=Role.VALIDATOR, operator=watch.client.address)
-        changes = len(deposits) + len(watch.find(Slashed, role=Role.VALIDATOR))
+        changes = sum(len(watch.find(kind)) for kind in (LeaseChanged, WeightChanged, Slashed))  # a deposit renews
         if changes == seen and watch.now < due_at:
             continue
         seen = changes
         try:
-            due_at = await watch.call(_mature, services)
+            due_at = min([await watch.call(duty, services) for duty in (_renew, _mature, _lapse_others)])
             await watch.call(_limit_weights, watch.client)
             pause = RETRY_SECONDS
         except HydraError as error:
             services.report("retrying", f"retrying in {pause} s after {error}", {})
             due_at = watch.now + pause
             pause = min(2 * pause, MAX_RETRY_SECONDS)
+
+
+def _renew(services: Services) -> float:
+    """Renew this validator's lease once half of it has passed, and return the chain time at which to look again."""
+    client = services.watch.client
+    account = client.stakes.account_of(Role.VALIDATOR, client.address)
+    renew_at = account.lease_end - client.stakes.lease_seconds() // 2  # after a warning, less than half is left
+    if renew_at > services.watch.now:
+        return renew_at
+    if account.active >= client.stakes.min_validator_stake():
+        has_lapsed = account.warned and client.address not in validator_weights(client.history)
+        client.send(client.stakes.call("renew", gas=_WEIGHT_GAS))
+        text = "had lapsed, and matures anew" if has_lapsed else "is renewed"
+        services.report("renewed", f"this validator's weight {text}", {})
+    return math.inf
+
+
+def _lapse_others(services: Services) -> float:
+    """Warn or lapse the validators whose leases have ended, and return the chain time at which the next one is due."""
+    watch = services.watch
+    client = watch.client
+    others = validator_weights(client.history).keys() - {client.address}
+    leases = {event.operator: event for event in watch.find(LeaseChanged) if event.operator in others}
+    delay = watch.turn_seconds * sum(each < client.address for each in others)  # so that usually only one pays
+    due_at = math.inf
+    for operator, lease in leases.items():
+        if watch.now < lease.lease_end + delay:
+            due_at = min(due_at, lease.lease_end + delay)
+            continue
+        try:
+            client.send(client.stakes.call("lapse", operator, gas=_WEIGHT_GAS))
+        except RevertedError as error:
+            if error.error_name != "NothingToLapse":  # it has just renewed, or another validator was faster
+                raise
+    return due_at
 
 
 def _mature(services: Services) -> float:

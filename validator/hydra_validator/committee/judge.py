@@ -17,6 +17,7 @@ from hydra_validator.committee.workers import Workers
 from hydra_validator.rewards import split
 from hydra_validator.watch import Report, Watch
 
+MAX_REPORT_BYTES = 32_768  # that the contract accepts
 LOST_INPUT_DIVISOR = 2
 """Reduces a challenger's reimbursement if the jury lacks an input, since the challenger itself may have caused that."""
 H = TypeVar("H")
@@ -47,15 +48,14 @@ class Inputs:
     Attributes:
         opened: The `RoundOpened` event. Only earlier events count.
         reports: The weight and untrusted holdings of each voter that could check.
-        last_resort: Whether the committee and the jury have both failed to decide a job's last round. The result may
-            then differ from that of earlier votes.
+        by_jury: Whether all validators vote, and not only the committee.
     """
 
     opened: RoundOpened
     vote_id: int
     quorum: int
     reports: tuple[tuple[int, bytes], ...]
-    last_resort: bool = False
+    by_jury: bool = False
 
     def exclusion(self, decode: Callable[[bytes], H | None]) -> Callable[[Callable[[H], bool]], bool]:
         """Return `excluded(lacks)`: whether a quorum lacks an input. `decode` returns None for a malformed report."""
@@ -140,7 +140,10 @@ class Judge(ABC):
 
     @abstractmethod
     async def holdings(self, opened: RoundOpened, deadline: int) -> bytes:
-        """Fetch and pin a round's inputs, and encode which are held, in 1 to 32,768 bytes, by `deadline`."""
+        """Fetch and pin a round's inputs, and encode which are held, in 1 to MAX_REPORT_BYTES, by `deadline`.
+
+        If the phase is cut short, the call is canceled and repeated with a deadline that has passed.
+        """
 
     @abstractmethod
     async def ballot(self, inputs: Inputs, contested: ProposedResult | None) -> Ballot:

@@ -38,8 +38,13 @@ def input_tag(job_id: int) -> str:
 
 def keep(host: Host, job_id: int, cid: Cid) -> None:
     """Pin content that is already stored, until the job's data expires. Blocking."""
+    keep_as(host, f"{input_tag(job_id)}/{cid}", cid)
+
+
+def keep_as(host: Host, tag: str, cid: Cid) -> None:
+    """Pin content that is already stored, under a tag. Blocking; raises BlockNotFoundError if it is incomplete."""
     # Pinning through the client would fetch links without a limit.
-    host.store.pin(host.ipfs.put_node(tags.node(f"{input_tag(job_id)}/{cid}", cid), pin=False))
+    host.store.pin(host.ipfs.put_node(tags.node(tag, cid), pin=False))
 
 
 def reserve(services: Services, job_id: int, size: int) -> None:

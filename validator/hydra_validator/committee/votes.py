@@ -51,8 +51,7 @@ def inputs_of(history: EventStore, vote_id: int) -> Inputs:
     (opened,) = history.find(events.RoundOpened, job_id=vote.job_id, round=vote.round)
     reports = ((event.weight, event.holdings) for event in history.find(events.Reported, vote_id=vote_id))
     terms = vote.vote
-    last_resort = opened.closing and terms.attempt > 1 and not any(terms.contested)
-    return Inputs(opened, vote_id, terms.quorum, tuple(each for each in reports if each[1]), last_resort)
+    return Inputs(opened, vote_id, terms.quorum, tuple(each for each in reports if each[1]), by_jury=terms.attempt > 0)
 
 
 def proposal_of(history: EventStore, event: events.ResultProposed | events.RoundSettled) -> ProposedResult:

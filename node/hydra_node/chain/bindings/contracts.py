@@ -162,6 +162,9 @@ class StakeManager(Contract):
     def account_of(self, role: Role, operator: str) -> structs.Account:
         return self.view("accountOf", role, operator)
 
+    def lease_seconds(self) -> int:
+        return self.view("leaseSeconds")
+
     def limit_weight(self, operator: str, *, key: str | None = None) -> Receipt:
         return self.send("limitWeight", operator, key=key)
 
@@ -170,6 +173,9 @@ class StakeManager(Contract):
 
     def maturity_seconds(self) -> int:
         return self.view("maturitySeconds")
+
+    def min_validator_stake(self) -> int:
+        return self.view("minValidatorStake")
 
     def request_withdraw(self, role: Role, amount: int, *, key: str | None = None) -> Receipt:
         return self.send("requestWithdraw", role, amount, key=key)

@@ -163,6 +163,13 @@ class JobUpdated(JobEvent):
 
 
 @dataclass(frozen=True, slots=True)
+class LeaseChanged(Event):
+    operator: str
+    lease_end: int
+    warned: bool
+
+
+@dataclass(frozen=True, slots=True)
 class PayoutSuspended(JobEvent):
     vote_id: int
 

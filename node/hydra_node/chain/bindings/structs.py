@@ -161,6 +161,8 @@ class Account:
     ready_at: int
     thawing: int
     number: int
+    lease_end: int
+    warned: bool
 
 
 @dataclass(frozen=True, slots=True)

@@ -267,7 +267,7 @@ class BlockStore:
             self._pins.discard(cid)
 
     def discard(self, *cids: Cid) -> int:
-        """Unpin DAGs, delete their blocks unless other pins protect them, and return the bytes freed.
+        """Unpin DAGs, delete their blocks unless they are pinned or wanted, and return the bytes freed.
 
         Safe to retry after a crash. Tolerates missing or corrupt blocks in the DAG. Raises the same errors as `gc`.
         """
@@ -277,7 +277,7 @@ class BlockStore:
             for cid in cids:
                 self._wanted.discard(cid)
                 self._pins.discard(cid)
-            live = self._pinned_digests()
+            live = self._live_digests()
             # Delete children before parents, so that the remaining blocks are reachable after a crash.
             for each in reversed([each for cid in cids for each in walk_dag(cid, self._available_links)]):
                 if each.digest.hex() not in live and self.has(each):
@@ -341,9 +341,7 @@ class BlockStore:
             StorageError: A pinned inner node is missing or corrupt, so its links are unknown. Nothing is deleted.
         """
         with self._locked():
-            live = self._pinned_digests()
-            for root in self.wanted():
-                live.update(cid.digest.hex() for cid in walk_dag(root, self._available_links))
+            live = self._live_digests()
             removed = []
             cutoff = time.time() - grace_seconds if grace_seconds else float("inf")
             for path in list(self._blocks.glob(f"{_HEX_BYTE}/{_HEX_BYTE * DIGEST_BYTES}")):
@@ -359,7 +357,7 @@ class BlockStore:
                     remove(path)
         return removed
 
-    def _pinned_digests(self) -> set[str]:
+    def _live_digests(self) -> set[str]:
         live: set[str] = set()
         for root in self.pins():
             try:
@@ -369,6 +367,8 @@ class BlockStore:
                     f"pin {root} is incomplete, so no block was removed",
                     remedy=f"fetch it again, or unpin it with: hydra-node data remove {root}",
                 ) from error
+        for root in self.wanted():
+            live.update(cid.digest.hex() for cid in walk_dag(root, self._available_links))
         return live
 
     def incomplete_pins(self) -> list[Cid]:

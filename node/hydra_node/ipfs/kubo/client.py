@@ -22,6 +22,7 @@ from ipfshttpclient.multipart import stream_files
 
 from hydra_node.ipfs.disk import atomic_create
 from hydra_node.ipfs.errors import (
+    INVALID_CONTENT,
     ContentNotFoundError,
     StorageError,
     StorageUnavailableError,
@@ -290,7 +291,8 @@ class IpfsClient:
     def pin(self, cid: Cid, *, max_bytes: int = 0, name: str = "", timeout: float | None = None) -> None:
         """Pin content recursively, fetching any missing blocks.
 
-        The embedded node stops soon after `max_bytes`. Only Kubo records the pin's `name`.
+        The embedded node raises TooLargeError if the distinct blocks exceed `max_bytes`, however many of them it had
+        before. Only Kubo records the pin's `name`.
         """
         timer = _StallTimer(cid, self._seconds(timeout))
         options = self._options(timeout, {"progress": "true", "max-bytes": str(max_bytes), "name": name}, streamed=True)
@@ -398,6 +400,10 @@ def _translate_errors(operation: str, api: str) -> Iterator[None]:
         yield
     except ipfs_errors.ErrorResponse as error:
         message = str(error)
+        for kind in INVALID_CONTENT:
+            prefix = f"{kind.__name__}: "
+            if message.startswith(prefix):
+                raise kind(f"{operation}: {message.removeprefix(prefix)}") from error
         if "deadline exceeded" in message:
             raise ContentNotFoundError(
                 f"{operation}: no peer provided it before the deadline", remedy="check that a provider is online"

@@ -19,7 +19,7 @@ from aiohttp.typedefs import Handler
 from hydra_node.errors import HydraError
 from hydra_node.ipfs.blockstore.fetching import Fetch, FetchingReader, FetchLeaves
 from hydra_node.ipfs.blockstore.store import BlockStore
-from hydra_node.ipfs.errors import StorageError, TooLargeError
+from hydra_node.ipfs.errors import INVALID_CONTENT, StorageError, TooLargeError
 from hydra_node.ipfs.http_listener import listen
 from hydra_node.ipfs.ipld.cid import MAX_BLOCK_BYTES, Cid, Multicodec
 from hydra_node.ipfs.ipld.links import decode_links
@@ -151,7 +151,7 @@ class KuboRpcServer:
             await self._count_blocks(cid, limit)  # so that retries do not add to an oversized download
         response = web.StreamResponse(headers={"Content-Type": "application/json", "X-Chunked-Output": "1"})
         await response.prepare(request)
-        pinning = asyncio.create_task(self._pin(cid))
+        pinning = asyncio.create_task(self._pin(cid, limit))
         try:
             await asyncio.wait([pinning], timeout=PROGRESS_SECONDS)
             while not pinning.done():
@@ -175,8 +175,12 @@ class KuboRpcServer:
             raise TooLargeError(f"{root} is larger than declared", expected=f"at most {limit:,} bytes")
         return len(sizes)
 
-    async def _pin(self, cid: Cid) -> None:
+    async def _pin(self, cid: Cid, limit: int) -> None:
         await self._reader.fetch_dag(cid)
+        if limit:
+            # The earlier counts only stop a download early. Without this one, a DAG that arrives between two of them
+            # would be pinned here, and refused by a node that already had it.
+            await self._count_blocks(cid, limit)
         await to_store_thread(self._store.pin, cid)
 
     async def _pin_rm(self, request: web.Request) -> web.StreamResponse:
@@ -194,7 +198,8 @@ def _argument(request: web.Request) -> Cid:
 
 
 def _failure(reason: object) -> dict[str, object]:
-    return {"Message": str(reason), "Code": 0, "Type": "error"}
+    prefix = f"{type(reason).__name__}: " if isinstance(reason, INVALID_CONTENT) else ""  # for `IpfsClient`
+    return {"Message": f"{prefix}{reason}", "Code": 0, "Type": "error"}
 
 
 def _line(value: object) -> bytes:

@@ -254,7 +254,9 @@ class BlockExchange:
         holders = (source, *providers) if len(providers) <= MAX_FALLBACK_PEERS else (source,)
         with contextlib.suppress(MalformedNodeError):  # whoever reads the block reports that
             for child in await to_store_thread(decode_links, cid, block):
-                self._parents[child.digest] = holders
+                # Anybody can link to another's blocks, which must not displace the peers that really have them.
+                earlier = self._parents.get(child.digest, ())[:MAX_FALLBACK_PEERS]
+                self._parents[child.digest] = tuple(dict.fromkeys((*earlier, *holders)))
         await to_store_thread(self._store.put, cid, block)
 
     # Serving

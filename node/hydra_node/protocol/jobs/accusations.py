@@ -91,8 +91,8 @@ def read_step(file: Path) -> SignedStep:
 
 
 def publish_evidence(ipfs: IpfsClient, step: SignedStep, state: TrainState, tag: str) -> str:
-    """Store the file that proves a step false, keep it under `tag`, and return its CID. Blocking."""
-    return store_evidence(ipfs, encode_evidence(step, state), tag)
+    """Store the file that proves a step false, keep it as `{tag}/evidence/{cid}`, and return its CID. Blocking."""
+    return store_evidence(ipfs, encode_evidence(step, state), f"{tag}/evidence")
 
 
 def accuse(client: ChainClient, job_id: int, role: Role, cid: str) -> Accused | None:

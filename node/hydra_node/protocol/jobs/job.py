@@ -14,8 +14,9 @@ from hydra_node.compute.data.samples import LazySamples, SampleSource
 from hydra_node.compute.spec import MAX_SPEC_BYTES, TrainingSpec, parse_published, total_parameter_count
 from hydra_node.errors import HydraError
 from hydra_node.ipfs.blockstore import tags
+from hydra_node.ipfs.ipld import dag
 from hydra_node.ipfs.ipld.cid import Cid
-from hydra_node.ipfs.ipld.unixfs import UnixfsKind
+from hydra_node.ipfs.ipld.unixfs import UnixfsKind, cid_of
 from hydra_node.ipfs.kubo.client import IpfsClient
 
 if TYPE_CHECKING:
@@ -87,7 +88,11 @@ def pin_inputs(ipfs: IpfsClient, spec: TrainingSpec, tag: str = "") -> None:
 
 def pin(ipfs: IpfsClient, cid: Cid, max_bytes: int, tag: str, name: str) -> None:
     """Download and pin content, by the tag `{tag}/{name}` unless `tag` is empty. Blocking; raises StorageError."""
-    ipfs.pin(ipfs.put_node(tags.node(f"{tag}/{name}", cid), pin=False) if tag else cid, max_bytes=max_bytes)
+    if tag:
+        node = tags.node(f"{tag}/{name}", cid)
+        cid = ipfs.put_node(node, pin=False)
+        max_bytes += len(dag.encode(node))  # so that the limit on the content does not depend on its name
+    ipfs.pin(cid, max_bytes=max_bytes)
 
 
 def publish_inputs(client: ChainClient, ipfs: IpfsClient, job_id: int) -> None:
@@ -159,6 +164,10 @@ def load_spec(
     terms = client.training.terms(job_id)
     cid = Cid.parse(opened[0].terms.spec_cid)
     document = ipfs.cat(cid, MAX_SPEC_BYTES)
+    if cid_of(document) != cid:  # thousands of tiny blocks would time out for some jurors, and not for others
+        raise InvalidJobError(
+            f"the spec of job {job_id} is split unusually", expected="the layout of `ipfs add --cid-version=1`"
+        )
     spec = parse_published(document, opened[0].terms.spec_hash)
     pin(ipfs, cid, MAX_SPEC_DAG_BYTES, tag, "spec")
     if (spec.steps, spec.min_trainers) != (terms.steps, terms.min_trainers):

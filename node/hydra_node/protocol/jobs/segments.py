@@ -17,7 +17,7 @@ from hydra_node.allreduce.tensor import vectors
 from hydra_node.allreduce.tensor.piece import measure
 from hydra_node.errors import HydraError
 from hydra_node.ipfs.blockstore import tags
-from hydra_node.ipfs.errors import InvalidCidError, MalformedNodeError, TooLargeError
+from hydra_node.ipfs.errors import INVALID_CONTENT, StorageError
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.ipld.unixfs import cid_of
 from hydra_node.ipfs.kubo.client import IpfsClient
@@ -164,16 +164,24 @@ def certified_samples(ipfs: IpfsClient, certifications: Iterable[Certification])
 
 def store_evidence(ipfs: IpfsClient, parts: Sequence[memoryview], tag: str) -> str:
     """Store a file that the chain will name, keep it under `tag`, and return its CID. Blocking."""
-    cid = ipfs.add(parts, pin=False)
-    ipfs.put_node(tags.node(f"{tag}/{cid}", cid))
-    return str(cid)
+
+    def store() -> str:
+        cid = ipfs.add(parts, pin=False)
+        ipfs.put_node(tags.node(f"{tag}/{cid}", cid))
+        return str(cid)
+
+    try:
+        return store()
+    except StorageError:
+        # A stranger's file may share these blocks. Deleting it takes them along until the tag protects them.
+        return store()
 
 
 def read_evidence(ipfs: IpfsClient, cid: str, limit: int, timeout: float | None = None) -> bytes:
     """Return a file of at most `limit` bytes that a stranger named. Raises InvalidEvidenceError or StorageError."""
     try:
         data = ipfs.cat(Cid.parse(cid), limit, timeout=timeout)
-    except (InvalidCidError, MalformedNodeError, TooLargeError) as error:
+    except INVALID_CONTENT as error:
         raise InvalidEvidenceError(f"invalid file {cid!r}: {error.what}") from error
     # Padded blocks could take far more disk space than the limit.
     if str(cid_of(data)) != cid:

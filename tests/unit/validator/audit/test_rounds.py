@@ -1,5 +1,7 @@
 """A round pays for valid certified segments, judges the accusations that precede it, and never guesses."""
 
+import asyncio
+import contextlib
 from collections.abc import Callable
 from dataclasses import replace
 from functools import partial
@@ -9,6 +11,7 @@ import numpy as np
 import pytest
 from msgspec import structs
 
+from hydra_node.chain.bindings.events import Accepted, Accused
 from hydra_node.chain.bindings.structs import Result
 from hydra_node.chain.contracts.beacon import SeedUnavailableError
 from hydra_node.compute.engine.evaluate import read_checkpoint
@@ -16,9 +19,13 @@ from hydra_node.ipfs.errors import ContentNotFoundError
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.ipld.unixfs import cid_of
 from hydra_node.protocol import settlements
+from hydra_node.protocol.jobs.accusations import Judgment
+from hydra_node.protocol.jobs.replay import Offence
 from hydra_node.protocol.jobs.segments import MAX_STEP_BYTES, encode_segment
 from hydra_node.system.sandbox.process import CouldNotCheckError
-from hydra_validator.audit.rounds import Holdings
+from hydra_validator.audit.reports import Finding, Holdings
+from hydra_validator.committee.judge import MAX_REPORT_BYTES
+from hydra_validator.committee.workers import PriorityLock
 from tests.support.sandbox import crash_in
 from tests.support.validator.recorded_job import JOB_ID, QUORUM, RATE, RecordedJob, vote_of
 from tests.support.validator.scripted_swarm import ANN, BEN, EVE, PEERS, Step, negated, wallet_of
@@ -140,7 +147,7 @@ async def test_only_a_quorum_can_declare_a_segment_missing(job: RecordedJob) -> 
     swarm = job.restart()
     job.certify(swarm, swarm.train(1))
     job.certify(swarm, swarm.train(1), WITHHELD)
-    round_, lacking = await job.open_round(), Holdings(segments=1, has_state=True)
+    round_, lacking = await job.open_round(), Holdings(segments=1, model="")
     with pytest.raises(ContentNotFoundError):
         await job.result(round_, vote_of(round_, (QUORUM - 1, lacking)))
     result = await job.result(round_, vote_of(round_, (QUORUM, lacking)))
@@ -151,9 +158,10 @@ async def test_only_a_quorum_can_declare_an_accusation_missing(job: RecordedJob)
     job.restart()
     job.accuse_file(WITHHELD)
     round_ = await job.open_round()
+    await round_.gather()
     with pytest.raises(ContentNotFoundError):
-        await job.result(round_, vote_of(round_, (QUORUM - 1, Holdings())))
-    assert (await job.result(round_, vote_of(round_, (QUORUM, Holdings())))).penalties == [0]
+        await job.result(round_, vote_of(round_, (QUORUM - 1, round_.holdings())))
+    assert (await job.result(round_, vote_of(round_, (QUORUM, round_.holdings())))).penalties == [0]
 
 
 async def test_work_is_paid_although_nobody_has_the_state(job: RecordedJob) -> None:
@@ -165,17 +173,77 @@ async def test_work_is_paid_although_nobody_has_the_state(job: RecordedJob) -> N
     assert paid_samples(job, result) == [8, 8, 8] and not document_of(job, result).model
 
 
-async def test_the_last_resort_pays_without_running_the_model(job: RecordedJob) -> None:
+async def test_a_juror_that_cannot_run_the_model_casts_the_same_ballot(job: RecordedJob) -> None:
     swarm = job.restart()
     false = swarm.step({EVE: negated})
     job.certify(swarm, [false])
     job.accuse(false.signed, false.before)
-    await job.bench.compute("sabotage", partial(crash_in, "hydra_node.protocol.jobs.accusations.replay"))
+    job.accuse_file(WITHHELD)
     round_ = await job.open_round()
-    with pytest.raises(CouldNotCheckError, match="accusation 0"):
-        await job.result(round_)
-    result = await job.result(round_, vote_of(round_, last_resort=True))
-    assert paid_samples(job, result) == [4, 4, 4] and not result.penalties
+    await round_.gather()
+    report = QUORUM, round_.holdings()
+    expected = await job.result(round_, vote_of(round_, report))
+    assert expected.penalties == [conviction(0, EVE), 1 << 160] and document_of(job, expected).model
+
+    (job.bench.journal.folder / "state-1").unlink()
+    with contextlib.closing(job.new_bench()) as bench:
+        await bench.compute("sabotage", partial(crash_in, "hydra_node.protocol.jobs.accusations.replay"))
+        unable = await round_.load(bench, round_.opened)
+        with pytest.raises(CouldNotCheckError, match="accusation 0"):  # a member backs only what it has replayed
+            await job.result(unable, vote_of(round_, report))
+        assert await job.result(unable, vote_of(round_, report, by_jury=True)) == expected
+
+
+@pytest.mark.parametrize("reached", [0, 3, 4, 13])
+async def test_an_accusation_that_only_some_jurors_could_judge_affects_nothing_else(
+    job: RecordedJob, reached: int
+) -> None:
+    """Of 19 jurors, 6 claim findings that they withhold. The second file has `reached` some of the 13 others."""
+    swarm = job.restart()
+    job.certify(swarm, swarm.train(1))
+    for _ in range(3):
+        job.accuse_file(WITHHELD)
+    round_ = await job.open_round()
+    eve, ben, ann = (Finding(Judgment({wallet_of(peer): Offence.SUM})) for peer in (EVE, BEN, ANN))
+    reports = (
+        (6, Holdings(0, {0: Finding(), 1: ben, 2: ann}, model="false")),
+        (reached, Holdings(1, {0: eve, 1: ben}, model=WITHHELD)),
+        (13 - reached, Holdings(1, {0: eve}, model=WITHHELD)),
+    )
+    result = await job.result(round_, replace(vote_of(round_, *reports, by_jury=True), quorum=10))
+    assert result.penalties == [conviction(0, EVE), *[conviction(1, BEN)] * (6 + reached >= 10)]
+    assert paid_samples(job, result) == [4, 4, 4] and document_of(job, result).model == WITHHELD
+
+
+async def test_a_full_disk_burns_no_bond(job: RecordedJob) -> None:
+    job.restart()
+    job.accuse_file(job.add(b"evidence"))
+    store = job.bench.services.host.store
+    store.set_quota(store.usage().size + 100_000)
+    round_ = await job.open_round()
+    await round_.gather()
+    assert not (await job.result(round_, vote_of(round_, (QUORUM, round_.holdings())))).penalties
+
+
+async def test_a_flood_is_replayed_after_the_accusations_of_members_and_of_others(job: RecordedJob) -> None:
+    job.history.emit(Accepted, job_id=JOB_ID, validator=wallet_of("member"), draw=0, weight=1, allocation=1)
+    accusations = [job.accuse_file(WITHHELD, name) for name in ("flooder", "flooder", "flooder", "other", "member")]
+    lock, order = PriorityLock(), []
+
+    async def replay(accused: Accused) -> None:
+        async with lock.hold(job.bench.rank(accused)):
+            order.append(accused.number)
+
+    await asyncio.gather(*map(replay, accusations))
+    assert order == [4, 0, 3, 1, 2]
+
+
+def test_a_report_drops_its_last_findings_rather_than_exceed_the_contracts_limit() -> None:
+    finding = Finding(Judgment({wallet_of(str(number)): Offence.EXECUTION for number in range(64)}))
+    data = Holdings(3, dict.fromkeys(reversed(range(320)), finding)).encode()
+    held = Holdings.decode(data)
+    assert len(data) <= MAX_REPORT_BYTES and held is not None
+    assert held.segments == 3 and held.upholds(319) and not held.dismisses(0)
 
 
 async def test_the_model_is_named_while_drand_is_down(job: RecordedJob, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -26,7 +26,8 @@ from hydra_node.p2p.host import Host
 from hydra_node.protocol.campaigns.policy import CampaignPolicy, ItemSchema
 from hydra_node.protocol.campaigns.scores import Scores
 from hydra_validator.campaign import sandboxed
-from hydra_validator.campaign.payloads import Payloads, Reveal, read_file
+from hydra_validator.campaign.payloads import Payloads, Reveal
+from hydra_validator.committee.files import read_file
 from hydra_validator.committee.workers import Workers
 from hydra_validator.scoring import report
 from hydra_validator.scoring.score import Submission, score_campaign

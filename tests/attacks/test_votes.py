@@ -1,0 +1,110 @@
+"""Attempts to split or stall a vote with the files that accusations name, against real validators."""
+
+import asyncio
+import random
+from collections.abc import Callable, Iterator
+from pathlib import Path
+
+import pytest
+
+from hydra_node.chain.bindings import events
+from hydra_node.chain.enums import Review
+from hydra_node.compute.engine.evaluate import checkpoint_buffers
+from hydra_node.ipfs.ipld.unixfs import CHUNK_BYTES, cid_of
+from hydra_node.ipfs.kubo.client import IpfsClient
+from hydra_node.p2p.host import read_api_address
+from hydra_node.protocol.jobs.accusations import evidence_limit
+from hydra_node.protocol.jobs.registration import stake_up_to
+from hydra_validator.adversaries import FalseResult
+from hydra_validator.audit.judge import TrainingJudge
+from tests.attacks.accounts import close_accounts
+from tests.support.validator.audited_job import RATE, STAKE, AuditedJob, Seat, audited_job
+from tests.support.validator.coalition import coalition
+from tests.support.validator.scripted_swarm import negated
+from tests.support.validator.validators import HYDRA, World, running_world
+
+pytestmark = pytest.mark.slow
+Outcome = Callable[..., None]
+APPEALS = pytest.mark.parametrize("world", [900], indirect=True, ids=["appeals"])
+BOND = STAKE // 4
+
+
+@pytest.fixture
+def world(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[World]:
+    yield from running_world(tmp_path, block_time=0, appeal_seconds=getattr(request, "param", 0), grace_seconds=900)
+
+
+async def accuse_at_the_limits(job: AuditedJob, accuser: str, *, warm: str) -> int:
+    """Name files around the size limit, which only the validator `warm` has already. Return the wei of the bonds."""
+    limit = evidence_limit(job.job.spec)
+    sizes = [limit - 1, limit, limit + 1, 2 * limit + 4 * CHUNK_BYTES + 1]
+    data = random.Random(1).randbytes(max(sizes))
+    await asyncio.to_thread(stake_up_to, job.client(accuser), STAKE + len(sizes) * BOND)
+    with IpfsClient(read_api_address(job.agents[warm].folder)) as ipfs:
+        for size in sizes:
+            await asyncio.to_thread(ipfs.add, data[:size], pin=False)
+            await job.accuse_file(accuser, str(await asyncio.to_thread(job.host.ipfs.add, data[:size])))
+    return len(sizes) * BOND
+
+
+async def test_files_at_the_size_limit_do_not_shield_a_cheat(world: World, outcome: Outcome) -> None:
+    committee = {"cold": Seat(9), "warm": Seat(9)}
+    async with audited_job(world, committee, "eve", "ann", min_trainers=1) as job, coalition(job, "eve") as eve:
+        swarm = await eve.swarm()
+        bonds = await accuse_at_the_limits(job, "eve", warm="warm")
+        await job.train("ann")
+        await eve.publish(swarm, [await asyncio.to_thread(swarm.step, {eve.peer("eve"): negated})])
+        accounts = await close_accounts(job, "eve")
+    outcome("a cheat names oversized files that half of the committee already has", **accounts.row())
+    assert accounts.gain("eve") == -STAKE - bonds
+    assert not any(each.vote.attempt for each in job.sponsor.history.find(events.VoteOpened)), "no jury was needed"
+
+
+@APPEALS
+async def test_files_at_the_size_limit_do_not_shield_a_captured_committee(world: World, outcome: Outcome) -> None:
+    """The committee has 31% of the stake, so the jury needs both of the others."""
+    async with (
+        audited_job(world, {"liar": Seat(agent=FalseResult)}, "ann", "cold", "warm", min_trainers=1) as job,
+        coalition(job, "ann") as ann,
+    ):
+        jurors = [job.validate(name, stake=1000 * HYDRA) for name in ("cold", "warm")]
+        swarm = await ann.swarm()
+        await job.until(lambda: all(each.reported("staked") for each in jurors), "the jurors' stake")
+        bonds = await accuse_at_the_limits(job, "liar", warm="warm")
+        await ann.train(swarm, 8)
+        accounts = await close_accounts(job, "liar")
+        assert (await job.event(events.RoundSettled)).review == Review.FAULTED
+    outcome("a captured committee names oversized files that one juror already has", **accounts.row())
+    assert accounts.profit["liar"] < -bonds and accounts.profit["ann"] == 96 * RATE and accounts.document.model
+
+
+@APPEALS
+async def test_naming_the_model_in_an_accusation_does_not_delete_it(
+    world: World, outcome: Outcome, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """On a public chain, a round is cleaned up once it is final, when the next one may have stored the model."""
+    clean_up = TrainingJudge._clean_up_round
+    cleaned: list[int] = []
+
+    async def clean_up_late(judge: TrainingJudge, settled: events.RoundSettled) -> None:
+        watch = judge.services.watch
+        await watch.until(lambda: watch.find(events.ResultProposed, round=2))
+        await clean_up(judge, settled)
+        cleaned.append(settled.round)
+
+    monkeypatch.setattr(TrainingJudge, "_clean_up_round", clean_up_late)
+    async with audited_job(world, {"val": Seat()}, "eve", min_trainers=1) as job, coalition(job, "eve") as eve:
+        swarm = await eve.swarm()
+        steps = await asyncio.to_thread(swarm.train, 8)
+        model = b"".join(checkpoint_buffers(job.job.program, swarm.state.parameters, 8))
+        await job.accuse_file("eve", str(cid_of(model)))
+        await eve.publish(swarm, steps)
+        await job.event(events.ResultProposed, round=1)
+        await job.accuse_file("eve", "a reason for a second round")
+        await job.skip_appeals(1)
+        await job.until(lambda: cleaned, "the cleanup")
+        await job.skip_appeals(2)
+        accounts = await close_accounts(job, "eve")
+        assert accounts.document.model == str(cid_of(model))
+        assert await asyncio.to_thread(job.host.ipfs.cat, cid_of(model)) == model
+    outcome("an accusation names the model, so that it is deleted with the evidence", **accounts.row())
