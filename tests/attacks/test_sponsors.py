@@ -82,9 +82,9 @@ HOSTILE_TERMS: dict[str, tuple[dict[str, Any], str]] = {
     "more to replay than the notice allows": (
         {
             "steps": 10_000,
-            "global_batch": 50_000,
+            "global_batch": 2000,
             "rate": 1,
-            "window": 120,
+            "window": 20,
             "min_link_speed": 10**11,
             "micro_batch": 64,
         },
