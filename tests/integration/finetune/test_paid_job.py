@@ -40,6 +40,6 @@ def test_the_job_is_audited_paid_and_exported(tmp_path: Path) -> None:
     assert [event for event in log if event["event"] == "audited"][-1]["steps"] == 32
     card = (model / "README.md").read_text()
     assert DEFAULT_MODEL in card and "apache-2.0" in card and "Dataset CID: baf" in card
-    assert "hydra-node job verify 1" in card and "of the work was replayed" in card
+    assert "hydra-node job verify 1" in card and "of the steps in full" in card
     texts = ("my parcel still has not arrived", "the chair is broken")
     assert python("-c", CLASSIFY, str(model), *texts).split() == ["delivery", "damage"]

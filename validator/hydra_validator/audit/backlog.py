@@ -7,6 +7,9 @@ So each member limits a trainer's *exposure*: its certified pay for steps so rec
 be running. The member reckons that time from the expected draws, and not from its own. All members therefore wait
 alike for whichever of them has drawn a false contribution, and the wait tells a trainer nothing about the draws. With a
 stake of hours and steps of minutes, honest trainers do not reach the limit.
+
+Many identities could each stay below it, and together outrun a member until its backlog is full. So certificates also
+never run further ahead of the expected replays than a part of a backlog.
 """
 
 import math
@@ -18,12 +21,24 @@ from hydra_node.protocol.jobs import deterrence, estimate
 from hydra_validator.audit.sampling import Replay, Sampling, StepWork
 from hydra_validator.audit.timing import Timing
 
+PACE_MARGIN = 1.25
+"""On the expected time of replays. A member that is busy all the time on average would fall behind by chance."""
+PACED_SHARE = 1 / 4
+"""Of a full backlog, by which certificates may run ahead of the expected replays."""
+
 
 class _Recent(NamedTuple):
-    """A checked step, and the time by which a member that had drawn a part of it would have accused it."""
+    """A checked step.
+
+    Attributes:
+        paced_until: Before this time, a member cannot be expected to have room for its draws.
+        exposed_until: By this time, a member that had drawn a part of it would have accused it.
+    """
 
     work: StepWork
-    until: float
+    checked_at: float
+    paced_until: float
+    exposed_until: float
 
 
 class Backlog:
@@ -80,45 +95,49 @@ class Backlog:
         if not self.sampling.spec.audit_rate:
             return
         queued = max(0.0, self._expected_idle_at - now)
-        self._expected_idle_at = now + queued + self.sampling.expected_samples(work) / timing.samples_per_s
+        self._expected_idle_at = (
+            now + queued + PACE_MARGIN * self.sampling.expected_samples(work) / timing.samples_per_s
+        )
         # The drawn contribution waits for the queue and for one that is already running, and then takes its own time.
         largest = max(work.samples.values(), default=0) / timing.samples_per_s
         delay = min(queued + 2 * largest + timing.accusation_seconds, timing.longest_delay)
-        self._held.append(_Recent(work, now + delay))
-        self._release()
+        capacity = min(timing.window / 2, estimate.backlog_steps(timing.spec) * largest)
+        paced_until = now + min(queued - PACED_SHARE * capacity, delay)
+        self._held.append(_Recent(work, now, paced_until, exposed_until=now + delay))
+        self._release(now)
 
     def on_resumed(self, step: int) -> None:
         """Forget the exposure of the steps from `step` on, which will not be paid unless they are checked again."""
         self._held = deque(each for each in (*self._exposed, *self._held) if each.work.step < step)
         self._exposed.clear()
         self._exposure.clear()
-        self._release()
 
-    def on_time(self, now: float) -> None:
-        """End the exposure of the oldest steps, as far as it is over."""
-        if self._replays_first:
-            awaited = self.records
-            now = math.inf
-        elif self.is_judging:
-            return
-        else:  # this binds only a member that is further behind than anybody expects
-            awaited = {replay.record for replay in self.replays if replay.peer is not None}
-        while recent := self._exposed or self._held:
-            work, until = recent[0]
-            if until > now or work.record in awaited:
-                break
+    def on_time(self, now: float, *, is_closing: bool = False) -> None:
+        """End the exposure of the oldest steps, as far as it is over. Once the job `is_closing`, time is limited."""
+        while (recent := self._exposed or self._held) and self._is_over(recent[0], now, is_closing):
             if self._exposed:
-                self._exposure.subtract(work.samples)
+                self._exposure.subtract(recent[0].work.samples)
             recent.popleft()
-        self._release()
+        self._release(now)
 
     def first_held_step(self) -> int | None:
         """Return the first checked step that must not be certified yet, if there is one."""
         return self._held[0].work.step if self._held else None
 
-    def _release(self) -> None:
+    def _is_over(self, recent: _Recent, now: float, is_closing: bool) -> bool:
+        unfinished = [replay for replay in self.replays if replay.record == recent.work.record]
+        if self._replays_first:
+            return not unfinished
+        # Otherwise a sponsor could keep the last steps unpaid, with an accusation that is slow to judge.
+        if is_closing and now >= recent.checked_at + self._timing.longest_delay:
+            return True
+        # Its own draws hold up only a member that is further behind than anybody expects.
+        is_late = any(replay.peer is not None for replay in unfinished)
+        return now >= recent.exposed_until and not is_late and not self.is_judging
+
+    def _release(self, now: float) -> None:
         """Stop holding steps for as long as every trainer's exposure stays within the limit."""
-        while self._held and not self._replays_first:
+        while self._held and not self._replays_first and now >= self._held[0].paced_until:
             samples = self._held[0].work.samples
             largest = max((self._exposure[peer] + count for peer, count in samples.items()), default=0)
             if largest * self.sampling.terms.rate_per_sample > self._exposure_limit:

@@ -13,7 +13,7 @@ from hydra_node.chain.bindings.structs import Attempt
 from hydra_node.protocol.jobs.head import Head, Restart
 from hydra_validator.audit.backlog import Backlog
 from hydra_validator.audit.sampling import StepWork
-from hydra_validator.audit.timing import Timing
+from hydra_validator.audit.timing import MAX_STALL_DOUBLINGS, Timing
 
 RECOVERY_SECONDS = 8.0
 """For which no trainer must have had a quorum before a restart."""
@@ -77,6 +77,7 @@ class Certifier:
         self.trainers = Trainers({})
         self._target: int | None = None
         self._moved_at = self._checked_at = self._swarm_seen_at = self._too_few_at = self._observed_at = now
+        self._longest_step = 0.0  # of this attempt, in seconds
         self._segment_from = 0
         self._segment_began_at = now
 
@@ -89,7 +90,8 @@ class Certifier:
         is_new_attempt = head.restarts != self.head.restarts
         if is_new_attempt:
             self._checked.clear()
-            self._swarm_seen_at = now
+            self._longest_step = 0.0
+            self._swarm_seen_at = self._checked_at = now
         if is_new_attempt or head.step >= self._segment_from + self._segment_steps:
             self._segment_from = head.step
             self._segment_began_at = now
@@ -100,7 +102,7 @@ class Certifier:
 
     def on_trainers(self, trainers: Trainers, now: float) -> None:
         """Note what the trainers say about themselves. Call this regularly, since it also lets time pass."""
-        self._backlog.on_time(now)
+        self._backlog.on_time(now, is_closing=self.is_closing)
         if self._is_behind:  # the trainers may be waiting for this member, so their clocks stand still
             self._checked_at = now
             self._segment_began_at = min(now, self._segment_began_at + now - self._observed_at)
@@ -121,6 +123,7 @@ class Certifier:
         """Note that the next step has passed this member's checks, and has led to the state with this digest."""
         self._checked[work.step + 1] = Checked(work.step + 1, work.record, state)
         self._backlog.on_checked(work, now)
+        self._longest_step = max(self._longest_step, now - self._checked_at)
         self._checked_at = now
 
     def on_convicted(self, wallets: Collection[str]) -> None:
@@ -235,8 +238,10 @@ class Certifier:
 
     @property
     def _stall_seconds(self) -> float:
-        fruitless = sum(began.step == ended.step for began, ended in itertools.pairwise(self.head.restarts))
-        return self.timing.stall_seconds(fruitless)
+        """The usual time, or more for trainers that have shown themselves to be slow."""
+        fruitless = sum(restart.step == self.head.step for restart in self.head.restarts[:-1])
+        observed = min(2 * self._longest_step, self.timing.stall_seconds(MAX_STALL_DOUBLINGS))
+        return max(self.timing.stall_seconds(fruitless), observed)
 
 
 def choose_roster(

@@ -22,6 +22,7 @@ from hydra_node.system.sandbox.process import CouldNotCheckError
 from hydra_validator.audit import sandboxed
 from hydra_validator.audit.backlog import Backlog
 from hydra_validator.audit.certifier import Certifier, Checked, Trainers
+from hydra_validator.audit.missed_steps import MissedSteps
 from hydra_validator.audit.moves import HeadMover
 from hydra_validator.audit.replayer import RETRY_SECONDS, Replayer, work_of
 from hydra_validator.audit.sampling import Sampling
@@ -63,15 +64,15 @@ class CommitteeMember:
         self._backlog = Backlog(sampling, timing)
         self._certifier = Certifier(timing, self._backlog, time.monotonic())
         self._replayer = Replayer(bench, self._backlog, self._certifier.on_convicted)
+        self._missed = MissedSteps(bench, self._backlog, self._replayer, head_of(self._history, self._job_id))
         self._mover = HeadMover(bench, self._certifier)
         self._enrollment = Enrollment()
         self._position: _Position | None = None
-        self._followed_to = -1  # the head when this member last found no step to check
 
     @property
     def has_finished(self) -> bool:
         """Whether this member has drawn from every step that it can get, and has replayed what it drew."""
-        has_followed = max(self._followed_to, self._status().steps) >= head_of(self._history, self._job_id).step
+        has_followed = self._missed.step >= head_of(self._history, self._job_id).step
         return has_followed and self._replayer.is_idle
 
     async def run(self) -> None:
@@ -117,6 +118,7 @@ class CommitteeMember:
 
                 # Replay in the background. A false step is accused there, whether or not it is certified by then.
                 self._replayer.add(replays)
+                self._missed.on_checked(number, work.record)
 
                 # Certify. Once a quorum has signed, the next round pays for the step's samples.
                 position.step += 1
@@ -131,10 +133,7 @@ class CommitteeMember:
     async def _follow(self) -> None:
         while True:
             try:
-                head_step = self._certifier.head.step
                 if not await self._advance():
-                    if not self._backlog.is_full:
-                        self._followed_to = head_step
                     await self._watch.next_update()
             except FollowerLostError:
                 self._position = None
@@ -145,6 +144,7 @@ class CommitteeMember:
     async def _advance(self) -> bool:
         """Audit one step, or return to the head if this member's log is not on it. Return whether that was progress."""
         position = self._position
+        self._missed.on_head(self._certifier.head)
         if not self._certifier.head.attempt:
             await self._bench.follow("the inputs", partial(sandboxed.prepare, self._bench.setting))
             return False
@@ -167,6 +167,7 @@ class CommitteeMember:
         """Continue from the state at the head; return False if it is not available now."""
         bench = self._bench
         head = self._certifier.head
+        await self._missed.draw_up_to(head)
         swarm = swarm_id(self._client, self._job_id, head.attempt)
         roster = Roster(self._enrollment.peers(head.roster), head.first_step)
         call = partial(sandboxed.resume, bench.setting, head.step, head.state, swarm, roster)
@@ -194,10 +195,9 @@ class CommitteeMember:
             views, entry = await self._sources.read_step(peer, attempt, wanted, known_views, certified)
             return peer, OfferedStep(attempt, views, entry, is_stored=False)
 
-        offers = self._sources.offers(
+        offers = self._sources.step_offers(
             has_it=lambda status: status.attempt == attempt and status.steps > wanted,
             fetch=fetch,
-            patience=self._certifier.timing.patience,
             is_wanted=lambda: self._certifier.head.attempt == attempt and self._position is position,
         )
         async with contextlib.aclosing(offers):
@@ -237,7 +237,7 @@ class CommitteeMember:
 
     def _needed_states(self) -> tuple[int, list[int]]:
         """Return the earliest step that the journal must reach, and the checkpoint of the latest round, if any."""
-        floor = head_of(self._history, self._job_id, final=True).step
+        floor = min(self._missed.step, head_of(self._history, self._job_id, final=True).step)
         rounds = self._watch.find(RoundOpened, job_id=self._job_id)
         if not rounds:
             return floor, []

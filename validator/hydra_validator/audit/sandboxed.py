@@ -15,6 +15,7 @@ import msgspec
 
 from hydra_node.allreduce.core.log import Entry
 from hydra_node.allreduce.core.roster import Roster
+from hydra_node.allreduce.tensor.vectors import from_bytes
 from hydra_node.chain.bindings.structs import TrainingTerms
 from hydra_node.compute.data.sampler import Sampler
 from hydra_node.compute.engine import profiler
@@ -29,8 +30,8 @@ from hydra_node.protocol.jobs import accusations, estimate
 from hydra_node.protocol.jobs.job import TrainingJob, open_program, open_samples
 from hydra_node.protocol.jobs.journal import Journal
 from hydra_node.protocol.jobs.journal_sync import checkpoint_interval
-from hydra_node.protocol.jobs.replay import Offence, Verdict, replay_contribution, replay_in_parts
-from hydra_node.protocol.jobs.segments import SignedStep, store_evidence
+from hydra_node.protocol.jobs.replay import Offence, Verdict, replay_contribution, replay_in_parts, sampler_after
+from hydra_node.protocol.jobs.segments import InvalidStepError, SignedStep, store_evidence
 from hydra_validator.audit.follower import Follower, RefutedStep
 from hydra_validator.committee.workers import StoreAccess
 
@@ -172,6 +173,7 @@ class _Loaded:
     device: str
     journal: Journal
     follower: Follower | None = None
+    rewound: TrainState | None = None
     step_replay: _StepReplay | None = None
 
     @functools.cached_property
@@ -208,6 +210,7 @@ def import_state(setting: Setting, folder: str, step: int, digest: bytes) -> boo
 def resume(setting: Setting, step: int, digest: bytes, swarm: bytes, roster: Roster) -> bool:
     """Follow an attempt from the state with `digest` after `step` steps. Return False if the journal lacks it."""
     loaded = _load(setting)
+    loaded.rewound = None
     state = loaded.journal.rebuild(loaded.job.program, step, digest)
     if state is not None:
         loaded.follower = Follower(setting.spec, state, swarm, roster)
@@ -235,13 +238,7 @@ def check(
     """
     loaded = _load(setting)
     follower = loaded.require_follower()
-
-    def save(step: SignedStep, before: TrainState) -> None:
-        if save_as:
-            with atomic_write(Path(save_as)) as file:
-                file.writelines(accusations.encode_evidence(step, before))
-
-    outcome = follower.check(offer.views, offer.entry, trainers, save)
+    outcome = follower.check(offer.views, offer.entry, trainers, functools.partial(_save, save_as))
     if isinstance(outcome, RefutedStep):
         evidence = accusations.publish_evidence(loaded.ipfs, outcome.step, follower.state, setting.tag)
         return Refuted(outcome.culprits, evidence)
@@ -249,6 +246,37 @@ def check(
         loaded.journal.add_step(offer.attempt, follower.views, offer.entry)
     loaded.journal.checkpoint(follower.state, floor, checkpoint_interval(setting.spec), keep)
     return Passed(outcome, follower.state.digest())
+
+
+def rewind(setting: Setting, step: int, digest: bytes) -> None:
+    """Prepare `apply_certified` for the steps that follow the state with `digest` after `step` steps."""
+    loaded = _load(setting)
+    loaded.rewound = loaded.journal.rebuild(loaded.job.program, step, digest)
+
+
+def apply_certified(setting: Setting, certified: SignedStep, entry: Entry, save_as: str) -> None:
+    """Like `check`, for a step that the chain already names. Neither the follower nor the journal changes.
+
+    Raises:
+        InvalidStepError: `entry` does not hold the result of that step.
+        FollowerLostError: The state before it is not available.
+    """
+    state = _load(setting).rewound
+    if state is None:
+        raise FollowerLostError("the state before them is lost")
+    record = certified.record
+    is_complete = len(entry.result) == state.parameters.nbytes
+    if not is_complete or SignedStep.of(record, from_bytes(entry.result)) != certified:
+        raise InvalidStepError(f"a peer sent another step {record.step} than the certified one")
+    sampler = sampler_after(setting.spec, state, record)
+    _save(save_as, certified, state)
+    state.apply(from_bytes(entry.result), sampler)
+
+
+def _save(file: str, step: SignedStep, before: TrainState) -> None:
+    if file:
+        with atomic_write(Path(file)) as opened:
+            opened.writelines(accusations.encode_evidence(step, before))
 
 
 # Replaying

@@ -7,7 +7,7 @@ from hydra_node.chain.bindings.structs import TrainingTerms
 from hydra_node.compute.spec import HOME_LINK_SPEED, TrainingSpec, vector_format
 from hydra_node.protocol.jobs import estimate, pace
 
-MAX_STALL_DOUBLINGS = 4
+MAX_STALL_DOUBLINGS = 2
 
 
 @dataclass(frozen=True)
@@ -32,7 +32,7 @@ class Timing:
 
     @property
     def patience(self) -> float:
-        """The seconds to wait for a source's step, or for another member's proposal, before turning elsewhere."""
+        """The most seconds to wait for other members to propose a move."""
         return min(self.stall_seconds() / 6, self.longest_delay / 4)
 
     @property

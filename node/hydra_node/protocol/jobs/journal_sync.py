@@ -24,7 +24,7 @@ from hydra_node.allreduce.core.log import Entry
 from hydra_node.allreduce.core.record import ViewRecord
 from hydra_node.compute.engine.program import Program
 from hydra_node.compute.engine.state import STATE_VECTORS, TrainState, max_state_bytes
-from hydra_node.compute.spec import TrainingSpec, vector_format
+from hydra_node.compute.spec import HOME_LINK_SPEED, TrainingSpec, vector_format
 from hydra_node.errors import HydraError
 from hydra_node.p2p.errors import MalformedFrameError, PeerError
 from hydra_node.p2p.host import Host
@@ -42,6 +42,7 @@ TIMEOUT_SECONDS = 15.0  # of a request, in addition to its transfer
 LINK_SHARE = 32  # a transfer may get only this part of the slowest uplink, if a whole committee reads from it
 MIN_WASTED_SECONDS = 0.5  # by any failure
 MAX_PARALLEL = 4  # fetches of one thing
+PARALLEL_STEP_BYTES = 256 << 20  # allow more fetches of a small step
 MAX_VIEWS = 4096  # of one attempt
 MAX_NEW_VIEWS = 256  # between two steps
 MAX_VIEW_BYTES = 80 << 10
@@ -186,14 +187,16 @@ class PeerJournals:
         fetch: Callable[[str], Coroutine[Any, Any, T]],
         patience: float,
         is_wanted: Callable[[], bool] = lambda: True,
+        parallel: int = MAX_PARALLEL,
     ) -> AsyncGenerator[T, None]:
         """Yield what peers deliver, until the caller accepts one by closing this generator, or all have been asked.
 
         Args:
             has_it: Selects the peers that claim to have it.
             fetch: Gets it from one peer. It may raise UnavailableError or InvalidStepError.
-            patience: The seconds after which to ask a further peer.
+            patience: The seconds after which to ask as many further peers as are being waited for.
             is_wanted: Polled while waiting. The generator ends once it is false.
+            parallel: The most fetches at a time. Beyond that, each new one replaces the oldest.
         """
         running: dict[asyncio.Task[T], tuple[str, float]] = {}  # each fetch's peer and start, the oldest first
         asked: set[str] = set()
@@ -201,9 +204,11 @@ class PeerJournals:
         try:
             while is_wanted():
                 now = time.monotonic()
-                peer = self._choose(has_it, asked) if not running or now >= ask_at else None
-                if peer is not None:
-                    if len(running) == MAX_PARALLEL:
+                # Doubling keeps many peers that stall from costing much more time than one.
+                further = max(1, min(len(running), parallel - len(running)))
+                is_due = not running or now >= ask_at
+                for peer in self._rank(has_it, asked)[:further] if is_due else ():
+                    if len(running) == parallel:
                         await self._drop(running, next(iter(running)))
                     asked.add(peer)
                     running[asyncio.create_task(fetch(peer))] = peer, now
@@ -224,10 +229,21 @@ class PeerJournals:
             for task in list(running):
                 await self._drop(running, task)
 
-    def _choose(self, has_it: Callable[[JournalStatus], bool], asked: Collection[str]) -> str | None:
+    def step_offers(
+        self,
+        has_it: Callable[[JournalStatus], bool],
+        fetch: Callable[[str], Coroutine[Any, Any, T]],
+        is_wanted: Callable[[], bool] = lambda: True,
+    ) -> AsyncGenerator[T, None]:
+        """Like `offers`, for one step. A peer that only claims to have it costs about the time of two transfers."""
+        patience = 2 * step_limit(self._spec) / HOME_LINK_SPEED
+        parallel = max(MAX_PARALLEL, PARALLEL_STEP_BYTES // step_limit(self._spec))
+        return self.offers(has_it, fetch, patience, is_wanted, parallel)
+
+    def _rank(self, has_it: Callable[[JournalStatus], bool], asked: Collection[str]) -> list[str]:
         candidates = [peer for peer, status in self.statuses.items() if peer not in asked and has_it(status)]
         random.shuffle(candidates)
-        return min(candidates, key=self._spent.__getitem__, default=None)
+        return sorted(candidates, key=self._spent.__getitem__)
 
     async def _drop(self, running: dict[asyncio.Task[T], tuple[str, float]], task: asyncio.Task[T]) -> None:
         self._blame(*running.pop(task))

@@ -41,6 +41,22 @@ def test_a_late_replay_or_judgment_adds_nothing_to_what_a_cheat_earns() -> None:
     assert held_at(backlog, 1000) is None, "no certificate waits for coverage"
 
 
+def test_a_slow_accusation_holds_no_step_beyond_the_end_of_work() -> None:
+    timing = timing_of(stake=3 * BATCH)
+    backlog = backlog_of(timing)
+    check(backlog, 2, {"ann": BATCH})
+    backlog.is_judging = True
+    backlog.on_time(timing.longest_delay, is_closing=True)
+    assert backlog.first_held_step() is None
+
+
+def test_a_relay_of_identities_cannot_outrun_the_expected_replays() -> None:
+    backlog = backlog_of(timing_of(stake=STAKE, window=40))
+    for step in range(100):
+        backlog.on_checked(StepWork(step, bytes([step]), {f"sybil {step}": BATCH}), now=0)
+    assert [held_at(backlog, now) for now in (0, 5, 20)] == [23, 46, None]
+
+
 def test_at_a_rate_of_one_a_step_is_held_until_it_is_replayed() -> None:
     backlog = backlog_of(timing_of(audit_rate=1.0))
     first, second = (Replay(step, bytes([step]), None, BATCH) for step in range(2))

@@ -109,7 +109,7 @@ def test_trainers_that_wait_for_a_delayed_certificate_have_not_stalled() -> None
 
 
 def test_trainers_that_are_much_slower_than_the_committee_get_more_time() -> None:
-    certifier, step_seconds, now = following(0, samples_per_s=BATCH / 20), 500, 0
+    certifier, step_seconds, now = following(0, samples_per_s=BATCH / 20), 300, 0
     for _ in range(4):
         now += step_seconds
         certifier.on_trainers(TRAINING, now)
@@ -118,6 +118,16 @@ def test_trainers_that_are_much_slower_than_the_committee_get_more_time() -> Non
             return
         certifier.on_head(restarted(certifier.head, attempt), now)
     pytest.fail("no attempt lasted for a step")
+
+
+def test_old_failures_do_not_prolong_a_later_stall() -> None:
+    certifier = following(0, samples_per_s=BATCH / 20)
+    head = certifier.head
+    for _ in range(4):
+        head = restarted(head, Attempt(list(JOINED), [], 0))
+    certifier.on_head(certified(head, SEGMENT), 0)
+    certifier.on_trainers(TRAINING, 100)
+    assert certifier.attempt_to_start(100) is not None
 
 
 def test_the_last_step_gets_no_certificate_of_its_own_because_the_trainers_have_finished() -> None:

@@ -8,8 +8,10 @@ from unittest.mock import AsyncMock
 import pytest
 
 from hydra_node.allreduce.core import record
+from hydra_node.allreduce.core.messages import pack_entries
 from hydra_node.chain.bindings.events import Certified, TrainerBanned
 from hydra_node.chain.bindings.structs import Certificate
+from hydra_node.protocol.jobs.head import head_of
 from hydra_node.protocol.jobs.journal_sync import Activity, JournalStatus
 from hydra_node.system.sandbox.process import CouldNotCheckError
 from hydra_validator.audit import member
@@ -68,6 +70,35 @@ async def test_a_certificate_that_was_held_back_still_finds_its_steps(
     job.restart()
     await follow(job)
     assert job.bench.journal.rebuild(job.job.program, 3, held.state) is not None
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("shown", [0, 2], ids=["left behind by a restart", "shown a rival branch"])
+async def test_certified_steps_that_a_member_has_not_followed_are_still_drawn(
+    job: RecordedJob, monkeypatch: pytest.MonkeyPatch, shown: int
+) -> None:
+    swarm = job.restart()
+    rival = swarm.fork().train(shown)
+    false = [swarm.step({EVE: negated}) for _ in range(2)]
+    sources = job.bench.sources
+    sources.statuses[ANN] = JournalStatus(Activity.TRAINING, 1, shown)
+    monkeypatch.setattr(sources, "read_step", AsyncMock(side_effect=[(each.views, each.entry) for each in rival]))
+    started = await follow(job, audit_rate=0.999999)
+
+    job.certify(swarm, false)
+    if not shown:
+        job.restart(swarm.state)
+    started._certifier.on_head(replace(head_of(job.history, JOB_ID), link=b"moved"), 0)
+    sources.statuses[ANN] = JournalStatus(Activity.SERVING, job.attempt, 2)
+    monkeypatch.setattr(
+        sources, "read", AsyncMock(side_effect=[b"".join(pack_entries([each.entry])) for each in false])
+    )
+    assert not started.has_finished
+    await started._advance()
+    assert started._backlog.records >= {record.digest(each.record) for each in false}
+    while await started._replayer.replay_next():
+        pass
+    assert started._certifier.culprits == [wallet_of(EVE)]
 
 
 @pytest.mark.slow
