@@ -108,15 +108,13 @@ def rehearse(setting: Setting, window: int) -> float:
     """Read every sample, try the model, and return the samples per second that this machine replays.
 
     Raises:
-        HydraError: An input is invalid, or this machine is too small, or too slow for a `window` of that many seconds.
+        HydraError: An input is invalid, or this machine is too small, or no machine could keep the `window`.
     """
     with setting.store.connect() as ipfs:
         job = _open_job(ipfs, setting)
         operations = max(1.0, _mean_operations(ipfs, job))
         _check_window(job.spec, MAX_OPERATIONS_PER_SECOND / operations, window)
-        samples_per_s = profiler.measure(_build_model(job, setting.device), job.samples)
-    _check_window(job.spec, samples_per_s, window)
-    return samples_per_s
+        return profiler.measure(_build_model(job, setting.device), job.samples)
 
 
 def _open_job(ipfs: IpfsClient, setting: Setting) -> TrainingJob:

@@ -91,6 +91,9 @@ async def assess(services: Services, setting: sandboxed.Setting, terms: Training
             samples_per_s = await workers.run(f"the model and the samples of job {job_id}", rehearsal, limits)
 
     clock = pace.clock_of(services.watch.client.deployment.chain_id)
+    needed = estimate.shortest_window(spec, samples_per_s, size, clock)
+    if state.window < needed:
+        raise UnsuitableJobError(f"an audit may take {needed:,} s, but the window is {state.window:,} s")
     needed = estimate.catch_up_seconds(spec, terms, samples_per_s, clock)
     if pace.closing_seconds(state.duration, state.window) < needed:
         raise UnsuitableJobError(

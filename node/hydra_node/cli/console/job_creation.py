@@ -25,7 +25,7 @@ from hydra_node.compute.engine.profiler import state_bytes
 from hydra_node.compute.spec import MAX_TITLE_LENGTH, TrainingSpec, describe_model, job_title, vector_format
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.protocol.jobs.deterrence import describe_guarantee
-from hydra_node.protocol.jobs.estimate import audit_window, catch_up_seconds, check_ceilings
+from hydra_node.protocol.jobs.estimate import catch_up_seconds, check_ceilings, shortest_window
 from hydra_node.protocol.jobs.job import load_spec
 from hydra_node.protocol.jobs.pace import clock_of
 from hydra_node.roles.sponsor import planner
@@ -189,10 +189,9 @@ class JobCreation:
             hint = "training starts once they accept the job; see: hydra-validator run --help"
             self.output.event("no_validators", f"this chain has no validators yet: {hint}")
         check_ceilings(self.client.ceilings, plan.spec, plan.input_bytes, plan.working_bytes)
-        catch_up = catch_up_seconds(
-            plan.spec, price.terms, plan.samples_per_s, clock_of(self.client.deployment.chain_id)
-        )
-        needed = max(audit_window(plan.spec, plan.samples_per_s), catch_up)
+        clock = clock_of(self.client.deployment.chain_id)
+        catch_up = catch_up_seconds(plan.spec, price.terms, plan.samples_per_s, clock)
+        needed = max(shortest_window(plan.spec, plan.samples_per_s, plan.input_bytes, clock), catch_up)
         if price.offer.window < needed or price.offer.duration < 2 * catch_up:
             text = (
                 f"validators as fast as this machine will decline a window below {needed:,} s or a duration below "

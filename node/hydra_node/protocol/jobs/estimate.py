@@ -8,7 +8,7 @@ from hydra_node.chain.contracts.ceilings import Ceilings
 from hydra_node.compute.spec import SgdSpec, TrainingSpec, vector_format
 from hydra_node.protocol.jobs import deterrence
 from hydra_node.protocol.jobs.head import LEAD_SEGMENTS
-from hydra_node.protocol.jobs.pace import Clock, max_segment_steps, segment_steps
+from hydra_node.protocol.jobs.pace import PUBLIC_CLOCK, Clock, max_segment_steps, segment_steps
 
 LATENCY_SECONDS = 1.0  # of one step's message rounds between homes
 LAN_SPEED = 100e6  # bytes per second
@@ -121,7 +121,9 @@ def audit_window(spec: TrainingSpec, samples_per_s: float, input_bytes: int = 0)
     """
     download = input_bytes + _record_bytes(spec, spec.min_trainers) + checkpoint_bytes(spec)
     replays = _ACCUSATIONS * step_seconds(spec, samples_per_s, trainers=1)
-    return math.ceil(download / spec.min_link_speed + replays)
+    # By declaring fast links, a sponsor could otherwise leave a jury too little time.
+    link_speed = min(spec.min_link_speed, PUBLIC_CLOCK.link_speed)
+    return math.ceil(download / link_speed + replays)
 
 
 def catch_up_seconds(spec: TrainingSpec, terms: TrainingTerms, samples_per_s: float, clock: Clock) -> int:
@@ -136,6 +138,11 @@ def catch_up_seconds(spec: TrainingSpec, terms: TrainingTerms, samples_per_s: fl
     replayed_share = spec.audit_rate + deterrence.replay_probability(terms, spec.global_batch)
     replaying = (1 + lead * replayed_share) * spec.global_batch / samples_per_s
     return math.ceil(2 * (following + replaying + clock.accuse_seconds))
+
+
+def shortest_window(spec: TrainingSpec, samples_per_s: float, input_bytes: int, clock: Clock) -> int:
+    """Return the shortest window that a validator with this throughput accepts. A juror starts without the inputs."""
+    return audit_window(spec, samples_per_s) + math.ceil(input_bytes / clock.link_speed)
 
 
 def with_margin(seconds: int, limit: int) -> int:

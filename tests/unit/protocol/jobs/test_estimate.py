@@ -7,6 +7,7 @@ from hydra_node.compute.engine.model import FlatModel
 from hydra_node.compute.engine.state import TrainState
 from hydra_node.compute.spec import TrainingSpec
 from hydra_node.protocol.jobs import estimate
+from hydra_node.protocol.jobs.pace import PUBLIC_CLOCK
 from tests.support.training.digits import digits_spec
 from tests.support.training.programs import digits_program
 
@@ -44,6 +45,12 @@ def test_checkpoint_bytes_match_a_real_state(fields: dict) -> None:
     program = digits_program(**fields)
     state = TrainState.start(program.spec, FlatModel.of(program))
     assert len(state.to_bytes()) == pytest.approx(estimate.checkpoint_bytes(program.spec), abs=1024)
+
+
+def test_fast_declared_links_do_not_shorten_the_time_that_jurors_get() -> None:
+    spec = digits_spec(parameters=DISTILBERT, min_link_speed=10**11)
+    download = 10**9 + estimate.checkpoint_bytes(spec)
+    assert estimate.shortest_window(spec, 1e9, 10**9, PUBLIC_CLOCK) >= download / PUBLIC_CLOCK.link_speed
 
 
 def test_a_job_takes_as_long_as_its_validators_need() -> None:
