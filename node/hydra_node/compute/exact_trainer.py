@@ -12,6 +12,7 @@ from hydra_node.compute.exact import execution, self_test, tracing
 from hydra_node.compute.exact.graph import Array, Graph
 from hydra_node.compute.fidelity.batch_norm import check_frozen_statistics
 from hydra_node.compute.fidelity.comparison import WeightedBatch, comparing
+from hydra_node.compute.fidelity.hooks import refuse_gradient_hooks
 from hydra_node.compute.optim.optimizers import Optimizer, canonicalize, unflatten
 from hydra_node.compute.spec import AdamWSpec, OptimizerSpec, SgdSpec
 from hydra_node.errors import UnsupportedModelError
@@ -105,6 +106,7 @@ class ExactTrainer:
                 expected="parameters that require grad, all of them float32 and on the CPU",
                 remedy="call .float().cpu(), and unfreeze some layers",
             )
+        refuse_gradient_hooks(module)
         threads = threads or torch.get_num_threads()
         _, frozen = tracing.state(module)
         executor = execution.executor(frozen, self_test.choose_device(device), threads)

@@ -27,13 +27,14 @@ from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.protocol.jobs.deterrence import describe_guarantee
 from hydra_node.protocol.jobs.estimate import catch_up_seconds, check_ceilings, shortest_window
 from hydra_node.protocol.jobs.job import load_spec
-from hydra_node.protocol.jobs.pace import clock_of
+from hydra_node.protocol.jobs.pace import clock_of, closing_seconds
+from hydra_node.protocol.jobs.pricing import MAX_FEE_PERCENT
 from hydra_node.roles.sponsor import planner
 from hydra_node.roles.sponsor.draft import Draft
 from hydra_node.roles.sponsor.funding import Sponsor
 from hydra_node.roles.sponsor.gradient_check import GradientCheck
 from hydra_node.roles.sponsor.links import Links
-from hydra_node.roles.sponsor.options import TrainingOptions, check_overrides
+from hydra_node.roles.sponsor.options import AUDIT_RATE, TrainingOptions, check_overrides
 from hydra_node.roles.sponsor.planner import JobPlan
 from hydra_node.system.allocator import release_freed_memory
 from hydra_node.system.filesystem import write_private
@@ -198,6 +199,10 @@ class JobCreation:
                 f"{2 * catch_up:,} s, and the opening fee is then lost: raise --window or --duration"
             )
             self.output.event("short_window", text, needed_seconds=needed)
+        allowed = price.offer.duration - closing_seconds(price.offer.duration, price.offer.window)
+        if allowed < price.needs.lan_seconds:
+            text = f"trainers must stop after {timedelta(seconds=allowed)}, before the last step: raise --duration"
+            self.output.event("short_duration", text, allowed_seconds=allowed)
 
 
 def choose_links(client: ChainClient, kind: Literal["home", "lan"] | None, local_steps: int | None) -> Links:
@@ -216,10 +221,13 @@ def _describe_checking(price: Quote) -> str:
     )
     if fee_share >= price.overhead:
         return text
-    return (
-        f"{text}, so they may decline. A job with few steps or few trainers is expensive to check; "
-        "a higher --min-stake or --min-trainers, or a lower --audit-rate, makes it cheaper"
-    )
+    if price.offer.validator_fee < price.offer.reward * MAX_FEE_PERCENT // 100:
+        advice = f"Raise --validator-fee, which may be up to {MAX_FEE_PERCENT}% of --reward"
+    elif price.spec.audit_rate > AUDIT_RATE:
+        advice = "A lower --audit-rate makes the job cheaper to check"
+    else:
+        advice = "A job is expensive to check if its steps are few or small, or --min-trainers or --min-stake is low"
+    return f"{text}, so they may decline. {advice}"
 
 
 def _describe(plan: JobPlan, price: Quote, check: GradientCheck, links: Links, currency: Currency) -> dict[str, str]:

@@ -131,11 +131,22 @@ def quote(
             expected=f"at least {currency.format(least_reward, 'up')}",
             remedy="raise --reward",
         )
+    if pay + fee > reward and not choices.fee:
+        raise InvalidOptionError(
+            f"the reward of {currency.format(reward)} does not cover {samples} samples and their audits",
+            expected=f"{currency.format(pricing.ample_reward(pay, market), 'up')}, of which any rest is refunded",
+            remedy="increase the reward, or lower --rate",
+        )
 
+    clock = clock_of(market.chain_id)
     needs = estimate.estimate(spec, terms, samples_per_s, input_bytes, market.validators)
+    certifying = estimate.certification_seconds(spec, terms, clock)
+    needs = needs._replace(
+        lan_seconds=max(needs.lan_seconds, certifying), slow_link_seconds=max(needs.slow_link_seconds, certifying)
+    )
     audit_seconds = estimate.audit_window(spec, samples_per_s, input_bytes)
     slow_validator = samples_per_s / estimate.TIME_MARGIN
-    catch_up = estimate.catch_up_seconds(spec, terms, slow_validator, clock_of(market.chain_id))
+    catch_up = estimate.catch_up_seconds(spec, terms, slow_validator, clock)
     ample = max(estimate.with_margin(audit_seconds, limits.max_window), min(catch_up, limits.max_window))
     window = payment.window or default_window(client, ample)
     training_seconds = needs.slow_link_seconds + round(spec.steps * spec.browser_wait)

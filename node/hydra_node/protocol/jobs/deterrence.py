@@ -75,7 +75,7 @@ def describe_guarantee(spec: TrainingSpec, stake: int, currency: Currency) -> st
         return "every validator that signs replays every step first, so no false update passes an honest committee"
     return (
         f"a trainer that skips work loses {currency.format(int(penalty(stake)))}, which is more than it can expect to "
-        f"earn. The committee also replays {100 * spec.audit_rate:g}% of the steps in full. A false step can stay in "
-        "the model even if it is found, and a stake of test tokens deters nobody: for certainty, pass --audit-rate 1 "
-        "or run job verify"
+        f"earn before it is caught. The committee also replays {100 * spec.audit_rate:g}% of the steps in full, and "
+        "at least one. A false step can stay in the model even if it is found, and a stake of test tokens deters "
+        "nobody: for certainty, pass --audit-rate 1 or run job verify"
     )

@@ -140,6 +140,11 @@ def catch_up_seconds(spec: TrainingSpec, terms: TrainingTerms, samples_per_s: fl
     return math.ceil(2 * (following + replaying + clock.accuse_seconds))
 
 
+def certification_seconds(spec: TrainingSpec, terms: TrainingTerms, clock: Clock) -> int:
+    """Return about how long a job's certificates take, one after another. No job is faster than that."""
+    return math.ceil(spec.steps / segment_steps(spec, terms) * clock.accuse_seconds)
+
+
 def shortest_window(spec: TrainingSpec, samples_per_s: float, input_bytes: int, clock: Clock) -> int:
     """Return the shortest window that a validator with this throughput accepts. A juror starts without the inputs."""
     return audit_window(spec, samples_per_s) + math.ceil(input_bytes / clock.link_speed)

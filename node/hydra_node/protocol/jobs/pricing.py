@@ -10,7 +10,6 @@ from fractions import Fraction
 from typing import NamedTuple
 
 from hydra_node.chain.bindings.structs import TrainingTerms
-from hydra_node.chain.finality import LOCAL_CHAINS
 from hydra_node.compute.spec import TrainingSpec
 from hydra_node.protocol.campaigns.terms import DEFAULT_FEE_PERCENT
 from hydra_node.protocol.jobs import deterrence, estimate, pace
@@ -87,6 +86,11 @@ def price(spec: TrainingSpec, samples_per_s: float, market: Market, choices: Cho
     return found
 
 
+def ample_reward(pay: int, market: Market) -> int:
+    """Return a reward that covers `pay` and any default fee, which grows with the reward."""
+    return max(pay + market.least_fee, math.ceil(Fraction(100 * pay, 100 - MAX_FEE_PERCENT)))
+
+
 def _possible_fees(market: Market, choices: Choices, samples: int) -> list[int]:
     """Return one or more fees, in ascending order."""
     if choices.fee:
@@ -109,16 +113,20 @@ def _default_stake(spec: TrainingSpec, samples_per_s: float, market: Market, rat
     step_seconds = estimate.step_seconds(spec, samples_per_s, spec.min_trainers)
     contribution_pay = Fraction(step_pay, spec.min_trainers)
 
-    wanted = Fraction(0)
+    # A small stake forces short segments, each of which costs gas and makes trainers wait for the chain.
+    steps_on_clock = math.ceil(pace.clock_of(market.chain_id).certify_seconds / step_seconds)
+    wanted = Fraction(deterrence.lowest_stake(spec, rate, min(steps_on_clock, pace.max_segment_steps(spec))))
     if 0 < spec.audit_rate < 1:
         penalty = market.validators * deterrence.REPLAYS_PER_PENALTY * contribution_pay / DETERRENCE_OVERHEAD
-        wanted = penalty / deterrence.PENALTY_SHARE
-    if market.chain_id not in LOCAL_CHAINS:  # a small stake forces short segments, and each costs gas
-        segment = min(math.ceil(pace.PUBLIC_CLOCK.certify_seconds / step_seconds), pace.max_segment_steps(spec))
-        wanted = max(wanted, Fraction(deterrence.lowest_stake(spec, rate, segment)))
+        wanted = max(wanted, penalty / deterrence.PENALTY_SHARE)
 
     hours_of_pay = contribution_pay * Fraction(MAX_STAKE_SECONDS / step_seconds)
     expected_pay = Fraction(spec.steps * step_pay, max(spec.min_trainers, EXPECTED_TRAINERS))
-    raised = min(wanted, hours_of_pay, expected_pay, Fraction(market.highest_stake)) // market.unit * market.unit
-    required = math.ceil(Fraction(deterrence.lowest_stake(spec, rate), market.unit)) * market.unit
+
+    def whole_tokens(wei: Fraction | int) -> int:
+        return math.ceil(Fraction(wei, market.unit)) * market.unit
+
+    ceiling = min(hours_of_pay, expected_pay, Fraction(market.highest_stake)) // market.unit * market.unit
+    raised = min(whole_tokens(wanted), ceiling)
+    required = whole_tokens(deterrence.lowest_stake(spec, rate))
     return max(market.usual_stake, required, raised)

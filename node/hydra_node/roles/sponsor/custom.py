@@ -14,6 +14,7 @@ from torch import Tensor, nn
 from hydra_node.compute.data.feeds import MAX_INT32, MIN_INT32, Feed
 from hydra_node.compute.exact.preservation import preserved
 from hydra_node.compute.exact.tracing import Loss
+from hydra_node.compute.fidelity.hooks import refuse_gradient_hooks
 from hydra_node.datasets.columns import Row
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.roles.sponsor.draft import Draft, count_trainable, store_samples
@@ -62,6 +63,7 @@ def draft(
         raise InvalidRequestError(f"padding names the field {unknown[0]!r}", expected=f"one of {list(first)}")
     feeds = [_feed(name, value, padding.get(name)) for name, value in first.items()]
     is_tuple = not isinstance(data, Mapping) and not isinstance(data[0], Mapping)
+    refuse_gradient_hooks(module)
     module = copy.deepcopy(module).to("cpu", torch.float32)
 
     def stored_loss(model: nn.Module, batch: Mapping[str, Tensor]) -> Tensor | Mapping[str, Tensor]:

@@ -116,3 +116,17 @@ def fourier(module, batch):
 def test_what_cannot_be_trained_is_refused_with_the_reason(ipfs, loss, data, reason):
     with pytest.raises(HydraError, match=reason):
         plan(ipfs, linear(), loss, data)
+
+
+@pytest.mark.parametrize("register", ["register_hook", "register_post_accumulate_grad_hook"])
+def test_a_gradient_hook_is_not_lost_with_the_copy_of_the_module(ipfs, register):
+    module = linear()
+    getattr(module.weight, register)(torch.zeros_like)
+    with pytest.raises(HydraError, match="'weight' has a gradient hook"):
+        plan(ipfs, module, classify, {"x": X, "y": Y})
+
+
+def test_a_penalty_on_the_original_module_is_not_taken_for_a_constant(ipfs):
+    original = linear()
+    with pytest.raises(HydraError, match="requires grad"):
+        plan(ipfs, original, lambda *given: classify(*given) + original.weight.square().sum(), {"x": X, "y": Y})

@@ -7,8 +7,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from hydra_node.chain.amounts import HYDRA_TOKEN
-from hydra_node.protocol.jobs import deterrence
-from hydra_node.protocol.jobs.pricing import Choices, Market, Price, price
+from hydra_node.protocol.jobs import deterrence, pace
+from hydra_node.protocol.jobs.pricing import Choices, Market, Price, ample_reward, price
 from tests.support.training.digits import digits_spec
 
 HYDRA = 10**18
@@ -41,6 +41,19 @@ def test_the_stake_rises_to_four_hours_of_pay_before_the_fee_does() -> None:
 def test_a_short_job_asks_for_no_more_stake_than_it_pays_and_is_expensive_to_check() -> None:
     found = price_of(30, 8)
     assert found.terms.stake <= found.pay / 8 and not found.covers_audits
+
+
+def test_the_reward_that_an_error_suggests_suffices() -> None:
+    spec = digits_spec(steps=10, global_batch=1000, audit_rate=1.0)
+    reward = ample_reward(10_000 * HYDRA, MARKET)
+    found = price(spec, 1.0, MARKET, Choices(reward, rate=HYDRA))
+    assert found.pay + found.fee == reward
+
+
+def test_a_fast_job_gets_a_stake_that_needs_few_certificates() -> None:
+    spec = digits_spec(steps=200, audit_rate=0.05)
+    found = price(spec, 1e5, replace(MARKET, chain_id=1337, validators=1), Choices(2000 * HYDRA))
+    assert spec.steps / pace.segment_steps(spec, found.terms) < 12
 
 
 def test_the_fee_leaves_room_for_a_chosen_rate() -> None:
