@@ -14,6 +14,7 @@ from hydra_node.compute.engine.manifest import evaluation_file
 from hydra_node.compute.engine.program import Program, load_program
 from hydra_node.compute.exact.graph import DType, Graph, Node, Operator, View
 from hydra_node.protocol.jobs import pace
+from hydra_node.protocol.jobs.registration import closing_seconds
 from hydra_validator.audit.judge import TrainingJudge
 from hydra_validator.committee.judge import Services, UnsuitableJobError
 from hydra_validator.watch import Watch
@@ -50,7 +51,7 @@ async def test_checked_steps_are_paid_although_a_mole_claims_to_train(
                 await asyncio.to_thread(job.sponsor.settlements.cancel, job_id)
             else:
                 state = job_state(job.sponsor.history, job_id)
-                await job.skip_to(state.work_end - pace.closing_seconds(state.duration, state.window))
+                await job.skip_to(state.work_end - closing_seconds(state.duration, state.window))
             await job.certified(65)
             await job.skip_to(job_state(job.sponsor.history, job_id).work_end)
             accounts = await close_accounts(job, "sponsor", "mole")

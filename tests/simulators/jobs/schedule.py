@@ -9,6 +9,7 @@ from functools import cached_property
 from hydra_node.chain.bindings.structs import TrainingTerms
 from hydra_node.compute.spec import TrainingSpec
 from hydra_node.protocol.jobs import deterrence, estimate, pace
+from hydra_node.protocol.jobs.registration import closing_seconds
 from hydra_validator.audit.timing import Timing
 from tests.simulators.allreduce.invariants import BATCH, SIZE
 from tests.support.training.digits import digits_spec
@@ -153,7 +154,7 @@ class JobSchedule:
             timing,
             {"trainer0": None, "trainer1": None, "trainer2": rng.choice((None, Attack.SILENT))},
             {f"validator{index}": None for index in range(3)} | {"validator3": rng.choice((None, *Betrayal))},
-            stop_at=min(canceled_at, duration - pace.closing_seconds(duration, window)),
+            stop_at=min(canceled_at, duration - closing_seconds(duration, window)),
             work_end=min(canceled_at + NOTICE_SECONDS + window, duration),
         )
 

@@ -18,6 +18,7 @@ from hydra_node.ipfs.errors import INVALID_CONTENT, StorageError
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.protocol.jobs import deterrence, estimate, pace
 from hydra_node.protocol.jobs.job import PROGRAM_EXTRA_BYTES, input_bytes, load_spec, pin_inputs
+from hydra_node.protocol.jobs.registration import closing_seconds
 from hydra_validator.audit import sandboxed
 from hydra_validator.committee.judge import Services, UnsuitableJobError
 from hydra_validator.committee.resources import free_disk
@@ -95,7 +96,7 @@ async def assess(services: Services, setting: sandboxed.Setting, terms: Training
     if state.window < needed:
         raise UnsuitableJobError(f"an audit may take {needed:,} s, but the window is {state.window:,} s")
     needed = estimate.catch_up_seconds(spec, terms, samples_per_s, clock)
-    if pace.closing_seconds(state.duration, state.window) < needed:
+    if closing_seconds(state.duration, state.window) < needed:
         raise UnsuitableJobError(
             f"certifying the last steps may take {needed:,} s",
             expected="a window as long, and a duration twice as long",

@@ -6,6 +6,7 @@ from functools import cached_property
 from hydra_node.chain.bindings.structs import TrainingTerms
 from hydra_node.compute.spec import HOME_LINK_SPEED, TrainingSpec, vector_format
 from hydra_node.protocol.jobs import estimate, pace
+from hydra_node.protocol.jobs.registration import closing_seconds
 
 MAX_STALL_DOUBLINGS = 2
 
@@ -28,7 +29,7 @@ class Timing:
     @property
     def longest_delay(self) -> float:
         """The most seconds for which replays may delay a certificate, which must still precede the end of work."""
-        return pace.closing_seconds(self.duration, self.window) / 2
+        return closing_seconds(self.duration, self.window) / 2
 
     @property
     def patience(self) -> float:

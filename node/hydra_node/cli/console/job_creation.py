@@ -27,8 +27,9 @@ from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.protocol.jobs.deterrence import describe_guarantee
 from hydra_node.protocol.jobs.estimate import catch_up_seconds, check_ceilings, shortest_window
 from hydra_node.protocol.jobs.job import load_spec
-from hydra_node.protocol.jobs.pace import clock_of, closing_seconds
+from hydra_node.protocol.jobs.pace import clock_of
 from hydra_node.protocol.jobs.pricing import MAX_FEE_PERCENT
+from hydra_node.protocol.jobs.registration import closing_seconds
 from hydra_node.roles.sponsor import planner
 from hydra_node.roles.sponsor.draft import Draft
 from hydra_node.roles.sponsor.funding import Sponsor

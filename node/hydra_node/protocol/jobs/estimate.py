@@ -127,7 +127,7 @@ def audit_window(spec: TrainingSpec, samples_per_s: float, input_bytes: int = 0)
 
 
 def catch_up_seconds(spec: TrainingSpec, terms: TrainingTerms, samples_per_s: float, clock: Clock) -> int:
-    """Return the `pace.closing_seconds` that a validator with this throughput needs.
+    """Return the `closing_seconds` that a validator with this throughput needs.
 
     When trainers stop, they may be two segments ahead. A sponsor could have those for nothing if it made them too
     costly to check before the work ends. Checking may take half of the time; the rest is for delayed certificates.

@@ -59,14 +59,6 @@ def segment_steps(spec: TrainingSpec, terms: TrainingTerms) -> int:
     return min(by_stake, max_segment_steps(spec))
 
 
-def closing_seconds(duration: int, window: int) -> int:
-    """Return how long before a job's deadline trainers stop, so that the committee can certify their last steps.
-
-    The notice after a cancellation is longer. Validators decline a job in which this time does not suffice.
-    """
-    return min(window, duration // 2)
-
-
 def is_lead_too_long(committed_at: Mapping[int, float], head_step: int) -> bool:
     """Return whether a trainer should wait for a certificate, given when its swarm committed each step, in seconds.
 

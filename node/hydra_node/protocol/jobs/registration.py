@@ -11,7 +11,6 @@ from hydra_node.chain.rpc.clock import chain_time
 from hydra_node.errors import HydraError
 from hydra_node.p2p.identity import Identity
 from hydra_node.protocol.jobs.admission import sign_binding
-from hydra_node.protocol.jobs.pace import closing_seconds
 
 
 class RegistrationError(HydraError):
@@ -51,6 +50,14 @@ def bind_peer(client: ChainClient, identity: Identity) -> None:
 def has_joined(client: ChainClient, job_id: int) -> bool:
     """Return whether this wallet has joined a job."""
     return any(client.training.trainer(job_id, client.address).peer_key)
+
+
+def closing_seconds(duration: int, window: int) -> int:
+    """Return how long before a job's deadline trainers stop, so that the committee can certify their last steps.
+
+    The notice after a cancellation is longer. Validators decline a job in which this time does not suffice.
+    """
+    return min(window, duration // 2)
 
 
 def seconds_left(job: Job, now: int) -> int:

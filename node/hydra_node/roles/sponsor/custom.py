@@ -199,8 +199,8 @@ def _two_copies(feeds: list[Feed], row: Row, length: int) -> dict[str, Tensor]:
 
 def _try_loss(module: nn.Module, loss: Loss, batch: dict[str, Tensor], index: int) -> None:
     try:
-        with torch.no_grad(), preserved(module):
-            module.eval()
+        with torch.enable_grad(), preserved(module):
+            module.eval().requires_grad_(False)  # so that only weights outside of it can make the loss require grad
             result = loss(module, batch)
     except (IndexError, RuntimeError) as error:
         raise InvalidRequestError(f"the loss fails on sample {index}: {error}") from error
@@ -210,4 +210,10 @@ def _try_loss(module: nn.Module, loss: Loss, batch: dict[str, Tensor], index: in
             f"for a batch of 2 samples, the loss returns {getattr(losses, 'shape', type(losses).__name__)}",
             expected="one loss for each sample",
             remedy='use reduction="none", and sum or average over all dimensions but the first',
+        )
+    if losses.requires_grad:
+        raise InvalidRequestError(
+            "the loss reads a tensor that requires grad from outside its module, and that tensor would not train",
+            remedy="reach all weights through the loss's first argument, which is a copy of your module, "
+            "and call .requires_grad_(False) on those that should stay fixed",
         )
