@@ -12,9 +12,11 @@ from hydra_node.roles.contributor.submit import repair_content
 DATA = bytes(range(256)) * 40
 
 
-async def test_corrupt_block_is_restored(tmp_path: Path) -> None:
+async def test_corrupt_block_is_restored(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     async with Host.start(tmp_path) as host:
         cid = await asyncio.to_thread(host.ipfs.add, DATA)
+        add, loop, added = host.ipfs.add, asyncio.get_running_loop(), asyncio.Queue[object]()
+        monkeypatch.setattr(host.ipfs, "add", lambda data: loop.call_soon_threadsafe(added.put_nowait, add(data)))
         repair = asyncio.create_task(repair_content(host, {cid: DATA}))
         block = host.store._path(cid.digest)
         for _ in range(2):
@@ -23,7 +25,6 @@ async def test_corrupt_block_is_restored(tmp_path: Path) -> None:
             with pytest.raises(CorruptBlockError):
                 host.store.get(cid)
             async with asyncio.timeout(30):
-                while not host.store.has(cid):  # noqa: ASYNC110  the store has no event to wait for
-                    await asyncio.sleep(0.05)
+                await added.get()  # the block is back earlier, but must not be damaged again before it is pinned
             assert host.store.get(cid) == DATA
         repair.cancel()
