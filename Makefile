@@ -76,7 +76,7 @@ verify: ## the gate, the demo on two chains and every slow test, with a fresh se
 	@echo "verify: passed with seed $(SEED)"
 
 test-attacks: $(NODE) ## play the known attacks on the protocol and print who gains and who loses
-	$(PYTEST) $(PARALLEL) tests/attacks
+	$(PYTEST) $(PARALLEL) tests/attacks tests/unit/validator/test_limits.py
 
 test-phones: $(NODE) ## emulated phones give photos and train a paid job through a gateway (needs Chromium)
 	$(PYTEST) -rP tests/browser/gateway
