@@ -138,6 +138,12 @@ class Comparison:
                 "please report it, and choose another layer or model",
             )
 
+    def check_repeatable(self, batch: WeightedBatch, calls: int) -> None:
+        """Require that many calls give the same losses. A trace would keep the branch that Python drew for it."""
+        first = self._run_torch([batch], point=0, backward=False)
+        for _ in range(calls):
+            _require_repeatable(self._run_torch([batch], point=0, backward=False), first)
+
     def effect_of_splitting(
         self, whole: WeightedBatch, parts: Sequence[WeightedBatch], *, backward: bool = True
     ) -> Difference | None:

@@ -56,6 +56,9 @@ def draft(
     Raises:
         InvalidRequestError: A sample is invalid, or the loss fails on it or does not return one value per sample.
     """
+    if isinstance(data, Mapping):
+        # Indexing a pandas column looks up a label, which would pair a shuffled table's rows with the wrong targets.
+        data = {name: values.to_numpy() if hasattr(values, "iloc") else values for name, values in data.items()}
     count = _count_samples(data)
     first = _read_sample(data, 0)
     unknown = sorted(padding.keys() - first.keys())
@@ -124,6 +127,8 @@ def _count_samples(data: Any) -> int:
         if len(set(counts.values())) != 1:
             raise InvalidRequestError(f"the arrays have the lengths {counts}", expected="one row per sample in each")
         count = next(iter(counts.values()))
+    elif hasattr(data, "iloc"):
+        raise InvalidRequestError("the data is a pandas table", remedy="pass a dict of its columns, or of arrays")
     elif hasattr(data, "__len__") and hasattr(data, "__getitem__"):
         count = len(data)
     else:
@@ -202,8 +207,11 @@ def _try_loss(module: nn.Module, loss: Loss, batch: dict[str, Tensor], index: in
         with torch.enable_grad(), preserved(module):
             module.eval().requires_grad_(False)  # so that only weights outside of it can make the loss require grad
             result = loss(module, batch)
-    except (IndexError, RuntimeError) as error:
-        raise InvalidRequestError(f"the loss fails on sample {index}: {error}") from error
+    except (LookupError, RuntimeError) as error:
+        raise InvalidRequestError(
+            f"the loss fails on sample {index}: {error}",
+            expected="a loss that accepts every sample, also in eval mode, in which held-out samples are scored",
+        ) from error
     losses = result.get("loss") if isinstance(result, Mapping) else result
     if not isinstance(losses, Tensor) or losses.shape != (2,):
         raise InvalidRequestError(

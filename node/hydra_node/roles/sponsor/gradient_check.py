@@ -31,6 +31,7 @@ LARGE_DISTANCE = 0.1
 CANDIDATES = 512  # the first samples of the job, among which the batch is chosen
 CANDIDATE_BYTES = 32 << 20
 ENOUGH_SAMPLES = 32
+REPETITIONS = 100  # which find a branch that is taken in one call of twenty, with a probability of 99%
 MAX_OPERATIONS = 10**11  # of the batch, unless two micro-batches exceed it: a few seconds on one core
 MAX_BACKWARD_OPERATIONS = 3 * MAX_OPERATIONS
 VECTORS = 6  # copies of the trainable weights that a comparison holds
@@ -90,6 +91,8 @@ def check_gradient(drafted: Draft, program: Program, train: SampleSource) -> Gra
     trainable = program.unflatten(program.read_parameters(), "state/")
     with comparing(drafted.module, drafted.loss, graphs) as comparison:
         distance = comparison.distance(exact, parts)
+        if isinstance(drafted.recipe, ModuleRecipe):
+            _look_for_rare_faults(comparison, drafted, program, train)
         comparison.check_graphs(graphs, parts, trainable, frozen)
         reads_padding = _check_splitting(comparison, drafted, program, samples)
     if not learns:  # last, because the comparison may know the cause
@@ -100,6 +103,30 @@ def check_gradient(drafted: Draft, program: Program, train: SampleSource) -> Gra
     return GradientCheck(distance, len(samples), len(micro_batches), batch_norms, reads_padding)
 
 
+def _look_for_rare_faults(comparison: Comparison, drafted: Draft, program: Program, train: SampleSource) -> None:
+    """Try a sponsor's own loss on as many calls and samples as are cheap, because a few can miss what matters.
+
+    With 1% of positives, a ranking loss mixes no samples in most small batches, but in nearly every real step.
+    """
+    size = program.manifest.micro_batch
+    affordable = int(MAX_OPERATIONS / _operations(program, 1, program.manifest.buckets[-1]))
+    wanted = max(CANDIDATES, program.spec.global_batch)
+    count = min(wanted, affordable, len(train), CANDIDATE_BYTES // program.manifest.sample_bytes)
+    if count <= size:
+        return
+    samples = _by_length(train.draw_first(program.spec, count))
+    first, *_ = program.micro_batches(samples.take(np.arange(size)))
+    comparison.check_repeatable(_as_part(program, first, first.bucket), min(REPETITIONS, affordable // size))
+    _check_splitting(comparison, drafted, program, samples)
+
+
+def _by_length(samples: Samples) -> Samples:
+    """Return samples in the order in which trainers cut them into micro-batches."""
+    if samples.lengths is None:
+        return samples
+    return samples.take(np.argsort(samples.lengths, kind="stable"))
+
+
 def _choose_samples(program: Program, train: SampleSource) -> Samples:
     """Return samples in order of length that fill at least two micro-batches, the last one only partly.
 
@@ -107,9 +134,7 @@ def _choose_samples(program: Program, train: SampleSource) -> Samples:
     """
     size = program.manifest.micro_batch
     affordable = min(CANDIDATES, len(train), CANDIDATE_BYTES // program.manifest.sample_bytes)
-    candidates = train.draw_first(program.spec, size * max(2, affordable // size))
-    if candidates.lengths is not None:
-        candidates = candidates.take(np.argsort(candidates.lengths, kind="stable"))
+    candidates = _by_length(train.draw_first(program.spec, size * max(2, affordable // size)))
     buckets = [batch.bucket for batch in program.micro_batches(candidates)]
 
     random = np.random.default_rng(0)

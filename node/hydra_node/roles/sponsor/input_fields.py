@@ -34,9 +34,10 @@ def _layer_inputs(module: nn.Module, loss: Loss, batch: Mapping[str, Tensor]) ->
     with contextlib.ExitStack() as hooks, torch.no_grad(), torch.random.fork_rng(devices=[]), preserved(module):
         module.eval()
         for layer in module.modules():
-            if list(layer.parameters(recurse=False)):
+            # A module that contains other layers may receive the labels only to compute the loss.
+            if 0 < len(list(layer.parameters(recurse=False))) == len(list(layer.parameters())):
                 hooks.enter_context(layer.register_forward_pre_hook(record, with_kwargs=True))
         # The loss may reject made-up values. If that keeps them from a layer, the result differs, as it should.
-        with contextlib.suppress(IndexError, RuntimeError, ValueError):
+        with contextlib.suppress(LookupError, RuntimeError, ValueError):
             loss(module, {name: values.clone() for name, values in batch.items()})
     return seen

@@ -172,11 +172,14 @@ def finalize(
     spec = spec.model_copy(update={"first_gradient": first_gradient(model, train)})
 
     speed = profiler.measure(model, train)
-    spec = apply_overrides((links or Links()).adapt(spec, speed), overrides or {})
+    overrides = overrides or {}
+    if "min_link_speed" in overrides:  # which decides how often trainers can afford to communicate
+        spec = apply_overrides(spec, {"min_link_speed": overrides["min_link_speed"]})
+    spec = apply_overrides((links or Links()).adapt(spec, speed), overrides)
     model.program = replace(program, spec=spec)
     if spec.local:
         speed = profiler.measure(model, train)  # now with the inner optimizer
-    if "shares" not in (overrides or {}) and _is_batch_size_irrelevant(model, train, speed):
+    if "shares" not in overrides and _is_batch_size_irrelevant(model, train, speed):
         # Sizing could only give all work to the fastest trainer.
         spec = spec.model_copy(update={"shares": "equal"})
     return JobPlan(

@@ -145,6 +145,13 @@ def test_every_format_of_tool_calls_is_trained_or_refused_alike(sponsor, row):
     assert "the exported model also stops at '<wait>', which ends a response" in sponsor.notes
 
 
+@pytest.mark.parametrize("mark", [tagged, untagged])
+@pytest.mark.parametrize("template", [HEADERS, FORGETS_REASONING], ids=["headers", "forgets"])
+def test_responses_within_a_prompt_are_not_trained(sponsor, template, mark):
+    sponsor.save(mark(template))
+    assert sponsor.targets({"prompt": REASONING[:3], "completion": REASONING[3:]}) == ["so,B<end>"]
+
+
 def test_generation_tags_decide_what_is_trained(sponsor):
     sponsor.save(tagged(BRACKETS.replace("{{ eos_token }}]]", "]]{{ eos_token }}")))
     assert sponsor.targets({"messages": REASONING}) == [" A B"]

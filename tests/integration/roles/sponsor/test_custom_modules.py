@@ -1,6 +1,7 @@
 """Any module, loss and data become a job whose gradient is PyTorch's, or are refused with the reason."""
 
 import numpy as np
+import pandas as pd
 import pytest
 import torch
 from safetensors.torch import load_model
@@ -54,6 +55,22 @@ def test_a_dataset_of_tuples_reaches_the_loss_as_tuples_with_their_types(ipfs):
     data = TensorDataset(torch.tensor(X, dtype=torch.float32), torch.tensor(Y), torch.tensor(X[:, 1] > 0))
     module = linear()
     assert_same_gradient(ipfs, plan(ipfs, module, loss, data), module, loss(module, data[:]))
+
+
+def test_rows_are_paired_by_position_whatever_the_index_of_a_pandas_column(ipfs):
+    module = linear()
+    spec = plan(ipfs, module, classify, {"x": X, "y": pd.Series(Y, index=RANDOM.permutation(len(Y)))})
+    assert_same_gradient(ipfs, spec, module, classify(module, {"x": torch.tensor(X).float(), "y": torch.tensor(Y)}))
+    with pytest.raises(HydraError, match="dict"):
+        plan(ipfs, module, classify, pd.DataFrame({"x": X[:, 0], "y": Y}))
+
+
+def test_a_loss_that_fails_in_eval_mode_is_refused_with_that_reason(ipfs):
+    def loss(module, batch):
+        return {True: classify(module, batch)}[module.training]
+
+    with pytest.raises(HydraError, match="eval mode"):
+        plan(ipfs, linear(), loss, {"x": X, "y": Y})
 
 
 def test_sequences_of_any_length_are_padded_with_the_sponsors_value(ipfs):

@@ -5,6 +5,7 @@ from types import SimpleNamespace
 
 import numpy as np
 import pytest
+import torch
 from torch import nn
 
 from hydra_node.compute.data.samples import Samples
@@ -90,6 +91,23 @@ def test_the_inputs_of_a_sponsors_own_loss_are_told_from_its_labels(ipfs):
     drafted = custom.draft(ipfs, nn.Embedding(8, 8), loss, data, TrainingOptions(), padding={}, license_name="none")
     train, held_out = ({(each["user"].item(), each["item"].item()) for each in side} for side in sides(ipfs, drafted))
     assert (len(train), len(held_out)) == (36, 4) and not train & held_out
+
+
+def test_a_label_that_only_passes_through_the_outer_module_is_no_input(ipfs):
+    class Scaled(nn.Module):
+        def __init__(self):
+            super().__init__()
+            self.scale, self.layer = nn.Parameter(torch.ones(())), nn.Linear(1, 1)
+
+        def forward(self, x, y):
+            return (self.scale * self.layer(x)[:, 0] - y).square()
+
+    data = {"x": np.arange(200.0)[:, None] % 50, "y": np.random.default_rng(0).random(200)}
+    drafted = custom.draft(
+        ipfs, Scaled(), lambda module, batch: module(**batch), data, TrainingOptions(), padding={}, license_name="none"
+    )
+    train, held_out = ({each["x"].item() for each in side} for side in sides(ipfs, drafted))
+    assert held_out and not train & held_out
 
 
 def test_half_of_the_inputs_are_held_out_only_on_request(split, capsys):

@@ -31,11 +31,15 @@ class MaskedTokens(NamedTuple):
 
 @dataclass(frozen=True)
 class Conversation:
-    """Messages that end with a response, the JSON schemas of the `tools` on offer, and a transformers tokenizer."""
+    """Messages that end with a response, the JSON schemas of the `tools` on offer, and a transformers tokenizer.
+
+    The first `context` messages are a prompt. Its responses, such as a wrong answer to correct, are not targets.
+    """
 
     tokenizer: Any
     messages: Sequence[Message]
     tools: list[Any] | None = None
+    context: int = 0
 
     def text(self, **options: bool) -> str:
         """Return what the template writes, given further `options` of `apply_chat_template`."""
@@ -53,11 +57,12 @@ class Conversation:
         """Yield sequences in which each response is a target once. The last one is the whole conversation."""
         if self._marks_responses():
             encoded = self._apply(return_dict=True, return_assistant_tokens_mask=True)
-            yield MaskedTokens(encoded["input_ids"], list(map(bool, encoded["assistant_masks"])))
+            marked = MaskedTokens(encoded["input_ids"], list(map(bool, encoded["assistant_masks"])))
+            yield self._without_context(marked)
             return
         whole = self.ids()
         is_target = [False] * len(whole)
-        for turn in response_indices(self.messages):
+        for turn in response_indices(self.messages, self.context):
             ids = self.first(turn + 1).ids()
             start = self._response_start(turn, ids)
             response = [True] * (len(ids) - start)
@@ -95,11 +100,23 @@ class Conversation:
                 omitted.add("a system, tool or other message")
         return omitted
 
+    def _without_context(self, marked: MaskedTokens) -> MaskedTokens:
+        """Unmark the responses that precede the first one after the context."""
+        turn = response_indices(self.messages, self.context)[0]
+        if turn == response_indices(self.messages)[0]:
+            return marked
+        # Changing that response shows where it is, even if the template rewrites the turns before it.
+        changed = [*self.messages[:turn], Message(role="assistant", content=PROBE), *self.messages[turn + 1 :]]
+        start = _common_length(replace(self, messages=changed).ids(), marked.ids)
+        while start and marked.is_target[start - 1]:
+            start -= 1
+        return MaskedTokens(marked.ids, [False] * start + marked.is_target[start:])
+
     def _depends_on(self, index: int, **changes: Any) -> bool:
         """Return whether changing a message changes the first sequence of `encode` that should contain it."""
         end = len(self.messages)
         if not self._marks_responses():
-            end = 1 + min(turn for turn in response_indices(self.messages) if turn >= index)
+            end = 1 + response_indices(self.messages, max(index, self.context))[0]
         changed = list(self.messages[:end])
         changed[index] = cast(Message, changed[index] | changes)
         return replace(self, messages=changed).text() != self.first(end).text()
@@ -123,9 +140,9 @@ class Conversation:
         return self.tokenizer.apply_chat_template(self.messages, tools=self.tools, **options)
 
 
-def response_indices(messages: Sequence[Message]) -> list[int]:
-    """Return the positions of the assistant's messages that follow another message."""
-    return [index for index, message in enumerate(messages) if index and message["role"] == "assistant"]
+def response_indices(messages: Sequence[Message], start: int = 0) -> list[int]:
+    """Return the positions, from `start` on, of the assistant's messages that follow another message."""
+    return [index for index in range(max(1, start), len(messages)) if messages[index]["role"] == "assistant"]
 
 
 def _common_length(left: list[int], right: list[int]) -> int:

@@ -53,7 +53,7 @@ class LanguageModeling(TextPreprocessor):
         elif isinstance(last, str) and not prompts:
             yield from self._plain(last)
         elif self.processor.chat_template:
-            yield from self._conversation(row, [*_messages("user", prompts), *_messages("assistant", [last])])
+            yield from self._conversation(row, _messages("user", prompts), _messages("assistant", [last]))
         else:
             prompt = "\n\n".join(filter(None, prompts))
             prompt += "" if prompt[-1:].isspace() or last[:1].isspace() else "\n"
@@ -142,17 +142,19 @@ class LanguageModeling(TextPreprocessor):
             self._count_targets(window[1:])
             yield self._sample(window, window)
 
-    def _conversation(self, row: Row, messages: list[Message]) -> Iterator[Row]:
+    def _conversation(self, row: Row, prompt: list[Message], completion: list[Message]) -> Iterator[Row]:
+        messages = [*prompt, *completion]
         context = {column.role: row[column.name] for column in self.columns}
         system = Message(role="system", content=context.get("system") or "")
         if system["content"] and messages[0] != system:
             messages = [system, *messages]
-        turns = response_indices(messages)
+        prompt_length = len(messages) - len(completion)
+        turns = response_indices(messages, prompt_length)
         if not turns:
             self.changes["skipped because no assistant message follows a prompt"] += 1
             return
         tools = json.loads(context["tools"]) if context.get("tools") else None
-        conversation = Conversation(self.processor, messages[: turns[-1] + 1], tools)
+        conversation = Conversation(self.processor, messages[: turns[-1] + 1], tools, prompt_length)
         for part in sorted(conversation.find_omissions()):
             self.changes[f"with {part} that the model's chat template leaves out"] += 1
         self._stop_after_tool_calls(conversation)
