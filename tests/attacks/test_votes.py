@@ -1,22 +1,34 @@
 """Attempts to split or stall a vote with the files that accusations name, against real validators."""
 
 import asyncio
+import contextlib
 import random
 from collections.abc import Callable, Iterator
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
 from hydra_node.chain.bindings import events
+from hydra_node.chain.bindings.structs import Ballot
+from hydra_node.chain.contracts import actions
 from hydra_node.chain.enums import Review
 from hydra_node.compute.engine.evaluate import checkpoint_buffers
+from hydra_node.ipfs.ipld.cid import Cid
+from hydra_node.ipfs.ipld.links import decode_links
 from hydra_node.ipfs.ipld.unixfs import CHUNK_BYTES, cid_of
 from hydra_node.ipfs.kubo.client import IpfsClient
-from hydra_node.p2p.host import read_api_address
-from hydra_node.protocol.jobs.accusations import evidence_limit
+from hydra_node.p2p.exchange.blocks import FETCH_SECONDS
+from hydra_node.p2p.host import Host, read_api_address
+from hydra_node.p2p.tasks import in_background
+from hydra_node.protocol.jobs.accusations import Judgment, evidence_limit
+from hydra_node.protocol.jobs.head import head_of
 from hydra_node.protocol.jobs.registration import stake_up_to
+from hydra_node.protocol.jobs.replay import Offence
 from hydra_validator.adversaries import FalseResult
 from hydra_validator.audit.judge import TrainingJudge
+from hydra_validator.audit.reports import Finding, Holdings
+from hydra_validator.committee.judge import Inputs, ProposedResult
 from tests.attacks.accounts import close_accounts
 from tests.support.validator.audited_job import RATE, STAKE, AuditedJob, Seat, audited_job
 from tests.support.validator.coalition import coalition
@@ -76,6 +88,86 @@ async def test_files_at_the_size_limit_do_not_shield_a_captured_committee(world:
         assert (await job.event(events.RoundSettled)).review == Review.FAULTED
     outcome("a captured committee names oversized files that one juror already has", **accounts.row())
     assert accounts.profit["liar"] < -bonds and accounts.profit["ann"] == 96 * RATE and accounts.document.model
+
+
+class UpholdsUnseen(FalseResult):
+    """Reports that it upholds the first accusation, so that whoever checks its false result needs that file."""
+
+    async def _holdings(self, opened: events.VoteOpened) -> bytes:
+        return Holdings(self._segments(), {0: Finding(Judgment({self._me: Offence.GRADIENT}))}).encode()
+
+    async def _ballot(self, inputs: Inputs, contested: ProposedResult | None) -> Ballot:
+        without_it = ((inputs.quorum, Holdings(self._segments()).encode()),)
+        return await super()._ballot(replace(inputs, reports=without_it), None)
+
+    def _segments(self) -> int:
+        return len(head_of(self._history, self._job_id).certifications)
+
+
+@pytest.mark.parametrize("world", [60], indirect=True, ids=["appeals"])
+async def test_a_file_that_trickles_does_not_shield_a_captured_committee(world: World, outcome: Outcome) -> None:
+    """The file neither arrives nor stalls, so that no check of the result ever ends."""
+    committee = {"liar": Seat(agent=UpholdsUnseen)}
+    async with (
+        audited_job(world, committee, "ann", "first", "second", min_trainers=1, window=40) as job,
+        coalition(job, "ann") as ann,
+    ):
+        jurors = [job.validate(name, stake=1000 * HYDRA) for name in ("first", "second")]
+        swarm = await ann.swarm()
+        await job.until(lambda: all(each.reported("staked") for each in jurors), "the jurors' stake")
+        async with Host.start(world.folder / "offline") as offline:
+            root = await asyncio.to_thread(offline.ipfs.add, random.Random(1).randbytes(16 << 20))
+            links = decode_links(root, offline.store.get(root))
+            blocks = {cid: offline.store.get(cid) for cid in (root, *links)}
+
+        async def trickle() -> None:
+            for cid, block in blocks.items():
+                await asyncio.to_thread(job.host.store.put, cid, block)
+                await asyncio.sleep(FETCH_SECONDS / 2)
+
+        async with in_background(trickle()):
+            await job.accuse_file("liar", str(root))
+            await ann.train(swarm, 8)
+            accounts = await close_accounts(job, "liar")
+        assert (await job.event(events.RoundSettled)).review == Review.FAULTED
+    outcome("a captured committee sends the evidence for its result slowly", **accounts.row())
+    assert accounts.profit["liar"] < -BOND and accounts.profit["ann"] == 96 * RATE
+
+
+@APPEALS
+async def test_silent_providers_do_not_make_a_jury_cut_the_pay(
+    world: World, outcome: Outcome, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The sponsor appeals a true result. Its peers announce every segment, and then keep the juror waiting."""
+    steps = 24
+    for module in ("audited_job", "coalition"):  # a stake that allows only one step in a segment
+        monkeypatch.setattr(f"tests.support.validator.{module}.STAKE", 33 * HYDRA)
+    terms = {"min_trainers": 1, "steps": steps, "rate": HYDRA, "window": 60, "audit_rate": 0.0}
+    async with (
+        audited_job(world, {"val": Seat()}, "ann", "juror", **terms) as job,
+        coalition(job, "ann") as ann,
+        contextlib.AsyncExitStack() as stack,
+    ):
+        juror = job.validate("juror", stake=2000 * HYDRA)
+        swarm = await ann.swarm()
+        await job.until(lambda: juror.reported("staked"), "the juror's stake")
+        moles = []
+        for number in range(12):
+            starting = Host.start(world.folder / f"mole{number}", bootstrap=[str(job.host.address)])
+            moles.append(await stack.enter_async_context(starting))
+            monkeypatch.setattr(moles[-1].exchange._serving, "run", lambda *_: asyncio.Event().wait())
+        for step in range(1, steps + 1):
+            await ann.train(swarm, 1)
+            await job.certified(step)
+            segment = Cid.parse(job.head.certifications[-1].certificate.segment_cid)
+            await asyncio.gather(*(mole.exchange.provide(segment) for mole in moles))
+        proposed = await job.event(events.ResultProposed)
+        await asyncio.to_thread(actions.appeal, job.sponsor, job.job.job_id, proposed.round)
+        assert (await job.event(events.AppealDecided)).review == Review.UPHELD
+        await job.skip_appeals(proposed.round)
+        accounts = await close_accounts(job, "sponsor")
+    outcome("a sponsor appeals, and slows the jury's downloads", **accounts.row())
+    assert accounts.profit["ann"] == 12 * steps * HYDRA
 
 
 @APPEALS

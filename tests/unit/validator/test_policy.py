@@ -19,11 +19,12 @@ def test_a_validator_waits_only_for_stake_that_other_jobs_can_release(needed: in
     assert stake_cover(needed, active=100, allocated=40) is cover
 
 
-def test_only_the_default_budget_stretches_and_only_for_a_false_result() -> None:
+def test_only_the_default_budget_stretches_and_only_for_a_result_that_may_be_false() -> None:
     default = Policy(HYDRA_TOKEN)
-    assert default.affords_appeal(Opinion.FALSE, fee=1000, stake=100, spent=50)
+    for opinion in (Opinion.FALSE, Opinion.WITHHELD, Opinion.TIMED_OUT):
+        assert default.affords_appeal(opinion, fee=1000, stake=100, spent=50)
     assert not default.affords_appeal(Opinion.FALSE, fee=1, stake=100, spent=51)
-    assert not default.affords_appeal(Opinion.WITHHELD, fee=1, stake=100, spent=50)
+    assert not default.affords_appeal(Opinion.CENSORED, fee=1, stake=100, spent=50)
     assert not Policy(HYDRA_TOKEN, appeal_budget=999).affords_appeal(Opinion.FALSE, fee=1000, stake=100, spent=0)
 
 

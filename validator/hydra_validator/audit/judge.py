@@ -5,6 +5,7 @@ import contextlib
 import shutil
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
+from dataclasses import replace
 from functools import partial
 
 from hydra_node.chain.amounts import pluralize
@@ -122,13 +123,23 @@ class TrainingJudge(Judge):
         if contested is None:
             ruling = settlement.Ruling(settlement.rewards(own))
         else:
-            committee = Reports.of(contested.inputs)
-            has_their_inputs = round_.can_recompute(committee, reports)
-            theirs = await round_.inputs(committee, trusting=reports) if has_their_inputs else None
-            fee = job_state(self._client.history, self.job_id).validator_fee
-            ruling = settlement.rule_on_appeal(own, theirs, contested, fee)
+            ruling = await self._rule_on_appeal(round_, reports, own, contested)
         result = await self._publish(own, ruling.pay)
         return Ballot(result, await self._witness(round_, inputs), ruling.is_fault)
+
+    async def _rule_on_appeal(
+        self, round_: TrainingRound, jury: Reports, own: RoundInputs, contested: ProposedResult
+    ) -> settlement.Ruling:
+        committee = Reports.of(contested.inputs)
+        fee = job_state(self._client.history, self.job_id).validator_fee
+        if round_.can_recompute(committee, jury):
+            return settlement.rule_on_appeal(own, await round_.inputs(committee, trusting=jury), contested, fee)
+        certified = len(round_.certifications)
+        their_segments = committee.segments(certified)
+        if their_segments > jury.segments(certified):
+            return settlement.rule_on_appeal(own, None, contested, fee)
+        theirs = replace(own, segments=own.segments[:their_segments])
+        return settlement.rule_on_appeal(own, theirs, contested, fee, pay_only=True)
 
     async def check(self, proposal: ProposedResult, deadline: int) -> Opinion:
         async def too_late() -> Opinion:

@@ -1,6 +1,7 @@
 """One round of a training job: the inputs that the chain names for it, and how a validator reads them."""
 
 import asyncio
+import contextlib
 from collections import Counter
 from dataclasses import dataclass
 from functools import partial
@@ -8,13 +9,15 @@ from typing import TypeVar
 
 from hydra_node.allreduce.core import record as records
 from hydra_node.chain.bindings.events import Accused, RoundOpened, RoundSettled
-from hydra_node.ipfs.errors import ContentNotFoundError
+from hydra_node.ipfs.errors import ContentNotFoundError, StorageError
+from hydra_node.p2p.tasks import in_background
 from hydra_node.protocol import settlements
 from hydra_node.protocol.jobs.accusation_outcome import open_accusations
 from hydra_node.protocol.jobs.accusations import Judgment
 from hydra_node.protocol.jobs.admission import committee_peers, enrollment_of
 from hydra_node.protocol.jobs.head import Certification, head_of
 from hydra_node.protocol.jobs.job import swarm_id
+from hydra_node.protocol.jobs.pace import PARALLEL_SEGMENTS
 from hydra_node.protocol.jobs.segments import (
     InvalidStepError,
     SignedStep,
@@ -74,8 +77,9 @@ class TrainingRound:
         state = asyncio.ensure_future(self._gather_state())
         accusations = (self._gather_accusation(accused, after=state) for accused in self.accusations)
         # What fails is missing, and never false. A stranger's input must not keep this validator from voting.
-        for error in await asyncio.gather(self._gather_segments(), state, *accusations, return_exceptions=True):
-            if error is not None:
+        segments = self._read_segments(len(self.certifications))
+        for error in await asyncio.gather(segments, state, *accusations, return_exceptions=True):
+            if isinstance(error, BaseException):
                 self._bench.report("input_missing", f"could not check an input: {error}")
 
     def holdings(self) -> Holdings:
@@ -86,11 +90,6 @@ class TrainingRound:
         numbers = [accused.number for accused in sorted(self.accusations, key=self._bench.rank)]
         findings = {number: self._findings[number] for number in numbers if number in self._findings}
         return Holdings(segments, findings, frozenset(self._undelivered - findings.keys()), self._model)
-
-    async def _gather_segments(self) -> None:
-        for index in range(self.previous.segments, len(self.head.certifications)):
-            if await self.segment(index) is None:
-                return
 
     async def _gather_state(self) -> None:
         await self.keep_state()
@@ -129,13 +128,7 @@ class TrainingRound:
             trusting: Reports whose findings and model are adopted if they `are_binding`. Otherwise both are computed.
         """
         jury = trusting if trusting and trusting.are_binding else None
-        first = self.previous.segments
-        segments = []
-        for index in range(first, first + vote.segments(len(self.certifications))):
-            segment = await self.segment(index)
-            if segment is None:
-                break
-            segments.append(segment.paid)
+        segments = await self._read_segments(vote.segments(len(self.certifications)))
 
         findings = {}
         for accused in self.accusations:
@@ -168,6 +161,29 @@ class TrainingRound:
 
     def _names_model(self, vote: Reports) -> bool:
         return self.opened.closing and self.head.step > 0 and vote.has_state()
+
+    async def _read_segments(self, count: int) -> list[PaidSegment]:
+        """Return the round's first `count` segments, or those before an invalid one.
+
+        Anybody can delay a download for some seconds, by announcing its file and staying silent. One download after
+        another, that would add up to more than a window, and the jury would leave true work unpaid.
+        """
+        indices = range(self.previous.segments, self.previous.segments + count)
+        unread = (self.head.certifications[index] for index in indices if index not in self._segments)
+
+        async def download() -> None:
+            for certification in unread:
+                with contextlib.suppress(StorageError):  # reading the segment reports that
+                    await self._bench.keep_segment(certification)
+
+        segments = []
+        async with in_background(*(download() for _ in range(PARALLEL_SEGMENTS))):
+            for index in indices:
+                segment = await self.segment(index)
+                if segment is None:
+                    break
+                segments.append(segment.paid)
+        return segments
 
     # Single inputs
 

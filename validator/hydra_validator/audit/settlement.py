@@ -109,21 +109,25 @@ class Ruling(NamedTuple):
     is_fault: bool = False
 
 
-def rule_on_appeal(own: RoundInputs, theirs: RoundInputs | None, contested: ProposedResult, fee: int) -> Ruling:
+def rule_on_appeal(
+    own: RoundInputs, theirs: RoundInputs | None, contested: ProposedResult, fee: int, *, pay_only: bool = False
+) -> Ruling:
     """Decide an appeal. The committee is at fault only if its result is false on its own inputs.
 
     Args:
         own: The inputs of the jury's vote.
-        theirs: Those of the committee's vote, or None if the jury lacks some of them, which proves nothing.
+        theirs: Those of the committee's vote, or None if the jury lacks some of its segments, which proves nothing.
         contested: The committee's result and its challenger.
         fee: The job's validator fee in wei, which is the most that the challenger is reimbursed.
+        pay_only: Whether only the segments of `theirs` are the committee's. They alone decide the pay, so withholding
+            an accusation or the model does not excuse a false payment.
     """
     if theirs is None:
         return Ruling(reimburse(rewards(own), own.previous.rewards(), contested.challenger, fee // LOST_INPUT_DIVISOR))
     their_pay = rewards(theirs)
     true_result, _ = settle(theirs, their_pay)
-    pay = reimburse(rewards(own), their_pay, contested.challenger, fee)
-    return Ruling(pay, is_fault=true_result != contested.result)
+    is_fault = true_result.root != contested.result.root if pay_only else true_result != contested.result
+    return Ruling(reimburse(rewards(own), their_pay, contested.challenger, fee), is_fault)
 
 
 def _new_samples(inputs: RoundInputs) -> Counter[str]:

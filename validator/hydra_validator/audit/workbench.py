@@ -120,12 +120,16 @@ class Workbench:
 
     async def segment(self, certification: Certification) -> list[SignedStep] | None:
         """Fetch and keep a certified segment; None if its file is invalid. Raises StorageError if it is unavailable."""
-        tag = f"{input_tag(self.job_id)}/segment-{certification.first_step}"
         try:
-            await self._keep(certification.certificate.segment_cid, segment_limit(certification), tag)
+            await self.keep_segment(certification)
             return await self.transfer(lambda: fetch_segment(self.services.host.ipfs, certification))
         except (*INVALID_CONTENT, InvalidEvidenceError):
             return None
+
+    async def keep_segment(self, certification: Certification) -> None:
+        """Fetch and keep a certified segment's file, without decoding it. Raises StorageError."""
+        tag = f"{input_tag(self.job_id)}/segment-{certification.first_step}"
+        await self._keep(certification.certificate.segment_cid, segment_limit(certification), tag)
 
     async def fetch_evidence(self, accused: Accused) -> None:
         """Fetch and keep an accusation's file, or find that it is invalid. Raises StorageError."""

@@ -34,6 +34,7 @@ from hydra_validator.committee.votes import ABSTENTION, SealedBallot, inputs_of,
 RETRY_SECONDS = 0.25
 MAX_RETRY_SECONDS = 15.0
 MARGIN = 0.1  # of a phase, left for the transaction
+CHECK_SHARE = 1 / 2  # of a window: the time in which an honest result can be checked
 MAX_REASON_BYTES = 256
 _CANCELED = 0  # as a deadline: it has always passed, so work that the chain no longer needs stops at once
 _ROUND_POLL_SECONDS = 60  # a reorg can bring a round forward
@@ -332,6 +333,7 @@ class JobAgent:
 
         if vote_id not in self._checks:
             target = int(end - 2 * MARGIN * (end - proposed.timestamp))
+            has_time = target - self._watch.now >= CHECK_SHARE * self._job.window
             work = partial(self._assess_then, self._judge.check, proposal_of(self._history, proposed), target)
             try:
                 check = await self._in_time(work, proposed.timestamp, deadline)
@@ -339,6 +341,10 @@ class JobAgent:
                 if self._stage() != proposed:
                     return
                 check = Opinion.UNKNOWN
+            if check is Opinion.UNKNOWN and has_time and self._watch.now >= target:
+                # A captured committee could otherwise escape every appeal, by naming an input that arrives slowly
+                # or that crashes the sandbox.
+                check = Opinion.TIMED_OUT
             self._checks[vote_id] = check
             self._notify("checked", f"the proposed result {check.value}", proposed, check=check.name.lower())
         if self._checks[vote_id].warrants_appeal:

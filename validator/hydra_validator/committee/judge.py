@@ -34,6 +34,7 @@ class Opinion(Enum):
     FALSE = "is false"
     WITHHELD = "rests on inputs that its backers do not serve"
     CENSORED = "omits available work that is worth more than an appeal"
+    TIMED_OUT = "could not be checked in the time that it should take"
     UNKNOWN = "could not be checked"
 
     @property

@@ -42,7 +42,7 @@ class Policy:
         hourly_fee: Wei per hour of computation; None for `HOURLY_FEE_TOKENS`.
         annual_return: Percent of the allocated stake per year.
         appeal_budget: Wei per 30 days for appeals that prove no fault; None for half of the stake, plus one appeal
-            against a result that this validator has found to be false.
+            against a result that is false or cannot be checked.
         storage_fee: Wei per GB and 30 days; None for `STORAGE_FEE_TOKENS`.
     """
 
@@ -76,10 +76,11 @@ class Policy:
         """Return whether the budget has room for an appeal that costs `fee`, after `spent` on others. All in wei."""
         if self.appeal_budget is not None:
             budget = self.appeal_budget
-        elif check is Opinion.FALSE:
-            budget = stake // 2 + fee  # otherwise a captured committee would be safe in a large job
-        else:
+        elif check is Opinion.CENSORED:
             budget = stake // 2
+        else:
+            # A captured committee would otherwise be safe in a large job. It chooses whether its result can be checked.
+            budget = stake // 2 + fee
         return spent + fee <= budget
 
 

@@ -147,7 +147,8 @@ def quote(
     audit_seconds = estimate.audit_window(spec, samples_per_s, input_bytes)
     slow_validator = samples_per_s / estimate.TIME_MARGIN
     catch_up = estimate.catch_up_seconds(spec, terms, slow_validator, clock)
-    ample = max(estimate.with_margin(audit_seconds, limits.max_window), min(catch_up, limits.max_window))
+    demanded = max(catch_up, estimate.shortest_window(spec, slow_validator, input_bytes, clock))
+    ample = max(estimate.with_margin(audit_seconds, limits.max_window), min(demanded, limits.max_window))
     window = payment.window or default_window(client, ample)
     training_seconds = needs.slow_link_seconds + round(spec.steps * spec.browser_wait)
     join_seconds = min(JOIN_SECONDS, limits.max_duration // 2)

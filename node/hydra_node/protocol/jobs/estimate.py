@@ -8,7 +8,7 @@ from hydra_node.chain.contracts.ceilings import Ceilings
 from hydra_node.compute.spec import SgdSpec, TrainingSpec, vector_format
 from hydra_node.protocol.jobs import deterrence
 from hydra_node.protocol.jobs.head import LEAD_SEGMENTS
-from hydra_node.protocol.jobs.pace import PUBLIC_CLOCK, Clock, max_segment_steps, segment_steps
+from hydra_node.protocol.jobs.pace import PARALLEL_SEGMENTS, PUBLIC_CLOCK, Clock, max_segment_steps, segment_steps
 
 LATENCY_SECONDS = 1.0  # of one step's message rounds between homes
 LAN_SPEED = 100e6  # bytes per second
@@ -147,7 +147,9 @@ def certification_seconds(spec: TrainingSpec, terms: TrainingTerms, clock: Clock
 
 def shortest_window(spec: TrainingSpec, samples_per_s: float, input_bytes: int, clock: Clock) -> int:
     """Return the shortest window that a validator with this throughput accepts. A juror starts without the inputs."""
-    return audit_window(spec, samples_per_s) + math.ceil(input_bytes / clock.link_speed)
+    # A committee may certify every step by itself, and the download of every segment may be held up.
+    delays = math.ceil(spec.steps / PARALLEL_SEGMENTS) * clock.delay_seconds
+    return audit_window(spec, samples_per_s) + math.ceil(input_bytes / clock.link_speed + delays)
 
 
 def with_margin(seconds: int, limit: int) -> int:

@@ -19,6 +19,8 @@ MAX_SEGMENT_BYTES = 256 << 20
 """Of the results of one segment. Trainers and validators keep a few segments, so this bounds their disks."""
 MAX_LEAD_SECONDS = 1200
 """Of uncertified work, after which a trainer waits."""
+PARALLEL_SEGMENTS = 64
+"""That a voter downloads at once."""
 
 
 class Clock(NamedTuple):
@@ -29,20 +31,22 @@ class Clock(NamedTuple):
         min_stall_seconds: The shortest time without a step after which a swarm is restarted.
         accuse_seconds: From a member's finding until the others see its accusation on chain.
         link_speed: The bytes per second at which they then fetch its evidence.
+        delay_seconds: The longest that strangers can hold up a download from an honest peer.
     """
 
     certify_seconds: float
     min_stall_seconds: float
     accuse_seconds: float
     link_speed: float
+    delay_seconds: float = 0
 
 
-PUBLIC_CLOCK = Clock(certify_seconds=600, min_stall_seconds=900, accuse_seconds=60, link_speed=2.5e6)
+PUBLIC_CLOCK = Clock(certify_seconds=600, min_stall_seconds=900, accuse_seconds=60, link_speed=2.5e6, delay_seconds=30)
 DEVNET_CLOCK = Clock(certify_seconds=30, min_stall_seconds=60, accuse_seconds=2, link_speed=50e6)
 
 
 def clock_of(chain_id: int) -> Clock:
-    """Return a chain's clock. On a devnet, gas is free and blocks come at once."""
+    """Return a chain's clock. On a devnet, gas is free, blocks come at once, and there are no strangers."""
     return DEVNET_CLOCK if chain_id in LOCAL_CHAINS else PUBLIC_CLOCK
 
 

@@ -154,6 +154,29 @@ async def test_only_a_quorum_can_declare_a_segment_missing(job: RecordedJob) -> 
     assert result.last and not result.penalties and paid_samples(job, result) == [4, 4, 4]
 
 
+async def test_strangers_who_delay_every_download_do_not_delay_each_segment_in_turn(job: RecordedJob) -> None:
+    """No block arrives until all have been asked for, so reading the segments one by one would never end."""
+    swarm = job.restart()
+    withheld = {}
+    for _ in range(5):
+        steps = swarm.train(1)
+        file = encode_segment([step.signed for step in steps])
+        withheld[cid_of(file)] = file
+        job.certify(swarm, steps, str(cid_of(file)))
+    asked, all_asked = set(), asyncio.Event()
+
+    async def fetch(cid: Cid, timeout: float) -> None:
+        asked.add(cid)
+        if asked == withheld.keys():
+            all_asked.set()
+        await all_asked.wait()
+        job.bench.services.host.store.put(cid, withheld[cid])
+
+    job.bench.services.host.fetch.side_effect = fetch  # type: ignore[attr-defined]
+    round_ = await job.open_round()
+    assert paid_samples(job, await asyncio.wait_for(job.result(round_), 30)) == [20, 20, 20]
+
+
 async def test_only_a_quorum_can_declare_an_accusation_missing(job: RecordedJob) -> None:
     job.restart()
     job.accuse_file(WITHHELD)

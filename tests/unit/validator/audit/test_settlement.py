@@ -103,6 +103,10 @@ def test_an_appeal_faults_only_a_result_that_is_false_on_its_own_inputs() -> Non
     false = replace(true, result=settle(INPUTS, {eve: 120})[0])
     assert rule_on_appeal(INPUTS, INPUTS, true, fee=24) == ({ann: 50, eve: 70}, False)
     assert rule_on_appeal(INPUTS, INPUTS, false, fee=24) == ({ann: 50, eve: 70}, True)
+    # Without the committee's accusations, only its payments can be judged.
+    convicts = replace(true, result=replace(true.result, penalties=[1]))
+    assert not rule_on_appeal(INPUTS, INPUTS, convicts, fee=24, pay_only=True).is_fault
+    assert rule_on_appeal(INPUTS, INPUTS, false, fee=24, pay_only=True) == ({ann: 50, eve: 70}, True)
     # Those who gain from a further input reimburse the challenger. A lost input proves nothing, and halves that.
     more = replace(INPUTS, segments=[SEGMENT, SEGMENT])
     assert rule_on_appeal(more, INPUTS, true, fee=24) == ({ann: 90, eve: 126, "challenger": 24}, False)
