@@ -121,7 +121,7 @@ $(PY):
 	$(PYTHON) -m venv $(VENV)
 
 $(RUNTIME): pyproject.toml $(LOCK) | $(PY)
-	$(PY) $(PIP_INSTALL) -c $(LOCK) -e .
+	$(PY) $(PIP_INSTALL) -c $(LOCK) -e '.[all]'
 	$(PY) -c 'from hydra_node.compute.exact import self_test; self_test.check()'  # compiles and caches the kernels
 	@touch $@
 
@@ -189,7 +189,7 @@ release: $(DEV) ## build dist/ with an SBOM, and run the demo from the wheel in 
 	$(RELEASE)/tools/bin/python -m build --outdir dist
 	$(RELEASE)/tools/bin/twine check --strict dist/*
 	$(PYTHON) -m venv $(RELEASE)/clean
-	$(RELEASE)/clean/bin/python $(PIP_INSTALL) -c $(LOCK) dist/*.whl
+	$(RELEASE)/clean/bin/python $(PIP_INSTALL) -c $(LOCK) "$$(echo dist/*.whl)[all]"
 	rm $(RELEASE)/clean/lib/python*/site-packages/hydra_node-*.dist-info/direct_url.json
 	$(RELEASE)/tools/bin/cyclonedx-py environment --no-validate --output-reproducible \
 		$(RELEASE)/clean/bin/python --output-file dist/sbom.json

@@ -26,6 +26,8 @@ To follow a paid job, read `cli.console.job_creation`, then `roles.trainer`, the
 import importlib
 from typing import TYPE_CHECKING, Any
 
+from hydra_node.system import extras
+
 if TYPE_CHECKING:
     from hydra_node.cli.console.job_payment import PaymentOptions
     from hydra_node.compute.exact.seeding import seeded
@@ -65,5 +67,6 @@ _MODULES = {
 def __getattr__(name: str) -> Any:
     # Imported lazily so that processes that do not train never import torch.
     if name in _MODULES:
-        return getattr(importlib.import_module(f"hydra_node.{_MODULES[name]}"), name)
+        with extras.explained():
+            return getattr(importlib.import_module(f"hydra_node.{_MODULES[name]}"), name)
     raise AttributeError(f"module 'hydra_node' has no attribute {name!r}")

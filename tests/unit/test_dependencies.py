@@ -10,6 +10,7 @@ from importlib.metadata import distribution, packages_distributions
 
 from packaging.requirements import Requirement
 
+from hydra_node.system.extras import MODULES, Extra
 from tests.support.paths import ROOT
 
 NEVER_IMPORTED = {"coincurve"}
@@ -33,11 +34,15 @@ def imported(source: str) -> set[str]:
     return {module.partition(".")[0] for module in modules}
 
 
+def declared_for(*extras: str) -> set[str]:
+    """Return the distributions that pyproject.toml lists for some extras, or without any for the base installation."""
+    project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
+    lists = [project["optional-dependencies"][extra] for extra in extras] or [project["dependencies"]]
+    return {canonical(Requirement(text).name) for requirements in lists for text in requirements}
+
+
 def test_declared_dependencies_match_imports() -> None:
-    declared = {
-        canonical(re.split(r"[\[<>=!~; ]", requirement)[0])
-        for requirement in tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["dependencies"]
-    }
+    declared = declared_for() | declared_for(*Extra)
     sources = [path for root in ("node", "validator") for path in (ROOT / root).rglob("*.py")]
     modules = {module for path in sources for module in imported(path.read_text(encoding="utf-8"))}
     modules -= {*sys.stdlib_module_names, "hydra_node", "hydra_validator", *OPTIONAL}
@@ -45,6 +50,8 @@ def test_declared_dependencies_match_imports() -> None:
     used = {module: {canonical(name) for name in known.get(module, [module])} for module in modules}
     assert {module: names for module, names in used.items() if not names & declared} == {}
     assert declared - {name for names in used.values() for name in names} - NEVER_IMPORTED == set()
+    for extra in Extra:
+        assert {name for module in MODULES[extra] for name in used[module]} == declared_for(extra)
 
 
 def installed_for(name: str, extras: set[str], found: dict[str, str]) -> None:
@@ -63,6 +70,7 @@ def test_every_installed_dependency_has_its_locked_version() -> None:
     locked = {pin.name: pin.specifier for pin in (Requirement(line) for line in lines if not line.startswith("#"))}
     installed: dict[str, str] = {}
     installed_for("hydra-node", {"dev"}, installed)
+    installed.pop("hydra-node", None)  # its extras include each other
     assert {"torch", "scipy", "pytest"} < installed.keys()
     assert installed.keys() - locked.keys() == set(), "run `make generate`"
     assert {name: version for name, version in installed.items() if version not in locked[name]} == {}

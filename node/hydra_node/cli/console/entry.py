@@ -13,7 +13,7 @@ from hydra_node.chain.wallet import password
 from hydra_node.cli.console import settings
 from hydra_node.cli.console.groups import Commands
 from hydra_node.errors import HydraError
-from hydra_node.system import allocator, logs, processes
+from hydra_node.system import allocator, extras, logs, processes
 
 EXIT_STATUS = "Exit status: 0 success; 1 prompt declined or check failed; 2 error; 130 interrupted."
 _NO_SPACE = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG)
@@ -46,7 +46,8 @@ def run(app: typer.Typer, name: str) -> None:
     try:
         settings.apply()
         logs.configure(settings.check_log_level(os.environ.get("HYDRA_LOG") or "warning"), sys.stderr)
-        app()
+        with extras.explained():
+            app()
     except (HydraError, OSError) as error:
         sys.stderr.write(f"{name}: {_explain(error)}\n")
         sys.exit(2)

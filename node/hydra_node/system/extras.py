@@ -1,0 +1,75 @@
+"""The optional parts of an installation, and the error that says how to add one.
+
+The base installation trains, contributes data, holds a wallet and runs a node. Other roles need the large libraries of
+an extra in pyproject.toml. An entry point runs inside `explained`, which covers every import below it. Work that would
+reach such an import only after it has paid, or only in a child process, calls `require` first.
+"""
+
+import importlib.util
+from collections.abc import Iterator
+from contextlib import contextmanager
+from enum import StrEnum, auto
+
+from hydra_node.errors import HydraError
+
+
+class Extra(StrEnum):
+    """An extra in pyproject.toml. Where several provide a missing library, the first is suggested."""
+
+    SPONSOR = auto()
+    VALIDATOR = auto()
+    DEVNET = auto()
+    GPU = auto()
+
+
+_MODELS = ("torch", "transformers", "tokenizers", "huggingface_hub", "confusable_homoglyphs", "symspellpy")
+MODULES = {
+    Extra.SPONSOR: (*_MODELS, "datasets", "peft"),
+    Extra.VALIDATOR: (*_MODELS, "sklearn"),
+    Extra.DEVNET: ("eth",),
+    Extra.GPU: ("torch",),
+}
+"""The top-level modules that each extra adds."""
+
+
+def installed(extra: Extra | str) -> bool:
+    """Return whether all libraries of an extra are installed, without importing any."""
+    return not _missing(Extra(extra))
+
+
+def require(*extras: Extra | str) -> None:
+    """Check that extras are installed, without importing their libraries.
+
+    Raises:
+        HydraError: One is not. The remedy is a single command that installs all that are missing.
+    """
+    lacking = [Extra(extra) for extra in extras if not installed(extra)]
+    if lacking:
+        raise _error(_missing(lacking[0])[0], lacking)
+
+
+@contextmanager
+def explained() -> Iterator[None]:
+    """Turn the failed import of an extra's library into a HydraError that says how to install it."""
+    try:
+        yield
+    except ModuleNotFoundError as error:
+        # A missing submodule, such as "torch.x", has its full name here. Installing the extra would not cure that.
+        for extra in Extra:
+            if error.name in MODULES[extra]:
+                raise _error(error.name, [extra]) from error
+        raise
+
+
+def _missing(extra: Extra) -> list[str]:
+    specs = {module: importlib.util.find_spec(module) for module in MODULES[extra]}
+    # A plain folder, such as ./datasets beside a notebook, is found as a package that has no origin.
+    return [module for module, spec in specs.items() if spec is None or spec.origin is None]
+
+
+def _error(module: str, extras: list[Extra]) -> HydraError:
+    # Hydra is not on PyPI, where its name could be a stranger's package, so the command names the directory.
+    return HydraError(
+        f"this needs the Python module {module}, which is not installed",
+        remedy=f'in the Hydra checkout, run: pip install ".[{",".join(extras)}]"',
+    )
