@@ -168,7 +168,7 @@ def add_payments(outcome: Outcome, killed: str, killed_at: int, report: Report) 
 
 
 def compare(folder: Path, data: JobData, report: Report) -> None:
-    report.details |= {"spec": data.spec.model_dump(mode="json"), "held_out": len(data.held_out)}
+    report.details |= {"spec": data.spec.to_dict(), "held_out": len(data.held_out)}
     report.note("evaluating the exported and the initial model")
     exported = PlainModel(folder / "model", data)
     report.add("hydra", **(hydra := exported.evaluate()))

@@ -142,7 +142,7 @@ async def measure(workers: int, steps: int, stake: int, folder: Path) -> Metrics
     program_folder = folder / "program"
     program_folder.mkdir()
     program = cnn_program(program_folder, (8, 8), SAMPLES_PER_WORKER)
-    program = replace(program, spec=program.spec.model_copy(update={"steps": steps}))
+    program = replace(program, spec=program.spec.replace(steps=steps))
     rng = np.random.default_rng(1)
     data, model = random_samples(program, 2000, rng), FlatModel.of(program)
     optimizer = optimizers.build(program.spec)

@@ -195,7 +195,7 @@ async def run_job(network: SlowLinks, folder: Path, arguments: argparse.Namespac
         download = max((count for at, count in traffic if at <= started), default=0)
         accounts = [outcome.accounts[node.name] for node in trainers]
         report.details[report.case] = {
-            "spec": spec.model_dump(mode="json"),
+            "spec": spec.to_dict(),
             "steps": [each._asdict() for each in times],
             "samples_by_trainer": [each.samples for each in accounts],
             "bytes_by_host": sent,

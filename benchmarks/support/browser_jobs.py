@@ -64,7 +64,7 @@ def pretrained_program(folder: Path, pretrained: Pretrained) -> Program:
     tokens = Feed(name="input", dtype="int32", minimum=0, maximum=model.config.vocab_size - 1, padding=PADDING)
     buckets = (length // 2, length)
     if recipe.task is Task.CAUSAL_LM:
-        feeds = [tokens, tokens.model_copy(update={"name": "label", "padding": IGNORE_INDEX})]
+        feeds = [tokens, tokens.replace(name="label", padding=IGNORE_INDEX)]
         return _program(folder, module, LanguageModeling.loss, feeds, micro_batch=micro_batch, buckets=buckets)
     feeds = [tokens, _LABEL]
     return _program(folder, module, TextClassification.loss, feeds, micro_batch=micro_batch, buckets=buckets)

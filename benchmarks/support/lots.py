@@ -35,9 +35,9 @@ class Corpus:
     def read(cls, path: Path) -> Self:
         """Raises InvalidDataError."""
         with open_table(path, ReadOptions(split="all"), lambda _: None) as table:
-            schema = ItemSchema.model_validate(infer_schema(table))
+            schema = ItemSchema.from_dict(infer_schema(table))
             if schema.is_picture and min(schema.shape[:2]) > MAX_SIDE:
-                schema = ItemSchema.model_validate(infer_schema(table, image_size=MAX_SIDE))
+                schema = ItemSchema.from_dict(infer_schema(table, image_size=MAX_SIDE))
             return cls(path.name, schema, to_items(table, schema), path)
 
     @property

@@ -40,9 +40,10 @@ class Baseline:
         """Run the whole learning rate schedule in `steps` steps, and return the held-out loss."""
         spec, model, parameters = self._spec, self._model, self.initial.copy()
         changes = {"lr": lr, "warmup": spec.optimizer.warmup * steps // self.steps}
-        settings = spec.optimizer.model_validate(spec.optimizer.model_dump(exclude=LOCAL_FIELDS) | changes)
+        kept = {name: value for name, value in spec.optimizer.to_dict().items() if name not in LOCAL_FIELDS}
+        settings = spec.optimizer.from_dict(kept | changes)
         synchronous = {"optimizer": settings, "local": None, "steps": steps, "max_grad_norm": MAX_GRAD_NORM}
-        optimizer = optimizers.build(spec.model_copy(update=synchronous), model.program.hidden_matrices())
+        optimizer = optimizers.build(spec.replace(**synchronous), model.program.hidden_matrices())
         sampler = Sampler(spec.seed, len(self._train))
         for step in range(steps):
             batch = self._train.draw(sampler, [(step * self.batch, (step + 1) * self.batch)])

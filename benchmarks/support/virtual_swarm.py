@@ -35,7 +35,7 @@ from hydra_node.allreduce.tensor.piece import Piece, measure
 from hydra_node.allreduce.tensor.vectors import DTYPE, MAX_CHUNKS, MIN_CHUNK
 from hydra_node.batching.planner import BatchPlanner
 from hydra_node.batching.telemetry import Telemetry
-from hydra_node.compute.spec import TrainingSpec
+from hydra_node.compute.spec import HOME_LINK_SPEED
 from hydra_node.p2p.dht.records import MAX_PUBLISHERS
 from hydra_node.p2p.errors import FrameTooLargeError
 from hydra_node.p2p.transport.frames import MessageHeader, MessageType, encode_head
@@ -44,7 +44,7 @@ from tests.simulators.allreduce.invariants import FakeKeys
 SIZE = MAX_CHUNKS * MIN_CHUNK
 VECTOR = SIZE * DTYPE.itemsize
 PIECE = 64 * 1024
-MIN_LINK_SPEED = TrainingSpec.model_fields["min_link_speed"].default
+MIN_LINK_SPEED = HOME_LINK_SPEED
 HISTORY_STEPS = 30
 INCARNATION = 1_700_000_000_000_000_000
 FP32 = CODECS["fp32"]

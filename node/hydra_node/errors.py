@@ -1,14 +1,6 @@
 """The base class of user-facing errors."""
 
-from __future__ import annotations
-
-import difflib
 import re
-from collections.abc import Iterable
-from typing import TYPE_CHECKING
-
-if TYPE_CHECKING:
-    from pydantic import ValidationError
 
 
 class HydraError(Exception):
@@ -41,20 +33,6 @@ class HydraError(Exception):
 def printable(text: str) -> str:
     """Escape surrogates and control characters except tabs and newlines, so that text cannot control a terminal."""
     return re.sub(r"[\x00-\x08\x0b-\x1f\x7f-\x9f\ud800-\udfff]", lambda match: ascii(match[0])[1:-1], text)
-
-
-def first_validation_error(error: ValidationError, fields: Iterable[str]) -> tuple[str, str]:
-    """Return the field path and message of the most relevant error, given the valid top-level `fields`.
-
-    Unknown fields take priority, because a misspelled name also causes a "missing field" error.
-    """
-    errors = error.errors(include_url=False, include_context=False, include_input=False)
-    first = min(errors, key=lambda each: each["type"] != "extra_forbidden")
-    what = first["msg"].removeprefix("Value error, ")
-    if first["type"] == "extra_forbidden":
-        near = difflib.get_close_matches(str(first["loc"][-1]), fields, n=1) if len(first["loc"]) == 1 else []
-        what = f"unknown field; did you mean {near[0]}?" if near else "unknown field"
-    return ".".join(str(part) for part in first["loc"]), what
 
 
 class UnsupportedModelError(HydraError):

@@ -4,12 +4,14 @@ import hashlib
 from pathlib import Path
 from typing import Annotated, Self
 
-from pydantic import AfterValidator, BaseModel, Field, ValidationError
+import msgspec
+from msgspec import Meta, ValidationError, structs
 
 from hydra_node.chain.finality import LOCAL_CHAINS
 from hydra_node.chain.rpc.client import Rpc
 from hydra_node.errors import HydraError
 from hydra_node.system.filesystem import private_directory, write_private
+from hydra_node.system.schema import Document
 
 MAX_FILE = 64 * 1024
 
@@ -25,32 +27,36 @@ def chain_name(rpc: Rpc) -> str:
     return f"{rpc.chain_id}-{rpc.w3.eth.get_block(0)['hash'][:4].hex()}"
 
 
-def _checksummed(address: str) -> str:
+def _checksummed(field: str, address: str) -> str:
     from eth_utils.address import to_checksum_address
 
     try:
         return to_checksum_address(address)
     except ValueError:
-        raise ValueError(f"{address[:80]!r} is not an address") from None
+        raise ValueError(f"{field[:80]}: {address[:80]!r} is not an address") from None
 
 
-Address = Annotated[str, AfterValidator(_checksummed)]
-
-
-class Origin(BaseModel, frozen=True, extra="forbid"):
+class Origin(Document, frozen=True, kw_only=True):
     """How the contracts were created, from which `contracts.plan` derives their addresses."""
 
-    factory: Address
-    parameters: dict[str, int | str] = Field(max_length=64)
+    factory: str
+    parameters: Annotated[dict[str, int | str], Meta(max_length=64)]
+
+    def _validate(self) -> None:
+        structs.force_setattr(self, "factory", _checksummed("factory", self.factory))
 
 
-class Deployment(BaseModel, frozen=True, extra="forbid"):
+class Deployment(Document, frozen=True, kw_only=True):
     """The contract addresses on one chain. `block` is the first deployment block, where event scans start."""
 
-    chain_id: int = Field(ge=1)
-    block: int = Field(ge=0)
-    addresses: dict[str, Address] = Field(min_length=1, max_length=64)
+    chain_id: Annotated[int, Meta(ge=1)]
+    block: Annotated[int, Meta(ge=0)]
+    addresses: Annotated[dict[str, str], Meta(min_length=1, max_length=64)]
     origin: Origin | None = None
+
+    def _validate(self) -> None:
+        addresses = {name: _checksummed(f"addresses.{name}", address) for name, address in self.addresses.items()}
+        structs.force_setattr(self, "addresses", addresses)
 
     @classmethod
     def load(cls, path: Path) -> Self:
@@ -64,16 +70,14 @@ class Deployment(BaseModel, frozen=True, extra="forbid"):
                 remedy="get it from the network operator, then run: hydra-node config set deployment FILE",
             ) from None
         try:
-            return cls.model_validate_json(raw)
+            return cls.from_json(raw)
         except ValidationError as error:
-            first = error.errors()[0]
-            place = ".".join(str(part) for part in first["loc"]) or "the file"
-            raise InvalidDeploymentError(f"the deployment file {path} is corrupt ({place}: {first['msg']})") from None
+            raise InvalidDeploymentError(f"the deployment file {path} is corrupt ({error})") from None
 
     def save(self, path: Path) -> None:
         """Write the file atomically."""
         private_directory(path.parent)
-        write_private(path, (self.model_dump_json(indent=2) + "\n").encode())
+        write_private(path, msgspec.json.format(self.to_json()) + b"\n")
 
     def address(self, name: str) -> str:
         """Return a contract's address. Raises `InvalidDeploymentError` if it is not in the deployment."""
@@ -86,7 +90,7 @@ class Deployment(BaseModel, frozen=True, extra="forbid"):
     @property
     def fingerprint(self) -> str:
         """Eight hex digits that distinguish deployments on the same chain."""
-        return hashlib.sha256(self.model_dump_json().encode()).hexdigest()[:8]
+        return hashlib.sha256(self.to_json()).hexdigest()[:8]
 
     def check(self, rpc: Rpc) -> None:
         """Verify the chain ID and that every address has code. Raises `WrongChainError`, `InvalidDeploymentError`."""

@@ -1,15 +1,15 @@
 """The training spec: a validated job description with a canonical encoding and hash."""
 
 import hashlib
-import json
 from typing import Annotated, Literal
 
-from pydantic import BaseModel, ConfigDict, Field, ValidationError
+from msgspec import Meta, ValidationError
 
 from hydra_node.allreduce.options import CodecName
 from hydra_node.allreduce.tensor.codec import CODECS
 from hydra_node.allreduce.tensor.packing import VectorFormat
-from hydra_node.errors import HydraError, first_validation_error
+from hydra_node.errors import HydraError
+from hydra_node.system.schema import Document, Printable
 
 MAX_SPEC_BYTES = 64 * 1024
 MAX_TITLE_LENGTH = 100
@@ -19,66 +19,61 @@ HOME_LINK_SPEED = 625_000  # bytes per second
 UNKNOWN_DIGEST = "0" * 64
 """The `first_gradient` of a draft, until the sponsor has computed it."""
 
-_Line = Annotated[str, Field(max_length=256, pattern=r"^\P{C}*$")]
-Fraction = Annotated[float, Field(ge=0.0, lt=1.0, allow_inf_nan=False)]
-Rate = Annotated[float, Field(ge=0.0, le=10.0, allow_inf_nan=False)]
+_Line = Annotated[Printable, Meta(max_length=256)]
+Fraction = Annotated[float, Meta(ge=0.0, lt=1.0)]
+Rate = Annotated[float, Meta(ge=0.0, le=10.0)]
 
 
 class InvalidSpecError(HydraError):
     """A training spec failed validation."""
 
 
-class FrozenConfig(BaseModel):
-    """Base class of spec sections: immutable, and rejects unknown fields."""
-
-    model_config = ConfigDict(frozen=True, extra="forbid")
-
-
-class _OptimizerSpec(FrozenConfig):
-    lr: Annotated[float, Field(gt=0.0, le=10.0, allow_inf_nan=False)]
+class _OptimizerSpec(Document, frozen=True, kw_only=True, tag_field="name"):
+    lr: Annotated[float, Meta(gt=0.0, le=10.0)]
     weight_decay: Rate = 0.0
     schedule: Literal["constant", "linear"] = "constant"  # "linear" decays the learning rate to zero over the job
-    warmup: int = Field(default=0, ge=0, le=1_000_000)  # steps of linear learning rate warmup
+    warmup: Annotated[int, Meta(ge=0, le=1_000_000)] = 0  # steps of linear learning rate warmup
+
+    @property
+    def name(self) -> str:
+        """The optimizer's name in a spec: "sgd", "adamw" or "muon"."""
+        return str(self.__struct_config__.tag)
 
 
-class SgdSpec(_OptimizerSpec):
+class SgdSpec(_OptimizerSpec, frozen=True, kw_only=True, tag="sgd"):
     """SGD with momentum and L2 weight decay."""
 
-    name: Literal["sgd"] = "sgd"
     momentum: Fraction = 0.9
 
 
-class _AdamWSpec(_OptimizerSpec):
+class _AdamWSpec(_OptimizerSpec, frozen=True, kw_only=True):
     beta1: Fraction = 0.9
     beta2: Fraction = 0.999
-    eps: Annotated[float, Field(gt=1e-12, le=1.0, allow_inf_nan=False)] = 1e-8
+    eps: Annotated[float, Meta(gt=1e-12, le=1.0)] = 1e-8
 
 
-class AdamWSpec(_AdamWSpec):
+class AdamWSpec(_AdamWSpec, frozen=True, kw_only=True, tag="adamw"):
     """Adam with decoupled weight decay."""
 
-    name: Literal["adamw"] = "adamw"
 
-
-class MuonSpec(_AdamWSpec):
+class MuonSpec(_AdamWSpec, frozen=True, kw_only=True, tag="muon"):
     """Muon with `momentum` for hidden layer weights and AdamW for all other parameters."""
 
-    name: Literal["muon"] = "muon"
     momentum: Fraction = 0.95
 
 
 OptimizerSpec = SgdSpec | AdamWSpec | MuonSpec
 
 
-class LocalSteps(FrozenConfig):
+class LocalSteps(Document, frozen=True, kw_only=True):
     """DiLoCo settings: `steps` inner steps per outer step, and the outer optimizer's `lr` and `momentum`."""
 
-    steps: int = Field(default=50, ge=2, le=100_000)
-    lr: Annotated[float, Field(gt=0.0, le=10.0, allow_inf_nan=False)] = 0.7
+    steps: Annotated[int, Meta(ge=2, le=100_000)] = 50
+    lr: Annotated[float, Meta(gt=0.0, le=10.0)] = 0.7
     momentum: Fraction = 0.9
 
 
-class Provenance(FrozenConfig):
+class Provenance(Document, frozen=True, kw_only=True):
     """The sponsor's statement of where a job's inputs came from, for the model card. It does not affect training.
 
     `description` says in a few words what is trained. `dataset` is the CID of the data before preprocessing, `model` a
@@ -86,7 +81,7 @@ class Provenance(FrozenConfig):
     sponsor's library versions. `title` is the sponsor's name for the job; see `job_title`.
     """
 
-    title: Annotated[str, Field(max_length=MAX_TITLE_LENGTH, pattern=r"^\P{C}*$")] = ""
+    title: Annotated[Printable, Meta(max_length=MAX_TITLE_LENGTH)] = ""
     description: _Line = ""
     model: _Line = ""
     revision: _Line = ""
@@ -95,7 +90,7 @@ class Provenance(FrozenConfig):
     software: _Line = ""
 
 
-class TrainingSpec(FrozenConfig):
+class TrainingSpec(Document, frozen=True, kw_only=True):
     """Immutable description of a training job.
 
     Attributes:
@@ -129,35 +124,31 @@ class TrainingSpec(FrozenConfig):
 
     version: Literal[1] = 1
     arithmetic: Literal[1] = 1
-    dataset: str = Field(min_length=1, max_length=128)
-    program: str = Field(min_length=1, max_length=128)
-    parameters: int = Field(ge=1, lt=1 << 48)
-    frozen: int = Field(default=0, ge=0, lt=1 << 48)
-    first_gradient: str = Field(pattern=r"^[0-9a-f]{64}$")
+    dataset: Annotated[str, Meta(min_length=1, max_length=128)]
+    program: Annotated[str, Meta(min_length=1, max_length=128)]
+    parameters: Annotated[int, Meta(ge=1, lt=1 << 48)]
+    frozen: Annotated[int, Meta(ge=0, lt=1 << 48)] = 0
+    first_gradient: Annotated[str, Meta(pattern=r"^[0-9a-f]{64}\Z")]
     provenance: Provenance = Provenance()
-    optimizer: OptimizerSpec = Field(discriminator="name")
-    global_batch: int = Field(ge=1, le=MAX_GLOBAL_BATCH)
-    steps: int = Field(ge=1, le=100_000_000)
-    seed: int = Field(ge=0, lt=2**63)
+    optimizer: OptimizerSpec
+    global_batch: Annotated[int, Meta(ge=1, le=MAX_GLOBAL_BATCH)]
+    steps: Annotated[int, Meta(ge=1, le=100_000_000)]
+    seed: Annotated[int, Meta(ge=0, le=2**63 - 1)]
     local: LocalSteps | None = None
-    min_trainers: int = Field(default=2, ge=1, le=64)
-    audit_rate: float = Field(ge=0.0, le=1.0, allow_inf_nan=False)
-    min_link_speed: int = Field(default=HOME_LINK_SPEED, ge=10_000, le=10**11)
+    min_trainers: Annotated[int, Meta(ge=1, le=64)] = 2
+    audit_rate: Annotated[float, Meta(ge=0.0, le=1.0)]
+    min_link_speed: Annotated[int, Meta(ge=10_000, le=10**11)] = HOME_LINK_SPEED
     shares: Literal["equal", "waterfill", "rl"] = "rl"
     validation_split: Fraction = 0.0
     codec: CodecName = "fp32"
-    max_grad_norm: Annotated[float, Field(ge=0.0, le=1e6, allow_inf_nan=False)] = 0.0
-    clip: Annotated[float, Field(ge=0.0, le=1e6, allow_inf_nan=False)] = 4.0
-    browser_wait: float = Field(default=0.0, ge=0.0, le=MAX_BROWSER_WAIT, allow_inf_nan=False)
+    max_grad_norm: Annotated[float, Meta(ge=0.0, le=1e6)] = 0.0
+    clip: Annotated[float, Meta(ge=0.0, le=1e6)] = 4.0
+    browser_wait: Annotated[float, Meta(ge=0.0, le=MAX_BROWSER_WAIT)] = 0.0
 
     @property
     def inner_steps(self) -> int:
         """The optimizer steps that a trainer takes for one contribution."""
         return self.local.steps if self.local else 1
-
-    def canonical_bytes(self) -> bytes:
-        """Return the canonical encoding: JSON with sorted keys and no whitespace."""
-        return json.dumps(self.model_dump(mode="json"), sort_keys=True, separators=(",", ":"), allow_nan=False).encode()
 
     def digest(self) -> bytes:
         """Return the SHA-256 of the canonical encoding, stored on chain as `specHash`."""
@@ -169,7 +160,7 @@ def parse(document: bytes) -> TrainingSpec:
     if len(document) > MAX_SPEC_BYTES:
         raise InvalidSpecError(f"the training spec has {len(document)} bytes", expected=f"at most {MAX_SPEC_BYTES}")
     try:
-        return TrainingSpec.model_validate_json(document)
+        return TrainingSpec.from_json(document)
     except ValidationError as error:
         raise _to_spec_error(error) from None
 
@@ -177,7 +168,7 @@ def parse(document: bytes) -> TrainingSpec:
 def make(**fields: object) -> TrainingSpec:
     """Build a spec from its attributes, of which nested sections may be dicts. Raises InvalidSpecError."""
     try:
-        return TrainingSpec.model_validate(fields)
+        return TrainingSpec.from_dict(fields)
     except ValidationError as error:
         raise _to_spec_error(error) from None
 
@@ -218,7 +209,4 @@ def describe_model(spec: TrainingSpec) -> str:
 
 
 def _to_spec_error(error: ValidationError) -> InvalidSpecError:
-    where, what = first_validation_error(error, TrainingSpec.model_fields)
-    more = f" (and {error.error_count() - 1} more)" if error.error_count() > 1 else ""
-    fault = f"{where}: {what}" if where else what
-    return InvalidSpecError(f"invalid training spec: {fault}{more}", remedy="correct it and try again")
+    return InvalidSpecError(f"invalid training spec: {error}", remedy="correct it and try again")

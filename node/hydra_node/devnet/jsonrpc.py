@@ -1,23 +1,25 @@
 """A JSON-RPC 2.0 server without batches, for the embedded chain and for the proxy of a shared devnet.
 
-A method is a function whose annotations, such as `Address`, validate and decode its positional parameters.
+A method is a function whose annotations, such as `Address`, validate and decode its positional parameters. An
+annotation carries its decoder, a function that raises ValueError, or is a class with a `decode` method.
 """
 
 import asyncio
 import inspect
 import logging
 from collections.abc import Callable, Mapping
+from dataclasses import dataclass
 from functools import partial
-from typing import Annotated, Any
+from typing import Annotated, Any, Self, get_args, get_origin
 from urllib.parse import urlsplit
 
 import msgspec
 from aiohttp import web
 from aiohttp.typedefs import Handler
 from eth_typing import Address as AddressBytes
-from pydantic import BaseModel, BeforeValidator, Field, ValidationError, validate_call
 
 MAX_BODY_BYTES = 512 << 10
+MAX_DATA_BYTES = 128 << 10
 FAILED = -32000
 INVALID_REQUEST = -32600
 METHOD_NOT_FOUND = -32601
@@ -36,38 +38,73 @@ def _digits(value: object) -> str:
     return value[2:]
 
 
-_AS_BYTES = BeforeValidator(lambda value: bytes.fromhex(_digits(value)))
-_AS_NUMBER = BeforeValidator(lambda value: value if isinstance(value, int) else int(_digits(value), 16))
-Data = Annotated[bytes, Field(max_length=128 << 10), _AS_BYTES]
-Address = Annotated[AddressBytes, Field(min_length=20, max_length=20), _AS_BYTES]
-Hash = Annotated[bytes, Field(min_length=32, max_length=32), _AS_BYTES]
-Wei = Annotated[int, Field(ge=0, lt=2**256), _AS_NUMBER]
-Quantity = Annotated[int, Field(ge=0, lt=2**62), _AS_NUMBER]
+def _bytes(value: object, least: int = 0, most: int = MAX_DATA_BYTES) -> bytes:
+    data = bytes.fromhex(_digits(value))
+    if not least <= len(data) <= most:
+        raise ValueError(f"it has {len(data)} bytes, not {least} to {most}")
+    return data
 
 
-class SimulatedCall(BaseModel, frozen=True):
+def _address(value: object) -> AddressBytes:
+    return AddressBytes(_bytes(value, least=20, most=20))
+
+
+def quantity(value: object, bits: int = 62) -> int:
+    """Decode an unsigned number, given in hexadecimal or as an integer. Raises ValueError."""
+    number = value if type(value) is int else int(_digits(value), 16)
+    if not 0 <= number < 2**bits:
+        raise ValueError(f"it is not an unsigned number of {bits} bits")
+    return number
+
+
+Data = Annotated[bytes, _bytes]
+Address = Annotated[AddressBytes, _address]
+Hash = Annotated[bytes, partial(_bytes, least=32, most=32)]
+Quantity = Annotated[int, quantity]
+
+
+@dataclass(frozen=True)
+class SimulatedCall:
     """The call that `eth_call` and `eth_estimateGas` simulate. It cannot choose its gas.
 
     Without `to`, it creates a contract. Clients differ in whether they name the payload `data` or `input`.
     """
 
-    sender: Address = Field(AddressBytes(bytes(20)), alias="from")
-    to: Address | None = None
-    value: Wei = 0
-    data: Data = b""
-    input: Data = b""
+    sender: AddressBytes
+    to: AddressBytes | None
+    value: int
+    payload: bytes
 
-    @property
-    def payload(self) -> bytes:
-        return self.input or self.data
+    @classmethod
+    def decode(cls, value: object) -> Self:
+        fields = msgspec.convert(value, dict[str, Any])
+        data = _bytes(fields.get("data", "0x"))
+        return cls(
+            sender=_address(fields.get("from", "0x" + "00" * 20)),
+            to=None if fields.get("to") is None else _address(fields["to"]),
+            value=quantity(fields.get("value", 0), bits=256),
+            payload=_bytes(fields.get("input", "0x")) or data,
+        )
 
 
-class LogFilter(BaseModel, extra="forbid"):
+class _EncodedFilter(msgspec.Struct, forbid_unknown_fields=True, rename="camel"):
+    address: Annotated[list[str], msgspec.Meta(min_length=1, max_length=100)]
+    from_block: int | str
+    to_block: int | str
+
+
+@dataclass(frozen=True)
+class LogFilter:
     """The only query for logs that Hydra makes: those of some contracts, in an inclusive range of blocks."""
 
-    address: list[Address] = Field(min_length=1, max_length=100)
-    first: Quantity = Field(alias="fromBlock")
-    last: Quantity = Field(alias="toBlock")
+    address: list[AddressBytes]
+    first: int
+    last: int
+
+    @classmethod
+    def decode(cls, value: object) -> Self:
+        query = msgspec.convert(value, _EncodedFilter)
+        return cls([_address(each) for each in query.address], quantity(query.from_block), quantity(query.to_block))
 
 
 class RefusalError(Exception):
@@ -87,9 +124,8 @@ class _Request(msgspec.Struct):
 
 def application(methods: Mapping[str, Callable[..., Any]]) -> web.Application:
     """Return a server for these methods. Coroutines run on the event loop, and plain functions in threads."""
-    validating = {name: validate_call(method) for name, method in methods.items()}
     app = web.Application(client_max_size=MAX_BODY_BYTES, middlewares=[_loopback_origins_only])
-    app.router.add_post("/", partial(_respond, validating))
+    app.router.add_post("/", partial(_respond, methods))
     return app
 
 
@@ -115,14 +151,36 @@ def _parse(body: bytes) -> _Request:
         raise RefusalError(f"parse error: {error}", PARSE_ERROR) from error
 
 
+def _arguments(method: Callable[..., Any], params: list[Any]) -> tuple[Any, ...]:
+    """Decode a request's parameters by the method's annotations. Raises RefusalError."""
+    signature = inspect.signature(method)
+    try:
+        bound = signature.bind(*params)
+    except TypeError as error:
+        raise RefusalError(f"invalid params: {error}", INVALID_PARAMS) from error
+    for name, value in bound.arguments.items():
+        try:
+            bound.arguments[name] = _decode(value, signature.parameters[name].annotation)
+        except ValueError as error:
+            raise RefusalError(f"invalid params: {name}: {error}", INVALID_PARAMS) from error
+    return bound.args
+
+
+def _decode(value: object, kind: Any) -> Any:
+    if get_origin(kind) is Annotated:
+        _, decoder = get_args(kind)
+        return decoder(value)
+    if hasattr(kind, "decode"):
+        return kind.decode(value)
+    return msgspec.convert(value, kind)
+
+
 async def _call(method: Callable[..., Any], params: list[Any]) -> Any:
+    arguments = _arguments(method, params)
     try:
         if inspect.iscoroutinefunction(method):
-            return await method(*params)
-        return await asyncio.to_thread(method, *params)
-    except ValidationError as error:
-        first = error.errors()[0]
-        raise RefusalError(f"invalid params: {first['msg']} at {first['loc']}", INVALID_PARAMS) from error
+            return await method(*arguments)
+        return await asyncio.to_thread(method, *arguments)
     except (RefusalError, web.HTTPException):
         raise
     except Exception as error:

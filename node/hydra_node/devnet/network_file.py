@@ -2,10 +2,11 @@
 
 from pathlib import Path
 
-from pydantic import BaseModel, ValidationError
+from msgspec import ValidationError
 
 from hydra_node.errors import HydraError
 from hydra_node.system.filesystem import private_directory, write_private
+from hydra_node.system.schema import Document
 
 NAME = "network.json"
 
@@ -14,7 +15,7 @@ class InvalidNetworkFileError(HydraError):
     """The network file is malformed."""
 
 
-class Network(BaseModel, frozen=True, extra="forbid"):
+class Network(Document, frozen=True, kw_only=True):
     """The chain's RPC URL and the bootstrap peer addresses."""
 
     rpc: str
@@ -25,7 +26,7 @@ def read(directory: Path) -> Network | None:
     """Read the network file in `directory`, or return None if there is none. Raises InvalidNetworkFileError."""
     path = directory / NAME
     try:
-        return Network.model_validate_json(path.read_bytes())
+        return Network.from_json(path.read_bytes())
     except FileNotFoundError:
         return None
     except ValidationError:
@@ -34,7 +35,7 @@ def read(directory: Path) -> Network | None:
 
 def write(directory: Path, rpc: str, bootstrap: tuple[str, ...]) -> None:
     network = Network(rpc=rpc, bootstrap=bootstrap)
-    write_private(private_directory(directory) / NAME, network.model_dump_json().encode())
+    write_private(private_directory(directory) / NAME, network.to_json())
 
 
 def remove(directory: Path) -> None:

@@ -59,8 +59,8 @@ def plan_job(host: Host, dataset: str) -> TrainingSpec:
     options = TrainingOptions(steps=100, batch=64, validation_split=0.25)
     draft = planner.draft(host.ipfs, "mlp", Cid.parse(dataset), options, print)
     spec = planner.finalize(host.ipfs, planner.store(host.ipfs, draft, options)).spec
-    provenance = spec.provenance.model_copy(update={"title": TITLE})
-    return spec.model_copy(update={"provenance": provenance, "audit_rate": 0.1})
+    provenance = spec.provenance.replace(title=TITLE)
+    return spec.replace(provenance=provenance, audit_rate=0.1)
 
 
 @contextlib.asynccontextmanager

@@ -75,7 +75,7 @@ async def test_chaos_loses_no_step_or_sample(tmp_path: Path, monkeypatch: pytest
             seed=SEED,
             steps=100_000,
             min_trainers=TRAINERS,
-            optimizer=AdamWSpec(name="adamw", lr=1e-3),
+            optimizer=AdamWSpec(lr=1e-3),
             validation_split=0.2,
         )
         spec = (await asyncio.to_thread(publish, world.host.ipfs, program)).spec

@@ -120,7 +120,7 @@ def test_connect_checks_the_chain_and_the_contracts(network: Network, tmp_path: 
     network.deployment.save(tmp_path / "good.json")
     assert connect(network.url, tmp_path / "good.json").token.view("symbol") == "HYDRA"
 
-    other = network.deployment.model_copy(update={"chain_id": 5})
+    other = network.deployment.replace(chain_id=5)
     other.save(tmp_path / "other.json")
     with pytest.raises(WrongChainError, match=f"serves chain {network.rpc.chain_id}; expected chain 5"):
         connect(network.url, tmp_path / "other.json")
@@ -134,7 +134,7 @@ def test_connect_checks_the_chain_and_the_contracts(network: Network, tmp_path: 
 
 def test_address_without_code_raises(network: Network) -> None:
     nobody = Wallet.create().address
-    deployment = network.deployment.model_copy(update={"addresses": {"HydraToken": nobody}})
+    deployment = network.deployment.replace(addresses={"HydraToken": nobody})
     with pytest.raises(NotAContractError, match="no HydraToken at"):
         ChainClient(network.rpc, deployment).token.total_supply()
 

@@ -74,13 +74,13 @@ def test_genuine_runtime_code_of_another_creation_is_refused(testnet: ChainClien
     twin = creation_address(testnet.address, nonce)
     addresses = testnet.deployment.addresses | {planned.name: twin}
     with pytest.raises(InvalidDeploymentError, match="did not create"):
-        verify(testnet.rpc, testnet.deployment.model_copy(update={"addresses": addresses}))
+        verify(testnet.rpc, testnet.deployment.replace(addresses=addresses))
 
 
 def test_a_first_block_that_hides_events_is_refused(testnet: ChainClient) -> None:
     skip_time(testnet, 5)
     with pytest.raises(InvalidDeploymentError, match="would hide events"):
-        verify(testnet.rpc, testnet.deployment.model_copy(update={"block": testnet.rpc.w3.eth.block_number}))
+        verify(testnet.rpc, testnet.deployment.replace(block=testnet.rpc.w3.eth.block_number))
 
 
 def test_windows_that_end_before_blocks_are_final_are_refused(

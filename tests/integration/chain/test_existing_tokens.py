@@ -103,7 +103,7 @@ def test_refused_terms_name_the_option_to_change(client: ChainClient) -> None:
 
 
 def test_a_public_chain_gets_neither_the_devnets_reward_nor_its_advice(client: ChainClient) -> None:
-    client.deployment = client.deployment.model_copy(update={"chain_id": 84532})
+    client.deployment = client.deployment.replace(chain_id=84532)
     with pytest.raises(InvalidOptionError, match="pass --reward"):
         quote(client, PaymentOptions(), spec(steps=40), 100.0, 10**6)
     with pytest.raises(InvalidOptionError, match=f"send USDC to {client.address} on chain 84532"):

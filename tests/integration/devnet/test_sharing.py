@@ -101,8 +101,8 @@ def test_well_known_keys_own_nothing(link: JoinLink) -> None:
 
 def test_a_false_deployment_is_rejected(link: JoinLink, tmp_path: Path) -> None:
     assert link.deployment.origin is not None
-    origin = link.deployment.origin.model_copy(update={"factory": Wallet.create().address})
-    false = link.deployment.model_copy(update={"origin": origin})
+    origin = link.deployment.origin.replace(factory=Wallet.create().address)
+    false = link.deployment.replace(origin=origin)
     assert run_in(tmp_path, "join", replace(link, deployment=false).encode(), "--yes").returncode == 2
     assert list(tmp_path.iterdir()) == []
 

@@ -112,7 +112,7 @@ async def test_campaigns_that_could_not_be_scored_are_declined(world: World) -> 
             ({}, 5000, "too short"),
             ({}, 10**5, "do not fit"),
         ):
-            policy = campaign.policy.model_copy(update={"max_items": max_items, **changes})
+            policy = campaign.policy.replace(max_items=max_items, **changes)
             job = await campaign.sponsor.open_campaign(policy, OFFER, replace(TERMS, max_items=max_items))
             with pytest.raises(UnsuitableJobError, match=reason):
                 await assess(services, job)
@@ -225,7 +225,7 @@ async def test_only_trusted_models_are_run(world: World, monkeypatch: pytest.Mon
 async def test_a_juror_scores_a_campaign_whose_terms_it_would_have_declined(world: World) -> None:
     async with validator(world) as services:
         client, campaign = services.watch.client, await open_campaign(world, services.host)
-        policy = campaign.policy.model_copy(update={"max_items": 5000})
+        policy = campaign.policy.replace(max_items=5000)
         job = await campaign.sponsor.open_campaign(policy, OFFER, replace(TERMS, max_items=5000))
         with pytest.raises(UnsuitableJobError, match="too short"):
             await assess(services, job)

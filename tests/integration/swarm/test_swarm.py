@@ -64,7 +64,7 @@ async def swarm(folder: Path, spec: TrainingSpec, *members: dict[str, Any]) -> A
 
 def replay_in_one_process(spec: TrainingSpec, journal: Path, samples: Samples) -> Vector:
     """Recompute all journaled local batches in one process, in the same order, and return the parameters."""
-    model = FlatModel.of(digits_program(**spec.model_dump()))
+    model = FlatModel.of(digits_program(**spec.to_dict()))
     state = TrainState.start(spec, model)
     sampler = Sampler(spec.seed, len(samples))
     for step in range(spec.steps):
@@ -81,7 +81,7 @@ def replay_in_one_process(spec: TrainingSpec, journal: Path, samples: Samples) -
 
 @pytest.mark.parametrize("steps", [40, pytest.param(200, marks=pytest.mark.slow)])
 async def test_three_processes_match_a_single_process_bitwise(tmp_path: Path, steps: int) -> None:
-    spec = SPEC.model_copy(update={"steps": steps})
+    spec = SPEC.replace(steps=steps)
     # A gradient takes a few milliseconds, and the limit must stretch it beyond the scheduling noise of a busy machine.
     async with swarm(tmp_path, spec, {}, {}, {"cpu_limit": 0.005}) as processes:
         ends = [await process.wait_for(is_("trained")) for process in processes]
@@ -102,7 +102,7 @@ async def test_three_processes_match_a_single_process_bitwise(tmp_path: Path, st
 
 
 async def test_equal_trainers_earn_equally_after_a_restart_under_load(tmp_path: Path) -> None:
-    spec = SPEC.model_copy(update={"steps": 100, "global_batch": 32})
+    spec = SPEC.replace(steps=100, global_batch=32)
     load = await asyncio.create_subprocess_exec(sys.executable, "-I", "-c", "while True: pass")
     try:
         async with swarm(tmp_path, spec, {}, {}, {}) as processes:

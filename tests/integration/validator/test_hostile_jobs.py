@@ -63,7 +63,7 @@ async def open_with_model(job: AuditedJob, folder: Path) -> int:
 
 
 async def open_variant(job: AuditedJob, **changes: object) -> int:
-    spec = job.job.spec.model_copy(update=changes)
+    spec = job.job.spec.replace(**changes)
     cid = await asyncio.to_thread(job.host.ipfs.add, spec.canonical_bytes())
     offer = JobTerms(spec.digest(), str(cid), 400 * HYDRA, FEE, duration=86_400, window=3600)
     return await asyncio.to_thread(actions.open_job, job.client("eve"), offer, job.job.terms)

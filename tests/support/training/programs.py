@@ -88,7 +88,7 @@ def trace_program(
 
 def with_spec(program: Program, /, **fields: Any) -> Program:
     """Return the same program with other values in its spec, which are validated."""
-    return replace(program, spec=TrainingSpec.model_validate(program.spec.model_dump() | fields))
+    return replace(program, spec=TrainingSpec.from_dict(program.spec.to_dict() | fields))
 
 
 def mlp(sizes: Sequence[int], dropout: float = 0.0, scale: float = 1.0) -> nn.Module:

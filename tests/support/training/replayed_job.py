@@ -35,8 +35,8 @@ def updates_digest() -> str:
     """Apply 50 quantized and clipped gradients with each codec, under SGD and under AdamW."""
     size = 1001
     hasher = blake3()
-    sgd = SgdSpec.model_validate({"name": "sgd", "lr": 3e-2} | SCHEDULE)
-    adamw = AdamWSpec.model_validate({"name": "adamw", "lr": 3e-3} | SCHEDULE)
+    sgd = SgdSpec.from_dict({"name": "sgd", "lr": 3e-2} | SCHEDULE)
+    adamw = AdamWSpec.from_dict({"name": "adamw", "lr": 3e-3} | SCHEDULE)
     for settings in (sgd, adamw):
         for codec in CODECS.values():
             parameters = np.ones(size, np.float32)
@@ -56,7 +56,7 @@ def job_digest(program: Program, device: str = "cpu", threads: int = 1) -> str:
         "max_grad_norm": 0.1,
         "steps": 5,
     }
-    spec = make(**program.spec.model_dump() | settings)
+    spec = make(**program.spec.to_dict() | settings)
     model = FlatModel.of(replace(program, spec=spec), device, threads)
     assert model.device == device
     samples = Samples({"X": 16 * noise(0, 6400).reshape(100, 8, 8), "y": np.arange(100, dtype=np.int32) % 10})

@@ -242,7 +242,7 @@ async def audited_job(
         fields = {**FIELDS, "dataset": data, "optimizer": ADAMW, "micro_batch": 4, **changes}
         program = await asyncio.to_thread(mlp_program, (8, 8), hidden, classes, **fields)
         made = (await asyncio.to_thread(publish, host.ipfs, program)).spec
-        made = made.model_copy(update={"first_gradient": first_gradient or made.first_gradient})
+        made = made.replace(first_gradient=first_gradient or made.first_gradient)
         sponsor, cid = world.client("sponsor"), await asyncio.to_thread(host.ipfs.add, made.canonical_bytes())
         offer = JobTerms(made.digest(), str(cid), 400 * HYDRA, FEE, duration=duration, window=window)
         terms = TrainingTerms(rate, STAKE, made.steps, made.min_trainers)

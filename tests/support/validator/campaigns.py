@@ -78,5 +78,5 @@ async def open_campaign(world: World, host: Host, name: str = "sponsor", **chang
     policy = CampaignPolicy(
         title="digits", item_schema=SCHEMA, reference=str(reference), licences=("CC0-1.0",), consent="I agree.",
         max_items=TERMS.max_items,
-    ).model_copy(update=changes)  # fmt: skip
+    ).replace(**changes)  # fmt: skip
     return Campaign(world, await sponsor.open_campaign(policy, OFFER, TERMS), sponsor, policy, files)

@@ -12,7 +12,7 @@ from tests.support.training.digits import digits_spec
 
 @pytest.fixture
 def fields() -> dict:
-    return digits_spec("bafyexample", seed=1).model_dump(mode="json")
+    return digits_spec("bafyexample", seed=1).to_dict()
 
 
 def test_canonical_encoding_ignores_key_order_and_whitespace(fields: dict) -> None:
@@ -36,7 +36,7 @@ def test_rejects_hash_mismatch() -> None:
 def test_rejects_non_canonical_encoding_with_matching_hash() -> None:
     import hashlib
 
-    document = json.dumps(digits_spec("bafyexample", seed=1).model_dump(mode="json"), indent=1).encode()
+    document = json.dumps(digits_spec("bafyexample", seed=1).to_dict(), indent=1).encode()
     with pytest.raises(InvalidSpecError, match="canonical"):
         parse_published(document, hashlib.sha256(document).digest())
 
@@ -57,8 +57,8 @@ def test_rejects_non_canonical_encoding_with_matching_hash() -> None:
         ({"parameters": 0}, "parameters"),
         ({"first_gradient": "abc"}, "first_gradient"),
         ({"provenance": {"description": "\x1b[2J"}}, "provenance.description"),
-        ({"optimizer": {"name": "sgd", "lr": "fast"}}, "optimizer.sgd.lr"),
-        ({"optimizer": {"name": "sgd", "lr": 0}}, "optimizer.sgd.lr"),
+        ({"optimizer": {"name": "sgd", "lr": "fast"}}, "optimizer.lr"),
+        ({"optimizer": {"name": "sgd", "lr": 0}}, "optimizer.lr"),
         ({"surprise": 1}, "surprise"),
         ({"segment_steps": 7}, "segment_steps"),
     ],
@@ -74,7 +74,7 @@ def test_invalid_field_is_reported_in_one_line(fields: dict, change: dict, named
     [
         ("stepps", "steps", "stepps: unknown field; did you mean steps?"),
         ("min_trainer", "min_trainers", "min_trainer: unknown field; did you mean min_trainers?"),
-        ("xyz", "steps", "xyz: unknown field (and 1 more)"),
+        ("xyz", "steps", "xyz: unknown field"),
     ],
 )
 def test_misspelled_field_is_reported_before_missing_field(fields: dict, wrong: str, right: str, message: str) -> None:
@@ -92,7 +92,7 @@ def test_rejects_malformed_document(document: bytes) -> None:
 
 def test_spec_is_immutable() -> None:
     spec: TrainingSpec = digits_spec("bafyexample", seed=1)
-    with pytest.raises(ValueError, match="frozen"):
+    with pytest.raises(AttributeError, match="immutable"):
         spec.steps = 3  # type: ignore[misc]  # the point of the test
 
 

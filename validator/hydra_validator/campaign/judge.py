@@ -396,7 +396,7 @@ class CampaignJudge(Judge):
         if claimed == correct:
             return False
         try:
-            paid = {leaf.account: leaf.cumulative for leaf in (await self._read_report(claimed)).leaves}
+            paid = {leaf.account: int(leaf.cumulative) for leaf in (await self._read_report(claimed)).leaves}
         except (*_UNUSABLE, ContentNotFoundError, InvalidScoresError):
             return True
         earned = await self._earnings(contested.inputs.opened, self._included(contested.inputs))

@@ -44,7 +44,7 @@ class LocalCampaign:
     def from_file(cls, path: Path, options: ReadOptions, report: Report) -> Self:
         """Read a reference set as `campaign create` does. Raises InvalidDataError."""
         with open_table(path, options, report) as table:
-            schema = ItemSchema.model_validate(infer_schema(table))
+            schema = ItemSchema.from_dict(infer_schema(table))
             return cls(schema, to_items(table, schema))
 
     @classmethod

@@ -8,7 +8,7 @@ from dataclasses import dataclass, replace
 from itertools import groupby
 from typing import Annotated, Any, Literal
 
-from pydantic import BaseModel, ConfigDict, Field
+from msgspec import Meta
 
 from hydra_node.chain.rewards import Reward, RewardTree
 from hydra_node.datasets import merkle
@@ -19,14 +19,15 @@ from hydra_node.protocol.campaigns.scores import (
     InvalidScoresError,
     ScoredSubmission,
     Scores,
-    Wei,
+    WeiText,
 )
 from hydra_node.protocol.campaigns.wants import MAX_EXTRA_PERCENT
+from hydra_node.system.schema import Document
 from hydra_validator.rewards import split
 from hydra_validator.scoring.rule import BUCKETS, NAME, REASONS
 from hydra_validator.scoring.score import CampaignScore, SubmissionScore
 
-Digest = Annotated[bytes, Field(min_length=32, max_length=32)]
+Digest = Annotated[bytes, Meta(min_length=32, max_length=32)]
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,47 +59,45 @@ class Appeal:
     paid: Mapping[str, int]
 
 
-class _Entry(ScoredSubmission):
+class _Entry(ScoredSubmission, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """One submission. `matrix` is the digest of its features, and `extra` is its score for wanted groups."""
-
-    model_config = ConfigDict(extra="forbid")
 
     items_root: Digest
     matrix: Digest
-    cid: str = Field(max_length=128)
-    extra: int = Field(ge=0)
+    cid: Annotated[str, Meta(max_length=128)]
+    extra: Annotated[int, Meta(ge=0)]
 
     @property
     def score(self) -> int:
         return sum(self.buckets) + self.extra
 
 
-class _Leaf(BaseModel):
-    model_config = ConfigDict(frozen=True, extra="forbid")
-
+class _Leaf(Document, frozen=True, kw_only=True):
     account: Account
-    cumulative: Wei
+    cumulative: WeiText
     evidence: Digest
 
 
-class ScoringReport(Scores):
+class ScoringReport(Scores, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """The whole document. `price` and `challenger` are empty if there is none."""
-
-    model_config = ConfigDict(extra="forbid")
 
     version: Literal[1]
     kind: Literal["quality"]
     chain: int
-    job: int = Field(ge=0, lt=2**64)
+    job: Annotated[int, Meta(ge=0)]
     round: int
-    budget: Wei
-    price: str = Field(pattern="^([1-9][0-9]{0,38})?$")
-    challenger: Account | Literal[""]
+    budget: WeiText
+    price: Annotated[str, Meta(pattern=r"^([1-9][0-9]{0,38})?\Z")]
+    challenger: Annotated[str, Meta(pattern=r"^(0x[0-9a-f]{40})?\Z")]
     seed: Digest
-    reference: str = Field(max_length=128)
-    submissions: tuple[_Entry, ...] = Field(max_length=MAX_SUBMISSIONS, fail_fast=True)
-    leaves: tuple[_Leaf, ...] = Field(max_length=MAX_SUBMISSIONS + 1, fail_fast=True)
-    total: Wei
+    reference: Annotated[str, Meta(max_length=128)]
+    submissions: Annotated[tuple[_Entry, ...], Meta(max_length=MAX_SUBMISSIONS)]
+    leaves: Annotated[tuple[_Leaf, ...], Meta(max_length=MAX_SUBMISSIONS + 1)]
+    total: WeiText
+
+    def _validate(self) -> None:
+        if self.job >= 2**64:  # `Meta` cannot express a bound this large
+            raise ValueError("job: expected at most 64 bits")
 
 
 def amounts(about: ReportHeader, score: CampaignScore) -> list[int]:
@@ -128,7 +127,7 @@ def build(
         "seed": about.seed,
         "reference": about.reference,
         "reasons": list(REASONS),
-        "submissions": [entry.model_dump() for entry in entries],
+        "submissions": [entry.to_dict() for entry in entries],
         "groups": [list(group) for group in score.groups],
         "leaves": tree.leaves(),
         "total": str(tree.total),
@@ -144,17 +143,17 @@ def verify(document: object, root: bytes, total: int) -> ScoringReport:
     """
     report = ScoringReport.read(document)
     price = int(report.price) if report.price else None
-    earned = _amounts(report.budget, price, [entry.score for entry in report.submissions])
+    earned = _amounts(int(report.budget), price, [entry.score for entry in report.submissions])
     for entry, amount in zip(report.submissions, earned, strict=True):
         _check_entry(entry, amount, len(report.reasons))
-    paid = {leaf.account: leaf.cumulative for leaf in report.leaves}
+    paid = {leaf.account: int(leaf.cumulative) for leaf in report.leaves}
     appeal = Appeal(report.challenger, paid) if report.challenger else None
     tree = RewardTree(report.job, _rewards(report.submissions, appeal))
-    if [leaf.model_dump() for leaf in report.leaves] != tree.leaves():
+    if [leaf.to_dict() for leaf in report.leaves] != tree.leaves():
         raise InvalidScoresError("the report's leaves do not follow from its submissions")
     if tree.root != root:
         raise InvalidScoresError(f"the report leads to the root {tree.root.hex()}", expected=root.hex())
-    if tree.total != total or report.total != total:
+    if tree.total != total or int(report.total) != total:
         raise InvalidScoresError(f"the report's amounts sum to {tree.total} base units", expected=str(total))
     return report
 
@@ -180,7 +179,7 @@ def _entry(entry: SubmissionScore, payload: PayloadRef, amount: int) -> _Entry:
         "extra": entry.extra,
         "amount": str(amount),
     }
-    return _Entry.model_validate(fields)
+    return _Entry.from_dict(fields)
 
 
 def _check_entry(entry: _Entry, earned: int, reasons: int) -> None:

@@ -140,7 +140,7 @@ def create(
         "wants": wants,
         "reference_counts": count_reference(schema, wants, examples),
     }
-    policy = CampaignPolicy.from_fields(**dict(policy) | decided)
+    policy = CampaignPolicy.from_fields(**policy.to_dict() | decided)
     _note_reference(output, policy, examples)
     _confirm(client, output, policy, offer, terms)
 
@@ -148,7 +148,7 @@ def create(
         async with node.shared(client) as host:
             sponsor = Sponsor(host, client, output.reporter())
             pinned = {role: await sponsor.add_model(*model) for role, model in models.items()}
-            published = policy.model_copy(update={"reference": str(await sponsor.add(packed)), "models": pinned})
+            published = policy.replace(reference=str(await sponsor.add(packed)), models=pinned)
             number = await sponsor.open_campaign(published, offer, terms, key=key)
             await follow(sponsor, node, output, number, wait=wait)
 
@@ -243,9 +243,10 @@ def show(number: NumberArgument, chain: ChainOptions, swarm: SwarmOptions, outpu
 
 
 def _describe_policy(policy: CampaignPolicy) -> dict[str, Any]:
-    fields = policy.model_dump(mode="json", exclude={"item_schema", "version", "wants", "reference_counts"})
+    hidden = ("item_schema", "version", "wants", "reference_counts")
+    fields = {name: value for name, value in policy.to_dict().items() if name not in hidden}
     fields["models"] = [f"{role}: {model.name}" for role, model in policy.models.items()]
-    fields.update(policy.item_schema.model_dump(mode="json"))
+    fields.update(policy.item_schema.to_dict())
     fields["columns"] = []
     for column in policy.item_schema.typed_columns():
         text = f"{column.name!r}: {column.describe()}"

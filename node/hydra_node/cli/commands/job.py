@@ -112,7 +112,7 @@ def _spec_fields(spec: TrainingSpec) -> dict[str, Any]:
         "model": describe_model(spec),
         "optimizer": spec.optimizer.name,
         "local_steps": spec.inner_steps,
-        **spec.model_dump(include={"global_batch", "codec", "min_trainers", "audit_rate"}),
+        **{name: getattr(spec, name) for name in ("global_batch", "min_trainers", "audit_rate", "codec")},
     }
 
 

@@ -153,7 +153,7 @@ def join(
     if not url:
         raise InvalidOptionError("the link has no RPC endpoint", remedy=f"pass --rpc URL, for chain {chain_id}")
     # Named by its content, so that no link can overwrite the file of another network.
-    file = home().absolute() / "networks" / f"{hashlib.sha256(deployment.model_dump_json().encode()).hexdigest()}.json"
+    file = home().absolute() / "networks" / f"{hashlib.sha256(deployment.to_json()).hexdigest()}.json"
     wanted = {"rpc": url, "deployment": str(file), "bootstrap": " ".join(offered.peers) or None}
     _check_settings(wanted, replace=replace)
     store = account.wallets()

@@ -166,7 +166,7 @@ class JobCreation:
         self.output.event(
             "plan",
             "\n".join(f"{name + ':':<10}{line}" for name, line in lines.items()),
-            spec=plan.spec.model_dump(mode="json"),
+            spec=plan.spec.to_dict(),
             first_gradient=plan.spec.first_gradient,
             gradient_check=check._asdict(),
             train_samples=plan.train,

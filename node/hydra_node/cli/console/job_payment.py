@@ -109,7 +109,7 @@ def quote(
     reward = payment.reward_wei(client)
     limits = client.escrow.limits()
     if payment.audit_rate is not None:
-        spec = make(**spec.model_dump() | {"audit_rate": payment.audit_rate})
+        spec = make(**spec.to_dict() | {"audit_rate": payment.audit_rate})
 
     def chosen(amount: str) -> int:
         return positive_amount(amount, currency) if amount else 0

@@ -135,7 +135,7 @@ def training_facts(sources: Sources) -> dict[str, Any]:
     """Return the training job's ID, its pay per sample and its spec."""
     job = sources.job(Kind.TRAINING)
     spec, terms = load_spec(sources.client, sources.ipfs, job)
-    return {"job": job, "rate_per_sample_wei": terms.rate_per_sample, "spec": spec.model_dump(mode="json")}
+    return {"job": job, "rate_per_sample_wei": terms.rate_per_sample, "spec": spec.to_dict()}
 
 
 def claim_facts(sources: Sources) -> dict[str, Any]:

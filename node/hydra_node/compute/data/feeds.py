@@ -6,28 +6,28 @@ them once before the job opens, and normalization is part of the graph.
 
 import math
 from collections.abc import Sequence
-from typing import Annotated, Any, Literal, Self
+from typing import Annotated, Any, Literal
 
 import numpy as np
+from msgspec import Meta
 from numpy.typing import NDArray
-from pydantic import Field, model_validator
 
 from hydra_node.compute.data.samples import InvalidSamplesError, Samples
-from hydra_node.compute.spec import FrozenConfig
 from hydra_node.datasets.columns import Column, Row
+from hydra_node.system.schema import Document, Printable
 
 MIN_INT32 = -(2**31)
 MAX_INT32 = 2**31 - 1
 
-Name = Annotated[str, Field(min_length=1, max_length=512, pattern=r"^\P{C}*$")]
-Dimension = Annotated[int, Field(ge=1, le=MAX_INT32)]
-_Int32 = Annotated[int, Field(ge=MIN_INT32, le=MAX_INT32)]
+Name = Annotated[Printable, Meta(min_length=1, max_length=512)]
+Dimension = Annotated[int, Meta(ge=1, le=MAX_INT32)]
+_Int32 = Annotated[int, Meta(ge=MIN_INT32, le=MAX_INT32)]
 
 _NUMERIC_KINDS = ("array", "tokens", "category", "number")
 _REMEDY = "create the job with: hydra-node job create --model MODEL --data DATA"
 
 
-class Feed(FrozenConfig):
+class Feed(Document, frozen=True, kw_only=True):
     """A dataset column of the kind array, tokens, category or number, which is the graph input `batch/<name>`.
 
     Attributes:
@@ -41,16 +41,14 @@ class Feed(FrozenConfig):
 
     name: Name
     dtype: Literal["float32", "int32"]
-    shape: tuple[Dimension, ...] = Field(default=(), max_length=4)
+    shape: Annotated[tuple[Dimension, ...], Meta(max_length=4)] = ()
     minimum: _Int32 = MIN_INT32
     maximum: _Int32 = MAX_INT32
     padding: _Int32 | None = None
 
-    @model_validator(mode="after")
-    def _check_sequence(self) -> Self:
+    def _validate(self) -> None:
         if self.is_sequence and self.shape:
             raise ValueError("a feed has either a shape or a padding value")
-        return self
 
     @property
     def is_sequence(self) -> bool:

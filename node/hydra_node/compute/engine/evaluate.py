@@ -54,7 +54,7 @@ def accuracy(program: Program, parameters: Vector, samples: SampleSource) -> flo
 
 def checkpoint_buffers(program: Program, parameters: Vector, step: int) -> list[memoryview]:
     """Return the consecutive parts of a safetensors file with the weights after `step` steps, without copying."""
-    metadata = json.dumps({"spec": program.spec.model_dump(mode="json"), "step": step}, sort_keys=True)
+    metadata = json.dumps({"spec": program.spec.to_dict(), "step": step}, sort_keys=True)
     return serialization.buffers(program.unflatten(parameters), {"hydra": metadata})
 
 

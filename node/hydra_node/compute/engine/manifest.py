@@ -1,12 +1,12 @@
 """`program.json`: what a program's graphs read and compute, and the names of its files."""
 
 import math
-from typing import Annotated, Self
+from typing import Annotated
 
-from pydantic import Field, model_validator
+from msgspec import Meta
 
 from hydra_node.compute.data.feeds import Dimension, Feed, Name
-from hydra_node.compute.spec import FrozenConfig
+from hydra_node.system.schema import Document
 
 MANIFEST_FILE = "program.json"
 TRAINABLE_PREFIX = "trainable-"
@@ -18,21 +18,19 @@ NO_SEQUENCES = 0
 """The only bucket of a program whose feeds all have a fixed shape."""
 
 
-class Parameter(FrozenConfig):
+class Parameter(Document, frozen=True, kw_only=True):
     """A trainable tensor. A graph reads it as `state/<name>` and computes `gradient/<name>`.
 
     `hidden` marks the weight of a hidden layer, whose update Muon orthogonalizes.
     """
 
     name: Name
-    shape: tuple[Dimension, ...] = Field(max_length=8)
+    shape: Annotated[tuple[Dimension, ...], Meta(max_length=8)]
     hidden: bool = False
 
-    @model_validator(mode="after")
-    def _check_hidden(self) -> Self:
+    def _validate(self) -> None:
         if self.hidden and len(self.shape) < 2:
             raise ValueError(f"the hidden weight {self.name!r} is not a matrix")
-        return self
 
     @property
     def size(self) -> int:
@@ -40,7 +38,7 @@ class Parameter(FrozenConfig):
         return math.prod(self.shape)
 
 
-class ProgramManifest(FrozenConfig):
+class ProgramManifest(Document, frozen=True, kw_only=True):
     """The interface of a program's graphs.
 
     Attributes:
@@ -51,14 +49,13 @@ class ProgramManifest(FrozenConfig):
         targets_per_sample: The constant that divides each sample's loss, such as the mean number of predicted tokens.
     """
 
-    parameters: tuple[Parameter, ...] = Field(min_length=1, max_length=1 << 16)
-    feeds: tuple[Feed, ...] = Field(min_length=1, max_length=64)
-    micro_batch: int = Field(ge=1, le=MAX_MICRO_BATCH)
-    buckets: tuple[Annotated[int, Field(ge=0, le=1 << 20)], ...] = Field(min_length=1, max_length=MAX_BUCKETS)
-    targets_per_sample: float = Field(default=1.0, ge=1.0, le=1 << 24)
+    parameters: Annotated[tuple[Parameter, ...], Meta(min_length=1, max_length=1 << 16)]
+    feeds: Annotated[tuple[Feed, ...], Meta(min_length=1, max_length=64)]
+    micro_batch: Annotated[int, Meta(ge=1, le=MAX_MICRO_BATCH)]
+    buckets: Annotated[tuple[Annotated[int, Meta(ge=0, le=1 << 20)], ...], Meta(min_length=1, max_length=MAX_BUCKETS)]
+    targets_per_sample: Annotated[float, Meta(ge=1.0, le=1 << 24)] = 1.0
 
-    @model_validator(mode="after")
-    def _check_consistency(self) -> Self:
+    def _validate(self) -> None:
         for group in (self.parameters, self.feeds):
             if len({each.name for each in group}) < len(group):
                 raise ValueError("two parameters or two feeds have the same name")
@@ -66,7 +63,6 @@ class ProgramManifest(FrozenConfig):
             raise ValueError("the buckets are not in ascending order")
         if not any(feed.is_sequence for feed in self.feeds) and self.buckets != (NO_SEQUENCES,):
             raise ValueError(f"without sequences, the only bucket is {NO_SEQUENCES}")
-        return self
 
     @property
     def sample_bytes(self) -> int:

@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import NamedTuple, Protocol
 
 import numpy as np
-from pydantic import ValidationError
+from msgspec import ValidationError
 
 from hydra_node.compute.data.feeds import Feed, collate
 from hydra_node.compute.data.samples import Samples
@@ -31,7 +31,7 @@ from hydra_node.compute.optim.muon import Matrix
 from hydra_node.compute.optim.optimizers import Vector, unflatten
 from hydra_node.compute.spec import MuonSpec, TrainingSpec
 from hydra_node.datasets.columns import Column, Row
-from hydra_node.errors import HydraError, first_validation_error
+from hydra_node.errors import HydraError
 
 MAX_MANIFEST_BYTES = 8 << 20
 MAX_GRAPH_BYTES = 128 << 20  # of all graphs together
@@ -232,9 +232,9 @@ def load_program(spec: TrainingSpec, files: Iterable[ProgramFile]) -> Program:
     """
     by_name = {file.name: file for file in files}
     try:
-        manifest = ProgramManifest.model_validate_json(_read(by_name, MANIFEST_FILE, MAX_MANIFEST_BYTES))
+        manifest = ProgramManifest.from_json(_read(by_name, MANIFEST_FILE, MAX_MANIFEST_BYTES))
     except ValidationError as error:
-        raise _manifest_error(error) from None
+        raise InvalidProgramError(f"invalid {MANIFEST_FILE}: {error}") from None
     size = sum(parameter.size for parameter in manifest.parameters)
     if size != spec.parameters:
         raise InvalidProgramError(f"the program trains {size:,} parameters", expected=f"{spec.parameters:,}")
@@ -290,10 +290,10 @@ def write_program(
     ]
     fields = {"parameters": parameters, "feeds": feeds, "micro_batch": micro_batch, "buckets": sorted(graphs)}
     try:
-        manifest = ProgramManifest.model_validate(fields | {"targets_per_sample": targets_per_sample})
+        manifest = ProgramManifest.from_dict(fields | {"targets_per_sample": targets_per_sample})
     except ValidationError as error:
-        raise _manifest_error(error) from None
-    (folder / MANIFEST_FILE).write_bytes(manifest.model_dump_json().encode())
+        raise InvalidProgramError(f"invalid {MANIFEST_FILE}: {error}") from None
+    (folder / MANIFEST_FILE).write_bytes(manifest.to_json())
     for bucket, pair in graphs.items():
         (folder / gradient_file(bucket)).write_bytes(with_trace(pair.gradient).to_bytes())
         (folder / evaluation_file(bucket)).write_bytes(pair.evaluation.to_bytes())
@@ -334,11 +334,6 @@ def _load_tensors(shard: ProgramFile) -> dict[str, Array]:
     except serialization.InvalidTensorsError as error:
         raise InvalidProgramError(f"the program's weights are malformed: {error}", remedy=_REMEDY) from error
     return tensors
-
-
-def _manifest_error(error: ValidationError) -> InvalidProgramError:
-    where, what = first_validation_error(error, ProgramManifest.model_fields)
-    return InvalidProgramError(f"invalid {MANIFEST_FILE}: {where or 'document'}: {what}")
 
 
 def _read_graphs(manifest: ProgramManifest, files: Mapping[str, ProgramFile]) -> dict[int, Graphs]:

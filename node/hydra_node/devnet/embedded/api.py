@@ -2,7 +2,7 @@
 
 from collections.abc import Callable
 from functools import lru_cache
-from typing import Any, Literal
+from typing import Annotated, Any
 
 from eth.abc import SignedTransactionAPI, StateAPI
 from eth.constants import GAS_TX
@@ -17,13 +17,18 @@ from rlp.exceptions import RLPException  # type: ignore[import-untyped]  # it sh
 from hydra_node.devnet.chains import GAS_LIMIT
 from hydra_node.devnet.embedded import calls, views
 from hydra_node.devnet.embedded.producer import BlockProducer
-from hydra_node.devnet.jsonrpc import Address, Data, Hash, LogFilter, Quantity, RefusalError, SimulatedCall
+from hydra_node.devnet.jsonrpc import Address, Data, Hash, LogFilter, Quantity, RefusalError, SimulatedCall, quantity
 
 PRIORITY_FEE = 10**9
 MAX_LOGS = 10_000
 _BLOB_TRANSACTION = 3
 
-BlockTag = Literal["latest", "pending", "safe", "finalized"] | Quantity
+
+def _block_tag(value: object) -> str | int:
+    return str(value) if value in ("latest", "pending", "safe", "finalized") else quantity(value)
+
+
+BlockTag = Annotated[str | int, _block_tag]
 """A block's number, or one of the names of the head."""
 
 

@@ -6,7 +6,7 @@ from hydra_node.chain.events.store import EventStore
 from hydra_node.errors import HydraError
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
-from hydra_node.protocol.campaigns.policy import MAX_POLICY_BYTES, CampaignPolicy
+from hydra_node.protocol.campaigns.policy import MAX_POLICY_BYTES, MIN_ITEMS, CampaignPolicy, InvalidPolicyError
 from hydra_node.protocol.campaigns.scores import Scores
 
 FETCH_TIMEOUT = 10.0
@@ -38,8 +38,12 @@ def download_policy(
     """Fetch a policy and verify its hash. Blocking; raises StorageError or InvalidPolicyError."""
     data = ipfs.cat(Cid.parse(job.spec_cid), MAX_POLICY_BYTES, timeout=timeout)
     policy = CampaignPolicy.from_bytes(data, digest=job.spec_hash)
+    if terms.max_items < MIN_ITEMS:
+        raise InvalidPolicyError(
+            f"a submission may have only {terms.max_items} items", expected=f"at least {MIN_ITEMS}"
+        )
     # A submission above the limit on chain could be committed but not revealed, which burns its bond.
-    return policy.model_copy(update={"max_items": min(policy.max_items, terms.max_items)})
+    return policy.replace(max_items=min(policy.max_items, terms.max_items))
 
 
 def download_scores(ipfs: IpfsClient, evidence_cid: str, timeout: float | None = FETCH_TIMEOUT) -> Scores:

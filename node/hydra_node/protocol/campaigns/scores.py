@@ -1,19 +1,19 @@
 """The part of a scoring report that contributors and sponsors read. Validators extend it with what they verify."""
 
-import re
 from collections import Counter
 from typing import Annotated, Self
 
-from pydantic import BaseModel, BeforeValidator, ConfigDict, Field, PlainSerializer, ValidationError
+from msgspec import Meta, ValidationError, field
 
-from hydra_node.errors import HydraError, first_validation_error
+from hydra_node.errors import HydraError
 from hydra_node.protocol.campaigns.coverage import GroupCounts
 from hydra_node.protocol.campaigns.wants import MAX_GROUPS
+from hydra_node.system.schema import Document
 
 MAX_SUBMISSIONS = 4096
 MAX_ITEMS = 100_000
 MAX_REASONS = 64
-Account = Annotated[str, Field(pattern="^0x[0-9a-f]{40}$")]
+Account = Annotated[str, Meta(pattern=r"^0x[0-9a-f]{40}\Z")]
 
 
 class InvalidScoresError(HydraError):
@@ -25,30 +25,31 @@ def submission_bit(submission: int) -> int:
     return 1 << (submission % 2**32 - 1)
 
 
-def _parse_wei(text: object) -> int:
-    if not isinstance(text, str) or not re.fullmatch("0|[1-9][0-9]{0,38}", text):
-        raise ValueError("expected a whole number as a decimal string")
-    return int(text)
-
-
-Wei = Annotated[int, BeforeValidator(_parse_wei), PlainSerializer(str)]
+WeiText = Annotated[str, Meta(pattern=r"^(0|[1-9][0-9]{0,38})\Z")]
 """An amount, which a report writes as a decimal string because dag-cbor's integers end at 64 bits."""
 
 
-class ScoredSubmission(BaseModel):
+class ScoredSubmission(Document, frozen=True, kw_only=True, forbid_unknown_fields=False):
     """The scoring result of a submission: its reward in wei, and a `fault` if it was rejected entirely.
 
     `buckets` (score 0..64, 0 if rejected) and `reasons` (index into `Scores.reasons`) hold one byte per item.
     """
 
-    model_config = ConfigDict(frozen=True, extra="ignore")
-
-    id: int = Field(ge=0, lt=2**64)
+    id: Annotated[int, Meta(ge=0)]
     contributor: Account
-    fault: str = Field(max_length=200)
-    buckets: bytes = Field(max_length=MAX_ITEMS)
-    reasons: bytes = Field(default=b"", max_length=MAX_ITEMS)
-    amount: Wei
+    fault: Annotated[str, Meta(max_length=200)]
+    buckets: Annotated[bytes, Meta(max_length=MAX_ITEMS)]
+    reasons: Annotated[bytes, Meta(max_length=MAX_ITEMS)] = b""
+    amount_text: WeiText = field(name="amount")
+
+    def _validate(self) -> None:
+        if self.id >= 2**64:  # `Meta` cannot express a bound this large
+            raise ValueError("id: expected at most 64 bits")
+
+    @property
+    def amount(self) -> int:
+        """The reward in wei."""
+        return int(self.amount_text)
 
     @property
     def accepted(self) -> tuple[int, ...]:
@@ -56,27 +57,21 @@ class ScoredSubmission(BaseModel):
         return tuple(index for index, bucket in enumerate(self.buckets) if bucket)
 
 
-class Scores(BaseModel):
+class Scores(Document, frozen=True, kw_only=True, forbid_unknown_fields=False):
     """The results of a round, with the name of the scoring `rule` and the table of rejection `reasons`."""
 
-    model_config = ConfigDict(frozen=True, extra="ignore")
-
-    rule: str = Field(max_length=64)
-    # Without `fail_fast`, the errors of a hostile sequence take thousands of times its size in memory.
-    reasons: tuple[Annotated[str, Field(max_length=100)], ...] = Field(
-        default=(), max_length=MAX_REASONS, fail_fast=True
-    )
-    submissions: tuple[ScoredSubmission, ...] = Field(max_length=MAX_SUBMISSIONS, fail_fast=True)
-    groups: tuple[GroupCounts, ...] = Field(default=(), max_length=MAX_GROUPS, fail_fast=True)
+    rule: Annotated[str, Meta(max_length=64)]
+    reasons: Annotated[tuple[Annotated[str, Meta(max_length=100)], ...], Meta(max_length=MAX_REASONS)] = ()
+    submissions: Annotated[tuple[ScoredSubmission, ...], Meta(max_length=MAX_SUBMISSIONS)]
+    groups: Annotated[tuple[GroupCounts, ...], Meta(max_length=MAX_GROUPS)] = ()
 
     @classmethod
     def read(cls, document: object) -> Self:
         """Check the form of a decoded report. Raises InvalidScoresError."""
         try:
-            return cls.model_validate(document)
+            return cls.from_decoded(document)
         except ValidationError as error:
-            where, what = first_validation_error(error, cls.model_fields)
-            raise InvalidScoresError(f"the scoring report is malformed at {where or 'its start'}: {what}") from None
+            raise InvalidScoresError(f"the scoring report is malformed: {error}") from None
 
     def explain(self, entry: ScoredSubmission) -> str:
         """Return the submission's fault, or else its rejected item counts by reason."""

@@ -13,16 +13,17 @@ from collections.abc import Callable, Iterator, Sequence
 from enum import Enum
 from functools import lru_cache
 from itertools import chain
-from typing import TYPE_CHECKING, Any, Literal
+from typing import TYPE_CHECKING, Annotated, Any, Literal
 from unicodedata import ucd_3_2_0
 
 import numpy as np
-from pydantic import BaseModel, ConfigDict, Field, ValidationError
+from msgspec import Meta, ValidationError
 
 from hydra_node.datasets import items, records
 from hydra_node.datasets.columns import Column, abbreviate, with_role
 from hydra_node.datasets.readers import values
-from hydra_node.errors import HydraError, first_validation_error
+from hydra_node.errors import HydraError
+from hydra_node.system.schema import Document
 
 if TYPE_CHECKING:
     from hydra_node.protocol.campaigns.policy import ItemSchema
@@ -48,27 +49,23 @@ class InvalidWantError(HydraError):
     """A wanted group is malformed, or does not apply to a campaign's items."""
 
 
-class Condition(BaseModel):
+class Condition(Document, frozen=True, kw_only=True):
     """A comparison of a column or measure with a value, such as `age>65`."""
 
-    model_config = ConfigDict(frozen=True, extra="forbid")
-
-    subject: str = Field(max_length=200)
+    subject: Annotated[str, Meta(max_length=200)]
     comparison: Literal["=", "!=", "<", "<=", ">", ">="]
-    value: str = Field(min_length=1, max_length=values.MAX_NAME)
+    value: Annotated[str, Meta(min_length=1, max_length=values.MAX_NAME)]
 
     def __str__(self) -> str:
         return f"{self.subject}{self.comparison}{self.value}"
 
 
-class WantedGroup(BaseModel):
+class WantedGroup(Document, frozen=True, kw_only=True):
     """The items that meet all `conditions`, and how much more each accepted one earns."""
 
-    model_config = ConfigDict(frozen=True, extra="forbid")
-
-    title: str = Field(default="", max_length=80)
-    conditions: tuple[Condition, ...] = Field(min_length=1, max_length=MAX_CONDITIONS, fail_fast=True)
-    extra_percent: int = Field(default=0, ge=0, le=MAX_EXTRA_PERCENT)
+    title: Annotated[str, Meta(max_length=80)] = ""
+    conditions: Annotated[tuple[Condition, ...], Meta(min_length=1, max_length=MAX_CONDITIONS)]
+    extra_percent: Annotated[int, Meta(ge=0, le=MAX_EXTRA_PERCENT)] = 0
 
     def __str__(self) -> str:
         # A title never stands alone, since it could promise something else than the conditions pay for.
@@ -188,14 +185,13 @@ def _parse(option: str, schema: ItemSchema) -> WantedGroup:
         conditions.append({"subject": match[1].strip(), "comparison": match[2], "value": value})
     fields = {"title": parts["title"] or "", "conditions": conditions, "extra_percent": parts["extra"] or 0}
     try:
-        want = WantedGroup.model_validate(fields)
+        want = WantedGroup.from_dict(fields)
     except ValidationError as error:
-        where, what = first_validation_error(error, WantedGroup.model_fields)
-        raise InvalidWantError(f"{invalid}: {where}: {what}", expected=example) from error
+        raise InvalidWantError(f"{invalid}: {error}", expected=example) from error
     check_wants([want], schema)
     if parts["extra"] or is_editable(want, schema):
         return want
-    return want.model_copy(update={"extra_percent": DEFAULT_EXTRA_PERCENT})
+    return want.replace(extra_percent=DEFAULT_EXTRA_PERCENT)
 
 
 def _subjects(schema: ItemSchema) -> dict[str, _Subject]:

@@ -86,7 +86,7 @@ class Sponsor:
             InvalidArgumentError: A term does not fit its ABI type. No funds have moved.
         """
         await asyncio.to_thread(check_campaign, self.client, offer, terms)
-        job = await self._open(policy.to_bytes(), policy.digest(), offer, terms, key)
+        job = await self._open(policy.canonical_bytes(), policy.digest(), offer, terms, key)
         fields = {"campaign": job, "reward_wei": offer.reward, "reference": policy.reference}
         self._report("campaign_created", f"campaign {job} is open", fields)
         return job

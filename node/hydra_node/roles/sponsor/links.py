@@ -43,7 +43,7 @@ class Links(NamedTuple):
         step_seconds = spec.global_batch / spec.min_trainers / samples_per_s
         if not self.local_steps and step_seconds >= COMPUTE_RATIO * exchange_seconds(spec):
             return spec
-        spec = spec.model_copy(update={"codec": "int4"})
+        spec = spec.replace(codec="int4")
         if self.local_steps:
             return with_local_steps(spec, self.local_steps)
         wanted = max(MIN_LOCAL_STEPS, math.ceil(COMPUTE_RATIO * exchange_seconds(spec) / step_seconds))
@@ -62,7 +62,7 @@ def with_local_steps(spec: TrainingSpec, count: int) -> TrainingSpec:
     """Group a synchronous spec's steps into outer steps of `count`, rounding the last one up to full size."""
     if count == 1:
         # Without an outer optimizer to average it out, the noise of 4 bits would enter AdamW's second moment.
-        return spec.model_copy(update={"codec": "int8"}) if spec.codec == "int4" else spec
+        return spec.replace(codec="int8") if spec.codec == "int4" else spec
     most = min(spec.steps, MAX_GLOBAL_BATCH // spec.global_batch)
     if count > most:
         raise InvalidSpecError(
@@ -70,7 +70,7 @@ def with_local_steps(spec: TrainingSpec, count: int) -> TrainingSpec:
             expected=f"at most {most:,}",
             remedy="lower --local-steps",
         )
-    fields = spec.model_dump()
+    fields = spec.to_dict()
     steps = math.ceil(spec.steps / count)
     if not isinstance(spec.optimizer, SgdSpec):
         fields["optimizer"] |= {"eps": max(spec.optimizer.eps, INNER_EPS), "beta1": INNER_BETA1}

@@ -222,7 +222,7 @@ def apply_overrides(spec: TrainingSpec, overrides: Mapping[str, Any]) -> Trainin
         InvalidSpecError: A value is invalid.
     """
     check_overrides(overrides)
-    fields = spec.model_dump()
+    fields = spec.to_dict()
     for name, value in overrides.items():
         planned = fields[name]
         if name == "optimizer" and isinstance(value, Mapping) and value.get("name") == "sgd":

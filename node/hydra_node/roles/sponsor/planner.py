@@ -117,7 +117,7 @@ def store(
         program = load_program(spec, folder.iterdir())
         train, _ = open_samples(ipfs, program).split(spec)
         report(check_gradient(drafted, program, train))
-        return spec.model_copy(update={"program": str(ipfs.add(folder))})
+        return spec.replace(program=str(ipfs.add(folder)))
 
 
 def _first_spec(drafted: Draft, counts: Counts) -> TrainingSpec:
@@ -169,7 +169,7 @@ def finalize(
     pin_inputs(ipfs, spec)
     deque(samples.scan(spec), maxlen=0)  # reading a sample checks it
     model = profiler.build_model_within_memory(program, vectors=0)
-    spec = spec.model_copy(update={"first_gradient": first_gradient(model, train)})
+    spec = spec.replace(first_gradient=first_gradient(model, train))
 
     speed = profiler.measure(model, train)
     overrides = overrides or {}
@@ -181,7 +181,7 @@ def finalize(
         speed = profiler.measure(model, train)  # now with the inner optimizer
     if "shares" not in overrides and _is_batch_size_irrelevant(model, train, speed):
         # Sizing could only give all work to the fastest trainer.
-        spec = spec.model_copy(update={"shares": "equal"})
+        spec = spec.replace(shares="equal")
     return JobPlan(
         spec=spec,
         train=len(train),

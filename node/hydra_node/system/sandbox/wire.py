@@ -7,11 +7,11 @@ from collections.abc import Callable
 from typing import IO, Any, Self
 
 import msgspec
-from pydantic import BaseModel
 
 from hydra_node.errors import HydraError, printable
 
 _LENGTH_BYTES = 8
+_JSON_EXTENSION = 0
 
 
 class Request(msgspec.Struct):
@@ -67,13 +67,21 @@ def annotations_of(function: Callable[..., object]) -> dict[str, Any]:
 
 
 def encode(value: object) -> msgspec.Raw:
-    """Encode anything that msgspec supports, and pydantic models."""
-    return msgspec.Raw(msgspec.msgpack.encode(value, enc_hook=_encode_model))
+    """Encode anything that msgspec supports."""
+    try:
+        return msgspec.Raw(msgspec.msgpack.encode(value))
+    except OverflowError:
+        # MessagePack's integers end at 64 bits, which a campaign's price in wei may exceed. JSON's do not.
+        return encode(msgspec.msgpack.Ext(_JSON_EXTENSION, msgspec.json.encode(value)))
 
 
 def decode(data: bytes | msgspec.Raw, kind: Any) -> Any:
     """Decode a value of the type `kind`. Raises msgspec.DecodeError."""
-    return msgspec.msgpack.decode(data, type=kind, dec_hook=_decode_model)
+    try:
+        extension = msgspec.msgpack.decode(data, type=msgspec.msgpack.Ext)
+    except msgspec.ValidationError:
+        return msgspec.msgpack.decode(data, type=kind)
+    return msgspec.json.decode(extension.data, type=kind)
 
 
 def send(pipe: IO[bytes], message: Request | Reply) -> None:
@@ -93,13 +101,3 @@ def receive(pipe: IO[bytes], max_bytes: int = sys.maxsize) -> bytes:
     if not data or len(data) < length:
         raise EOFError
     return data
-
-
-def _encode_model(value: object) -> str:
-    if not isinstance(value, BaseModel):
-        raise NotImplementedError(f"a {type(value).__name__} cannot be sent to or from a sandbox")
-    return value.model_dump_json(by_alias=True)
-
-
-def _decode_model(kind: type[BaseModel], document: str) -> BaseModel:
-    return kind.model_validate_json(document)

@@ -78,7 +78,7 @@ def details(view: ChainView, number: int) -> dict[str, Any]:
             "rate_wei": str(terms.rate_per_sample),
             "stake_wei": str(terms.stake),
             # A seed exceeds JavaScript's integers.
-            "spec": spec and spec.model_dump(mode="json") | {"seed": str(spec.seed)},
+            "spec": spec and spec.to_dict() | {"seed": str(spec.seed)},
         },
     }
 

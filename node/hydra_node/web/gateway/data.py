@@ -83,7 +83,11 @@ class DataApi:
 
     def _describe(self, number: int, policy: CampaignPolicy) -> dict[str, Any]:
         schema = policy.item_schema
-        return policy.model_dump(include={"title", "licences", "consent", "sealed"}) | {
+        return {
+            "title": policy.title,
+            "licences": policy.licences,
+            "consent": policy.consent,
+            "sealed": policy.sealed,
             "number": number,
             "kind": item_kind(policy),
             "shape": schema.shape,

@@ -125,7 +125,7 @@ async def test_a_job_is_fetched_while_its_committee_forms_and_holds_up_no_other(
 
 async def test_a_trainer_that_computes_another_first_gradient_declines_before_staking(tmp_path: Path) -> None:
     async with World.start(tmp_path) as world:
-        spec = (await asyncio.to_thread(job_spec, world, 40)).model_copy(update={"first_gradient": "ab" * 32})
+        spec = (await asyncio.to_thread(job_spec, world, 40)).replace(first_gradient="ab" * 32)
         job = await asyncio.to_thread(world.open_job, spec)
         failed = await (await world.train(A, job=job)).wait_for(is_("failed"))
         assert failed["error"] == "GradientMismatchError" and "the sponsor's abababab" in failed["text"]

@@ -79,7 +79,7 @@ def test_an_option_without_effect_is_refused(app: Any, arguments: str, reason: s
 
 def test_a_column_that_a_campaign_does_not_read_cannot_be_named() -> None:
     with open_table("texts.json", ReadOptions(), print) as table:
-        schema = ItemSchema.model_validate(infer_schema(table))
+        schema = ItemSchema.from_dict(infer_schema(table))
     with pytest.raises(HydraError, match="--label has no effect"):
         read_items(Path("texts.json"), schema, ReadOptions(label="note"))
 

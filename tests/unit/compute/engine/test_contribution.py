@@ -19,7 +19,7 @@ from tests.support.training.in_process_swarm import one_step
 from tests.support.training.programs import digits_program
 
 SAMPLES, TEST = digits_samples(0, 900), digits_samples(900)
-ADAMW = AdamWSpec(name="adamw", lr=3e-3, weight_decay=1e-2, schedule="linear")
+ADAMW = AdamWSpec(lr=3e-3, weight_decay=1e-2, schedule="linear")
 
 
 def local_program(**fields: Any) -> Program:
@@ -27,7 +27,7 @@ def local_program(**fields: Any) -> Program:
     return digits_program(**defaults | fields)
 
 
-@pytest.mark.parametrize("optimizer", [ADAMW, MuonSpec(name="muon", lr=1e-2, schedule="linear")])
+@pytest.mark.parametrize("optimizer", [ADAMW, MuonSpec(lr=1e-2, schedule="linear")])
 async def test_replicas_stay_identical_and_converge(optimizer: AdamWSpec | MuonSpec) -> None:
     program = local_program(optimizer=optimizer)
     with (
@@ -43,7 +43,7 @@ async def test_replicas_stay_identical_and_converge(optimizer: AdamWSpec | MuonS
 
 def test_single_member_with_identity_outer_step_matches_the_inner_optimizer() -> None:
     local = LocalSteps(steps=5, lr=1.0, momentum=0.0)
-    program = local_program(optimizer=SgdSpec(name="sgd", lr=0.1, momentum=0.5), local=local)
+    program = local_program(optimizer=SgdSpec(lr=0.1, momentum=0.5), local=local)
     model, sampler = FlatModel.of(program), Sampler(1, len(SAMPLES))
     start = model.vector()
     together = start.copy()

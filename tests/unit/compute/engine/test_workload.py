@@ -37,7 +37,7 @@ Make = Callable[..., TrainingWorkload]
 
 
 def program(**fields: Any) -> Program:
-    return digits_program(**SPEC.model_dump() | fields)
+    return digits_program(**SPEC.to_dict() | fields)
 
 
 @pytest.fixture
@@ -179,7 +179,7 @@ def test_cpu_limit_counts_the_time_of_helper_threads() -> None:
 
 
 async def test_fixed_cost_of_local_steps_does_not_make_a_small_batch_look_slow() -> None:
-    muon = MuonSpec(name="muon", lr=1e-2)
+    muon = MuonSpec(lr=1e-2)
     with TrainingWorkload(
         program(local=LocalSteps(steps=30), global_batch=300, optimizer=muon), SAMPLES, "a"
     ) as workload:

@@ -12,7 +12,7 @@ from hydra_node.compute.spec import AdamWSpec, MuonSpec
 from tests.support.training.digits import digits_samples
 from tests.support.training.programs import digits_program
 
-MUON = MuonSpec(name="muon", lr=1e-2, weight_decay=0.1)
+MUON = MuonSpec(lr=1e-2, weight_decay=0.1)
 
 
 @pytest.mark.parametrize("shape", [(40, 20), (20, 40), (30, 30)])
@@ -32,7 +32,7 @@ def test_matches_torch_muon_and_adamw() -> None:
     theirs = [torch.nn.Parameter(torch.from_numpy(ours[part].copy()).view(shape)) for part, shape in hidden]
     torchs = torch.optim.Muon(theirs, lr=MUON.lr, weight_decay=MUON.weight_decay, adjust_lr_fn="match_rms_adamw")
     muon = optimizers.build(model.program.spec, matrices)
-    same = AdamWSpec(name="adamw", lr=MUON.lr, weight_decay=MUON.weight_decay)
+    same = AdamWSpec(lr=MUON.lr, weight_decay=MUON.weight_decay)
     plain = optimizers.Optimizer(same, model.size, 100)
     start, random = model.vector(), np.random.default_rng(2)
     for step in range(5):

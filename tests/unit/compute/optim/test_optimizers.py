@@ -8,8 +8,8 @@ from hydra_node.compute.optim import loops, optimizers
 from hydra_node.compute.optim.muon import Matrix
 from hydra_node.compute.spec import AdamWSpec, MuonSpec, SgdSpec
 
-SGD = SgdSpec(name="sgd", lr=0.05, momentum=0.9, weight_decay=1e-3)
-ADAMW = AdamWSpec(name="adamw", lr=3e-3, weight_decay=1e-2)
+SGD = SgdSpec(lr=0.05, momentum=0.9, weight_decay=1e-3)
+ADAMW = AdamWSpec(lr=3e-3, weight_decay=1e-2)
 
 
 @pytest.mark.parametrize("max_norm", [0.0, 7.0], ids=["unclipped", "about half of the steps clipped"])
@@ -48,7 +48,7 @@ def test_one_false_update_cannot_disable_a_clipped_model(settings: SgdSpec | Ada
 
 
 def test_a_linear_schedule_ends_at_zero() -> None:
-    settings = SgdSpec(name="sgd", lr=1.0, momentum=0.0, schedule="linear")
+    settings = SgdSpec(lr=1.0, momentum=0.0, schedule="linear")
     moves = []
     for step in range(5):
         parameters = np.zeros(1, np.float32)
@@ -90,7 +90,7 @@ def test_compiled_loops_round_every_operation_separately() -> None:
     assert np.stack([parameters, mean]).tobytes() == expected.tobytes()
 
 
-@pytest.mark.parametrize("settings", [SGD, ADAMW, MuonSpec(name="muon", lr=1e-2)])
+@pytest.mark.parametrize("settings", [SGD, ADAMW, MuonSpec(lr=1e-2)])
 def test_threads_do_not_change_an_update(settings: SgdSpec | AdamWSpec | MuonSpec) -> None:
     size = 3 * loops.MIN_THREAD_ELEMENTS + 10_001
     gradient = np.random.default_rng(2).normal(size=size).astype(np.float32)

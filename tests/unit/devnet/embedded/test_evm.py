@@ -54,7 +54,7 @@ def latest(chain: EvmChain) -> Any:
 
 
 def message(sender: bytes, to: bytes | None, value: int, data: bytes) -> SimulatedCall:
-    return SimulatedCall.model_construct(sender=sender, to=to, value=value, data=data)
+    return SimulatedCall(sender, to, value, data)
 
 
 def signed(chain: EvmChain, owner: LocalAccount, nonce: int, **fields: Any) -> Any:

@@ -4,12 +4,15 @@ from __future__ import annotations
 
 import json
 from pathlib import Path
+from unittest.mock import MagicMock
 
 import numpy as np
 import pytest
 
 from hydra_node.datasets import items, merkle
 from hydra_node.datasets.errors import InvalidDataError
+from hydra_node.ipfs.ipld.unixfs import cid_of
+from hydra_node.protocol.campaigns.documents import download_policy
 from hydra_node.protocol.campaigns.policy import MAX_POLICY_BYTES, CampaignPolicy, InvalidPolicyError, ItemSchema
 from hydra_node.protocol.campaigns.scores import InvalidScoresError, Scores
 from hydra_node.roles.contributor.commitment import SubmissionRejectedError
@@ -26,15 +29,15 @@ POLICY = CampaignPolicy(
 
 
 def test_policy_encoding_is_canonical_and_round_trips() -> None:
-    again = CampaignPolicy.from_bytes(POLICY.to_bytes(), digest=POLICY.digest())
+    again = CampaignPolicy.from_bytes(POLICY.canonical_bytes(), digest=POLICY.digest())
     assert again == POLICY
-    assert again.to_bytes() == POLICY.to_bytes()
+    assert again.canonical_bytes() == POLICY.canonical_bytes()
 
 
 def test_policy_hash_mismatch_is_rejected() -> None:
-    other = POLICY.model_copy(update={"max_items": 26})
+    other = POLICY.replace(max_items=26)
     with pytest.raises(InvalidPolicyError, match="hash on chain"):
-        CampaignPolicy.from_bytes(other.to_bytes(), digest=POLICY.digest())
+        CampaignPolicy.from_bytes(other.canonical_bytes(), digest=POLICY.digest())
 
 
 @pytest.mark.parametrize(
@@ -51,13 +54,13 @@ def test_policy_hash_mismatch_is_rejected() -> None:
     ],
 )
 def test_a_malformed_policy_names_the_field(change: dict[str, object], named: str) -> None:
-    document = {**json.loads(POLICY.to_bytes()), **change}
+    document = {**json.loads(POLICY.canonical_bytes()), **change}
     with pytest.raises(InvalidPolicyError, match=named):
         CampaignPolicy.from_bytes(json.dumps(document).encode())
 
 
 def test_misspelled_policy_field_is_reported_before_the_missing_one() -> None:
-    document = json.loads(POLICY.to_bytes())
+    document = json.loads(POLICY.canonical_bytes())
     document["titel"] = document.pop("title")
     with pytest.raises(InvalidPolicyError, match=r"titel: unknown field; did you mean title\?"):
         CampaignPolicy.from_bytes(json.dumps(document).encode())
@@ -127,3 +130,11 @@ def test_rejections_are_counted_by_reason() -> None:
     entry["fault"] = "payload missing"
     faulty = Scores.read(document)
     assert faulty.explain(faulty.submissions[0]) == "payload missing"
+
+
+def test_a_limit_on_chain_below_the_smallest_submission_is_refused() -> None:
+    ipfs = MagicMock(cat=lambda *_, **__: POLICY.canonical_bytes())
+    job = MagicMock(spec_cid=str(cid_of(b"")), spec_hash=POLICY.digest())
+    assert download_policy(ipfs, MagicMock(max_items=12), job).max_items == 12
+    with pytest.raises(InvalidPolicyError, match="only 11 items"):
+        download_policy(ipfs, MagicMock(max_items=11), job)

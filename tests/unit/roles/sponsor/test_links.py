@@ -56,12 +56,12 @@ def test_a_slow_enough_model_needs_no_local_steps() -> None:
 
 @pytest.mark.parametrize("steps", [40, 59, 300, 1001])
 def test_a_short_job_keeps_enough_outer_steps(steps: int) -> None:
-    spec = chosen(Links("home"), 1e6, SPEC.model_copy(update={"steps": steps}))
+    spec = chosen(Links("home"), 1e6, SPEC.replace(steps=steps))
     assert spec.local and spec.steps >= MIN_OUTER_STEPS
 
 
 def test_a_very_short_job_is_synchronous_with_8_bits() -> None:
-    spec = chosen(Links("home"), 100, SPEC.model_copy(update={"steps": 39}))
+    spec = chosen(Links("home"), 100, SPEC.replace(steps=39))
     assert (spec.local, spec.codec, spec.steps) == (None, "int8", 39)
 
 

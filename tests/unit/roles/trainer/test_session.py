@@ -42,7 +42,7 @@ def session(tmp_path: Path) -> TrainingSession:
 @pytest.fixture
 def workload(session: TrainingSession) -> Iterator[TrainingWorkload]:
     """A workload whose steps the session records."""
-    program = digits_program(**session._job.spec.model_dump())
+    program = digits_program(**session._job.spec.to_dict())
     with TrainingWorkload(program, digits_samples(0, 100), "a") as workload:
         workload.on_applied = partial(session._record, session._part, MagicMock(lineage=()))
         yield workload

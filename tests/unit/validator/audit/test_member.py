@@ -29,7 +29,7 @@ async def follow(job: RecordedJob, audit_rate: float = 0.0) -> CommitteeMember:
     bench = job.bench
     await bench.follow("forgetting", partial(forget_job))
     vars(bench.services.watch)["next_update"] = AsyncMock(side_effect=asyncio.CancelledError)
-    spec = bench.spec.model_copy(update={"audit_rate": audit_rate, "steps": 100})
+    spec = bench.spec.replace(audit_rate=audit_rate, steps=100)
     timing = timing_of(spec=spec, terms=replace(bench.terms, stake=10**6))
     started = CommitteeMember(bench, Sampling(spec, timing.terms, 1.0, b"secret"), timing)
     await started._replayer.restore()

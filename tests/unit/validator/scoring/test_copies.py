@@ -76,7 +76,7 @@ def test_crops_of_color_photos_are_copies() -> None:
     scenes = [Image.fromarray(each).resize((SIDE, SIDE)) for each in rng.integers(256, size=(160, 6, 6, 3), dtype="u1")]
     crops = [scene.crop((0, 0, 51, 51)).resize((SIDE, SIDE)) for scene in scenes[100:130]]
     known, given = ([Item(each.tobytes(), 0) for each in part] for part in (scenes[:100], scenes[100:] + crops))
-    schema = IMAGES.model_copy(update={"shape": (SIDE, SIDE, 3)})
+    schema = IMAGES.replace(shape=(SIDE, SIDE, 3))
     (scored,) = score_campaign(known, [Submission(0, "", tuple(given))], schema, seed=1).submissions
     assert np.mean(scored.accepted[:60]) >= 0.9 and np.mean(scored.accepted[60:]) <= 0.1
 
@@ -97,7 +97,7 @@ def test_stripes_in_other_colors_are_no_copies() -> None:
     for label in [0, 1] * 70:
         stripes = Image.fromarray(random.integers(256, size=(1, random.integers(2, 6), 3), dtype="u1"))
         flags.append(Item(stripes.resize((SIDE, SIDE), Image.Resampling.NEAREST).rotate(90 * label).tobytes(), label))
-    schema = IMAGES.model_copy(update={"shape": (SIDE, SIDE, 3), "classes": 2})
+    schema = IMAGES.replace(shape=(SIDE, SIDE, 3), classes=2)
     (scored,) = score_campaign(flags[:100], [Submission(0, "", tuple(flags[100:]))], schema, seed=1).submissions
     assert np.mean(scored.accepted) >= 0.9
 

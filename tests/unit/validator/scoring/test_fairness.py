@@ -148,8 +148,7 @@ def test_the_declared_scale_of_pixels_changes_nothing() -> None:
     campaign = cast(1)
     lots = [replace(campaign.submissions[0], items=campaign.submissions[0].items[:50])]
     right, default = (
-        score_campaign(campaign.reference, lots, SCHEMA.model_copy(update={"scale": scale}), seed=1)
-        for scale in (16, 1)
+        score_campaign(campaign.reference, lots, SCHEMA.replace(scale=scale), seed=1) for scale in (16, 1)
     )
     assert right == default
 

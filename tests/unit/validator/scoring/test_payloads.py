@@ -16,7 +16,6 @@ from typing import Any
 
 import numpy as np
 import pytest
-from pydantic import ValidationError
 
 from hydra_node.datasets import items, merkle
 from hydra_node.ipfs.errors import MalformedNodeError, QuotaExceededError
@@ -24,7 +23,7 @@ from hydra_node.ipfs.ipld import dag, dagpb, unixfs
 from hydra_node.ipfs.ipld.cid import Cid, Multicodec
 from hydra_node.p2p.host import Host
 from hydra_node.protocol.campaigns.policy import CampaignPolicy, ItemSchema
-from hydra_node.protocol.campaigns.scores import Scores
+from hydra_node.protocol.campaigns.scores import InvalidScoresError, Scores
 from hydra_validator.campaign import sandboxed
 from hydra_validator.campaign.payloads import Payloads, Reveal
 from hydra_validator.committee.files import read_file
@@ -183,11 +182,11 @@ async def test_invalid_payloads_cannot_deadlock_the_threads_of_a_node(tmp_path: 
 
 
 @pytest.mark.parametrize("field", ["submissions", "groups", "leaves", "reasons"])
-def test_a_malformed_report_yields_few_errors(field: str) -> None:
+def test_a_malformed_report_yields_one_short_error(field: str) -> None:
     for model in (report.ScoringReport, Scores):
-        with pytest.raises(ValidationError) as caught:
-            model.model_validate({field: [{}] * 1000})
-        assert caught.value.error_count() < 50
+        with pytest.raises(InvalidScoresError) as caught:
+            model.read({field: [{}] * 1000})
+        assert len(str(caught.value)) < 200
 
 
 def file_node(store: Any, children: list[Cid], padding: int = 0) -> Cid:

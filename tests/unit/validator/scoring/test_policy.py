@@ -26,7 +26,7 @@ def scored(**wishes: object) -> CampaignScore:
 
 
 def test_the_policy_survives_the_store() -> None:
-    assert CampaignPolicy.from_bytes(POLICY.to_bytes(), digest=POLICY.digest()) == POLICY
+    assert CampaignPolicy.from_bytes(POLICY.canonical_bytes(), digest=POLICY.digest()) == POLICY
 
 
 def test_an_item_earns_the_best_extra_of_its_groups_however_small() -> None:

@@ -54,6 +54,6 @@ def test_honest_texts_pass_and_edited_copies_do_not(tweets: list[tuple[str, int]
 def test_texts_that_all_collide_stay_within_the_accepted_work() -> None:
     texts = [f"a long common opening of the text {index}" for index in range(8000)]
     items, started = [Item(text.encode().ljust(64, b"\0"), 0) for text in texts], time.process_time()
-    schema = SCHEMA.model_copy(update={"shape": (64,)})
+    schema = SCHEMA.replace(shape=(64,))
     score_campaign(items[:30], [Submission(i, "0x", tuple(items[i::4])) for i in range(4)], schema, seed=1)
     assert time.process_time() - started < Capacity(schema, 30, 4, 2000).window

@@ -5,7 +5,9 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import datetime
+import hashlib
 import itertools
+import json
 import ssl
 from collections.abc import AsyncIterator
 from pathlib import Path
@@ -150,10 +152,12 @@ async def test_unsigned_uploads_of_others_do_not_displace_a_draft(monkeypatch: p
 
 @pytest.mark.parametrize("changes", [{"shape": (-4,)}, {"shape": (0,)}, {"classes": 100_000}])
 def test_a_policy_that_would_break_the_page_is_not_offered(changes: dict[str, Any]) -> None:
-    policy = POLICY.model_copy(update={"item_schema": POLICY.item_schema.model_copy(update=changes)})
+    fields = POLICY.to_dict()
+    fields["item_schema"] |= changes
+    document = json.dumps(fields).encode()
     with contextlib.suppress(HydraError):
-        ipfs = MagicMock(cat=lambda *_, **__: policy.to_bytes())
-        job = MagicMock(spec_cid=str(cid_of(b"")), spec_hash=policy.digest())
+        ipfs = MagicMock(cat=lambda *_, **__: document)
+        job = MagicMock(spec_cid=str(cid_of(b"")), spec_hash=hashlib.sha256(document).digest())
         assert relayer._read_policy(ipfs, MagicMock(max_items=12), job) is None
 
 
