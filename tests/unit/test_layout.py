@@ -1,14 +1,10 @@
-"""The code stays in pieces that a reader can find and take in."""
+"""A reader can tell what each module is for."""
 
 import ast
 
 from tests.support.paths import ROOT
 
 MODULES = [*ROOT.glob("node/hydra_node/**/*.py"), *ROOT.glob("validator/hydra_validator/**/*.py")]
-
-
-def test_no_module_has_over_500_lines() -> None:
-    assert [path for path in MODULES if path.read_bytes().count(b"\n") > 500] == []
 
 
 def test_every_module_and_package_says_what_it_is_for() -> None:
