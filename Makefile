@@ -46,10 +46,10 @@ help:
 # --- demos ------------------------------------------------------------------------------------------------------------
 
 demo: $(RUNTIME) $(if $(filter ganache anvil,$(CHAIN)),$(NODE) $(BROWNIE)) ## collect data and train under attack (CHAIN=embedded|ganache|anvil SEED=n)
-	$(VENV)/bin/hydra-node demo --chain $(CHAIN) --seed $(SEED) --out build/demo-report.json
+	$(PY) -m examples.demo --chain $(CHAIN) --seed $(SEED) --out build/demo-report.json
 
 demo-finetune: $(RUNTIME) ## fine-tune a pretrained model as a paid job (MODEL=name DATA=path ARGS=options)
-	$(VENV)/bin/hydra-node demo-finetune $(if $(MODEL),--model "$(MODEL)") $(if $(DATA),--data "$(DATA)") $(ARGS)
+	$(PY) -m examples.demo.finetune $(if $(MODEL),--model "$(MODEL)") $(if $(DATA),--data "$(DATA)") $(ARGS)
 
 # --- tests ------------------------------------------------------------------------------------------------------------
 
@@ -179,7 +179,7 @@ bench: $(NODE) $(OTHERS) ## run the benchmarks beside hivemind and torchft, and 
 	HYDRA_OTHERS="$(CURDIR)/.venv-others/bin/python" $(PY) -m benchmarks $(ARGS)
 
 # Types are checked for the platforms that the tests do not run on. direct_url.json would put a local path into the SBOM.
-release: $(DEV) ## build dist/ with an SBOM, and run the demo from the wheel in a clean environment
+release: $(DEV) ## build dist/ with an SBOM, and run the demo against the wheel in a clean environment
 	for system in darwin win32; do \
 		$(VENV)/bin/mypy -p hydra_node -p hydra_validator --platform $$system --cache-dir .mypy_cache/$$system || exit 1; done
 	$(VENV)/bin/mypy --python-version 3.13 --cache-dir .mypy_cache/3.13
@@ -196,7 +196,7 @@ release: $(DEV) ## build dist/ with an SBOM, and run the demo from the wheel in 
 	$(RELEASE)/tools/bin/pip-licenses --python $(RELEASE)/clean/bin/python --with-urls --format markdown \
 		--output-file dist/licences.md
 	cp $(LOCK) dist/
-	cd $(RELEASE) && clean/bin/hydra-node demo --out demo-report.json
+	$(RELEASE)/clean/bin/python -m examples.demo --out $(RELEASE)/demo-report.json
 
 clean: ## remove environments, caches and build output
 	rm -rf build dist out cache reports .home .mypy_cache .ruff_cache .pytest_cache .hypothesis node_modules \

@@ -29,7 +29,7 @@ from sklearn.datasets import load_digits
 from benchmarks.support import result
 from benchmarks.support.result import Row
 from benchmarks.support.virtual_committee import CHEAT, Cheating, Simulation
-from hydra_node.cli.demo.cluster import SPONSOR, Cluster, Node
+from examples.demo.cluster import SPONSOR, Cluster, Node
 from hydra_node.compute.spec import UNKNOWN_DIGEST, make, parse
 from hydra_node.devnet.supervisor import Event
 from hydra_node.protocol.jobs import deterrence, estimate, pace, pricing

@@ -35,11 +35,10 @@ from benchmarks.support import result
 from benchmarks.support.job_data import JobData, export
 from benchmarks.support.plain_finetune import PlainModel
 from benchmarks.support.stopwatch import Stopwatch
+from examples.demo import finetune_job, program, workspace
+from examples.demo.cluster import SPONSOR, Cluster, Node, Outcome, with_defaults
+from examples.demo.screen import Screen
 from hydra_node.chain.amounts import HYDRA_TOKEN
-from hydra_node.cli.console import session
-from hydra_node.cli.demo import finetune_job, workspace
-from hydra_node.cli.demo.cluster import SPONSOR, Cluster, Node, Outcome, with_defaults
-from hydra_node.cli.demo.screen import Screen
 from hydra_node.devnet.supervisor import Event
 from hydra_node.errors import HydraError
 from hydra_node.system import allocator
@@ -209,9 +208,9 @@ def main() -> int:
         options = ["--data", arguments.data, *options]
         if arguments.speed:
             torch.set_num_threads(1)
-            data = session.run(run_without_faults(folder, options, arguments.minutes or 10, report))
+            data = program.run(run_without_faults(folder, options, arguments.minutes or 10, report))
         else:
-            data = session.run(run_job(folder, options, arguments.minutes or 15, report))
+            data = program.run(run_job(folder, options, arguments.minutes or 15, report))
         report.add("hydra", **report.stopwatch.figures())
         compare(folder, data, report)
         if arguments.speed:

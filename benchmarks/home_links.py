@@ -57,11 +57,11 @@ from benchmarks.support.offline import offline_ipfs
 from benchmarks.support.processes import WORKERS, receive
 from benchmarks.support.synchronous import Baseline
 from benchmarks.support.utilisation import StepTime, Work, step_time, utilisation
-from hydra_node.cli.console import session
+from examples.demo import workspace
+from examples.demo.cluster import SPONSOR, Cluster, Node, Outcome, with_defaults
+from examples.demo.program import run as run_until_interrupted
+from examples.demo.screen import Screen
 from hydra_node.cli.console.node_options import StoreOptions
-from hydra_node.cli.demo import workspace
-from hydra_node.cli.demo.cluster import SPONSOR, Cluster, Node, Outcome, with_defaults
-from hydra_node.cli.demo.screen import Screen
 from hydra_node.compute.engine.evaluate import read_checkpoint
 from hydra_node.compute.engine.workload import Timing
 from hydra_node.compute.spec import TrainingSpec, parse, vector_format
@@ -335,7 +335,7 @@ def main() -> None:
                     locate(arguments.model, note)
                     os.environ["HF_HUB_OFFLINE"] = "1"  # the namespaces cannot reach the hub
                 with network.joined(COUNT + 1):
-                    trained = session.run(run_job(network, folder, arguments, report))
+                    trained = run_until_interrupted(run_job(network, folder, arguments, report))
                 for number in (signal.SIGINT, signal.SIGTERM):  # the closed event loop leaves them without effect
                     signal.signal(number, signal.default_int_handler)
                 compare(folder, trained, arguments.baseline_lr, report)

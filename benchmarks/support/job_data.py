@@ -8,8 +8,8 @@ from typing import NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
-from hydra_node.cli.demo.cluster import Cluster, Outcome
-from hydra_node.cli.demo.finetune_job import export_and_read, sample_origins
+from examples.demo.cluster import Cluster, Outcome
+from examples.demo.finetune_job import export_and_read, sample_origins
 from hydra_node.compute.data.sampler import Sampler
 from hydra_node.compute.spec import TrainingSpec
 from hydra_node.datasets.columns import Column, Row

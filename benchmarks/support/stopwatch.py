@@ -5,7 +5,7 @@ import time
 
 import psutil
 
-from hydra_node.cli.demo.cluster import SPONSOR
+from examples.demo.cluster import SPONSOR
 from hydra_node.devnet.supervisor import Event
 
 

@@ -5,7 +5,7 @@ Use `create_job` to pay others to train a module, or `Swarm` to train from your 
 
 Each package imports only from those below it:
 
-    cli        the `hydra-node` program, the background node and the demos
+    cli        the `hydra-node` program and the background node
     web        the dashboard, and the gateway through which browsers contribute
     roles      what a sponsor, a contributor and a trainer do
     swarm      training among peers who trust each other, without a chain

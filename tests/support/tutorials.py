@@ -22,7 +22,8 @@ def blocks_of(tutorial: str) -> list[list[str]]:
 @contextlib.contextmanager
 def shell_running(commands: Sequence[str], folder: Path, home: Path) -> Iterator[subprocess.Popen[str]]:
     """Run commands in `folder` and confirm one prompt. On exit, stop them and the nodes and devnet in `home`."""
-    (folder / ".venv").symlink_to(ROOT / ".venv")
+    for name in (".venv", "examples"):
+        (folder / name).symlink_to(ROOT / name)
     environment = {**os.environ, "HYDRA_HOME": str(home), "HYDRA_PASSWORD": PASSWORD, "OMP_NUM_THREADS": "1"}
     environment |= {"HYDRA_WEB": "127.0.0.1:0", "DISPLAY": "", "WAYLAND_DISPLAY": ""}
     with subprocess.Popen(

@@ -1,5 +1,5 @@
 """The `hydra-node` program. It may import every other package.
 
 Start at `main`, whose table names the function in `commands` behind each command. `console` holds what commands share,
-`daemon` decides which process runs a wallet's node, and `demo` plays a whole network on one machine.
+and `daemon` decides which process runs a wallet's node.
 """

@@ -38,10 +38,7 @@ _COMMANDS = {
     "dataset open": "dataset.open_",
     "dataset pull": "dataset.pull",
     "dataset renew": "dataset.renew",
-    "demo": "demo.demo",
-    "demo-finetune": "demo.demo_finetune",
     "deploy": "network.deploy",
-    "devnet data": "demo.sample_data",
     "devnet down": "devnet.down",
     "devnet fund": "devnet.fund",
     "devnet status": "devnet.status",
@@ -84,7 +81,7 @@ _GROUPS = {
     "wallet": "Manage wallets.",
 }
 _SECTIONS = {
-    "Get started": ("demo", "devnet", "join", "doctor"),
+    "Get started": ("devnet", "join", "doctor"),
     "Sponsor a model or a dataset": ("job", "campaign", "dataset"),
     "Earn with data or compute": ("data", "stake-and-train", "gateway"),
     "Follow your work and pay": ("dashboard", "wallet", "balance", "claim", "unstake"),

@@ -23,13 +23,13 @@ import pytest
 from rich.console import Console
 
 from benchmarks.networks import NamespacesUnavailableError, Switch
+from examples.demo import cluster as clusters
+from examples.demo import digits
+from examples.demo.cluster import NODE, SPONSOR, Cluster, Node, with_defaults
+from examples.demo.participants import PARTICIPANTS, Actor, of_kind
+from examples.demo.screen import Screen
 from hydra_node.chain.contracts.deploy import Parameters
 from hydra_node.chain.rpc.client import Rpc
-from hydra_node.cli.demo import cluster as clusters
-from hydra_node.cli.demo import digits
-from hydra_node.cli.demo.cluster import NODE, SPONSOR, Cluster, Node, with_defaults
-from hydra_node.cli.demo.participants import PARTICIPANTS, Actor, of_kind
-from hydra_node.cli.demo.screen import Screen
 from hydra_node.devnet.supervisor import Participant
 from hydra_node.ipfs.blockstore.store import BlockStore
 from tests.support.chain.fault_proxy import FaultProxy, Plan

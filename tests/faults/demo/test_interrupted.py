@@ -12,6 +12,8 @@ from pathlib import Path
 import psutil
 import pytest
 
+from tests.support.paths import ROOT
+
 MOMENTS = [
     ("contributors commit", signal.SIGINT, 130),
     ("trainers train", signal.SIGTERM, 130),
@@ -35,8 +37,8 @@ def test_an_interrupted_demo_leaves_nothing_behind(
     tmp_path: Path, stage: str, number: signal.Signals, status: int
 ) -> None:
     out = tmp_path / "demo-report.json"
-    command = [sys.executable, "-m", "hydra_node", "demo", "--out", str(out)]
-    with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True) as demo:
+    command = [sys.executable, "-m", "examples.demo", "--out", str(out)]
+    with subprocess.Popen(command, cwd=ROOT, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True) as demo:
         try:
             assert demo.stdout is not None
             assert any(stage in line for line in demo.stdout), "the demo ended before the stage"

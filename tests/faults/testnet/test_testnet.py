@@ -10,10 +10,10 @@ from pathlib import Path
 
 import pytest
 
+from examples.demo import accounting
+from examples.demo.cluster import NODE, SPONSOR, Cluster, Node, Outcome
 from hydra_node.chain.bindings import events
 from hydra_node.chain.enums import Role
-from hydra_node.cli.demo import accounting
-from hydra_node.cli.demo.cluster import NODE, SPONSOR, Cluster, Node, Outcome
 from tests.support.chain.fault_proxy import Plan
 from tests.support.chain.faults import HOSTED_FAULTS
 from tests.support.chain.stablecoin import USDC

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import json
 import socket
+import subprocess
+import sys
 from collections.abc import Callable
 from importlib.metadata import version
 from pathlib import Path
@@ -20,6 +22,7 @@ from hydra_node.chain.rpc.clock import format_timestamp
 from hydra_node.ipfs.blockstore.store import BlockStore
 from tests.support.chain.committee import JOB, skip_time
 from tests.support.commands import Command, client_of, run_in, save, stored_digits
+from tests.support.paths import ROOT
 
 pytestmark = pytest.mark.slow
 
@@ -161,7 +164,8 @@ def test_port_in_use_is_reported_and_leaves_no_state(tmp_path: Path) -> None:
 
 def test_unknown_chain_backend_is_rejected(tmp_path: Path) -> None:
     assert_error(run_in(tmp_path, "devnet", "up", "--chain", "dogechain"), "dogechain", "embedded")
-    assert_error(run_in(tmp_path, "demo", "--chain", "dogechain"), "dogechain", "embedded")
+    demo = [sys.executable, "-m", "examples.demo", "--chain", "dogechain", "--out", str(tmp_path / "report.json")]
+    assert_error(subprocess.run(demo, cwd=ROOT, capture_output=True, text=True, check=False), "dogechain", "embedded")
 
 
 @pytest.mark.parametrize("rank", ["0", "1"])

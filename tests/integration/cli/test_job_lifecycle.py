@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
+from examples.demo.cluster import with_defaults
 from hydra_node.chain.contracts.actions import stake
 from hydra_node.chain.enums import Role
-from hydra_node.cli.demo.cluster import with_defaults
 from tests.support.commands import Command, client_of, run_in, started, stored_digits, until
 
 HYDRA = 10**18

@@ -7,10 +7,10 @@ from pathlib import Path
 
 import pytest
 
+from examples.demo.cluster import NODE, SPONSOR, Cluster, Node
+from examples.demo.data import digits_scenario
 from hydra_node.chain.bindings.events import Accused, AccuserRewarded
 from hydra_node.chain.enums import Role
-from hydra_node.cli.demo.cluster import NODE, SPONSOR, Cluster, Node
-from hydra_node.cli.demo.scenario import digits_scenario
 from hydra_node.compute.engine.model import FlatModel
 from hydra_node.compute.engine.state import TrainState
 from hydra_node.devnet.supervisor import Participant

@@ -7,12 +7,12 @@ from typing import Any, cast
 
 import pytest
 
+from examples.demo import time_warp
+from examples.demo.time_warp import TimeWarp
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.rpc.clock import chain_time, wait_until
-from hydra_node.devnet import time_warp
 from hydra_node.devnet.chains import ChainNotInstalledError, ChainSpec, launch
-from hydra_node.devnet.time_warp import TimeWarp
 from tests.support.chain.backends import BACKENDS
 
 WINDOW = 500

@@ -29,7 +29,7 @@ def test_the_baseline_matches_the_job(tmp_path: Path, kind: str) -> None:
 
     from benchmarks.support.job_data import read_job
     from benchmarks.support.plain_finetune import PlainModel
-    from hydra_node.cli.demo.cluster import Outcome
+    from examples.demo.cluster import Outcome
 
     base, initial, file = tmp_path / "base", tmp_path / "initial", tmp_path / "rows.jsonl"
     vocabulary = {token: n for n, token in enumerate(sorted(tokenizers.pre_tokenizers.ByteLevel.alphabet()))}

@@ -7,7 +7,7 @@ import numpy as np
 import pytest
 from sklearn.datasets import load_digits
 
-from hydra_node.cli.demo.cluster import SPONSOR, Cluster, Node
+from examples.demo.cluster import SPONSOR, Cluster, Node
 
 HONEST = (Node("trainer"), Node("other-kernels", env={"NUMBA_CPU_NAME": "generic"}))
 CHEAT = Node("cheat", ("--adversary", "skip-steps@0"))

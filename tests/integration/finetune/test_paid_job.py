@@ -7,8 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from hydra_node.cli.commands.demo import DEFAULT_MODEL
+from examples.demo.finetune import DEFAULT_MODEL
 from tests.support.hub import require_model
+from tests.support.paths import ROOT
 
 CLASSIFY = """
 import sys
@@ -21,13 +22,13 @@ print(*(model.config.id2label[index] for index in model(**inputs).logits.argmax(
 
 
 def python(*arguments: str) -> str:
-    return subprocess.check_output([sys.executable, *arguments], text=True)
+    return subprocess.check_output([sys.executable, *arguments], cwd=ROOT, text=True)
 
 
 @pytest.mark.smoke
 def test_the_job_is_audited_paid_and_exported(tmp_path: Path) -> None:
     require_model(DEFAULT_MODEL)
-    lines = python("-m", "hydra_node", "demo-finetune", "--out", str(tmp_path / "demo"), "--json").splitlines()
+    lines = python("-m", "examples.demo.finetune", "--out", str(tmp_path / "demo"), "--json").splitlines()
     events = {event["event"]: event for event in map(json.loads, lines)}
 
     trainers = events["pay"]["items"]

@@ -5,6 +5,8 @@ import contextlib
 from collections.abc import AsyncIterator, Iterator, Sequence
 from pathlib import Path
 
+from examples.demo.cluster import Cluster, Node, _create_wallet
+from examples.demo.time_warp import TimeWarp
 from hydra_node.chain.bindings import events
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.deploy import Funds, Parameters, deploy, fund
@@ -12,9 +14,7 @@ from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.rpc.errors import RpcError
 from hydra_node.chain.tx.sender import Sender
 from hydra_node.chain.wallet.keystore import Wallet
-from hydra_node.cli.demo.cluster import Cluster, Node, _create_wallet
 from hydra_node.devnet.chains import ChainSpec, attach, launch
-from hydra_node.devnet.time_warp import TimeWarp
 from tests.support.chain.drand import PUBLIC_KEY, drand_relay
 from tests.support.chain.fault_proxy import FaultProxy, Plan
 from tests.support.chain.stablecoin import USDC, deploy_stablecoin

@@ -17,6 +17,8 @@ from typing import Any, TypeVar
 import numpy as np
 from sklearn.datasets import load_digits
 
+from examples.demo.cluster import with_defaults
+from examples.demo.time_warp import TimeWarp
 from hydra_node.chain.bindings.structs import CampaignTerms
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.deploy import Funds, Parameters, fund
@@ -24,9 +26,7 @@ from hydra_node.chain.deployment import Deployment
 from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.tx.sender import Sender
 from hydra_node.chain.wallet.keystore import Kdf, Wallet, WalletStore
-from hydra_node.cli.demo.cluster import with_defaults
 from hydra_node.devnet.chains import LocalChain
-from hydra_node.devnet.time_warp import TimeWarp
 from hydra_node.protocol.campaigns.terms import Offer
 from tests.support.chain.snapshots import deployed_chain
 

@@ -65,7 +65,7 @@ def dashboard(
         reject_conflicts(context, "--demo", "rpc", "deployment", "keystore", "bootstrap")
         running = network_file.read(demo)
         if running is None:
-            raise session.NoNetworkError(f"no demo is running in {demo}", remedy="start one: hydra-node demo")
+            raise session.NoNetworkError(f"no demo is running in {demo}", remedy="start one: make demo")
         node = replace(node, rpc=running.rpc, deployment=demo / "deployment.json", bootstrap=list(running.bootstrap))
         keystores = sorted(demo.glob("*/keystore"))
     client = node.reader(daemon=True)

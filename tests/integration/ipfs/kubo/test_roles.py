@@ -9,7 +9,7 @@ import pytest
 from safetensors.numpy import load_file
 from sklearn.datasets import load_digits
 
-from hydra_node.cli.demo.cluster import Cluster, Node
+from examples.demo.cluster import Cluster, Node
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.p2p.host import Host
 from tests.support.ipfs.kubo import Kubo, needs_kubo

@@ -7,8 +7,8 @@ import transformers
 
 from benchmarks.support.job_data import read_job
 from benchmarks.support.plain_finetune import PlainModel
-from hydra_node.cli.demo import finetune
-from hydra_node.cli.demo.cluster import Outcome
+from examples.demo import finetune
+from examples.demo.cluster import Outcome
 from hydra_node.compute.engine.baseline import train_single
 from hydra_node.compute.engine.evaluate import checkpoint_buffers, evaluate
 from hydra_node.datasets import importing

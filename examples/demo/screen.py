@@ -1,19 +1,24 @@
 """Terminal output of the demos: their progress, and a summary of the digits demo's report."""
 
+import shlex
+import shutil
 import sys
+import sysconfig
 import time
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Any, Self
 
 from rich.console import Console, Group
 from rich.live import Live
 from rich.markup import escape
-from rich.table import Table
+from rich.table import Column, Table
 from rich.text import Text
 
+from examples.demo.participants import PARTICIPANTS
 from hydra_node.chain.amounts import HYDRA_TOKEN, pluralize
-from hydra_node.cli.demo.participants import PARTICIPANTS
 from hydra_node.devnet.supervisor import Event
+from hydra_node.errors import printable
 from hydra_node.system.processes import python_command
 
 _SHOWN = ("step", "loss", "share", "accepted", "items", "campaign", "job", "round", "steps", "attempt")
@@ -26,6 +31,7 @@ _RESULTS = {
     "validators": "{reveals} of {commits} votes revealed",
     "trainers": "{samples} samples certified",
 }
+_PIPE_WIDTH = 1_000
 SUMMARY_COLUMNS = 100
 _MAX_FAILURES = 4
 """Failed checks that are listed, so that the summary and the next prompt fit in 24 lines."""
@@ -84,9 +90,20 @@ class Screen:
         self._live.update(Group(Text(self._stage, style="bold"), table))
 
 
-def program_name() -> str:
-    """Return the command that started this program, which is not on PATH unless its virtualenv is activated."""
-    return " ".join(python_command("-m", "hydra_node")) if Path(sys.argv[0]).name == "__main__.py" else sys.argv[0]
+def hydra_node_command() -> str:
+    """Return how to run `hydra-node` in another terminal, whose PATH may lack this virtual environment."""
+    script = shutil.which("hydra-node", path=sysconfig.get_path("scripts"))
+    return script or shlex.join(python_command("-m", "hydra_node"))
+
+
+def print_table(columns: Sequence[str], rows: Sequence[Sequence[str]]) -> None:
+    """Print a table unless it is empty. Its cells may quote a dataset, so they cannot control the terminal."""
+    if not rows:
+        return
+    table = Table(*(Column(name, overflow="fold") for name in columns))
+    for row in rows:
+        table.add_row(*(escape(printable(cell)) for cell in row))
+    Console(width=None if sys.stdout.isatty() else _PIPE_WIDTH).print(table)
 
 
 def print_report(console: Console, report: dict[str, Any], path: Path) -> None:

@@ -1,6 +1,6 @@
 """The demo's report, computed in a separate process from only the chain and the block store.
 
-    python -m hydra_node.cli.demo.report FOLDER
+    python -m examples.demo.report FOLDER
 
 FOLDER is the demo's workspace, with the network's addresses, the participants and the sponsor's test set. The report is
 printed as one JSON event. The baseline is trained at once, and the rest waits until the demo has written `run.json`.
@@ -19,14 +19,14 @@ from functools import cache, partial
 from pathlib import Path
 from typing import Any
 
+from examples.demo import accounting, facts
+from examples.demo.checks import evaluate
+from examples.demo.facts import MissingDataError, Sources
 from hydra_node.allreduce.core.record import validly_signed
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.deployment import Deployment
 from hydra_node.chain.enums import Kind
 from hydra_node.chain.rpc.client import Rpc
-from hydra_node.cli.demo import accounting, facts
-from hydra_node.cli.demo.checks import evaluate
-from hydra_node.cli.demo.facts import MissingDataError, Sources
 from hydra_node.compute.engine.baseline import train_single
 from hydra_node.compute.engine.evaluate import accuracy, read_checkpoint
 from hydra_node.devnet import network_file

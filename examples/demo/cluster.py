@@ -8,6 +8,7 @@ Example:
 
 import asyncio
 import contextlib
+import os
 import shutil
 from collections import Counter
 from collections.abc import AsyncIterator, Mapping, Sequence
@@ -15,6 +16,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Self
 
+from examples.demo import facts
 from hydra_node.allreduce.core.record import StepRecord
 from hydra_node.chain.amounts import HYDRA_TOKEN
 from hydra_node.chain.contracts.client import ChainClient
@@ -24,7 +26,6 @@ from hydra_node.chain.enums import Kind, Role
 from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.tx.sender import Sender
 from hydra_node.chain.wallet.keystore import Kdf, Wallet, WalletStore
-from hydra_node.cli.demo import facts
 from hydra_node.devnet import brownie, chains, network_file
 from hydra_node.devnet.supervisor import Listener, Supervisor
 from hydra_node.ipfs.kubo.client import IpfsClient
@@ -32,6 +33,7 @@ from hydra_node.p2p.host import read_api_address
 from hydra_node.system.filesystem import private_directory, write_private
 from hydra_node.system.processes import python_command
 
+CHECKOUT = Path(__file__).resolve().parents[2]
 NODE, VALIDATOR = "hydra_node", "hydra_validator"
 SPONSOR = "sponsor"
 FUNDS = Funds(ether=10 * 10**18, tokens=1_000_000 * HYDRA_TOKEN.unit)
@@ -148,6 +150,9 @@ class Cluster(Supervisor):
             "HYDRA_KEYSTORE": str(home / "keystore"),
             "HYDRA_PASSWORD_FILE": str(home / "password"),
         }
+        if module not in (NODE, VALIDATOR):
+            # The examples are not installed, and `python_command` does not import from the current directory.
+            own["PYTHONPATH"] = os.pathsep.join(filter(None, (str(CHECKOUT), os.environ.get("PYTHONPATH"))))
         command = python_command("-m", module, *arguments, *node.arguments, "--json")
         await self.launch(node.name, [*node.wrapper, *command], {**own, **self.env, **node.env})
 

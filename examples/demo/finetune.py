@@ -7,25 +7,30 @@ import textwrap
 from collections.abc import Sequence
 from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import Annotated, Any
 
 import transformers
+import typer
+from rich.console import Console
 
-from hydra_node.cli.demo import finetune_job
-from hydra_node.cli.demo.cluster import Cluster, Node
-from hydra_node.cli.demo.facts import MissingDataError
-from hydra_node.cli.demo.finetune_job import ModelKind
-from hydra_node.cli.demo.screen import Screen
+from examples.demo import finetune_job, program, workspace
+from examples.demo.cluster import Cluster, Node
+from examples.demo.facts import MissingDataError
+from examples.demo.finetune_job import ModelKind
+from examples.demo.screen import Screen, print_table
+from hydra_node.chain.amounts import HYDRA_TOKEN
 from hydra_node.compute.spec import TrainingSpec
 from hydra_node.datasets import images
 from hydra_node.datasets.columns import Column, Row, with_role
 from hydra_node.datasets.sharded import open_dataset
+from hydra_node.errors import HydraError
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.protocol.jobs.job import open_program
-from hydra_node.roles.sponsor.export import read_recipe, save_model
+from hydra_node.roles.sponsor.export import describe_metrics, read_recipe, save_model
 from hydra_node.roles.sponsor.recipe import Task, TransformersRecipe
 
+DEFAULT_MODEL = "sentence-transformers/all-MiniLM-L6-v2"
 TRAINING_SECONDS = 30
 REQUESTS = Path(__file__).with_name("requests.csv")
 """Support requests that share no template, so that the held-out ones are new to the model."""
@@ -39,6 +44,62 @@ UNSEEN = {
     "Wonderful service, five stars!": "praise",
 }
 """Test sentences that are not among the requests."""
+
+
+def main(
+    context: typer.Context,
+    model: Annotated[str, typer.Option(help="Hub name or folder.")] = DEFAULT_MODEL,
+    data: Annotated[str, typer.Option(help="As for job create. Default: bundled support requests.")] = "",
+    out: Annotated[Path, typer.Option(help="The model and logs go to OUT.files.")] = Path("build/finetune"),
+    as_json: program.AsJson = False,
+) -> None:
+    """Fine-tune a pretrained model as a paid job on this machine.
+
+    Starts a private chain, two trainers and a validator, runs a short job, and shows the model's outputs
+    before and after. Other options are passed to job create. Exits with status 1 unless all work is paid.
+
+    Example: python -m examples.demo.finetune --model facebook/dinov2-small --data photos/
+    """
+    folder = workspace.path_for(out)
+    if any(Path(path).resolve().is_relative_to(folder.resolve()) for path in (model, data) if path):
+        raise HydraError(f"an input is in {folder}, which each run clears", remedy="choose another --out")
+    with workspace.locked(out), Screen(Console(stderr=True)) as screen:
+        report = program.run(run(folder, model, data, context.args, screen))
+    show = _print_json if as_json else _print_text
+    show(report, folder / "model")
+    if any(each.slashed or each.paid != each.owed for each in report["accounts"].values()):
+        raise typer.Exit(1)
+
+
+def _print_text(report: dict[str, Any], model: Path) -> None:
+    print_table(("unseen input", "expected", "before", "after"), report["outputs"])
+    pay = [
+        (name, str(each.samples), *map(HYDRA_TOKEN.format, (each.owed, each.paid, each.slashed)))
+        for name, each in report["accounts"].items()
+    ]
+    print_table(("trainer", "samples", "owed", "paid", "slashed"), pay)
+    for stage, metrics in report["metrics"].items():
+        print(f"{stage:>6}: {describe_metrics(metrics)} on {metrics['samples']:,} held-out samples")
+    print(f'load the model with from_pretrained("{model}")')
+
+
+def _print_json(report: dict[str, Any], model: Path) -> None:
+    columns = ("unseen_input", "expected", "before", "after")
+    program.print_event("outputs", items=[dict(zip(columns, row, strict=True)) for row in report["outputs"]])
+    pay = [
+        {
+            "trainer": name,
+            "samples": each.samples,
+            "owed_wei": each.owed,
+            "paid_wei": each.paid,
+            "slashed_wei": each.slashed,
+        }
+        for name, each in report["accounts"].items()
+    ]
+    program.print_event("pay", items=pay)
+    for stage, metrics in report["metrics"].items():
+        program.print_event(stage, **metrics)
+    program.print_event("model", folder=model)
 
 
 async def run(folder: Path, model: str, data: str, given: Sequence[str], screen: Screen) -> dict[str, Any]:
@@ -91,14 +152,14 @@ def _compare(folder: Path, ipfs: IpfsClient, spec: TrainingSpec, *, is_bundled: 
 
     Only classifiers and causal language models are shown. For other tasks, the metrics must suffice.
     """
-    program = open_program(ipfs, spec)
-    recipe = read_recipe(program)
+    traced = open_program(ipfs, spec)
+    recipe = read_recipe(traced)
     assert isinstance(recipe, TransformersRecipe)
     task = recipe.task
     if task not in (Task.TEXT_CLASSIFICATION, Task.IMAGE_CLASSIFICATION, Task.CAUSAL_LM):
         return []
     (folder / "initial").mkdir()
-    save_model(program, program.read_parameters(), folder / "initial", is_own=True)
+    save_model(traced, traced.read_parameters(), folder / "initial", is_own=True)
 
     count = 3 if task.generates else len(UNSEEN)
     source = open_dataset(ipfs, Cid.parse(spec.provenance.dataset))
@@ -153,3 +214,7 @@ def _shorten(value: Any) -> str:
     elif isinstance(value, dict):
         value = " / ".join(value.values())
     return textwrap.shorten(value, 120) if isinstance(value, str) else f"image, {value.width} x {value.height}"
+
+
+if __name__ == "__main__":
+    program.start(main, extra_options=True)

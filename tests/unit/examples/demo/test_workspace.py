@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from hydra_node.cli.demo import workspace
+from examples.demo import workspace
 
 
 def test_clear_deletes_only_the_previous_run(tmp_path: Path) -> None:

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from hydra_node.cli.demo.checks import evaluate
+from examples.demo.checks import evaluate
 
 
 def participant(kind: str, adversary: str = "", cpu_limit: float = 1.0, fate: str = "") -> dict[str, Any]:

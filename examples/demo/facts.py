@@ -8,12 +8,12 @@ from typing import Any
 
 import numpy as np
 
+from examples.demo.data import MAX_PIXEL
 from hydra_node.allreduce.core.record import StepRecord
 from hydra_node.chain.bindings import events
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.enums import Kind, Role
 from hydra_node.chain.events.store import EventStore
-from hydra_node.cli.demo.scenario import MAX_PIXEL
 from hydra_node.compute.data.samples import Samples
 from hydra_node.datasets.sharded import open_dataset
 from hydra_node.errors import HydraError

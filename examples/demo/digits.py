@@ -13,12 +13,12 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from hydra_node.cli.demo.cluster import NODE, SPONSOR, Cluster, Node
-from hydra_node.cli.demo.participants import PARTICIPANTS, Actor, of_kind
-from hydra_node.cli.demo.scenario import MAX_PIXEL, digits_scenario
-from hydra_node.cli.demo.screen import Screen, program_name
+from examples.demo.cluster import NODE, SPONSOR, Cluster, Node
+from examples.demo.data import MAX_PIXEL, digits_scenario
+from examples.demo.participants import PARTICIPANTS, Actor, of_kind
+from examples.demo.screen import Screen, hydra_node_command
+from examples.demo.time_warp import TimeWarp
 from hydra_node.devnet.supervisor import Event, Participant, ParticipantFailedError
-from hydra_node.devnet.time_warp import TimeWarp
 from hydra_node.system.filesystem import write_private
 
 STEPS = 160
@@ -67,7 +67,8 @@ async def run(folder: Path, chain: str, seed: int, screen: Screen) -> dict[str, 
     contributors = [role.name for role in of_kind(PARTICIPANTS, "contributor")]
     screen.stage("the chain starts and the contracts are deployed")
     async with Cluster.start(folder, trainers, validators, screen.event, others=contributors, chain=chain) as cluster:
-        screen.stage(f"to watch it in the browser, from another terminal: {program_name()} dashboard --demo {folder}")
+        dashboard = f"{hydra_node_command()} dashboard --demo {folder}"
+        screen.stage(f"to watch it in the browser, from another terminal: {dashboard}")
         try:
             dataset = await collect_data(cluster, PARTICIPANTS, seed, screen)
             await train(cluster, PARTICIPANTS, dataset, seed, screen)
@@ -170,7 +171,7 @@ async def settle(cluster: Cluster) -> None:
 
 async def _start_report(cluster: Cluster) -> None:
     if "report" not in cluster.participants:
-        await cluster.spawn(Node("report"), "hydra_node.cli.demo.report", str(cluster.folder))
+        await cluster.spawn(Node("report"), "examples.demo.report", str(cluster.folder))
 
 
 async def compute_report(cluster: Cluster, roles: Sequence[Actor], started: float) -> dict[str, Any]:

@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 from rich.console import Console
 
-from hydra_node.cli.demo.participants import PARTICIPANTS, of_kind
-from hydra_node.cli.demo.screen import Screen, print_report, program_name, summarize_event
+from examples.demo.participants import PARTICIPANTS, of_kind
+from examples.demo.screen import Screen, hydra_node_command, print_report, summarize_event
 
 SAID = [
     ({"event": "step", "step": 63, "loss": 0.41234, "share": 128}, "step 63, loss 0.412, share 128"),
@@ -70,13 +70,8 @@ def test_summary_fits_one_screen(passed: bool) -> None:
     assert told.get().count("494.33 HYDRA") == 12 and ("FAILED: a check" in told.get()) != passed
 
 
-@pytest.mark.parametrize(
-    ("program", "words"),
-    [
-        (".venv/bin/hydra-node", ".venv/bin/hydra-node"),
-        ("hydra_node/__main__.py", f"{sys.executable} -P -m hydra_node"),
-    ],
-)
-def test_program_name_matches_the_invocation(monkeypatch: pytest.MonkeyPatch, program: str, words: str) -> None:
-    monkeypatch.setattr("sys.argv", [program])
-    assert program_name() == words
+def test_the_suggested_command_needs_no_path(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    monkeypatch.setattr("sysconfig.get_path", lambda _name: str(tmp_path))
+    assert hydra_node_command() == f"{sys.executable} -P -m hydra_node"
+    (tmp_path / "hydra-node").touch(mode=0o700)
+    assert hydra_node_command() == str(tmp_path / "hydra-node")

@@ -12,8 +12,8 @@ from typing import NamedTuple, TypeVar
 import numpy as np
 from transformers.models.auto import modeling_auto
 
-from hydra_node.cli.demo.cluster import SPONSOR, Cluster, Outcome, with_defaults
-from hydra_node.cli.demo.facts import MissingDataError
+from examples.demo.cluster import SPONSOR, Cluster, Outcome, with_defaults
+from examples.demo.facts import MissingDataError
 from hydra_node.compute.data.samples import Samples, SampleSource
 from hydra_node.compute.spec import TrainingSpec, parse
 from hydra_node.datasets.sharded import open_dataset

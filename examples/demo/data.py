@@ -2,10 +2,13 @@
 
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any
+from typing import Annotated, Any
 
 import numpy as np
 import numpy.typing as npt
+import typer
+
+from examples.demo import program
 
 Pixels = npt.NDArray[np.uint8]
 Labels = npt.NDArray[np.int64]
@@ -84,3 +87,27 @@ def _copy(rng: np.random.Generator, victim: Split) -> Split:
     chosen = rng.choice(len(victim.labels), DISHONEST_ITEMS, replace=False)
     noisy = victim.images[chosen] + rng.normal(0, COPY_SIGMA * MAX_PIXEL, (DISHONEST_ITEMS, SIDE, SIDE))
     return Split(np.clip(np.rint(noisy), 0, MAX_PIXEL).astype(np.uint8), victim.labels[chosen])
+
+
+def main(
+    folder: Annotated[Path, typer.Argument(help="Output directory, created if missing.")],
+    seed: program.Seed = 1,
+    as_json: program.AsJson = False,
+) -> None:
+    """Write the demo's handwritten digits, split into one .npz file per participant."""
+    scenario = digits_scenario(seed)
+    parts = {"reference": scenario.reference, "test": scenario.test, **scenario.contributors}
+    folder.mkdir(parents=True, exist_ok=True)
+    files = []
+    for name, part in parts.items():
+        file = folder / f"{name}.npz"
+        part.save(file)
+        files.append(file)
+    if as_json:
+        program.print_event("data", files=files)
+    else:
+        print(*files, sep="\n")
+
+
+if __name__ == "__main__":
+    program.start(main)

@@ -1,0 +1,41 @@
+"""`python -m examples.demo`, which `make demo` runs."""
+
+import json
+from pathlib import Path
+from typing import Annotated
+
+import typer
+from rich.console import Console
+
+from examples.demo import digits, program, workspace
+from examples.demo.screen import Screen, print_report
+from hydra_node.devnet import chains
+
+
+def main(
+    chain: Annotated[str, typer.Option(help="embedded, ganache, anvil, or a development chain's URL.")] = "embedded",
+    seed: program.Seed = 1,
+    out: Annotated[Path, typer.Option(help="Report. Logs go to NAME.files.")] = Path("build/demo-report.json"),
+    as_json: program.AsJson = False,
+) -> None:
+    """Run the end-to-end demo on this machine.
+
+    Starts a chain, runs and scores a data campaign, trains a model while one trainer crashes and another cheats, claims
+    the rewards, and reconciles the balances. Exits with status 1 if any check fails.
+    """
+    if chains.parse_kind(chain) is None:
+        chains.attach(chain)  # Fail on an unreachable chain before changing any files.
+    with workspace.locked(out) as folder, Screen(Console(stderr=as_json)) as screen:
+        out.unlink(missing_ok=True)
+        report = program.run(digits.run(folder, chain, seed, screen))
+        out.write_text(json.dumps(report, indent=2) + "\n", encoding="utf-8")
+    if as_json:
+        print(json.dumps(report))
+    else:
+        print_report(Console(), report, out)
+    if not all(check["passed"] for check in report["checks"]):
+        raise typer.Exit(1)
+
+
+if __name__ == "__main__":
+    program.start(main)
