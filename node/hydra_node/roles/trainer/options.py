@@ -1,5 +1,6 @@
 """What the owner of a machine tells its trainer."""
 
+from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -8,7 +9,7 @@ from typing import Protocol
 from hydra_node.chain.amounts import Currency
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.enums import Role
-from hydra_node.compute.engine.workload import RemoteGradient, WorkerOptions
+from hydra_node.compute.engine.workload import RemoteGradient, TrainingWorkload, WorkerOptions
 from hydra_node.compute.spec import TrainingSpec
 from hydra_node.protocol.jobs.job import TrainingJob
 from hydra_node.roles.trainer.availability import Availability
@@ -40,6 +41,8 @@ class TrainerOptions:
         availability: When this machine may train.
         follow: Take job after job, leave those that stall, and treat `stake` as the total for all of them.
         remote: The devices to share the work with.
+        workload: Builds what computes and applies each step: a subclass of `TrainingWorkload`, or a function with the
+            same arguments that returns one.
     """
 
     folder: Path
@@ -50,6 +53,7 @@ class TrainerOptions:
     availability: Availability = field(default_factory=Availability)
     follow: bool = False
     remote: RemoteWorkers | None = None
+    workload: Callable[..., TrainingWorkload] = TrainingWorkload
 
     def least_hourly_pay(self, currency: Currency) -> int:
         """Return `min_pay` or its default, in wei."""

@@ -141,7 +141,7 @@ class TrainingSession:
         with metrics.Metrics(self._folder) as log:
             observer = partial(self._observe, log)
             self._loaded = await asyncio.to_thread(
-                TrainingWorkload, job.program, job.samples, self._host.peer_id, options=worker, observer=observer
+                self._options.workload, job.program, job.samples, self._host.peer_id, options=worker, observer=observer
             )
             try:
                 with self._loaded:

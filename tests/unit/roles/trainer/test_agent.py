@@ -1,6 +1,7 @@
 """A trainer pauses while its machine is unavailable. If it is interrupted, it says how to resume."""
 
 import asyncio
+from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -44,7 +45,6 @@ def make_trainer(
     monkeypatch.setattr("hydra_node.roles.trainer.agent.lifecycle.job_state", lambda *_: state)
     monkeypatch.setattr("hydra_node.roles.trainer.monitor.POLL_SECONDS", 0.001)
     monkeypatch.setattr("hydra_node.roles.trainer.pay.JobEarnings.follow_rounds", forever)
-    monkeypatch.setattr("hydra_node.roles.trainer.session.TrainingWorkload", lambda *_, **__: MagicMock(omitted=0))
     monkeypatch.setattr(TrainingSession, "_build_swarm", build_swarm)
     monkeypatch.setattr(TrainingSession, "fetch_checkpoint", AsyncMock())
     monkeypatch.setattr(JobMonitor, "_poll", AsyncMock())
@@ -53,6 +53,7 @@ def make_trainer(
     job: Any = SimpleNamespace(job_id=7, spec=digits_spec("x", seed=1, steps=9), program=None, samples=None)
     job.terms = TrainingTerms(1, 1000, 9, 1)
     chosen = ChosenJob(job, 100.0)
+    options = replace(options, workload=lambda *_, **__: MagicMock(omitted=0))
     trainer = Trainer(
         MagicMock(peer_id="me"), MagicMock(), options, lambda *event: events.put_nowait(event[:2]), chosen
     )
