@@ -8,7 +8,8 @@ import random
 import secrets
 import signal
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
@@ -21,9 +22,12 @@ from hydra_node.chain.wallet.keystore import Wallet
 from hydra_node.devnet.chains import ChainNotInstalledError, ChainSpec, LocalChain, launch
 from tests.support.chain.crashing_sender import CRASH_POINTS, pay
 from tests.support.chain.fault_proxy import FaultProxy, Plan
+from tests.support.chain.faults import NETWORK_FAULTS
 from tests.support.seeds import SEED
 
-SCHEDULES = int(os.environ.get("HYDRA_SCHEDULES", "20"))
+SCHEDULES = int(os.environ.get("HYDRA_SCHEDULES", "10"))
+MIN_COVERING, MAX_COVERING = 30, 150
+MOMENTS = (*CRASH_POINTS, "before send", "after send")
 PAYMENTS = 3
 DEATHS = 3
 LIVES = 30
@@ -51,20 +55,37 @@ def chain(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFacto
 @pytest.mark.timeout(1200)
 def test_every_payment_is_made_once(chain: LocalChain, tmp_path: Path) -> None:
     """Run random crash and fault schedules. Reproduce one with HYDRA_SEED=seed HYDRA_SCHEDULES=1."""
-    rpc = Rpc(chain.rpc_url)
-    funder = Sender(rpc, Wallet.from_key(chain.deployer_key()), tmp_path / "funder")
+    with schedules(chain, tmp_path) as (run, _):
+        for seed in range(SEED, SEED + SCHEDULES):
+            run(seed)
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(1200)
+def test_the_schedules_reach_every_crash_point_and_fault(chain: LocalChain, tmp_path: Path) -> None:
+    """No fixed number of random schedules covers every case for every seed, so this goes on until they have."""
     deaths: Counter[str] = Counter()
-    faults: Counter[str] = Counter()
-    with FaultProxy(chain.rpc_url, Plan(0, 0.0)) as proxy, FaultProxy(chain.rpc_url, Plan(0, 0.0)) as other:
-        for seed in range(SEED, SEED + SCHEDULES // 2):
-            endpoints = [proxy, other] if seed % 2 else [proxy]
-            deaths += schedule(seed, rpc, funder, endpoints, tmp_path / str(seed))
-        faults.update(proxy.seen)
-        assert other.seen or SCHEDULES < 60
-    # The schedules must have covered every case.
-    if SCHEDULES >= 60:
-        assert set(deaths) == {*CRASH_POINTS, "before send", "after send"}
-        assert len(faults) == 8
+    with schedules(chain, tmp_path) as (run, (first, second)):
+        for count in range(1, MAX_COVERING + 1):
+            deaths += run(SEED + SCHEDULES + count)  # not the seeds of the test above
+            if count >= MIN_COVERING and len(deaths) == len(MOMENTS) and len(first.seen) == len(NETWORK_FAULTS):
+                break
+    assert set(deaths) == set(MOMENTS)
+    assert set(first.seen) == set(NETWORK_FAULTS)
+    assert second.seen
+
+
+@contextmanager
+def schedules(chain: LocalChain, folder: Path) -> Iterator[tuple[Callable[[int], Counter[str]], list[FaultProxy]]]:
+    """Yield a function that runs the schedule of a seed, and the two endpoints. Only odd seeds use the second."""
+    rpc = Rpc(chain.rpc_url)
+    funder = Sender(rpc, Wallet.from_key(chain.deployer_key()), folder / "funder")
+    with FaultProxy(chain.rpc_url, Plan(0, 0.0)) as first, FaultProxy(chain.rpc_url, Plan(0, 0.0)) as second:
+
+        def run(seed: int) -> Counter[str]:
+            return schedule(seed, rpc, funder, [first, second] if seed % 2 else [first], folder / str(seed))
+
+        yield run, [first, second]
 
 
 def schedule(seed: int, rpc: Rpc, funder: Sender, endpoints: list[FaultProxy], folder: Path) -> Counter[str]:
@@ -74,7 +95,7 @@ def schedule(seed: int, rpc: Rpc, funder: Sender, endpoints: list[FaultProxy], f
     wallet = Wallet.from_key(key)
     funder.send(ContractCall("gas", wallet.address, b"", value=WEI_FOR_GAS, gas=21_000))
     receivers = [Wallet.create().address for _ in range(PAYMENTS)]
-    moments = [chance.choice([*CRASH_POINTS, "before send", "after send"]) for _ in range(chance.randint(1, DEATHS))]
+    moments = [chance.choice(MOMENTS) for _ in range(chance.randint(1, DEATHS))]
     died: Counter[str] = Counter()
     rate = chance.choice([0.0, 0.1, 0.3])
     for number, endpoint in enumerate(endpoints):
