@@ -56,6 +56,8 @@ def next_nonce(rpc: Rpc, address: str, outbox: Outbox) -> int:
     nonce: int = rpc.w3.eth.get_transaction_count(account, "pending")
     if not rpc.is_local:  # a pending count does not show whether its node lags
         nonce = max(nonce, rpc.w3.eth.get_transaction_count(account, "latest"))
+    # The node does not count a transaction that it has dropped, or that was saved just before a crash. Another call
+    # with that nonce would compete with it, and only one of them could be mined.
     while any(_holds_its_nonce(rpc, address, entry) for entry in outbox.by_nonce(nonce)):
         nonce += 1
     return nonce

@@ -126,6 +126,7 @@ class Outbox:
 
     def __init__(self, path: Path) -> None:
         self._path = path
+        # Whoever reads the file can broadcast its signed transactions, including those that were canceled.
         private_directory(path.parent)
         self._lock = threading.Lock()
         with self._translate_errors():
@@ -174,6 +175,8 @@ class Outbox:
 
     def add(self, call: ContractCall, key: str | None, owner: str, nonce: int, attempt: TxAttempt) -> OutboxEntry:
         """Fsync a newly signed call, under the account lock. This must happen before it is broadcast."""
+        # Without the fsync, a power failure could erase the entry of a transaction that is mined, and a rerun would
+        # give the same call a second nonce.
         insert = "INSERT INTO entries (key, state, nonce, owner, call, attempts) VALUES (?, 'sent', ?, ?, ?, ?)"
         self._execute(
             insert, key, nonce, owner if key is None else None, _to_json(call), _to_json([attempt]), sync=True
@@ -187,6 +190,8 @@ class Outbox:
 
     def set_state(self, number: int, state: TxState, block: int | None, reason: str | None = None) -> None:
         """Record what the chain shows, unless the entry is already settled."""
+        # Trackers write without the account lock. The condition keeps one that has asked a lagging node from reopening
+        # what another has settled. No fsync is needed, since the chain can be asked again.
         update = "UPDATE entries SET state = ?, block = ?, reason = ? WHERE number = ? AND state IN ('sent', 'mined')"
         self._execute(update, state, block, reason, number)
 

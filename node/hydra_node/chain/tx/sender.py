@@ -175,6 +175,7 @@ class Sender:
             entry = self.outbox.by_key(key)
             if entry is None:
                 return key
+            # A call that is only mined may still be dropped by a reorg, so the chain is asked about it again.
             if entry.state is not TxState.FINAL:
                 self.resume(key)
             number += 1
@@ -215,6 +216,8 @@ class Sender:
                 yield batch
             except TransactionStatusUnknownError:
                 raise
+            # Once anything is signed, it may be mined whatever went wrong here. A plain error would tell the caller
+            # that nothing has happened.
             except (RpcUnavailableError, RpcError, AccountBusyError) as error:
                 if not batch.entries:
                     raise
@@ -231,6 +234,7 @@ class Sender:
         Raises:
             InsufficientFundsError: The account cannot pay for it. Nothing was signed.
         """
+        # These requests come before the lock, so that a slow endpoint holds up the account's other senders less.
         call = self._with_data_gas(call)
         fees = market_fees(self._rpc)
         if self._max_fee is not None:
@@ -249,6 +253,7 @@ class Sender:
                 # Its caller stopped before it had the outcome, so this is a rerun and not a second payment.
                 sent_at = format_timestamp(int(entry.created))
                 log.warning("resuming %s of %s instead of sending it again", call.title, sent_at)
+                # Taking it over under the lock keeps a second rerun from resuming the same transaction.
                 self.outbox.set_owner(entry.number, batch.operation.owner)
         batch.entries.append(entry)
         return entry
@@ -261,6 +266,7 @@ class Sender:
             try:
                 receipts.append(self._wait_for(entry.number, timeout))
             except (RevertedError, TransactionReplacedError) as failure:
+                # The later calls are already signed, so their outcomes are needed before the batch counts as reported.
                 failures.append(failure)
         batch.operation.finished.extend(entry.number for entry in batch.entries)
         if failures:
@@ -337,13 +343,17 @@ class Sender:
     def _push(self, waiting: OutboxEntry) -> None:
         """Help a transaction without an outcome along, and with it the lower nonces that must be mined first."""
         self._require_same_chain()
+        # Nonces are mined in order. If a process died between signing and broadcasting, nobody else would send its
+        # transaction, and every later one would wait forever.
         due_nonce = self.tracker.transaction_count("latest")
         if due_nonce > waiting.nonce:
+            # Its nonce is used, but no receipt was found. Only the block can tell whether it is ours.
             self.tracker.refresh(waiting)
             return
         for entry in self.outbox.unsettled():
             if due_nonce <= entry.nonce <= waiting.nonce:
                 is_rejected = self._rebroadcast(entry)
+                # Only the first in line can be stuck by its own fees. Raising those of the others would waste money.
                 if entry.nonce == due_nonce:
                     self._replace_if_stuck(entry, blocks_others=is_rejected and entry.nonce < waiting.nonce)
 
@@ -367,8 +377,10 @@ class Sender:
         if needs_higher_fees:
             if latest.fees.limit > _MAX_OVERBID * market:
                 return
+            # While the chain makes no blocks, time alone would raise the fees again and again.
             if self._rpc.w3.eth.block_number - latest.signed_block < self._bump_blocks:
                 return
+            # A cancellation stays one, or higher fees would revive the call that the user has withdrawn.
             cancels = latest.cancels
         elif blocks_others and not latest.cancels:
             cancels = True
@@ -394,6 +406,8 @@ class Sender:
         call = entry.call
         if cancels:
             call = self._with_data_gas(ContractCall(call.title, self.address, b"", gas=TRANSFER_GAS))
+        # Saved first: if a crash lost the hash of an attempt that is then mined, the tracker would take it for another
+        # sender's transaction, and the caller would pay again.
         self.outbox.add_attempt(entry.number, replace(self._sign(call, entry.nonce, fees), cancels=cancels))
         self._broadcast(self.outbox.entry(entry.number))
 
@@ -407,6 +421,7 @@ class Sender:
         try:
             self._rpc.w3.eth.send_raw_transaction(entry.latest.raw)
         except RpcUnavailableError as error:
+            # The node may have it all the same. If not, `_push` sends it again.
             log.debug("no response to the broadcast of %s: %s", entry.call.title, error)
         except RpcError as error:
             if error.matches(_NONCE_IN_USE):

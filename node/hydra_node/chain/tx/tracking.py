@@ -62,6 +62,7 @@ class Tracker:
 
     def refresh_all(self) -> None:
         """Update the status of all transactions that are not final."""
+        # A new process has seen no block yet, and could otherwise be answered by a node that is behind the outbox.
         self._rpc.observe(self._outbox.last_block())
         for entry in self._outbox.unsettled():
             self.refresh(entry)
@@ -83,6 +84,7 @@ class Tracker:
         """Return the receipt of whichever attempt was mined, or None."""
         from web3.exceptions import TransactionNotFound
 
+        # A replacement does not withdraw earlier attempts: a block producer may have seen only one of those.
         for attempt in reversed(entry.attempts):
             with contextlib.suppress(TransactionNotFound):
                 return self._rpc.w3.eth.get_transaction_receipt(Hash32(attempt.tx_hash))
@@ -91,6 +93,7 @@ class Tracker:
     def _record(self, entry: OutboxEntry, mined: TxReceipt) -> Receipt | None:
         """Record a receipt and return the outcome, as `outcome` does."""
         block = mined["blockNumber"]
+        # The caller's next read must see this transaction's effect, even if another node answers it.
         self._rpc.observe(block)
         is_canceled = any(each.cancels and each.tx_hash == mined["transactionHash"] for each in entry.attempts)
         if mined["status"] == 1 and not is_canceled:
@@ -147,6 +150,8 @@ class Tracker:
             self._outbox.set_state(entry.number, TxState.MINED, number, f"block {number} has it, but no receipt yet")
             return
         taken = f"another transaction used nonce {entry.nonce} of {self._address}"
+        # REPLACED lets the caller send the call again. Before finality, a reorg could still mine the first one, and
+        # both would be executed.
         if self._is_final(number, block.block_hash):
             reason = f"{taken}, so {entry.call.title} will not be mined; check who else uses the account and send again"
             self._outbox.set_state(entry.number, TxState.REPLACED, number, reason)
@@ -158,6 +163,7 @@ class Tracker:
         head: int = self._rpc.w3.eth.block_number
         if self.transaction_count(head) <= nonce:
             return None
+        # The steps double, so a recent block is found without the old state that most nodes have pruned.
         distance = 1
         while distance < head and self.transaction_count(head - distance) > nonce:
             distance *= 2
