@@ -91,6 +91,7 @@ class JobAgent:
                 ):
                     await self._watch.until(self._has_ended)
                 self._notify_outcomes()
+            # Only now that the end is final can no reorg bring back a vote in which a ballot must be revealed.
             await self._retry(lambda: self._watch.call(self._delete_ballots))
             # Collect the fee. The escrow keeps one balance for all of a validator's jobs.
             await self._retry(self._collect)
@@ -134,6 +135,7 @@ class JobAgent:
         has_answered = any(self._find(kind, validator=self._me, draw=committee.draw) for kind in kinds)
 
         def deadline() -> int:
+            # A new draw voids this one's seats, so appraising the job for them would be wasted.
             is_latest = len(self._find(events.DrawRequested)) == committee.draw
             return committee.deadline if is_latest else _CANCELED
 
@@ -159,6 +161,7 @@ class JobAgent:
         self._policy.check_fee(fee, required, self._job.duration)
         await self._require_stake(required, bond=0)
         seconds = await self._assess()
+        # Both checks are repeated with what only the assessment knows: the bond, the computation and the storage.
         await self._require_stake(required, bond=self._judge.spare_stake)
         self._policy.check_fee(fee, required, self._job.duration, seconds, self._judge.retained_bytes)
         await asyncio.to_thread(retention.reserve, self._services, self._job_id, self._judge.pending_bytes)
@@ -196,6 +199,7 @@ class JobAgent:
             return
         if await self._is_round_due():
             await self._stagger()
+            # The call names its round, so one that is mined late reverts instead of opening the round after it.
             number = len(self._find(events.RoundOpened)) + 1
             await self._send(self._client.settlements, "openRound", self._job_id, number, gas=4 * _GAS)
 
@@ -225,6 +229,7 @@ class JobAgent:
                 await self._commit(opened)
         elif now < vote.reveal_end:
             sealed = own(events.BallotCommitted) and not own(events.BallotRevealed)
+            # If a reorg reopened the commit phase, others could commit to a ballot that they have seen revealed.
             if sealed and await self._is_final(vote.commit_end):
                 await self._reveal(opened)
 
@@ -245,6 +250,7 @@ class JobAgent:
         try:
             holdings = await self._in_time(work, vote.opened_at, lambda: schedule(self._history, opened).report_end)
         except UnsuitableJobError:
+            # An empty report counts for no input as missing, and still helps the phase to end early.
             holdings = b""
         await self._finish_following(opened)
         gas = _GAS + _GAS_PER_REPORT_BYTE * len(holdings)
@@ -297,6 +303,8 @@ class JobAgent:
                 ballot = ABSTENTION
                 self._notify("abstained", f"abstaining, which forfeits the fee: {error}", opened)
             sealed = SealedBallot(ballot, SecretStore.new_salt())
+            # The ballot is on disk before its commitment is sent, and a retry reuses it. A validator may commit only
+            # once, so after a crash it could not reveal without this salt.
             await self._watch.call(sealed.save, self._secrets, self._key(opened))
         if await self._send(self._client.voting, "commit", vote_id, sealed.commitment(self._client, vote_id)):
             self._notify("committed", "committed", opened)
@@ -321,6 +329,7 @@ class JobAgent:
         """Check a result that this validator did not back, and appeal it if it is wrong."""
         vote_id = proposed.vote_id
         end = proposed.appeal_end
+        # A committee's majority may be bribed, so every validator that did not compute this result checks it.
         ballots = self._history.find(events.BallotRevealed, vote_id=vote_id, validator=self._me)
         backed = any(event.ballot.result == proposed.result for event in ballots)
         appealed = self._find(events.Appealed, round=proposed.round, challenger=self._me)
@@ -353,6 +362,7 @@ class JobAgent:
 
     async def _appeal(self, proposed: events.ResultProposed) -> None:
         await self._watch.call(self._history.refresh)
+        # The caller holds `appealing`, and the history is fresh, so two jobs cannot both spend the rest of the budget.
         fee = await self._call_job_view(self._client.settlements.appeal_fee)
         stake = await self._watch.call(self._client.stakes.stake_of, Role.VALIDATOR, self._me)
         spent = spent_on_appeals(self._history, self._me, self._watch.now)
@@ -391,6 +401,7 @@ class JobAgent:
 
     async def _stagger(self) -> None:
         """Wait in proportion to this validator's rank, so that usually only one pays for a permissionless call."""
+        # The job's ID rotates the order, so that the same validator does not pay for every job.
         validators = sorted({self._me, *validator_weights(self._history)})
         rank = (validators.index(self._me) + self._job_id) % len(validators)
         await asyncio.sleep(min(rank * self._watch.turn_seconds, self._job.window * MARGIN))
@@ -443,6 +454,7 @@ class JobAgent:
         return lifecycle.job_state(self._history, self._job_id)
 
     def _has_ended(self) -> bool:
+        # A reorg can undo an end that is not final, and nothing would restart this agent's duties.
         return bool(self._find(events.JobEnded, final=True))
 
     def _stage(self) -> events.VoteOpened | events.ResultProposed | None:
@@ -466,6 +478,7 @@ class JobAgent:
         return self._history.find(kind, job_id=self._job_id, **values)
 
     def _key(self, opened: events.VoteOpened) -> str:
+        # After a reorg, the same ID can name another vote. The block's hash keeps the old ballot out of it.
         return f"{self._key_prefix}{opened.vote_id}-{opened.block_hash[:4].hex()}"
 
     def _delete_ballots(self) -> None:

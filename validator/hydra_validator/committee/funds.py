@@ -35,6 +35,7 @@ class CannotValidateError(HydraError):
 def top_up(services: Services, target: int) -> None:
     """Raise the validator's stake to `target` wei. Blocking; raises CannotValidateError or MachineTooSmallError."""
     client = services.watch.client
+    # Before the stake is read: a deposit that was pending when the process died would otherwise be made twice.
     key = actions.prepare_top_up(client, Role.VALIDATOR)
     present = client.stakes.stake_of(Role.VALIDATOR, client.address)
     total = max(present, target)

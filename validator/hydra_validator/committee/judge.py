@@ -60,6 +60,8 @@ class Inputs:
 
     def exclusion(self, decode: Callable[[bytes], H | None]) -> Callable[[Callable[[H], bool]], bool]:
         """Return `excluded(lacks)`: whether a quorum lacks an input. `decode` returns None for a malformed report."""
+        # Excluding takes a quorum, so a minority cannot censor a participant by claiming to lack its input. A malformed
+        # report lacks nothing.
         decoded = [(weight, decode(data)) for weight, data in self.reports]
         valid = [(weight, held) for weight, held in decoded if held is not None]
         return lambda lacks: sum(weight for weight, held in valid if lacks(held)) >= self.quorum

@@ -55,6 +55,7 @@ def reserve(services: Services, job_id: int, size: int) -> None:
     """
     folder = _reservations(services)
     total = 0
+    # Written before the others are read: of two jobs that are appraised at once, at least one sees the other.
     write_private(folder / str(job_id), b"%d" % size)
     for file in filter(lambda each: each.name.isdecimal(), folder.iterdir()):
         job = job_state(services.watch.client.history, int(file.name))
@@ -150,6 +151,7 @@ def _has_expired(services: Services, job_id: int) -> bool:
     watch = services.watch
     me = services.watch.client.address
     find = partial(watch.find, job_id=job_id)
+    # Deleting cannot be undone, so it waits until no reorg can revive the job.
     if not find(JobEnded, final=True):
         return False
     voted = any(watch.find(BallotRevealed, vote_id=each.vote_id, validator=me) for each in find(VoteOpened))

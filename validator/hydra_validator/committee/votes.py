@@ -40,6 +40,7 @@ class SealedBallot:
 def schedule(history: EventStore, opened: events.VoteOpened) -> Vote:
     """Return the vote of a `VoteOpened` event with its current deadlines."""
     vote = opened.vote
+    # The contract shortens a phase once enough voters have acted in it, so the opening event's times may be stale.
     for event in history.find(events.VoteRescheduled, vote_id=opened.vote_id)[-1:]:
         vote = replace(vote, report_end=event.report_end, commit_end=event.commit_end, reveal_end=event.reveal_end)
     return vote

@@ -52,6 +52,7 @@ class Turns:
         await self._lock.acquire()
         with contextlib.ExitStack() as turn:
             turn.callback(self._lock.release)
+            # Without the timer, one stranger's job that never finishes would keep all later ones from starting.
             timer = asyncio.get_running_loop().call_later(self._seconds, turn.close)
             turn.callback(timer.cancel)
             yield
@@ -130,6 +131,7 @@ class Workers:
         """
         started = time.monotonic()
         earlier = self._failures.get(subject, _Failure("", 0.0, started))
+        # Callers retry every failure, so an input that is built to crash or hang would keep a sandbox busy forever.
         if started < earlier.retry_at:
             raise CouldNotCheckError(earlier.reason)
         try:
@@ -164,6 +166,7 @@ class Workers:
         while True:
             await self._until(may_start)  # outside the queue, or it would hold up smaller trials
             async with self._trials.take():
+                # Paid work may have taken the memory, or begun to wait for it, while this trial was in the queue.
                 if may_start():
                     async with self._reserving(memory):
                         yield
@@ -179,6 +182,7 @@ class Workers:
             self._released.set()
 
     def _fits(self, memory: int) -> bool:
+        # Work that is estimated above the whole share runs alone instead of waiting forever.
         return not self._reserved or self._reserved + memory <= self.memory
 
     async def _until(self, condition: Callable[[], bool]) -> None:
