@@ -14,9 +14,7 @@ import json
 import os
 import shutil
 import socket
-import subprocess
 import sys
-import time
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -27,8 +25,8 @@ import psutil
 
 from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.rpc.errors import RpcUnavailableError
-from hydra_node.devnet import daemon
 from hydra_node.errors import HydraError
+from hydra_node.system import supervisor
 from hydra_node.system.filesystem import private_directory
 from hydra_node.system.processes import CHECKOUT, python_command
 
@@ -38,7 +36,6 @@ DEV_ETHER = 1_000_000
 CHAIN_ID = 1337
 GAS_LIMIT = 30_000_000
 START_SECONDS = 60.0
-_POLL_SECONDS = 0.05
 _INSTALL_REMEDY = "use the built-in --chain embedded, or run `make install` in a checkout and use its hydra-node"
 
 
@@ -89,11 +86,11 @@ class ChainCommand:
 
 @dataclass(slots=True)
 class LocalChain:
-    """A running chain. Exiting the context stops `process`, which is None for an externally managed chain."""
+    """A running chain. Exiting the context stops `child`, which is None for an externally managed chain."""
 
     rpc_url: str
     chain_id: int
-    process: subprocess.Popen[bytes] | None = None
+    child: supervisor.Child | None = None
     mnemonic: str = field(default=DEV_MNEMONIC, repr=False)
 
     def deployer_key(self) -> bytes:
@@ -103,9 +100,8 @@ class LocalChain:
         return bytes(dev_accounts(self.mnemonic, 1)[0].key)
 
     def stop(self) -> None:
-        if self.process is not None and self.process.poll() is None:
-            daemon.terminate(self.process.pid)
-            self.process.wait()
+        if self.child is not None:
+            self.child.stop()
 
     def __enter__(self) -> Self:
         return self
@@ -137,17 +133,18 @@ def launch(spec: ChainSpec, log: Path) -> LocalChain:
     if spec.port and not _is_free(spec.port):
         raise PortTakenError(spec.port)
     invocation = command(spec)
-    private_directory(log.parent)
     if spec.data is not None:
         private_directory(spec.data)
-    process = daemon.spawn(invocation.arguments, log)
-    chain = LocalChain(invocation.rpc_url, spec.chain_id, process, spec.mnemonic)
+    url = invocation.rpc_url
+    port = urlsplit(url).port or 0
+    child = supervisor.start("the chain", invocation.arguments, log)
     try:
-        _wait_until_ready(process, chain.rpc_url, log)
-    except BaseException:
-        chain.stop()
-        raise
-    return chain
+        child.wait_until_ready(lambda: _listens(child.process.pid, port) and probe_chain_id(url), START_SECONDS)
+    except supervisor.ProcessFailedError as error:
+        if not _is_free(port):  # another program took it while the chain was starting
+            raise PortTakenError(port) from None
+        raise ChainFailedError(error.what, remedy=error.remedy) from None
+    return LocalChain(url, spec.chain_id, child, spec.mnemonic)
 
 
 def attach(url: str) -> LocalChain:
@@ -190,20 +187,6 @@ def _listens(pid: int, port: int) -> bool:
                 if connection.status == psutil.CONN_LISTEN and connection.laddr.port == port:
                     return True
     return False
-
-
-def _wait_until_ready(process: subprocess.Popen[bytes], url: str, log: Path) -> None:
-    port = urlsplit(url).port or 0
-    deadline = time.monotonic() + START_SECONDS
-    while process.poll() is None:
-        if probe_chain_id(url) and _listens(process.pid, port):
-            return
-        if time.monotonic() > deadline:
-            raise ChainFailedError(f"the chain did not respond within {START_SECONDS:.0f} s", remedy=_last_line(log))
-        time.sleep(_POLL_SECONDS)
-    if not _is_free(port):
-        raise PortTakenError(port)
-    raise ChainFailedError(f"the chain exited with status {process.returncode}", remedy=_last_line(log))
 
 
 def _embedded(spec: ChainSpec, port: str) -> Iterator[str]:
@@ -275,8 +258,3 @@ def _anvil_program() -> str:
     if found is None:
         raise ChainNotInstalledError("Anvil is not installed", remedy=_INSTALL_REMEDY)
     return found
-
-
-def _last_line(log: Path) -> str:
-    lines = log.read_text(encoding="utf-8", errors="replace").strip().splitlines()
-    return f"see {log}" + (f": {lines[-1][:300]}" if lines else "")

@@ -9,6 +9,8 @@ from hydra_node.system.filesystem import private_directory, write_private
 from hydra_node.system.schema import Document
 
 NAME = "network.json"
+DEPLOYMENT = "deployment.json"
+"""The file beside it that holds the contracts' addresses."""
 
 
 class InvalidNetworkFileError(HydraError):

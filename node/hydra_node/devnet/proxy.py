@@ -31,8 +31,10 @@ from eth_utils.hexadecimal import encode_hex
 
 from hydra_node.chain.deployment import Deployment
 from hydra_node.chain.events.logs import CHUNK_BLOCKS
-from hydra_node.devnet import faucet, jsonrpc, lifecycle
+from hydra_node.devnet import faucet, jsonrpc
+from hydra_node.devnet.deployer import Deployer
 from hydra_node.devnet.jsonrpc import INVALID_PARAMS, Address, Data, LogFilter, RefusalError, SimulatedCall
+from hydra_node.devnet.network import Devnet
 from hydra_node.errors import HydraError
 from hydra_node.ipfs.http_listener import listen
 from hydra_node.p2p.host import parse_listen
@@ -147,7 +149,7 @@ class ChainProxy:
         if grants:
             # Recorded first, so that neither a crash nor a provoked failure escapes the limits.
             write_private(path, msgspec.json.encode(grants))
-            lifecycle.fund(self._directory, grant.account, faucet.TOKENS)
+            Deployer(self._directory, self._url).fund(grant.account, faucet.TOKENS)
 
 
 def _recipient_and_data(raw: bytes) -> tuple[bytes, bytes]:
@@ -167,9 +169,9 @@ def _recipient_and_data(raw: bytes) -> tuple[bytes, bytes]:
 
 
 async def _serve(directory: Path, address: str) -> None:
-    chain = lifecycle.running(directory)
+    chain = Devnet(directory).status()
     assert chain is not None
-    deployment = Deployment.load(directory / lifecycle.DEPLOYMENT)
+    deployment = Deployment.load(chain.deployment)
     # A connection that the chain has closed in the meantime would fail a transaction, which clients cannot retry.
     connector = aiohttp.TCPConnector(force_close=True)
     async with aiohttp.ClientSession(connector=connector, timeout=aiohttp.ClientTimeout(TIMEOUT)) as session:

@@ -1,28 +1,23 @@
 """The daemons that run alongside a devnet's chain: its bootstrap peer and, if it is shared, its proxy."""
 
-import json
 import os
 import re
-import subprocess
-import time
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any
 
-from hydra_node.devnet.daemon import Daemon, spawn, started_at
-from hydra_node.errors import HydraError
+import msgspec
+
+from hydra_node.system import supervisor
 from hydra_node.system.filesystem import write_private
 from hydra_node.system.processes import python_command
 
 START_SECONDS = 30.0
-_POLL_SECONDS = 0.1
+_SHARED_SETTINGS = ("HYDRA_LOG", "HYDRA_TRUSTED_MODELS")
 
 
-class ServiceFailedError(HydraError):
-    """A devnet's daemon failed to start."""
+class _Serving(msgspec.Struct, frozen=True):
+    """The address at which a daemon serves, and the HOST:PORT that it was asked for."""
 
-
-class _Record(Daemon):
     address: str
     listen: str
 
@@ -36,57 +31,49 @@ class Service:
     arguments: tuple[str, ...]
 
     def up(self, listen: str) -> str:
-        """Serve on `listen` and return the address. Port 0 prefers the previous port. Raises ServiceFailedError."""
-        record = _Record.find(self._file("json"))
-        if record and record.listen == listen:
-            return record.address
+        """Serve on `listen` and return the address. Port 0 prefers the previous port. Raises ProcessFailedError."""
+        record = supervisor.find(self._file("json"), _Serving)
+        if record and record.details.listen == listen:
+            return record.details.address
         self.down()
         # The port file outlives the process, because other nodes have saved its address.
         previous = self._file("port")
         if listen.endswith(":0") and previous.exists():
             try:
                 return self._start(listen, listen.removesuffix("0") + previous.read_text(encoding="ascii"))
-            except ServiceFailedError:
+            except supervisor.ProcessFailedError:
                 previous.unlink()  # another process has taken the port
         return self._start(listen, listen)
 
     def down(self) -> bool:
         """Stop the daemon. Return False if it was not running."""
-        return _Record.stop(self._file("json"))
+        return supervisor.stop(self._file("json"))
 
     def address(self) -> str | None:
         """Return the daemon's address, or None if it is not running."""
-        record = _Record.find(self._file("json"))
-        return record.address if record else None
+        record = supervisor.find(self._file("json"), _Serving)
+        return record.details.address if record else None
 
     def _file(self, suffix: str) -> Path:
         return self.directory / f"{self.name}.{suffix}"
 
     def _start(self, wanted: str, listen: str) -> str:
+        command = python_command("-m", *self.arguments, "--listen", listen)
         # The empty values keep the daemon out of this machine's default network.
-        environment = {**os.environ, "HYDRA_HOME": str(self.directory), "HYDRA_BOOTSTRAP": "", "HYDRA_RPC": ""}
-        process = spawn(python_command("-m", *self.arguments, "--listen", listen), self._file("log"), environment)
-        address = str(wait_for_event(self.name, process, self._file("log"), "serving", START_SECONDS)["address"])
-        record = _Record(pid=process.pid, started=started_at(process.pid) or "", address=address, listen=wanted)
-        record.save(self._file("json"))
+        environment = environment_for(self.directory) | {"HYDRA_BOOTSTRAP": "", "HYDRA_RPC": ""}
+        child = supervisor.start(f"the devnet's {self.name}", command, self._file("log"), environment=environment)
+        address = str(child.wait_for_event("serving", START_SECONDS)["address"])
+        supervisor.Record(child.identity, _Serving(address, wanted)).save(self._file("json"))
         write_private(self._file("port"), re.findall(r"(?:/tcp/|:)(\d+)", address)[-1].encode())
         return address
 
 
-def wait_for_event(name: str, process: subprocess.Popen[bytes], log: Path, kind: str, seconds: float) -> dict[str, Any]:
-    """Return the first event of this kind in the log of the daemon `name`.
-
-    Raises:
-        ServiceFailedError: The process exited first, or was killed because `seconds` had passed.
-    """
-    deadline = time.monotonic() + seconds
-    while time.monotonic() < deadline and process.poll() is None:
-        for line in log.read_text(encoding="utf-8", errors="replace").splitlines():
-            if line.startswith(f'{{"event": "{kind}"'):
-                return dict(json.loads(line))
-        time.sleep(_POLL_SECONDS)
-    process.kill()
-    raise ServiceFailedError(f"the devnet's {name} failed to start", remedy=f"see {log}")
+def environment_for(home: Path) -> dict[str, str]:
+    """Return the environment of a daemon, without the user's settings that may name another chain, wallet or port."""
+    inherited = {
+        name: value for name, value in os.environ.items() if name in _SHARED_SETTINGS or not name.startswith("HYDRA_")
+    }
+    return inherited | {"HYDRA_HOME": str(home)}
 
 
 def peer(directory: Path) -> Service:

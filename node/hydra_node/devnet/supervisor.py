@@ -20,9 +20,9 @@ from typing import Any, TypeVar
 
 import psutil
 
-from hydra_node.devnet.daemon import KILL
 from hydra_node.errors import HydraError
 from hydra_node.system.processes import end_with_parent
+from hydra_node.system.supervisor import KILL
 
 T = TypeVar("T")
 Event = Mapping[str, Any]

@@ -3,16 +3,14 @@
 They are the ordinary programs. Each has a home of its own, `workers/NAME`, with its wallet, blocks and log.
 """
 
-import os
 import secrets
-import subprocess
 from dataclasses import dataclass
 from pathlib import Path
 
 from hydra_node.chain.amounts import HYDRA_TOKEN
-from hydra_node.chain.wallet.keystore import Kdf, WalletStore
-from hydra_node.devnet import lifecycle, services
-from hydra_node.devnet.daemon import Daemon, spawn, started_at
+from hydra_node.devnet import services
+from hydra_node.devnet.network_file import DEPLOYMENT
+from hydra_node.system import supervisor
 from hydra_node.system.filesystem import private_directory, write_private
 from hydra_node.system.processes import python_command
 
@@ -20,11 +18,8 @@ TOKENS = 20_000
 """What the user's wallet and each worker receive. A worker stakes them."""
 START_SECONDS = 120.0
 _RECORD = "process.json"
-_SHARED_SETTINGS = ("HYDRA_LOG", "HYDRA_TRUSTED_MODELS")
-
-
-class _Record(Daemon):
-    network: dict[str, str]
+_Network = dict[str, str]
+"""The environment variables that point a worker to the devnet."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,6 +32,8 @@ class _Worker:
 
     def create_wallet(self) -> str:
         """Create the worker's wallet unless it has one, and return its address."""
+        from hydra_node.chain.wallet.keystore import Kdf, WalletStore
+
         wallets = WalletStore(self.home / "keystore", kdf=Kdf.LIGHT)
         if not wallets.list():
             password = secrets.token_hex(16)
@@ -44,22 +41,17 @@ class _Worker:
             wallets.new(self.home.name, password)
         return wallets.require(self.home.name).address
 
-    def start(self, network: dict[str, str]) -> subprocess.Popen[bytes]:
-        """Start the process. `network` holds the environment variables that point to the devnet."""
-        # The user's other settings may name another chain, wallet or port.
-        inherited = {
-            name: value
-            for name, value in os.environ.items()
-            if name in _SHARED_SETTINGS or not name.startswith("HYDRA_")
-        }
-        own = {"HYDRA_HOME": str(self.home), "HYDRA_PASSWORD_FILE": str(self.home / "password")}
+    def start(self, network: _Network) -> supervisor.Child:
+        """Start the process and record it."""
         command = python_command("-m", *self.arguments, "--stake", str(TOKENS), "--yes", "--json")
-        process = spawn(command, self.home / "log", inherited | network | own)
-        _Record(pid=process.pid, started=started_at(process.pid) or "", network=network).save(self.home / _RECORD)
-        return process
+        password = {"HYDRA_PASSWORD_FILE": str(self.home / "password")}
+        environment = services.environment_for(self.home) | network | password
+        child = supervisor.start(f"the devnet's {self.home.name}", command, self.home / "log", environment=environment)
+        supervisor.Record(child.identity, network).save(self.home / _RECORD)
+        return child
 
 
-def up(directory: Path, trainers: int, *, rpc: str, peer: str, user: str) -> None:
+def up(directory: Path, trainers: int, *, rpc: str, peer: str) -> None:
     """Run one validator and exactly `trainers` trainers, and return once they can take jobs.
 
     Args:
@@ -67,40 +59,39 @@ def up(directory: Path, trainers: int, *, rpc: str, peer: str, user: str) -> Non
         trainers: Number of trainers. Those that already run are kept.
         rpc: URL of the devnet's chain.
         peer: Multiaddr of its bootstrap peer.
-        user: Address of the user's wallet, which is funded along with the workers.
 
     Raises:
-        ServiceFailedError: A worker did not start. `down` stops the others.
-        DevnetBusyError: Another command is starting or stopping the devnet.
+        ProcessFailedError: A worker did not start. `down` stops the others.
     """
+    from hydra_node.devnet.deployer import Deployer
+
     directory = directory.absolute()
-    network = {"HYDRA_RPC": rpc, "HYDRA_BOOTSTRAP": peer, "HYDRA_DEPLOYMENT": str(directory / lifecycle.DEPLOYMENT)}
+    network = {"HYDRA_RPC": rpc, "HYDRA_BOOTSTRAP": peer, "HYDRA_DEPLOYMENT": str(directory / DEPLOYMENT)}
     wanted = _workers(directory, trainers)
     wanted_homes = {worker.home for worker in wanted}
-    with lifecycle.locked(directory):
-        for home, record in _records(directory).items():
-            if home not in wanted_homes or record.network != network:
-                _Record.stop(home / _RECORD)
-        kept = _records(directory)
-        missing = [worker for worker in wanted if worker.home not in kept]
-        accounts = [user, *(worker.create_wallet() for worker in missing)]
-        lifecycle.top_up(directory, accounts, TOKENS * HYDRA_TOKEN.unit)
-        processes = {worker: worker.start(network) for worker in missing}
-        for worker, process in processes.items():
-            services.wait_for_event(worker.home.name, process, worker.home / "log", worker.ready_event, START_SECONDS)
+    for home, record in _records(directory).items():
+        if home not in wanted_homes or record.details != network:
+            supervisor.stop(home / _RECORD)
+    kept = _records(directory)
+    missing = [worker for worker in wanted if worker.home not in kept]
+    accounts = [worker.create_wallet() for worker in missing]
+    Deployer(directory, rpc).top_up(accounts, TOKENS * HYDRA_TOKEN.unit)
+    children = {worker: worker.start(network) for worker in missing}
+    for worker, child in children.items():
+        child.wait_for_event(worker.ready_event, START_SECONDS)
 
 
 def down(directory: Path) -> bool:
-    """Stop the workers, and return whether any was running. Raises ProcessStuckError."""
+    """Stop the workers, and return whether any was running. Raises HydraError."""
     homes = list(_records(directory))
     for home in homes:
-        _Record.stop(home / _RECORD)
+        supervisor.stop(home / _RECORD)
     return bool(homes)
 
 
 def running(directory: Path) -> dict[str, int]:
     """Return the process IDs of the running workers by name."""
-    return {home.name: record.pid for home, record in _records(directory).items()}
+    return {home.name: record.process.pid for home, record in _records(directory).items()}
 
 
 def _workers(directory: Path, trainers: int) -> list[_Worker]:
@@ -112,7 +103,8 @@ def _workers(directory: Path, trainers: int) -> list[_Worker]:
     return workers
 
 
-def _records(directory: Path) -> dict[Path, _Record]:
+def _records(directory: Path) -> dict[Path, supervisor.Record[_Network]]:
     """Return the running workers by home. The validator comes last, since a trainer needs it in order to leave."""
-    found = {path.parent: _Record.find(path) for path in sorted(directory.glob(f"workers/*/{_RECORD}"))}
+    paths = sorted(directory.glob(f"workers/*/{_RECORD}"))
+    found = {path.parent: supervisor.find(path, _Network) for path in paths}
     return {home: record for home, record in found.items() if record is not None}

@@ -31,8 +31,8 @@ from hydra_node.devnet.chains import (
     launch,
     parse_kind,
 )
-from hydra_node.devnet.daemon import DevnetCorruptError
-from hydra_node.devnet.lifecycle import contracts, down, running, up
+from hydra_node.devnet.network import Devnet
+from hydra_node.errors import HydraError
 from tests.support.chain.backends import BACKENDS
 from tests.support.chain.rpc import InterceptedRpc
 
@@ -65,8 +65,8 @@ def test_contracts_deploy_without_an_admin(kind: str, tmp_path: Path) -> None:
         for each in newcomers:
             assert client.token.balance_of(each) == 5 * HYDRA
             assert int(rpc.request("eth_getBalance", each, "latest"), 16) == 10**18
-    assert chain.process is not None
-    assert chain.process.returncode is not None
+    assert chain.child is not None
+    assert chain.child.process.returncode is not None
 
 
 @pytest.mark.parametrize("kind", BACKENDS)
@@ -105,9 +105,9 @@ def test_create_address_matches_ethereum() -> None:
 def test_attach_to_a_running_chain(tmp_path: Path) -> None:
     with started("embedded", tmp_path) as chain:
         there = attach(chain.rpc_url)
-        assert (there.chain_id, there.process) == (1337, None)
+        assert (there.chain_id, there.child) == (1337, None)
         there.stop()
-        assert chain.process is not None and chain.process.poll() is None
+        assert chain.child is not None and chain.child.process.poll() is None
 
 
 def test_unknown_or_unreachable_chain_is_reported() -> None:
@@ -128,15 +128,15 @@ def test_port_in_use_is_reported(tmp_path: Path) -> None:
 
 
 def test_concurrent_devnets_get_distinct_ports(tmp_path: Path) -> None:
-    folders = [tmp_path / "one", tmp_path / "two"]
+    devnets = [Devnet(tmp_path / "one"), Devnet(tmp_path / "two")]
     try:
         with ThreadPoolExecutor() as pool:
-            both = list(pool.map(up, folders))
+            both = list(pool.map(Devnet.up, devnets))
         assert both[0].rpc != both[1].rpc
-        assert [running(folder).pid for folder in folders] == [each.pid for each in both]
+        assert [devnet.status() for devnet in devnets] == both
     finally:
-        for folder in folders:
-            down(folder)
+        for devnet in devnets:
+            devnet.down()
 
 
 def test_startup_failure_reports_the_cause(tmp_path: Path) -> None:
@@ -146,32 +146,43 @@ def test_startup_failure_reports_the_cause(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("kind", BACKENDS)
-def test_devnet_keeps_its_contracts_across_restarts(kind: str, tmp_path: Path) -> None:
-    directory = tmp_path / "devnet"
-    assert running(directory) is None
+def test_devnet_resumes_its_chain_after_a_restart(kind: str, tmp_path: Path) -> None:
+    devnet, user = Devnet(tmp_path / "devnet"), Wallet.create().address
+    assert devnet.status() is None
     try:
-        first = up(directory, kind, port=0)
+        first = devnet.up(chain=kind, block_time=2, port=0)
+        assert devnet.status() == first and first.contracts is not None
+        assert devnet.up(chain=kind, port=0) == first
+        assert devnet.fund(user, "7 HYDRA") == 7 * HYDRA
+        assert devnet.down()
+        assert devnet.status() is None
+        assert not devnet.down()
+        with pytest.raises(HydraError, match=f"created with --chain {kind}"):
+            devnet.up(chain="anvil" if kind == "embedded" else "embedded")
+        back = devnet.up(port=0)
+        assert back.pid != first.pid
+        assert (back.chain, back.block_time, back.contracts) == (kind, 2, first.contracts)
+        assert ChainClient(Rpc(back.rpc), Deployment.load(back.deployment)).token.balance_of(user) == 7 * HYDRA
     except ChainNotInstalledError as error:
         pytest.skip(str(error))
-    try:
-        deployed = contracts(directory)
-        assert running(directory) == first and deployed is not None
-        again = up(directory, kind, port=0)
-        assert (again.pid, contracts(directory)) == (first.pid, deployed)
-        assert down(directory)
-        assert running(directory) is None
-        assert not down(directory)
-        back = up(directory, kind, port=0)
-        assert back.pid != first.pid
-        assert contracts(directory) == deployed
     finally:
-        down(directory)
+        devnet.down()
+
+
+def test_devnet_resumes_its_workers(tmp_path: Path) -> None:
+    devnet = Devnet(tmp_path)
+    try:
+        first = devnet.up(trainers=1, port=0)
+        assert devnet.down()
+        assert list(devnet.up(port=0).workers) == list(first.workers) == ["trainer-1", "validator"]
+    finally:
+        devnet.down()
 
 
 def test_corrupt_record_is_reported(tmp_path: Path) -> None:
     (tmp_path / "chain.json").write_text("{")
-    with pytest.raises(DevnetCorruptError, match=r"chain\.json"):
-        running(tmp_path)
+    with pytest.raises(HydraError, match=r"chain\.json"):
+        Devnet(tmp_path).status()
 
 
 def test_ganache_answers_gas_estimates_while_it_mines(tmp_path: Path) -> None:

@@ -51,7 +51,7 @@ class Server:
 @contextmanager
 def serving(**options: Any) -> Iterator[Server]:
     with TemporaryDirectory() as folder, launch(ChainSpec("embedded", **options), Path(folder, "log")) as chain:
-        yield Server(chain.process, chain.rpc_url, Path(folder, "log"))
+        yield Server(chain.child.process, chain.rpc_url, Path(folder, "log"))
 
 
 @pytest.fixture(scope="module")

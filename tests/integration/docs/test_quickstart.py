@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from hydra_node.devnet import workers
-from hydra_node.devnet.daemon import started_at
+from hydra_node.system import supervisor
 from tests.support.commands import run_in
 from tests.support.tutorials import blocks_of, shell_running
 
@@ -43,4 +43,5 @@ def test_a_first_job_takes_three_commands(tmp_path: Path) -> None:
         assert list(processes) == ["trainer-1", "trainer-2", "validator"]
         assert run_in(home, "devnet", "up", "--trainers", "2").returncode == 0
         assert workers.running(home / "devnet") == processes
-    assert [name for name, pid in processes.items() if started_at(pid)] == []
+        records = [supervisor.find(path, object) for path in home.glob("devnet/workers/*/process.json")]
+    assert [record.process.running for record in records] == [False] * len(processes)

@@ -7,7 +7,7 @@ from unittest.mock import MagicMock
 import pytest
 from aiohttp import web
 
-from hydra_node.devnet import lifecycle
+from hydra_node.devnet.deployer import Deployer
 from hydra_node.devnet.faucet import MAX_PER_HOST, MAX_TOTAL, PERIOD_SECONDS, FaucetLimitError, Grant, admit
 from hydra_node.devnet.jsonrpc import RefusalError
 from hydra_node.devnet.proxy import ChainProxy
@@ -34,7 +34,7 @@ def test_new_accounts_and_hosts_are_limited() -> None:
 async def test_a_public_subnet_counts_as_one_machine(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, pattern: str, funded: int
 ) -> None:
-    monkeypatch.setattr(lifecycle, "fund", fund := MagicMock())
+    monkeypatch.setattr(Deployer, "fund", fund := MagicMock())
     proxy = ChainProxy(MagicMock(), "", tmp_path, MagicMock())
 
     async def handler(request: web.Request) -> web.Response:

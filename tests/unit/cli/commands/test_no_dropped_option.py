@@ -2,7 +2,6 @@
 
 import json
 from pathlib import Path
-from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -13,7 +12,7 @@ from hydra_node.cli.console.job_file import overridden_keys
 from hydra_node.cli.main import app as node
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.datasets.readers.table import open_table
-from hydra_node.devnet import lifecycle
+from hydra_node.devnet.network import Devnet
 from hydra_node.errors import HydraError
 from hydra_node.protocol.campaigns.policy import ItemSchema
 from hydra_node.protocol.campaigns.reading import infer_schema, read_items
@@ -55,7 +54,7 @@ def test_a_second_value_is_refused(path: tuple[str, ...], command: Any) -> None:
         (node, "deploy out --set=token=1 --token=2", "token is set more than once"),
         (node, "gateway --commission=5", "no effect without --stake"),
         (node, "devnet up --wallet=ada", "no effect without --trainers"),
-        (node, "devnet up --chain=embedded", "already runs with --chain anvil"),
+        (node, "devnet up --chain=embedded", "created with --chain anvil"),
         (node, "devnet up --block-time=5", "already runs with --block-time 1"),
         (node, "node start --locked --password-file=a", "cannot be used with --locked"),
         (node, f"{CAMPAIGN} texts.json --scale=2", "--scale has no effect"),
@@ -73,7 +72,9 @@ def test_a_second_value_is_refused(path: tuple[str, ...], command: Any) -> None:
     ],
 )
 def test_an_option_without_effect_is_refused(app: Any, arguments: str, reason: str, monkeypatch: Any) -> None:
-    monkeypatch.setattr(lifecycle, "running", lambda _: SimpleNamespace(kind="anvil", block_time=1))
+    Path("devnet").mkdir()
+    Path("devnet/settings.json").write_text('{"chain": "anvil", "block_time": 1}')
+    monkeypatch.setattr(Devnet, "_url", lambda _: "http://127.0.0.1:8545")
     assert reason in str(CliRunner().invoke(app, arguments).exception)
 
 

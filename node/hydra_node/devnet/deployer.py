@@ -1,0 +1,81 @@
+"""The account that deploys a devnet's contracts, owns all its tokens at first, and hands them out."""
+
+import contextlib
+from collections.abc import Iterable
+from dataclasses import dataclass
+from pathlib import Path
+
+from eth_account.hdaccount import generate_mnemonic
+from eth_account.types import Language
+
+from hydra_node.chain.addresses import parse_address
+from hydra_node.chain.bindings.contracts import HydraToken
+from hydra_node.chain.contracts import deploy
+from hydra_node.chain.deployment import Deployment, InvalidDeploymentError
+from hydra_node.chain.rpc.client import Rpc
+from hydra_node.chain.tx.sender import Sender
+from hydra_node.chain.wallet.keystore import Wallet
+from hydra_node.devnet.chains import CHAIN_ID
+from hydra_node.devnet.embedded.accounts import dev_accounts
+from hydra_node.devnet.network_file import DEPLOYMENT
+from hydra_node.errors import HydraError
+from hydra_node.system.filesystem import private_directory, write_private
+
+FUND_ETHER = 10**18
+
+
+def mnemonic(folder: Path) -> str:
+    """Return the mnemonic of the devnet in `folder`, and create it for a new one. Raises HydraError if it is lost.
+
+    Each devnet has its own: with the well-known one, anybody who can send a transaction would own all its funds.
+    """
+    path = folder / "mnemonic"
+    if not path.exists():
+        if (folder / "data").exists():
+            raise HydraError(f"{path} is missing", remedy=f"stop the devnet and delete {folder}")
+        write_private(path, generate_mnemonic(12, Language.ENGLISH).encode())
+    return path.read_text(encoding="utf-8").strip()
+
+
+@dataclass(frozen=True, slots=True)
+class Deployer:
+    """The first account of the devnet in `folder`, whose chain runs at `url`. Amounts are in wei."""
+
+    folder: Path
+    url: str
+
+    def deploy_if_missing(self) -> None:
+        """Deploy the contracts, unless the chain already has them."""
+        rpc = self._connect()
+        if (self.folder / DEPLOYMENT).exists():
+            with contextlib.suppress(InvalidDeploymentError):  # the chain crashed before it had saved them
+                self._deployment().check(rpc)
+                return
+        deploy.deploy(rpc, self._sender(rpc), self.folder / DEPLOYMENT)
+
+    def fund(self, account: str, tokens: int) -> None:
+        """Send `tokens` of HYDRA, and ether for gas, to `account`."""
+        grants = {parse_address(account): deploy.Funds(FUND_ETHER, tokens)}
+        deploy.fund(self._sender(self._connect()), self._deployment(), grants)
+
+    def top_up(self, accounts: Iterable[str], tokens: int) -> None:
+        """Send each account what it lacks of `tokens` of HYDRA, and of ether for gas."""
+        rpc = self._connect()
+        deployment = self._deployment()
+        token = HydraToken(rpc, deployment.address(HydraToken.NAME))
+        grants = {}
+        for account in map(parse_address, accounts):
+            missing_ether = max(0, FUND_ETHER - rpc.balance_of(account))
+            missing_tokens = max(0, tokens - token.balance_of(account))
+            grants[account] = deploy.Funds(missing_ether, missing_tokens)
+        deploy.fund(self._sender(rpc), deployment, grants)
+
+    def _connect(self) -> Rpc:
+        return Rpc(self.url, chain_id=CHAIN_ID)
+
+    def _deployment(self) -> Deployment:
+        return Deployment.load(self.folder / DEPLOYMENT)
+
+    def _sender(self, rpc: Rpc) -> Sender:
+        key = dev_accounts(mnemonic(self.folder), 1)[0].key
+        return Sender(rpc, Wallet.from_key(key), private_directory(self.folder / "deployer"))

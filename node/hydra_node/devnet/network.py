@@ -1,0 +1,291 @@
+"""A development network that runs in the background, and resumes where it stopped.
+
+Its folder holds `settings.json` (what `up` resumes), `data/` (the chain), `deployment.json` (the contracts' addresses),
+`mnemonic`, `workers/`, and a record and a log for each process. Signing and deploying are slow to import, so the
+methods that need them import them.
+"""
+
+import contextlib
+from collections.abc import Iterator
+from dataclasses import dataclass, replace
+from pathlib import Path
+
+import msgspec
+from filelock import FileLock, Timeout
+
+from hydra_node.chain.amounts import HYDRA_TOKEN
+from hydra_node.devnet import chains, network_file, services, workers
+from hydra_node.errors import HydraError
+from hydra_node.system import supervisor
+from hydra_node.system.filesystem import private_directory, write_private
+
+DEFAULT_PORT = 8545
+_CHAIN_RECORD = "chain.json"
+_SETTINGS = "settings.json"
+_LOCK_SECONDS = 0.2
+_STOP_FIRST = "stop it first: hydra-node devnet down"
+
+
+@dataclass(frozen=True, slots=True)
+class DevnetStatus:
+    """A running devnet.
+
+    Attributes:
+        chain: The backend: "embedded", "ganache" or "anvil".
+        chain_id: The chain's ID.
+        block_time: Seconds between blocks. With 0, only a transaction makes a block.
+        rpc: The chain's URL on this machine.
+        pid: The chain's process ID.
+        peer: The multiaddr of the bootstrap peer, or None if it has crashed.
+        shared: The URL at which other machines reach the chain, or None if they cannot.
+        workers: The process IDs of the running validator and trainers, by name.
+        deployment: The file with the contracts' addresses.
+        contracts: Those addresses by name, or None while the contracts are being deployed.
+    """
+
+    chain: str
+    chain_id: int
+    block_time: int
+    rpc: str
+    pid: int
+    peer: str | None
+    shared: str | None
+    workers: dict[str, int]
+    deployment: Path
+    contracts: dict[str, str] | None
+
+
+class _Settings(msgspec.Struct, frozen=True):
+    """What the devnet last ran with. If `trainers` is None, it has no validator either."""
+
+    chain: str = "embedded"
+    block_time: int = 1
+    trainers: int | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class Devnet:
+    """A local chain with the contracts, a bootstrap peer and, if wanted, a validator and trainers.
+
+    Its processes outlive the program that starts them, and all its state is in `folder`.
+
+    Example:
+        >>> devnet = Devnet(Path("devnet"))
+        >>> devnet.up(trainers=2, user=my_address).rpc
+        'http://127.0.0.1:8545'
+        >>> devnet.down()
+        True
+    """
+
+    folder: Path
+
+    def up(
+        self,
+        *,
+        chain: str | None = None,
+        trainers: int | None = None,
+        block_time: int | None = None,
+        port: int | None = None,
+        share: str = "",
+        listen: str = "",
+        user: str = "",
+    ) -> DevnetStatus:
+        """Start whatever is not running yet, and return once it is ready for a job.
+
+        `chain`, `trainers` and `block_time` default to what this devnet last ran with.
+
+        Args:
+            chain: The backend of a new devnet: "embedded" (the default), "ganache" or "anvil". It cannot be changed.
+            trainers: Run this many trainers, and one validator. A new devnet has neither.
+            block_time: Seconds between blocks; 1 for a new devnet. With 0, only a transaction makes a block.
+            port: The chain's port. By default 8545 if it is free; 0 picks any free one.
+            share: IP or IP:PORT at which other machines may join, until `down`.
+            listen: HOST:PORT of the bootstrap peer. By default, a free port on loopback.
+            user: An address to top up to 20,000 HYDRA, with ether for gas.
+
+        Raises:
+            HydraError: An argument is invalid or contradicts the existing chain, another command is starting or
+                stopping this devnet, or a process failed to start. `down` stops those that did.
+        """
+        public = _public_address(share) if share else ""
+        with self._locked():
+            url = self._url()
+            settings = self._choose_settings(chain, block_time, trainers, is_running=url is not None)
+            if url and port and not url.endswith(f":{port}"):
+                raise HydraError(f"the devnet is already running at {url}", remedy=_STOP_FIRST)
+            if public and settings.block_time == 0:
+                # Each block is at least a second later than its parent, so anybody could advance time by transacting.
+                raise HydraError("a devnet with --block-time 0 cannot be shared", remedy="restart it with another")
+            url = self._chain_up(settings, port)
+            peer = self._peer_up(public, listen or "127.0.0.1:0")
+            network_file.write(self.folder, url, (peer,))
+            if user:
+                from hydra_node.devnet.deployer import Deployer
+
+                Deployer(self.folder, url).top_up([user], workers.TOKENS * HYDRA_TOKEN.unit)
+            if settings.trainers is not None:
+                workers.up(self.folder, settings.trainers, rpc=url, peer=peer)
+            status = self.status()
+        if status is None:
+            raise HydraError("the devnet's chain has exited", remedy=f"see {self.folder / 'chain.log'}")
+        return status
+
+    def down(self) -> bool:
+        """Stop all processes and keep the state. Return whether any was running.
+
+        Raises:
+            HydraError: Another command is starting or stopping this devnet, or a process cannot be killed.
+        """
+        if not self.folder.exists():
+            return False
+        with self._locked():
+            stopped = [
+                workers.down(self.folder),  # first, since they need the chain in order to leave their jobs
+                services.proxy(self.folder).down(),
+                services.peer(self.folder).down(),
+                supervisor.stop(self.folder / _CHAIN_RECORD),
+            ]
+            network_file.remove(self.folder)
+        return any(stopped)
+
+    def status(self) -> DevnetStatus | None:
+        """Describe the devnet, or return None if its chain is not running. Raises HydraError for a corrupt file."""
+        from hydra_node.chain.deployment import Deployment
+
+        record = supervisor.find(self.folder / _CHAIN_RECORD, str)
+        if record is None:
+            return None
+        settings = self._saved_settings() or _Settings()
+        deployment = self.folder / network_file.DEPLOYMENT
+        return DevnetStatus(
+            chain=settings.chain,
+            chain_id=chains.CHAIN_ID,
+            block_time=settings.block_time,
+            rpc=record.details,
+            pid=record.process.pid,
+            peer=services.peer(self.folder).address(),
+            shared=services.proxy(self.folder).address(),
+            workers=workers.running(self.folder),
+            deployment=deployment,
+            contracts=Deployment.load(deployment).addresses if deployment.exists() else None,
+        )
+
+    def fund(self, address: str, amount: str = "1000 HYDRA") -> int:
+        """Send test tokens, and ether for gas, to an address. Return the amount of tokens in wei.
+
+        Raises:
+            HydraError: The address or the amount is invalid, or the devnet is not running.
+        """
+        from hydra_node.devnet.deployer import Deployer
+
+        tokens = HYDRA_TOKEN.parse(amount)
+        if not tokens:
+            raise HydraError(f"invalid amount {amount!r}", expected="an amount above 0")
+        url = self._url()
+        if url is None:
+            raise HydraError(
+                "no devnet is running here",
+                remedy="if you joined a network, ask its operator for funds; to start your own: hydra-node devnet up",
+            )
+        Deployer(self.folder, url).fund(address, tokens)
+        return tokens
+
+    def _url(self) -> str | None:
+        """Return the chain's URL, or None if it is not running."""
+        record = supervisor.find(self.folder / _CHAIN_RECORD, str)
+        return record.details if record else None
+
+    def _saved_settings(self) -> _Settings | None:
+        path = self.folder / _SETTINGS
+        try:
+            return msgspec.json.decode(path.read_bytes(), type=_Settings)
+        except FileNotFoundError:
+            return None
+        except msgspec.DecodeError as error:
+            remedy = "delete it, and give the devnet's --chain to the next: hydra-node devnet up"
+            raise HydraError(f"{path} is corrupt ({error})", remedy=remedy) from None
+
+    def _choose_settings(
+        self, chain: str | None, block_time: int | None, trainers: int | None, *, is_running: bool
+    ) -> _Settings:
+        """Complete the given settings with the saved ones. Raises HydraError if this devnet cannot run with them."""
+        if chain is not None and chains.parse_kind(chain) is None:
+            raise HydraError("cannot start an external chain", expected=", ".join(chains.PROGRAMS))
+        saved = self._saved_settings()
+        given = {"chain": chain, "block_time": block_time, "trainers": trainers}
+        changes = {name: value for name, value in given.items() if value is not None}
+        settings = msgspec.structs.replace(saved or _Settings(), **changes)
+        if saved and settings.chain != saved.chain:
+            # No backend reads another's database. It would start an empty chain with the same contract addresses,
+            # on which all balances and jobs seem to have vanished.
+            raise HydraError(
+                f"this devnet was created with --chain {saved.chain}, and {chain} cannot read its balances and jobs",
+                remedy=f"omit --chain to resume it; for a new devnet, use another HYDRA_HOME, "
+                f"or stop this one and move {self.folder} away",
+            )
+        if saved and is_running and settings.block_time != saved.block_time:
+            raise HydraError(f"the devnet already runs with --block-time {saved.block_time}", remedy=_STOP_FIRST)
+        if settings.trainers is not None and settings.block_time == 0:
+            raise HydraError("with --block-time 0, no deadline of a job passes", remedy="restart with another")
+        return settings
+
+    def _chain_up(self, settings: _Settings, port: int | None) -> str:
+        """Start the chain and deploy the contracts, skipping what is already done. Return the chain's URL."""
+        from hydra_node.devnet.deployer import Deployer, mnemonic
+
+        url = self._url()
+        with contextlib.ExitStack() as on_failure:
+            if url is None:
+                # These are left over from a chain that crashed, whose port another may take.
+                services.proxy(self.folder).down()
+                workers.down(self.folder)
+                data = self.folder / "data"
+                spec = chains.ChainSpec(settings.chain, settings.block_time, data=data, mnemonic=mnemonic(self.folder))
+                chain = on_failure.enter_context(_launch(spec, port, self.folder / "chain.log"))
+                assert chain.child is not None
+                url = chain.rpc_url
+                supervisor.Record(chain.child.identity, url).save(self.folder / _CHAIN_RECORD)
+            # Saved only now, so that a backend which is not installed does not become this devnet's for good.
+            write_private(self.folder / _SETTINGS, msgspec.json.encode(settings))
+            Deployer(self.folder, url).deploy_if_missing()
+            on_failure.pop_all()
+        return url
+
+    def _peer_up(self, public: str, listen: str) -> str:
+        """Start the bootstrap peer and, at the HOST:PORT `public` if given, the proxy. Return the peer's multiaddr."""
+        peer = services.peer(self.folder)
+        if not public:
+            return peer.address() or peer.up(listen)
+        services.proxy(self.folder).up(public)
+        public_host = public.rpartition(":")[0]
+        peer_port = listen.rpartition(":")[2]
+        return peer.up(f"{public_host}:{peer_port}")
+
+    @contextlib.contextmanager
+    def _locked(self) -> Iterator[None]:
+        """Keep other commands from starting or stopping the devnet."""
+        try:
+            held = FileLock(private_directory(self.folder) / "lock").acquire(timeout=_LOCK_SECONDS)
+        except Timeout:
+            what = f"another command is starting or stopping the devnet in {self.folder}"
+            raise HydraError(what, remedy="wait until it is done") from None
+        with held:
+            yield
+
+
+def _launch(spec: chains.ChainSpec, port: int | None, log: Path) -> chains.LocalChain:
+    if port is None:
+        with contextlib.suppress(chains.PortTakenError):  # nobody asked for this port, so any other will do
+            return chains.launch(replace(spec, port=DEFAULT_PORT), log)
+    return chains.launch(replace(spec, port=port or 0), log)
+
+
+def _public_address(share: str) -> str:
+    """Turn IP or IP:PORT into HOST:PORT. Raises HydraError."""
+    from hydra_node.p2p.dualstack import is_unicast_ip
+    from hydra_node.p2p.host import parse_listen
+
+    host, port = (share, 0) if is_unicast_ip(share) or ":" not in share else parse_listen(share)
+    if not is_unicast_ip(host):
+        raise HydraError(f"cannot share at {share!r}", expected="the IP address at which others reach you")
+    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"

@@ -1,0 +1,296 @@
+"""Start a process with a log, wait for its events, find it again later, and stop it with its descendants.
+
+    child = supervisor.start("the peer", command, folder / "peer.log")
+    child.wait_for_event("serving", seconds=30)
+    Record(child.identity, details).save(folder / "peer.json")
+
+    supervisor.stop(folder / "peer.json")  # in any later command
+
+Each process leads a session of its own. So Ctrl-C in the terminal does not reach it, and its descendants can be found
+even after it has died. Its output goes to a file and not to a pipe, which would break when the starter exits.
+"""
+
+import contextlib
+import json
+import os
+import signal
+import subprocess
+import sys
+import time
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
+from functools import partial
+from pathlib import Path
+from typing import Any, BinaryIO, Generic, TypeVar
+
+import msgspec
+import psutil
+
+from hydra_node.errors import HydraError
+from hydra_node.system.filesystem import private_directory, write_private
+from hydra_node.system.processes import end_with_parent
+
+T = TypeVar("T")
+Event = Mapping[str, Any]
+"""A JSON object that a process has printed on a line of its own. The field "event" holds its kind."""
+
+if sys.platform == "win32":
+    KILL = signal.SIGTERM
+else:
+    KILL = signal.SIGKILL
+"""The signal that kills a process unconditionally. On Windows every signal does."""
+STOP_SECONDS = 10.0
+MAX_LOG_BYTES = 10 << 20  # checked at each start
+_POLL_SECONDS = 0.05
+_QUOTED_LINES = 5
+_DETACHED_ON_WINDOWS = 0x208  # DETACHED_PROCESS | CREATE_NEW_PROCESS_GROUP
+
+
+class ProcessFailedError(HydraError):
+    """A process exited or ran out of time before it did what was awaited."""
+
+
+class Identity(msgspec.Struct, frozen=True):
+    """Names one process. The system reuses PIDs, so a PID alone could name a stranger by the time of a signal."""
+
+    pid: int
+    started: str
+
+    @property
+    def running(self) -> bool:
+        """Whether the process is still alive."""
+        return _started_at(self.pid) == self.started
+
+    def send_signal(self, number: int) -> None:
+        """Send a signal to the process and its group, unless it has exited."""
+        if not self.running:
+            return
+        with contextlib.suppress(ProcessLookupError):  # it has just exited
+            if sys.platform == "win32":
+                os.kill(self.pid, number)
+            else:
+                os.killpg(self.pid, number)
+
+    def stop(self) -> None:
+        """Terminate the process, kill it after STOP_SECONDS, and kill what it has left behind.
+
+        Raises:
+            HydraError: A process survived being killed.
+        """
+        self.send_signal(signal.SIGTERM)
+        poll(lambda: not self.running, STOP_SECONDS)
+        if not poll(self._kill_session, STOP_SECONDS):
+            raise HydraError(f"process {self.pid} or a child of it did not exit", remedy="kill it manually")
+
+    def _kill_session(self) -> bool:
+        """Kill the members of the session, and return whether there was none left."""
+        if _started_at(self.pid) not in (None, self.started):
+            return True  # a PID is reused only once its session is empty, so today's members are strangers
+        members = [pid for pid in psutil.pids() if _session_of(pid) == self.pid and _started_at(pid)]
+        for pid in members:
+            with contextlib.suppress(ProcessLookupError):
+                os.kill(pid, KILL)
+        return not members
+
+
+class Record(msgspec.Struct, Generic[T], frozen=True):
+    """The file by which later commands find a process. `details` say what it serves, and must hold no secret."""
+
+    process: Identity
+    details: T
+
+    def save(self, path: Path) -> None:
+        write_private(path, msgspec.json.encode(self))
+
+
+def find(path: Path, details: type[T]) -> Record[T] | None:
+    """Return the record in `path` if its process is still running. Raises HydraError if the file is unreadable."""
+    try:
+        record = msgspec.json.decode(path.read_bytes(), type=Record[object])
+        found = Record(record.process, msgspec.convert(record.details, details))
+    except FileNotFoundError:
+        return None
+    except (msgspec.DecodeError, OSError) as error:
+        remedy = "stop its process manually if it is running, then delete the file"
+        raise HydraError(f"cannot read {path}", remedy=remedy) from error
+    return found if found.process.running else None
+
+
+def stop(path: Path) -> bool:
+    """Stop the process recorded in `path`, delete the file, and return whether it ran. Raises HydraError."""
+    record = find(path, object)
+    if record is not None:
+        record.process.stop()
+    path.unlink(missing_ok=True)
+    return record is not None
+
+
+@dataclass(slots=True)
+class _Lines:
+    """The part of a growing file that begins at `offset`."""
+
+    path: Path
+    offset: int
+
+    def take(self) -> list[str]:
+        """Return the lines that were added since the last call. One that is still being written is left for later."""
+        added = self.peek()
+        complete = added[: added.rfind(b"\n") + 1]
+        self.offset += len(complete)
+        return complete.decode(errors="replace").split("\n")[:-1]
+
+    def peek(self) -> bytes:
+        with self.path.open("rb") as file:
+            file.seek(self.offset)
+            return file.read()
+
+
+@dataclass(slots=True)
+class Child:
+    """A process that this one has started. Errors call it by its `name`."""
+
+    name: str
+    process: subprocess.Popen[bytes]
+    identity: Identity
+    _log: _Lines
+    _output: _Lines
+
+    def new_events(self) -> list[Event]:
+        """Return the events that the process has printed since the last call."""
+        events: list[Event] = []
+        for line in self._output.take():
+            if line.startswith("{"):
+                with contextlib.suppress(ValueError):  # plain text may begin with a brace too
+                    events.append(json.loads(line))
+        return events
+
+    def wait_for_event(self, kind: str, seconds: float) -> Event:
+        """Return the next event of this kind. Fails like `wait_until_ready`."""
+
+        def reported() -> Event | None:
+            return next((event for event in self.new_events() if event.get("event") == kind), None)
+
+        return self.wait_until_ready(reported, seconds)
+
+    def wait_until_ready(self, ready: Callable[[], T | None], seconds: float) -> T:
+        """Call `ready` until it returns a true value, and return that. If the wait fails, the process is stopped.
+
+        Raises:
+            ProcessFailedError: The process exited first, or `seconds` have passed.
+        """
+
+        def ready_or_failed() -> T | None:
+            # Checked first, so that whatever the process did just before it exited still counts.
+            has_exited = self.process.poll() is not None
+            result = ready()
+            if has_exited and not result:
+                raise self.failure("it was ready")
+            return result
+
+        try:
+            result = poll(ready_or_failed, seconds)
+            if not result:
+                raise ProcessFailedError(f"{self.name} was not ready within {seconds:.0f} s", remedy=self._see_log())
+        except BaseException:  # also Ctrl-C: the process may have no record yet, so nobody else could stop it
+            self.stop()
+            raise
+        return result
+
+    def failure(self, awaited: str) -> ProcessFailedError:
+        """Return an error that says how the process exited before `awaited`, and quotes the end of its log."""
+        what = f"{self.name} exited with status {self.process.returncode} before {awaited}"
+        return ProcessFailedError(what, remedy=self._see_log())
+
+    def stop(self) -> None:
+        """Stop the process with its descendants; see `Identity.stop`."""
+        self.identity.stop()
+        self.process.wait()
+
+    def _see_log(self) -> str:
+        lines = self._log.peek().decode(errors="replace").splitlines()
+        last = [line.strip()[:500] for line in lines if line.strip()][-_QUOTED_LINES:]
+        return " | ".join([f"see {self._log.path}", *last])
+
+
+def start(
+    name: str,
+    command: Sequence[str],
+    log: Path,
+    *,
+    environment: Mapping[str, str] | None = None,
+    secret: bytes = b"",
+    output: Path | None = None,
+    outlives: bool = True,
+) -> Child:
+    """Start a process, and return without waiting for it.
+
+    Args:
+        name: What errors call the process.
+        command: The program and its arguments. Every user of the machine can read them, so they must hold no secret.
+        log: The private file to which its output is appended.
+        environment: All its environment variables. By default, those of this process.
+        secret: What it reads from standard input, such as a password.
+        output: A separate file for its standard output, which holds the events.
+        outlives: If false, Linux terminates it when the calling thread ends, even if this process is killed.
+    """
+    ends_with_us = sys.platform == "linux" and not outlives
+    with _open_log(log) as errors, _open_log(output or log) as events:
+        # Earlier runs have written to these files, and their events must not be taken for this one's.
+        new_errors, new_events = _Lines(log, errors.tell()), _Lines(output or log, events.tell())
+        process = subprocess.Popen(  # noqa: S603  this project's own commands, no shell
+            command,
+            env=environment,
+            stdin=subprocess.PIPE,
+            stdout=events,
+            stderr=errors if output else subprocess.STDOUT,
+            start_new_session=True,
+            creationflags=_DETACHED_ON_WINDOWS if sys.platform == "win32" and outlives else 0,
+            preexec_fn=partial(end_with_parent, signal.SIGTERM) if ends_with_us else None,  # noqa: PLW1509
+        )
+    assert process.stdin is not None
+    with contextlib.suppress(BrokenPipeError), process.stdin as pipe:  # an early exit is reported by the wait
+        pipe.write(secret)
+    identity = Identity(process.pid, _started_at(process.pid) or "")
+    return Child(name, process, identity, new_errors, new_events)
+
+
+def poll(condition: Callable[[], T | None], seconds: float) -> T | None:
+    """Call `condition` until it returns a true value, and return that. Return None once `seconds` have passed."""
+    deadline = time.monotonic() + seconds
+    while not (result := condition()):
+        if time.monotonic() > deadline:
+            return None
+        time.sleep(_POLL_SECONDS)
+    return result
+
+
+def _open_log(path: Path) -> BinaryIO:
+    private_directory(path.parent)
+    if path.exists() and path.stat().st_size > MAX_LOG_BYTES:
+        path.replace(path.with_name(f"{path.name}.1"))
+    return open(path, "ab", opener=lambda name, flags: os.open(name, flags, 0o600))
+
+
+def _started_at(pid: int) -> str | None:
+    """Return the start time of a process, or None if it is not running."""
+    if Path("/proc/self").exists():  # psutil's start time would change whenever the clock is set
+        try:
+            stat = Path(f"/proc/{pid}/stat").read_text(encoding="utf-8", errors="replace")
+        except OSError:
+            return None
+        fields = stat.rpartition(")")[2].split()
+        return None if fields[0] == "Z" else fields[19]  # state; start time in ticks since the machine booted
+    with contextlib.suppress(psutil.Error):
+        process = psutil.Process(pid)
+        return None if process.status() == psutil.STATUS_ZOMBIE else str(process.create_time())
+    return None
+
+
+def _session_of(pid: int) -> int | None:
+    """Return the PID of the process that leads this one's session. Windows has none, so each leads its own."""
+    if sys.platform == "win32":
+        return pid
+    try:
+        return os.getsid(pid)
+    except OSError:
+        return None

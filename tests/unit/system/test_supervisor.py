@@ -1,0 +1,91 @@
+"""The supervisor with real, small processes."""
+
+import stat
+from pathlib import Path
+
+import psutil
+import pytest
+
+from hydra_node.system import supervisor
+from hydra_node.system.processes import python_command
+from hydra_node.system.supervisor import Child, Identity, ProcessFailedError, Record
+
+SECONDS = 30
+PRELUDE = """
+import json, os, signal, subprocess, sys, time
+def say(**fields): print(json.dumps({"event": "hello", **fields}), flush=True)
+"""
+LASTS = "say(); time.sleep(600)"
+
+
+def start(folder: Path, code: str, secret: bytes = b"") -> Child:
+    return supervisor.start("it", python_command("-S", "-c", PRELUDE + code), folder / "log", secret=secret)
+
+
+def alive(pid: int) -> bool:
+    try:
+        return psutil.Process(pid).status() != psutil.STATUS_ZOMBIE
+    except psutil.NoSuchProcess:
+        return False
+
+
+def test_a_recorded_process_is_found_and_stopped(tmp_path: Path) -> None:
+    child, path = start(tmp_path, LASTS), tmp_path / "record"
+    record = Record(child.identity, {"port": 7})
+    record.save(path)
+    assert supervisor.find(path, dict[str, int]) == record
+    assert supervisor.stop(path)
+    assert child.process.wait(SECONDS) != 0
+    assert not supervisor.stop(path)
+
+
+def test_a_stranger_with_a_reused_pid_is_left_alone(tmp_path: Path) -> None:
+    stranger = start(tmp_path, LASTS)
+    stranger.wait_for_event("hello", SECONDS)
+    earlier = Identity(stranger.process.pid, started="long ago")
+    Record(earlier, None).save(tmp_path / "record")
+    assert not supervisor.stop(tmp_path / "record")
+    earlier.stop()
+    assert stranger.identity.running
+    stranger.stop()
+
+
+@pytest.mark.parametrize("then", ["", "time.sleep(600)"], ids=["parent-ended", "parent-runs"])
+def test_processes_that_ignore_sigterm_are_killed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, then: str) -> None:
+    monkeypatch.setattr(supervisor, "STOP_SECONDS", 0.3)
+    deaf = "signal.signal(signal.SIGTERM, signal.SIG_IGN)"
+    child = start(tmp_path, f"{deaf}; say(pid=subprocess.Popen(['sleep', '600'], process_group=0).pid); {then}")
+    descendant = child.wait_for_event("hello", SECONDS)["pid"]
+    assert alive(descendant)
+    child.stop()
+    assert not alive(descendant) and not alive(child.process.pid)
+
+
+def test_a_secret_arrives_on_standard_input_and_the_log_is_private(tmp_path: Path) -> None:
+    child = start(tmp_path, "say(length=len(sys.stdin.read()))", secret=b"password")
+    assert child.wait_for_event("hello", SECONDS)["length"] == 8
+    assert stat.S_IMODE((tmp_path / "log").stat().st_mode) == 0o600
+    child.stop()
+
+
+def test_a_failure_quotes_only_its_own_run(tmp_path: Path) -> None:
+    start(tmp_path, "say()").process.wait(SECONDS)
+    with pytest.raises(ProcessFailedError, match=r"it exited with status 1 .*log \| the cause$"):
+        start(tmp_path, "sys.exit('the cause')").wait_for_event("hello", SECONDS)
+
+
+def test_an_event_is_read_only_once_it_is_complete(tmp_path: Path) -> None:
+    child = start(tmp_path, "")
+    child.process.wait(SECONDS)
+    with (tmp_path / "log").open("ab", buffering=0) as log:
+        log.write(b'{plain text}\n{"event": ')
+        assert child.new_events() == []
+        log.write(b'"hello"}\n')
+    assert child.new_events() == [{"event": "hello"}]
+
+
+def test_a_process_that_is_not_ready_in_time_is_stopped(tmp_path: Path) -> None:
+    child = start(tmp_path, LASTS)
+    with pytest.raises(ProcessFailedError, match="not ready within"):
+        child.wait_for_event("goodbye", 0.1)
+    assert not child.identity.running
