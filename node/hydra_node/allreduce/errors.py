@@ -20,7 +20,7 @@ class InvalidCommitProofError(CollectiveError):
 
 
 class UnknownStateError(CollectiveError):
-    """A member of a swarm with a roster was not told the digest of its state."""
+    """A member was not told the digest of its state, although its swarm's policy requires one."""
 
 
 class EjectedError(CollectiveError):

@@ -5,8 +5,8 @@ import dataclasses
 
 import pytest
 
+from hydra_node.allreduce.core.policy import Roster
 from hydra_node.allreduce.core.record import Ranges, StepRecord
-from hydra_node.allreduce.core.roster import Roster
 from hydra_node.allreduce.core.workload import CommittedStep, Contribution
 from hydra_node.allreduce.errors import UnknownStateError
 from hydra_node.allreduce.runtime.driver import Collective
@@ -63,8 +63,8 @@ async def test_a_peer_without_a_state_joins_and_signs_for_the_true_one() -> None
         PeerNode.start(second, "127.0.0.1", bootstrap=[address_of(one)]) as other,
         asyncio.TaskGroup() as tasks,
     ):
-        founding = Collective(one, first, b"job", founder, roster=roster, may_start=may_start)
-        joining = Collective(other, second, b"job", joiner, roster=roster)
+        founding = Collective(one, first, b"job", founder, policy=roster, may_start=may_start)
+        joining = Collective(other, second, b"job", joiner, policy=roster)
         tasks.create_task(founding.run(STEPS, state_digest=founder.digest))
         await is_paused.wait()
         tasks.create_task(joining.run(STEPS, has_state=False))
@@ -77,4 +77,4 @@ async def test_a_founder_must_know_the_digest_of_its_state() -> None:
     identity = Identity.generate()
     async with PeerNode.start(identity, "127.0.0.1") as node:
         with pytest.raises(UnknownStateError):
-            await Collective(node, identity, b"job", Counting(), roster=Roster(frozenset({identity.peer_id}))).run(1)
+            await Collective(node, identity, b"job", Counting(), policy=Roster(frozenset({identity.peer_id}))).run(1)

@@ -22,8 +22,8 @@ from hydra_node.allreduce.core import events as ev
 from hydra_node.allreduce.core import messages as msg
 from hydra_node.allreduce.core.context import Context
 from hydra_node.allreduce.core.events import Action, Event, MemberRole
+from hydra_node.allreduce.core.policy import TRUSTED_PEERS, Roster
 from hydra_node.allreduce.core.record import Ranges, View
-from hydra_node.allreduce.core.roster import Roster
 from hydra_node.allreduce.core.workload import CommittedStep, Contribution
 from hydra_node.allreduce.errors import MalformedMessageError
 from hydra_node.allreduce.member import Member
@@ -111,7 +111,7 @@ class Simulator:
         self._invariants = InvariantChecker(schedule, self._codec, self._fail)
         self._crashes = {self._name(crash.peer): crash for crash in schedule.crashes}
         self._names = [self._name(index) for index in range(schedule.peers + schedule.late)]
-        self.roster = Roster(frozenset(self._names[: schedule.peers])) if schedule.has_roster else None
+        self.policy = Roster(frozenset(self._names[: schedule.peers])) if schedule.has_roster else TRUSTED_PEERS
         for index in range(schedule.peers):
             self._start(index)
         for index in range(schedule.peers, schedule.peers + schedule.late):
@@ -189,13 +189,13 @@ class Simulator:
                 FakeKeys(name),
                 self.options,
                 until=self.schedule.steps,
-                roster=self.roster,
+                policy=self.policy,
                 may_start=partial(self._may_start, name),
                 constraints=BatchConstraints(SIZE),
             )
         )
         machine = Machine(name, index, member, self.schedule.steps)
-        if self.roster is not None:
+        if not self.policy.accepts_unknown_state():
             member.context.state_digest = machine.reported_digest = machine.digest()
         self.machines[name] = machine
         others = tuple(peer for peer in self._names if peer != name)

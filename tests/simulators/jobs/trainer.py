@@ -11,8 +11,8 @@ from hydra_node.allreduce.core import events as ev
 from hydra_node.allreduce.core import messages as msg
 from hydra_node.allreduce.core.context import Context
 from hydra_node.allreduce.core.log import Entry
+from hydra_node.allreduce.core.policy import Roster
 from hydra_node.allreduce.core.record import Ranges, count_samples
-from hydra_node.allreduce.core.roster import Roster
 from hydra_node.allreduce.core.workload import CommittedStep, Contribution
 from hydra_node.allreduce.member import Member
 from hydra_node.allreduce.options import Options
@@ -119,7 +119,7 @@ class Trainer(Node):
                 OPTIONS,
                 is_banned=self._is_banned,
                 until=self.world.schedule.terms.steps,
-                roster=Roster(frozenset(head.roster), head.first_step),
+                policy=Roster(frozenset(head.roster), head.first_step),
                 may_start=self._may_start,
                 constraints=BatchConstraints(SIZE, head.step) if state is not None else None,
                 state_digest=state.digest if state is not None else b"",

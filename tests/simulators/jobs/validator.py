@@ -4,7 +4,7 @@ from collections import Counter
 from functools import partial
 
 from hydra_node.allreduce.core.log import Entry, Log
-from hydra_node.allreduce.core.roster import Roster
+from hydra_node.allreduce.core.policy import Roster
 from hydra_node.allreduce.errors import CollectiveError
 from hydra_node.chain.bindings.structs import Attempt, Certificate
 from hydra_node.protocol.jobs.head import Head

@@ -3,7 +3,7 @@
 import secrets
 from collections.abc import Iterable
 
-from hydra_node.allreduce.core.roster import Roster
+from hydra_node.allreduce.core.policy import Roster
 from hydra_node.compute.data.samples import SampleSource
 from hydra_node.compute.engine.model import FlatModel
 from hydra_node.compute.engine.program import Program

@@ -14,8 +14,8 @@ from hydra_node.allreduce.core import messages as msg
 from hydra_node.allreduce.core.context import Context
 from hydra_node.allreduce.core.keys import IdentityKeys
 from hydra_node.allreduce.core.log import Entry
+from hydra_node.allreduce.core.policy import Roster
 from hydra_node.allreduce.core.record import Commitment, Record, StepRecord, View, ViewRecord
-from hydra_node.allreduce.core.roster import Roster
 from hydra_node.allreduce.member import Member
 from hydra_node.allreduce.options import Options
 from hydra_node.allreduce.reduction import sum_messages
@@ -69,7 +69,7 @@ class HostileView:
                 SWARM,
                 IdentityKeys(MEMBERS[2]),
                 Options(),
-                roster=Roster(frozenset(PEERS)),
+                policy=Roster(frozenset(PEERS)),
                 constraints=self.workload.constraints,
                 state_digest=start.digest(),
             )

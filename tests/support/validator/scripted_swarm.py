@@ -13,8 +13,8 @@ from msgspec import structs
 from hydra_node.allreduce.core import commit_proof, record
 from hydra_node.allreduce.core.keys import IdentityKeys
 from hydra_node.allreduce.core.log import Entry
+from hydra_node.allreduce.core.policy import Roster
 from hydra_node.allreduce.core.record import Ranges, Record, StepRecord, View, ViewRecord
-from hydra_node.allreduce.core.roster import Roster
 from hydra_node.allreduce.reduction import sum_messages
 from hydra_node.allreduce.tensor import vectors
 from hydra_node.allreduce.tensor.codec import CODECS

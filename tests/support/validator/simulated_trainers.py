@@ -18,7 +18,7 @@ from hydra_node.allreduce.core.context import Context
 from hydra_node.allreduce.core.events import Action, Event
 from hydra_node.allreduce.core.keys import DOMAIN, IdentityKeys
 from hydra_node.allreduce.core.log import Entry
-from hydra_node.allreduce.core.roster import Roster
+from hydra_node.allreduce.core.policy import Roster
 from hydra_node.allreduce.core.workload import CommittedStep
 from hydra_node.allreduce.member import Member
 from hydra_node.allreduce.options import Options
@@ -134,7 +134,7 @@ class VirtualSwarm:
                     SharedKeys(key),
                     Options(clip_slack=spec.clip, codec=spec.codec),
                     until=spec.steps,
-                    roster=self.roster,
+                    policy=self.roster,
                     constraints=workload.constraints,
                     state_digest=digest,
                 )

@@ -5,8 +5,8 @@ from dataclasses import dataclass
 
 from hydra_node.allreduce.core import record as records
 from hydra_node.allreduce.core.log import Entry, Log
+from hydra_node.allreduce.core.policy import Roster
 from hydra_node.allreduce.core.record import StepRecord
-from hydra_node.allreduce.core.roster import Roster
 from hydra_node.allreduce.errors import CollectiveError
 from hydra_node.allreduce.tensor.vectors import from_bytes
 from hydra_node.compute.data.sampler_state import SamplerState

@@ -7,8 +7,8 @@ from collections.abc import AsyncGenerator
 from dataclasses import dataclass
 from functools import partial
 
+from hydra_node.allreduce.core.policy import Roster
 from hydra_node.allreduce.core.record import StepRecord
-from hydra_node.allreduce.core.roster import Roster
 from hydra_node.chain.bindings.events import Accused, RoundOpened, RoundSettled
 from hydra_node.chain.contracts.lifecycle import job_state
 from hydra_node.protocol.jobs.accusation_outcome import open_accusations

@@ -14,7 +14,7 @@ from typing import NamedTuple
 import msgspec
 
 from hydra_node.allreduce.core.log import Entry
-from hydra_node.allreduce.core.roster import Roster
+from hydra_node.allreduce.core.policy import Roster
 from hydra_node.allreduce.tensor.vectors import from_bytes
 from hydra_node.chain.bindings.structs import TrainingTerms
 from hydra_node.compute.data.sampler import Sampler

@@ -25,7 +25,7 @@ def build_record(context: Context, current: Reduction, log: Log) -> StepRecord |
     was computed from the common state.
     """
     arrived, rejected = _arrived(current, log.view)
-    if context.roster is None:
+    if context.policy.trusts_state_of_peers():
         reported = (report.state_digest for report in current.reports.values() if report.state_digest)
         state = _most_common(reported, context.state_digest)
     elif context.synced:
@@ -73,10 +73,12 @@ def build_record(context: Context, current: Reduction, log: Log) -> StepRecord |
 
 def _objection(context: Context, plan: Plan, receipt: ShardReceipt, state: bytes, size: int) -> str:
     """Return why voters would refuse a step from `state` with this contribution, or an empty string."""
-    is_strict = context.roster is not None
-    if receipt.state != state and (receipt.state or is_strict):
+    policy = context.policy
+    is_excused = not receipt.state and policy.accepts_unknown_state()
+    if receipt.state != state and not is_excused:
         return "computed from a different state"
-    if is_strict and receipt.samples != count_samples(plan.ranges.get(receipt.peer, ())):
+    assigned = count_samples(plan.ranges.get(receipt.peer, ()))
+    if receipt.samples != assigned and not policy.accepts_partial_batches():
         return "not the assigned number of samples"
     return "" if receipt.size == size else "vector size mismatch"
 

@@ -388,8 +388,8 @@ class Slot:
         self.context.send(self.context.others(self.view.members), self._own_vote)
 
     def _distrust_other_state(self) -> None:
-        """Give up on a proposer that names another state. With a roster, honest voters all hold the same one."""
-        if self.context.roster is None or self.proposal is None:
+        """Give up on a proposer that names another state. Trusting members would let `outvoted_by` settle it."""
+        if self.proposal is None or self.context.policy.trusts_state_of_peers():
             return
         attempt, record = self.proposal
         if isinstance(record, StepRecord) and validity.state_differs(self.context, record):
@@ -398,10 +398,9 @@ class Slot:
     def outvoted_by(self) -> tuple[str, ...]:
         """Return the voters for a step from a different state, if they make up at least half of the view.
 
-        They need this member's vote, so it must adopt their state. Fewer could be lying; more commit without it. This
-        is disabled with a roster, where honest members never diverge and half of a view could force a forged model.
+        They need this member's vote, so it must adopt their state. Fewer could be lying; more commit without it.
         """
-        if self.proposal is None or self.context.roster is not None:
+        if self.proposal is None or not self.context.policy.trusts_state_of_peers():
             return ()
         attempt, record = self.proposal
         if not isinstance(record, StepRecord) or not validity.state_differs(self.context, record):

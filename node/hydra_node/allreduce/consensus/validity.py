@@ -30,9 +30,9 @@ def is_faithful(context: Context, record: StepRecord, attempt: int) -> bool:
         return False
     if record.codec != context.options.codec:
         return False
-    if context.roster is not None and not record.has_assigned_samples():
+    if not record.has_assigned_samples() and not context.policy.accepts_partial_batches():
         return False
-    signers = validly_signed(record, context.keys.verify, allow_unknown_state=context.roster is None)
+    signers = validly_signed(record, context.keys.verify, allow_unknown_state=context.policy.accepts_unknown_state())
     return len(signers) == len(record.contributors) and record.is_clipped_correctly(context.options.clip_slack)
 
 
@@ -40,7 +40,8 @@ def state_differs(context: Context, record: StepRecord) -> bool:
     """Return whether a step is known to start from another state than this member's."""
     if not context.synced:
         return False
-    if context.roster is None and not (context.state_digest and record.state_digest):
+    is_unknown = not context.state_digest or not record.state_digest
+    if is_unknown and context.policy.accepts_unknown_state():
         return False
     return record.state_digest != context.state_digest
 
@@ -49,7 +50,7 @@ def may_vote(context: Context, log: Log, record: Record) -> bool:
     """Return whether this member can vouch for a record now. It may be able to once it has applied the last step."""
     if isinstance(record, ViewRecord):
         return _may_vote_for_view(context, log.view, record)
-    if context.roster is not None and (not context.synced or context.finished(log)):
+    if not context.policy.may_vote_for_step(is_synced=context.synced, is_finished=context.finished(log)):
         return False
     return (
         context.may_start(record.step)

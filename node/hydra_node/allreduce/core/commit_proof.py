@@ -3,6 +3,7 @@
 import msgspec
 
 from hydra_node.allreduce.core.keys import SigningKeys
+from hydra_node.allreduce.core.policy import TRUSTED_PEERS, MembershipPolicy
 from hydra_node.allreduce.core.record import GENESIS_VIEW, Record, View, ViewRecord
 from hydra_node.allreduce.core.record import digest as record_digest
 from hydra_node.allreduce.errors import InvalidCommitProofError
@@ -33,20 +34,23 @@ def founding_ballot(record: ViewRecord) -> bytes:
     return ballot(record.swarm, record.view, record.height, record.attempt, record_digest(record))
 
 
-def check(proof: CommitProof, record: Record, view: View, keys: SigningKeys, *, has_roster: bool = False) -> None:
+def check(
+    proof: CommitProof, record: Record, view: View, keys: SigningKeys, policy: MembershipPolicy = TRUSTED_PEERS
+) -> None:
     """Raise InvalidCommitProofError unless a majority of `view` signed `record`.
 
-    A swarm without a roster has two exceptions: all members sign its genesis, and only the founder signs a takeover.
+    The `policy` may make two exceptions: that all members sign the genesis, and that only the founder signs a takeover.
     """
     wanted = record_digest(record)
     if (proof.digest, proof.height, proof.view) != (wanted, record.height, record.view):
         raise InvalidCommitProofError(f"commit proof does not match the record at height {record.height}")
     voters = view.members
     needed = view.majority
-    if isinstance(record, ViewRecord) and not has_roster:
+    if isinstance(record, ViewRecord):
         if record.view == GENESIS_VIEW:
-            needed = len(voters)
-        elif record.takes_over:
+            if not policy.founds_by_majority():
+                needed = len(voters)
+        elif record.takes_over and policy.allows_takeover():
             voters = record.next.members
             needed = 1
     if record.view not in {GENESIS_VIEW, view.number}:

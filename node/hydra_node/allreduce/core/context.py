@@ -8,8 +8,8 @@ from hydra_node.allreduce.core.events import Action, Send
 from hydra_node.allreduce.core.keys import SigningKeys
 from hydra_node.allreduce.core.log import Entry, Log
 from hydra_node.allreduce.core.messages import Message
+from hydra_node.allreduce.core.policy import TRUSTED_PEERS, MembershipPolicy
 from hydra_node.allreduce.core.record import Commitment, Ranges
-from hydra_node.allreduce.core.roster import Roster
 from hydra_node.allreduce.core.upload import Upload
 from hydra_node.allreduce.core.workload import UNCONSTRAINED, StepConstraints
 from hydra_node.allreduce.options import Options
@@ -44,7 +44,7 @@ class Context:
     keys: SigningKeys
     options: Options
     until: int | None = None  # the number of steps to run
-    roster: Roster | None = None
+    policy: MembershipPolicy = TRUSTED_PEERS
     is_banned: Callable[[str], bool] = lambda peer: False
     may_start: Callable[[int], bool] = lambda step: True
     absent_are_gone: Callable[[], bool] = lambda: False
@@ -93,7 +93,7 @@ class Context:
 
     def log_from_proof(self, proof: Sequence[Entry]) -> Log:
         """Return the log that `proof` leads to; raise InvalidRecordError or InvalidCommitProofError."""
-        return Log.from_proof(self.swarm, self.keys, self.options.history_bytes, proof, self.roster)
+        return Log.from_proof(self.swarm, self.keys, self.options.history_bytes, proof, self.policy)
 
     @property
     def pace(self) -> float:

@@ -11,8 +11,8 @@ from hydra_node.allreduce.core import commit_proof
 from hydra_node.allreduce.core import record as records
 from hydra_node.allreduce.core.commit_proof import CommitProof
 from hydra_node.allreduce.core.keys import SigningKeys
+from hydra_node.allreduce.core.policy import TRUSTED_PEERS, MembershipPolicy
 from hydra_node.allreduce.core.record import EPOCH_VIEWS, TAKEOVER_ATTEMPT, Record, StepRecord, View, ViewRecord
-from hydra_node.allreduce.core.roster import Roster
 from hydra_node.allreduce.errors import InvalidRecordError
 from hydra_node.allreduce.tensor.vectors import from_bytes, vector_digest
 
@@ -41,13 +41,11 @@ class CommitPoint(msgspec.Struct, frozen=True):
     last: Entry
 
 
-def is_genesis(record: ViewRecord, swarm: bytes, roster: Roster | None) -> bool:
+def is_genesis(record: ViewRecord, swarm: bytes, policy: MembershipPolicy) -> bool:
     """Return whether `record` may begin the swarm's log."""
     view = record.next
-    if roster is not None and roster.members != frozenset(view.members):
-        return False
-    first_step = 0 if roster is None else roster.first_step
-    return record == records.genesis(swarm, view.members, view.incarnations, record.attempt, first_step)
+    expected = records.genesis(swarm, view.members, view.incarnations, record.attempt, policy.first_step)
+    return policy.accepts_founders(view.members) and record == expected
 
 
 class Log:
@@ -57,16 +55,21 @@ class Log:
     entries. `genesis`, the digest of the first, distinguishes swarms with the same ID.
     `needed_from` is the lowest height that a learner still needs.
 
-    With a `roster`, views are numbered 1, 2, 3 and so on. Without one, a takeover may start a new epoch.
+    Views are numbered 1, 2, 3 and so on, unless the `policy` allows a takeover to start a new epoch.
     """
 
     def __init__(
-        self, swarm: bytes, keys: SigningKeys, history_bytes: int, first: Entry, roster: Roster | None = None
+        self,
+        swarm: bytes,
+        keys: SigningKeys,
+        history_bytes: int,
+        first: Entry,
+        policy: MembershipPolicy = TRUSTED_PEERS,
     ) -> None:
         self._swarm = swarm
         self._keys = keys
         self._budget = history_bytes
-        self._roster = roster
+        self._policy = policy
         self._retained: deque[Entry] = deque()
         self._retained_bytes = 0
         self._commit_points: dict[int, CommitPoint] = {}
@@ -74,7 +77,7 @@ class Log:
         if not isinstance(record, ViewRecord):
             raise InvalidRecordError("the first log entry must be a view record, got a step record")
         records.check_well_formed(record)
-        if not is_genesis(record, swarm, roster):
+        if not is_genesis(record, swarm, policy):
             raise InvalidRecordError("the first log entry is not a genesis record of this swarm")
         self.view: View = record.next
         self._check_proof(first)
@@ -98,7 +101,7 @@ class Log:
         return workers
 
     def _check_proof(self, entry: Entry) -> None:
-        commit_proof.check(entry.commit_proof, entry.record, self.view, self._keys, has_roster=self._roster is not None)
+        commit_proof.check(entry.commit_proof, entry.record, self.view, self._keys, self._policy)
 
     def check_follows(self, record: Record) -> None:
         """Raise InvalidRecordError unless the record extends the log."""
@@ -121,7 +124,7 @@ class Log:
 
     def _check_next(self, view: View) -> None:
         """Raise InvalidRecordError unless `view` succeeds the current view, or starts an epoch with its founder."""
-        if self._roster is None and view.epoch > self.view.epoch:
+        if self._policy.allows_takeover() and view.epoch > self.view.epoch:
             if view.number != view.epoch * EPOCH_VIEWS or len(view.members) != 1:
                 raise InvalidRecordError(f"view {view.number} cannot start an epoch", expected="one founder")
         elif view.number != self.view.number + 1:
@@ -197,12 +200,17 @@ class Log:
 
     @classmethod
     def from_proof(
-        cls, swarm: bytes, keys: SigningKeys, history_bytes: int, proof: Sequence[Entry], roster: Roster | None = None
+        cls,
+        swarm: bytes,
+        keys: SigningKeys,
+        history_bytes: int,
+        proof: Sequence[Entry],
+        policy: MembershipPolicy = TRUSTED_PEERS,
     ) -> "Log":
         """Rebuild a log from a snapshot's proof; raise InvalidRecordError or InvalidCommitProofError."""
         if not proof:
             raise InvalidRecordError("snapshot proof is empty")
-        log = cls(swarm, keys, history_bytes, proof[0], roster)
+        log = cls(swarm, keys, history_bytes, proof[0], policy)
         for entry in proof[1:]:
             record = entry.record
             if record.swarm != swarm or record.view != log.view.number or record.height < log.height:

@@ -20,7 +20,6 @@ from hydra_node.allreduce.core.context import Context
 from hydra_node.allreduce.core.log import Entry, is_genesis
 from hydra_node.allreduce.core.messages import Genesis, GenesisVote, Hello, Welcome
 from hydra_node.allreduce.core.record import GENESIS_VIEW, ViewRecord
-from hydra_node.allreduce.core.roster import Roster
 
 ANSWER_TIMEOUTS = 6
 """How long a discovered peer that is reachable but silent delays a proposal, in multiples of `failure_timeout`."""
@@ -35,6 +34,7 @@ class Bootstrap:
         self._context = context
         self._me = context.me
         self._options = context.options
+        self._policy = context.policy
         self._last_seen: dict[str, tuple[int, float]] = {}
         self._awaited: dict[str, float] = {}  # when each peer that has not answered yet was discovered
         self._looked_up = False
@@ -54,7 +54,7 @@ class Bootstrap:
 
     def on_discovered(self, peers: Sequence[str], now: float) -> None:
         """Greet the new peers that a lookup has found, which may be none."""
-        if self._context.roster is None or not self._looked_up:
+        if self._policy.lets_anyone_found() or not self._looked_up:
             # Strangers could otherwise hold up a roster for good, by announcing themselves one after another.
             self._awaited |= dict.fromkeys(peers, now)
         self._looked_up = True
@@ -87,9 +87,9 @@ class Bootstrap:
         view = record.next
         if busy or view.leader != sender or view.incarnation(self._me) != self._context.incarnation:
             return
-        if not is_genesis(record, self._context.swarm, self._context.roster):
+        if not is_genesis(record, self._context.swarm, self._policy):
             return
-        if self._context.roster is not None and not self._may_found(now):
+        if self._policy.founds_by_majority() and not self._may_found(now):
             return
         self._context.send((sender,), GenesisVote(digest=records.digest(record), signature=self._sign(record, now)))
 
@@ -125,7 +125,7 @@ class Bootstrap:
         stale = now - self._options.failure_timeout
         self._last_seen = {peer: known for peer, known in self._last_seen.items() if known[1] >= stale}
         if self._proposed is not None and self._proposed_at < stale:
-            self._complete(self._proposed, majority=self._context.roster is not None)
+            self._complete(self._proposed, majority=self._policy.founds_by_majority())
             self._proposed = None
         if self._proposed is not None:
             self._context.send(self._context.others(self._proposed.next.members), Genesis(record=self._proposed))
@@ -137,13 +137,11 @@ class Bootstrap:
         if not self._may_found(now):
             return
         present = {self._me: self._context.incarnation} | {peer: known[0] for peer, known in self._last_seen.items()}
-        roster = self._context.roster
-        chosen = self._choose_lowest(set(present)) if roster is None else self._take_turns(roster, set(present), now)
+        chosen = self._choose_founders(set(present), now)
         if not chosen or chosen[0] != self._me:
             return
         incarnations = tuple(present.get(peer, 0) for peer in chosen)
-        first_step = 0 if roster is None else roster.first_step
-        record = records.genesis(self._context.swarm, chosen, incarnations, self._attempt, first_step)
+        record = records.genesis(self._context.swarm, chosen, incarnations, self._attempt, self._policy.first_step)
         self._attempt += 1
         self._proposed = record
         self._proposed_at = now
@@ -157,23 +155,14 @@ class Bootstrap:
         silent = {peer for peer, found in self._awaited.items() if found > since}
         return self._context.synced and self._looked_up and not silent
 
-    def _choose_lowest(self, present: set[str]) -> tuple[str, ...]:
-        """Return the view to propose without a roster, if any, beginning with its proposer."""
-        size = max(1, self._options.min_members)
-        return tuple(sorted(present)[:size]) if len(present) >= size else ()
-
-    def _take_turns(self, roster: Roster, present: set[str], now: float) -> tuple[str, ...]:
-        """Return the roster beginning with the member whose turn it is, or nothing while too many are absent."""
-        if 2 * len(roster.members & present) <= len(roster.members):
+    def _choose_founders(self, present: set[str], now: float) -> tuple[str, ...]:
+        """Return the view to propose, beginning with its proposer, or nothing while too many peers are absent."""
+        if not self._policy.are_enough_to_found(present, self._options.min_members):
             return ()
         if self._quorum_since is None:
             self._quorum_since = now
         turn = int((now - self._quorum_since) / (TURN_TIMEOUTS * self._options.failure_timeout))
-        if turn == 0 and not roster.members <= present:
-            return ()
-        members = sorted(roster.members)
-        first = turn % len(members)
-        return (*members[first:], *members[:first])
+        return self._policy.choose_founders(present, self._options.min_members, turn)
 
     def _signed_for_other(self, proposer: str, now: float) -> bool:
         return self._signed_for not in {None, proposer} and now < self._signed_at + self._options.failure_timeout

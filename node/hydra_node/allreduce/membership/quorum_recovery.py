@@ -1,4 +1,4 @@
-"""Recovery without a roster after a majority of members restarted and lost their votes.
+"""Recovery of `TrustedPeers` after a majority of members restarted and lost their votes.
 
 Nobody can declare a peer permanently failed. But once every member of the view reports its incarnation, all can see
 that the view will never reach a quorum again. The most up-to-date peer then starts an epoch, in which old votes do
@@ -63,7 +63,7 @@ class QuorumRecovery:
         view = log.view
         absent = self.absent(log, now)
         self._excused = absent if excuse_absent else ()
-        if context.roster is not None or not context.synced or absent != self._excused:
+        if not context.policy.allows_takeover() or not context.synced or absent != self._excused:
             return False
         statuses = self._present(now)
         incarnations = {peer: status.incarnation for peer, status in statuses.items()}
@@ -96,7 +96,7 @@ class QuorumRecovery:
 
     def on_proposal(self, sender: str, record: Record, log: Log) -> GenesisVote | None:
         """Vote for `sender` as founder if its log is at least as up to date, for at most one record per epoch."""
-        if self._context.roster is not None or not isinstance(record, ViewRecord) or not record.takes_over:
+        if not self._context.policy.allows_takeover() or not isinstance(record, ViewRecord) or not record.takes_over:
             return None
         records.check_well_formed(record)
         view = record.next

@@ -74,7 +74,8 @@ class Learner:
         """
         context = self._context
         is_awaited = len(log.view.members) == STAND_IN_VIEW and context.me in log.view.members
-        return context.synced and (context.roster is None or context.is_state_confirmed or is_awaited)
+        is_trusted = context.policy.trusts_state_of_peers() or context.is_state_confirmed
+        return context.synced and (is_trusted or is_awaited)
 
     def on_receiving(self, peer: str) -> None:
         """Record that entries from `peer` are in transit; requesting them elsewhere would only delay them."""

@@ -54,7 +54,7 @@ class CatchUp:
     def serve_entries(self, peer: str, height: int, local_log: Log) -> None:
         """Answer a request for the entries from `height`."""
         may_serve = self._may_serve
-        if self._context.roster is not None and height >= local_log.height:
+        if height >= local_log.height and not self._context.policy.allows_takeover():
             # Two stand-ins with equal logs must not take each other for an active swarm.
             may_serve = self._replica.is_member
         self._replica.donor.send_entries(local_log, peer, height, may_serve)
@@ -129,8 +129,10 @@ class CatchUp:
         replica = self._replica
         context.requested = None
         self._restore(snapshot_log.step, state)
-        # Rolling back discards votes. With a roster, a member also must not vote on the word of its donor.
-        if snapshot_log.height < local_log.height or (context.roster is not None and replica.is_member):
+        # A new incarnation has no vote until it is admitted again. Rolling back discards votes, so the old one could
+        # vote twice at one height. And a member that does not trust its donor must not vote from the donor's state.
+        rolls_back = snapshot_log.height < local_log.height
+        if rolls_back or (replica.is_member and not context.policy.trusts_state_of_peers()):
             context.incarnation += 1
         elif snapshot_log is local_log:
             # The contribution signed for this step is kept: a second one would look like equivocation.

@@ -18,7 +18,7 @@ MAX_MESH = 8
 IDLE_HEARTBEATS = 6
 """Heartbeats at one height before a member probes peers outside its view."""
 PROBE_HEARTBEATS = 20
-"""Heartbeats between unconditional probes in a swarm without a roster, where a new epoch may have begun."""
+"""Heartbeats between unconditional probes for a new epoch, which a takeover may have begun elsewhere."""
 
 
 class Heartbeats:
@@ -72,7 +72,7 @@ class Heartbeats:
             proposer.on_heartbeat()
         if self._replica.is_leaving:
             context.send(local_log.view.members, msg.Leave())
-        seeks_new_epoch = context.roster is None and self._beats % PROBE_HEARTBEATS == 0
+        seeks_new_epoch = context.policy.allows_takeover() and self._beats % PROBE_HEARTBEATS == 0
         if (self._idle_beats >= IDLE_HEARTBEATS or seeks_new_epoch) and self._watches_everyone(local_log):
             context.send(sorted(context.discovered - set(local_log.view.members)), self._replica.status(local_log))
 
@@ -80,7 +80,7 @@ class Heartbeats:
         context = self._context
         status = self._replica.status(local_log)
         self._catch_up.learner.on_heartbeat(local_log, status, now)
-        if self._idle_beats >= IDLE_HEARTBEATS and context.synced and context.roster is None:
+        if self._idle_beats >= IDLE_HEARTBEATS and context.synced and context.policy.allows_takeover():
             # Quorum recovery needs to hear from everyone.
             context.send(sorted(context.discovered | set(self._replica.peers)), status)
 
@@ -126,12 +126,12 @@ class Heartbeats:
             self._replica.saw_active_member(now)
         if status.genesis != local_log.genesis:
             self._formation.on_rival_genesis(status, local_log)
-            if self._context.roster is not None and status.height == 1 < local_log.height:
+            if self._context.policy.founds_by_majority() and status.height == 1 < local_log.height:
                 self._answer(sender, local_log)  # so that it yields
             return
         self._formation.recovery.observe(sender, status, now)
         if status.view // EPOCH_VIEWS != local_log.view.epoch:
-            if self._context.roster is None:
+            if self._context.policy.allows_takeover():
                 self._on_other_epoch(sender, status, local_log, now)
             return
         self._observe(sender, status, local_log, now)

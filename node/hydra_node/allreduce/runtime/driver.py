@@ -20,8 +20,8 @@ from hydra_node.allreduce.core.context import Context
 from hydra_node.allreduce.core.events import MemberRole
 from hydra_node.allreduce.core.keys import IdentityKeys
 from hydra_node.allreduce.core.log import Entry
+from hydra_node.allreduce.core.policy import TRUSTED_PEERS, MembershipPolicy
 from hydra_node.allreduce.core.record import View
-from hydra_node.allreduce.core.roster import Roster
 from hydra_node.allreduce.core.workload import CommittedStep, Workload
 from hydra_node.allreduce.errors import EjectedError, MalformedMessageError, UnknownStateError
 from hydra_node.allreduce.member import Member
@@ -64,7 +64,7 @@ class Collective:
         workload: Training callbacks, at the state before the first step.
         options: Limits and timeouts; defaults to `Options()`.
         on_commit: Called after each step is applied. Must not block.
-        roster: The first view, if members do not trust each other.
+        policy: A `Roster` if the members do not trust each other. Identical on all members.
         may_start: Returns whether a step may begin. Until then this member neither plans, computes nor votes for it,
             and does everything else as usual. Polled at least once per heartbeat; must not block.
         absent_are_gone: Returns whether quorum recovery may proceed without the members that are absent.
@@ -81,7 +81,7 @@ class Collective:
         options: Options | None = None,
         *,
         on_commit: OnCommit | None = None,
-        roster: Roster | None = None,
+        policy: MembershipPolicy = TRUSTED_PEERS,
         may_start: Callable[[int], bool] = lambda step: True,
         absent_are_gone: Callable[[], bool] = lambda: False,
         uploads: UploadScheduler | None = None,
@@ -100,7 +100,7 @@ class Collective:
             swarm_id,
             IdentityKeys(identity),
             self._options,
-            roster=roster,
+            policy=policy,
             may_start=may_start,
             absent_are_gone=absent_are_gone,
         )
@@ -181,7 +181,7 @@ class Collective:
             UnknownStateError: If the swarm has a roster and the initial state has no `state_digest`.
         """
         context = self._context
-        if context.roster is not None and has_state and not state_digest:
+        if has_state and not state_digest and not context.policy.accepts_unknown_state():
             raise UnknownStateError("the initial state has no digest", remedy="pass state_digest or has_state=False")
         context.until = until_step
         context.is_banned = eject

@@ -18,7 +18,7 @@ class StatusLog:
     def role_changed(self, member: Member) -> None:
         if member.role is MemberRole.WAITING and not self._stalled and not member.done:
             self._stalled = True
-            hint = "; if they are gone for good, see Swarm.take_over" if member.context.roster is None else ""
+            hint = "; if they are gone for good, see Swarm.take_over" if member.context.policy.allows_takeover() else ""
             log.warning("quorum lost: training is paused; missing: %s%s", ", ".join(member.missing), hint)
         elif member.role is MemberRole.MEMBER and self._stalled:
             self._stalled = False
@@ -28,13 +28,9 @@ class StatusLog:
         """Log why the member has not joined yet, given the number of peers `found` by discovery."""
         if member.role in self._explained:
             return
-        if member.role is MemberRole.FORMING and member.context.roster is not None:
-            log.warning("no swarm yet: waiting for the trainers on the roster; validators replace them if they stall")
-        elif member.role is MemberRole.FORMING:
-            required = member.context.options.min_members
-            text = "no swarm yet: found %d other peers with the same settings; %d members are required to start"
-            hint = ". Check the name, invitation and bootstrap of the job"
-            log.warning(text + hint, found, required)
+        if member.role is MemberRole.FORMING:
+            context = member.context
+            log.warning("no swarm yet: %s", context.policy.explain_wait_to_found(found, context.options.min_members))
         elif member.role is MemberRole.RESTARTED and member.missing:
             missing = ", ".join(member.missing)
             log.warning("no active swarm: waiting for previous members to restart; missing: %s", missing)

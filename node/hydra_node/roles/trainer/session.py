@@ -15,7 +15,7 @@ from hydra_node.allreduce.core import messages
 from hydra_node.allreduce.core import record as records
 from hydra_node.allreduce.core.events import MemberRole
 from hydra_node.allreduce.core.log import Entry
-from hydra_node.allreduce.core.roster import Roster
+from hydra_node.allreduce.core.policy import Roster
 from hydra_node.allreduce.core.workload import CommittedStep
 from hydra_node.allreduce.errors import EjectedError
 from hydra_node.allreduce.member import Member
@@ -306,7 +306,7 @@ class TrainingSession:
             self._workload.swarm,
             self._workload,
             Options(clip_slack=spec.clip, codec=spec.codec, grace=self._grace),
-            roster=Roster(monitor.enrollment.peers(head.roster), head.first_step),
+            policy=Roster(monitor.enrollment.peers(head.roster), head.first_step),
             may_start=self._may_start,
             uploads=self._host.exchange.uploads,
             member_class=adversary.member_class() if adversary is not None else Member,

@@ -13,8 +13,8 @@ from hydra_node.allreduce.core import messages as msg
 from hydra_node.allreduce.core.context import Context
 from hydra_node.allreduce.core.events import MemberRole
 from hydra_node.allreduce.core.log import Log
+from hydra_node.allreduce.core.policy import Roster
 from hydra_node.allreduce.core.record import Ranges, StepRecord
-from hydra_node.allreduce.core.roster import Roster
 from hydra_node.allreduce.core.workload import CommittedStep
 from hydra_node.allreduce.member import Member
 from hydra_node.allreduce.options import Options
@@ -62,7 +62,7 @@ def test_the_only_roster_member_rejoins_those_who_joined_it() -> None:
 
 def test_a_restarted_peer_signs_no_genesis_until_everyone_has_answered() -> None:
     roster = Roster(frozenset("ab"))
-    first, second = (Member(Context(name, 1, b"swarm", FakeKeys(name), PAID, roster=roster)) for name in "ab")
+    first, second = (Member(Context(name, 1, b"swarm", FakeKeys(name), PAID, policy=roster)) for name in "ab")
     first.handle(ev.Discovered(("b",)), 0.0)
     sent = first.handle(ev.Received("b", second.formation.bootstrap.make_hello()), 0.0)
     proposal = next(ev.Received("a", each.message) for each in sent if isinstance(each.message, msg.Genesis))
@@ -93,7 +93,7 @@ def test_a_roster_member_cannot_block_the_genesis(defector: str, sent: Any) -> N
 
 
 def test_a_peer_without_a_state_founds_nothing() -> None:
-    alone = Member(Context("a", 1, b"swarm", FakeKeys("a"), PAID, roster=Roster(frozenset("a")), synced=False))
+    alone = Member(Context("a", 1, b"swarm", FakeKeys("a"), PAID, policy=Roster(frozenset("a")), synced=False))
     alone.handle(ev.Discovered(()), 0.0)
     alone.handle(ev.Tick(), 100.0)
     assert alone.role is MemberRole.FORMING

@@ -6,11 +6,12 @@ from typing import Any
 import pytest
 
 from hydra_node.allreduce.core.events import MemberRole
+from hydra_node.allreduce.core.policy import TRUSTED_PEERS
 from hydra_node.allreduce.runtime.status_log import StatusLog
 
 
 def member(role: MemberRole, *, done: bool = False, synced: bool = True) -> Any:
-    context = SimpleNamespace(synced=synced, options=SimpleNamespace(min_members=2), roster=None)
+    context = SimpleNamespace(synced=synced, options=SimpleNamespace(min_members=2), policy=TRUSTED_PEERS)
     log = SimpleNamespace(view=SimpleNamespace(members=("ada", "bob")))
     return SimpleNamespace(role=role, done=done, missing=("bob",), context=context, log=log)
 
