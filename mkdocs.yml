@@ -53,6 +53,7 @@ nav:
       - how-to/run-a-node.md
       - how-to/run-a-gateway.md
       - how-to/fine-tune.md
+      - how-to/python.md
       - how-to/custom-model.md
       - how-to/sponsor-a-job.md
       - how-to/run-a-validator.md

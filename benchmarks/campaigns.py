@@ -42,7 +42,7 @@ from sklearn.model_selection import KFold, cross_val_predict
 
 from benchmarks.support import lots, result, shifts
 from benchmarks.support.lots import Corpus, Lot
-from hydra_node.cli.console.campaigns import load_located, locate_models
+from hydra_node.client.reference import load_located, locate_models
 from hydra_node.datasets.items import Item
 from hydra_node.errors import HydraError
 from hydra_node.protocol.scoring_models import catalog

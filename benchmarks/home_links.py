@@ -61,7 +61,6 @@ from examples.demo import workspace
 from examples.demo.cluster import SPONSOR, Cluster, Node, Outcome, with_defaults
 from examples.demo.program import run as run_until_interrupted
 from examples.demo.screen import Screen
-from hydra_node.cli.console.node_options import StoreOptions
 from hydra_node.compute.engine.evaluate import read_checkpoint
 from hydra_node.compute.engine.workload import Timing
 from hydra_node.compute.spec import TrainingSpec, parse, vector_format
@@ -274,7 +273,7 @@ def run_hivemind(network: SlowLinks, python: str, trained: Trained, report: Repo
 
 
 def compare(folder: Path, trained: Trained, lr: float | None, report: Report) -> None:
-    with offline_ipfs(StoreOptions(data_dir=folder / SPONSOR)) as ipfs:
+    with offline_ipfs(folder / SPONSOR) as ipfs:
         program = open_program(ipfs, trained.spec)
         baseline = Baseline(program, *open_samples(ipfs, program).split(trained.spec), trained.samples)
         start, loss = baseline.loss(baseline.initial), baseline.loss(read_checkpoint(program, trained.checkpoint))

@@ -47,18 +47,18 @@ digits = load_digits()
 with hydra_node.seeded(0):  # the same weights on every run, so that running this again resumes the same job
     model = RowMixer()
 
-job = hydra_node.create_job(
-    model,
-    loss,
-    {"image": digits.images[:1500], "digit": digits.target[:1500]},
-    reward="100 HYDRA",
-    steps=arguments.steps,
-    lr=0.02,
-    min_trainers=arguments.trainers,
-    dry_run=arguments.dry_run,
+request = hydra_node.JobRequest(
+    model=model,
+    loss=loss,
+    data={"image": digits.images[:1500], "digit": digits.target[:1500]},
+    reward=100,
+    training=hydra_node.TrainingOptions(steps=arguments.steps, lr=0.02, min_trainers=arguments.trainers),
 )
+client = hydra_node.Client(on_event=hydra_node.events.show)
 
-if not arguments.dry_run:
-    hydra_node.load_trained(model, job.job_id)
+if arguments.dry_run:
+    client.plan_job(request)
+else:
+    client.create_job(request, wait=True).load_into(model)
     predictions = model.eval()(torch.tensor(digits.images[1500:], dtype=torch.float32)).argmax(dim=1)
     print(f"accuracy on unseen digits: {(predictions.numpy() == digits.target[1500:]).mean():.3f}")

@@ -4,16 +4,17 @@ import asyncio
 import contextlib
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 
-from hydra_node.cli.console.node_options import StoreOptions
+from hydra_node.ipfs.blockstore.store import BlockStore
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.ipfs.kubo.server import KuboRpcServer
 
 
 @contextlib.contextmanager
-def offline_ipfs(options: StoreOptions) -> Iterator[IpfsClient]:
-    """Serve the local block store, without peers, from a thread. The caller can block, and Ctrl-C interrupts it."""
-    server = KuboRpcServer(options.block_store())
+def offline_ipfs(data_dir: Path) -> Iterator[IpfsClient]:
+    """Serve a node's block store, without peers, from a thread. The caller can block, and Ctrl-C interrupts it."""
+    server = KuboRpcServer(BlockStore(data_dir / "store"))
     with asyncio.Runner() as runner, contextlib.ExitStack() as stack:
         runner.run(server.start())
         stack.callback(lambda: runner.run(server.close()))

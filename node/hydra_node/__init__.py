@@ -1,12 +1,13 @@
 """Hydra: decentralized training on untrusted machines and data.
 
-Use `create_job` to pay others to train a module, or `Swarm` to train from your own PyTorch loop with peers you trust.
+Use a `Client` to buy or sell data and training, or `Swarm` to train from your own loop with peers you trust.
 `ExactTrainer` trains in one process, with the same bits on every machine.
 
 Each package imports only from those below it:
 
     cli        the `hydra-node` program and the background node
     web        the dashboard, and the gateway through which browsers contribute
+    client     the Python API, and the node that serves a wallet's jobs in the background
     roles      what a sponsor, a contributor and a trainer do
     swarm      training among peers who trust each other, without a chain
     devnet     local chains for development
@@ -20,7 +21,7 @@ Each package imports only from those below it:
     chain      wallets, transactions, events and the contracts' bindings
     system     processes, memory and logging
 
-To follow a paid job, read `cli.console.job_creation`, then `roles.trainer`, then `hydra_validator.audit`.
+To follow a paid job, read `client.job_creation`, then `roles.trainer`, then `hydra_validator.audit`.
 """
 
 import importlib
@@ -29,39 +30,60 @@ from typing import TYPE_CHECKING, Any
 from hydra_node.system import extras
 
 if TYPE_CHECKING:
-    from hydra_node.cli.console.job_payment import PaymentOptions
-    from hydra_node.compute.exact.seeding import seeded
-    from hydra_node.compute.exact_trainer import ExactTrainer
-    from hydra_node.compute.spec import AdamWSpec, SgdSpec
-    from hydra_node.sponsoring import create_job, load_trained
-    from hydra_node.swarm.huggingface import train
-    from hydra_node.swarm.job import SwarmJob
-    from hydra_node.swarm.member import Swarm
+    from hydra_node.client.account import Balance as Balance
+    from hydra_node.client.campaigns import Campaign as Campaign
+    from hydra_node.client.campaigns import CampaignStatus as CampaignStatus
+    from hydra_node.client.client import Client as Client
+    from hydra_node.client.config import Config as Config
+    from hydra_node.client.datasets import Dataset as Dataset
+    from hydra_node.client.jobs import Job as Job
+    from hydra_node.client.jobs import JobStatus as JobStatus
+    from hydra_node.client.listing import Summary as Summary
+    from hydra_node.client.operation import Operation as Operation
+    from hydra_node.client.quote import PaymentOptions as PaymentOptions
+    from hydra_node.client.requests import CampaignRequest as CampaignRequest
+    from hydra_node.client.requests import JobRequest as JobRequest
+    from hydra_node.client.submissions import Submission as Submission
+    from hydra_node.client.submissions import SubmissionStatus as SubmissionStatus
+    from hydra_node.compute.exact.seeding import seeded as seeded
+    from hydra_node.compute.exact_trainer import ExactTrainer as ExactTrainer
+    from hydra_node.compute.spec import AdamWSpec as AdamWSpec
+    from hydra_node.compute.spec import SgdSpec as SgdSpec
+    from hydra_node.datasets.readers import ReadOptions as ReadOptions
+    from hydra_node.errors import HydraError as HydraError
+    from hydra_node.roles.sponsor.options import TrainingOptions as TrainingOptions
+    from hydra_node.swarm.huggingface import train as train
+    from hydra_node.swarm.job import SwarmJob as SwarmJob
+    from hydra_node.swarm.member import Swarm as Swarm
 
-__all__ = [
-    "AdamWSpec",
-    "ExactTrainer",
-    "PaymentOptions",
-    "SgdSpec",
-    "Swarm",
-    "SwarmJob",
-    "create_job",
-    "load_trained",
-    "seeded",
-    "train",
-]
 _MODULES = {
     "AdamWSpec": "compute.spec",
+    "Balance": "client.account",
+    "Campaign": "client.campaigns",
+    "CampaignRequest": "client.requests",
+    "CampaignStatus": "client.campaigns",
+    "Client": "client.client",
+    "Config": "client.config",
+    "Dataset": "client.datasets",
     "ExactTrainer": "compute.exact_trainer",
-    "PaymentOptions": "cli.console.job_payment",
+    "HydraError": "errors",
+    "Job": "client.jobs",
+    "JobRequest": "client.requests",
+    "JobStatus": "client.jobs",
+    "Operation": "client.operation",
+    "PaymentOptions": "client.quote",
+    "ReadOptions": "datasets.readers",
     "SgdSpec": "compute.spec",
+    "Submission": "client.submissions",
+    "SubmissionStatus": "client.submissions",
+    "Summary": "client.listing",
     "Swarm": "swarm.member",
     "SwarmJob": "swarm.job",
-    "create_job": "sponsoring",
-    "load_trained": "sponsoring",
+    "TrainingOptions": "roles.sponsor.options",
     "seeded": "compute.exact.seeding",
     "train": "swarm.huggingface",
 }
+__all__ = list(_MODULES)
 
 
 def __getattr__(name: str) -> Any:
@@ -69,4 +91,6 @@ def __getattr__(name: str) -> Any:
     if name in _MODULES:
         with extras.explained():
             return getattr(importlib.import_module(f"hydra_node.{_MODULES[name]}"), name)
+    if name == "events":
+        return importlib.import_module("hydra_node.events")
     raise AttributeError(f"module 'hydra_node' has no attribute {name!r}")

@@ -37,3 +37,7 @@ def printable(text: str) -> str:
 
 class UnsupportedModelError(HydraError):
     """A pretrained model cannot be loaded or used for the requested task."""
+
+
+class InvalidOptionError(HydraError):
+    """An option has an invalid value, or options contradict each other."""

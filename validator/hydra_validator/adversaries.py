@@ -9,9 +9,17 @@ from hydra_node.chain.bindings.events import BallotCommitted, BallotRevealed, Re
 from hydra_node.chain.bindings.structs import Ballot
 from hydra_node.chain.rewards import Reward, RewardTree
 from hydra_node.errors import HydraError
+from hydra_node.events import Event, Notice
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_validator.committee.agent import JobAgent
 from hydra_validator.committee.judge import Inputs, ProposedResult
+from hydra_validator.events import Topic
+
+
+class RevealRefused(Event, frozen=True):
+    """The contract has rejected a ballot with this `error`."""
+
+    error: str
 
 
 class CopyCommitment(JobAgent):
@@ -21,7 +29,7 @@ class CopyCommitment(JobAgent):
         vote_id = opened.vote_id
         for other in self._history.find(BallotCommitted, vote_id=vote_id)[:1]:
             if await self._send(self._client.voting, "commit", vote_id, other.commitment):
-                self._notify("committed", "copied a commitment", opened)
+                self._notify(Notice("copied a commitment", Topic.COMMITTED), opened)
 
     async def _reveal(self, opened: VoteOpened) -> None:
         vote_id = opened.vote_id
@@ -29,7 +37,7 @@ class CopyCommitment(JobAgent):
             try:
                 await self._send(self._client.voting, "reveal", vote_id, other.ballot, bytes(32))
             except RevertedError as error:
-                self._notify_once("reveal_refused", str(error), opened, error=error.error_name)
+                self._notify_once(RevealRefused(str(error), error.error_name), opened)
 
     async def _review(self, proposed: ResultProposed) -> None:
         """Check nothing."""

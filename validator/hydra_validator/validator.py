@@ -10,6 +10,7 @@ from hydra_node.chain.enums import Kind
 from hydra_node.chain.finality import LOCAL_CHAINS
 from hydra_node.chain.wallet.secrets import SecretStore
 from hydra_node.errors import HydraError
+from hydra_node.events import Notice
 from hydra_node.p2p.tasks import in_background
 from hydra_node.protocol.jobs import registration, rendezvous
 from hydra_validator.campaign.judge import CampaignJudge
@@ -18,6 +19,7 @@ from hydra_validator.committee.agent import JobAgent
 from hydra_validator.committee.judge import Judge, Opinion, Services
 from hydra_validator.committee.policy import Policy
 from hydra_validator.committee.votes import proposal_of
+from hydra_validator.events import Topic
 
 MIN_CHECK_SECONDS = 60
 
@@ -85,7 +87,7 @@ class Validator:
             rendezvous.announce(client, host.identity, host.address)
         else:
             text = f"{host.address.host} is not public, so this validator may miss work; pass --listen and --announce"
-            self.services.report("not_announced", text, {})
+            self.services.report(Notice(text, Topic.NOT_ANNOUNCED))
 
 
 def judge_for(services: Services, job_id: int) -> Judge:

@@ -15,18 +15,19 @@ from hydra_node.chain.events.base import E, Event
 from hydra_node.chain.finality import LOCAL_CHAINS, finality_depth, poll_seconds
 from hydra_node.chain.rpc.clock import chain_time
 from hydra_node.chain.rpc.errors import RpcError, RpcUnavailableError
+from hydra_node.events import Listener, Notice
+from hydra_node.events import Topic as CommonTopic
 
 POLL_SECONDS = 0.4
 SEED_SECONDS = 20.0  # relays publish a round a little after its time, and a chain's clock may be ahead
 CHAIN_THREADS = 256  # a transaction occupies one until it is mined
-Report = Callable[[str, str, dict[str, Any]], None]
 T = TypeVar("T")
 
 
 class Watch:
     """The deployment's event history and the chain time, kept current by `run`."""
 
-    def __init__(self, client: ChainClient, report: Report) -> None:
+    def __init__(self, client: ChainClient, report: Listener) -> None:
         self.client = client
         self.now = 0  # chain time, seconds
         self._report = report
@@ -54,7 +55,7 @@ class Watch:
                 await self.call(self._history.refresh)
                 self.now = now
             except (RpcUnavailableError, RpcError) as error:
-                self._report("chain_unavailable", str(error), {})
+                self._report(Notice(str(error), CommonTopic.CHAIN_UNAVAILABLE))
             async with self._updated:
                 self._updated.notify_all()
             await asyncio.sleep(poll_seconds(self.client.deployment.chain_id, POLL_SECONDS))

@@ -52,7 +52,7 @@ _COMMANDS = {
     "job leave": "job.leave",
     "job list": "listing.list_jobs",
     "job show": "job.show",
-    "job verify": "job_verify.verify",
+    "job verify": "job.verify",
     "job wait": "job.wait",
     "join": "network.join",
     "node start": "node.start",

@@ -2,7 +2,6 @@
 
 import errno
 from pathlib import Path
-from types import SimpleNamespace
 from typing import Any
 
 import psutil
@@ -14,9 +13,9 @@ from hydra_node.chain.deployment import Deployment
 from hydra_node.chain.tx.outbox import Outbox, OutboxUnusableError
 from hydra_node.chain.tx.sender import Sender
 from hydra_node.chain.wallet.keystore import Wallet
-from hydra_node.cli.commands import tokens
-from hydra_node.cli.console.output import InteractiveOutput
+from hydra_node.events import Event, Sent
 from tests.support.chain.network import Network, balance, gift
+from tests.support.sessions import client_on
 
 DISK_FULL = OSError(errno.ENOSPC, "No space left on device")
 
@@ -71,17 +70,18 @@ def test_a_failed_cleanup_is_only_a_warning(
     assert str(error) in caplog.text
 
 
-def test_a_transfer_that_could_not_print_its_result_is_resumed(network: Network) -> None:
+def test_a_transfer_that_could_not_print_its_result_is_resumed(network: Network, tmp_path: Path) -> None:
     client = network.client(tokens=9)
     receiver = Wallet.create().address
-    signer: Any = SimpleNamespace(client=lambda: client, address_of=str)
-    output = InteractiveOutput(yes=True)
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(InteractiveOutput, "event", raising(DISK_FULL))
-        with pytest.raises(OSError, match="No space"):
-            tokens.transfer("3 wei", receiver, signer, output)
+
+    def print_to_a_full_disk(event: Event) -> None:
+        if isinstance(event, Sent):
+            raise DISK_FULL
+
+    with pytest.raises(OSError, match="No space"):
+        client_on(client, tmp_path, print_to_a_full_disk).transfer("3 wei", receiver)
     for paid in (3, 6):
-        tokens.transfer("3 wei", receiver, signer, output)
+        client_on(client, tmp_path).transfer("3 wei", receiver)
         assert client.token.balance_of(receiver) == paid
 
 

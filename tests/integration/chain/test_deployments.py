@@ -122,13 +122,13 @@ def test_lying_relays_can_only_delay_a_draw(testnet: ChainClient, monkeypatch: p
         drand.drand_relay(lambda _: b"<html>") as broken,
         drand.drand_relay() as honest,
     ):
-        monkeypatch.setenv(beacon.RELAYS_VARIABLE, f"{stale} {broken} http://127.0.0.1:1")
+        testnet.drand_relays = [stale, broken, "http://127.0.0.1:1"]
         with pytest.raises(beacon.SeedUnavailableError, match="an invalid answer or no answer"):
             beacon.relay(testnet, request)
         with pytest.raises(beacon.SeedUnavailableError):
             beacon.check_relays(testnet)
         assert not lifecycle.advance(testnet, job)
-        monkeypatch.setenv(beacon.RELAYS_VARIABLE, f"{stale} {broken} {honest}")
+        testnet.drand_relays = [stale, broken, honest]
         assert "drand" in beacon.check_relays(testnet)
         beacon.relay(testnet, request)
         # A block's builder chooses its hash, which therefore must not matter.
@@ -139,20 +139,20 @@ def test_lying_relays_can_only_delay_a_draw(testnet: ChainClient, monkeypatch: p
 def test_a_relay_that_never_finishes_is_passed_over(testnet: ChainClient, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(beacon, "_TIMEOUT", 0.3)
     with drand.stalling_relay(seconds=10) as stalling:
-        monkeypatch.setenv(beacon.RELAYS_VARIABLE, stalling)
+        testnet.drand_relays = [stalling]
         started = time.monotonic()
         with pytest.raises(beacon.SeedUnavailableError, match="no answer"):
             beacon.check_relays(testnet)
         assert time.monotonic() - started < 10
 
 
-async def test_a_validator_waits_for_a_late_round(testnet: ChainClient, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_validator_waits_for_a_late_round(testnet: ChainClient) -> None:
     (event,) = testnet.token.transfer(testnet.address, 1).events
     watch = Watch(testnet, lambda *_: None)
     watch.now = beacon.seed_time(testnet, event)
     refusals = [b"too early"]
     with drand.drand_relay(lambda number: refusals.pop() if refusals else drand.true_answer(number)) as late:
-        monkeypatch.setenv(beacon.RELAYS_VARIABLE, late)
+        testnet.drand_relays = [late]
         assert await watch.seed_after(event) == beacon.seed_after(testnet, event)
 
 

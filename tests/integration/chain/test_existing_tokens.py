@@ -18,9 +18,10 @@ from hydra_node.chain.enums import Role
 from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.tx.sender import Sender
 from hydra_node.chain.wallet.keystore import Wallet
-from hydra_node.cli.console.job_payment import PaymentOptions, quote
-from hydra_node.cli.console.options import InvalidOptionError, require_tokens
+from hydra_node.client.account import require_tokens
+from hydra_node.client.quote import PaymentOptions, parse_reward, quote
 from hydra_node.devnet.chains import LocalChain
+from hydra_node.errors import InvalidOptionError
 from hydra_node.protocol.campaigns.terms import InvalidTermsError, Offer, check_campaign, default_bond
 from hydra_node.web.gateway import payouts, permits
 from hydra_node.web.gateway.ledger import BrowserId, LedgerState, WageLedger, ledger_path
@@ -71,11 +72,11 @@ def test_default_terms_suit_a_faucets_tokens_and_a_default_validator(client: Cha
     skip_time(client, client.stakes.maturity_seconds() + 1)
     client.stakes.mature(client.address)
     skip_time(client, 2)
-    price = quote(client, PaymentOptions(reward="5"), spec(steps=40), 100.0, 10**6)
+    price = quote(client, parse_reward(client, "5"), PaymentOptions(), spec(steps=40), 100.0, input_bytes=10**6)
     assert (price.terms.stake, default_bond(client), price.offer.window) == (10 * USDC, USDC // 5, 300)
     Policy(client.currency).check_fee(price.offer.validator_fee, 8 * USDC, price.offer.duration, 3600, 10**9)
     with pytest.raises(InvalidOptionError, match=r"at least 0\.000001 USDC for each"):
-        quote(client, PaymentOptions(reward="0.04001"), spec(steps=40), 100.0, 10**6)
+        quote(client, parse_reward(client, "0.04001"), PaymentOptions(), spec(steps=40), 100.0, input_bytes=10**6)
 
 
 def test_refused_terms_name_the_option_to_change(client: ChainClient) -> None:
@@ -91,21 +92,21 @@ def test_refused_terms_name_the_option_to_change(client: ChainClient) -> None:
     client.stakes.mature(client.address)
     skip_time(client, 2)
     for payment, advice in (
-        (PaymentOptions(reward="1", window=60), "change --window"),
-        (PaymentOptions(reward="1", min_stake="0.05"), r"allows 0\.1 USDC.*change --min-stake"),
-        (PaymentOptions(reward="1"), "lower --min-stake"),
+        (PaymentOptions(window=60), "change --window"),
+        (PaymentOptions(min_stake="0.05"), r"allows 0\.1 USDC.*change --min-stake"),
+        (PaymentOptions(), "lower --min-stake"),
     ):
         with pytest.raises(InvalidTermsError, match=advice):
-            quote(client, payment, spec(steps=40), 100.0, 10**6)
+            quote(client, USDC, payment, spec(steps=40), 100.0, input_bytes=10**6)
     with pytest.raises(InvalidOptionError, match=r"at least 0\.2 USDC; raise --reward"):
-        quote(client, PaymentOptions(reward="0.1"), spec(steps=40), 100.0, 10**6)
-    quote(client, PaymentOptions(reward="1", min_stake="1"), spec(steps=40), 100.0, 10**6)
+        quote(client, parse_reward(client, "0.1"), PaymentOptions(), spec(steps=40), 100.0, input_bytes=10**6)
+    quote(client, USDC, PaymentOptions(min_stake="1"), spec(steps=40), 100.0, input_bytes=10**6)
 
 
 def test_a_public_chain_gets_neither_the_devnets_reward_nor_its_advice(client: ChainClient) -> None:
     client.deployment = client.deployment.replace(chain_id=84532)
     with pytest.raises(InvalidOptionError, match="pass --reward"):
-        quote(client, PaymentOptions(), spec(steps=40), 100.0, 10**6)
+        parse_reward(client, "")
     with pytest.raises(InvalidOptionError, match=f"send USDC to {client.address} on chain 84532"):
         require_tokens(client, 10**40)
 

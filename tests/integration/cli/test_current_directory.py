@@ -10,7 +10,7 @@ from pathlib import Path
 import psutil
 import pytest
 
-from hydra_node.cli.daemon.registry import processes
+from hydra_node.client.registry import processes
 from hydra_node.devnet import chains
 from tests.support.commands import PASSWORD
 

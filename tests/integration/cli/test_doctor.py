@@ -13,7 +13,6 @@ import pytest
 from hydra_node.chain.amounts import HYDRA_TOKEN
 from hydra_node.chain.contracts.client import connect
 from hydra_node.chain.wallet.keystore import WalletStore
-from hydra_node.cli.console.node_options import WorkerNodeOptions
 from hydra_node.devnet import network_file
 from hydra_node.p2p.address import PeerAddress
 from hydra_node.p2p.identity import Identity
@@ -21,6 +20,7 @@ from hydra_node.p2p.node.peer import PeerNode
 from hydra_node.protocol.jobs import rendezvous
 from hydra_node.protocol.jobs.registration import stake_up_to
 from tests.support.commands import PASSWORD, Command, run_in
+from tests.support.sessions import node_in
 
 pytestmark = pytest.mark.slow
 
@@ -99,8 +99,8 @@ async def test_peer_discovery_through_the_chain(home: Path, tmp_path: Path, monk
     with socket.socket() as free:
         free.bind(("127.0.0.1", 0))
         place = f"127.0.0.1:{free.getsockname()[1]}"
-    trainer = WorkerNodeOptions(wallet="me", data_dir=tmp_path / "trainer", listen=place, announce="127.0.0.1")
-    newcomer = WorkerNodeOptions(wallet="you", data_dir=tmp_path / "newcomer")
+    trainer = node_in(tmp_path, wallet="me", data_dir=tmp_path / "trainer", listen=place, announce="127.0.0.1")
+    newcomer = node_in(tmp_path, wallet="you", data_dir=tmp_path / "newcomer")
     async with newcomer.exclusive(connect(known.rpc, deployment)) as (early, _), trainer.exclusive(client) as (host, _):
         assert host.address in await asyncio.to_thread(rendezvous.announced_peers, client)
         assert not await asyncio.to_thread(rendezvous.announce, client, host.identity, host.address)

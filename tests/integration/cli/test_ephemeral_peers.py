@@ -6,17 +6,17 @@ import asyncio
 from pathlib import Path
 
 from hydra_node.cli.commands.doctor import check_network
-from hydra_node.cli.console.node_options import SwarmOptions
 from hydra_node.p2p.host import Host
 from hydra_node.p2p.identity import Identity
 from hydra_node.p2p.node.peer import PeerNode
 from hydra_node.p2p.transport.peerstore import read_addresses
+from tests.support.sessions import node_in
 
 
 async def test_ephemeral_peer_is_not_stored(tmp_path: Path) -> None:
     async with PeerNode.start(Identity.generate(), state_dir=tmp_path) as node:
         assert node.address is not None
-        async with SwarmOptions(bootstrap=[str(node.address)]).ephemeral_host() as visitor:
+        async with node_in(tmp_path, bootstrap=[str(node.address)]).ephemeral() as visitor:
             assert not (await visitor.node.request_dial_back(node.address)).failure
             assert node.peers == (visitor.peer_id,)
         assert [finding.problem for finding in await check_network("", [str(node.address)])] == ["", "", ""]
@@ -31,5 +31,5 @@ async def test_ephemeral_peer_fetches_content(tmp_path: Path) -> None:
         Host.start(tmp_path, bootstrap=[str(first.address)]) as host,
     ):
         cid = await asyncio.to_thread(host.ipfs.add, content)
-        async with SwarmOptions(bootstrap=[str(first.address)]).ephemeral_host() as visitor:
+        async with node_in(tmp_path, bootstrap=[str(first.address)]).ephemeral() as visitor:
             assert await asyncio.to_thread(visitor.ipfs.cat, cid, len(content)) == content

@@ -16,7 +16,7 @@ import pytest
 from hydra_node.chain.bindings.events import JobEnded, TrainerJoined
 from hydra_node.chain.contracts.actions import stake
 from hydra_node.chain.enums import Role
-from hydra_node.cli.daemon.registry import processes
+from hydra_node.client.registry import processes
 from hydra_node.ipfs.blockstore.store import BlockStore
 from hydra_node.protocol.jobs.disk import usage
 from tests.support.chain.history import wait_for_event

@@ -15,15 +15,13 @@ import pytest
 from hydra_node.chain.bindings.structs import TrainingTerms
 from hydra_node.chain.contracts import actions, lifecycle
 from hydra_node.chain.enums import Kind
-from hydra_node.cli.console.following import cancel_job
-from hydra_node.cli.console.jobs import escrow_fields
-from hydra_node.cli.console.output import InteractiveOutput
 from hydra_node.ipfs.blockstore.store import BlockStore
 from hydra_node.ipfs.ipld.cid import Cid
 from tests.support.chain.committee import CAMPAIGN, JOB, form_committee, skip_time
 from tests.support.chain.crashing_sender import CRASH_POINTS, CrashingOutbox
 from tests.support.commands import PASSWORD, Command, client_of, save, stored_digits
 from tests.support.paths import ROOT
+from tests.support.sessions import client_on
 from tests.support.validator.validators import HYDRA, World, running_world
 
 pytestmark = pytest.mark.slow
@@ -83,11 +81,13 @@ def test_canceling_an_unused_job_refunds_it_at_once(world: World, kind: Kind, ac
     if accepted:
         form_committee(world.client("member"), number)
     before = client.token.balance_of(client.address)
-    cancel_job(client, number, kind, InteractiveOutput(as_json=True, yes=True))
+    api = client_on(client, world.folder)
+    handle = api.campaign(number) if kind == Kind.CAMPAIGN else api.job(number)
+    handle.cancel()
     job = client.escrow.job(number)
     waiting_fee = JOB.validator_fee * (job.ended_at - job.started_at) // JOB.duration // 2 if accepted else 0
     assert client.token.balance_of(client.address) - before == JOB.reward - waiting_fee
-    shown = escrow_fields(client, number, kind)
+    shown = handle._escrow_fields()
     assert (shown["refundable_at"], shown["canceled_at"], shown["ended_at"]) == (None, job.ended_at, job.ended_at)
 
 
@@ -96,7 +96,7 @@ def test_cancel_lets_anyone_end_an_overdue_job(world: World) -> None:
     number = actions.open_job(sponsor, JOB, TRAINING)
     before = sponsor.token.balance_of(sponsor.address)
     skip_time(sponsor, 8 * JOB.window)
-    cancel_job(world.client("member"), number, Kind.TRAINING, InteractiveOutput(as_json=True, yes=True))
+    client_on(world.client("member"), world.folder).job(number).cancel()
     assert sponsor.token.balance_of(sponsor.address) - before == JOB.reward
 
 
@@ -119,7 +119,7 @@ def test_a_killed_command_resumes_its_job(home: Path, hydra: Command, tmp_path: 
         assert killed.returncode == -signal.SIGKILL, killed.stderr
     done = hydra(*command)
     assert done.returncode == 0, done.stderr
-    event = json.loads(done.stdout.splitlines()[0])
+    event = next(each for each in map(json.loads, done.stdout.splitlines()) if each["event"] != "note")
     assert (event["event"], event[noun], event["resumed"]) == (f"{noun}_created", number, True)
     assert before - client.token.balance_of(client.address) == 50 * HYDRA + client.escrow.opening_fee(50 * HYDRA)
     if noun == "job":

@@ -13,7 +13,7 @@ from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.rpc.errors import RpcError
 from hydra_node.chain.wallet.keystore import Wallet
-from hydra_node.cli.console.join_link import JoinLink
+from hydra_node.client.join_link import JoinLink
 from hydra_node.devnet import faucet, jsonrpc, proxy
 from hydra_node.devnet.chains import DEV_MNEMONIC, PROGRAMS
 from hydra_node.devnet.embedded.accounts import dev_accounts

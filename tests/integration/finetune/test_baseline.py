@@ -6,7 +6,6 @@ from pathlib import Path
 import pytest
 
 from benchmarks.support.offline import offline_ipfs
-from hydra_node.cli.console.node_options import StoreOptions
 from hydra_node.datasets import importing
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.protocol.jobs.job import open_program, open_samples
@@ -38,7 +37,7 @@ def test_the_baseline_matches_the_job(tmp_path: Path, kind: str) -> None:
     transformers.AutoModelForCausalLM.from_config(config).save_pretrained(base)
     file.write_text("\n".join(map(json.dumps, ROWS[kind])))
     options = TrainingOptions(lora=2, steps=1, batch=2, max_length=64, validation_split=0.1)
-    with offline_ipfs(StoreOptions(data_dir=tmp_path)) as ipfs:
+    with offline_ipfs(tmp_path) as ipfs:
         source = importing.create(ipfs, str(file), ReadOptions(), license_name="none", report=print)
         spec = planner.store(ipfs, planner.draft(ipfs, str(base), source, options, print), options)
         data = read_job(ipfs, spec, Outcome(1, [], {}), initial)

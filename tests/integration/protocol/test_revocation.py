@@ -33,9 +33,7 @@ async def test_other_unrevealed_submissions_keep_their_keys_and_data(world: Worl
     async def commit(name: str) -> dict:
         events.clear()
         async with Host.start(host.directory) as node:
-            submitter = Submitter(
-                node, client, secrets, campaign.id, lambda _kind, _text, fields: events.append(fields)
-            )
+            submitter = Submitter(node, client, secrets, campaign.id, lambda event: events.append(event.fields()))
             task = asyncio.create_task(submitter.contribute(campaign.data(name), wait=False))
             await eventually(lambda: events or task.done(), "the commitment")
             task.cancel()

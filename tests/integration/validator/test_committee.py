@@ -114,8 +114,8 @@ class Scenario:
     async def agent(
         self, client: ChainClient, judge: type[Judge] = FixedJudge, kind: type[JobAgent] = JobAgent, **policy: Any
     ) -> AsyncIterator[None]:
-        def report(name: str, _text: str, _fields: object) -> None:
-            self.logged.append(name)
+        def report(event: Any) -> None:
+            self.logged.append(event.kind)
 
         watch, secrets = Watch(client, report), SecretStore(self.world.folder / client.address)
         folder = self.world.folder / "hosts" / client.address

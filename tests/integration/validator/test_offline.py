@@ -65,7 +65,7 @@ def export(world: World, name: str) -> dict:
 async def test_a_sponsor_exports_after_the_trainers_and_then_the_validators_have_left(world: World) -> None:
     told: list[str] = []
     async with audited_job(world, {"val": ()}, "ann", "ben", steps=4) as job:
-        await Sponsor(job.host, job.sponsor, lambda _kind, text, _fields: told.append(text)).wait_for_committee(1)
+        await Sponsor(job.host, job.sponsor, lambda event: told.append(event.message)).wait_for_committee(1)
     assert "you may go offline" in told[-1] and "30 days" in told[-1]
     async with online(world, "trainers") as host:
         job = replace(job, host=host, job=await asyncio.to_thread(load, job.sponsor, host.ipfs, 1))

@@ -48,7 +48,7 @@ async def test_a_small_machine_does_not_stake_but_keeps_serving_existing_stake(w
     client, logged = world.client("val"), list[str]()
     async with Host.start(world.folder / "host") as host:
         host.store.set_quota(10**9)
-        services = Services.create(host, client, lambda kind, _text, _fields: logged.append(kind))
+        services = Services.create(host, client, lambda event: logged.append(event.kind))
         with pytest.raises(resources.MachineTooSmallError):
             funds.top_up(services, 300 * HYDRA)
         assert client.stakes.stake_of(Role.VALIDATOR, client.address) == 0

@@ -16,7 +16,6 @@ import numpy as np
 import pytest
 
 from hydra_node.chain.wallet.secrets import SecretStore
-from hydra_node.cli.console.node_options import NodeOptions
 from hydra_node.datasets import campaign_manifest, sealing
 from hydra_node.datasets.errors import KeyMissingError
 from hydra_node.datasets.items import pack
@@ -29,6 +28,7 @@ from hydra_node.roles.contributor.submit import Submitter, forget_submission
 from hydra_node.roles.sponsor.funding import Sponsor
 from tests.support.chain.committee import skip_time
 from tests.support.ipfs.datasets import load
+from tests.support.sessions import node_in
 from tests.support.submissions import prepare
 from tests.support.validator.validators import OFFER, TERMS, World, digits_files, eventually, quiet, running_world
 
@@ -47,7 +47,7 @@ async def test_validators_decrypt_all_items_and_the_sponsor_only_accepted_ones(w
     files = digits_files(world.folder)
     node = world.folder / "sponsor" / "node"
     client = world.client("sponsor")
-    async with NodeOptions(wallet="sponsor", data_dir=node).node(client) as host, world.time_warp(contributors=1):
+    async with node_in(world.folder, data_dir=node).running(client) as host, world.time_warp(contributors=1):
         bootstrap = [str(host.address)]
         for name in ("validator-a", "validator-b"):
             await world.validator(name, bootstrap[0]).wait_for("staked")

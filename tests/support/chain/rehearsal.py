@@ -6,11 +6,11 @@ import threading
 from collections.abc import Iterator
 from pathlib import Path
 
+from hydra_node import Client
 from hydra_node.chain.bindings.contracts import HydraToken
 from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.tx.sender import Sender
 from hydra_node.chain.wallet.keystore import Wallet, WalletStore
-from hydra_node.cli.console.account_options import KeystoreOptions
 from hydra_node.devnet.chains import ChainSpec, launch
 from tests.support.chain.drand import PUBLIC_KEY, drand_relay
 from tests.support.chain.network import gift
@@ -44,6 +44,6 @@ def rehearsal(wallets: WalletStore) -> Iterator[dict[str, str]]:
 
 
 if __name__ == "__main__":
-    with contextlib.suppress(KeyboardInterrupt), rehearsal(KeystoreOptions().wallets()) as variables:
+    with contextlib.suppress(KeyboardInterrupt), rehearsal(Client().session.wallets) as variables:
         print("export", *(f"{name}={value}" for name, value in variables.items()), flush=True)
         threading.Event().wait()

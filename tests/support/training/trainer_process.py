@@ -14,6 +14,7 @@ from hydra_node.compute.engine.workload import WorkerOptions
 from hydra_node.devnet.chains import DEV_MNEMONIC
 from hydra_node.devnet.embedded.accounts import dev_accounts
 from hydra_node.errors import HydraError
+from hydra_node.events import Event
 from hydra_node.p2p.host import Host
 from hydra_node.protocol.jobs import pace
 from hydra_node.roles.adversaries.gradients import Adversary
@@ -34,8 +35,8 @@ class FakeAvailability(Availability):
         return "its owner is busy" if (self.folder / "busy").exists() else ""
 
 
-def report(kind: str, text: str, fields: dict[str, Any]) -> None:
-    sys.stdout.write(json.dumps({"event": kind, "text": text, **fields}) + "\n")
+def report(event: Event) -> None:
+    sys.stdout.write(event.to_json() + "\n")
     sys.stdout.flush()
 
 
@@ -67,5 +68,5 @@ if __name__ == "__main__":
     except asyncio.CancelledError:
         sys.exit(130)
     except HydraError as error:
-        report("failed", str(error), {"error": type(error).__name__})
+        print(json.dumps({"event": "failed", "message": str(error), "error": type(error).__name__}), flush=True)
         sys.exit(2)

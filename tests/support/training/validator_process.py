@@ -12,6 +12,7 @@ from hydra_node.chain.wallet.keystore import Wallet
 from hydra_node.chain.wallet.secrets import SecretStore
 from hydra_node.devnet.chains import DEV_MNEMONIC
 from hydra_node.devnet.embedded.accounts import dev_accounts
+from hydra_node.events import Event
 from hydra_node.p2p.host import Host
 from hydra_node.protocol.jobs import pace
 from hydra_validator.adversaries import validator_class
@@ -20,8 +21,8 @@ from hydra_validator.committee.judge import Services
 from hydra_validator.validator import Validator
 
 
-def report(kind: str, text: str, fields: dict[str, Any]) -> None:
-    sys.stdout.write(json.dumps({"event": kind, "text": text, **fields}) + "\n")
+def report(event: Event) -> None:
+    sys.stdout.write(event.to_json() + "\n")
     sys.stdout.flush()
 
 

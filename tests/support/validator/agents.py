@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
+from hydra_node.events import Event
 from hydra_node.p2p.host import Host
 
 FETCH_SECONDS = 20.0
@@ -29,8 +30,8 @@ class Agent:
 
         self.task = asyncio.create_task(run())
 
-    def report(self, kind: str, text: str, fields: dict[str, Any]) -> None:
-        self.events.append({"event": kind, "text": text, "time": time.strftime("%X"), **fields})
+    def report(self, event: Event) -> None:
+        self.events.append({"event": event.kind, "text": event.message, "time": time.strftime("%X"), **event.fields()})
 
     def reported(self, kind: str) -> list[dict[str, Any]]:
         return [event for event in self.events if event["event"] == kind]

@@ -5,7 +5,7 @@ from pathlib import Path
 import numpy as np
 from PIL import Image
 
-from hydra_node.cli.console.campaigns import load_located, locate_models
+from hydra_node.client.reference import load_located, locate_models
 from hydra_node.datasets.items import Item
 from hydra_node.protocol.campaigns.policy import ItemSchema
 from hydra_validator.scoring.score import CampaignScore, Submission, score_campaign

@@ -45,7 +45,7 @@ class WaitFailedError(AssertionError):
     """An awaited condition timed out, or the monitored process exited."""
 
 
-def quiet(_kind: str, _text: str, _fields: dict[str, Any]) -> None:
+def quiet(_event: object) -> None:
     """Discard an agent's event."""
 
 

@@ -4,7 +4,6 @@ import numpy as np
 import pytest
 
 from benchmarks.support.offline import offline_ipfs
-from hydra_node.cli.console.node_options import StoreOptions
 from hydra_node.datasets import exporting, importing, sharded
 from hydra_node.datasets.errors import InvalidDataError
 from hydra_node.datasets.features import to_features
@@ -41,7 +40,7 @@ def test_only_complete_datasets_stay_pinned(tmp_path, monkeypatch):
     monkeypatch.setattr(sharded, "SHARD_BYTES", 1)
     monkeypatch.setattr(sharded, "PARTITION_SHARDS", 1)
     write_files(tmp_path, {"good.csv": "a,label\n" + "1,x\n" * 600, "bad.csv": "a,label\n" + "2,x\n" * 600 + "3,\n"})
-    with offline_ipfs(StoreOptions(data_dir=tmp_path)) as ipfs:
+    with offline_ipfs(tmp_path) as ipfs:
         cid = importing.create(ipfs, str(tmp_path / "good.csv"), ReadOptions(), license_name="", report=print)
         with pytest.raises(InvalidDataError, match="line 602"):
             importing.create(ipfs, str(tmp_path / "bad.csv"), ReadOptions(), license_name="", report=print)

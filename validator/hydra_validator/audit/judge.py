@@ -14,6 +14,7 @@ from hydra_node.chain.bindings.structs import Ballot, Result
 from hydra_node.chain.contracts.lifecycle import job_state
 from hydra_node.compute.engine.attachments import execution_hash
 from hydra_node.errors import HydraError
+from hydra_node.events import Notice
 from hydra_node.ipfs.blockstore import tags
 from hydra_node.ipfs.errors import ContentNotFoundError
 from hydra_node.ipfs.ipld.cid import Cid
@@ -32,6 +33,7 @@ from hydra_validator.audit.timing import Timing
 from hydra_validator.audit.workbench import Workbench, accusation_tag, journal_of
 from hydra_validator.committee.judge import Inputs, Judge, Opinion, ProposedResult, Services
 from hydra_validator.committee.retention import keep
+from hydra_validator.events import Audited, Topic
 
 
 class TrainingJudge(Judge):
@@ -186,7 +188,7 @@ class TrainingJudge(Judge):
                 trace = await round_.trace()
         except (HydraError, OSError) as error:  # OSError covers the timeout and a full disk
             reason = str(error) or "timed out"
-            self._report("no_witness", f"voting without a witness, which forfeits the fee: {reason}")
+            self._report(Notice(f"voting without a witness, which forfeits the fee: {reason}", Topic.NO_WITNESS))
             return 0
         return int.from_bytes(execution_hash(trace, "validator", vote.vote_id)[:8], signed=True)
 
@@ -198,7 +200,7 @@ class TrainingJudge(Judge):
         await bench.transfer(lambda: keep(host, self.job_id, host.ipfs.put_block(cid, block)))
         steps = inputs.previous.steps + sum(len(segment.metrics) for segment in inputs.segments)
         text = f"{pluralize(steps, 'certified step')}, {pluralize(len(inputs.judgments), 'accusation')}"
-        self._report("audited", text, steps=steps, penalties=len(result.penalties))
+        self._report(Audited(text, steps=steps, penalties=len(result.penalties)))
         return result
 
     async def _load(self) -> Workbench:

@@ -11,6 +11,7 @@ from hydra_node.allreduce.core.policy import Roster
 from hydra_node.allreduce.core.record import StepRecord
 from hydra_node.chain.bindings.events import Accused, RoundOpened, RoundSettled
 from hydra_node.chain.contracts.lifecycle import job_state
+from hydra_node.events import Notice
 from hydra_node.protocol.jobs.accusation_outcome import open_accusations
 from hydra_node.protocol.jobs.admission import Enrollment, committee_peers, enrollment_of
 from hydra_node.protocol.jobs.head import Head, head_of
@@ -29,6 +30,7 @@ from hydra_validator.audit.sampling import Sampling
 from hydra_validator.audit.sandboxed import FollowerLostError, OfferedStep, Passed, Refuted
 from hydra_validator.audit.timing import Timing
 from hydra_validator.audit.workbench import Workbench
+from hydra_validator.events import AccusationJudged, StepRefused, Topic
 
 
 @dataclass
@@ -138,7 +140,7 @@ class CommitteeMember:
             except FollowerLostError:
                 self._position = None
             except CouldNotCheckError as error:
-                self._report("input_missing", str(error))
+                self._report(Notice(str(error), Topic.INPUT_MISSING))
                 await self._watch.until_time(self._watch.now + RETRY_SECONDS)
 
     async def _advance(self) -> bool:
@@ -210,7 +212,7 @@ class CommitteeMember:
         if isinstance(error, FollowerLostError):
             raise error
         if not offer.is_stored:
-            self._report("step_refused", f"step {number} is not accepted: {error}", step=number)
+            self._report(StepRefused(f"step {number} is not accepted: {error}", step=number))
             if not isinstance(error, InvalidStepError | CouldNotCheckError):
                 self._position = None  # it may have stopped halfway through the step
         elif not isinstance(error, InvalidStepError):
@@ -265,13 +267,13 @@ class CommitteeMember:
             try:
                 judgment = await self._bench.judgment(accused)
             except Exception as error:  # noqa: BLE001  a stranger's file must not stop this member's other duties
-                self._report("input_missing", f"could not check accusation {accused.number}: {error}")
+                self._report(Notice(f"could not check accusation {accused.number}: {error}", Topic.INPUT_MISSING))
                 await self._watch.until_time(self._watch.now + RETRY_SECONDS)
                 continue
             self._certifier.on_convicted(judgment.culprits)
             self._replayer.accused.update(judgment.culprits)
             outcome = f"convicts {', '.join(judgment.culprits)}" if judgment.culprits else "proves nothing"
-            self._report("judged", f"accusation {accused.number} {outcome}", culprits=list(judgment.culprits))
+            self._report(AccusationJudged(f"accusation {accused.number} {outcome}", culprits=list(judgment.culprits)))
             return
 
     # Observing the chain and the trainers

@@ -20,6 +20,7 @@ from hydra_validator.audit import sandboxed
 from hydra_validator.audit.backlog import Backlog
 from hydra_validator.audit.replayer import Replayer, work_of
 from hydra_validator.audit.workbench import Workbench
+from hydra_validator.events import StepsSkipped
 
 
 class MissedSteps:
@@ -60,7 +61,7 @@ class MissedSteps:
                     await self._draw_from_segment(certification)
         except HydraError as error:
             text = f"could not sample all of the steps {self.step:,} to {head.step - 1:,}: {error}"
-            bench.report("steps_skipped", text, first=self.step, stop=head.step)
+            bench.report(StepsSkipped(text, first=self.step, stop=head.step))
         self._move_to(head.step, head.state)
 
     async def _draw_from_segment(self, certification: Certification) -> None:

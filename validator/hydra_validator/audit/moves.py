@@ -15,6 +15,7 @@ from hydra_node.chain.bindings.events import Accepted, CommitteeDrawn
 from hydra_node.chain.bindings.structs import Attempt, Certificate
 from hydra_node.chain.contracts.moves import Move, move_digest, signer_of
 from hydra_node.errors import HydraError
+from hydra_node.events import Notice
 from hydra_node.p2p.errors import MalformedFrameError, PeerError
 from hydra_node.p2p.identity import PeerId
 from hydra_node.p2p.tasks import in_background
@@ -25,6 +26,7 @@ from hydra_node.protocol.jobs.segments import SignedStep, encode_segment, store_
 from hydra_validator.audit.certifier import Certifier
 from hydra_validator.audit.replayer import work_of
 from hydra_validator.audit.workbench import Workbench
+from hydra_validator.events import HeadCertified, HeadRestarted, Topic
 
 ANSWER_SECONDS = 5.0
 MAX_NAMED_ONLINE = 1024
@@ -111,7 +113,7 @@ class HeadMover:
             if signatures is not None and await self._watch.call(self._send, head.link, move, signatures):
                 self._announce(head, move)
         except HydraError as error:
-            self._bench.report("move_failed", f"could not move the head: {error}")
+            self._bench.report(Notice(f"could not move the head: {error}", Topic.MOVE_FAILED))
 
     @contextlib.contextmanager
     def answering(self) -> Iterator[None]:
@@ -233,7 +235,9 @@ class HeadMover:
     def _announce(self, head: Head, move: Move) -> None:
         report = self._bench.report
         if isinstance(move, Certificate):
-            report("certified", f"certified {move.step:,} of {self._bench.spec.steps:,} steps", steps=move.step)
+            report(HeadCertified(f"certified {move.step:,} of {self._bench.spec.steps:,} steps", steps=move.step))
         else:
             text = f"attempt {head.attempt + 1} begins at step {head.step:,}"
-            report("restarted", text, attempt=head.attempt + 1, roster=move.roster, expelled=move.expelled)
+            report(
+                HeadRestarted(text, attempt=head.attempt + 1, roster=list(move.roster), expelled=list(move.expelled))
+            )

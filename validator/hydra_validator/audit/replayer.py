@@ -13,6 +13,7 @@ from typing import NamedTuple
 from hydra_node.allreduce.core import record as records
 from hydra_node.chain.enums import Role
 from hydra_node.errors import HydraError
+from hydra_node.events import Notice
 from hydra_node.protocol.jobs import accusations
 from hydra_node.protocol.jobs.admission import enrollment_of
 from hydra_validator.audit import sandboxed
@@ -20,6 +21,7 @@ from hydra_validator.audit.backlog import Backlog
 from hydra_validator.audit.sampling import Replay, StepWork
 from hydra_validator.audit.sandboxed import Refuted
 from hydra_validator.audit.workbench import Workbench
+from hydra_validator.events import Convicted, Replayed, Topic
 
 RETRY_SECONDS = 15
 
@@ -106,9 +108,7 @@ class Replayer:
             self._backlog.finish(replay, refuted.culprits if refuted else ())
             self._delete_unneeded(needed)
             whole = replay.peer is None
-            bench.report(
-                "replayed", "", step=replay.step, samples=replay.samples, whole=whole, seconds=progress.seconds
-            )
+            bench.report(Replayed("", step=replay.step, samples=replay.samples, whole=whole, seconds=progress.seconds))
         return True
 
     def accuse(self, number: int, record: bytes, false: Refuted) -> None:
@@ -118,7 +118,7 @@ class Replayer:
         self._unsent.append(_Finding(record, false.evidence, frozenset(offences)))
         self._on_convicted(offences)
         for wallet, offence in offences.items():
-            self._bench.report("convicted", f"step {number} is false: {wallet} {offence}", step=number, trainer=wallet)
+            self._bench.report(Convicted(f"step {number} is false: {wallet} {offence}", step=number, trainer=wallet))
 
     async def _keep_replaying(self) -> None:
         while True:
@@ -130,7 +130,7 @@ class Replayer:
                     pass
                 self._has_work.clear()
             except HydraError as error:
-                self._bench.report("input_missing", str(error))
+                self._bench.report(Notice(str(error), Topic.INPUT_MISSING))
                 await self._watch.until_time(self._watch.now + RETRY_SECONDS)
 
     async def _keep_accusing(self) -> None:
@@ -141,7 +141,7 @@ class Replayer:
                 await self._send(finding)
             except HydraError as error:
                 self._cannot_accuse = True
-                self._bench.report("accusation_delayed", f"cannot accuse yet: {error}")
+                self._bench.report(Notice(f"cannot accuse yet: {error}", Topic.ACCUSATION_DELAYED))
                 await self._watch.until_time(self._watch.now + RETRY_SECONDS)
             else:
                 self._cannot_accuse = False

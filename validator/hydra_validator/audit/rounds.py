@@ -9,6 +9,7 @@ from typing import TypeVar
 
 from hydra_node.allreduce.core import record as records
 from hydra_node.chain.bindings.events import Accused, RoundOpened, RoundSettled
+from hydra_node.events import Notice
 from hydra_node.ipfs.errors import ContentNotFoundError, StorageError
 from hydra_node.p2p.tasks import in_background
 from hydra_node.protocol import settlements
@@ -28,6 +29,7 @@ from hydra_validator.audit import sandboxed
 from hydra_validator.audit.reports import Finding, Holdings, Reports
 from hydra_validator.audit.settlement import PaidSegment, RoundInputs
 from hydra_validator.audit.workbench import Workbench
+from hydra_validator.events import Topic
 
 STATE_SHARE = 1 / 4
 """The part of a window for which anything else waits for the state at the head."""
@@ -80,7 +82,7 @@ class TrainingRound:
         segments = self._read_segments(len(self.certifications))
         for error in await asyncio.gather(segments, state, *accusations, return_exceptions=True):
             if isinstance(error, BaseException):
-                self._bench.report("input_missing", f"could not check an input: {error}")
+                self._bench.report(Notice(f"could not check an input: {error}", Topic.INPUT_MISSING))
 
     def holdings(self) -> Holdings:
         """Return this validator's report."""

@@ -14,6 +14,7 @@ from hydra_node.chain.bindings.structs import Ballot, CampaignTerms, Job, Result
 from hydra_node.chain.contracts import ceilings, lifecycle
 from hydra_node.datasets.errors import MalformedSubmissionError
 from hydra_node.errors import HydraError, UnsupportedModelError
+from hydra_node.events import Notice
 from hydra_node.ipfs.blockstore import tags
 from hydra_node.ipfs.errors import ContentNotFoundError, InvalidCidError, MalformedNodeError, TooLargeError
 from hydra_node.ipfs.ipld import dag
@@ -44,6 +45,7 @@ from hydra_validator.committee.judge import (
 from hydra_validator.committee.retention import keep
 from hydra_validator.committee.votes import proposal_of
 from hydra_validator.committee.workers import StoreAccess
+from hydra_validator.events import CampaignScored, SubmissionRefused, Topic
 from hydra_validator.scoring import report
 from hydra_validator.scoring.score import MAX_REFERENCE, CampaignScore, InvalidReferenceError, seed_of
 
@@ -149,7 +151,7 @@ class CampaignJudge(Judge):
         scorable = await self._scorable()
         for reveal in payloads.held.union(payloads.unchecked).intersection(reveals) - scorable:
             text = f"could not check submission {reveal.id}: its sandbox crashed or was stopped"
-            self.services.report("input_missing", text, {"job": self.job_id, "submission": reveal.id})
+            self.services.report(Notice(text, Topic.INPUT_MISSING, job=self.job_id, submission=reveal.id))
         bitmap = sum(submission_bit(reveal.id) for reveal in scorable)
         return bitmap.to_bytes(self._report_bytes, "little")
 
@@ -328,7 +330,7 @@ class CampaignJudge(Judge):
         try:
             await self._evaluate(opened, await self._scorable())
         except HydraError as error:  # the report is due in any case
-            self.services.report("scoring_failed", f"campaign {self.job_id}: {error}", {"job": self.job_id})
+            self.services.report(Notice(f"campaign {self.job_id}: {error}", Topic.SCORING_FAILED, job=self.job_id))
 
     async def _header(self, opened: RoundOpened) -> report.ReportHeader:
         policy = (await self._load()).policy
@@ -424,12 +426,13 @@ class CampaignJudge(Judge):
         return found
 
     def _report_score(self, opened: RoundOpened, score: CampaignScore, result: Result) -> None:
-        about = {"job": self.job_id, "round": opened.round}
+        report = self.services.report
         for entry in score.submissions:
             if entry.fault:
-                fields = {**about, "submission": entry.submission_id, "reason": entry.fault}
-                self.services.report("submission_refused", f"submission {entry.submission_id}: {entry.fault}", fields)
+                number = entry.submission_id
+                text = f"submission {number}: {entry.fault}"
+                report(SubmissionRefused(text, entry.fault, job=self.job_id, round=opened.round, submission=number))
         accepted = pluralize(sum(sum(entry.accepted) for entry in score.submissions), "item")
         text = f"campaign {self.job_id}: {accepted} accepted in {pluralize(len(score.submissions), 'submission')}"
-        fields = {**about, "root": result.root.hex(), "total_wei": result.total, "report": result.evidence_cid}
-        self.services.report("scored", text, fields)
+        root = result.root.hex()
+        report(CampaignScored(text, root, result.total, result.evidence_cid, job=self.job_id, round=opened.round))

@@ -10,7 +10,7 @@ from typing import Any, Self
 import numpy as np
 
 from hydra_node.chain.contracts.client import ChainClient
-from hydra_node.cli.console.node_options import SwarmOptions
+from hydra_node.client.node import Node
 from hydra_node.datasets.items import Item
 from hydra_node.datasets.readers import ReadOptions, Report
 from hydra_node.datasets.readers.table import open_table
@@ -48,9 +48,9 @@ class LocalCampaign:
             return cls(schema, to_items(table, schema))
 
     @classmethod
-    async def fetch(cls, client: ChainClient, swarm: SwarmOptions, campaign: int, report: Report) -> Self:
+    async def fetch(cls, client: ChainClient, node: Node, campaign: int, report: Report) -> Self:
         """Fetch a campaign's inputs from peers. Raises NoSuchCampaignError, StorageError or UnsupportedModelError."""
-        async with swarm.ephemeral_host(client) as host:
+        async with node.ephemeral(client) as host:
             policy = await fetch_policy(client, host, campaign)
             reference = await asyncio.to_thread(load_reference, host.ipfs, policy)
             known = await asyncio.to_thread(_files_from_hub, policy, report)

@@ -13,6 +13,8 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Any, NoReturn, TypeVar, TypeVarTuple
 
+from msgspec import structs
+
 from hydra_node.chain.abi.reverts import RevertedError, TokenRefusedError
 from hydra_node.chain.bindings import events
 from hydra_node.chain.bindings.structs import Ballot, Job
@@ -23,6 +25,8 @@ from hydra_node.chain.enums import Review, Role
 from hydra_node.chain.events.base import E
 from hydra_node.chain.wallet.secrets import SecretStore
 from hydra_node.errors import HydraError
+from hydra_node.events import Appealed, Collected, Event, Notice
+from hydra_node.events import Topic as CommonTopic
 from hydra_node.p2p.tasks import in_background, race
 from hydra_node.protocol.settlements import round_stage
 from hydra_node.system.logs import bind_context
@@ -30,6 +34,7 @@ from hydra_validator.committee import funds, retention
 from hydra_validator.committee.judge import Inputs, Judge, Opinion, ProposedResult, UnsuitableJobError
 from hydra_validator.committee.policy import Policy, StakeCover, spent_on_appeals, stake_cover
 from hydra_validator.committee.votes import ABSTENTION, SealedBallot, inputs_of, proposal_of, schedule
+from hydra_validator.events import Checked, RoundFinal, Topic, VoteRevealed
 
 RETRY_SECONDS = 0.25
 MAX_RETRY_SECONDS = 15.0
@@ -117,10 +122,14 @@ class JobAgent:
             async with self._services.collecting:
                 amount = await self._watch.call(funds.collect_fees, self._client, self._job_id)
         except TokenRefusedError as error:  # it is tried again after the next job
-            self._notify("claim_refused", f"{error}. The fees stay in escrow for: {self._client.command('claim')}")
+            self._notify(
+                Notice(
+                    f"{error}. The fees stay in escrow for: {self._client.command('claim')}", CommonTopic.CLAIM_REFUSED
+                )
+            )
             return
         if amount:
-            self._notify("collected", f"collected {self._client.currency.format(amount)}", amount_wei=amount)
+            self._notify(Collected(f"collected {self._client.currency.format(amount)}", amount_wei=amount))
 
     # Accepting
 
@@ -149,11 +158,11 @@ class JobAgent:
             if await self._send(self._client.committees, "decline", self._job_id, committee.draw, reason):
                 self._compute_seconds = None
                 await asyncio.to_thread(retention.release, self._services, self._job_id)
-            self._notify("declined", f"declined: {error}")
+            self._notify(Notice(f"declined: {error}", Topic.DECLINED))
             return
         if await self._send(self._client.committees, "accept", self._job_id, committee.draw):
             show = self._client.currency.format
-            self._notify("accepted", f"accepted for a fee of {show(fee)}; allocated {show(allocation)}")
+            self._notify(Notice(f"accepted for a fee of {show(fee)}; allocated {show(allocation)}", Topic.ACCEPTED))
 
     async def _appraise(self, fee: int) -> int:
         """Return the stake that accepting allocates, if the job is worth it. The cheap checks come first."""
@@ -255,7 +264,9 @@ class JobAgent:
         await self._finish_following(opened)
         gas = _GAS + _GAS_PER_REPORT_BYTE * len(holdings)
         if await self._send(self._client.voting, "report", opened.vote_id, holdings, gas=gas):
-            self._notify("reported", "reported its inputs" if holdings else "could not check the inputs", opened)
+            self._notify(
+                Notice("reported its inputs" if holdings else "could not check the inputs", Topic.REPORTED), opened
+            )
 
     async def _finish_following(self, opened: events.VoteOpened) -> None:
         """Keep a closing round open for this member's last findings, but not at the cost of its report."""
@@ -301,13 +312,13 @@ class JobAgent:
                 ballot = await self._in_time(work, current().report_end, lambda: current().commit_end)
             except UnsuitableJobError as error:
                 ballot = ABSTENTION
-                self._notify("abstained", f"abstaining, which forfeits the fee: {error}", opened)
+                self._notify(Notice(f"abstaining, which forfeits the fee: {error}", Topic.ABSTAINED), opened)
             sealed = SealedBallot(ballot, SecretStore.new_salt())
             # The ballot is on disk before its commitment is sent, and a retry reuses it. A validator may commit only
             # once, so after a crash it could not reveal without this salt.
             await self._watch.call(sealed.save, self._secrets, self._key(opened))
         if await self._send(self._client.voting, "commit", vote_id, sealed.commitment(self._client, vote_id)):
-            self._notify("committed", "committed", opened)
+            self._notify(Notice("committed", Topic.COMMITTED), opened)
 
     async def _ballot(self, inputs: Inputs, contested: ProposedResult | None) -> Ballot:
         """Return the honest ballot. This is the hook that `adversaries` overrides to vote falsely."""
@@ -316,12 +327,14 @@ class JobAgent:
     async def _reveal(self, opened: events.VoteOpened) -> None:
         sealed = await self._watch.call(SealedBallot.load, self._secrets, self._key(opened))
         if sealed is None:
-            self._notify_once("ballot_lost", "cannot reveal: the ballot is not in this data directory", opened)
+            self._notify_once(
+                Notice("cannot reveal: the ballot is not in this data directory", Topic.BALLOT_LOST), opened
+            )
             return
         result = sealed.ballot.result
         gas = _GAS + _GAS_PER_PENALTY * len(result.penalties)
         if await self._send(self._client.voting, "reveal", opened.vote_id, sealed.ballot, sealed.salt, gas=gas):
-            self._notify("revealed", "revealed", opened, root=result.root.hex(), total_wei=result.total)
+            self._notify(VoteRevealed("revealed", root=result.root.hex(), total_wei=result.total), opened)
 
     # Appealing
 
@@ -355,7 +368,7 @@ class JobAgent:
                 # or that crashes the sandbox.
                 check = Opinion.TIMED_OUT
             self._checks[vote_id] = check
-            self._notify("checked", f"the proposed result {check.value}", proposed, check=check.name.lower())
+            self._notify(Checked(f"the proposed result {check.value}", check=check.name.lower()), proposed)
         if self._checks[vote_id].warrants_appeal:
             async with self._services.appealing:
                 await self._appeal(proposed)
@@ -369,11 +382,11 @@ class JobAgent:
         if not self._policy.affords_appeal(self._checks[proposed.vote_id], fee, stake, spent):
             remedy = f"raise --appeal-budget, or run: hydra-validator verify {self._job_id} --appeal"
             cost = self._client.currency.format(fee, "up")
-            self._notify_once("appeal_skipped", f"an appeal costs {cost}; {remedy}", proposed)
+            self._notify_once(Notice(f"an appeal costs {cost}; {remedy}", Topic.APPEAL_SKIPPED), proposed)
         elif self._stage() == proposed:
             await self._watch.call(actions.appeal, self._client, self._job_id, proposed.round)
             await self._watch.call(self._history.refresh)
-            self._notify("appealed", f"appealed for {self._client.currency.format(fee)}", proposed)
+            self._notify(Appealed(f"appealed for {self._client.currency.format(fee)}", fee_wei=fee), proposed)
 
     # Calls that anybody may make
 
@@ -438,7 +451,7 @@ class JobAgent:
             except Exception as error:  # noqa: BLE001  reported and retried
                 on_error(error)
                 _log.debug("job %d failed", self._job_id, exc_info=True)
-                self._notify("retrying", f"retrying after {type(error).__name__}: {error}")
+                self._notify(Notice(f"retrying after {type(error).__name__}: {error}", Topic.RETRYING))
             await asyncio.sleep(pause)
             pause = min(2 * pause, MAX_RETRY_SECONDS)
 
@@ -487,24 +500,26 @@ class JobAgent:
 
     def _notify_outcomes(self) -> None:
         for event in self._find(events.RoundSettled):
-            self._notify_once("round_settled", "settled", event, last=event.result.last)
+            self._notify_once(RoundFinal("settled", last=event.result.last), event)
         for failed in self._find(events.RoundFailed):
-            self._notify_once("round_failed", "ended without a result", failed)
+            self._notify_once(Notice("ended without a result", Topic.ROUND_FAILED), failed)
         for slashed in self._find(events.Slashed, role=Role.VALIDATOR, operator=self._me):
             self._notify_once(
-                "slashed", f"lost {self._client.currency.format(slashed.amount)} of stake for backing a false result"
+                Notice(
+                    f"lost {self._client.currency.format(slashed.amount)} of stake for backing a false result",
+                    Topic.SLASHED,
+                )
             )
 
-    def _notify_once(self, kind: str, text: str, about: _InRound | None = None, **fields: object) -> None:
+    def _notify_once(self, event: Event, about: _InRound | None = None) -> None:
         """Notify the operator of something that the agent finds again on every pass."""
-        key = f"{about and about.round} {text}"
+        key = f"{about and about.round} {event.message}"
         if key not in self._notified:
             self._notified.add(key)
-            self._notify(kind, text, about, **fields)
+            self._notify(event, about)
 
-    def _notify(self, kind: str, text: str, about: _InRound | None = None, **fields: object) -> None:
+    def _notify(self, event: Event, about: _InRound | None = None) -> None:
         """Tell the operator what has happened. Nothing is sent to the chain."""
         if about is not None:
-            text = f"round {about.round}: {text}"
-            fields["round"] = about.round
-        self._services.report_job(self._job_id, kind, text, **fields)
+            event = structs.replace(event, message=f"round {about.round}: {event.message}", round=about.round)
+        self._services.report_job(self._job_id, event)

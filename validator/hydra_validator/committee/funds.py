@@ -19,8 +19,10 @@ from hydra_node.chain.contracts.projection import validator_weights
 from hydra_node.chain.enums import Role
 from hydra_node.chain.rpc.clock import format_timestamp
 from hydra_node.errors import HydraError
+from hydra_node.events import Notice
 from hydra_validator.committee import resources
 from hydra_validator.committee.judge import Services
+from hydra_validator.events import StakeReady, Topic
 
 RETRY_SECONDS = 10
 MAX_RETRY_SECONDS = 3600
@@ -49,7 +51,7 @@ def top_up(services: Services, target: int) -> None:
     except resources.MachineTooSmallError as error:
         if missing:
             raise
-        services.report("machine_too_small", str(error), {})  # stopping would abandon accepted jobs
+        services.report(Notice(str(error), Topic.MACHINE_TOO_SMALL))  # stopping would abandon accepted jobs
 
     text = f"total stake: {client.currency.format(total)}"
     if missing:
@@ -64,7 +66,7 @@ def top_up(services: Services, target: int) -> None:
         maturity = client.stakes.maturity_seconds()
         if maturity:
             text += f"; the new stake counts from {format_timestamp(staked.timestamp + maturity)}"
-    services.report("staked", text, {"stake_wei": total})
+    services.report(StakeReady(text, stake_wei=total))
 
 
 async def maintain_weights(services: Services) -> None:
@@ -84,7 +86,7 @@ async def maintain_weights(services: Services) -> None:
             await watch.call(_limit_weights, watch.client)
             pause = RETRY_SECONDS
         except HydraError as error:
-            services.report("retrying", f"retrying in {pause} s after {error}", {})
+            services.report(Notice(f"retrying in {pause} s after {error}", Topic.RETRYING))
             due_at = watch.now + pause
             pause = min(2 * pause, MAX_RETRY_SECONDS)
 
@@ -100,7 +102,7 @@ def _renew(services: Services) -> float:
         has_lapsed = account.warned and client.address not in validator_weights(client.history)
         client.send(client.stakes.call("renew", gas=_WEIGHT_GAS))
         text = "had lapsed, and matures anew" if has_lapsed else "is renewed"
-        services.report("renewed", f"this validator's weight {text}", {})
+        services.report(Notice(f"this validator's weight {text}", Topic.RENEWED))
     return math.inf
 
 
@@ -132,7 +134,7 @@ def _mature(services: Services) -> float:
         return matures_at
     if matures_at:
         client.stakes.mature(client.address)
-        services.report("matured", "all of this validator's stake now counts", {})
+        services.report(Notice("all of this validator's stake now counts", Topic.MATURED))
     return math.inf
 
 

@@ -7,15 +7,18 @@ from dataclasses import dataclass, field
 from enum import Enum
 from typing import Self, TypeVar
 
+from msgspec import structs
+
 from hydra_node.chain.bindings.events import RoundOpened
 from hydra_node.chain.bindings.structs import Ballot, Result
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.errors import HydraError
+from hydra_node.events import Event, Listener
 from hydra_node.p2p.host import Host
 from hydra_node.protocol.campaigns.keys import KeyExchange
 from hydra_validator.committee.workers import Workers
 from hydra_validator.rewards import split
-from hydra_validator.watch import Report, Watch
+from hydra_validator.watch import Watch
 
 MAX_REPORT_BYTES = 32_768  # that the contract accepts
 LOST_INPUT_DIVISOR = 2
@@ -83,7 +86,7 @@ class Services:
     watch: Watch
     host: Host
     keys: KeyExchange
-    report: Report
+    report: Listener
     device: str = "cpu"
     cluster: str = ""
     workers: Workers = field(default_factory=Workers)
@@ -91,12 +94,12 @@ class Services:
     collecting: asyncio.Lock = field(default_factory=asyncio.Lock)
 
     @classmethod
-    def create(cls, host: Host, client: ChainClient, report: Report, device: str = "cpu", cluster: str = "") -> Self:
+    def create(cls, host: Host, client: ChainClient, report: Listener, device: str = "cpu", cluster: str = "") -> Self:
         return cls(Watch(client, report), host, KeyExchange(host, client), report, device, cluster)
 
-    def report_job(self, job_id: int, kind: str, text: str, /, **fields: object) -> None:
+    def report_job(self, job_id: int, event: Event) -> None:
         """Tell the operator about a job."""
-        self.report(kind, text and f"job {job_id}: {text}", {"job": job_id, **fields})
+        self.report(structs.replace(event, message=event.message and f"job {job_id}: {event.message}", job=job_id))
 
 
 class Judge(ABC):

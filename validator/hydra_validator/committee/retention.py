@@ -15,6 +15,7 @@ from hydra_node.chain.contracts.lifecycle import job_state, retained_until
 from hydra_node.chain.deployment import chain_name
 from hydra_node.chain.enums import Kind
 from hydra_node.errors import HydraError
+from hydra_node.events import Notice
 from hydra_node.ipfs.blockstore import tags
 from hydra_node.ipfs.ipld.cid import MAX_BLOCK_BYTES, Cid
 from hydra_node.p2p.host import Host
@@ -24,6 +25,7 @@ from hydra_node.protocol.jobs.job import pin
 from hydra_node.system.filesystem import private_directory, write_private
 from hydra_validator.committee.judge import Services, UnsuitableJobError
 from hydra_validator.committee.resources import free_disk
+from hydra_validator.events import ModelKept, Topic
 
 DAY_SECONDS = 86_400
 RETRY_SECONDS = 600
@@ -99,7 +101,7 @@ async def fetch_results(services: Services) -> None:
                     await _fetch_result(services, job_id)
             except (HydraError, OSError) as error:
                 retry_at[job_id] = watch.now + RETRY_SECONDS
-                services.report_job(job_id, "result_not_kept", str(error))
+                services.report_job(job_id, Notice(str(error), Topic.RESULT_NOT_KEPT))
 
 
 async def _fetch_result(services: Services, job_id: int) -> None:
@@ -113,7 +115,7 @@ async def _fetch_result(services: Services, job_id: int) -> None:
         except NoModelError:
             return
         until = retained_until(client.history, job_id)
-        services.report_job(job_id, "model_kept", f"keeping the model {model}", cid=str(model), until_at=until)
+        services.report_job(job_id, ModelKept(f"keeping the model {model}", cid=str(model), until_at=until))
 
 
 async def delete_expired(services: Services) -> None:
@@ -128,7 +130,7 @@ async def delete_expired(services: Services) -> None:
             try:
                 await asyncio.to_thread(_delete_expired, services)
             except (HydraError, OSError) as error:
-                services.report("cleanup_failed", f"cannot delete expired data; retrying tomorrow: {error}", {})
+                services.report(Notice(f"cannot delete expired data; retrying tomorrow: {error}", Topic.CLEANUP_FAILED))
 
 
 def _delete_expired(services: Services) -> None:

@@ -4,7 +4,6 @@ A deployment without that contract is a devnet, and uses block hashes.
 """
 
 import asyncio
-import os
 import ssl
 from concurrent.futures import ThreadPoolExecutor
 
@@ -19,7 +18,6 @@ from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.events.base import Event
 from hydra_node.errors import HydraError
 
-RELAYS_VARIABLE = "HYDRA_DRAND"
 _EVMNET = "04f1e9062b8a81f848fded9c12306733282b2727ecced50032187751166ec8c3"
 _PUBLIC_RELAYS = [f"https://{host}.drand.sh/{_EVMNET}" for host in ("api", "api2", "api3")]
 _TIMEOUT = 5.0
@@ -47,7 +45,7 @@ def seed_after(client: ChainClient, event: Event) -> bytes:
     beacon = _drand(client)
     if beacon is None:
         return event.block_hash
-    _, seed = _fetch(beacon, beacon.round_after(event.timestamp))
+    _, seed = _fetch(client, beacon, beacon.round_after(event.timestamp))
     return seed
 
 
@@ -61,7 +59,7 @@ def relay(client: ChainClient, request: DrawRequested) -> None:
     """Bring the seed of a committee's draw on chain, unless it is there. Raises SeedUnavailableError."""
     beacon = _drand(client)
     if beacon is not None and awaits_relay(client, request):
-        signature, _ = _fetch(beacon, request.seed_request)
+        signature, _ = _fetch(client, beacon, request.seed_request)
         beacon.relay(request.seed_request, signature)
 
 
@@ -70,7 +68,7 @@ def check_relays(client: ChainClient) -> str:
     beacon = _drand(client)
     if beacon is None:
         return "block hashes, which are safe only on a devnet"
-    _fetch(beacon, 1)
+    _fetch(client, beacon, 1)
     return "a relay serves valid rounds of drand"
 
 
@@ -79,10 +77,10 @@ def _drand(client: ChainClient) -> DrandBeacon | None:
     return DrandBeacon(client.rpc, address, client.sender) if address else None
 
 
-def _fetch(beacon: DrandBeacon, number: int) -> tuple[bytes, bytes]:
+def _fetch(client: ChainClient, beacon: DrandBeacon, number: int) -> tuple[bytes, bytes]:
     """Return a round's signature and seed, from the first relay that tells the truth."""
     failures = set()
-    for url in os.environ.get(RELAYS_VARIABLE, "").replace(",", " ").split() or _PUBLIC_RELAYS:
+    for url in client.drand_relays or _PUBLIC_RELAYS:
         try:
             answer = msgspec.json.decode(_download(f"{url.rstrip('/')}/public/{number}"), type=_Answer)
             signature = bytes.fromhex(answer.signature)

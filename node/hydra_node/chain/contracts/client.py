@@ -1,6 +1,7 @@
 """`ChainClient`, the entry point to all contracts of a deployment."""
 
 import hashlib
+from collections.abc import Sequence
 from contextlib import AbstractContextManager
 from functools import cached_property
 from pathlib import Path
@@ -70,6 +71,7 @@ class ChainClient:
         self.deployment = deployment
         self.events = EventLog(rpc, deployment, with_transfers=with_transfers)
         self.sender = sender
+        self.drand_relays: Sequence[str] = ()  # the public ones
         if sender is not None:
             sender.tracker.decoder = LogDecoder(rpc, deployment.addresses)
 

@@ -57,7 +57,8 @@ def read_password(file: Path | None = None, *, prompt: str = "Wallet password: "
     if sys.stdin is None or not sys.stdin.isatty():
         raise PasswordMissingError(
             "no wallet password was provided and there is no terminal to prompt on",
-            remedy=f"set {PASSWORD_FILE_VARIABLE} to a file that holds it, or {PASSWORD_VARIABLE}",
+            remedy=f"set {PASSWORD_FILE_VARIABLE} to a file that holds it, or {PASSWORD_VARIABLE}; "
+            "in Python, pass password= to Client",
         )
     password = _checked(Password(getpass.getpass(prompt)), "the prompt")
     if confirm and getpass.getpass("Confirm password: ") != password:

@@ -1,52 +1,28 @@
 """`hydra-node campaign`: create and manage data campaigns."""
 
-import asyncio
-from collections.abc import Sequence
-from dataclasses import dataclass, replace
-from datetime import timedelta
+from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Annotated, Any
 
 import typer
 
-from hydra_node.chain.bindings.events import Revealed
-from hydra_node.chain.bindings.structs import CampaignTerms
-from hydra_node.chain.contracts.client import ChainClient
-from hydra_node.chain.enums import Kind
-from hydra_node.cli.console import campaigns, session
-from hydra_node.cli.console.account_options import ChainOptions, SignerOptions
-from hydra_node.cli.console.campaigns import ScoringOptions, show_coverage
-from hydra_node.cli.console.data_options import FORMATS, ClassesOption, ScaleOption, SchemaOptions, warn_of_pixel_scale
-from hydra_node.cli.console.following import (
-    RequestIdOption,
-    cancel_job,
-    find_policy,
-    follow,
-    request_key,
-    resume,
-    resume_opening,
+from hydra_node.cli.console.client_options import (
+    ChainOptions,
+    NodeOptions,
+    SignerOptions,
+    SwarmOptions,
+    open_client,
 )
-from hydra_node.cli.console.jobs import UNAVAILABLE, NumberArgument, appeal_round, escrow_fields, require_job
-from hydra_node.cli.console.node_options import NodeOptions, SwarmOptions
-from hydra_node.cli.console.options import positive_amount, require_tokens
-from hydra_node.cli.console.output import InteractiveOutput, Output
-from hydra_node.datasets import items
-from hydra_node.datasets.items import Item
-from hydra_node.datasets.readers.table import open_table
-from hydra_node.errors import HydraError
-from hydra_node.p2p.host import Host
-from hydra_node.protocol.campaigns.capacity import Capacity, default_max_items
-from hydra_node.protocol.campaigns.coverage import GroupCounts, campaign_coverage, count_reference
-from hydra_node.protocol.campaigns.documents import download_scores
+from hydra_node.cli.console.data_options import FORMATS, ClassesOption, ScaleOption, SchemaOptions
+from hydra_node.cli.console.options import (
+    NumberArgument,
+    RequestIdOption,
+)
+from hydra_node.cli.console.output import InteractiveOutput, Output, labeled_state
+from hydra_node.cli.console.scoring import ScoringOptions, show_coverage
+from hydra_node.client.listing import UNAVAILABLE
+from hydra_node.client.requests import CONSENT, CampaignRequest
 from hydra_node.protocol.campaigns.policy import CampaignPolicy
-from hydra_node.protocol.campaigns.reading import infer_schema, to_items
-from hydra_node.protocol.campaigns.terms import Offer, check_campaign, default_bond, default_fee, default_window
-from hydra_node.protocol.campaigns.wants import parse_wants
-from hydra_node.protocol.claims import final_result
-from hydra_node.protocol.scoring_models.catalog import require_trusted
-from hydra_node.roles.sponsor.funding import Sponsor
-
-CONSENT = "I have the right to share this data, and everyone who appears in it has consented."
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -61,24 +37,8 @@ class CampaignOptions:
     window: Annotated[int | None, typer.Option(min=1, help="Seconds per phase of a vote. Default: by size.")] = None
     validator_fee: Annotated[str, typer.Option(help="The validators' part of --reward. Default: 5%.")] = ""
 
-    def quote(self, client: ChainClient, reward: int, capacity: Capacity) -> tuple[Offer, CampaignTerms]:
-        """Fill in the terms that the sponsor left open. Raises HydraError unless validators would accept them."""
-        max_items = self.max_items or default_max_items(capacity, self.window, client.ceilings)
-        capacity = replace(capacity, max_items=max_items)
-        fee = client.currency.parse(self.validator_fee) if self.validator_fee else default_fee(client, reward)
-        bond = client.currency.parse(self.bond) if self.bond else default_bond(client)
-        window = self.window or default_window(client, capacity.window)
-        offer = Offer(reward, fee, self.commit_seconds + self.reveal_seconds, window)
-        terms = CampaignTerms(self.reveal_seconds, max_items, self.max_submissions, bond)
-        capacity.check(window)
-        capacity.check_ceilings(client.ceilings)
-        require_tokens(client, reward + client.escrow.opening_fee(reward))
-        check_campaign(client, offer, terms)
-        return offer, terms
-
 
 def create(
-    context: typer.Context,
     reference: Annotated[Path, typer.Option(help=f"Clean examples, which become public: {FORMATS}.")],
     reward: Annotated[str, typer.Option(help="Total reward to escrow, such as 1000.")],
     title: Annotated[str, typer.Option(help="Short description of the requested data.")] = "training data",
@@ -107,75 +67,26 @@ def create(
 
     Example: hydra-node campaign create --reference clean.npz --reward 1000 --title "handwritten digits"
     """
-    with open_table(reference, columns.read_options(scale=scale, classes=classes), output.note) as table:
-        policy = CampaignPolicy.from_fields(
-            title=title,
-            item_schema=infer_schema(table, text_bytes=text_bytes, image_size=image_size),
-            reference="",
-            licences=tuple(licence),
-            consent=consent,
-            max_items=options.max_items or items.MAX_ITEMS,
-            max_items_each=max_items_each,
-            sealed=sealed,
-        )
-        schema = policy.item_schema
-        examples = to_items(table, schema)
-    packed = items.pack(schema, examples)
-    wants = parse_wants(scoring.want or (), schema)
-    client = node.client()
-    key = request_key(context, "reference", "encoder", "language_model")
-    resumed = resume_opening(client, key, output)
-    if resumed:
-        session.run(resume(node, client, output, resumed, wait=wait))
-        return
-
-    models = campaigns.locate_models(schema, scoring.encoder, scoring.language_model, output.note, civil=scoring.civil)
-    require_trusted(campaigns.read_located(models))  # or validators would decline, and the opening fee would be lost
-    sizes = {role: sum(path.stat().st_size for path in paths.values()) for role, (_, paths) in models.items()}
-    capacity = Capacity(schema, len(examples), options.max_submissions, 0, sizes)
-    offer, terms = options.quote(client, positive_amount(reward, client.currency), capacity)
-    decided = {
-        "max_items": terms.max_items,
-        "price_wei": positive_amount(price, client.currency) if price else None,
-        "wants": wants,
-        "reference_counts": count_reference(schema, wants, examples),
-    }
-    policy = CampaignPolicy.from_fields(**policy.to_dict() | decided)
-    _note_reference(output, policy, examples)
-    _confirm(client, output, policy, offer, terms)
-
-    async def open_and_follow() -> None:
-        async with node.shared(client) as host:
-            sponsor = Sponsor(host, client, output.reporter())
-            pinned = {role: await sponsor.add_model(*model) for role, model in models.items()}
-            published = policy.replace(reference=str(await sponsor.add(packed)), models=pinned)
-            number = await sponsor.open_campaign(published, offer, terms, key=key)
-            await follow(sponsor, node, output, number, wait=wait)
-
-    session.run(open_and_follow())
-
-
-def _note_reference(output: Output, policy: CampaignPolicy, examples: Sequence[Item]) -> None:
-    """Tell the sponsor what is weak about its reference set."""
-    campaigns.note_duplicates(output, examples)
-    campaigns.check_size(output, examples)
-    campaigns.note_wants(output, policy.item_schema, policy.wants, examples)
-    campaigns.note_blind_spots(output, policy.item_schema)
-    warn_of_pixel_scale(output, items.to_arrays(policy.item_schema, examples[:256])[0])
-
-
-def _confirm(
-    client: ChainClient, output: InteractiveOutput, policy: CampaignPolicy, offer: Offer, terms: CampaignTerms
-) -> None:
-    output.note(f"capacity: {terms.max_submissions} submissions of up to {terms.max_items:,} items")
-    if policy.sealed:
-        notice = timedelta(seconds=client.escrow.limits().notice_seconds + offer.window)
-        output.note(f"build the dataset within {notice} of the campaign's end: revoked submissions are then erased")
-    amount = client.currency.format
-    output.confirm(
-        f"Escrow {amount(offer.reward, 'exact')} for '{policy.title}', {amount(offer.validator_fee, 'up')} of it for "
-        f"validators, and pay an opening fee of {amount(client.escrow.opening_fee(offer.reward), 'up')}?"
+    request = CampaignRequest(
+        reference=reference,
+        reward=reward,
+        title=title,
+        columns=columns.read_options(scale=scale, classes=classes),
+        text_bytes=text_bytes,
+        image_size=image_size,
+        encoder=scoring.encoder,
+        language_model=scoring.language_model,
+        civil=scoring.civil,
+        wants=tuple(scoring.want or ()),
+        licenses=tuple(licence),
+        consent=consent,
+        sealed=sealed,
+        price=price,
+        max_items_each=max_items_each,
+        request_id=request_id,
+        **asdict(options),
     )
+    open_client(output, node).create_campaign(request, wait=wait)
 
 
 def wait(number: NumberArgument, node: NodeOptions, output: Output) -> None:
@@ -185,9 +96,7 @@ def wait(number: NumberArgument, node: NodeOptions, output: Output) -> None:
 
     Example: hydra-node campaign wait 1
     """
-    client = node.client()
-    require_job(client, number, Kind.CAMPAIGN)
-    session.run(resume(node, client, output, number))
+    open_client(output, node).campaign(number).wait()
 
 
 def cancel(number: NumberArgument, signer: SignerOptions, output: InteractiveOutput) -> None:
@@ -197,7 +106,7 @@ def cancel(number: NumberArgument, signer: SignerOptions, output: InteractiveOut
 
     Example: hydra-node campaign cancel 1
     """
-    cancel_job(signer.client(), number, Kind.CAMPAIGN, output)
+    open_client(output, signer).campaign(number).cancel()
 
 
 def appeal(number: NumberArgument, signer: SignerOptions, output: InteractiveOutput) -> None:
@@ -205,9 +114,7 @@ def appeal(number: NumberArgument, signer: SignerOptions, output: InteractiveOut
 
     Example: hydra-node campaign appeal 1
     """
-    client = signer.client()
-    require_job(client, number, Kind.CAMPAIGN)
-    appeal_round(client, number, client.settlements.round(number).number, output)
+    open_client(output, signer).campaign(number).appeal()
 
 
 def show(number: NumberArgument, chain: ChainOptions, swarm: SwarmOptions, output: Output) -> None:
@@ -215,31 +122,14 @@ def show(number: NumberArgument, chain: ChainOptions, swarm: SwarmOptions, outpu
 
     Example: hydra-node campaign show 1
     """
-    client = chain.reader()
-    fields = escrow_fields(client, number, Kind.CAMPAIGN)
-    terms = client.submissions.terms(number)
-    commit_end, reveal_end = client.submissions.deadlines(number)
-    count = client.submissions.submission_count(number)
-    fields |= {
-        "commit_until_at": commit_end,
-        "reveal_until_at": reveal_end,
-        "bond_wei": terms.bond,
-        "submission_fee_wei": client.submissions.submission_fee(number, min(count + 1, terms.max_submissions)),
-        "max_submissions": terms.max_submissions,
-        "submissions": count,
-        "revealed": len(client.history.find(Revealed, job_id=number)),
-    }
-
-    async def main() -> None:
-        async with swarm.ephemeral_host(client) as host:
-            policy = await find_policy(client, host, number)
-            if policy is None:
-                output.details("campaign", fields | {"policy": UNAVAILABLE}, client.currency)
-                return
-            output.details("campaign", fields | _describe_policy(policy), client.currency)
-            show_coverage(output, campaign_coverage(policy, await _fetch_groups(client, host, number, output)))
-
-    session.run(main())
+    client = open_client(output, chain, swarm)
+    status = client.campaign(number).status()
+    fields = labeled_state(vars(status))
+    del fields["policy"], fields["coverage"]
+    fields |= _describe_policy(status.policy) if status.policy else {"policy": UNAVAILABLE}
+    output.details("campaign", fields, client.session.reader.currency)
+    if status.policy:
+        show_coverage(output, status.coverage)
 
 
 def _describe_policy(policy: CampaignPolicy) -> dict[str, Any]:
@@ -257,15 +147,3 @@ def _describe_policy(policy: CampaignPolicy) -> dict[str, Any]:
         fields["columns"].append(text)
     fields["class_names"] = list(policy.item_schema.class_names)
     return fields
-
-
-async def _fetch_groups(client: ChainClient, host: Host, number: int, output: Output) -> tuple[GroupCounts, ...]:
-    """Return the validators' counts by group, or nothing if there is no final result or no peer has it."""
-    result = final_result(client.history, number)
-    if result is None:
-        return ()
-    try:
-        return (await asyncio.to_thread(download_scores, host.ipfs, result.evidence_cid)).groups
-    except HydraError as error:
-        output.note(f"acceptance by group is unavailable: {error.what}")
-        return ()

@@ -1,7 +1,6 @@
 """`hydra-node config`: manage default settings."""
 
 import os
-import re
 from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Annotated
@@ -10,9 +9,9 @@ import typer
 
 from hydra_node.chain.amounts import parse_gas_price
 from hydra_node.chain.deployment import Deployment
-from hydra_node.cli.console import settings
 from hydra_node.cli.console.output import Output
-from hydra_node.cli.console.settings import InvalidConfigError
+from hydra_node.client import config as settings
+from hydra_node.client.config import InvalidConfigError
 from hydra_node.ipfs.kubo.client import check_api_address
 from hydra_node.p2p.address import PeerAddress
 from hydra_node.p2p.host import parse_listen
@@ -20,17 +19,9 @@ from hydra_node.p2p.host import parse_listen
 NameArgument = Annotated[str, typer.Argument(help="Setting name, as listed by `config show`.")]
 
 
-_PATHS = ("password_file", "keystore", "deployment", "data_dir")
-
-
 def _check_file(path: str) -> None:
     if not Path(path).exists() or Path(path).is_dir():
         raise InvalidConfigError(f"there is no file {path}", remedy="check the path")
-
-
-def _check_rate(value: str) -> None:
-    if not re.fullmatch(r"[0-9]*\.?[0-9]+", value) or not float(value):
-        raise InvalidConfigError(f"invalid rate limit {value!r}", expected="a positive number of MB/s, such as 2.5")
 
 
 _CHECKS: Mapping[str, Callable[[str], object]] = {
@@ -38,7 +29,7 @@ _CHECKS: Mapping[str, Callable[[str], object]] = {
     "deployment": lambda path: Deployment.load(Path(path)),
     "bootstrap": lambda peers: [PeerAddress.parse(each) for each in peers.split()],
     "listen": parse_listen,
-    "upload_limit": _check_rate,
+    "upload_limit": settings.parse_rate,
     "ipfs_api": check_api_address,
     "max_fee": parse_gas_price,
     "web": parse_listen,
@@ -51,16 +42,14 @@ def show(output: Output) -> None:
 
     Example: hydra-node config show
     """
-    saved = settings.load()
+    saved = settings.saved()
+    current = settings.current()
     rows = []
     for name, meaning in settings.SETTINGS.items():
         source = settings.variable_of(name)
-        value = os.environ.get(source)
-        if value is None:
-            source = "default"
-        elif value == saved.get(name):
-            source = "file"
-        rows.append((name, value or "", source, meaning))
+        if source not in os.environ:
+            source = "file" if name in saved else "default"
+        rows.append((name, current.get(name, ""), source, meaning))
     output.table("settings", ("setting", "value", "from", "meaning"), rows, "")
     output.event("file", f"configuration file: {settings.config_file()}", file=str(settings.config_file()))
 
@@ -71,7 +60,7 @@ def set_(name: NameArgument, value: Annotated[str, typer.Argument(help="New valu
     Example: hydra-node config set wallet ada
     """
     variable = settings.variable_of(name)
-    if name in _PATHS:
+    if name in settings.PATH_SETTINGS:
         value = str(Path(value).expanduser().absolute())  # later commands may run in any directory
     if name in _CHECKS:
         _CHECKS[name](value)

@@ -14,18 +14,26 @@ from typing import Annotated
 import typer
 
 from hydra_node.chain.rpc.client import RETRY_SECONDS
-from hydra_node.cli.console import session
-from hydra_node.cli.console.node_options import NodeOptions
-from hydra_node.cli.console.options import reject_conflicts
+from hydra_node.cli.console.client_options import (
+    NodeOptions,
+    open_client,
+)
+from hydra_node.cli.console.options import (
+    reject_conflicts,
+)
 from hydra_node.cli.console.output import Output
-from hydra_node.cli.console.settings import home
+from hydra_node.client.config import current
+from hydra_node.client.node import Node
+from hydra_node.client.session import NoNetworkError
 from hydra_node.devnet import network_file
 from hydra_node.errors import HydraError
+from hydra_node.events import Listener
 from hydra_node.p2p.host import parse_listen
 from hydra_node.web.dashboard.exports import Exporter
 from hydra_node.web.dashboard.server import Dashboard
 from hydra_node.web.dashboard.view import Watcher
 
+WEB = "127.0.0.1:8470"
 MIN_PASSWORD_LENGTH = 12
 
 
@@ -42,7 +50,7 @@ class DashboardOptions(NodeOptions):
 
 def dashboard(
     context: typer.Context,
-    web: Annotated[str, typer.Option(envvar="HYDRA_WEB", help="HOST:PORT of the dashboard.")] = "127.0.0.1:8470",
+    web: Annotated[str, typer.Option(envvar="HYDRA_WEB", help=f"HOST:PORT of the dashboard. Default: {WEB}.")] = "",
     web_password_file: Annotated[Path | None, typer.Option(help="Password file, required off loopback.")] = None,
     browser: Annotated[bool, typer.Option("--browser/--no-browser", help="Open the dashboard in a browser.")] = True,
     demo: Annotated[Path | None, typer.Option(help="Watch a running demo, given the directory that it prints.")] = None,
@@ -57,26 +65,28 @@ def dashboard(
 
     Example: hydra-node dashboard
     """
-    address, port = parse_listen(web)
+    address, port = parse_listen(web or current().get("web") or WEB)
     password = read_web_password(address, web_password_file)
     secret = password or secrets.token_urlsafe(24)
-    keystores = [node.keystore_folder]
+    keystores = []
     if demo is not None:
         reject_conflicts(context, "--demo", "rpc", "deployment", "keystore", "bootstrap")
         running = network_file.read(demo)
         if running is None:
-            raise session.NoNetworkError(f"no demo is running in {demo}", remedy="start one: make demo")
+            raise NoNetworkError(f"no demo is running in {demo}", remedy="start one: make demo")
         node = replace(node, rpc=running.rpc, deployment=demo / "deployment.json", bootstrap=list(running.bootstrap))
         keystores = sorted(demo.glob("*/keystore"))
-    client = node.reader(daemon=True)
+    session = open_client(output, node).session
+    home = session.config.home
+    client = session.connect(signing=False, daemon=True)
 
-    async def main() -> None:
+    async def serve(_report: Listener) -> None:
         async with contextlib.AsyncExitStack() as stack:
-            host, _ = await stack.enter_async_context(node.exclusive(client))
+            host, _ = await stack.enter_async_context(Node(session).exclusive(client))
             client.rpc.outages.patience = RETRY_SECONDS  # from now on, the page shows an outage and asks again
-            watcher = Watcher(client, host.ipfs, keystores, home())
+            watcher = Watcher(client, host.ipfs, keystores or [session.keystore], home)
             stack.callback(watcher.close)
-            exporter = Exporter(client, host.ipfs, host.directory / "export", home())
+            exporter = Exporter(client, host.ipfs, host.directory / "export", home)
             stack.push_async_callback(exporter.aclose)
             server = Dashboard(watcher, exporter, secret)
             async with server.running(address, port) as chosen:
@@ -90,8 +100,7 @@ def dashboard(
                     await asyncio.to_thread(webbrowser.open, url)
                 await asyncio.Event().wait()
 
-    # An export's thread cannot be interrupted, and its output is discarded.
-    session.run(main(), daemon=client, exit_grace=0)
+    session.start(serve, daemon=client).wait()
 
 
 def _has_desktop() -> bool:

@@ -1,32 +1,25 @@
 """`hydra-node data`: submit data to campaigns, track submissions and manage the block store."""
 
-import asyncio
-import contextlib
+from dataclasses import astuple, fields
 from pathlib import Path
 from typing import Annotated
 
 import typer
 
-from hydra_node.chain.amounts import pluralize
-from hydra_node.chain.contracts.actions import max_submission_fee
-from hydra_node.chain.contracts.client import ChainClient
-from hydra_node.chain.contracts.projection import Projection, project_events
-from hydra_node.chain.enums import SubmissionState
-from hydra_node.chain.rpc.clock import chain_time
-from hydra_node.cli.console import background, session
-from hydra_node.cli.console.account_options import AccountOptions, SignerOptions
+from hydra_node.cli.console.client_options import (
+    AccountOptions,
+    DataDirOption,
+    NodeOptions,
+    SignerOptions,
+    StoreOptions,
+    open_client,
+)
 from hydra_node.cli.console.data_options import FORMATS, ColumnOptions, LicenseOption
-from hydra_node.cli.console.node_options import DataDirOption, NodeOptions, StoreOptions
-from hydra_node.cli.console.options import require_tokens
 from hydra_node.cli.console.output import InteractiveOutput, Output
-from hydra_node.datasets.readers.table import open_table
+from hydra_node.client.node import Node
+from hydra_node.client.submissions import SubmissionStatus
 from hydra_node.ipfs.blockstore import tags
 from hydra_node.ipfs.ipld.cid import Cid
-from hydra_node.protocol.campaigns.policy import CampaignPolicy
-from hydra_node.protocol.campaigns.reading import to_items
-from hydra_node.protocol.campaigns.scores import submission_bit
-from hydra_node.roles.contributor.commitment import prepare_items
-from hydra_node.roles.contributor.submit import Submitter, forget_submission
 
 ContentArgument = Annotated[str, typer.Argument(help="CID of a dataset, a document or a file.")]
 
@@ -48,40 +41,10 @@ def submit(
 
     Example: hydra-node data submit --campaign 1 --file my-digits.npz --licence CC0-1.0
     """
-
-    async def main() -> None:
-        async with node.shared(client, campaign) as host:
-            submitter = Submitter(host, client, node.secrets(), campaign, output.reporter())
-            policy = await submitter.policy()
-            found = await asyncio.to_thread(to_items, table, policy.item_schema)
-            prepared = await asyncio.to_thread(prepare_items, policy, found, licence, table.name)
-            extracted.close()
-            if not await submitter.is_committed(prepared):
-                session.confirm(output, _question(client, campaign, policy, prepared.item_count, licence))
-            submission = await submitter.contribute(prepared, wait=wait)
-            if not wait:
-                await asyncio.to_thread(background.hand_over, node, output, submission=submission)
-                return
-            output.event("done", "", submission=submission)
-
-    with contextlib.ExitStack() as extracted:
-        table = extracted.enter_context(open_table(file, columns.read_options(), output.note))
-        client = node.client()
-        session.run(main())
-
-
-def _question(client: ChainClient, campaign: int, policy: CampaignPolicy, items: int, licence: str) -> str:
-    """Return what a contributor must agree to. Raises InvalidOptionError if the wallet cannot pay for it."""
-    bond = client.submissions.terms(campaign).bond
-    fee = client.submissions.submission_fee(campaign, client.submissions.submission_count(campaign) + 1)
-    require_tokens(client, bond + fee)
-    most = client.currency.format(max_submission_fee(client, campaign), "up")
-    sealed = ", sealed for the validators and (paid items only) the sponsor," if policy.sealed else ""
-    return (
-        f"Submit {pluralize(items, 'item')}{sealed} under {licence} to '{policy.title}', "
-        f"bond {client.currency.format(bond, 'up')}, fee {client.currency.format(fee, 'up')} "
-        f"(up to {most} if others commit first)? You agree: {policy.consent}"
-    )
+    client = open_client(output, node)
+    submission = client.campaign(campaign).submit(file, columns=columns.read_options(), license_name=licence, wait=wait)
+    if wait:
+        output.event("done", submission=submission.number)
 
 
 def forget(
@@ -100,12 +63,7 @@ def forget(
 
     Example: hydra-node data forget 4294967299
     """
-    client = signer.client()
-    node = StoreOptions(wallet=signer.wallet, data_dir=data_dir)
-    output.confirm(f"Revoke submission {submission} and permanently delete its keys?")
-    count = forget_submission(client, node.folder, node.secrets(), submission)
-    text = f"submission {submission} revoked; local keys deleted: {count}"
-    output.event("forgotten", text, submission=submission, keys=count)
+    open_client(output, signer, data_dir=data_dir).submission(submission).cancel()
 
 
 def status(account: AccountOptions, output: Output) -> None:
@@ -113,32 +71,10 @@ def status(account: AccountOptions, output: Output) -> None:
 
     Example: hydra-node data status --wallet me
     """
-    address = account.address()
-    client = account.reader()
-    client.history.refresh()
-    projection = project_events(client.history.all())
-    now = chain_time(client.rpc)
-    rows = []
-    for number, each in projection.submissions.items():
-        if each.contributor == address:
-            state = submission_status(projection, number, now)
-            reveal_until = projection.campaigns[each.job_id].reveal_end if state == "committed" else None
-            claimed = projection.claimed.get((each.job_id, address), 0)
-            rows.append((number, each.job_id, state, reveal_until, each.item_count, claimed))
-    columns = ("submission", "campaign", "state", "reveal_until_at", "items", "claimed_wei")
-    output.table("submissions", columns, rows, "no submissions yet", client.currency)
-
-
-def submission_status(projection: Projection, submission: int, now: int) -> str:
-    """Return a submission's one-word status at chain time `now`."""
-    found = projection.submissions[submission]
-    if found.state is SubmissionState.COMMITTED and now >= projection.campaigns[found.job_id].reveal_end:
-        return "missed"
-    result = projection.rewards.get(found.job_id)
-    if found.state is SubmissionState.REVEALED and result:
-        unavailable = sum(word << 256 * index for index, word in enumerate(result.penalties))
-        return "unavailable" if unavailable & submission_bit(submission) else "scored"
-    return found.state.name.lower()
+    client = open_client(output, account)
+    rows = [astuple(each) for each in client.submissions()]
+    columns = [each.name for each in fields(SubmissionStatus)]
+    output.table("submissions", columns, rows, "no submissions yet", client.session.reader.currency)
 
 
 def keep(
@@ -152,12 +88,14 @@ def keep(
 
     Example: hydra-node data keep bafyrei...
     """
-    store = node.block_store()
+    session = open_client(output, node).session
+    store = Node(session).block_store()
     root = Cid.parse(content)
     store.want(root)
     if publish:
         store.mark_public(root)
-    text = f"queued {content}; it is fetched while your node is running: hydra-node node start --wallet {node.wallet}"
+    command = f"hydra-node node start --wallet {session.wallet_name}"
+    text = f"queued {content}; it is fetched while your node is running: {command}"
     output.event("wanted", text, cid=content)
 
 
@@ -166,7 +104,7 @@ def list_(node: StoreOptions, output: Output) -> None:
 
     Example: hydra-node data list
     """
-    store = node.block_store()
+    store = Node(open_client(output, node).session).block_store()
     incomplete = set(store.incomplete_pins())
     pins = {pin: tags.read(store, pin) for pin in store.pins()}
     rows = [(str(cid), "incomplete" if pin in incomplete else "whole", tag) for pin, (tag, cid) in pins.items()]
@@ -179,7 +117,7 @@ def remove(content: ContentArgument, node: StoreOptions, output: Output) -> None
 
     Example: hydra-node data remove bafybei...
     """
-    store = node.block_store()
+    store = Node(open_client(output, node).session).block_store()
     root = Cid.parse(content)
     # A running job's evidence is not the user's to delete: its loss would cost pay or stake.
     pins = {pin: tags.read(store, pin) for pin in store.pins()}
@@ -198,7 +136,7 @@ def limit(
 
     Example: hydra-node data limit 50
     """
-    store = node.block_store()
+    store = Node(open_client(output, node).session).block_store()
     if gigabytes is not None:
         store.set_quota(int(gigabytes * 1e9) or None)
     used = store.usage().size

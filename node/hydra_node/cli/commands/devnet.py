@@ -1,18 +1,14 @@
 """`hydra-node devnet`: manage a local development network."""
 
-import os
 from typing import Annotated
 
 import typer
 
 from hydra_node.chain.amounts import HYDRA_TOKEN, pluralize
-from hydra_node.chain.wallet.keystore import WalletNotFoundError
-from hydra_node.chain.wallet.password import read_password
-from hydra_node.cli.console.account_options import KeystoreOptions, UnlockOptions
+from hydra_node.cli.console.client_options import KeystoreOptions, UnlockOptions, open_client
 from hydra_node.cli.console.options import reject_without
-from hydra_node.cli.console.output import Output, waiting_for
-from hydra_node.cli.console.settings import default_devnet
-from hydra_node.devnet.network import Devnet
+from hydra_node.cli.console.output import Output
+from hydra_node.events import Busy
 
 
 def up(
@@ -36,13 +32,13 @@ def up(
     """
     if trainers is None:
         reject_without(context, "--trainers", "wallet", "keystore", "password_file")
-    user = "" if trainers is None else _find_or_create_wallet(account)  # prompts before the slow part
-    devnet = Devnet(default_devnet())
-    listen = os.environ.get("HYDRA_LISTEN", "")
-    with waiting_for("the devnet"):
-        status = devnet.up(
-            chain=chain, trainers=trainers, block_time=block_time, port=port, share=share, listen=listen, user=user
-        )
+    client = open_client(output, account)
+    user = "" if trainers is None else client.create_wallet(exist_ok=True)  # prompts before the slow part
+    devnet, listen = client.devnet, client.config.listen
+    output.report(Busy("waiting for the devnet"))
+    status = devnet.up(
+        chain=chain, trainers=trainers, block_time=block_time, port=port, share=share, listen=listen, user=user
+    )
     then = "try: hydra-node devnet status"
     if status.shared:
         then = f"shared at {status.shared}; for a link, run: hydra-node invite"
@@ -56,7 +52,7 @@ def up(
         shared=status.shared,
         directory=str(devnet.folder),
     )
-    if os.environ.get("HYDRA_RPC", "") not in ("", status.rpc):
+    if client.config.rpc not in ("", status.rpc):
         # The URL is not shown, because it may contain an API key.
         output.note(
             "WARNING: other commands use the chain in your rpc setting or HYDRA_RPC, which is not this devnet's URL; "
@@ -66,19 +62,9 @@ def up(
         text = f"a validator and {pluralize(len(status.workers) - 1, 'trainer')} are running"
         funded = {}
         if user:
-            text += f", and the wallet {account.wallet} is topped up with test tokens"
-            funded = {"wallet": account.wallet, "address": user}
+            text += f", and the wallet {client.session.wallet_name} is topped up with test tokens"
+            funded = {"wallet": client.session.wallet_name, "address": user}
         output.event("ready", f"{text}; next, see: hydra-node job create --help", workers=status.workers, **funded)
-
-
-def _find_or_create_wallet(account: UnlockOptions) -> str:
-    """Return the address of the user's wallet. Asks for a password only to create one."""
-    try:
-        return account.address()
-    except WalletNotFoundError:
-        prompt = f"Password for the new wallet {account.wallet}: "
-        password = read_password(account.password_file, prompt=prompt, confirm=True)
-        return account.wallets().new(account.wallet, password).address
 
 
 def down(output: Output) -> None:
@@ -86,7 +72,7 @@ def down(output: Output) -> None:
 
     Example: hydra-node devnet down
     """
-    stopped = Devnet(default_devnet()).down()
+    stopped = open_client(output).devnet.down()
     output.event("down", "stopped" if stopped else "nothing was running", stopped=stopped)
 
 
@@ -95,8 +81,8 @@ def status(output: Output) -> None:
 
     Example: hydra-node devnet status
     """
-    folder = default_devnet()
-    now = Devnet(folder).status()
+    devnet = open_client(output).devnet
+    now = devnet.status()
     if now is None:
         output.event("status", "no devnet is running; start one: hydra-node devnet up", running=False)
         return
@@ -106,7 +92,7 @@ def status(output: Output) -> None:
         "chain_id": now.chain_id,
         "rpc": now.rpc,
         "pid": now.pid,
-        "directory": folder,
+        "directory": devnet.folder,
         "peers": [now.peer] if now.peer else [],
         "shared": now.shared,
         "workers": now.workers,
@@ -126,6 +112,7 @@ def fund(
 
     Example: hydra-node devnet fund me
     """
-    address = keystore.address_of(wallet)
-    wei = Devnet(default_devnet()).fund(address, amount)
+    client = open_client(output, keystore)
+    address = client.session.address_of(wallet)
+    wei = client.devnet.fund(address, amount)
     output.event("funded", f"{HYDRA_TOKEN.format(wei, 'exact')} sent to {address}", address=address, amount_wei=wei)

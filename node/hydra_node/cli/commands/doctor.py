@@ -20,11 +20,15 @@ from hydra_node.chain.rpc.clock import chain_time
 from hydra_node.chain.tx.fees import market_fees
 from hydra_node.chain.tx.transactions import funding_remedy
 from hydra_node.chain.wallet.keystore import WalletStore
-from hydra_node.cli.console import session
-from hydra_node.cli.console.account_options import AccountOptions
-from hydra_node.cli.console.node_options import DataDirOption, ListenOption, SwarmOptions
+from hydra_node.cli.console.client_options import (
+    AccountOptions,
+    DataDirOption,
+    ListenOption,
+    SwarmOptions,
+    open_client,
+)
 from hydra_node.cli.console.output import Output
-from hydra_node.cli.console.settings import home
+from hydra_node.client.session import Session
 from hydra_node.compute.exact import graph, self_test
 from hydra_node.errors import HydraError
 from hydra_node.ipfs.kubo.client import IpfsClient
@@ -70,24 +74,26 @@ def doctor(
 
     Example: hydra-node doctor --listen 0.0.0.0:4001
     """
+    session = open_client(output, account, swarm, data_dir=data_dir, listen=listen).session
+    config = session.config
     findings = [
-        run_check("disk", lambda: check_disk(data_dir or home())),
+        run_check("disk", lambda: check_disk(config.data_dir or config.home)),
         run_check("arithmetic", check_arithmetic),
-        run_check("keys", lambda: check_keys(account.keystore_folder)),
+        run_check("keys", lambda: check_keys(session.keystore)),
     ]
-    peers = session.bootstrap(swarm.bootstrap)
+    peers = session.bootstrap()
     try:
-        client = account.reader()
+        client = session.reader
         client.rpc.outages.patience = CHECK_SECONDS
     except HydraError as error:
         findings.append(Finding("chain", "", str(error)))
     else:
-        findings += check_chain(client, account)
+        findings += check_chain(client, session)
         with contextlib.suppress(HydraError):  # the checks of the chain have reported it
             peers = peers or [str(address) for address in rendezvous.announced_peers(client)]
-    if swarm.ipfs_api:
-        findings.append(run_check("kubo", partial(check_kubo, swarm.ipfs_api)))
-    findings += asyncio.run(check_network(listen, peers))
+    if config.ipfs_api:
+        findings.append(run_check("kubo", partial(check_kubo, config.ipfs_api)))
+    findings += asyncio.run(check_network(config.listen, peers))
     rows = [[each.check, not each.problem, each.found, each.problem] for each in findings]
     output.table("doctor", ["check", "ok", "found", "problem"], rows, "")
     if any(each.problem for each in findings):
@@ -140,7 +146,7 @@ def check_keys(folder: Path) -> str:
     return f"wallets: {', '.join(names)}"
 
 
-def check_chain(client: ChainClient, account: AccountOptions) -> list[Finding]:
+def check_chain(client: ChainClient, session: Session) -> list[Finding]:
     """Check what the endpoint offers, the clock skew and the wallet's balances."""
     found = f"connected to chain {client.deployment.chain_id} with {len(client.deployment.addresses)} contracts"
     return [
@@ -150,7 +156,7 @@ def check_chain(client: ChainClient, account: AccountOptions) -> list[Finding]:
         run_check("transactions", partial(requirements.check_transactions, client)),
         run_check("seeds", partial(beacon.check_relays, client)),
         run_check("clock", lambda: check_clock(time.time() - chain_time(client.rpc))),
-        run_check("balance", lambda: check_balance(client, account.wallet, account.address())),
+        run_check("balance", lambda: check_balance(client, session.wallet_name, session.address)),
     ]
 
 

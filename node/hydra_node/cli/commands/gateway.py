@@ -10,12 +10,19 @@ from aiohttp.web import AbstractRouteDef
 
 from hydra_node.chain.amounts import ETHER
 from hydra_node.chain.enums import Role
-from hydra_node.cli.console import session
-from hydra_node.cli.console.jobs import confirm_stake
-from hydra_node.cli.console.node_options import WorkerNodeOptions
-from hydra_node.cli.console.options import positive_amount, reject_without
-from hydra_node.cli.console.output import InteractiveOutput, TrainingLog
-from hydra_node.cli.daemon.registry import Registration
+from hydra_node.cli.console.client_options import (
+    WorkerNodeOptions,
+    open_client,
+)
+from hydra_node.cli.console.options import (
+    reject_without,
+)
+from hydra_node.cli.console.output import InteractiveOutput
+from hydra_node.client.account import confirm_stake, positive_amount
+from hydra_node.client.node import Node
+from hydra_node.client.registry import Registration
+from hydra_node.client.training import ProgressLines
+from hydra_node.events import Listener
 from hydra_node.p2p.host import Host, parse_listen
 from hydra_node.p2p.tasks import race
 from hydra_node.roles.trainer.options import TrainerOptions
@@ -47,7 +54,7 @@ def gateway(
     check_rate: Annotated[float, typer.Option(help="Lowest fraction of results to recompute.", min=0, max=1)] = 0.0,
     min_payout: Annotated[str, typer.Option(help=f"Smallest pay to transfer. Default: {MIN_PAYOUT} tokens.")] = "",
     *,
-    node: WorkerNodeOptions,
+    options: WorkerNodeOptions,
     output: InteractiveOutput,
 ) -> None:
     """Serve a page through which phones and browsers contribute.
@@ -64,13 +71,15 @@ def gateway(
         raise typer.BadParameter("expected HOST:PORT, such as 0.0.0.0:8480", param_hint="--web")
     address, port = parse_listen(web)
     tls = load_certificate(certificate, key)
-    client = node.client(daemon=True)
+    session = open_client(output, options).session
+    node = Node(session)
+    client = session.connect(signing=True, daemon=True)
     budget = Cost(client.currency.parse(relay_budget), round(gas_budget * ETHER.unit), disk_budget * 2**20)
     least = positive_amount(min_payout, client.currency) if min_payout else client.currency.at_least(MIN_PAYOUT)
-    wei = confirm_stake(client, Role.TRAINER, stake, output)
+    wei = confirm_stake(session, client, Role.TRAINER, stake)
     terms = ComputeOptions(round(100 * commission), check_rate)
     ledgers = ledger_folder(client, node.folder)
-    log = TrainingLog(output, client.currency)
+    log = ProgressLines(output.report, client.currency)
 
     async def work(host: Host, compute: ComputeService, me: Registration) -> None:
         trainer = TrainerOptions(node.folder / "training", job or None, wei, follow=not job, remote=compute)
@@ -78,7 +87,7 @@ def gateway(
             await train(host, client, trainer, log.report, lambda jobs: me.update(attending=tuple(jobs)))
         await asyncio.Event().wait()
 
-    async def main() -> None:
+    async def serve(_report: Listener) -> None:
         async with (
             node.exclusive(client, keys=True) as (host, me),
             Relayer(host, client, budget, campaign).running() as relayer,
@@ -97,4 +106,4 @@ def gateway(
                 output.event("gateway", text, url=url, port=chosen, peer=str(host.address))
                 await race(work(host, compute, me), payouts.run())
 
-    session.run(main(), daemon=client)
+    session.start(serve, daemon=client).wait()

@@ -1,45 +1,46 @@
-"""`hydra-node job create`. Planning needs torch, which is imported late so that help and mistakes are shown quickly."""
+"""`hydra-node job create`."""
 
 from __future__ import annotations
 
-import asyncio
 import math
-import re
-from dataclasses import fields
-from functools import partial
+from dataclasses import asdict, dataclass, fields
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Any, Literal
+from typing import Annotated, Any, Literal
 
 import typer
 from typer.core import TyperCommand, TyperOption
 
-from hydra_node.chain.amounts import pluralize
-from hydra_node.chain.enums import Kind
-from hydra_node.cli.console import following, session
+from hydra_node.cli.console.client_options import (
+    NodeOptions,
+    open_client,
+)
 from hydra_node.cli.console.data_options import ImportOptions, LicenseOption
-from hydra_node.cli.console.following import RequestIdOption, request_key
 from hydra_node.cli.console.groups import StrictCommand
 from hydra_node.cli.console.job_file import SPEC_OVERRIDES, apply_job_file, overridden_keys
-from hydra_node.cli.console.job_payment import PaymentOptions, Quote
-from hydra_node.cli.console.jobs import escrow_fields
-from hydra_node.cli.console.node_options import NodeOptions
-from hydra_node.cli.console.options import InvalidOptionError, reject_conflicts
+from hydra_node.cli.console.options import (
+    RequestIdOption,
+    reject_conflicts,
+)
 from hydra_node.cli.console.output import InteractiveOutput
-from hydra_node.ipfs.ipld.cid import Cid
-from hydra_node.ipfs.kubo.client import IpfsClient
-from hydra_node.roles.sponsor.funding import Sponsor
+from hydra_node.client.quote import DEVNET_REWARD, PaymentOptions
+from hydra_node.client.requests import JobRequest
+from hydra_node.errors import InvalidOptionError
 from hydra_node.roles.sponsor.options import TrainingOptions
 from hydra_node.roles.sponsor.recipe import MAX_LORA_RANK, Task
 
-if TYPE_CHECKING:
-    from hydra_node.cli.console.job_creation import JobCreation
-    from hydra_node.roles.sponsor.draft import Draft
-
-
-_READ_OPTIONS = tuple(field.name for field in fields(ImportOptions))
-
-
 _COMMON_OPTIONS = ("model", "data", "title", "reward", "label", "epochs", "batch", "lr", "lora", "file", "dry_run")
+
+
+@dataclass(frozen=True, kw_only=True)
+class TermOptions:
+    """The options that become a request's `PaymentOptions`."""
+
+    rate: Annotated[str, typer.Option(help="Pay per certified sample. Default: from --reward.")] = ""
+    validator_fee: Annotated[str, typer.Option(help="The validators' part of --reward. Default: by work.")] = ""
+    min_stake: Annotated[str, typer.Option(help="Stake per trainer. Default: up to four hours of pay.")] = ""
+    audit_rate: Annotated[float | None, typer.Option(help="Fraction of steps to replay.", min=0, max=1)] = None
+    window: Annotated[int | None, typer.Option(help="Seconds per phase of a vote. Default: by size.", min=1)] = None
+    duration: Annotated[int | None, typer.Option(help="Time limit in seconds. Default: by size.", min=1)] = None
 
 
 class CreateCommand(StrictCommand):
@@ -95,7 +96,8 @@ def create(
     *,
     columns: ImportOptions,
     license_name: LicenseOption = "none",
-    payment: PaymentOptions,
+    reward: Annotated[str, typer.Option(help=f"Total to escrow. Default, on devnets only: {DEVNET_REWARD}.")] = "",
+    terms: TermOptions,
     request_id: RequestIdOption = "",
     wait: Annotated[bool, typer.Option(help="Follow the job, or leave it to a background node.")] = True,
     node: NodeOptions,
@@ -111,32 +113,25 @@ def create(
     _check_options(context)
     for name in overridden_keys(context):
         output.note(f"--{name} replaces the value in {file}")
-    client = node.client()
-    key = ""
-    if not dry_run:  # settle what needs no plan first, because planning takes long
-        key = job_key(context)
-        resumed = following.resume_opening(client, key, output)
-        if resumed:
-            session.run(following.resume(node, client, output, resumed, wait=wait))
-            return
-        payment.require_funds(client)
-
-    def confirm(price: Quote) -> None:
-        length = pluralize(price.spec.steps * price.spec.inner_steps, "step")
-        reward = client.currency.format(price.offer.reward, "exact")
-        # Somebody else's job file can name any path on this machine.
-        session.confirm(output, f"Publish the data {data!r} and the model {model!r}, and escrow {reward} for {length}?")
-
-    from hydra_node.cli.console.job_creation import JobCreation, choose_links
-
-    given: dict[str, Any] = context.params | {"task": task}
-    training = TrainingOptions(**{field.name: given[field.name] for field in fields(TrainingOptions)})
-    network = choose_links(client, links, (local_steps or 1) if browsers else local_steps)
-    creation = JobCreation(
-        node, client, output, title, training, network, context.meta.get(SPEC_OVERRIDES, {}), payment
+    request = JobRequest(
+        model=model,
+        data=data,
+        reward=reward,
+        title=title,
+        columns=columns.read_options(),
+        license_name=license_name,
+        training=TrainingOptions(**{field.name: context.params[field.name] for field in fields(TrainingOptions)}),
+        links=links,
+        local_steps=local_steps,
+        spec=context.meta.get(SPEC_OVERRIDES, {}),
+        payment=PaymentOptions(**asdict(terms)),
+        request_id=request_id,
     )
-    make_draft = partial(_draft, context, creation, columns)
-    session.run(creation.run(make_draft, lambda _: key, confirm, dry_run=dry_run, wait=wait))
+    client = open_client(output, node)
+    if dry_run:
+        client.plan_job(request)
+    else:
+        client.create_job(request, wait=wait)
 
 
 def _check_options(context: typer.Context) -> None:
@@ -148,44 +143,3 @@ def _check_options(context: typer.Context) -> None:
         raise InvalidOptionError("missing model or data", remedy="pass --model and --data")
     if any(isinstance(value, float) and math.isnan(value) for value in given.values()):
         raise InvalidOptionError("an option is nan", expected="a number")
-
-
-def job_key(context: typer.Context) -> str:
-    """Return the key by which a repeated command finds its job. A job file counts by the values that it sets."""
-    return request_key(context, "model", "data", spec=context.meta.get(SPEC_OVERRIDES))
-
-
-async def _campaign_dataset(creation: JobCreation, number: int) -> Cid:
-    """Fetch the data that a campaign accepted, once it has ended, and return the dataset's CID."""
-    campaign = await asyncio.to_thread(escrow_fields, creation.client, number, Kind.CAMPAIGN)
-    if not campaign["ended_at"]:
-        creation.output.note(f"waiting for the end of campaign {number}: {campaign['state'].label}")
-    async with creation.node.guest(creation.client) as host:
-        return await Sponsor(host, creation.client, creation.output.reporter()).build_dataset(number)
-
-
-async def _draft(context: typer.Context, creation: JobCreation, columns: ImportOptions, ipfs: IpfsClient) -> Draft:
-    """Resolve `--data`, importing the data if it is not a dataset yet, and draft the job."""
-    from hydra_node.datasets import importing
-    from hydra_node.roles.sponsor import planner
-
-    def note(text: str) -> None:
-        creation.output.event("note", text, message=text)
-
-    given = context.params
-    model = given["model"]
-    data = given["data"]
-    campaign = re.fullmatch(r"campaign:(\d+)", data)
-    if campaign:
-        reject_conflicts(context, "a campaign's data", *_READ_OPTIONS, "license_name")
-        cid = await _campaign_dataset(creation, int(campaign[1]))
-    elif re.fullmatch(r"baf[a-z2-7]{40,}", data) and not importing.file_cid(data):
-        reject_conflicts(context, "a dataset CID", *_READ_OPTIONS, "license_name")
-        cid = Cid.parse(data)
-    else:
-        read = creation.training.for_reading(columns.read_options(keep_unused=False))
-        cid = await asyncio.to_thread(
-            importing.create, ipfs, data, read, license_name=given["license_name"], report=note
-        )
-        creation.provisional.add(str(cid))
-    return await asyncio.to_thread(planner.draft, ipfs, model, cid, creation.training, note)

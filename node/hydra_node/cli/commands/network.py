@@ -18,16 +18,20 @@ from hydra_node.chain.finality import LOCAL_CHAINS
 from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.rpc.errors import RpcError
 from hydra_node.chain.tx.sender import Sender
-from hydra_node.chain.wallet.password import read_password
-from hydra_node.cli.console import session, settings
-from hydra_node.cli.console.account_options import ChainOptions, RpcOption, UnlockOptions
-from hydra_node.cli.console.join_link import JoinLink, shareable_url
-from hydra_node.cli.console.node_options import BootstrapOption
-from hydra_node.cli.console.options import InvalidOptionError
-from hydra_node.cli.console.output import InteractiveOutput, Output, waiting_for
-from hydra_node.cli.console.settings import default_devnet, home
-from hydra_node.devnet import faucet, services
-from hydra_node.errors import HydraError
+from hydra_node.cli.console.client_options import (
+    BootstrapOption,
+    ChainOptions,
+    RpcOption,
+    UnlockOptions,
+    open_client,
+)
+from hydra_node.cli.console.output import InteractiveOutput, Output
+from hydra_node.client import config as settings
+from hydra_node.client.join_link import JoinLink, shareable_url
+from hydra_node.client.session import Session
+from hydra_node.devnet import faucet, network_file, services
+from hydra_node.errors import HydraError, InvalidOptionError
+from hydra_node.events import Busy
 from hydra_node.protocol.campaigns.terms import usual_stake
 
 DEPLOY_TIMEOUT = 900.0
@@ -72,14 +76,15 @@ def deploy(
             f"{out} already exists", remedy="choose another path: this file may be the only record of a deployment"
         )
     changed = _parse_overrides(overrides, token)
-    signer = wallet.unlock()
-    chain = Rpc(session.endpoint(rpc))
+    session = open_client(output, wallet, rpc=rpc).session
+    signer = session.unlock()
+    chain = Rpc(session.endpoint())
     local = chain.chain_id in LOCAL_CHAINS
     profile = profile or ("devnet" if local else "public")
     if profile != "devnet":
         chain.treat_as_hosted()
     parameters = Parameters(profile, **changed)
-    sender = Sender(chain, signer, session.accounts_dir(), max_fee=session.max_fee())
+    sender = Sender(chain, signer, session.accounts_folder, max_fee=session.max_fee)
     check_parameters(chain, signer.address, parameters)
     if not local and not parameters.values(signer.address)["drand_key"]:
         output.note("warning: without drand, this chain's block producers can choose committees")
@@ -87,8 +92,8 @@ def deploy(
     if parameters.token:
         money = f"{read_currency(chain, parameters.token).symbol} at {parameters.token}"
     output.confirm(f"Deploy the {profile} profile on chain {chain.chain_id} from {signer.address}, paying in {money}?")
-    with waiting_for("the chain"):
-        deployment = send(chain, sender, out, parameters, timeout=DEPLOY_TIMEOUT)
+    output.report(Busy("waiting for the chain"))
+    deployment = send(chain, sender, out, parameters, timeout=DEPLOY_TIMEOUT)
     text = f"deployed {len(deployment.addresses)} contracts to chain {chain.chain_id}, paying in {money}; "
     text += f"to use them, run: hydra-node config set deployment {out}"
     output.event("deployed", text, chain_id=chain.chain_id, contracts=deployment.addresses, path=str(out))
@@ -118,13 +123,15 @@ def invite(
 
     Example: hydra-node invite
     """
-    client = chain.reader()
-    url = public_rpc or (shareable_url(chain.rpc) if chain.rpc else services.proxy(default_devnet()).address())
+    session = open_client(output, chain, bootstrap=bootstrap).session
+    client = session.reader
+    rpc = session.config.rpc
+    url = public_rpc or (shareable_url(rpc) if rpc else services.proxy(session.devnet_folder).address())
     if url is None:
         raise InvalidOptionError(
             "this devnet is not shared", remedy="run, with this machine's address: hydra-node devnet up --share IP"
         )
-    link = JoinLink(url, client.deployment, tuple(session.bootstrap(bootstrap))).encode()
+    link = JoinLink(url, client.deployment, tuple(session.bootstrap())).encode()
     JoinLink.parse(link)
     if not url:
         typer.echo("your RPC URL is left out: others must join with --rpc URL, unless you pass --public-rpc", err=True)
@@ -146,29 +153,31 @@ def join(
     Example: hydra-node join hydra://join/LINK
     """
     offered = JoinLink.parse(link)
-    wallet = account.wallet
+    session = open_client(output, account).session
+    wallet = session.wallet_name
     deployment = offered.deployment
     chain_id = offered.deployment.chain_id
     url = rpc or offered.rpc
     if not url:
         raise InvalidOptionError("the link has no RPC endpoint", remedy=f"pass --rpc URL, for chain {chain_id}")
     # Named by its content, so that no link can overwrite the file of another network.
-    file = home().absolute() / "networks" / f"{hashlib.sha256(deployment.to_json()).hexdigest()}.json"
+    digest = hashlib.sha256(deployment.to_json()).hexdigest()
+    file = session.config.home / "networks" / f"{digest}.json"
     wanted = {"rpc": url, "deployment": str(file), "bootstrap": " ".join(offered.peers) or None}
-    _check_settings(wanted, replace=replace)
-    store = account.wallets()
+    _check_settings(session, wanted, replace=replace)
+    store = session.wallets
     address = next((entry.address for entry in store.list() if entry.name == wallet), None)
     if address is None:
         store.check_free(wallet)
     if not rpc and chain_id not in LOCAL_CHAINS:
         output.note("warning: a dishonest endpoint can make you sign away real funds; pass your own with --rpc")
-    chain = open_endpoint(url, deployment, session.accounts_dir())
+    chain = open_endpoint(url, deployment, session.accounts_folder)
     verify(chain, deployment)
     trusted = trusted_parties(ChainClient(chain, deployment))
     output.note("\n- ".join(["The contracts are this release's, and nobody else controls them. You trust:", *trusted]))
     using = f"{'your existing' if address else 'a new'} wallet {wallet!r}"
     output.confirm(f"Join chain {chain_id} through {chain.name} with {using}?")
-    address = address or store.new(wallet, read_password(account.password_file, confirm=True)).address
+    address = address or store.new(wallet, session.password(is_new=True)).address
     deployment.save(file)
     settings.update(wanted)
     _fund_and_report(ChainClient(chain, deployment), wallet, address, output)
@@ -199,9 +208,9 @@ def _fund_and_report(client: ChainClient, wallet: str, address: str, output: Out
     output.event("joined", text, chain_id=chain_id, wallet=wallet, address=address, tokens_wei=tokens, gas_wei=gas)
 
 
-def _check_settings(wanted: Mapping[str, str | None], *, replace: bool) -> None:
+def _check_settings(session: Session, wanted: Mapping[str, str | None], *, replace: bool) -> None:
     """Raise AlreadyConfiguredError if the settings would have no effect, or displace others without `replace`."""
-    saved = settings.load()
+    saved = settings.saved()
     for name, value in wanted.items():
         variable = settings.variable_of(name)
         if (os.environ.get(variable) or None) not in (None, value, saved.get(name)):
@@ -214,7 +223,7 @@ def _check_settings(wanted: Mapping[str, str | None], *, replace: bool) -> None:
             f"{settings.config_file()} has other settings for {', '.join(differing)}",
             remedy="pass --replace to overwrite them, or use another HYDRA_HOME",
         )
-    if "rpc" not in saved and session.read_devnet():
+    if "rpc" not in saved and network_file.read(session.devnet_folder):
         raise AlreadyConfiguredError(
             "commands here use the local devnet", remedy="pass --replace to use the link's network instead"
         )

@@ -1,31 +1,30 @@
 """`hydra-node node`: run and inspect a wallet's node."""
 
-import asyncio
-import contextlib
-import time
-from collections.abc import AsyncIterator
+from functools import partial
 from typing import Annotated
-from urllib.parse import urlsplit
 
 import typer
 
-from hydra_node.chain.contracts.client import ChainClient
-from hydra_node.chain.finality import LOCAL_CHAINS
-from hydra_node.cli.console import background, session
-from hydra_node.cli.console.account_options import AccountOptions
-from hydra_node.cli.console.node_options import DataDirOption, NodeOptions, StoreOptions
-from hydra_node.cli.console.options import reject_conflicts
+from hydra_node.cli.console.client_options import (
+    AccountOptions,
+    DataDirOption,
+    NodeOptions,
+    StoreOptions,
+    open_client,
+)
+from hydra_node.cli.console.options import (
+    reject_conflicts,
+)
 from hydra_node.cli.console.output import Output
-from hydra_node.cli.daemon.duties import Duties, DutyList
-from hydra_node.cli.daemon.election import Candidate
-from hydra_node.cli.daemon.registry import Rank, processes, register
+from hydra_node.client import background
+from hydra_node.client.duties import DutyList
+from hydra_node.client.node import Node
+from hydra_node.client.registry import processes
 from hydra_node.errors import HydraError
-from hydra_node.p2p.host import Host
 from hydra_node.p2p.node.peer import PeerOptions
 from hydra_node.protocol.jobs.disk import usage
 
 STOP_SECONDS = 300.0  # a trainer first hands its work over
-DEVNET_GRACE_SECONDS = 30.0
 
 
 def start(
@@ -35,7 +34,7 @@ def start(
     until_idle: Annotated[bool, typer.Option("--until-idle", help="Exit when the wallet has no duty left.")] = False,
     relay_limit: Annotated[float, typer.Option(min=0, help="Maximum rate for relaying for peers, in MB/s.")] = 2.0,
     *,
-    node: NodeOptions,
+    options: NodeOptions,
     output: Output,
 ) -> None:
     """Run a wallet's node, in the background until `node stop`.
@@ -48,16 +47,16 @@ def start(
     """
     if locked:
         reject_conflicts(context, "--locked", "password_file")
+    session = open_client(output, options).session
+    node = Node(session)
     # A wrong password or endpoint is reported here, not in the background node's log.
     client = None
     daemon = foreground and not until_idle  # the latter must notice that a devnet has stopped
-    if not locked:
-        client = node.client(daemon=daemon)
-    elif node.rpc or until_idle or session.read_devnet():
-        client = node.reader(daemon=daemon)
+    if not locked or until_idle or session.has_network:
+        client = session.connect(signing=not locked, daemon=daemon)
     if foreground:
-        options = PeerOptions(relay_limit=relay_limit * 1e6)
-        session.run(_serve(node, options, client, output, until_idle=until_idle), daemon=client)
+        serve = partial(node.serve, client, PeerOptions(relay_limit=relay_limit * 1e6), until_idle=until_idle)
+        session.start(serve, daemon=client).wait()
         return
 
     background.stop(node.folder, background.START_SECONDS, only_on_demand=True)
@@ -73,41 +72,12 @@ def start(
     output.event("node_started", text, pid=record.pid)
 
 
-async def _serve(
-    node: NodeOptions, options: PeerOptions, client: ChainClient | None, output: Output, *, until_idle: bool
-) -> None:
-    """Run the node whenever no trainer or validator does."""
-    finished = asyncio.Event()
-
-    def on_poll(duties: Duties) -> None:
-        if until_idle and client and is_finished(duties, client, node.rpc):
-            finished.set()
-
-    @contextlib.asynccontextmanager
-    async def run_node() -> AsyncIterator[Host]:
-        async with node.node(client, options, on_poll=on_poll) as host:
-            output.event("serving", f"serving at {host.address}", address=str(host.address), data_dir=str(node.folder))
-            yield host
-
-    with register(node.folder, Rank.SERVICE, unlocked=bool(client and client.sender)) as me:
-        me.update(until_idle=until_idle)
-        async with Candidate(node.folder, me, run_node).standing():
-            await finished.wait()
-
-
-def is_finished(duties: Duties, client: ChainClient, rpc: str) -> bool:
-    """Return whether no duty is left, or a devnet on this machine has stopped. Any other outage is waited out."""
-    loopback = not rpc or urlsplit(rpc).hostname in {"127.0.0.1", "::1", "localhost"}
-    stopped = 0 < duties.delayed_at < time.monotonic() - DEVNET_GRACE_SECONDS
-    return duties.idle or (stopped and loopback and client.deployment.chain_id in LOCAL_CHAINS)
-
-
 def stop(node: StoreOptions, output: Output) -> None:
     """Stop the node and every command that shares it, as Ctrl-C would.
 
     Example: hydra-node node stop
     """
-    count = background.stop(node.folder, STOP_SECONDS)
+    count = background.stop(Node(open_client(output, node).session).folder, STOP_SECONDS)
     output.event("node_stopped", "stopped" if count else "the node is not running", processes=count)
 
 
@@ -116,7 +86,8 @@ def status(*, account: AccountOptions, data_dir: DataDirOption = None, output: O
 
     Example: hydra-node node status
     """
-    node = StoreOptions(wallet=account.wallet, data_dir=data_dir)
+    session = open_client(output, account, data_dir=data_dir).session
+    node = Node(session)
     live = processes(node.folder).values()
     store = node.block_store()
     owner = next((each for each in live if each.address), None)
@@ -125,7 +96,7 @@ def status(*, account: AccountOptions, data_dir: DataDirOption = None, output: O
         fields |= {"pid": owner.pid, "address": owner.address, "unlocked": owner.unlocked}
     fields |= {"processes": sorted(each.pid for each in live), "used_bytes": usage(store), "quota_bytes": store.quota}
     try:
-        pending = DutyList(node.folder, account.reader(), account.address()).pending()
+        pending = DutyList(node.folder, session.reader, session.address).pending()
         fields["duties"] = [f"{duty.role} of job {duty.job}" for duty in pending]
     except HydraError as error:
         fields["duties_unknown"] = error.what

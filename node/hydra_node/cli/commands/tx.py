@@ -8,9 +8,13 @@ from hydra_node.chain.deployment import chain_name
 from hydra_node.chain.tx.outbox import Outbox
 from hydra_node.chain.tx.sender import outbox_path
 from hydra_node.chain.tx.tracking import Tracker
-from hydra_node.cli.console import session
-from hydra_node.cli.console.account_options import AccountOptions, SignerOptions
+from hydra_node.cli.console.client_options import (
+    AccountOptions,
+    SignerOptions,
+    open_client,
+)
 from hydra_node.cli.console.output import InteractiveOutput, Output
+from hydra_node.client.session import Session
 
 
 def list_(account: AccountOptions, output: Output) -> None:
@@ -19,7 +23,7 @@ def list_(account: AccountOptions, output: Output) -> None:
     Example: hydra-node tx list --wallet me
     """
     rows = []
-    for entry in _outbox(account).entries()[-20:]:
+    for entry in _outbox(open_client(output, account).session).entries()[-20:]:
         hashes = " ".join(f"0x{attempt.tx_hash.hex()}" for attempt in entry.attempts)
         rows.append((entry.number, entry.state, entry.call.title, int(entry.created), hashes, entry.reason or ""))
     columns = ("number", "state", "call", "created_at", "hashes", "reason")
@@ -38,7 +42,7 @@ def cancel(
 
     Example: hydra-node tx cancel 3
     """
-    client = signer.client()
+    client = open_client(output, signer).session.signer
     sender = client.sender
     assert sender is not None
     title = sender.outbox.entry(number).call.title
@@ -48,10 +52,10 @@ def cancel(
     output.event("cancelling", text, number=number)
 
 
-def _outbox(account: AccountOptions) -> Outbox:
+def _outbox(session: Session) -> Outbox:
     """Return the account's outbox, synchronized with the chain, without unlocking the wallet."""
-    address = account.address()
-    client = account.reader()
-    outbox = Outbox(outbox_path(chain_name(client.rpc), address, session.accounts_dir()))
+    address = session.address
+    client = session.reader
+    outbox = Outbox(outbox_path(chain_name(client.rpc), address, session.accounts_folder))
     Tracker(client.rpc, address, outbox).refresh_all()
     return outbox

@@ -7,8 +7,7 @@ from typing import Annotated
 import typer
 
 from hydra_node.chain.wallet.keystore import InvalidWalletError, read_secret
-from hydra_node.chain.wallet.password import read_password
-from hydra_node.cli.console.account_options import KeystoreOptions, PasswordFileOption
+from hydra_node.cli.console.client_options import KeystoreOptions, PasswordFileOption, open_client
 from hydra_node.cli.console.output import Output
 
 NameArgument = Annotated[str, typer.Argument(help="Wallet name (letters and digits).")]
@@ -21,10 +20,10 @@ def new(
 
     Example: hydra-node wallet new me
     """
-    store = keystore.wallets()
-    store.check_free(name)
-    wallet = store.new(name, read_password(password_file, confirm=True))
-    output.event("wallet", f"{name}: {wallet.address}", name=name, address=wallet.address)
+    session = open_client(output, keystore, password_file=password_file).session
+    session.wallets.check_free(name)
+    address = session.wallets.new(name, session.password(is_new=True)).address
+    output.event("wallet", f"{name}: {address}", name=name, address=address)
 
 
 def list_(keystore: KeystoreOptions, output: Output) -> None:
@@ -32,7 +31,7 @@ def list_(keystore: KeystoreOptions, output: Output) -> None:
 
     Example: hydra-node wallet list --json
     """
-    store = keystore.wallets()
+    store = open_client(output, keystore).session.wallets
     entries = store.list()
     rows = [(entry.name, entry.address, entry.path) for entry in entries]
     empty = "no wallets yet; create one with: hydra-node wallet new NAME"
@@ -59,7 +58,8 @@ def import_(
     """
     if key_file and mnemonic_file:
         raise InvalidWalletError("conflicting options", expected="--key-file or --mnemonic-file, not both")
-    store = keystore.wallets()
+    session = open_client(output, keystore, password_file=password_file).session
+    store = session.wallets
     store.check_free(name)
     file = key_file or mnemonic_file
     secret = read_secret(file) if file else typer.prompt("Private key (hex) or recovery phrase", hide_input=True)
@@ -67,7 +67,7 @@ def import_(
     if account and not is_phrase:
         raise InvalidWalletError("--account requires a recovery phrase", remedy="omit it to import a private key")
     is_keystore = key_file is not None and secret.startswith("{")
-    password = read_password(password_file, confirm=not is_keystore)
+    password = session.password(is_new=not is_keystore)
     if key_file is not None and is_keystore:
         wallet = store.import_keystore(name, key_file, password)
     elif is_phrase:

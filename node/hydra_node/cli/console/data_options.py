@@ -4,9 +4,7 @@ from dataclasses import asdict, dataclass, field
 from typing import Annotated, Any
 
 import typer
-from numpy.typing import NDArray
 
-from hydra_node.cli.console.output import Output
 from hydra_node.datasets.columns import LabelKind
 from hydra_node.datasets.readers import ReadOptions
 
@@ -61,13 +59,3 @@ class ImportOptions(SchemaOptions):
     encoding: Annotated[str, typer.Option(help="Encoding of text files. Default: detected.")] = ""
     scale: ScaleOption = None
     skip_unlabeled: Annotated[bool, typer.Option("--skip-unlabeled", help="Leave out rows without a label.")] = False
-
-
-def warn_of_pixel_scale(output: Output, features: NDArray[Any]) -> None:
-    """Suggest `--scale` for images of shape (n, ...) that were never scaled to [0, 1], or were scaled twice."""
-    if features.ndim < 3 or features.min() < 0:  # not images, or standardized ones
-        return
-    brightest = float(features.max())
-    if not 0.1 <= brightest <= 1:
-        problem = f"scaled pixels range from 0 to {brightest:g}, but the model expects 0 to 1"
-        output.event("unusual_scale", f"{problem}: import the data with --scale, set to the maximum pixel value")

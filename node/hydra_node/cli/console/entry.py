@@ -2,7 +2,9 @@
 
 import errno
 import os
+import signal
 import sys
+import threading
 from importlib.metadata import version
 from typing import Annotated
 
@@ -10,12 +12,13 @@ import typer
 from typer.core import TyperGroup
 
 from hydra_node.chain.wallet import password
-from hydra_node.cli.console import settings
-from hydra_node.cli.console.groups import Commands
+from hydra_node.cli.console.groups import INTERRUPTED, Commands
+from hydra_node.client import config
 from hydra_node.errors import HydraError
 from hydra_node.system import allocator, extras, logs, processes
 
 EXIT_STATUS = "Exit status: 0 success; 1 prompt declined or check failed; 2 error; 130 interrupted."
+EXIT_GRACE_SECONDS = 2.0
 _NO_SPACE = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG)
 
 
@@ -43,14 +46,35 @@ def run(app: typer.Typer, name: str) -> None:
     allocator.retain_freed_memory()
     processes.protect_descendants()
     password.withhold_from_descendants()
+    for number in (signal.SIGINT, signal.SIGTERM):  # a shell starts its background jobs with SIGINT ignored
+        signal.signal(number, signal.default_int_handler)
     try:
-        settings.apply()
-        logs.configure(settings.check_log_level(os.environ.get("HYDRA_LOG") or "warning"), sys.stderr)
+        logs.configure(config.check_log_level(config.current().get("log") or "warning"), sys.stderr)
         with extras.explained():
             app()
     except (HydraError, OSError) as error:
         sys.stderr.write(f"{name}: {_explain(error)}\n")
         sys.exit(2)
+    except SystemExit as end:
+        if end.code == INTERRUPTED:
+            _schedule_exit()
+        raise
+
+
+def _schedule_exit() -> None:
+    """Force an exit soon, even if a thread is blocked on an unresponsive RPC endpoint.
+
+    The interpreter would otherwise join that thread. All work done in threads is crash-safe.
+    """
+
+    def force_exit() -> None:
+        sys.stdout.flush()
+        sys.stderr.flush()
+        os._exit(INTERRUPTED)
+
+    timer = threading.Timer(EXIT_GRACE_SECONDS, force_exit)
+    timer.daemon = True
+    timer.start()
 
 
 def _explain(error: HydraError | OSError) -> str:

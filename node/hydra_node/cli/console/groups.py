@@ -13,11 +13,15 @@ import dataclasses
 import functools
 import inspect
 from collections.abc import Callable
+from concurrent.futures import CancelledError
 from typing import Annotated, Any, TypeVar, get_origin, get_type_hints
 
 import typer
 from typer.core import TyperCommand, TyperOption
 
+from hydra_node.cli.console.output import stop_spinner
+
+INTERRUPTED = 130
 Command = TypeVar("Command", bound=Callable[..., Any])
 
 
@@ -38,6 +42,15 @@ class StrictCommand(TyperCommand):
                 names = " / ".join([*option.opts, *option.secondary_opts])
                 ctx.fail(f"{names} is given more than once, but takes only one value; remove the others")
         return super().parse_args(ctx, args)
+
+    def invoke(self, ctx: Any) -> Any:
+        """Run the command. After Ctrl-C, SIGTERM or `node stop`, its work has cleaned up, and it exits with 130."""
+        try:
+            return super().invoke(ctx)
+        except (KeyboardInterrupt, CancelledError):
+            raise SystemExit(INTERRUPTED) from None
+        finally:
+            stop_spinner()
 
 
 class Commands(typer.Typer):

@@ -19,7 +19,7 @@ from typing import Any
 import typer
 from typer.core import TyperOption
 
-from hydra_node.cli.console.node_options import NodeOptions
+from hydra_node.cli.console.client_options import NodeOptions
 from hydra_node.errors import HydraError
 
 SPEC_OVERRIDES = "hydra.spec_overrides"  # the key of the `[spec]` table in the context's `meta`

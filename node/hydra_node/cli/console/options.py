@@ -1,15 +1,13 @@
-"""Checks of option values, which let a command fail before it asks for confirmation."""
+"""Options that several commands have, and checks that no option is given in vain."""
+
+from typing import Annotated
 
 import typer
 
-from hydra_node.chain.amounts import Currency
-from hydra_node.chain.contracts.client import ChainClient
-from hydra_node.chain.tx.transactions import funding_remedy
-from hydra_node.errors import HydraError
+from hydra_node.errors import InvalidOptionError
 
-
-class InvalidOptionError(HydraError):
-    """Invalid value or combination of command-line options."""
+NumberArgument = Annotated[int, typer.Argument(min=1, help="ID of the job or campaign.")]
+RequestIdOption = Annotated[str, typer.Option(help="Repeating a command resumes it. To escrow again, pass a new name.")]
 
 
 def given_options(context: typer.Context, *parameters: str) -> list[str]:
@@ -32,23 +30,3 @@ def reject_without(context: typer.Context, missing: str, *parameters: str) -> No
     """Raise InvalidOptionError if any of `parameters`, which need what is `missing`, was given by the user."""
     for given in given_options(context, *parameters):
         raise InvalidOptionError(f"{given} has no effect without {missing}", remedy=f"remove it, or add {missing}")
-
-
-def require_tokens(client: ChainClient, wei: int) -> None:
-    """Raise InvalidOptionError if the token balance is below `wei`. Call this before prompting for confirmation."""
-    tokens = client.token.balance_of(client.address)
-    # An interrupted run of the same command may have spent them. If it has not, the simulation reports the shortage.
-    if tokens < wei and not (client.sender and client.sender.recently_interrupted()):
-        raise InvalidOptionError(
-            f"insufficient balance: {client.address} has {client.currency.format(tokens)}",
-            expected=f"at least {client.currency.format(wei, 'up')}",
-            remedy=funding_remedy(client.deployment.chain_id, client.address, client.currency.symbol),
-        )
-
-
-def positive_amount(text: str, currency: Currency) -> int:
-    """Parse a positive token amount into wei. Raises InvalidAmountError, InvalidOptionError."""
-    wei = currency.parse(text)
-    if not wei:
-        raise InvalidOptionError(f"invalid amount {text!r}", expected="an amount above 0")
-    return wei

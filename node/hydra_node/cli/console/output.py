@@ -4,15 +4,12 @@ A field's suffix gives its unit: `paid_wei` is an amount, `exit_at` a chain time
 `used_bytes` a size. JSON output has the raw integers; text output has "1.5 HYDRA", a date, "60 s" or "1.2 GB".
 """
 
-import asyncio
 import contextlib
 import json
 import re
 import sys
-import time
-from collections import Counter
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
 from typing import Annotated, Any
 
 import typer
@@ -24,8 +21,9 @@ from rich.table import Table
 from hydra_node.chain.amounts import BASE_UNITS, Currency
 from hydra_node.chain.rpc.clock import format_timestamp
 from hydra_node.errors import HydraError, printable
+from hydra_node.events import Busy, Event, Note
 
-PROGRESS_SECONDS = 5.0
+_spinner = contextlib.ExitStack()  # a process has one terminal
 _PIPE_WIDTH = 1_000
 """Table width when stdout is not a terminal, so that addresses are never wrapped."""
 
@@ -51,22 +49,24 @@ class Output:
 
     as_json: Annotated[bool, typer.Option("--json", help="Print output as JSON, one object per line.")] = False
 
+    def report(self, event: Event) -> None:
+        """Print one of the client's events. `Busy` is only a spinner on stderr, if that is a terminal."""
+        stop_spinner()
+        if isinstance(event, Busy):
+            if sys.stderr.isatty():
+                _spinner.enter_context(Console(stderr=True).status(escape(str(event))))
+        elif self.as_json:
+            _write_line(event.to_json())
+        elif event.message:
+            typer.echo(str(event))
+
     def event(self, kind: str, text: str = "", **fields: Any) -> None:
-        """Print an event: `text` in text mode, `kind` and `fields` in JSON mode."""
+        """Print a command's own result: `text` in text mode, `kind` and `fields` in JSON mode."""
+        stop_spinner()
         if self.as_json:
-            sys.stdout.write(json.dumps({"event": kind, **fields}, default=str) + "\n")
-            sys.stdout.flush()
+            _write_line(json.dumps({"event": kind, **fields}, default=str))
         elif text:
             typer.echo(printable(text))
-
-    @contextlib.contextmanager
-    def if_interrupted(self, text: str, **fields: Any) -> Iterator[None]:
-        """Print the resume hint `text` if the enclosed block is canceled."""
-        try:
-            yield
-        except asyncio.CancelledError:
-            self.event("interrupted", text, **fields)
-            raise
 
     def details(self, kind: str, fields: Mapping[str, Any], currency: Currency = BASE_UNITS) -> None:
         """Print an object's fields, one per line."""
@@ -89,6 +89,7 @@ class Output:
         if self.as_json:
             self.event(kind, items=[dict(zip(columns, row, strict=True)) for row in rows])
             return
+        stop_spinner()
         if not rows:
             typer.echo(empty)
             return
@@ -102,12 +103,8 @@ class Output:
         Console(width=None if sys.stdout.isatty() else _PIPE_WIDTH).print(table)
 
     def note(self, text: str) -> None:
-        """Print a line of information. In JSON mode it goes to stderr, so that stdout holds only events."""
-        typer.echo(printable(text), err=self.as_json)
-
-    def reporter(self) -> Callable[[str, str, dict[str, Any]], None]:
-        """Return a progress callback that takes (kind, text, fields)."""
-        return lambda kind, text, fields: self.event(kind, text, **fields)
+        """Print a line of information."""
+        self.report(Note(text))
 
 
 @dataclass(frozen=True, slots=True)
@@ -121,6 +118,7 @@ class InteractiveOutput(Output):
 
         Raises typer.Abort if the user declines, and NotConfirmedError if there is no answer. JSON mode never prompts.
         """
+        stop_spinner()
         if self.yes:
             return
         # It may quote a stranger, who must not hide the price or scroll it off the screen.
@@ -133,6 +131,11 @@ class InteractiveOutput(Output):
             raise NotConfirmedError("no answer to the confirmation prompt", remedy="pass --yes to confirm") from None
         if not agreed:
             raise typer.Abort
+
+
+def _write_line(line: str) -> None:
+    sys.stdout.write(line + "\n")
+    sys.stdout.flush()
 
 
 def label(name: str) -> str:
@@ -156,44 +159,12 @@ def format_value(name: str, value: Any, currency: Currency) -> str:
     return str(show(value))
 
 
-@contextlib.contextmanager
-def waiting_for(what: str) -> Iterator[None]:
-    """Show a spinner on stderr, if that is a terminal, for the duration of the context."""
-    if not sys.stderr.isatty():
-        yield
-        return
-    with Console(stderr=True).status(f"waiting for {what}"):
-        yield
+def stop_spinner() -> None:
+    """Remove the line that shows a `Busy` event, if there is one."""
+    _spinner.close()
 
 
-@dataclass
-class TrainingLog:
-    """Prints a trainer's events, and in text mode a line of progress every few seconds."""
-
-    output: Output
-    currency: Currency
-    _status: dict[str, Any] = field(default_factory=dict)
-    _next_line_at: float = 0.0
-
-    def report(self, kind: str, text: str, fields: dict[str, Any]) -> None:
-        """Print one event."""
-        self.output.event(kind, text, **fields)
-        if kind == "joined":
-            self._status = dict(fields)
-        if kind == "step" and not self.output.as_json:
-            self._status |= fields
-            is_last = fields["step"] + 1 == self._status.get("steps")
-            if is_last or time.monotonic() >= self._next_line_at:
-                self._next_line_at = time.monotonic() + PROGRESS_SECONDS
-                self.output.note(self._progress())
-
-    def _progress(self) -> str:
-        status = Counter(self._status)  # missing figures read as 0
-        local_steps = status["local_steps"] or 1
-        loss = "-" if status.get("loss") is None else f"{status['loss']:.4f}"
-        return (
-            f"step {(status['step'] + 1) * local_steps} of {status['steps'] * local_steps}, loss {loss}, "
-            f"local batch {round(status['share'] / local_steps)} of {status['samples'] // local_steps}, "
-            f"peers {status['peers']}, {status['samples_per_s']:.1f} samples/s, "
-            f"earned (pending) {self.currency.format(status['credited'] * status['rate_wei'])}"
-        )
+def labeled_state(fields: Mapping[str, Any]) -> dict[str, Any]:
+    """Merge the `phase` of a job's status into its `state`: programs see the one, and people the other."""
+    merged = {name: value for name, value in fields.items() if name != "phase"}
+    return merged | {"state": Labeled(fields["state"], fields["phase"])}

@@ -6,7 +6,7 @@ Every step follows from the chain and from the stored `Opening`, so rerunning an
 import asyncio
 import logging
 from collections.abc import Callable, Mapping
-from dataclasses import asdict, dataclass
+from dataclasses import asdict
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -22,6 +22,20 @@ from hydra_node.chain.rpc.clock import chain_time, format_timestamp, wait_until
 from hydra_node.chain.wallet.secrets import SecretStore
 from hydra_node.datasets import sealing
 from hydra_node.errors import HydraError
+from hydra_node.events import (
+    BondSettled,
+    Claimed,
+    Listener,
+    Notice,
+    Proposed,
+    RevealDue,
+    Scored,
+    SubmissionCommitted,
+    SubmissionResumed,
+    SubmissionRevealed,
+    Topic,
+    WaitingForCommittee,
+)
 from hydra_node.ipfs.blockstore.store import BlockStore
 from hydra_node.ipfs.errors import StorageError
 from hydra_node.ipfs.ipld import unixfs
@@ -36,7 +50,6 @@ from hydra_node.protocol.campaigns.scores import InvalidScoresError, submission_
 from hydra_node.protocol.claims import claim_job, final_result, settle_bonds
 from hydra_node.roles.contributor.commitment import Opening, PreparedSubmission, new_opening
 
-Reporter = Callable[[str, str, dict[str, Any]], None]
 GRACE_SECONDS = 60.0
 REPAIR_INTERVAL = 0.5
 _OFFLINE_HINT = (
@@ -54,16 +67,6 @@ class NotOwnerError(HydraError):
     """The submission does not exist or belongs to another account."""
 
 
-@dataclass(frozen=True, slots=True)
-class SubmissionResult:
-    """A submission's accepted and total item counts, its reward in wei, and the reason if it failed entirely."""
-
-    accepted: int
-    items: int
-    amount: int
-    reason: str
-
-
 class Submitter:
     """Submits data to one campaign.
 
@@ -72,10 +75,10 @@ class Submitter:
         client: Chain client with the wallet that pays.
         secrets: Durable store for the openings of commitments.
         campaign: Campaign ID.
-        report: Progress callback, called with the event name, a message and the event's fields.
+        report: Receives the events.
     """
 
-    def __init__(self, host: Host, client: ChainClient, secrets: SecretStore, campaign: int, report: Reporter) -> None:
+    def __init__(self, host: Host, client: ChainClient, secrets: SecretStore, campaign: int, report: Listener) -> None:
         self._host = host
         self._client = client
         self._secrets = secrets
@@ -96,28 +99,63 @@ class Submitter:
             JobEndedError: No committee accepted the campaign.
             NotRevealedError: The reveal window has closed or the submission was revoked.
         """
-        await wait_for_committee(self._client, self._campaign, self._report)
+        submission, opening = await self._stake(prepared)
+        submission = await self._deliver(submission, opening)
+        if wait:
+            await self._collect(submission)
+        return submission
 
+    async def commit(self, prepared: PreparedSubmission) -> int:
+        """Commit to a submission, and return its final ID. Unless the reveal is due already, a node must make it."""
+        _, opening = await self._stake(prepared)
+        submission = await self._wait_for_finality(opening)
+        start, _ = await asyncio.to_thread(self._client.submissions.deadlines, self._campaign)
+        if await asyncio.to_thread(chain_time, self._client.rpc) >= start:
+            return await self._deliver(submission, opening)
+        await self._announce_reveal(submission, "keep this computer on; if it stops")
+        return submission
+
+    async def resume(self, submission: int) -> Scored:
+        """Take one of the wallet's submissions from where it is to its pay. Raises NotRevealedError."""
+        await asyncio.to_thread(self._client.history.refresh)
+        if not self._is_revealed(submission):
+            await self._require_revealable(submission)
+            (committed,) = self._find(events.Committed, submission_id=submission)
+            stored = await asyncio.to_thread(_stored_openings, self._secrets, f"job-{self._campaign}-")
+            opening = next((each for each in stored if each.commitment == committed.commitment), None)
+            if opening is None:
+                raise NotRevealedError(
+                    f"submission {submission} was not made from {self._host.directory}",
+                    remedy="use the data directory from which it was made",
+                )
+            submission = await self._deliver(submission, opening)
+        return await self._collect(submission)
+
+    async def _stake(self, prepared: PreparedSubmission) -> tuple[int, Opening]:
+        await wait_for_committee(self._client, self._campaign, self._report)
         # Everything that the reveal needs is on disk before the bond is at stake.
         payload = await self._seal(prepared) if prepared.sealed else prepared.payload
         cid = await asyncio.to_thread(self._host.ipfs.add, payload)
         self._served[cid] = payload
         opening = await asyncio.to_thread(self._store_opening, prepared, cid)
+        return await self._commit(opening), opening
 
-        submission = await self._commit(opening)
-        if not self._find(events.Revealed, submission_id=submission, contributor=self._client.address):
+    async def _deliver(self, submission: int, opening: Opening) -> int:
+        if not self._is_revealed(submission):
             submission = await self._reveal(submission, opening)
-        if not prepared.sealed:  # not before the reveal, when others could still commit to a copy
-            await asyncio.to_thread(self._host.store.mark_public, cid)
-        if not wait:
-            return submission
+        await asyncio.to_thread(publish_unless_sealed, self._host, self._campaign, Cid.parse(opening.cid))
+        return submission
 
+    async def _collect(self, submission: int) -> Scored:
         outcome = await self.outcome(submission)
-        if outcome.amount:
+        if outcome.amount_wei:
             paid = await claim_job(self._client, self._host.ipfs, self._campaign)
             text = f"{self._client.currency.format(paid)} claimed" if paid else "already claimed"
-            self._report("claimed", text, {"job": self._campaign, "amount_wei": paid})
-        return submission
+            self._report(Claimed(text, paid, job=self._campaign))
+        return outcome
+
+    def _is_revealed(self, submission: int) -> bool:
+        return bool(self._find(events.Revealed, submission_id=submission, contributor=self._client.address))
 
     async def policy(self) -> CampaignPolicy:
         """Fetch the campaign's policy. See `fetch_policy`."""
@@ -133,17 +171,16 @@ class Submitter:
             return False  # new keys give a new payload, which needs a commitment of its own
         return await self._find_submission(stored[0]) is not None
 
-    async def outcome(self, submission: int) -> SubmissionResult:
+    async def outcome(self, submission: int) -> Scored:
         """Provide the data until the campaign ends, settle the bond, and return the result of `submission`."""
         try:
             await race(self._follow_round(submission), repair_content(self._host, self._served))
         except asyncio.CancelledError:
-            self._report("interrupted", _OFFLINE_HINT, {"submission": submission})
+            self._report(Notice(_OFFLINE_HINT, Topic.INTERRUPTED, submission=submission))
             raise
         await self._settle_bond(submission)
-        outcome, text = await self._read(submission, final_result(self._client.history, self._campaign))
-        counts = {"accepted": outcome.accepted, "items": outcome.items, "amount_wei": outcome.amount}
-        self._report("scored", text, {"submission": submission, "reason": outcome.reason, **counts})
+        outcome = await self._read(submission, final_result(self._client.history, self._campaign))
+        self._report(outcome)
         return outcome
 
     # Commit and reveal
@@ -178,16 +215,15 @@ class Submitter:
     async def _commit(self, opening: Opening) -> int:
         client, campaign = self._client, self._campaign
         submission = await self._find_submission(opening)
+        kind = SubmissionCommitted if submission is None else SubmissionResumed
         if submission is None:
-            kind = "committed"
             submission = await asyncio.to_thread(actions.commit_submission, client, campaign, opening.commitment)
         else:
-            kind = "resumed"
             await self._require_revealable(submission)
         fee = await asyncio.to_thread(client.submissions.submission_fee, campaign, submission % 2**32)
-        text = f"submission {submission} {kind}: {opening.item_count} items, fee {client.currency.format(fee)}"
-        fields = {"submission": submission, "cid": opening.cid, "items": opening.item_count, "fee_wei": fee}
-        self._report(kind, text, fields)
+        verb = "committed" if kind is SubmissionCommitted else "resumed"
+        text = f"submission {submission} {verb}: {opening.item_count} items, fee {client.currency.format(fee)}"
+        self._report(kind(text, opening.cid, opening.item_count, fee, submission=submission))
         return submission
 
     def _submission_id(self, opening: Opening, *, final: bool) -> int | None:
@@ -207,14 +243,18 @@ class Submitter:
 
         return await lifecycle.wait_for(self._client, self._campaign, final_id, "the commitment was final")
 
-    async def _reveal(self, submission: int, opening: Opening) -> int:
-        """Reveal a submission once that is allowed, and return its final ID."""
+    async def _announce_reveal(self, submission: int, advice: str) -> tuple[int, str]:
+        """Report when the reveal is due. Return that chain time, and what to do after an interruption."""
         start, end = await asyncio.to_thread(self._client.submissions.deadlines, self._campaign)
         bond = campaign_terms(self._client.history, self._campaign).bond
         again = f"rerun this command before {format_timestamp(end)}, or {self._describe_penalty()}"
-        due = {"submission": submission, "reveal_from_at": start, "reveal_until_at": end, "bond_wei": bond}
-        text = f"reveal scheduled for {format_timestamp(start)}: keep this running; if it stops, {again}"
-        self._report("reveal_due", text, due)
+        text = f"reveal scheduled for {format_timestamp(start)}: {advice}, {again}"
+        self._report(RevealDue(text, start, end, bond, submission=submission))
+        return start, again
+
+    async def _reveal(self, submission: int, opening: Opening) -> int:
+        """Reveal a submission once that is allowed, and return its final ID."""
+        start, again = await self._announce_reveal(submission, "keep this running; if it stops")
         try:
             now = await asyncio.to_thread(chain_time, self._client.rpc)
             await wait_until(self._client.rpc, start, max(0, start - now) + GRACE_SECONDS)
@@ -222,10 +262,12 @@ class Submitter:
             await self._require_revealable(submission)
             await asyncio.to_thread(opening.reveal, self._client, submission)
         except asyncio.CancelledError:
-            self._report("interrupted", f"to reveal submission {submission}, {again}", due)
+            self._report(
+                Notice(f"to reveal submission {submission}, {again}", Topic.INTERRUPTED, submission=submission)
+            )
             raise
         text = f"submission {submission} revealed as {opening.cid}"
-        self._report("revealed", text, {"submission": submission, "cid": opening.cid})
+        self._report(SubmissionRevealed(text, submission=submission, cid=opening.cid))
         return submission
 
     async def _require_revealable(self, submission: int) -> None:
@@ -257,7 +299,7 @@ class Submitter:
         job = await until(lambda: proposals() or self._is_held(submission))
         if not job.ended_at and self._is_held(submission):
             text = "the validators hold the data, so you may go offline; collect the bond and reward later with: "
-            self._report("replicated", text + self._client.command("claim"), {"submission": submission})
+            self._report(Notice(text + self._client.command("claim"), Topic.REPLICATED, submission=submission))
         job = await until(proposals)
         if not job.ended_at:
             await self._report_proposal(submission, proposals()[-1])
@@ -274,13 +316,16 @@ class Submitter:
 
     async def _report_proposal(self, submission: int, proposed: events.ResultProposed) -> None:
         try:
-            _, text = await self._read(submission, proposed.result)
+            text = (await self._read(submission, proposed.result)).message
         except (StorageError, InvalidScoresError) as error:
             text = f"unreadable ({error})"
         command = self._client.command(f"campaign appeal {self._campaign}")
         remedy = f"to contest it before {format_timestamp(proposed.appeal_end)}, keep this running and run: {command}"
-        fields = {"submission": submission, "appeal_until_at": proposed.appeal_end}
-        self._report("proposed", f"provisional result: {text}; {remedy}", fields)
+        self._report(
+            Proposed(
+                f"provisional result: {text}; {remedy}", submission=submission, appeal_until_at=proposed.appeal_end
+            )
+        )
 
     async def _settle_bond(self, submission: int) -> None:
         await asyncio.to_thread(settle_bonds, self._client, submission_id=submission)
@@ -289,20 +334,26 @@ class Submitter:
         burned = "burned: the data was revoked, or the validators could not fetch it"
         for event in self._find(events.BondSettled, submission_id=submission):
             fate = "returned" if event.returned else burned
-            fields = {"submission": submission, "bond_wei": event.bond, "returned": event.returned}
-            self._report("bond_settled", f"the bond of {self._client.currency.format(event.bond)} was {fate}", fields)
+            self._report(
+                BondSettled(
+                    f"the bond of {self._client.currency.format(event.bond)} was {fate}",
+                    submission=submission,
+                    bond_wei=event.bond,
+                    returned=event.returned,
+                )
+            )
 
-    async def _read(self, submission: int, result: Result | None) -> tuple[SubmissionResult, str]:
-        """Return a submission's part of a result, and its description."""
+    async def _read(self, submission: int, result: Result | None) -> Scored:
+        """Return a submission's part of a result."""
         if result is None:
             reason = "the validators reached no result"
-            return SubmissionResult(0, 0, 0, reason), f"nothing is paid: {reason}"
+            return Scored(f"nothing is paid: {reason}", 0, 0, 0, reason, submission=submission)
         scores = await asyncio.to_thread(download_scores, self._host.ipfs, result.evidence_cid, timeout=None)
         entry = scores.of(submission)
-        outcome = SubmissionResult(len(entry.accepted), len(entry.buckets), entry.amount, entry.fault)
-        text = f"{outcome.accepted} of {outcome.items} items accepted"
+        accepted, items = len(entry.accepted), len(entry.buckets)
         why = scores.explain(entry)
-        return outcome, f"{text} ({why})" if why else text
+        text = f"{accepted} of {items} items accepted" + (f" ({why})" if why else "")
+        return Scored(text, accepted, items, entry.amount, entry.fault, submission=submission)
 
 
 async def fetch_policy(client: ChainClient, host: Host, campaign: int) -> CampaignPolicy:
@@ -311,12 +362,12 @@ async def fetch_policy(client: ChainClient, host: Host, campaign: int) -> Campai
     return await asyncio.to_thread(download_policy, host.ipfs, *policy_source(client.history, campaign), timeout=None)
 
 
-async def wait_for_committee(client: ChainClient, job_id: int, report: Reporter) -> None:
+async def wait_for_committee(client: ChainClient, job_id: int, report: Listener) -> None:
     """Wait until validators have accepted a job. Raises JobEndedError with their reasons."""
     job = await asyncio.to_thread(client.escrow.job, job_id)
     if not job.started_at and not job.ended_at:
         text = f"waiting for validators to accept, until {format_timestamp(job.form_by)} at the latest"
-        report("waiting_for_committee", text, {"job": job_id, "until_at": job.form_by})
+        report(WaitingForCommittee(text, job=job_id, until_at=job.form_by))
     await lifecycle.wait_for(client, job_id, lambda job: job.started_at, "it started")
 
 
@@ -336,8 +387,15 @@ async def repair_content(host: Host, served: Mapping[Cid, bytes]) -> None:
         await asyncio.sleep(REPAIR_INTERVAL)
 
 
-def reveal_due(client: ChainClient, secrets: SecretStore, campaign: int) -> None:
+def publish_unless_sealed(host: Host, campaign: int, payload: Cid) -> None:
+    """Let a Kubo daemon serve a payload. Only after its reveal, because others could commit to a copy until then."""
+    if not KeyRing(SecretStore(host.directory / KEYS_FOLDER)).get(payload, campaign):
+        host.store.mark_public(payload)
+
+
+def reveal_due(host: Host, client: ChainClient, campaign: int) -> None:
     """Reveal the stored commitments that this account paid for, if the reveal window is open. Blocking."""
+    secrets = SecretStore(host.directory / "secrets")
     history = client.history
     closed = {each.submission_id for each in history.find(events.Revealed)}
     closed |= {each.submission_id for each in history.find(events.Revoked)}
@@ -350,6 +408,7 @@ def reveal_due(client: ChainClient, secrets: SecretStore, campaign: int) -> None
         for opening in _stored_openings(secrets, f"job-{campaign}-"):
             if opening.commitment in waiting:
                 opening.reveal(client, waiting[opening.commitment])
+                publish_unless_sealed(host, campaign, Cid.parse(opening.cid))
 
 
 def forget_submission(client: ChainClient, folder: Path, secrets: SecretStore, submission: int) -> int:

@@ -51,7 +51,7 @@ def draft(
 ) -> Draft:
     """Check and store the sponsor's samples, and return the draft of a job that trains a copy of `module` on them.
 
-    See `hydra_node.create_job` for the arguments. `note` receives what was found out about the data.
+    See `hydra_node.JobRequest` for the arguments. `note` receives what was found out about the data.
 
     Raises:
         InvalidRequestError: A sample is invalid, or the loss fails on it or does not return one value per sample.

@@ -23,6 +23,17 @@ from hydra_node.datasets.campaign_manifest import (
     no_keys,
 )
 from hydra_node.errors import HydraError
+from hydra_node.events import (
+    CampaignCreated,
+    DatasetBuilt,
+    JobCreated,
+    JobSettled,
+    Listener,
+    Notice,
+    Progress,
+    Refunded,
+    Topic,
+)
 from hydra_node.ipfs.ipld.cid import MAX_BLOCK_BYTES, Cid
 from hydra_node.p2p.host import Host
 from hydra_node.protocol.campaigns.keys import KeyExchange
@@ -31,7 +42,7 @@ from hydra_node.protocol.campaigns.scores import ScoredSubmission, Scores
 from hydra_node.protocol.campaigns.terms import Offer, check_campaign, check_training
 from hydra_node.protocol.claims import final_result
 from hydra_node.protocol.settlements import fetching_result
-from hydra_node.roles.contributor.submit import Reporter, fetch_policy, wait_for_committee
+from hydra_node.roles.contributor.submit import fetch_policy, wait_for_committee
 from hydra_node.roles.sponsor.progress import JobProgress
 
 KEY_TIMEOUT = 120.0
@@ -52,10 +63,10 @@ class Sponsor:
     Args:
         host: Running node that stores and provides the sponsor's content.
         client: Chain client with the sponsor's wallet.
-        report: Progress callback, called with the event name, a message and the event's fields.
+        report: Receives the events.
     """
 
-    def __init__(self, host: Host, client: ChainClient, report: Reporter) -> None:
+    def __init__(self, host: Host, client: ChainClient, report: Listener) -> None:
         self.host = host
         self.client = client
         self._report = report
@@ -87,8 +98,7 @@ class Sponsor:
         """
         await asyncio.to_thread(check_campaign, self.client, offer, terms)
         job = await self._open(policy.canonical_bytes(), policy.digest(), offer, terms, key)
-        fields = {"campaign": job, "reward_wei": offer.reward, "reference": policy.reference}
-        self._report("campaign_created", f"campaign {job} is open", fields)
+        self._report(CampaignCreated(f"campaign {job} is open", campaign=job, reward_wei=offer.reward, job=job))
         return job
 
     async def open_job(
@@ -113,7 +123,7 @@ class Sponsor:
         """
         await asyncio.to_thread(check_training, self.client, offer, terms, terms.steps * samples_per_step)
         job = await self._open(spec, spec_hash, offer, terms, key)
-        self._report("job_created", f"job {job} is open", {"job": job, "reward_wei": offer.reward})
+        self._report(JobCreated(f"job {job} is open", job=job, reward_wei=offer.reward))
         return job
 
     async def wait_for_committee(self, job: int) -> None:
@@ -131,7 +141,7 @@ class Sponsor:
             f"{result} for {lifecycle.RETENTION_DAYS} days after the {noun} ends; to get it, run: "
             + self.client.command(command)
         )
-        self._report("replicated", text, {noun: job, "retention_days": lifecycle.RETENTION_DAYS})
+        self._report(Notice(text, Topic.REPLICATED, job=job))
 
     async def build_dataset(self, campaign: int) -> Cid:
         """Wait until `campaign` is scored, store the accepted items as a dataset and return the manifest CID.
@@ -167,8 +177,15 @@ class Sponsor:
         cid = await asyncio.to_thread(campaign_manifest.save, self.host.ipfs, manifest)
         if not policy.sealed:
             await asyncio.to_thread(self.host.store.mark_public, cid)
-        fields = {"campaign": campaign, "cid": str(cid), "items": len(manifest)}
-        self._report("dataset", f"dataset {cid}: {pluralize(len(manifest), 'item')}", fields)
+        self._report(
+            DatasetBuilt(
+                f"dataset {cid}: {pluralize(len(manifest), 'item')}",
+                campaign=campaign,
+                cid=str(cid),
+                items=len(manifest),
+                job=campaign,
+            )
+        )
         return cid
 
     def _without_erased(self, campaign: int, manifest: Manifest, keys: KeyLookup) -> Manifest:
@@ -184,7 +201,7 @@ class Sponsor:
             raise self._failure(campaign, "all accepted submissions were revoked, and their keys destroyed")
         if lost:
             text = f"left out {pluralize(len(lost), 'revoked submission')}, whose keys were destroyed"
-            self._report("submissions_erased", text, {"campaign": campaign, "submissions": len(lost)})
+            self._report(Notice(text, Topic.SUBMISSIONS_ERASED, job=campaign))
         return manifest.without(lost)
 
     async def wait_for_settlement(self, job: int, *, title: str = "", inner_steps: int = 1) -> None:
@@ -202,8 +219,7 @@ class Sponsor:
         await self.wait_for_committee(job)
         await self._follow(job, name, inner_steps)
         phase = await asyncio.to_thread(current_phase, self.client, job)
-        fields = {"job": job, "state": lifecycle.job_state(self._history, job).state.name}
-        self._report("job_settled", f"{name}: {phase}", fields)
+        self._report(JobSettled(f"{name}: {phase}", job=job, state=lifecycle.job_state(self._history, job).state.name))
 
     async def _follow(self, job: int, name: str, inner_steps: int) -> None:
         """Report each change of a training job's phase and of its certified steps, until it has ended."""
@@ -228,7 +244,7 @@ class Sponsor:
                 pay_at = latest.appeal_end
             text = progress.describe(phase, pay_at)
             if text != shown:
-                self._report("progress", f"{name}: {text}", {"job": job, "steps": steps})
+                self._report(Progress(f"{name}: {text}", job=job, steps=steps))
                 shown = text
             await lifecycle.wait_for(self.client, job, news, "its end")
 
@@ -245,7 +261,7 @@ class Sponsor:
             await asyncio.to_thread(actions.collect, self.client, found.sponsor)
         amount = (await asyncio.to_thread(self.client.escrow.ledger, job)).refunded
         text = format_refund(found.kind, job, amount, self.client.currency)
-        self._report("refunded", text, {"job": job, "amount_wei": amount})
+        self._report(Refunded(text, job=job, amount_wei=amount))
         return amount
 
     async def _open(

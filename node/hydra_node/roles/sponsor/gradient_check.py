@@ -22,6 +22,7 @@ from hydra_node.compute.exact.graph import Array
 from hydra_node.compute.fidelity.batch_norm import check_frozen_statistics
 from hydra_node.compute.fidelity.comparison import Comparison, Results, WeightedBatch, comparing
 from hydra_node.errors import UnsupportedModelError
+from hydra_node.events import Notice, Topic
 from hydra_node.roles.sponsor.draft import Draft
 from hydra_node.roles.sponsor.options import InvalidRequestError
 from hydra_node.roles.sponsor.recipe import ModuleRecipe
@@ -54,19 +55,21 @@ class GradientCheck(NamedTuple):
     frozen_batch_norms: int
     reads_padding: bool
 
-    def warnings(self) -> dict[str, str]:
-        """Return what the sponsor should know before paying, by the name of its event."""
-        found = {}
+    def warnings(self) -> list[Notice]:
+        """Return what the sponsor should know before paying."""
+        found = []
         if self.distance > LARGE_DISTANCE:
-            found["sensitive_to_rounding"] = (
+            text = (
                 f"warning: rounding to 12 bits moves this model's first gradient by {self.distance:.0%}, so it may "
                 "learn less than in float32; try a short job first, or choose another model"
             )
+            found.append(Notice(text, Topic.SENSITIVE_TO_ROUNDING))
         if self.reads_padding:
-            found["reads_padding"] = (
+            text = (
                 "warning: this model's outputs depend on how far a text is padded, as they do in PyTorch, "
                 "so it may score differently on unpadded texts"
             )
+            found.append(Notice(text, Topic.READS_PADDING))
         return found
 
 

@@ -33,10 +33,27 @@ class InvalidRequestError(HydraError):
 
 @dataclass(frozen=True, slots=True)
 class TrainingOptions:
-    """The training options of `job create`, which documents them. None selects a default."""
+    """How a job trains. None selects a default that suits the model and the data.
+
+    Attributes:
+        task: What a pretrained model learns, such as "causal-lm". Default: inferred from the data.
+        lora: The rank of LoRA adapters; 0 trains all weights.
+        head_only: Whether to freeze everything but the model's head.
+        epochs: Passes over the data.
+        steps: Optimizer steps, instead of `epochs`.
+        batch: Samples in each optimizer step, over all trainers.
+        micro_batch: Samples that a trainer computes at once.
+        lr: The peak learning rate of AdamW.
+        max_length: The most tokens in a sample.
+        image_size: The side of an image, in pixels.
+        validation_split: The fraction of the data to hold out. Default: a tenth, up to a limit.
+        min_trainers: Trainers that are required to start.
+        seed: That of the sample order, dropout and the validation split.
+        browsers: Whether to admit browsers, for which steps take longer.
+    """
 
     task: Task | None = None
-    lora: int | None = None  # 0 trains all weights
+    lora: int | None = None
     head_only: bool = False
     epochs: float | None = None
     steps: int | None = None
@@ -55,6 +72,17 @@ class TrainingOptions:
             value = getattr(self, name)
             if value is not None and not 0 < value < math.inf:
                 raise InvalidRequestError(f"{name} is {value}", expected="a positive number")
+        for name in ("lora", "steps", "batch", "micro_batch", "max_length", "image_size", "min_trainers", "seed"):
+            value = getattr(self, name)
+            if value is not None and (not isinstance(value, int) or value < 0):
+                raise InvalidRequestError(f"{name} is {value!r}", expected="an int that is not negative")
+        if self.task is not None:
+            tasks = {each.value: each for each in Task}
+            if self.task not in tasks:
+                raise InvalidRequestError(f"task is {self.task!r}", expected=f"one of {', '.join(Task)}")
+            object.__setattr__(self, "task", tasks[self.task])
+        if self.head_only and self.lora is not None:
+            raise InvalidRequestError("both lora and head_only are given", remedy="remove one of them")
         if not 0 <= (self.validation_split or 0) < 1:
             raise InvalidRequestError(f"validation_split is {self.validation_split}", expected="a fraction below 1")
         if self.steps and self.epochs:
@@ -108,7 +136,7 @@ def label_column(columns: Sequence[Column], kind: LabelKind) -> Column:
         raise InvalidRequestError(
             f"the label {labels[0].name!r} is of the kind {labels[0].kind}, but this model and task need {kind}",
             expected=SUPPORTED_TASKS,
-            remedy=f"import the data with --label-kind {kind}, or write the loss and call hydra_node.create_job",
+            remedy=f"import the data with --label-kind {kind}, or write the loss yourself, in Python",
         )
     return labels[0]
 

@@ -125,7 +125,7 @@ class NetworkRecipe(msgspec.Struct, frozen=True, tag="network"):
 
 
 class ModuleRecipe(msgspec.Struct, frozen=True, tag="module"):
-    """A module from `create_job`, of which only the sponsor has the code. `names` are the keys of its state dict."""
+    """A sponsor's own module, of which nobody else has the code. `names` are the keys of its state dict."""
 
     names: tuple[str, ...]
 

@@ -14,12 +14,13 @@ from hydra_node.compute.data.samples import InvalidSamplesError
 from hydra_node.compute.spec import job_title
 from hydra_node.datasets.errors import INVALID_DATA
 from hydra_node.errors import HydraError
+from hydra_node.events import Done, Joined, Listener, Notice, Staked, Topic
 from hydra_node.p2p.host import Host
 from hydra_node.p2p.tasks import in_background
 from hydra_node.protocol.jobs import disk, registration
 from hydra_node.protocol.jobs.estimate import estimate
 from hydra_node.protocol.jobs.head import head_of
-from hydra_node.roles.trainer.monitor import JobMonitor, Reporter
+from hydra_node.roles.trainer.monitor import JobMonitor
 from hydra_node.roles.trainer.options import TrainerOptions
 from hydra_node.roles.trainer.pay import JobEarnings
 from hydra_node.roles.trainer.selection import ChosenJob
@@ -40,7 +41,7 @@ class Trainer:
     """
 
     def __init__(
-        self, host: Host, client: ChainClient, options: TrainerOptions, report: Reporter, chosen: ChosenJob
+        self, host: Host, client: ChainClient, options: TrainerOptions, report: Listener, chosen: ChosenJob
     ) -> None:
         self.job = chosen.job
         self.idle = asyncio.Event()
@@ -86,14 +87,14 @@ class Trainer:
         await asyncio.to_thread(disk.discard_job, self._host.store, self._options.folder, self._job_id)
         self._earnings.raise_if_banned()
         steps = head_of(self._client.history, self._job_id).step
-        self._report("done", "", steps=steps, claimed_wei=paid, samples=self._earnings.statement.samples)
+        self._report(Done("", steps=steps, claimed_wei=paid, samples=self._earnings.statement.samples))
 
     async def _join(self) -> None:
         """Wait for the committee, then stake, bind the peer to the wallet and join, unless that is done."""
         client = self._client
         spec = self.job.spec
         if not lifecycle.job_state(client.history, self._job_id).started_at:
-            self._report("awaiting_committee", f"job {self._job_id}: waiting for validators to accept it")
+            self._report(Notice(f"job {self._job_id}: waiting for validators to accept it", Topic.AWAITING_COMMITTEE))
             await lifecycle.wait_for(client, self._job_id, lambda job: job.started_at, "it started")
 
         name = display_name(Kind.TRAINING, self._job_id, job_title(spec))
@@ -104,10 +105,10 @@ class Trainer:
             stake = await asyncio.to_thread(self._options.planned_stake, client)
             added = await asyncio.to_thread(registration.stake_up_to, client, stake)
             if added:
-                self._report("staked", f"staked {client.currency.format(added)}", amount_wei=added)
+                self._report(Staked(f"staked {client.currency.format(added)}", amount_wei=added))
         await asyncio.to_thread(registration.join, client, self._host.identity, self._job_id)
         rate = self.job.terms.rate_per_sample
-        self._report("joined", text, steps=spec.steps, local_steps=spec.inner_steps, rate_wei=rate)
+        self._report(Joined(text, steps=spec.steps, local_steps=spec.inner_steps, rate_wei=rate))
 
     @contextlib.asynccontextmanager
     async def _online(self) -> AsyncIterator[None]:
@@ -126,9 +127,9 @@ class Trainer:
         session = self._session
         reason = self._options.availability.current_pause_reason()
         if reason and session.wants_work:
-            self._report("paused", f"paused: {reason}", reason=reason)
+            self._report(Notice(f"paused: {reason}", Topic.PAUSED))
             await self._monitor.until(lambda: session.may_train or not session.wants_work)
-            self._report("resumed", "resumed")
+            self._report(Notice("resumed", Topic.RESUMED))
         return session.wants_work
 
     @contextlib.asynccontextmanager
@@ -144,7 +145,7 @@ class Trainer:
                 yield
         except (InvalidSamplesError, *INVALID_DATA) as error:
             # This trainer stays, to claim the pay for its earlier work.
-            self._report("job_failed", f"job {self._job_id} cannot be trained further: {error}")
+            self._report(Notice(f"job {self._job_id} cannot be trained further: {error}", Topic.JOB_FAILED))
             self._session.gave_up = GaveUp.INVALID_DATA
         release_freed_memory()
 
@@ -170,12 +171,12 @@ class Trainer:
             await self._monitor.retry(lambda: asyncio.to_thread(registration.leave, self._client, job_id))
             if not await self._monitor.retry(lambda: asyncio.to_thread(registration.has_joined, self._client, job_id)):
                 raise registration.RegistrationError("too few trainers joined, so this trainer left")
-            self._report("left", f"left job {job_id}, which has stalled; earlier work is still paid")
+            self._report(Notice(f"left job {job_id}, which has stalled; earlier work is still paid", Topic.LEFT))
         if self._client.address in self._monitor.head.expelled:
             text = f"job {job_id}: validators found a false step by this trainer and expelled it"
-            self._report("expelled", f"{text}; check this machine with: hydra-node doctor")
+            self._report(Notice(f"{text}; check this machine with: hydra-node doctor", Topic.EXPELLED))
         text = f"job {job_id}: pay follows once validators have confirmed it; see: hydra-node job show {job_id}"
-        self._report("awaiting_settlement", text)
+        self._report(Notice(text, Topic.AWAITING_SETTLEMENT))
         self.idle.set()
 
     async def _say_goodbye(self) -> None:
@@ -183,10 +184,10 @@ class Trainer:
         job_id = self._job_id
         try:
             if not self._has_begun() and await asyncio.to_thread(registration.leave_if_unused, self._client, job_id):
-                self._report("left", f"left job {job_id} before it began; the stake is unallocated again")
+                self._report(Notice(f"left job {job_id} before it began; the stake is unallocated again", Topic.LEFT))
                 return
         except (HydraError, OSError) as error:
-            self._report("leave_failed", f"could not leave job {job_id}: {error}")
+            self._report(Notice(f"could not leave job {job_id}: {error}", Topic.LEAVE_FAILED))
 
         is_safe = self.idle.is_set() or lifecycle.job_state(self._client.history, job_id).ended_at
         task = asyncio.current_task()
@@ -196,13 +197,13 @@ class Trainer:
                 is_safe = await self._session.hand_over()
         if not is_safe:
             text = "validators have not certified the last steps; rerun soon, or they will not be paid"
-            self._report("handover_failed", text)
+            self._report(Notice(text, Topic.HANDOVER_FAILED))
         option = "" if self._options.follow else f" with --job {job_id}"  # the two cannot be combined
         text = (
             f"to resume, rerun this command{option} before the job ends. Certified work is paid even if you do not:"
             f" check with `hydra-node job show {job_id}`, and collect with `hydra-node claim`"
         )
-        self._report("interrupted", text)
+        self._report(Notice(text, Topic.INTERRUPTED))
 
     def _has_begun(self) -> bool:
         return lifecycle.job_state(self._client.history, self._job_id).has_work

@@ -2,12 +2,15 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from typing import Any, TypeVar
+from typing import TypeVar
+
+from msgspec import structs
 
 from hydra_node.chain.contracts import lifecycle
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.rpc.clock import chain_time
 from hydra_node.chain.rpc.errors import RpcError, RpcUnavailableError
+from hydra_node.events import Event, Listener, Notice, Topic
 from hydra_node.p2p.tasks import race
 from hydra_node.protocol.jobs.admission import Enrollment, committee_peers, enrollment_of
 from hydra_node.protocol.jobs.head import Head, head_of
@@ -18,8 +21,6 @@ RETRY_SECONDS = 20.0  # after a job or its result has failed to load
 CHAIN_OUTAGES = (RpcUnavailableError, RpcError)
 
 T = TypeVar("T")
-Reporter = Callable[[str, str, dict[str, Any]], None]
-"""Receives an event's name, a message that may be empty, and fields for JSON output."""
 
 
 class JobMonitor:
@@ -34,7 +35,7 @@ class JobMonitor:
         is_closed: Whether training must stop, because the job has ended, was canceled or nears its deadline.
     """
 
-    def __init__(self, client: ChainClient, job_id: int, report: Reporter) -> None:
+    def __init__(self, client: ChainClient, job_id: int, report: Listener) -> None:
         self.client = client
         self.job_id = job_id
         self.head = Head()
@@ -46,9 +47,9 @@ class JobMonitor:
         self._report = report
         self._polled = asyncio.Event()
 
-    def report(self, kind: str, text: str, /, **fields: Any) -> None:
+    def report(self, event: Event) -> None:
         """Tell the operator about this job."""
-        self._report(kind, text, {"job": self.job_id, **fields})
+        self._report(structs.replace(event, job=self.job_id))
 
     async def run(self) -> None:
         """Poll until canceled."""
@@ -76,7 +77,7 @@ class JobMonitor:
             try:
                 return await call()
             except CHAIN_OUTAGES as error:
-                self.report("chain_unavailable", f"chain unavailable: {error}")
+                self.report(Notice(f"chain unavailable: {error}", Topic.CHAIN_UNAVAILABLE))
             await asyncio.sleep(POLL_SECONDS)
 
     async def _poll(self) -> None:

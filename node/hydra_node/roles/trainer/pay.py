@@ -9,6 +9,7 @@ from hydra_node.chain.contracts import lifecycle
 from hydra_node.chain.rewards import RewardTree, claim
 from hydra_node.chain.rpc.clock import format_timestamp
 from hydra_node.errors import HydraError
+from hydra_node.events import Claimed, Notice, PaySettled, ResultAdverse, Topic
 from hydra_node.ipfs.errors import StorageError
 from hydra_node.p2p.host import Host
 from hydra_node.protocol import settlements
@@ -58,7 +59,7 @@ class JobEarnings:
                     await self._claim(rounds[-1])
                     claimed = rounds[-1]
             except (HydraError, OSError) as error:
-                self._monitor.report("settlement_unavailable", f"job {self._job_id}: {error}")
+                self._monitor.report(Notice(f"job {self._job_id}: {error}", Topic.SETTLEMENT_UNAVAILABLE))
                 await asyncio.sleep(RETRY_SECONDS)
 
     async def claim_all(self) -> int:
@@ -68,12 +69,14 @@ class JobEarnings:
         rounds = settlements.settled_rounds(client.history, self._job_id)
         if not (rounds and rounds[-1].result.last):
             reason = lifecycle.end_reason(client.history, self._job_id)
-            self._monitor.report("job_expired", f"job {self._job_id} ended: {reason}. Unsettled work is unpaid")
+            self._monitor.report(
+                Notice(f"job {self._job_id} ended: {reason}. Unsettled work is unpaid", Topic.JOB_EXPIRED)
+            )
         if not rounds:
             return 0
         await self._claim(rounds[-1])
         paid = await asyncio.to_thread(client.escrow.claimed, self._job_id, client.address)
-        self._monitor.report("claimed", f"{client.currency.format(paid)} claimed", amount_wei=paid)
+        self._monitor.report(Claimed(f"{client.currency.format(paid)} claimed", amount_wei=paid))
         return paid
 
     def raise_if_banned(self) -> None:
@@ -96,7 +99,7 @@ class JobEarnings:
                 f"job {self._job_id}: the proposed result {complaint}. If it is wrong, run before"
                 f" {format_timestamp(proposed.appeal_end)}: hydra-validator verify {self._job_id} --appeal"
             )
-            self._monitor.report("result_adverse", text, appeal_end=proposed.appeal_end)
+            self._monitor.report(ResultAdverse(text, appeal_end=proposed.appeal_end))
 
     def _complaint(self, proposed: ResultProposed) -> str | None:
         client = self._client
@@ -122,15 +125,15 @@ class JobEarnings:
         self.statement = document.statement(self._client.address)
         if settled != self._explained:
             self._explained = settled
-            fields = {"round": settled.round, "last": settled.result.last, **self.statement.summary()}
-            self._monitor.report("round_settled", f"job {self._job_id}: {self.statement.explain()}", **fields)
+            text = f"job {self._job_id}: {self.statement.explain()}"
+            self._monitor.report(PaySettled(text, settled.result.last, round=settled.round, **self.statement.summary()))
             if self.is_banned:
-                self._monitor.report("banned", f"banned from job {self._job_id}")
+                self._monitor.report(Notice(f"banned from job {self._job_id}", Topic.BANNED))
         try:
             await asyncio.to_thread(self._send_claim, document.tree(settled))
         except TokenRefusedError as error:
             text = f"job {self._job_id}: {error}. The pay stays in escrow for: {self._client.command('claim')}"
-            self._monitor.report("claim_refused", text)
+            self._monitor.report(Notice(text, Topic.CLAIM_REFUSED))
 
     def _send_claim(self, tree: RewardTree) -> None:
         with self._claiming:

@@ -5,10 +5,11 @@ from collections.abc import Callable
 
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.errors import HydraError
+from hydra_node.events import Listener, Notice, Topic
 from hydra_node.p2p.host import Host
 from hydra_node.p2p.tasks import race
 from hydra_node.roles.trainer.agent import Trainer
-from hydra_node.roles.trainer.monitor import RETRY_SECONDS, Reporter
+from hydra_node.roles.trainer.monitor import RETRY_SECONDS
 from hydra_node.roles.trainer.options import TrainerOptions
 from hydra_node.roles.trainer.pay import BannedError
 from hydra_node.roles.trainer.selection import ChosenJob, JobFinder
@@ -18,7 +19,7 @@ async def train(
     host: Host,
     client: ChainClient,
     options: TrainerOptions,
-    report: Reporter,
+    report: Listener,
     attend: Callable[[set[int]], None] = lambda _: None,
 ) -> None:
     """Earn by training the job that `options` selects or, with `options.follow`, every suitable job.
@@ -27,7 +28,7 @@ async def train(
         host: The running peer and its block store.
         client: A chain client with the trainer's wallet.
         options: The job, the stake and the resource limits.
-        report: Called with `(name, message, fields)` for every event. A job ends with `done`, which has its totals.
+        report: Receives the events. A job ends with `Done`, which has its totals.
         attend: Called with the jobs in progress whenever they change.
 
     Raises:
@@ -45,7 +46,7 @@ async def train(
         try:
             await trainer.run()
         except HydraError as error:
-            report("job_failed", f"job {job_id}: {error}", {"job": job_id})
+            report(Notice(f"job {job_id}: {error}", Topic.JOB_FAILED, job=job_id))
             finder.defer(job_id, RETRY_SECONDS)
             if isinstance(error, BannedError):  # this machine may be faulty
                 bans.put_nowait(error)

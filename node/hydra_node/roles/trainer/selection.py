@@ -21,6 +21,7 @@ from hydra_node.compute.engine.model import check_first_gradient
 from hydra_node.compute.exact import self_test
 from hydra_node.compute.spec import TrainingSpec, describe_model
 from hydra_node.errors import HydraError
+from hydra_node.events import Benchmark, Fetching, Listener, Notice, Topic
 from hydra_node.ipfs.errors import StorageError
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.p2p.host import Host
@@ -31,7 +32,7 @@ from hydra_node.protocol.jobs.estimate import trainer_disk_bytes
 from hydra_node.protocol.jobs.head import head_of
 from hydra_node.protocol.jobs.job import TrainingJob, input_bytes, load, load_spec, pin
 from hydra_node.protocol.jobs.registration import RegistrationError
-from hydra_node.roles.trainer.monitor import CHAIN_OUTAGES, POLL_SECONDS, RETRY_SECONDS, Reporter
+from hydra_node.roles.trainer.monitor import CHAIN_OUTAGES, POLL_SECONDS, RETRY_SECONDS
 from hydra_node.roles.trainer.options import TrainerOptions
 from hydra_node.system.allocator import release_freed_memory
 
@@ -61,7 +62,7 @@ class JobFinder:
     host: Host
     client: ChainClient
     options: TrainerOptions
-    report: Reporter
+    report: Listener
     attend: Callable[[set[int]], None] = lambda _: None
     retry_at: dict[int, float] = field(default_factory=dict, init=False)
     _deferrals: Counter[int] = field(default_factory=Counter, init=False)
@@ -94,13 +95,13 @@ class JobFinder:
                 # A follower's earlier jobs still need this process.
                 if not self.options.follow and not isinstance(error, CHAIN_OUTAGES):
                     raise
-                self.report("chain_unavailable", f"chain unavailable: {error}", {})
+                self.report(Notice(f"chain unavailable: {error}", Topic.CHAIN_UNAVAILABLE))
                 chosen = None
             if chosen is not None:
                 return chosen
             text = f"taking no job while {reason}" if reason else "waiting for a training job"
             if text != reported:
-                self.report("waiting", text, {})
+                self.report(Notice(text, Topic.WAITING))
                 reported = text
             await asyncio.sleep(POLL_SECONDS)
 
@@ -120,7 +121,7 @@ class JobFinder:
                     raise
                 # A sponsor that is offline may return at any moment.
                 self.defer(job_id, 0.0 if isinstance(error, StorageError) else time.monotonic() - started)
-                self.report("passed_over", f"skipping job {job_id}: {error}", {"job": job_id})
+                self.report(Notice(f"skipping job {job_id}: {error}", Topic.PASSED_OVER, job=job_id))
         return None
 
     async def _take(self, job_id: int) -> ChosenJob:
@@ -136,7 +137,7 @@ class JobFinder:
         if is_new:
             size = await asyncio.to_thread(self._check_before_download, job_id, spec)
             text = f"job {job_id}: fetching {decimal(size)} for {describe_model(spec)}"
-            self.report("fetching", text, {"job": job_id, "bytes": size})
+            self.report(Fetching(text, job=job_id, bytes=size))
 
         job = await asyncio.to_thread(load, self.client, self.host.ipfs, job_id, tag=f"training/{job_id}")
         speed = await asyncio.to_thread(self._check_and_measure, job)
@@ -145,7 +146,7 @@ class JobFinder:
             min_pay = self.options.least_hourly_pay(self.client.currency)
             await asyncio.to_thread(require_worthwhile, self.client, job_id, spec.global_batch, speed, min_pay)
         text = f"job {job_id}: reproduced the sponsor's first gradient; {speed:,.1f} samples/s"
-        self.report("benchmark", text, {"samples_per_s": round(speed, 1)})
+        self.report(Benchmark(text, samples_per_s=round(speed, 1)))
         if remote:
             await remote.prepare(job)
         return ChosenJob(job, speed)
@@ -198,7 +199,7 @@ class JobFinder:
                 for name, cid in (("dataset", spec.dataset), ("program", spec.program)):
                     await asyncio.to_thread(pin, self.host.ipfs, Cid.parse(cid), size + _LINK_BYTES, tag, name)
                 text = f"job {job_id}: downloaded; waiting for validators to accept it"
-                self.report("prefetched", text, {"job": job_id})
+                self.report(Notice(text, Topic.PREFETCHED, job=job_id))
             except HydraError as error:  # if it persists, it is reported when the job has started
                 _log.info("job %d: not fetched in advance: %s", job_id, error)
 

@@ -10,6 +10,7 @@ from contextlib import AbstractContextManager
 from dataclasses import asdict, dataclass, field
 from enum import Enum, auto
 from functools import cached_property, partial
+from typing import Any
 
 from hydra_node.allreduce.core import messages
 from hydra_node.allreduce.core import record as records
@@ -27,6 +28,7 @@ from hydra_node.compute.engine import metrics
 from hydra_node.compute.engine.state import TrainState
 from hydra_node.compute.engine.workload import StepReport, TrainingWorkload, WorkerOptions
 from hydra_node.compute.spec import TrainingSpec, vector_format
+from hydra_node.events import Attempt, FetchingCheckpoint, LowShare, Step, Trained, WorkOmitted
 from hydra_node.p2p.host import Host
 from hydra_node.p2p.tasks import in_background, race
 from hydra_node.protocol.jobs import pace
@@ -159,7 +161,7 @@ class TrainingSession:
         head = monitor.head
         if head.attempt != self._part.head.attempt:
             text = f"job {monitor.job_id}: attempt {head.attempt} continues after {self._count(head.step)}"
-            monitor.report("attempt", text if head.attempt > 1 else "", attempt=head.attempt, steps=head.step)
+            monitor.report(Attempt(text if head.attempt > 1 else "", attempt=head.attempt, steps=head.step))
         is_founding = head.step == head.first_step and monitor.client.address in head.roster
         self._part = _Participation(head, head.step, is_founding, is_active=True)
         return True
@@ -212,7 +214,7 @@ class TrainingSession:
                 f"job {self._job.job_id}: the swarm left out {omitted:,} samples that this trainer computed, so it"
                 f" pauses for up to {self._pause_seconds / 60:.0f} min; check its link"
             )
-            self._monitor.report("work_omitted", text, omitted=omitted)
+            self._monitor.report(WorkOmitted(text, omitted=omitted))
             self._workload.omitted = 0
         elif not self._is_on_rival_branch():
             return
@@ -281,7 +283,7 @@ class TrainingSession:
     async def _download_state(self, head: Head, threads: int) -> TrainState | None:
         monitor = self._monitor
         text = f"job {monitor.job_id}: downloading the checkpoint after {self._count(head.step)}"
-        monitor.report("fetching_checkpoint", text, steps=head.step)
+        monitor.report(FetchingCheckpoint(text, steps=head.step))
 
         async def download() -> TrainState | None:
             while True:
@@ -364,15 +366,15 @@ class TrainingSession:
     def _observe(self, log: metrics.Metrics, step: StepReport) -> None:
         report = self._monitor.report
         self.credited = step.credited
-        fields = metrics.step_metrics(step) | {"attempt": self._part.head.attempt}
+        fields: dict[str, Any] = metrics.step_metrics(step) | {"attempt": self._part.head.attempt}
         log.write(fields)
-        report("step", "", **fields)
+        report(Step("", **fields))
         notice = self._low_share.observe(step.shares, step.contributors)
         if notice is not None:
-            report("low_share", f"job {self._job.job_id}: {notice}", **asdict(notice))
+            report(LowShare(f"job {self._job.job_id}: {notice}", **asdict(notice)))
         if step.step + 1 == self._spec.steps:
             text = f"job {self._job.job_id}: trained {self._count(self._spec.steps)}"
-            report("trained", text, steps=self._spec.steps, digest=step.digest.hex())
+            report(Trained(text, steps=self._spec.steps, digest=step.digest.hex()))
 
     def _count(self, steps: int) -> str:
         """Describe a number of all-reduces as the optimizer steps that the sponsor asked for."""

@@ -19,11 +19,11 @@ from hydra_node.chain.contracts.lifecycle import job_state
 from hydra_node.chain.deployment import chain_name
 from hydra_node.chain.rewards import claim
 from hydra_node.errors import HydraError
+from hydra_node.events import GatewayResult, Listener
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.protocol import settlements
 from hydra_node.protocol.jobs.head import head_of
 from hydra_node.protocol.jobs.segments import fetch_segment
-from hydra_node.roles.trainer.monitor import Reporter
 from hydra_node.system.filesystem import write_private
 from hydra_node.web.gateway.ledger import LedgerState, ledger_path, saved_jobs
 
@@ -84,7 +84,7 @@ class Payouts:
     """
 
     def __init__(
-        self, client: ChainClient, ipfs: IpfsClient, peer: str, folder: Path, *, min_payout: int, report: Reporter
+        self, client: ChainClient, ipfs: IpfsClient, peer: str, folder: Path, *, min_payout: int, report: Listener
     ) -> None:
         self._client = client
         self._ipfs = ipfs
@@ -180,5 +180,6 @@ class Payouts:
         )
         if owed:
             text += f". It still owes {show(owed)} that could not be sent, and retries every hour"
-        counts = {"computed": state.computed, "delegated": state.delegated, "checked": state.checked, "banned": banned}
-        self._report("gateway_result", text, {"job": job_id, "browsers_wei": sent, "own_wei": kept, **counts})
+        self._report(
+            GatewayResult(text, sent, kept, state.computed, state.delegated, state.checked, banned, job=job_id)
+        )

@@ -35,8 +35,8 @@ async def test_campaign_publishes_only_unsealed_data(world: World, sealed: bool)
             async with Host.start(world.folder / "honest" / "node", bootstrap=peers, ipfs_api=kubo.api) as own:
                 public_at: dict[str, bool] = {}
 
-                def report(event: str, *_: object) -> None:
-                    public_at[event] = bool(own.store.public())
+                def report(event) -> None:
+                    public_at[event.kind] = bool(own.store.public())
 
                 submitter = campaign.submitter(own, "honest", report)
                 submission = await submitter.contribute(campaign.data(), wait=False)

@@ -243,7 +243,7 @@ def test_random_draws_are_no_difference_whatever_axis_holds_the_samples(check):
 def test_a_model_that_amplifies_rounding_is_accepted_with_a_warning(check):
     found = check(network(), lambda module, batch: (10_000 * module(batch["x"])).sin().sum(1))
     assert found.distance > 0.1
-    assert f"{found.distance:.0%}" in found.warnings()["sensitive_to_rounding"]
+    assert f"{found.distance:.0%}" in found.warnings()[0].message
 
 
 def test_batch_normalization_needs_measured_statistics(check):
@@ -286,7 +286,7 @@ def test_an_architecture_that_reads_its_padding_is_accepted_with_a_warning(ipfs,
     sizes = {"hidden_size": 16, "embedding_size": 16, "intermediate_size": 16, "num_attention_heads": 2}
     config = transformers.ConvBertConfig(vocab_size=300, num_hidden_layers=2, initializer_range=0.3, **sizes)
     config.save_pretrained(tmp_path)
-    assert "reads_padding" in check_transformer(ipfs, tmp_path, "text").warnings()
+    assert "reads_padding" in [each.kind for each in check_transformer(ipfs, tmp_path, "text").warnings()]
 
 
 @pytest.mark.slow

@@ -87,7 +87,7 @@ async def test_a_convicted_trainer_is_expelled_and_banned_and_training_continues
         await start_validator(world)
         spec = await asyncio.to_thread(job_spec, world, 60, min_trainers=3, audit_rate=1.0)
         await asyncio.to_thread(world.open_job, spec)
-        assert "hydra-node doctor" in (await cheat.wait_for(is_("expelled")))["text"]
+        assert "hydra-node doctor" in (await cheat.wait_for(is_("expelled")))["message"]
         for trainer in trainers:
             done = await trainer.wait_for(is_("done"))
             last = trainer.steps()[-1]
@@ -128,7 +128,7 @@ async def test_a_trainer_that_computes_another_first_gradient_declines_before_st
         spec = (await asyncio.to_thread(job_spec, world, 40)).replace(first_gradient="ab" * 32)
         job = await asyncio.to_thread(world.open_job, spec)
         failed = await (await world.train(A, job=job)).wait_for(is_("failed"))
-        assert failed["error"] == "GradientMismatchError" and "the sponsor's abababab" in failed["text"]
+        assert failed["error"] == "GradientMismatchError" and "the sponsor's abababab" in failed["message"]
         assert not has_joined(world.client(A), job)
         assert world.client(A).stakes.stake_of(Role.TRAINER, wallet(A).address) == 0
 
@@ -206,7 +206,7 @@ async def test_a_follower_leaves_a_job_that_nobody_else_joins(tmp_path: Path) ->
         job = await asyncio.to_thread(lambda: world.open_job(job_spec(world, 40)))
         await asyncio.to_thread(form_committee, world.client(VALIDATOR), job)
         trainer = await world.train(A, patience=(1, 600))
-        assert "too few trainers" in (await trainer.wait_for(is_("failed")))["text"]
+        assert "too few trainers" in (await trainer.wait_for(is_("failed")))["message"]
         assert unallocated_stake(world.client(A)) == STAKE
 
 

@@ -9,10 +9,10 @@ import pytest
 from hydra_node.chain.amounts import HYDRA_TOKEN
 from hydra_node.chain.bindings.events import Accused, TrainerJoined
 from hydra_node.cli.commands import tokens
-from hydra_node.cli.console import session
-from hydra_node.cli.console.account_options import SignerOptions
-from hydra_node.cli.console.node_options import SwarmOptions
+from hydra_node.cli.console.client_options import SignerOptions, SwarmOptions
 from hydra_node.cli.console.output import Output
+from hydra_node.client.node import Node
+from hydra_node.client.session import Session
 from hydra_node.protocol.claims import Rewards
 from hydra_node.protocol.jobs import registration
 from tests.support.events import FakeHistory, make_event
@@ -28,8 +28,8 @@ def test_claim_recovers_a_bond_and_the_stake_of_an_ended_job(
     client.settlements.round(3).appeal_end = 0
     allocated = (0, 125 * 10**18, 0, 0)  # by role, before and after
     client.stakes.account_of.side_effect = [SimpleNamespace(allocated=wei) for wei in allocated]
-    monkeypatch.setattr(session, "open_chain", lambda *_, **__: client)
-    monkeypatch.setattr(SwarmOptions, "ephemeral_host", lambda *_: contextlib.nullcontext(MagicMock()))
+    monkeypatch.setattr(Session, "connect", lambda *_, **__: client)
+    monkeypatch.setattr(Node, "ephemeral", lambda *_: contextlib.nullcontext(MagicMock()))
     monkeypatch.setattr("hydra_node.protocol.claims.claim_everything", AsyncMock(return_value=Rewards({}, ())))
     monkeypatch.setattr(registration, "job_state", lambda *_: SimpleNamespace(ended_at=1))
     tokens.claim(signer=SignerOptions(), swarm=SwarmOptions(), output=Output())

@@ -19,12 +19,12 @@ from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.projection import CampaignSummary, Projection, SubmissionSummary
 from hydra_node.chain.enums import Kind, SubmissionState
 from hydra_node.chain.rpc.clock import format_timestamp
-from hydra_node.cli.commands import tokens
-from hydra_node.cli.commands.data import submission_status
-from hydra_node.cli.console import session
-from hydra_node.cli.console.following import follow
 from hydra_node.cli.console.output import Output
 from hydra_node.cli.main import app
+from hydra_node.client import account
+from hydra_node.client.escrow import follow
+from hydra_node.client.session import Session
+from hydra_node.client.submissions import submission_status
 from hydra_node.protocol.jobs import registration
 
 
@@ -53,7 +53,7 @@ def test_interrupted_sponsor_gets_resume_hint(capsys: pytest.CaptureFixture[str]
         sponsor = MagicMock(wait_for_committee=wait_for_committee)
         sponsor.client.escrow.job(7).kind = Kind.CAMPAIGN
         sponsor.client.command = "hydra-node {} --wallet ada".format
-        waiting = asyncio.create_task(follow(sponsor, MagicMock(), Output(), 7, wait=True))
+        waiting = asyncio.create_task(follow(sponsor, MagicMock(), Output().report, 7, wait=True))
         await reached.wait()
         waiting.cancel()
         with pytest.raises(asyncio.CancelledError):
@@ -69,7 +69,7 @@ def test_unstake_reports_the_end_of_unbonding_and_spares_allocated_stake(monkeyp
     client = MagicMock(currency=HYDRA_TOKEN)
     client.stakes.request_withdraw().event().ready_at = 1_900_000_000
     client.stakes.account_of.return_value = SimpleNamespace(active=150 * 10**18, allocated=50 * 10**18)
-    monkeypatch.setattr(session, "open_chain", lambda *_, **__: client)
+    monkeypatch.setattr(Session, "connect", lambda *_, **__: client)
     assert "50 HYDRA is allocated" in str(CliRunner().invoke(app, ["unstake", "101 HYDRA"]).exception)
     result = CliRunner().invoke(app, ["unstake", "100 HYDRA"])
     assert f"100 HYDRA can be withdrawn from {format_timestamp(1_900_000_000)}" in result.stdout
@@ -79,10 +79,10 @@ def test_unstake_reports_the_end_of_unbonding_and_spares_allocated_stake(monkeyp
 
 def test_unbonded_stake_is_shown_as_withdrawable() -> None:
     assert (
-        tokens.format_withdrawal("trainer", "me", 10**18, 200, 199, currency=HYDRA_TOKEN)
+        account.format_withdrawal("trainer", "me", 10**18, 200, 199, currency=HYDRA_TOKEN)
         == f"1 HYDRA unbonding as trainer until {format_timestamp(200)}"
     )
-    ready = tokens.format_withdrawal("trainer", "me", 10**18, 200, 200, currency=HYDRA_TOKEN)
+    ready = account.format_withdrawal("trainer", "me", 10**18, 200, 200, currency=HYDRA_TOKEN)
     assert ready == "1 HYDRA to withdraw: hydra-node unstake --role trainer --wallet me"
 
 

@@ -5,8 +5,6 @@ import os
 import subprocess
 import sys
 from pathlib import Path
-from types import SimpleNamespace
-from typing import Any
 
 import pytest
 import typer
@@ -14,9 +12,8 @@ from typer.testing import CliRunner
 
 from hydra_node.chain.tx.outbox import NoSuchEntryError, Outbox
 from hydra_node.cli.console.entry import run
-from hydra_node.cli.console.options import InvalidOptionError
-from hydra_node.cli.console.session import NotADevnetError, load_adversary
 from hydra_node.cli.main import app
+from hydra_node.errors import InvalidOptionError
 
 
 def test_full_disk_is_reported_in_one_line(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> None:
@@ -28,6 +25,7 @@ def test_full_disk_is_reported_in_one_line(capsys: pytest.CaptureFixture[str], m
 
     monkeypatch.setattr("sys.argv", ["program"])
     monkeypatch.setattr("os.environ", dict(os.environ))  # `run` changes it for its descendants
+    monkeypatch.setattr("signal.signal", lambda *_: None)
     with pytest.raises(SystemExit) as ended:
         run(program, "program")
     assert ended.value.code == 2
@@ -37,15 +35,6 @@ def test_full_disk_is_reported_in_one_line(capsys: pytest.CaptureFixture[str], m
 def test_out_of_range_transaction_number_is_not_found(tmp_path: Path) -> None:
     with pytest.raises(NoSuchEntryError):
         Outbox(tmp_path / "outbox").entry(10**30)
-
-
-def test_adversary_requires_devnet() -> None:
-    def client(chain_id: int) -> Any:
-        return SimpleNamespace(deployment=SimpleNamespace(chain_id=chain_id))
-
-    load_adversary(client(1337), "trainer", "sign-flip@1")
-    with pytest.raises(NotADevnetError, match="--adversary is only allowed on development networks"):
-        load_adversary(client(1), "trainer", "sign-flip@1")
 
 
 def test_conflicting_options_are_named() -> None:
@@ -64,14 +53,21 @@ def test_an_unreadable_job_file_is_reported(tmp_path: Path) -> None:
 def test_an_interrupted_command_abandons_its_threads_after_the_grace_period() -> None:
     script = """
 import asyncio, os, signal, threading
-from hydra_node.cli.console import session
+from hydra_node.cli.console import entry
+from hydra_node.client.operation import Operation
 
 def export():
-    os.kill(os.getpid(), signal.SIGINT)
-    threading.Event().wait(session.EXIT_GRACE_SECONDS - 1)
+    os.kill(os.getpid(), signal.SIGTERM)
+    threading.Event().wait(30)
     print("waited for", flush=True)
 
-session.run(asyncio.to_thread(export), exit_grace=0)
+app = entry.program()
+
+@app.command()
+def command() -> None:
+    Operation.start(lambda _: asyncio.to_thread(export), print).wait()
+
+entry.run(app, "program")
 """
     done = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, timeout=60, check=False)
     assert (done.returncode, done.stdout) == (130, "")

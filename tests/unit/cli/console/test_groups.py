@@ -10,9 +10,17 @@ import pytest
 import typer
 from typer.testing import CliRunner
 
-from hydra_node.cli.console.account_options import ChainOptions, KeystoreOptions, SignerOptions, UnlockOptions
+from hydra_node.cli.console.client_options import (
+    ChainOptions,
+    GuestOptions,
+    KeystoreOptions,
+    NodeOptions,
+    SignerOptions,
+    SwarmOptions,
+    UnlockOptions,
+    WorkerNodeOptions,
+)
 from hydra_node.cli.console.groups import Commands
-from hydra_node.cli.console.node_options import GuestOptions, NodeOptions, SwarmOptions, WorkerNodeOptions
 from hydra_node.cli.console.output import InteractiveOutput, Output
 from hydra_node.system.processes import python_command
 from tests.unit.cli.commands.test_help import COMMANDS
@@ -70,14 +78,11 @@ def test_every_command_offers_its_groups_whole_and_alike(path: tuple[str, ...], 
 
 
 def test_arguments_and_variables_reach_the_group(tmp_path: Path) -> None:
-    (tmp_path / "ada.json").touch()
     received: list[Any] = []
     arguments = ["--keystore", str(tmp_path), "--bootstrap", "a", "--bootstrap", "b", "--upload-limit", "2"]
     result = CliRunner().invoke(program_of(NodeOptions, received), arguments, env={"HYDRA_RPC": "http://chain"})
     assert result.exit_code == 0, result.output
-    assert received == [
-        NodeOptions(wallet="ada", keystore=tmp_path, bootstrap=["a", "b"], upload_limit=2e6, rpc="http://chain")
-    ]
+    assert received == [NodeOptions(keystore=tmp_path, bootstrap=["a", "b"], upload_limit=2, rpc="http://chain")]
 
 
 def test_an_option_cannot_be_declared_twice() -> None:

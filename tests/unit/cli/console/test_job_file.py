@@ -5,9 +5,8 @@ from typing import Any
 
 import pytest
 
-from hydra_node.cli.commands.job_create import job_key
 from hydra_node.cli.console.job_file import MAX_FILE_BYTES, InvalidJobFileError
-from tests.unit.cli.console.test_request import CREATE
+from tests.unit.cli.console.test_request import CREATE, key
 
 
 @pytest.fixture(autouse=True)
@@ -33,11 +32,15 @@ def test_the_file_yields_to_the_command_line() -> None:
 
 
 def test_only_a_changed_value_opens_another_job() -> None:
-    first = job_key(parse("seed = 2"))
-    assert job_key(parse("seed = 2  # lucky")) == first
-    assert job_key(CREATE.make_context("create", ["--seed=2"])) == first
-    assert job_key(parse("seed = 3")) != first
-    assert job_key(parse('seed = 2\n[spec]\ncodec = "int8"')) != first
+    def key_of_file(content: str) -> str:
+        Path("job.toml").write_text(content)
+        return key(Path("data"), "--file=job.toml")
+
+    first = key_of_file("seed = 2")
+    assert key_of_file("seed = 2  # lucky") == first
+    assert key(Path("data"), "--seed=2") == first
+    assert key_of_file("seed = 3") != first
+    assert key_of_file('seed = 2\n[spec]\ncodec = "int8"') != first
 
 
 @pytest.mark.parametrize(

@@ -1,16 +1,24 @@
 """Which runs of a command count as the same request."""
 
 from pathlib import Path
+from unittest.mock import patch
 
-from hydra_node.cli.commands.job_create import job_key
+from hydra_node import Client, JobRequest
+from hydra_node.client.job_creation import job_key
 from tests.unit.cli.commands.test_help import COMMANDS
 
 CREATE = dict(COMMANDS)["hydra-node", "job", "create"]
 
 
+def key_of(*arguments: str) -> str:
+    """Return the key of the request that `job create` makes of its arguments."""
+    with patch.object(Client, "create_job") as create_job, CREATE.make_context("create", list(arguments)) as context:
+        CREATE.invoke(context)
+    return job_key(create_job.call_args.args[0])
+
+
 def key(data: Path, *options: str) -> str:
-    with CREATE.make_context("create", ["--model", "mlp", "--data", str(data), *options]) as context:
-        return job_key(context)
+    return key_of("--model", "mlp", "--data", str(data), *options)
 
 
 def test_only_the_options_and_data_of_the_job_count(tmp_path: Path) -> None:
@@ -23,3 +31,7 @@ def test_only_the_options_and_data_of_the_job_count(tmp_path: Path) -> None:
     others = [key(folder, *each) for each in (("--seed", "2"), ("--request-id", "b"), ("--validation-split", "0"))]
     (folder / "a.csv").write_text("2")
     assert len({first, *others, key(folder), key(folder / "a.csv"), key(tmp_path / "absent")}) == 7
+
+
+def test_python_finds_the_job_of_the_same_command(tmp_path: Path) -> None:
+    assert job_key(JobRequest(model="mlp", data=tmp_path, reward=5)) == key(tmp_path, "--reward=5")

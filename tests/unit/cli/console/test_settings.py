@@ -7,10 +7,11 @@ from pathlib import Path
 
 import pytest
 
+from hydra_node import Client
 from hydra_node.cli.commands.config import set_, unset
-from hydra_node.cli.console import settings
 from hydra_node.cli.console.output import Output
-from hydra_node.cli.console.settings import SETTINGS, InvalidConfigError
+from hydra_node.client import config as settings
+from hydra_node.client.config import SETTINGS, Config, InvalidConfigError
 from hydra_node.errors import HydraError
 from tests.support.paths import ROOT
 
@@ -27,10 +28,32 @@ def test_file_provides_defaults_and_environment_overrides(monkeypatch: pytest.Mo
     set_("wallet", "ada", Output())
     set_("upload_limit", "2.5", Output())
     monkeypatch.setenv("HYDRA_UPLOAD_LIMIT", "9")
-    settings.apply()
-    assert (os.environ["HYDRA_WALLET"], os.environ["HYDRA_UPLOAD_LIMIT"]) == ("ada", "9")
+    assert (Config.load().wallet, Config.load().upload_limit, Config.load(wallet="ben").wallet) == ("ada", 9, "ben")
     unset("wallet", Output())
-    assert settings.load() == {"upload_limit": "2.5"}
+    assert settings.saved() == {"upload_limit": "2.5"}
+
+
+def test_a_changed_file_takes_effect_and_the_environment_stays_as_it_is() -> None:
+    before = dict(os.environ)
+    for wallet, rpc in (("savings", "http://127.0.0.1:1111"), ("play", "http://127.0.0.1:2222")):
+        settings.update({"wallet": wallet, "rpc": rpc})
+        assert (Client().config.wallet, Client().config.rpc) == (wallet, rpc)
+    assert os.environ == before
+
+
+def test_a_child_process_gets_the_same_configuration_whatever_the_file_says(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    settings.update({"rpc": "http://elsewhere", "wallet": "savings"})
+    config = Config(home=tmp_path, wallet="play", bootstrap=("a", "b"), upload_limit=2.5, keystore=tmp_path / "keys")
+    for name, value in config.environment().items():
+        monkeypatch.setenv(name, value)
+    assert Config.load() == config
+
+
+def test_the_only_wallet_is_the_default(tmp_path: Path) -> None:
+    (tmp_path / "ada.json").touch()
+    assert Client(Config(home=tmp_path, keystore=tmp_path)).session.wallet_name == "ada"
 
 
 def test_comments_are_preserved() -> None:
@@ -42,7 +65,7 @@ def test_comments_are_preserved() -> None:
 def test_paths_are_made_absolute(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
     set_("keystore", "keys", Output())
-    assert settings.load()["keystore"] == str(tmp_path / "keys")
+    assert settings.saved()["keystore"] == str(tmp_path / "keys")
 
 
 @pytest.mark.parametrize(
@@ -63,14 +86,14 @@ def test_paths_are_made_absolute(tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 def test_invalid_setting_is_rejected(name: str, value: str) -> None:
     with pytest.raises(HydraError):
         set_(name, value, Output())
-    assert settings.load() == {}
+    assert settings.saved() == {}
 
 
 @pytest.mark.parametrize("text", ["wallet = ", "wallet = 3", 'colour = "red"'])
 def test_invalid_file_is_rejected(text: str) -> None:
     settings.config_file().write_text(text)
     with pytest.raises(InvalidConfigError):
-        settings.apply()
+        Config.load()
 
 
 def test_default_location_follows_xdg(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -2,8 +2,7 @@
 
 import pytest
 
-from hydra_node.cli.console.campaigns import note_wants
-from hydra_node.cli.console.output import Output
+from hydra_node.client.reference import note_wants
 from hydra_node.datasets.items import Item, item_bytes
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.datasets.readers.table import open_table
@@ -85,5 +84,5 @@ def test_malformed_items_do_not_stop_the_count(tmp_path, files, option):
 @pytest.mark.parametrize(("option", "note"), [("brightness<60", "not paid extra"), ("brightness<60 +9%", "WARNING")])
 def test_sponsors_learn_that_photos_can_be_darkened(tmp_path, capsys, option, note):
     schema, found = read(tmp_path, PHOTOS)
-    note_wants(Output(), schema, parse_wants([option], schema), found)
+    note_wants(print, schema, parse_wants([option], schema), found)
     assert note in capsys.readouterr().out

@@ -67,7 +67,9 @@ async def test_a_submission_that_a_reorg_renumbered_is_revealed(
     monkeypatch.setattr(submit, "campaign_terms", MagicMock())
     for module in (submit, clock):
         monkeypatch.setattr(module, "chain_time", lambda _: 10)
-    submitter = Submitter(MagicMock(), client, SecretStore(tmp_path), 1, print)
+    host = MagicMock(directory=tmp_path)
+    host.ipfs.add = cid_of
+    submitter = Submitter(host, client, SecretStore(tmp_path), 1, print)
 
     assert await submitter.contribute(PreparedSubmission(b"", bytes(32), 1, bytes(32), bytes(32)), wait=False) == 2
     assert client.submissions.reveal.call_args.args[0] == 2

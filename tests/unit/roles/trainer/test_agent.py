@@ -55,7 +55,11 @@ def make_trainer(
     chosen = ChosenJob(job, 100.0)
     options = replace(options, workload=lambda *_, **__: MagicMock(omitted=0))
     trainer = Trainer(
-        MagicMock(peer_id="me"), MagicMock(), options, lambda *event: events.put_nowait(event[:2]), chosen
+        MagicMock(peer_id="me"),
+        MagicMock(),
+        options,
+        lambda event: events.put_nowait((event.kind, event.message)),
+        chosen,
     )
     trainer._monitor.active = {"me": "wallet"}
     trainer._monitor.admitted = frozenset({"me"})

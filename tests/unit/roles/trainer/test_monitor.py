@@ -11,7 +11,8 @@ from hydra_node.chain.bindings.events import JobUpdated
 from hydra_node.chain.events.base import E
 from hydra_node.chain.events.store import EventStore
 from hydra_node.chain.rpc.errors import RpcUnavailableError
-from hydra_node.roles.trainer.monitor import JobMonitor, Reporter
+from hydra_node.events import Listener
+from hydra_node.roles.trainer.monitor import JobMonitor
 from tests.support.events import make_event
 
 OUTAGE_SECONDS = 600.0
@@ -64,8 +65,8 @@ class History(EventStore):
         return [make_event(kind, **values)] if self._read else []
 
 
-def report_to(reported: list[tuple[str, str]]) -> Reporter:
-    return lambda kind, text, _facts: reported.append((kind, text))
+def report_to(reported: list[tuple[str, str]]) -> Listener:
+    return lambda event: reported.append((event.kind, event.message))
 
 
 def make_monitor(reported: list[tuple[str, str]], history: History) -> JobMonitor:

@@ -40,7 +40,9 @@ async def test_an_adverse_result_is_reported_with_the_command_to_appeal(
     monkeypatch.setattr(settlements, "read", lambda *_: document)
     monkeypatch.setattr(pay, "certified_samples", lambda *_: Counter(me=SAMPLES))
     warnings: list[str] = []
-    earnings = pay.JobEarnings(MagicMock(peer_id="me"), JobMonitor(client, 7, lambda *event: warnings.append(event[1])))
+    earnings = pay.JobEarnings(
+        MagicMock(peer_id="me"), JobMonitor(client, 7, lambda event: warnings.append(event.message))
+    )
 
     result = Result(bytes(32), paid, last=False, penalties=penalties, evidence_cid="")
     await earnings.review(make_event(ResultProposed, job_id=7, round=1, result=result, appeal_end=1000))

@@ -118,7 +118,7 @@ async def test_no_job_is_taken_outside_the_hours_and_the_reason_is_shown(
     availability.current_pause_reason.side_effect = ["it is late", "it is late", "", ""]
     options = TrainerOptions(tmp_path, availability=availability, follow=True)
     finder = JobFinder(
-        MagicMock(), MagicMock(), options, lambda _, text, __: reports.append((text, search.await_count))
+        MagicMock(), MagicMock(), options, lambda event: reports.append((event.message, search.await_count))
     )
     assert await finder.next_job() is job
     assert reports == [("taking no job while it is late", 0), ("waiting for a training job", 1)]

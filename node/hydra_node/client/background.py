@@ -4,12 +4,15 @@ import os
 import subprocess
 import sys
 import time
+from dataclasses import replace
 from pathlib import Path
 
-from hydra_node.cli.console.node_options import NodeOptions
-from hydra_node.cli.console.output import Output
-from hydra_node.cli.daemon.registry import ProcessRecord, Rank, processes, request_stop
+from hydra_node.chain.wallet.password import PASSWORD_VARIABLE
+from hydra_node.client.config import current
+from hydra_node.client.node import Node
+from hydra_node.client.registry import ProcessRecord, Rank, processes, request_stop
 from hydra_node.errors import HydraError
+from hydra_node.events import InBackground, Listener
 from hydra_node.system.filesystem import private_directory
 from hydra_node.system.processes import python_command
 
@@ -32,22 +35,23 @@ def running(folder: Path) -> ProcessRecord | None:
     return next((each for each in live if each.rank is Rank.SERVICE), None)
 
 
-def start(options: NodeOptions, arguments: list[str], *, unlock: bool = True) -> ProcessRecord:
+def start(node: Node, arguments: list[str], *, unlock: bool = True) -> ProcessRecord:
     """Run `node start --foreground` as a detached process, and return its record once it serves. Raises NodeError.
 
     Args:
-        options: The node's options.
+        node: The node, whose configuration the process gets.
         arguments: Further options of the command.
         unlock: Whether to pass it the wallet's password, through a pipe.
     """
-    log = private_directory(options.folder) / LOG_FILE
+    log = private_directory(node.folder) / LOG_FILE
     if log.exists() and log.stat().st_size > MAX_LOG_BYTES:
         log.replace(log.with_suffix(".log.1"))
-    command = python_command("-m", "hydra_node", "node", "start", "--foreground", *_arguments(options), *arguments)
+    command = python_command("-m", "hydra_node", "node", "start", "--foreground", *arguments)
     command += ["--password-file", "-"] if unlock else ["--locked"]
-    environment = {"HYDRA_LOG": "info", **os.environ}
-    if options.rpc:
-        environment["HYDRA_RPC"] = options.rpc  # not an argument, since the URL may hold an API key
+    # The configuration is no argument, since the RPC URL may hold an API key.
+    config = replace(node.session.config, wallet=node.session.wallet_name, data_dir=node.folder)
+    environment = {"HYDRA_LOG": current(config.home).get("log") or "info", **os.environ, **config.environment()}
+    environment.pop(PASSWORD_VARIABLE, None)
     with open(log, "ab", opener=lambda path, flags: os.open(path, flags, 0o600)) as output:
         process = subprocess.Popen(  # noqa: S603  this package's own command, no shell
             command,
@@ -61,9 +65,9 @@ def start(options: NodeOptions, arguments: list[str], *, unlock: bool = True) ->
     assert process.stdin is not None
     with process.stdin as pipe:
         if unlock:
-            pipe.write(options.password.encode() + b"\r\n")  # the reader strips exactly this
+            pipe.write(node.session.password().encode() + b"\r\n")  # the reader strips exactly this
     deadline = time.monotonic() + START_SECONDS
-    while not (found := running(options.folder)):
+    while not (found := running(node.folder)):
         if process.poll() is not None or time.monotonic() > deadline:
             process.kill()
             raise NodeError("the background node failed to start", remedy=f"see {log}")
@@ -82,23 +86,9 @@ def stop(folder: Path, timeout: float, *, only_on_demand: bool = False) -> int:
     return len(asked)
 
 
-def hand_over(options: NodeOptions, output: Output, **fields: object) -> None:
+def hand_over(node: Node, report: Listener, job: int, submission: int | None = None) -> None:
     """Leave the wallet's duties to a background node, which exits when none is left."""
-    record = running(options.folder) or start(options, ["--until-idle"])
+    record = running(node.folder) or start(node, ["--until-idle"])
     does = "serves this wallet's jobs" + (" and claims its rewards" if record.unlocked else ", but cannot claim")
-    text = f"a background node {does}; see: {options.status_command}"
-    output.event("in_background", text, pid=record.pid, **fields)
-
-
-def _arguments(options: NodeOptions) -> list[str]:
-    given = {
-        "--wallet": options.wallet,
-        "--deployment": options.deployment,
-        "--keystore": options.keystore,
-        "--data-dir": options.folder,
-        "--ipfs-api": options.ipfs_api,
-        "--listen": options.listen,
-        "--upload-limit": options.upload_limit and options.upload_limit / 1e6,
-    }
-    pairs = [*given.items(), *(("--bootstrap", peer) for peer in options.bootstrap)]
-    return [f"{name}={value}" for name, value in pairs if value]
+    text = f"a background node {does}; see: {node.status_command}"
+    report(InBackground(text, record.pid, job=job, submission=submission))

@@ -9,7 +9,7 @@ from collections.abc import AsyncIterator, Callable
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from hydra_node.cli.daemon.registry import Rank, Registration, processes
+from hydra_node.client.registry import Rank, Registration, processes
 from hydra_node.errors import HydraError
 from hydra_node.p2p.errors import DirectoryBusyError
 from hydra_node.p2p.tasks import TaskOwner

@@ -10,8 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from hydra_node.cli.daemon.election import Candidate
-from hydra_node.cli.daemon.registry import Rank, processes, register, request_stop
+from hydra_node.client.election import Candidate
+from hydra_node.client.registry import Rank, processes, register, request_stop
 from hydra_node.ipfs.blockstore import tags
 from hydra_node.ipfs.errors import StorageError
 from hydra_node.ipfs.kubo.client import IpfsClient
@@ -23,7 +23,7 @@ from hydra_node.protocol.jobs.disk import InsufficientDiskError
 
 @pytest.fixture(autouse=True)
 def fast_polls(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("hydra_node.cli.daemon.election.POLL_SECONDS", 0.02)
+    monkeypatch.setattr("hydra_node.client.election.POLL_SECONDS", 0.02)
 
 
 @contextlib.asynccontextmanager

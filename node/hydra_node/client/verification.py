@@ -1,27 +1,22 @@
-"""`hydra-node job verify`: replay a training job on this machine."""
+"""Replay a training job's certified steps on this machine, and accuse a false one."""
 
 import asyncio
-import re
 import time
 from dataclasses import dataclass
 from datetime import timedelta
-from typing import Annotated
 
-import typer
-
+from hydra_node import events
 from hydra_node.chain.bindings.events import Accused
 from hydra_node.chain.contracts import lifecycle
 from hydra_node.chain.contracts.client import ChainClient
-from hydra_node.chain.enums import Kind, Role
-from hydra_node.cli.console import session
-from hydra_node.cli.console.jobs import NumberArgument, require_job
-from hydra_node.cli.console.node_options import NodeOptions
-from hydra_node.cli.console.options import InvalidOptionError, require_tokens
-from hydra_node.cli.console.output import PROGRESS_SECONDS, InteractiveOutput, Output, waiting_for
+from hydra_node.chain.enums import Role
+from hydra_node.client.node import Node
+from hydra_node.client.operation import if_interrupted
 from hydra_node.compute.engine.model import check_first_gradient
 from hydra_node.compute.engine.profiler import build_model_within_memory
 from hydra_node.compute.engine.state import TrainState
-from hydra_node.errors import HydraError
+from hydra_node.errors import HydraError, InvalidOptionError
+from hydra_node.events import Busy, Listener, Notice, Replaying, Topic
 from hydra_node.ipfs.blockstore import tags
 from hydra_node.p2p.host import Host
 from hydra_node.protocol import settlements
@@ -31,57 +26,14 @@ from hydra_node.protocol.jobs.segments import InvalidEvidenceError, InvalidStepE
 from hydra_node.protocol.jobs.verification import CertifiedJob, FalseStep, Progress, SavedProgress
 from hydra_node.protocol.settlements import SettlementDocument
 
-
-class NothingCertifiedError(HydraError):
-    """The job has no certified step."""
-
-
-def verify(
-    number: NumberArgument,
-    steps: Annotated[str, typer.Option(metavar="A:B", help="Only steps A to B - 1, counted from 0.")] = "",
-    accuse: Annotated[bool, typer.Option("--accuse", help="Accuse a false step on chain, for a bond.")] = False,
-    threads: Annotated[int, typer.Option(min=1, max=1024, help="CPU threads that compute.")] = 1,
-    *,
-    node: NodeOptions,
-    output: InteractiveOutput,
-) -> None:
-    """Replay a job's certified steps, and check that they lead to its model.
-
-    Needs no wallet or stake, except with --accuse. Stops at the first false step, and then exits with status 1.
-    Repeating the command resumes it.
-
-    Example: hydra-node job verify 2
-    """
-    first, stop = _parse_range(steps)
-    client = node.client() if accuse else node.reader()
-    require_job(client, number, Kind.TRAINING)
-    if accuse:  # ask now, because the replay may take days
-        bond = client.training.bond_of(number)
-        require_tokens(client, bond - registration.unallocated_stake(client))
-        output.confirm(f"If a step is false, stake {client.currency.format(bond, 'exact')} as a bond and accuse it?")
-    replay = JobVerification(node, client, number, output, threads=threads, may_accuse=accuse)
-    if not session.run(replay.run(first, stop)):
-        raise typer.Exit(1)
-
-
-def _parse_range(text: str) -> tuple[int, int | None]:
-    """Return the first step and the end of a range such as "100:200". Either may be left out."""
-    found = re.fullmatch(r"([0-9]{0,10}):([0-9]{0,10})", text or ":")
-    if found is None:
-        raise InvalidOptionError(f"invalid --steps {text!r}", expected="a range such as 100:200, 100: or :200")
-    first = int(found[1] or 0)
-    if not found[2]:
-        return first, None
-    if int(found[2]) <= first:
-        raise InvalidOptionError(f"--steps {text} holds no step", expected="A:B with A below B")
-    return first, int(found[2])
+PROGRESS_SECONDS = 5.0
 
 
 @dataclass
 class _ProgressLines:
-    """Prints how far a replay from `first` to `stop` has got, every few seconds."""
+    """Reports how far a replay from `first` to `stop` has got, every few seconds."""
 
-    output: Output
+    listener: Listener
     first: int
     stop: int
     started: float
@@ -94,26 +46,26 @@ class _ProgressLines:
         self.next_line_at = now + PROGRESS_SECONDS
         left = round((now - self.started) * (self.stop - done) / (done - self.first))
         text = f"replayed {done:,} of {self.stop:,} steps; about {timedelta(seconds=left)} left"
-        self.output.event("progress", text, step=done, stop=self.stop, left_seconds=left)
+        self.listener(Replaying(text, done, self.stop, left))
 
 
 @dataclass(frozen=True)
 class JobVerification:
-    """One run of `job verify`.
+    """One replay of a job.
 
     Attributes:
         node: Stores the job's inputs and the progress.
         client: Reads the chain. It needs a wallet only if `may_accuse` is set.
         number: The job's ID.
-        output: Receives the progress and the verdict.
+        report: Receives the progress and the verdict.
         threads: The CPU threads that compute.
         may_accuse: Whether the user has agreed to a bond.
     """
 
-    node: NodeOptions
+    node: Node
     client: ChainClient
     number: int
-    output: Output
+    report: Listener
     threads: int = 1
     may_accuse: bool = False
 
@@ -132,9 +84,9 @@ class JobVerification:
         return is_true
 
     async def _verify(self, host: Host, first: int, stop: int | None) -> bool:
-        with waiting_for("the job's model and data"):
-            certified = await asyncio.to_thread(CertifiedJob.load, self.client, host.ipfs, self.number)
-            result = await asyncio.to_thread(self._latest_result, host)
+        self.report(Busy("waiting for the job's model and data"))
+        certified = await asyncio.to_thread(CertifiedJob.load, self.client, host.ipfs, self.number)
+        result = await asyncio.to_thread(self._latest_result, host)
         stop = self._end_of_range(certified, result, first, stop)
         job = certified.job
         model = await asyncio.to_thread(build_model_within_memory, job.program, threads=self.threads)
@@ -143,8 +95,10 @@ class JobVerification:
 
         saved = SavedProgress(self.node.folder / "verify" / f"job-{self.number}-{job.spec.digest().hex()[:16]}")
         progress = await self._start(host, certified, saved, first, stop)
-        lines = _ProgressLines(self.output, progress.state.step, stop, time.monotonic())
-        with self.output.if_interrupted("the same command resumes the verification", job=self.number):
+        lines = _ProgressLines(self.report, progress.state.step, stop, time.monotonic())
+        with if_interrupted(
+            self.report, Notice("the same command resumes the verification", Topic.INTERRUPTED, job=self.number)
+        ):
             false_step = await verification.verify(certified, model, progress, stop, saved=saved, on_step=lines.report)
         if false_step is not None:
             await self._handle_false_step(host, false_step, progress.state)
@@ -166,7 +120,7 @@ class JobVerification:
             raise InvalidEvidenceError(f"the result pays for {result.steps:,} steps, more than are certified")
         last = result.steps if result.model else certified.head.step
         if last == 0:
-            raise NothingCertifiedError(
+            raise HydraError(
                 f"job {self.number} has no certified step", remedy=f"see: hydra-node job show {self.number}"
             )
         if stop is None:
@@ -183,10 +137,10 @@ class JobVerification:
         source, origin = "saved", "the state that an earlier run saved"
         nearer = range(progress.state.step + 1 if progress else 1, first + 1)
         if nearer:
-            with waiting_for("a state from the validators"):
-                state = await verification.download_nearest(
-                    host, self.client, certified, nearer, self.node.folder, threads=self.threads
-                )
+            self.report(Busy("waiting for a state from the validators"))
+            state = await verification.download_nearest(
+                host, self.client, certified, nearer, self.node.folder, threads=self.threads
+            )
             if state is not None:
                 progress = Progress(state.step, state)
                 source, origin = "validator", "a validator's state, which has the certified digest"
@@ -194,7 +148,7 @@ class JobVerification:
             progress = Progress(0, await asyncio.to_thread(TrainState.initial, certified.job.program, self.threads))
             source, origin = "initial", "the initial weights"
         step = progress.state.step
-        self.output.event("verifying", f"starting at step {step:,} from {origin}", step=step, stop=stop, source=source)
+        self.report(events.Verifying(f"starting at step {step:,} from {origin}", step=step, stop=stop, source=source))
         return progress
 
     def _report_success(self, progress: Progress, model: str | None) -> None:
@@ -203,32 +157,33 @@ class JobVerification:
         text = f"steps {progress.since:,} to {stop - 1:,} are true, and lead to the state {digest}"
         if model:
             text += f"\nthe published model {model} holds these parameters"
-        fields = {"first": progress.since, "stop": stop, "state": digest, "model": model}
-        self.output.event("verified", text, job=self.number, **fields)
+        self.report(events.Verified(text, job=self.number, first=progress.since, stop=stop, state=digest, model=model))
 
     def _blame_committee(self, fault: str) -> None:
         text = (
             f"FAILED: {fault}\nthe committee signed this, so there is no trainer to accuse; "
             f"while a result can be appealed, run: hydra-validator verify {self.number} --appeal"
         )
-        self.output.event("invalid_certificate", text, job=self.number, fault=fault)
+        self.report(Notice(text, Topic.INVALID_CERTIFICATE, job=self.number))
 
     async def _handle_false_step(self, host: Host, false_step: FalseStep, state: TrainState) -> None:
         culprits = {wallet: offence.value for wallet, offence in false_step.culprits.items()}
         offences = "; ".join(f"{wallet} {offence}" for wallet, offence in culprits.items())
         text = f"FAILED: step {state.step:,} is false: {offences}"
-        self.output.event("false_step", text, job=self.number, step=state.step, culprits=culprits)
+        self.report(events.FalseStep(text, job=self.number, step=state.step, culprits=culprits))
 
         at_stake = await asyncio.to_thread(self._stake_of, list(culprits))
         if not at_stake:
-            self.output.event("nobody_to_accuse", "it is too late to accuse: no culprit has stake left in this job")
+            self.report(
+                Notice("it is too late to accuse: no culprit has stake left in this job", Topic.NOBODY_TO_ACCUSE)
+            )
         elif self.may_accuse:
             await self._accuse(host, false_step, state)
         else:
             bond = await asyncio.to_thread(self.client.training.bond_of, self.number)
             command = f"hydra-node job verify {self.number} --steps {state.step}:{state.step + 1} --accuse"
             text = f"to accuse it for a bond of {self.client.currency.format(bond, 'up')}, run: {command}"
-            self.output.event("may_accuse", text, job=self.number, bond_wei=bond, command=command)
+            self.report(events.MayAccuse(text, job=self.number, bond_wei=bond, command=command))
 
     def _stake_of(self, wallets: list[str]) -> int:
         """Return the stake that an accusation of some trainers could still slash, in wei."""
@@ -242,19 +197,26 @@ class JobVerification:
         cid = await asyncio.to_thread(accusations.publish_evidence, host.ipfs, false_step.step, state, tag)
         accused = await asyncio.to_thread(self._send_accusation, cid)
         text = f"accusation {accused.number} by {accused.accuser} names this step; serving it until it is judged"
-        self.output.event("accused", text, job=self.number, number=accused.number, cid=cid, bond_wei=accused.bond)
+        self.report(events.Accused(text, job=self.number, number=accused.number, cid=cid, bond_wei=accused.bond))
 
         def is_judged(_job: object) -> bool:
             return outcome_of(self.client.history, accused) is not AccusationOutcome.OPEN
 
-        with self.output.if_interrupted("the bond is lost unless validators get the evidence: repeat the command"):
+        with if_interrupted(
+            self.report,
+            Notice(
+                "the bond is lost unless validators get the evidence: repeat the command",
+                Topic.INTERRUPTED,
+                job=self.number,
+            ),
+        ):
             await lifecycle.wait_for(self.client, self.number, is_judged, "the accusation was judged")
         outcome = outcome_of(self.client.history, accused)
         text = f"the accusation {outcome}"
         if outcome is not AccusationOutcome.DISMISSED and accused.accuser == self.client.address:
             unstake = self.client.command(f"unstake '{self.client.currency.format(accused.bond, 'exact')}'")
             text += f"; to get the bond back, run: {unstake}"
-        self.output.event("judged", text, job=self.number, number=accused.number, outcome=outcome.name.lower())
+        self.report(events.Judged(text, job=self.number, number=accused.number, outcome=outcome.name.lower()))
 
     def _send_accusation(self, cid: str) -> Accused:
         """Return this wallet's accusation that names a file. Unless there is one, stake the bond and make it."""

@@ -3,8 +3,8 @@
 import numpy as np
 import pytest
 
-from hydra_node.cli.console.data_options import warn_of_pixel_scale
-from hydra_node.cli.console.output import Output
+from hydra_node.client.reference import warn_of_pixel_scale
+from hydra_node.events import show
 
 
 @pytest.mark.parametrize(
@@ -13,12 +13,12 @@ from hydra_node.cli.console.output import Output
 )
 def test_warns_about_wrongly_scaled_pixels(brightest: float, scale: float, seen: str, capsys) -> None:
     pictures = np.linspace(0, brightest, 128, dtype=np.float32).reshape(2, 8, 8)
-    warn_of_pixel_scale(Output(), pictures / scale)
+    warn_of_pixel_scale(show, pictures / scale)
     found = capsys.readouterr().out
     assert seen in found and bool(seen) == bool(found)
 
 
 def test_ignores_tables_text_and_standardized_images(capsys) -> None:
-    warn_of_pixel_scale(Output(), np.full((4, 64), 200, np.uint8))
-    warn_of_pixel_scale(Output(), np.linspace(-3, 3, 128).reshape(2, 8, 8))
+    warn_of_pixel_scale(show, np.full((4, 64), 200, np.uint8))
+    warn_of_pixel_scale(show, np.linspace(-3, 3, 128).reshape(2, 8, 8))
     assert not capsys.readouterr().out

@@ -1,16 +1,15 @@
-"""What `hydra-node campaign` and `hydra-validator score` share: the choice of models, and advice for the sponsor."""
+"""A campaign's reference set: the models that compare items with it, and advice for the sponsor about it."""
 
-from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass
+from collections.abc import Mapping, Sequence
 from pathlib import Path
-from typing import Annotated
+from typing import Any
 
-import typer
+from numpy.typing import NDArray
 
 from hydra_node.chain.amounts import pluralize
-from hydra_node.cli.console.output import Output
 from hydra_node.datasets.items import Item
-from hydra_node.protocol.campaigns.coverage import Coverage, count_reference, distinct
+from hydra_node.events import Listener, Notice, Topic
+from hydra_node.protocol.campaigns.coverage import count_reference, distinct
 from hydra_node.protocol.campaigns.policy import (
     ADVISED_REFERENCE,
     MIN_REFERENCE,
@@ -21,6 +20,7 @@ from hydra_node.protocol.campaigns.policy import (
 from hydra_node.protocol.campaigns.wants import WantedGroup, is_editable
 from hydra_node.protocol.scoring_models import catalog
 from hydra_node.protocol.scoring_models.catalog import Models
+from hydra_node.roles.sponsor.options import Note
 
 _BLIND_SPOTS = {
     "tabular": (
@@ -32,30 +32,10 @@ _BLIND_SPOTS = {
     "text": ("whether a person or a language model wrote a text", "whether a text or a reply is true"),
     "image": ("whether a photo is the contributor's own, or was generated",),
 }
-_CIVIL = (
-    "Reject English hate speech with Flan-T5-large (3 GB, a second per sentence). It misses some hate, and rejects "
-    "some harmless texts, especially in dialect. A disclaimer defeats it."
-)
-_WANT = (
-    'Group to count and pay more for, such as "Older women: sex=Female,age>65 +50%". Conditions name a column, class, '
-    "brightness, grayscale, words or mentions. The title and the rate are optional. Repeatable."
-)
-
-
-@dataclass(frozen=True, kw_only=True)
-class ScoringOptions:
-    """The options that choose a campaign's pretrained models and wanted groups."""
-
-    encoder: Annotated[
-        str, typer.Option(help="Model that compares items, multilingual, or none. Default: DINOv2 or MiniLM.")
-    ] = ""
-    language_model: Annotated[str, typer.Option(help="Model that finds word salad, or none. Default: distilgpt2.")] = ""
-    civil: Annotated[bool, typer.Option("--civil", help=_CIVIL)] = False
-    want: Annotated[list[str] | None, typer.Option(metavar="GROUP", help=_WANT)] = None
 
 
 def locate_models(
-    schema: ItemSchema, encoder: str, language_model: str, note: Callable[[str], None], *, civil: bool = False
+    schema: ItemSchema, encoder: str, language_model: str, note: Note, *, civil: bool = False
 ) -> dict[str, tuple[str, dict[str, Path]]]:
     """Download the chosen models if necessary, and return the name and the files of each, by role.
 
@@ -86,55 +66,58 @@ def load_located(located: Mapping[str, tuple[str, Mapping[str, Path]]], schema: 
     return Models.load(read_located(located), schema.modality)
 
 
-def note_blind_spots(output: Output, schema: ItemSchema) -> None:
+def note_blind_spots(note: Note, schema: ItemSchema) -> None:
     """Say what scoring cannot tell about this kind of data, while the sponsor can still decide not to pay for it."""
     spots = list(_BLIND_SPOTS[schema.modality])
     if schema.classes > 1:
         spots.append("whether labels are right where the reference has nothing similar, or where classes overlap")
         spots.append("a label that somebody checked from a good guess, which extra pay for a class invites")
     spots.append("a neighboring topic from a group that the reference lacks, so they may pay for it")
-    output.note("inspect the dataset before you use it, because validators cannot tell:")
+    note("inspect the dataset before you use it, because validators cannot tell:")
     for spot in spots:
-        output.note(f"  - {spot}")
+        note(f"  - {spot}")
 
 
-def note_duplicates(output: Output, reference: Sequence[Item]) -> None:
+def note_duplicates(note: Note, reference: Sequence[Item]) -> None:
     """Report repeated items of a reference set, which scoring leaves out."""
     count = len(distinct(reference))
     if count < len(reference):
         duplicates = pluralize(len(reference) - count, "duplicate")
-        output.note(f"the reference set has {duplicates}; scoring uses its {pluralize(count, 'distinct item')}")
+        note(f"the reference set has {duplicates}; scoring uses its {pluralize(count, 'distinct item')}")
 
 
-def check_size(output: Output, reference: Sequence[Item]) -> None:
+def check_size(note: Note, reference: Sequence[Item]) -> None:
     """Raise InvalidPolicyError for a reference set that validators would decline, and warn of a small one."""
     count = len(distinct(reference))
     size = f"the reference set has only {count} items that differ"
     if count < MIN_REFERENCE:
         raise InvalidPolicyError(size, expected=f"at least {MIN_REFERENCE}, and better {ADVISED_REFERENCE} or more")
     if count < ADVISED_REFERENCE:
-        output.note(f"WARNING: {size}; with fewer than {ADVISED_REFERENCE}, bad items are harder to recognize")
+        note(f"WARNING: {size}; with fewer than {ADVISED_REFERENCE}, bad items are harder to recognize")
 
 
-def note_wants(output: Output, schema: ItemSchema, wants: Sequence[WantedGroup], reference: Sequence[Item]) -> None:
+def note_wants(note: Note, schema: ItemSchema, wants: Sequence[WantedGroup], reference: Sequence[Item]) -> None:
     """Say how each `--want` was understood, what it pays, and how it can be abused."""
     counts = count_reference(schema, wants, reference)[schema.classes :]
     abuse = "contributors can meet this by degrading or editing ordinary items"
     for want, count in zip(wants, counts, strict=True):
-        output.note(f"wanted: {want}: +{want.extra_percent}% pay, {count:,} in the reference set")
+        note(f"wanted: {want}: +{want.extra_percent}% pay, {count:,} in the reference set")
         if not count and any(each.comparison == "=" for each in want.conditions):
-            output.note("  no item of the reference set matches, so check the spelling: names must match exactly")
+            note("  no item of the reference set matches, so check the spelling: names must match exactly")
         if not is_editable(want, schema):
             continue
         if want.extra_percent:
-            output.note(f"  WARNING: {abuse}, and you would pay them extra")
+            note(f"  WARNING: {abuse}, and you would pay them extra")
         else:
-            output.note(f"  counted, but not paid extra: {abuse}; to pay anyway, append a rate such as +20%")
+            note(f"  counted, but not paid extra: {abuse}; to pay anyway, append a rate such as +20%")
 
 
-def show_coverage(output: Output, coverage: Sequence[Coverage]) -> None:
-    """Print a table of groups. Before scoring, it has only what is wanted and what the reference set covers."""
-    columns = ["group", "extra_percent", "reference"]
-    if any(row.submitted is not None for row in coverage):
-        columns += ["submitted", "accepted", "accepted_percent"]
-    output.table("groups", columns, [[getattr(row, name) for name in columns] for row in coverage], "no groups")
+def warn_of_pixel_scale(report: Listener, features: NDArray[Any]) -> None:
+    """Suggest `--scale` for images of shape (n, ...) that were never scaled to [0, 1], or were scaled twice."""
+    if features.ndim < 3 or features.min() < 0:  # not images, or standardized ones
+        return
+    brightest = float(features.max())
+    if not 0.1 <= brightest <= 1:
+        problem = f"scaled pixels range from 0 to {brightest:g}, but the model expects 0 to 1"
+        remedy = "import the data with --scale, set to the maximum pixel value"
+        report(Notice(f"{problem}: {remedy}", Topic.UNUSUAL_SCALE))

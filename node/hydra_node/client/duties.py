@@ -19,8 +19,7 @@ from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.deployment import chain_name
 from hydra_node.chain.enums import Kind
 from hydra_node.chain.rpc.clock import chain_time
-from hydra_node.chain.wallet.secrets import SecretStore
-from hydra_node.cli.daemon.registry import processes
+from hydra_node.client.registry import processes
 from hydra_node.errors import HydraError
 from hydra_node.p2p.host import Host
 from hydra_node.p2p.tasks import TaskOwner
@@ -178,7 +177,7 @@ class Duties:
         if client.sender is None:
             return
         if duty.role is Involvement.CONTRIBUTOR:
-            await asyncio.to_thread(reveal_due, client, SecretStore(self._host.directory / "secrets"), duty.job)
+            await asyncio.to_thread(reveal_due, self._host, client, duty.job)
         elif duty.role is Involvement.TRAINER:
             await self._claim(duty.job)
         job = lifecycle.job_state(client.history, duty.job)
@@ -200,7 +199,7 @@ class Duties:
             with contextlib.suppress(NoModelError):
                 log.info("job %d: pinned the model %s", duty.job, await pin_model(client, host.ipfs, duty.job))
         else:
-            sponsor = Sponsor(host, client, lambda _kind, text, _fields: log.info("job %d: %s", duty.job, text))
+            sponsor = Sponsor(host, client, lambda event: log.info("job %d: %s", duty.job, event))
             with contextlib.suppress(CampaignFailedError):
                 await sponsor.build_dataset(duty.job)
         if client.sender is not None:

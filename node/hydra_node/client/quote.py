@@ -1,16 +1,15 @@
 """What a sponsor offers for a training job, and the on-chain terms that follow from it."""
 
 from dataclasses import dataclass
-from typing import Annotated, NamedTuple
-
-import typer
+from typing import NamedTuple
 
 from hydra_node.chain.bindings.structs import TrainingTerms
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.projection import validator_weights
 from hydra_node.chain.finality import LOCAL_CHAINS
-from hydra_node.cli.console.options import InvalidOptionError, positive_amount, require_tokens
+from hydra_node.client.account import Amount, positive_amount
 from hydra_node.compute.spec import TrainingSpec, make
+from hydra_node.errors import InvalidOptionError
 from hydra_node.protocol.campaigns.terms import (
     BOND_DIVISOR,
     Offer,
@@ -31,10 +30,9 @@ MIN_FEE_MULTIPLE = 4  # of the deployment's minimum fee, as in TrainingRegistry
 
 @dataclass(frozen=True, kw_only=True)
 class PaymentOptions:
-    """The payment options of `job create`. Amounts are texts such as "500" or "500 USDC".
+    """How a job's reward is divided and secured. Amounts are tokens, such as 500 or "0.5 USDC".
 
     Attributes:
-        reward: The total to escrow. What is not spent is refunded. Required, except on a devnet.
         rate: Pay per certified sample. Default: the reward, less the validator fee, divided by the samples.
         validator_fee: The validators' part of the reward. Default: 5% to 20%, by their expected computation.
         min_stake: Stake per trainer, lost for cheating. Default: at least 100 tokens (testnet: 10), and up to four
@@ -44,26 +42,21 @@ class PaymentOptions:
         duration: Time limit in seconds. Default: by the job's size.
     """
 
-    reward: Annotated[str, typer.Option(help=f"Total to escrow. Default, on devnets only: {DEVNET_REWARD}.")] = ""
-    rate: Annotated[str, typer.Option(help="Pay per certified sample. Default: from --reward.")] = ""
-    validator_fee: Annotated[str, typer.Option(help="The validators' part of --reward. Default: by work.")] = ""
-    min_stake: Annotated[str, typer.Option(help="Stake per trainer. Default: up to four hours of pay.")] = ""
-    audit_rate: Annotated[float | None, typer.Option(help="Fraction of steps to replay.", min=0, max=1)] = None
-    window: Annotated[int | None, typer.Option(help="Seconds per phase of a vote. Default: by size.", min=1)] = None
-    duration: Annotated[int | None, typer.Option(help="Time limit in seconds. Default: by size.", min=1)] = None
+    rate: Amount = ""
+    validator_fee: Amount = ""
+    min_stake: Amount = ""
+    audit_rate: float | None = None
+    window: int | None = None
+    duration: int | None = None
 
-    def reward_wei(self, client: ChainClient) -> int:
-        """Return the reward in wei. Raises InvalidOptionError if it is missing where tokens may be worth something."""
-        if not self.reward and client.deployment.chain_id not in LOCAL_CHAINS:
-            raise InvalidOptionError(
-                "the job has no reward", remedy=f"pass --reward with the amount of {client.currency.symbol} to escrow"
-            )
-        return positive_amount(self.reward or DEVNET_REWARD, client.currency)
 
-    def require_funds(self, client: ChainClient) -> None:
-        """Raise InvalidOptionError unless the wallet holds the reward and the opening fee."""
-        reward = self.reward_wei(client)
-        require_tokens(client, reward + client.escrow.opening_fee(reward))
+def parse_reward(client: ChainClient, reward: Amount) -> int:
+    """Return a job's reward in wei. Raises InvalidOptionError if it is missing where tokens may be worth something."""
+    if reward == "" and client.deployment.chain_id not in LOCAL_CHAINS:
+        raise InvalidOptionError(
+            "the job has no reward", remedy=f"pass --reward with the amount of {client.currency.symbol} to escrow"
+        )
+    return positive_amount(DEVNET_REWARD if reward == "" else reward, client.currency)
 
 
 class Quote(NamedTuple):
@@ -88,12 +81,19 @@ class Quote(NamedTuple):
 
 
 def quote(
-    client: ChainClient, payment: PaymentOptions, spec: TrainingSpec, samples_per_s: float, input_bytes: int
+    client: ChainClient,
+    reward: int,
+    payment: PaymentOptions,
+    spec: TrainingSpec,
+    samples_per_s: float,
+    *,
+    input_bytes: int,
 ) -> Quote:
     """Fill in the terms that the sponsor left open, and check all of them against the deployment. Moves no funds.
 
     Args:
         client: The sponsor's chain client.
+        reward: The wei to escrow.
         payment: The sponsor's choices.
         spec: The planned job.
         samples_per_s: Throughput of one trainer.
@@ -106,13 +106,12 @@ def quote(
     """
     currency = client.currency
     samples = spec.steps * spec.global_batch
-    reward = payment.reward_wei(client)
     limits = client.escrow.limits()
     if payment.audit_rate is not None:
         spec = make(**spec.to_dict() | {"audit_rate": payment.audit_rate})
 
-    def chosen(amount: str) -> int:
-        return positive_amount(amount, currency) if amount else 0
+    def chosen(amount: Amount) -> int:
+        return positive_amount(amount, currency) if amount != "" else 0
 
     market = _market(client, reward)
     choices = pricing.Choices(reward, chosen(payment.validator_fee), chosen(payment.rate), chosen(payment.min_stake))

@@ -12,14 +12,14 @@ from hydra_node.chain.bindings.events import JobOpened
 from hydra_node.chain.contracts import lifecycle
 from hydra_node.chain.enums import Kind
 from hydra_node.chain.rpc.errors import RpcUnavailableError
-from hydra_node.cli.commands.node import DEVNET_GRACE_SECONDS, is_finished
-from hydra_node.cli.daemon import duties as module
-from hydra_node.cli.daemon.duties import Duties
+from hydra_node.client import duties as module
+from hydra_node.client.duties import Duties
+from hydra_node.client.node import DEVNET_GRACE_SECONDS, is_finished
 from hydra_node.ipfs.errors import StorageError
 from hydra_node.p2p.tasks import TaskOwner
 from hydra_node.roles.sponsor.funding import CampaignFailedError, Sponsor
 from tests.support.events import make_event
-from tests.unit.cli.daemon.test_sharing import eventually
+from tests.unit.client.test_sharing import eventually
 
 
 @pytest.fixture

@@ -1,0 +1,279 @@
+"""The entry point of the Python API.
+
+Each method imports what it needs, so that reading a balance does not wait for the libraries that train a model.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import replace
+from pathlib import Path
+from typing import TYPE_CHECKING, Literal
+
+from hydra_node.chain.enums import Kind
+from hydra_node.chain.wallet.password import Password
+from hydra_node.client import account, listing
+from hydra_node.client.account import Amount, Balance, parse_role
+from hydra_node.client.config import Config
+from hydra_node.client.listing import NoSuchJobError, Summary
+from hydra_node.client.node import Node
+from hydra_node.client.operation import Operation
+from hydra_node.client.session import Session
+from hydra_node.errors import InvalidOptionError
+from hydra_node.events import Listener, Plan
+from hydra_node.system import extras
+
+if TYPE_CHECKING:
+    from hydra_node.client.campaigns import Campaign
+    from hydra_node.client.datasets import Dataset
+    from hydra_node.client.jobs import Job
+    from hydra_node.client.requests import CampaignRequest, JobRequest
+    from hydra_node.client.submissions import Submission, SubmissionStatus
+    from hydra_node.compute.engine.workload import TrainingWorkload
+    from hydra_node.datasets.readers import ReadOptions
+    from hydra_node.devnet.network import Devnet
+
+RoleName = Literal["trainer", "validator"]
+
+
+class Client:
+    """One wallet on one chain, as a sponsor, a contributor or a trainer. Clients share nothing with each other.
+
+    Methods block, and also work in a notebook. Amounts are tokens, such as 100 or "0.5 USDC"; results whose names end
+    in `_wei` are in the token's smallest unit. Every error that you can act on is a `HydraError`.
+
+    Args:
+        config: Where the wallet and the chain are. Default: `Config.load()`, as on the command line.
+        password: The wallet's password. Default: from `config.password_file`, HYDRA_PASSWORD or a terminal's prompt.
+        on_event: Receives every event, possibly in another thread. `hydra_node.events.show` prints them. By default,
+            nothing is printed.
+        confirm: Receives a question before tokens are spent or data is published, and raises to decline. By default,
+            nothing is asked.
+
+    Attributes:
+        session: What the client shares with its handles. It is not part of the stable API.
+    """
+
+    def __init__(
+        self,
+        config: Config | None = None,
+        *,
+        password: str | None = None,
+        on_event: Listener = lambda _event: None,
+        confirm: Callable[[str], None] = lambda _question: None,
+    ) -> None:
+        hidden = None if password is None else Password(password)
+        self.session = Session(config or Config.load(), on_event, confirm, hidden)
+
+    @property
+    def config(self) -> Config:
+        """The client's configuration."""
+        return self.session.config
+
+    @property
+    def devnet(self) -> Devnet:
+        """The local network in `config.home`, which the client uses unless it is configured for another."""
+        from hydra_node.devnet.network import Devnet
+
+        return Devnet(self.session.devnet_folder)
+
+    # The wallet
+
+    @property
+    def address(self) -> str:
+        """The wallet's address. Raises WalletNotFoundError."""
+        return self.session.address
+
+    def create_wallet(self, *, exist_ok: bool = False) -> str:
+        """Create the configured wallet, encrypted with the client's password, and return its address.
+
+        Args:
+            exist_ok: Whether to keep a wallet of that name, instead of raising an error.
+        """
+        session = self.session
+        if not (exist_ok and any(each.name == session.wallet_name for each in session.wallets.list())):
+            session.wallets.check_free(session.wallet_name)  # before any prompt
+            session.wallets.new(session.wallet_name, session.password(is_new=True))
+        return self.address
+
+    def balance(self) -> Balance:
+        """Return the wallet's tokens, stakes and claimable rewards. This needs no password."""
+        return account.balance(self.session)
+
+    def transfer(self, amount: Amount, to: str) -> None:
+        """Send tokens to an address, or to another wallet of the keystore by its name."""
+        account.transfer(self.session, amount, to)
+
+    def stake(self, amount: Amount, role: RoleName = "trainer") -> None:
+        """Add to the wallet's stake, which dishonest work can cost."""
+        account.stake(self.session, amount, parse_role(role))
+
+    def unstake(self, amount: Amount, role: RoleName = "trainer") -> int:
+        """Start to unbond stake that no job holds, and return the Unix time from which `withdraw` pays it out."""
+        return account.unstake(self.session, amount, parse_role(role))
+
+    def withdraw(self, role: RoleName = "trainer") -> int:
+        """Move unbonded stake back to the wallet, and return it in wei."""
+        return account.withdraw(self.session, parse_role(role))
+
+    def claim(self) -> int:
+        """Collect the wallet's rewards, fees and refunds, and return them in wei. Also frees ended jobs' stake."""
+        return account.claim(self.session)
+
+    # Training jobs
+
+    def plan_job(self, request: JobRequest) -> Plan:
+        """Trace and check a job, and return what it would take and cost. Nothing is spent or published.
+
+        Raises:
+            UnsupportedOperatorError: The model or the loss uses an unsupported operator, or branches on a value.
+            UnsupportedModelError: The job's gradient would not be PyTorch's, as when the loss mixes samples.
+            InvalidRequestError: The model, the data and the options do not fit together.
+        """
+        from hydra_node.client.job_creation import JobCreation
+
+        return JobCreation(self.session, request).dry_run()
+
+    def create_job(self, request: JobRequest, *, wait: bool = False) -> Job:
+        """Plan a job, publish its model and data, and escrow its reward. An equal request returns the same job.
+
+        This returns once validators hold the inputs, so that you may go offline. A background node then fetches the
+        model and the refund, and exits. It raises like `plan_job`; only an error after the event `JobCreated` leaves
+        funds in escrow.
+
+        Args:
+            request: What to train.
+            wait: Whether to follow the job to its end in this process instead.
+        """
+        from hydra_node.client.job_creation import JobCreation
+        from hydra_node.client.jobs import Job
+
+        return Job(self.session, JobCreation(self.session, request).open(wait=wait))
+
+    def job(self, number: int) -> Job:
+        """Return anybody's training job. Raises NoSuchJobError."""
+        from hydra_node.client.jobs import Job
+
+        listing.require_job(self.session.reader, number, Kind.TRAINING)
+        return Job(self.session, number)
+
+    def jobs(self) -> list[Summary]:
+        """List the chain's training jobs, oldest first."""
+        return listing.summaries(self.session, Kind.TRAINING)
+
+    @extras.explained()
+    def train(
+        self,
+        job: int | None = None,
+        *,
+        stake: Amount = "",
+        follow: bool = False,
+        min_pay: Amount = "",
+        threads: int = 1,
+        cpu_limit: float = 1.0,
+        memory_limit: float | None = None,
+        device: str = "cpu",
+        hours: str = "",
+        on_battery: bool = False,
+        workload: Callable[..., TrainingWorkload] | None = None,
+    ) -> Operation[None]:
+        """Start a trainer in the background, which joins a job, computes its share and claims its pay.
+
+        The operation ends with the job. After a cancellation or a crash, another call resumes.
+
+        Args:
+            job: The job's number. Default: an unfinished one of this wallet, or else the next that is open.
+            stake: Top up the unallocated stake to this amount before joining. A job requires at least its `stake_wei`.
+            follow: Whether to take job after job until canceled, with `stake` for all of them.
+            min_pay: Skip jobs that pay less per hour. Default: 0.1 tokens.
+            threads: CPU threads that compute.
+            cpu_limit: The highest fraction of the time to compute.
+            memory_limit: In MB. Default: none.
+            device: "auto", "cpu", "cuda", "cuda:N" or "mps".
+            hours: Train only during these, such as "22:00-07:30".
+            on_battery: Whether to train on battery power.
+            workload: A subclass of `TrainingWorkload` that replaces the computation. A wrong result costs the stake.
+        """
+        from hydra_node.client import training
+        from hydra_node.compute.engine.workload import WorkerOptions
+        from hydra_node.compute.exact.self_test import choose_device
+        from hydra_node.roles.trainer.availability import Availability, TimeRange
+        from hydra_node.roles.trainer.options import TrainerOptions
+
+        if threads < 1 or not 0 < cpu_limit <= 1:
+            raise InvalidOptionError(
+                "invalid CPU limits", expected="at least 1 thread, and a cpu_limit above 0, up to 1"
+            )
+        memory_bytes = None if memory_limit is None else int(memory_limit * 1e6)
+        worker = WorkerOptions(
+            cpu_limit=cpu_limit, device=choose_device(device), memory_limit=memory_bytes, threads=threads
+        )
+        availability = Availability(TimeRange.parse(hours) if hours else None, on_battery)
+        folder = Node(self.session).folder / "training"
+        options = TrainerOptions(folder, job, worker=worker, availability=availability, follow=follow)
+        if workload is not None:
+            options = replace(options, workload=workload)
+        return training.start(self.session, options, stake, min_pay)
+
+    # Data
+
+    @extras.explained()
+    def create_campaign(self, request: CampaignRequest, *, wait: bool = False) -> Campaign:
+        """Publish a reference set and escrow a reward for data like it. An equal request returns the same campaign.
+
+        This returns once validators hold the reference, so that contributors can submit and you may go offline. A
+        background node then fetches the accepted data and the refund, and exits.
+
+        Args:
+            request: What to collect.
+            wait: Whether to follow the campaign to its end in this process instead.
+        """
+        from hydra_node.client.campaign_creation import open_campaign
+        from hydra_node.client.campaigns import Campaign
+
+        return Campaign(self.session, open_campaign(self.session, request, wait=wait))
+
+    def campaign(self, number: int) -> Campaign:
+        """Return anybody's campaign, such as to submit data to it. Raises NoSuchJobError."""
+        from hydra_node.client.campaigns import Campaign
+
+        listing.require_job(self.session.reader, number, Kind.CAMPAIGN)
+        return Campaign(self.session, number)
+
+    def campaigns(self) -> list[Summary]:
+        """List the chain's campaigns, oldest first."""
+        return listing.summaries(self.session, Kind.CAMPAIGN)
+
+    def submission(self, number: int) -> Submission:
+        """Return one of the wallet's submissions. Raises NoSuchJobError."""
+        from hydra_node.client.submissions import Submission
+
+        if not any(each.submission == number for each in self.submissions()):
+            remedy = f"see: hydra-node data status --wallet {self.session.wallet_name}"
+            raise NoSuchJobError(f"{self.address} does not own submission {number}", remedy=remedy)
+        return Submission(self.session, number)
+
+    def submissions(self) -> list[SubmissionStatus]:
+        """List the wallet's submissions. This needs no password."""
+        from hydra_node.client.submissions import statuses
+
+        return statuses(self.session)
+
+    @extras.explained()
+    def create_dataset(
+        self, source: str | Path, *, columns: ReadOptions | None = None, license_name: str = "none"
+    ) -> Dataset:
+        """Import a file, a folder, a hub dataset or the CID of a file, without a campaign.
+
+        Peers can read the dataset while the wallet's node runs.
+        """
+        from hydra_node.client import datasets
+        from hydra_node.datasets.readers import ReadOptions
+
+        return datasets.create(self.session, str(source), columns or ReadOptions(), license_name)
+
+    def dataset(self, cid: str) -> Dataset:
+        """Return the dataset with this CID. Nothing is fetched yet."""
+        from hydra_node.client.datasets import Dataset
+
+        return Dataset(self.session, cid)

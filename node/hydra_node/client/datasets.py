@@ -1,0 +1,153 @@
+"""The handle of a dataset in IPFS."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import TypeVar
+
+from hydra_node.chain.amounts import pluralize
+from hydra_node.chain.bindings.events import Revoked
+from hydra_node.chain.contracts.client import ChainClient
+from hydra_node.chain.wallet.secrets import SecretStore
+from hydra_node.client.node import Node
+from hydra_node.client.session import Session
+from hydra_node.datasets import exporting, importing
+from hydra_node.datasets.campaign_manifest import Manifest, load_manifest, locked_entries, save, unseal
+from hydra_node.datasets.errors import InvalidDataError
+from hydra_node.datasets.readers import ReadOptions
+from hydra_node.datasets.sharded import CampaignDataset, open_dataset
+from hydra_node.events import Busy, DatasetCreated, DatasetExported, DatasetRenewed, DatasetUnsealed, Listener
+from hydra_node.ipfs.disk import atomic_create
+from hydra_node.ipfs.ipld.cid import Cid
+from hydra_node.ipfs.kubo.client import IpfsClient
+from hydra_node.protocol.campaigns.keyring import KEYS_FOLDER, KeyRing
+from hydra_node.protocol.campaigns.keys import KeyExchange
+
+T = TypeVar("T")
+PULL_TIMEOUT = 3600.0
+KEY_TIMEOUT = 30.0
+"""Timeout for fetching the keys of one submission."""
+
+
+@dataclass(frozen=True)
+class Dataset:
+    """Rows that a job can train on. Get one from `Campaign.wait`, `Client.create_dataset` or `Client.dataset`.
+
+    Attributes:
+        cid: Its content identifier, by which any peer can fetch and verify it.
+    """
+
+    _session: Session = field(repr=False)
+    cid: str
+
+    def export(self, out: str | Path) -> int:
+        """Download, verify, keep and save the dataset, and return its number of items.
+
+        The keys of sealed data are requested with the wallet. Public data needs neither a wallet nor a chain.
+
+        Args:
+            out: A folder for `datasets.load_dataset`, a .parquet file, or an .npz file with the unscaled X and y.
+        """
+        session, path = self._session, Path(out)
+        if path.suffix.lower() not in ("", ".parquet", ".npz"):
+            raise InvalidDataError(f"cannot write {path}", expected="a folder, or a name that ends in .parquet or .npz")
+        export = exporting.export_npz if path.suffix.lower() == ".npz" else exporting.export_parquet
+        cid = Cid.parse(self.cid)
+        get_keys = self._key_ring().get_keys
+        if not path.suffix:
+            path.mkdir(exist_ok=True)
+
+        def download(ipfs: IpfsClient) -> Manifest | None:
+            """Pin the dataset, and return its manifest if keys are missing."""
+            data = open_dataset(ipfs, cid)
+            session.report(Busy("waiting for the download"))
+            ipfs.pin(cid, timeout=PULL_TIMEOUT)
+            if isinstance(data, CampaignDataset) and locked_entries(ipfs, data.manifest, get_keys):
+                return data.manifest
+            return None
+
+        def write(ipfs: IpfsClient) -> tuple[int, str]:
+            data = open_dataset(ipfs, cid, get_keys=get_keys)
+            export(data, temporary)
+            return len(data), "" if path.suffix else exporting.describe(data)
+
+        with atomic_create(path if path.suffix else path / exporting.DATA_FILE) as temporary:
+            locked = _with_peers(session, download)
+            if locked:
+                self._request_keys(locked)
+            count, card = _with_peers(session, write)
+        if card:
+            with atomic_create(path / "README.md") as temporary:
+                temporary.write_text(card, encoding="utf-8")
+        session.report(DatasetExported(f"{pluralize(count, 'item')} written to {path}", self.cid, count, str(path)))
+        return count
+
+    def renew(self) -> Dataset:
+        """Return a copy of a campaign's dataset without the submissions that have been revoked."""
+        client = self._session.reader
+        client.history.refresh()
+        revoked = {event.submission_id for event in client.history.find(Revoked)}
+
+        def copy(ipfs: IpfsClient) -> Dataset:
+            manifest = load_manifest(ipfs, Cid.parse(self.cid))
+            gone = revoked & {entry.submission for entry in manifest.entries}
+            newer = manifest.without(gone) if gone else manifest
+            cid = str(save(ipfs, newer))
+            text = f"dataset {cid}: {pluralize(len(newer), 'item')}, {pluralize(len(gone), 'submission')} removed"
+            self._session.report(DatasetRenewed(text, cid, len(newer), len(gone)))
+            return Dataset(self._session, cid)
+
+        return _with_peers(self._session, copy, client)
+
+    def unseal(self) -> Dataset:
+        """Publish a decrypted copy of a sealed dataset, as a training job requires. This cannot be undone."""
+        self._session.confirm("Make the dataset public permanently? Its contributors accepted the campaign's terms.")
+
+        def decrypt(ipfs: IpfsClient) -> Dataset:
+            public = unseal(ipfs, load_manifest(ipfs, Cid.parse(self.cid)), self._key_ring().get_keys)
+            cid = str(save(ipfs, public))
+            self._session.report(DatasetUnsealed(f"dataset {cid}: {pluralize(len(public), 'item')}", cid, len(public)))
+            return Dataset(self._session, cid)
+
+        return _with_peers(self._session, decrypt)
+
+    def _key_ring(self) -> KeyRing:
+        return KeyRing(SecretStore(Node(self._session).folder / KEYS_FOLDER))
+
+    def _request_keys(self, manifest: Manifest) -> None:
+        client = self._session.signer
+
+        async def request(_report: Listener) -> None:
+            async with Node(self._session).guest(client) as host:
+                await KeyExchange(host, client).unlock(manifest, KEY_TIMEOUT)
+
+        self._session.run(request)
+
+
+def create(session: Session, source: str, columns: ReadOptions, license_name: str) -> Dataset:
+    """Import data into the node's block store. See `Client.create_dataset`."""
+
+    def store(ipfs: IpfsClient) -> Dataset:
+        root = importing.file_cid(source)
+        if root:
+            ipfs.pin(root, timeout=PULL_TIMEOUT)
+        cid = importing.create(ipfs, source, columns, license_name=license_name, report=session.note)
+        data = open_dataset(ipfs, cid)
+        text = f"dataset {cid}: {pluralize(len(data), 'item')}, {data.nbytes:,} bytes"
+        session.report(DatasetCreated(text, str(cid), len(data), data.nbytes))
+        return Dataset(session, str(cid))
+
+    return _with_peers(session, store)
+
+
+def _with_peers(session: Session, work: Callable[[IpfsClient], T], client: ChainClient | None = None) -> T:
+    """Run blocking work on the node's block store, which fetches what it lacks from peers."""
+
+    async def run(_report: Listener) -> T:
+        async with Node(session).guest(client) as host:
+            return await asyncio.to_thread(work, host.ipfs)
+
+    return session.run(run)

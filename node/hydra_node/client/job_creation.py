@@ -1,0 +1,380 @@
+"""The sponsor's path from a request to a paid job: plan it, confirm it, escrow its reward and publish its inputs."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import math
+import re
+from collections.abc import Iterator
+from dataclasses import dataclass, field, replace
+from datetime import timedelta
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from rich.filesize import decimal
+
+from hydra_node.chain.amounts import Currency, pluralize
+from hydra_node.chain.contracts.lifecycle import RETENTION_DAYS
+from hydra_node.chain.contracts.phases import current_phase
+from hydra_node.chain.enums import Kind
+from hydra_node.chain.finality import LOCAL_CHAINS
+from hydra_node.client.account import require_tokens
+from hydra_node.client.campaigns import Campaign
+from hydra_node.client.datasets import Dataset
+from hydra_node.client.escrow import follow, request_key, resume, resume_opening
+from hydra_node.client.listing import require_job, title_file
+from hydra_node.client.node import Node
+from hydra_node.client.quote import Quote, count_auditors, parse_reward, quote
+from hydra_node.client.reference import warn_of_pixel_scale
+from hydra_node.client.requests import JobRequest
+from hydra_node.client.session import Session
+from hydra_node.compute.spec import MAX_TITLE_LENGTH, TrainingSpec, describe_model, job_title, vector_format
+from hydra_node.datasets import importing
+from hydra_node.datasets.readers import ReadOptions
+from hydra_node.errors import InvalidOptionError
+from hydra_node.events import Busy, Listener, Notice, Plan, Topic, notes_to
+from hydra_node.ipfs.ipld.cid import Cid
+from hydra_node.p2p.host import Host
+from hydra_node.protocol.jobs.deterrence import describe_guarantee
+from hydra_node.protocol.jobs.estimate import catch_up_seconds, check_ceilings, shortest_window
+from hydra_node.protocol.jobs.pace import clock_of
+from hydra_node.protocol.jobs.pricing import MAX_FEE_PERCENT
+from hydra_node.protocol.jobs.registration import closing_seconds
+from hydra_node.roles.sponsor.funding import Sponsor
+from hydra_node.roles.sponsor.links import Links
+from hydra_node.roles.sponsor.options import AUDIT_RATE, check_overrides
+from hydra_node.system import extras
+from hydra_node.system.allocator import release_freed_memory
+from hydra_node.system.filesystem import write_private
+
+if TYPE_CHECKING:  # these import torch, which a repeated or mistaken request should not wait for
+    from hydra_node.roles.sponsor.draft import Draft
+    from hydra_node.roles.sponsor.gradient_check import GradientCheck
+    from hydra_node.roles.sponsor.planner import JobPlan
+
+
+@dataclass(frozen=True)
+class JobCreation:
+    """One run of a request.
+
+    Attributes:
+        provisional: CIDs that were stored for the job, and that nobody needs unless it is opened.
+    """
+
+    session: Session
+    request: JobRequest
+    provisional: set[str] = field(default_factory=set)
+
+    def dry_run(self) -> Plan:
+        """Return the plan, and keep nothing of it."""
+        self._check_request()
+        _ = self.session.signer  # a password prompt belongs in the caller's thread
+        with self._discarding_unused():
+            return self.session.run(self._plan)[0]
+
+    def open(self, *, wait: bool) -> int:
+        """Open the job unless an equal request has, `follow` it, and return its number.
+
+        Nothing is spent or published before the sponsor has confirmed.
+        """
+        self._check_request()
+        session = self.session
+        # Planning takes long, so what needs no plan is settled first. Only the plan tells one module from another.
+        key = "" if self._has_module else job_key(self.request)
+        number = resume_opening(session, key) if key else None
+        if number is None:
+            if key:
+                self._require_funds()
+            with self._discarding_unused():
+                _, price = session.run(self._plan)
+                if not key:
+                    key = request_key(self.request, model=price.spec.program, data=price.spec.dataset, loss=None)
+                    number = resume_opening(session, key)
+                if number is None:
+                    self._require_funds()
+                    self._confirm(price)
+                self.provisional.clear()
+        if number is None:
+            return session.run(partial(self._escrow, price, key, wait))
+        session.run(partial(resume, session, number=number, wait=wait))
+        return number
+
+    @property
+    def _has_module(self) -> bool:
+        return not isinstance(self.request.model, str | Path)
+
+    def _check_request(self) -> None:
+        """Raise a HydraError for options that are invalid or would have no effect."""
+        request = self.request
+        training = request.training
+        check_overrides(request.spec)
+        training.reject_overridden(request.spec)
+        if len(request.title) > MAX_TITLE_LENGTH or not request.title.isprintable():
+            raise InvalidOptionError("invalid title", expected=f"one line of at most {MAX_TITLE_LENGTH} characters")
+        if request.links not in (None, "home", "lan"):
+            raise InvalidOptionError(f"invalid links {request.links!r}", expected='"home" or "lan"')
+        is_named = isinstance(request.data, str | Path | Campaign | Dataset)
+        if not self._has_module:
+            if request.loss or request.padding or not is_named:
+                raise InvalidOptionError(
+                    "a loss, padding and data in memory need your own module as the model",
+                    remedy="pass an nn.Module, or save the data to a file and leave out the loss",
+                )
+        elif request.loss is None or is_named:
+            raise InvalidOptionError("a module needs a loss, and its data as arrays or a torch dataset")
+        else:
+            for name in ("task", "lora", "head_only", "max_length", "image_size"):
+                if getattr(training, name):
+                    raise InvalidOptionError(f"{name} has no effect on your own module", remedy="remove it")
+            self._reject_reading_options("your own module", may_name_license=True)
+        extras.require(extras.Extra.SPONSOR)
+
+    def _reject_reading_options(self, reason: str, *, may_name_license: bool = False) -> None:
+        given = [name for name, value in vars(self.request.columns).items() if value != getattr(ReadOptions, name)]
+        if self.request.license_name != "none" and not may_name_license:
+            given.append("license")
+        if given:
+            option = "--" + given[0].replace("_", "-")
+            raise InvalidOptionError(f"{option} cannot be used with {reason}", remedy=f"remove {option}")
+
+    def _require_funds(self) -> None:
+        client = self.session.signer
+        reward = parse_reward(client, self.request.reward)
+        require_tokens(client, reward + client.escrow.opening_fee(reward))
+
+    def _confirm(self, price: Quote) -> None:
+        length = pluralize(price.spec.steps * price.spec.inner_steps, "step")
+        reward = self.session.signer.currency.format(price.offer.reward, "exact")
+        published = "your module and its data"
+        if not self._has_module:  # somebody else's job file can name any path on this machine
+            published = f"the data {_data_name(self.request)!r} and the model {str(self.request.model)!r}"
+        self.session.confirm(f"Publish {published}, and escrow {reward} for {length}?")
+
+    async def _escrow(self, price: Quote, key: str, wait: bool, report: Listener) -> int:
+        spec = price.spec
+        node = Node(self.session)
+        write_private(title_file(self.session, spec.digest()), job_title(spec).encode())
+        async with node.shared(self.session.signer) as host:
+            sponsor = Sponsor(host, self.session.signer, report)
+            number = await sponsor.open_job(
+                spec.canonical_bytes(), spec.digest(), price.offer, price.terms, spec.global_batch, key=key
+            )
+            await follow(sponsor, node, report, number, wait=wait)
+        return number
+
+    @contextlib.contextmanager
+    def _discarding_unused(self) -> Iterator[None]:
+        """On exit, delete what is still `provisional`, unless the node already held it on entry."""
+        store = Node(self.session).block_store()
+        before = store.pins()
+        try:
+            yield
+        finally:
+            unused = [cid for cid in store.pins() - before if str(cid) in self.provisional]
+            if unused:
+                store.discard(*unused)
+
+    async def _plan(self, report: Listener) -> tuple[Plan, Quote]:
+        """Trace the model, store the job's inputs on the sponsor's node and price the job. Moves no funds."""
+        from hydra_node.roles.sponsor import planner
+
+        request = self.request
+        async with Node(self.session).guest(self.session.signer) as host:
+            draft = await self._draft(host, report)
+            draft = replace(draft, provenance={**draft.provenance, "title": request.title})
+            self.provisional.add(str(draft.dataset))
+            checks: list[GradientCheck] = []
+            report(Busy("waiting for the trace of the model and its comparison with PyTorch"))
+            spec = await asyncio.to_thread(planner.store, host.ipfs, draft, request.training, checks.append)
+            self.provisional.add(spec.program)
+            del draft  # its weights are about to be loaded again, as a trainer would load them
+            release_freed_memory()
+            await asyncio.to_thread(self._quote, spec, math.inf, 0)  # fail before the slow part
+            report(Busy("waiting for the first gradient"))
+            plan = await asyncio.to_thread(planner.finalize, host.ipfs, spec, self._links(), request.spec)
+        release_freed_memory()
+        price = await asyncio.to_thread(self._quote, plan.spec, plan.samples_per_s, plan.input_bytes)
+        return self._review(plan._replace(spec=price.spec), price, checks[0], report), price
+
+    async def _draft(self, host: Host, report: Listener) -> Draft:
+        from hydra_node.roles.sponsor import custom, planner
+
+        request = self.request
+        note = notes_to(report)
+        if isinstance(request.model, str | Path):
+            dataset = await self._dataset(host, report)
+            return await asyncio.to_thread(
+                planner.draft, host.ipfs, str(request.model), dataset, request.training, note
+            )
+        assert request.loss is not None and not isinstance(request.data, str | Path | Campaign | Dataset)
+        draft = partial(custom.draft, host.ipfs, request.model, request.loss, request.data, request.training)
+        return await asyncio.to_thread(draft, padding=request.padding, license_name=request.license_name, note=note)
+
+    async def _dataset(self, host: Host, report: Listener) -> Cid:
+        """Return the dataset that the request names, which is imported if it is not one yet."""
+        request = self.request
+        client = self.session.signer
+        data = _data_name(request)
+        note = notes_to(report)
+        campaign = re.fullmatch(r"campaign:(\d+)", data)
+        if campaign:
+            self._reject_reading_options("a campaign's data")
+            number = int(campaign[1])
+            await asyncio.to_thread(require_job, client, number, Kind.CAMPAIGN)
+            if not (await asyncio.to_thread(client.escrow.job, number)).ended_at:
+                phase = await asyncio.to_thread(current_phase, client, number)
+                note(f"waiting for the end of campaign {number}: {phase}")
+            return await Sponsor(host, client, report).build_dataset(number)
+        if re.fullmatch(r"baf[a-z2-7]{40,}", data) and not importing.file_cid(data):
+            self._reject_reading_options("a dataset CID")
+            return Cid.parse(data)
+        read = request.training.for_reading(replace(request.columns, keep_unused=False))
+        create = partial(importing.create, host.ipfs, data, read, license_name=request.license_name, report=note)
+        cid = await asyncio.to_thread(create)
+        self.provisional.add(str(cid))
+        return cid
+
+    def _links(self) -> Links:
+        """Return the trainers' network, which by default is a LAN on a devnet and home links elsewhere."""
+        request = self.request
+        is_local = self.session.signer.deployment.chain_id in LOCAL_CHAINS
+        local_steps = request.local_steps or (1 if request.training.browsers else None)
+        return Links(request.links or ("lan" if is_local else "home"), local_steps)
+
+    def _quote(self, spec: TrainingSpec, samples_per_s: float, input_bytes: int) -> Quote:
+        client = self.session.signer
+        reward = parse_reward(client, self.request.reward)
+        return quote(client, reward, self.request.payment, spec, samples_per_s, input_bytes=input_bytes)
+
+    def _review(self, plan: JobPlan, price: Quote, check: GradientCheck, report: Listener) -> Plan:
+        """Report a plan. Refuse a job that validators would decline, and warn if they may: opening burns a fee.
+
+        Raises:
+            JobTooLargeError: The job exceeds the chain's ceilings.
+        """
+        client = self.session.signer
+        lines = _describe(plan, price, check, self._links(), client.currency)
+        event = Plan(
+            "\n".join(f"{name + ':':<10}{line}" for name, line in lines.items()),
+            spec=plan.spec.to_dict(),
+            first_gradient=plan.spec.first_gradient,
+            gradient_check=check._asdict(),
+            train_samples=plan.train,
+            validation_samples=plan.validation,
+            micro_batch=plan.micro_batch,
+            samples_per_s=plan.samples_per_s,
+            rate_wei=price.terms.rate_per_sample,
+            cost_wei=price.cost,
+            stake_wei=price.terms.stake,
+            fee_wei=price.offer.validator_fee,
+            audit_overhead=price.overhead,
+            window_seconds=price.offer.window,
+            duration_seconds=price.offer.duration,
+            retention_days=RETENTION_DAYS,
+            **price.needs._asdict(),
+        )
+        report(event)
+        for warning in check.warnings():
+            report(warning)
+        if not plan.spec.provenance.model and "input" in plan.examples.tensors:
+            warn_of_pixel_scale(report, plan.examples.tensors["input"])
+        if not count_auditors(client):
+            hint = "training starts once they accept the job; see: hydra-validator run --help"
+            report(Notice(f"this chain has no validators yet: {hint}", Topic.NO_VALIDATORS))
+        check_ceilings(client.ceilings, plan.spec, plan.input_bytes, plan.working_bytes)
+        clock = clock_of(client.deployment.chain_id)
+        catch_up = catch_up_seconds(plan.spec, price.terms, plan.samples_per_s, clock)
+        needed = max(shortest_window(plan.spec, plan.samples_per_s, plan.input_bytes, clock), catch_up)
+        if price.offer.window < needed or price.offer.duration < 2 * catch_up:
+            text = (
+                f"validators as fast as this machine will decline a window below {needed:,} s or a duration below "
+                f"{2 * catch_up:,} s, and the opening fee is then lost: raise --window or --duration"
+            )
+            report(Notice(text, Topic.SHORT_WINDOW))
+        allowed = price.offer.duration - closing_seconds(price.offer.duration, price.offer.window)
+        if allowed < price.needs.lan_seconds:
+            text = f"trainers must stop after {timedelta(seconds=allowed)}, before the last step: raise --duration"
+            report(Notice(text, Topic.SHORT_DURATION))
+        return event
+
+
+def job_key(request: JobRequest) -> str:
+    """Return the key by which a request that names its model finds its job again."""
+    return request_key(request, "model", "data", data=_data_name(request))
+
+
+def _data_name(request: JobRequest) -> str:
+    match request.data:
+        case Campaign(number=number):
+            return f"campaign:{number}"
+        case Dataset(cid=cid):
+            return cid
+    return str(request.data)
+
+
+def _describe_checking(price: Quote) -> str:
+    """Compare the validators' expected computation with their fee."""
+    fee_share = price.offer.validator_fee / price.trainer_pay
+    text = (
+        f"{pluralize(price.validators, 'validator')} will compute about {price.overhead:.0%} as much as "
+        f"{pluralize(price.spec.min_trainers, 'trainer')}, for {fee_share:.0%} as much pay"
+    )
+    if fee_share >= price.overhead:
+        return text
+    if price.offer.validator_fee < price.offer.reward * MAX_FEE_PERCENT // 100:
+        advice = f"Raise --validator-fee, which may be up to {MAX_FEE_PERCENT}% of --reward"
+    elif price.spec.audit_rate > AUDIT_RATE:
+        advice = "A lower --audit-rate makes the job cheaper to check"
+    else:
+        advice = "A job is expensive to check if its steps are few or small, or --min-trainers or --min-stake is low"
+    return f"{text}, so they may decline. {advice}"
+
+
+def _describe(plan: JobPlan, price: Quote, check: GradientCheck, links: Links, currency: Currency) -> dict[str, str]:
+    """Return the lines of a plan by their labels."""
+    from hydra_node.compute.engine.profiler import state_bytes  # imports the kernels
+
+    spec = plan.spec
+    needs = price.needs
+    offer = price.offer
+    epochs = spec.steps * spec.global_batch / plan.train
+    exchange = "synchronous"
+    if spec.local:
+        exchange = f"every {spec.inner_steps} steps (DiLoCo)"
+    duration = f"{timedelta(seconds=needs.lan_seconds)} on a LAN"
+    if links.kind == "home":
+        duration = f"{timedelta(seconds=needs.slow_link_seconds)} at {spec.min_link_speed * 8 / 1e6:g} Mbit/s"
+    lines = {
+        "title": job_title(spec),
+        "model": describe_model(spec),
+        "data": f"{plan.train:,} training and {plan.validation:,} validation samples; all rows become public",
+        "training": f"{spec.steps * spec.inner_steps:,} steps of {spec.global_batch // spec.inner_steps:,} samples "
+        f"({epochs:.3g} epochs) in micro-batches of {plan.micro_batch}, learning rate {spec.optimizer.lr:g}",
+        "gradient": f"the first one has the digest {spec.first_gradient[:16]} on every machine",
+        "rounding": f"moves the gradient {check.distance:.2%} from PyTorch's in float32 "
+        f"({check.samples} samples in {check.micro_batches} micro-batches)",
+        "exchange": f"{exchange}, {spec.codec} vectors of {decimal(vector_format(spec).width)}",
+        "audits": describe_guarantee(spec, price.terms.stake, currency),
+        "checking": _describe_checking(price),
+        "time": f"about {duration}, with {pluralize(spec.min_trainers, 'trainer')} as fast as one "
+        f"core here ({plan.samples_per_s:,.1f} samples/s)",
+        "traffic": f"{decimal(needs.download_bytes)} to download, then {decimal(needs.upload_bytes)} sent per trainer",
+        "disk": f"about {decimal(needs.disk_bytes)} per trainer, freed after the settlement",
+        "memory": f"{decimal(state_bytes(spec) + plan.working_bytes)} per trainer, plus Python and its libraries",
+        "cost": f"{currency.format(price.trainer_pay, 'up')} for trainers "
+        f"({currency.format(price.terms.rate_per_sample, 'exact')} per sample) and "
+        f"{currency.format(offer.validator_fee, 'up')} for audits; the rest is refunded. "
+        f"Opening burns another {currency.format(price.opening_fee, 'up')}",
+        "stake": f"only trainers that stake {currency.format(price.terms.stake, 'up')} can join",
+        "limits": f"training {timedelta(seconds=offer.duration)}; voting phase {timedelta(seconds=offer.window)}",
+        "result": f"validators keep the model for {RETENTION_DAYS} days after the job ends",
+    }
+    if check.frozen_batch_norms:
+        lines["frozen"] = f"the statistics of {pluralize(check.frozen_batch_norms, 'batch normalization layer')}"
+    if spec.browser_wait:
+        lines["browsers"] = f"admitted; each step may wait {spec.browser_wait:g} s for them, beyond the times above"
+    if spec.provenance.model and spec.codec == "fp32" and needs.slow_link_seconds > 10 * needs.lan_seconds:
+        lines["hint"] = "for trainers on home links, --links home needs a fraction of this traffic and disk"
+    return lines

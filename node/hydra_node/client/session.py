@@ -1,0 +1,184 @@
+"""What a client shares with its handles: the wallet, the chain, and the way to its user."""
+
+import logging
+import math
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from functools import cached_property
+from pathlib import Path
+from typing import TypeVar
+
+from hydra_node.chain.addresses import parse_address
+from hydra_node.chain.amounts import parse_gas_price
+from hydra_node.chain.contracts.client import ChainClient, connect
+from hydra_node.chain.tx.sender import Sender
+from hydra_node.chain.wallet.keystore import Wallet, WalletNotFoundError, WalletStore
+from hydra_node.chain.wallet.password import Password, read_password
+from hydra_node.client.config import Config
+from hydra_node.client.operation import Operation, Work
+from hydra_node.devnet import network_file
+from hydra_node.errors import HydraError
+from hydra_node.events import Listener, Note
+
+log = logging.getLogger(__name__)
+
+T = TypeVar("T")
+DEFAULT_WALLET = "me"
+STOPPING_PATIENCE_SECONDS = 3.0
+
+
+class NoNetworkError(HydraError):
+    """No network is configured and no devnet is running."""
+
+
+@dataclass(eq=False)
+class Session:
+    """One configuration in use. The wallet is unlocked, and the chain is contacted, when they are first needed.
+
+    Attributes:
+        report: Receives every event.
+        confirm: Receives a question before tokens are spent or something irreversible is done, and raises to decline.
+    """
+
+    config: Config
+    report: Listener
+    confirm: Callable[[str], None]
+    given_password: Password | None = field(default=None, repr=False)
+
+    def note(self, text: str) -> None:
+        self.report(Note(text))
+
+    # The wallet
+
+    @property
+    def keystore(self) -> Path:
+        return self.config.keystore or self.config.home / "keystore"
+
+    @property
+    def wallets(self) -> WalletStore:
+        return WalletStore(self.keystore)
+
+    @cached_property
+    def wallet_name(self) -> str:
+        """The configured wallet's name, or that of the only one. Creating a second one later does not change it."""
+        if self.config.wallet:
+            return self.config.wallet
+        found = list(self.keystore.glob("*.json"))
+        return found[0].stem if len(found) == 1 else DEFAULT_WALLET
+
+    @property
+    def address(self) -> str:
+        """The wallet's address, which needs no password. Raises WalletNotFoundError, InvalidWalletError."""
+        try:
+            return self.wallets.require(self.wallet_name).address
+        except WalletNotFoundError as error:
+            others = self.wallets.list()
+            if not others:
+                raise
+            name = others[0].name
+            remedy = f"pass --wallet {name}, or set a default: hydra-node config set wallet {name}; or {error.remedy}"
+            raise WalletNotFoundError(error.what, expected=error.expected, remedy=remedy) from None
+
+    def address_of(self, account: str) -> str:
+        """Resolve an address or wallet name. Raises InvalidAccountError, WalletNotFoundError, InvalidWalletError."""
+        if account.startswith("0x"):
+            return parse_address(account)
+        try:
+            return self.wallets.require(account).address
+        except WalletNotFoundError as error:
+            raise WalletNotFoundError(
+                error.what, expected="a local wallet's name or an address that starts with 0x", remedy=error.remedy
+            ) from None
+
+    def password(self, *, is_new: bool = False) -> Password:
+        """Return the wallet's password, which is read once. A prompt asks twice if it `is_new`."""
+        if self.given_password is None:
+            prompt = "Password for the new wallet: " if is_new else "Wallet password: "
+            self.given_password = read_password(self.config.password_file, prompt=prompt, confirm=is_new)
+        return self.given_password
+
+    def unlock(self) -> Wallet:
+        """Load and unlock the wallet. Raises WalletNotFoundError, PasswordMissingError, WrongPasswordError."""
+        _ = self.address  # report a missing wallet before asking for its password
+        return self.wallets.load(self.wallet_name, self.password())
+
+    # The network
+
+    @property
+    def devnet_folder(self) -> Path:
+        return self.config.home / "devnet"
+
+    @property
+    def accounts_folder(self) -> Path:
+        """The directory of the transaction outboxes and event stores."""
+        return self.config.home / "accounts"
+
+    @property
+    def max_fee(self) -> int | None:
+        """The highest fee in wei per gas, if there is one. Raises InvalidAmountError."""
+        return parse_gas_price(self.config.max_fee) if self.config.max_fee else None
+
+    @property
+    def has_network(self) -> bool:
+        return bool(self.config.rpc or network_file.read(self.devnet_folder))
+
+    def endpoint(self) -> str:
+        """Return the configured RPC URL, or else the devnet's. Raises NoNetworkError."""
+        devnet = network_file.read(self.devnet_folder)
+        url = self.config.rpc or (devnet.rpc if devnet else "")
+        if not url:
+            raise NoNetworkError(
+                "no RPC endpoint configured",
+                remedy="to join a network: hydra-node join LINK; to start a local one: hydra-node devnet up",
+            )
+        return url
+
+    def bootstrap(self) -> list[str]:
+        """Return the configured bootstrap peers, or else the devnet's."""
+        devnet = network_file.read(self.devnet_folder)
+        return list(self.config.bootstrap or (devnet.bootstrap if devnet else ()))
+
+    @cached_property
+    def signer(self) -> ChainClient:
+        """A connection that signs with the wallet."""
+        return self.connect(signing=True)
+
+    @cached_property
+    def reader(self) -> ChainClient:
+        """A connection that needs no wallet."""
+        return self.signer if "signer" in vars(self) else self.connect(signing=False)
+
+    def connect(self, *, signing: bool, daemon: bool = False) -> ChainClient:
+        """Open a new connection and verify the deployment. That of a `daemon` outlasts any outage; see `start`."""
+        url = self.endpoint()
+        file = self.config.deployment or self.devnet_folder / "deployment.json"
+        wallet = self.unlock() if signing else None
+        patience = math.inf if daemon else None
+        chain = connect(url, file, wallet, self.accounts_folder, max_fee=self.max_fee, patience=patience)
+        chain.drand_relays = self.config.drand
+        if chain.sender is not None:
+            _warn_unreported(chain.sender)
+        return chain
+
+    # Asynchronous work
+
+    def start(self, work: Work[T], daemon: ChainClient | None = None) -> Operation[T]:
+        """Start work in the background. Once it stops, the connection of a `daemon` no longer waits out an outage."""
+
+        def lose_patience() -> None:
+            if daemon is not None:
+                daemon.rpc.outages.patience = STOPPING_PATIENCE_SECONDS
+
+        return Operation.start(work, self.report, lose_patience)
+
+    def run(self, work: Work[T]) -> T:
+        """Do asynchronous work, and return its result."""
+        return self.start(work).wait()
+
+
+def _warn_unreported(sender: Sender) -> None:
+    """Warn about transactions of interrupted commands, so that a user who retries knows their outcome."""
+    sender.tracker.refresh_all()
+    for entry in sender.recently_interrupted():
+        outcome = f"{entry.state} (number {entry.number} in hydra-node tx list); rerunning the same command resumes it"
+        log.warning("%s was sent by an interrupted command and is now %s", entry.call.title, outcome)

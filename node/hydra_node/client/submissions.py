@@ -1,0 +1,151 @@
+"""A contributor's path from a file to its pay, and the handle of a submission."""
+
+import asyncio
+from dataclasses import dataclass
+from pathlib import Path
+
+from hydra_node.chain.amounts import pluralize
+from hydra_node.chain.contracts.actions import max_submission_fee
+from hydra_node.chain.contracts.client import ChainClient
+from hydra_node.chain.contracts.projection import Projection, project_events
+from hydra_node.chain.enums import SubmissionState
+from hydra_node.chain.rpc.clock import chain_time
+from hydra_node.client import background
+from hydra_node.client.account import require_tokens
+from hydra_node.client.escrow import Handle
+from hydra_node.client.node import Node
+from hydra_node.client.session import Session
+from hydra_node.datasets.readers import ReadOptions
+from hydra_node.datasets.readers.table import open_table
+from hydra_node.events import Forgotten, Listener, Scored
+from hydra_node.protocol.campaigns.policy import CampaignPolicy
+from hydra_node.protocol.campaigns.reading import to_items
+from hydra_node.protocol.campaigns.scores import submission_bit
+from hydra_node.roles.contributor.commitment import PreparedSubmission, prepare_items
+from hydra_node.roles.contributor.submit import Submitter, forget_submission
+
+
+@dataclass(frozen=True)
+class SubmissionStatus:
+    """Where a submission stands.
+
+    Attributes:
+        state: "committed", "revealed", "scored", "revoked", "missed" if it was not revealed in time, or "unavailable"
+            if validators could not fetch it.
+        reveal_until_at: The deadline, while it is still to be revealed.
+        claimed_wei: What its contributor has claimed from the campaign.
+    """
+
+    submission: int
+    campaign: int
+    state: str
+    reveal_until_at: int | None
+    items: int
+    claimed_wei: int
+
+
+class Submission(Handle[Scored]):
+    """Data that was given to a campaign. Get one from `Campaign.submit` or `Client.submission`.
+
+    `wait` reveals and serves the data, claims the reward and the bond, and returns the score.
+    """
+
+    def status(self) -> SubmissionStatus:
+        """Return the submission's current state."""
+        return next(each for each in statuses(self._session) if each.submission == self.number)
+
+    def cancel(self) -> None:
+        """Revoke the submission, delete its keys and stop serving it. This cannot erase copies that others have.
+
+        In the commit phase, the bond returns, and in the reveal phase it is lost. After that, the data is still scored
+        and delivered, and others delete their keys one notice period after the campaign ends.
+        """
+        client, node = self._session.signer, Node(self._session)
+        self._session.confirm(f"Revoke submission {self.number} and permanently delete its keys?")
+        count = forget_submission(client, node.folder, node.secrets(), self.number)
+        text = f"submission {self.number} revoked; local keys deleted: {count}"
+        self._session.report(Forgotten(text, count, submission=self.number))
+
+    async def _follow(self, report: Listener) -> Scored:
+        client, node = self._session.signer, Node(self._session)
+        campaign = (await asyncio.to_thread(self.status)).campaign
+        async with node.shared(client, campaign) as host:
+            return await Submitter(host, client, node.secrets(), campaign, report).resume(self.number)
+
+
+def submit(
+    session: Session, campaign: int, file: Path, columns: ReadOptions, license_name: str, *, wait: bool
+) -> Submission:
+    """Commit to a file's items, unless that is done. See `Campaign.submit`."""
+    node = Node(session)
+
+    async def prepare(report: Listener) -> tuple[CampaignPolicy, PreparedSubmission, bool]:
+        async with node.guest(client) as host:
+            submitter = Submitter(host, client, node.secrets(), campaign, report)
+            policy = await submitter.policy()
+            found = await asyncio.to_thread(to_items, table, policy.item_schema)
+            prepared = await asyncio.to_thread(prepare_items, policy, found, license_name, table.name)
+            return policy, prepared, await submitter.is_committed(prepared)
+
+    async def contribute(report: Listener) -> int:
+        async with node.shared(client, campaign) as host:
+            submitter = Submitter(host, client, node.secrets(), campaign, report)
+            if wait:
+                return await submitter.contribute(prepared)
+            service = background.running(node.folder)
+            if service and not service.unlocked:  # it could not sign the reveal, and the bond would be lost
+                number = await submitter.contribute(prepared, wait=False)
+            else:
+                number = await submitter.commit(prepared)
+            await asyncio.to_thread(background.hand_over, node, report, campaign, number)
+            return number
+
+    with open_table(file, columns, session.note) as table:
+        client = session.signer
+        policy, prepared, is_committed = session.run(prepare)
+    if not is_committed:
+        session.confirm(_question(client, campaign, policy, prepared.item_count, license_name))
+    return Submission(session, session.run(contribute))
+
+
+def _question(client: ChainClient, campaign: int, policy: CampaignPolicy, items: int, licence: str) -> str:
+    """Return what a contributor must agree to. Raises InvalidOptionError if the wallet cannot pay for it."""
+    bond = client.submissions.terms(campaign).bond
+    fee = client.submissions.submission_fee(campaign, client.submissions.submission_count(campaign) + 1)
+    require_tokens(client, bond + fee)
+    most = client.currency.format(max_submission_fee(client, campaign), "up")
+    sealed = ", sealed for the validators and (paid items only) the sponsor," if policy.sealed else ""
+    return (
+        f"Submit {pluralize(items, 'item')}{sealed} under {licence} to '{policy.title}', "
+        f"bond {client.currency.format(bond, 'up')}, fee {client.currency.format(fee, 'up')} "
+        f"(up to {most} if others commit first)? You agree: {policy.consent}"
+    )
+
+
+def statuses(session: Session) -> list[SubmissionStatus]:
+    """Return the states of the wallet's submissions."""
+    address = session.address
+    client = session.reader
+    client.history.refresh()
+    projection = project_events(client.history.all())
+    now = chain_time(client.rpc)
+    found = []
+    for number, each in projection.submissions.items():
+        if each.contributor == address:
+            state = submission_status(projection, number, now)
+            reveal_until = projection.campaigns[each.job_id].reveal_end if state == "committed" else None
+            claimed = projection.claimed.get((each.job_id, address), 0)
+            found.append(SubmissionStatus(number, each.job_id, state, reveal_until, each.item_count, claimed))
+    return found
+
+
+def submission_status(projection: Projection, submission: int, now: int) -> str:
+    """Return a submission's one-word status at chain time `now`."""
+    found = projection.submissions[submission]
+    if found.state is SubmissionState.COMMITTED and now >= projection.campaigns[found.job_id].reveal_end:
+        return "missed"
+    result = projection.rewards.get(found.job_id)
+    if found.state is SubmissionState.REVEALED and result:
+        unavailable = sum(word << 256 * index for index, word in enumerate(result.penalties))
+        return "unavailable" if unavailable & submission_bit(submission) else "scored"
+    return found.state.name.lower()

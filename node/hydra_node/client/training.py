@@ -1,0 +1,100 @@
+"""A trainer as a client starts it: its options, its stake, and a line of progress for its owner."""
+
+import os
+import time
+from dataclasses import dataclass, replace
+
+from msgspec import structs
+
+from hydra_node.chain.amounts import Currency
+from hydra_node.chain.contracts.client import ChainClient
+from hydra_node.chain.enums import Kind, Role
+from hydra_node.chain.tx.transactions import funding_remedy
+from hydra_node.client.account import Amount, confirm_stake, positive_amount
+from hydra_node.client.listing import require_job
+from hydra_node.client.node import Node
+from hydra_node.client.operation import Operation
+from hydra_node.client.session import Session
+from hydra_node.errors import InvalidOptionError
+from hydra_node.events import Event, Joined, Listener, Step, TrainerStarted
+from hydra_node.protocol.campaigns.terms import usual_stake
+from hydra_node.protocol.jobs.registration import require_open
+from hydra_node.roles.trainer.options import TrainerOptions
+from hydra_node.roles.trainer.scheduler import train
+
+PROGRESS_SECONDS = 5.0
+
+
+def start(session: Session, options: TrainerOptions, stake: Amount, min_pay: Amount) -> Operation[None]:
+    """Complete the options with their amounts, and start the trainer. See `Client.train`."""
+    _require_one_process()
+    if options.follow and options.job_id:
+        raise InvalidOptionError("--job cannot be used with --follow", remedy="remove one of them")
+    client = session.connect(signing=True, daemon=True)
+    if options.job_id is not None:
+        require_job(client, options.job_id, Kind.TRAINING)
+        require_open(client, options.job_id)
+    least_pay = positive_amount(min_pay, client.currency) if min_pay != "" else None
+    wei = confirm_stake(session, client, Role.TRAINER, stake)
+    _warn_if_unfunded(session, client, wei)
+    complete = replace(options, stake=wei, min_pay=least_pay)
+
+    async def work(report: Listener) -> None:
+        async with Node(session).exclusive(client, keys=True) as (host, me):
+            report(TrainerStarted(f"peer {host.peer_id} at {host.address}", str(host.peer_id)))
+            lines = ProgressLines(report, client.currency)
+            await train(host, client, complete, lines.report, lambda jobs: me.update(attending=tuple(jobs)))
+
+    return session.start(work, daemon=client)
+
+
+@dataclass
+class ProgressLines:
+    """Passes a trainer's events on, and gives a `Step` a message every few seconds."""
+
+    listener: Listener
+    currency: Currency
+    _joined: Joined | None = None
+    _next_line_at: float = 0.0
+
+    def report(self, event: Event) -> None:
+        if isinstance(event, Joined):
+            self._joined = event
+        if isinstance(event, Step) and self._joined:
+            is_last = event.step + 1 == self._joined.steps
+            if is_last or time.monotonic() >= self._next_line_at:
+                self._next_line_at = time.monotonic() + PROGRESS_SECONDS
+                event = structs.replace(event, message=self._describe(event, self._joined))
+        self.listener(event)
+
+    def _describe(self, step: Step, job: Joined) -> str:
+        local_steps = job.local_steps
+        loss = "-" if step.loss is None else f"{step.loss:.4f}"
+        return (
+            f"step {(step.step + 1) * local_steps} of {job.steps * local_steps}, loss {loss}, "
+            f"local batch {round(step.share / local_steps)} of {step.samples // local_steps}, "
+            f"peers {step.peers}, {step.samples_per_s:.1f} samples/s, "
+            f"earned (pending) {self.currency.format(step.credited * job.rate_wei)}"
+        )
+
+
+def _warn_if_unfunded(session: Session, client: ChainClient, planned_stake: int) -> None:
+    """Say at once what would keep this trainer out of every job. It keeps running, since funds may be on their way."""
+    if not client.rpc.balance_of(client.address):
+        remedy = funding_remedy(client.deployment.chain_id, client.address, "ether")
+        session.note(f"warning: this wallet has no ether for gas, so it cannot join a job; {remedy}")
+    stake = max(planned_stake, client.stakes.stake_of(Role.TRAINER, client.address))
+    if stake < client.training.min_trainer_stake():
+        usual = client.currency.format(usual_stake(client), "exact")
+        session.note(f"warning: this wallet has too little stake to join a job; restart with --stake '{usual}'")
+
+
+def _require_one_process() -> None:
+    """Raise InvalidOptionError under a launcher such as torchrun, whose ranks would all train with one wallet."""
+    ranks = os.environ.get("WORLD_SIZE", "1")
+    if ranks != "1":
+        raise InvalidOptionError(
+            f"stake-and-train was started as one of several processes (WORLD_SIZE={ranks})",
+            expected="one process per wallet",
+            remedy="without torchrun, start one trainer per GPU, each with its own --wallet and --device cuda:N",
+        )

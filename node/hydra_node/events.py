@@ -1,0 +1,592 @@
+"""What Hydra tells its user while it works. The terminal, `--json` and the Python API all show these events.
+
+    for event in job.watch():
+        match event:
+            case events.Progress(steps=steps): ...
+            case events.Refunded(amount_wei=wei): ...
+
+A field's suffix gives its unit: `_wei` is the token's smallest unit, and `_at` is a Unix time on the chain's clock.
+"""
+
+import json
+import re
+from collections.abc import Callable
+from enum import StrEnum, auto
+from typing import Any
+
+import msgspec
+
+from hydra_node.errors import printable
+
+
+def _snake_case(class_name: str) -> str:
+    return re.sub(r"(?<!^)(?=[A-Z])", "_", class_name).lower()
+
+
+class _Subject(msgspec.Struct, frozen=True, kw_only=True, tag_field="event", tag=_snake_case):
+    job: int | None = None
+    round: int | None = None
+    submission: int | None = None
+
+
+class Event(_Subject, frozen=True):
+    """Something that has happened. `print(event)` shows its message.
+
+    Attributes:
+        message: A sentence for people. It is empty if the event is too frequent to print, and may quote strangers.
+        job: The number of the job or campaign that it concerns, if any.
+        round: Likewise, that of a round in which validators vote.
+        submission: Likewise, that of a submission.
+    """
+
+    message: str
+
+    @property
+    def kind(self) -> str:
+        """The event's name in JSON, such as "job_created"."""
+        return str(self.__struct_config__.tag)
+
+    def fields(self) -> dict[str, Any]:
+        """Return the fields by name, without the subjects that the event does not have."""
+        values = msgspec.structs.asdict(self)
+        return {
+            name: each for name, each in values.items() if each is not None or name not in _Subject.__struct_fields__
+        }
+
+    def to_json(self) -> str:
+        """Return the line that `--json` prints."""
+        return json.dumps({"event": self.kind, **msgspec.to_builtins(self.fields(), enc_hook=str)})
+
+    def __str__(self) -> str:
+        return printable(self.message)
+
+
+Listener = Callable[[Event], object]
+"""Receives events. It may be called from any thread, and the work waits for it."""
+
+
+class Topic(StrEnum):
+    """What a `Notice` is about."""
+
+    # Anybody
+    CHAIN_UNAVAILABLE = auto()
+    CLAIM_REFUSED = auto()
+    INTERRUPTED = auto()
+    NOTHING_TO_CLAIM = auto()
+    REPLICATED = auto()  # validators hold the data, so its owner may go offline
+    # A sponsor
+    KEEP_RUNNING = auto()
+    MODEL_NOT_PINNED = auto()
+    NO_VALIDATORS = auto()
+    READS_PADDING = auto()
+    SENSITIVE_TO_ROUNDING = auto()
+    SHORT_DURATION = auto()
+    SHORT_WINDOW = auto()
+    SUBMISSIONS_ERASED = auto()
+    UNUSUAL_SCALE = auto()
+    # A trainer
+    AWAITING_COMMITTEE = auto()
+    AWAITING_SETTLEMENT = auto()
+    BANNED = auto()
+    EXPELLED = auto()
+    HANDOVER_FAILED = auto()
+    JOB_EXPIRED = auto()
+    JOB_FAILED = auto()
+    LEAVE_FAILED = auto()
+    LEFT = auto()
+    PASSED_OVER = auto()
+    PAUSED = auto()
+    PREFETCHED = auto()
+    RESUMED = auto()
+    SETTLEMENT_UNAVAILABLE = auto()
+    WAITING = auto()
+    # Whoever verifies a job
+    INVALID_CERTIFICATE = auto()
+    NOBODY_TO_ACCUSE = auto()
+
+
+class Notice(Event, frozen=True):
+    """A change or a warning that has no figures. Its `kind` is its `topic`."""
+
+    topic: StrEnum
+
+    @property
+    def kind(self) -> str:
+        return self.topic.value
+
+
+class Note(Event, frozen=True):
+    """A remark on the input, such as which columns were read or how many rows were left out."""
+
+
+class Busy(Event, frozen=True):
+    """A slow stage has begun, which lasts until the next event. A terminal shows a spinner for it."""
+
+
+def show(event: Event) -> None:
+    """Print an event's message, if it has one. Pass this as `on_event` to see what the command line would print."""
+    if event.message:
+        print(event, flush=True)  # noqa: T201
+
+
+def notes_to(listener: Listener) -> Callable[[str], None]:
+    """Return a function that passes each line of text on as a `Note`."""
+
+    def note(text: str) -> None:
+        listener(Note(text))
+
+    return note
+
+
+# Tokens
+
+
+class Staked(Event, frozen=True):
+    """Tokens were added to the wallet's stake in a `role`."""
+
+    amount_wei: int
+    role: str = "trainer"
+
+
+class Unstaking(Event, frozen=True):
+    """Stake has begun to unbond, and can be withdrawn from `ready_at` on."""
+
+    amount_wei: int
+    role: str
+    ready_at: int
+
+
+class Withdrawn(Event, frozen=True):
+    """Unbonded stake has returned to the wallet."""
+
+    amount_wei: int
+    role: str
+
+
+class Sent(Event, frozen=True):
+    """Tokens were transferred to `address`."""
+
+    amount_wei: int
+    address: str
+
+
+class Claimed(Event, frozen=True):
+    """The reward for work or data has reached the wallet."""
+
+    amount_wei: int
+
+
+class Collected(Event, frozen=True):
+    """Fees, refunds and bonds have reached the wallet."""
+
+    amount_wei: int
+
+
+class Released(Event, frozen=True):
+    """Stake that jobs or accusations had allocated is free again."""
+
+    amount_wei: int
+
+
+class Pending(Event, frozen=True):
+    """A result that may pay this wallet becomes final at `final_at`, unless it is appealed."""
+
+    final_at: int
+
+
+class Appealed(Event, frozen=True):
+    """This wallet has paid for a jury to repeat a round."""
+
+    fee_wei: int
+
+
+# The node
+
+
+class Serving(Event, frozen=True):
+    """The wallet's node serves peers at the multiaddr `address`."""
+
+    address: str
+    data_dir: str
+
+
+class InBackground(Event, frozen=True):
+    """The process `pid` has taken over the wallet's duties, and exits when none is left."""
+
+    pid: int
+
+
+# Sponsors
+
+
+class Plan(Event, frozen=True, kw_only=True):
+    """What a training job would train, take and cost. `print` shows all of it.
+
+    Attributes:
+        spec: The training spec, as JSON values.
+        first_gradient: The digest of the first gradient, which is the same on every machine.
+        gradient_check: The result of the comparison with PyTorch, with the `distance` between the gradients.
+        samples_per_s: The speed of one core of this machine, on which the times rest.
+        rate_wei: The pay for each certified sample.
+        cost_wei: What the sponsor spends if the job completes, with all fees.
+        stake_wei: What each trainer must stake.
+        fee_wei: The validators' part of the reward.
+        audit_overhead: What the validators will compute, as a share of what the trainers do.
+        lan_seconds: The training time on a LAN; `slow_link_seconds` is that on the slowest links of the spec.
+    """
+
+    spec: dict[str, Any]
+    first_gradient: str
+    gradient_check: dict[str, Any]
+    train_samples: int
+    validation_samples: int
+    micro_batch: int
+    samples_per_s: float
+    rate_wei: int
+    cost_wei: int
+    stake_wei: int
+    fee_wei: int
+    audit_overhead: float
+    window_seconds: int
+    duration_seconds: int
+    retention_days: int
+    lan_seconds: int
+    slow_link_seconds: int
+    download_bytes: int
+    upload_bytes: int
+    disk_bytes: int
+
+
+class JobCreated(Event, frozen=True):
+    """A training job is open, and its reward is in escrow. If `resumed`, an equal request had opened it before."""
+
+    reward_wei: int
+    resumed: bool = False
+
+
+class CampaignCreated(Event, frozen=True):
+    """Like `JobCreated`, for the campaign with the number `campaign`."""
+
+    campaign: int
+    reward_wei: int
+    resumed: bool = False
+
+
+class WaitingForCommittee(Event, frozen=True):
+    """Validators have until `until_at` to accept the job."""
+
+    until_at: int
+
+
+class Progress(Event, frozen=True):
+    """A job's phase or its number of certified `steps` has changed. The chain counts one step for each all-reduce."""
+
+    steps: int
+
+
+class JobSettled(Event, frozen=True):
+    """A training job has ended in the `state` SETTLED or REFUNDED."""
+
+    state: str
+
+
+class Canceled(Event, frozen=True):
+    """The sponsor has canceled a job. Work is still paid until `work_end_at`."""
+
+    work_end_at: int
+
+
+class Refunded(Event, frozen=True):
+    """A job has ended, and what it did not spend has returned to its sponsor."""
+
+    amount_wei: int
+
+
+class ModelPinned(Event, frozen=True):
+    """The wallet's node has stored a job's trained parameters."""
+
+    cid: str
+
+
+class ModelExported(Event, frozen=True, tag="model"):
+    """A model was written to `file`. `metrics` has the held-out results `before` and `after` training."""
+
+    cid: str
+    file: str
+    metrics: dict[str, dict[str, float]]
+
+
+class DatasetBuilt(Event, frozen=True, tag="dataset"):
+    """The `items` that a campaign has accepted are stored as the dataset `cid`."""
+
+    campaign: int
+    cid: str
+    items: int
+
+
+class DatasetCreated(Event, frozen=True, tag="created"):
+    """Local data was imported as the dataset `cid`."""
+
+    cid: str
+    items: int
+    bytes: int
+
+
+class DatasetExported(Event, frozen=True, tag="pulled"):
+    """A dataset was written to `path`."""
+
+    cid: str
+    items: int
+    path: str
+
+
+class DatasetRenewed(Event, frozen=True, tag="renewed"):
+    """The dataset `cid` is a copy from which this many revoked submissions were `removed`."""
+
+    cid: str
+    items: int
+    removed: int
+
+
+class DatasetUnsealed(Event, frozen=True, tag="opened"):
+    """The dataset `cid` is a public copy of a sealed one."""
+
+    cid: str
+    items: int
+
+
+# Contributors
+
+
+class Forgotten(Event, frozen=True):
+    """A submission was revoked, and this many of its `keys` were deleted on this machine."""
+
+    keys: int
+
+
+class SubmissionCommitted(Event, frozen=True, tag="committed"):
+    """The chain holds a commitment to the data, and the bond is at stake."""
+
+    cid: str
+    items: int
+    fee_wei: int
+
+
+class SubmissionResumed(SubmissionCommitted, frozen=True, tag="resumed"):
+    """The same data was committed before, so nothing more is paid."""
+
+
+class RevealDue(Event, frozen=True):
+    """The data must be revealed between these times, or the bond is lost."""
+
+    reveal_from_at: int
+    reveal_until_at: int
+    bond_wei: int
+
+
+class SubmissionRevealed(Event, frozen=True, tag="revealed"):
+    """Validators can now fetch the data."""
+
+    cid: str
+
+
+class Proposed(Event, frozen=True):
+    """The committee has scored the campaign. Its result can be appealed until `appeal_until_at`."""
+
+    appeal_until_at: int
+
+
+class BondSettled(Event, frozen=True):
+    """A submission's bond was `returned`, or else burned."""
+
+    bond_wei: int
+    returned: bool
+
+
+class Scored(Event, frozen=True):
+    """A submission's final result. If none of its `items` could be scored, `reason` says why."""
+
+    accepted: int
+    items: int
+    amount_wei: int
+    reason: str
+
+
+# Trainers
+
+
+class TrainerStarted(Event, frozen=True):
+    """A trainer is online under the peer ID `peer`."""
+
+    peer: str
+
+
+class Fetching(Event, frozen=True):
+    """A job's model and data are being downloaded."""
+
+    bytes: int
+
+
+class Benchmark(Event, frozen=True):
+    """This machine's speed on a job's model."""
+
+    samples_per_s: float
+
+
+class Joined(Event, frozen=True):
+    """The trainer has joined a job of `steps` all-reduces, which pays `rate_wei` for each certified sample."""
+
+    steps: int
+    local_steps: int
+    rate_wei: int
+
+
+class Attempt(Event, frozen=True):
+    """The committee has started or restarted the training, after `steps` certified steps."""
+
+    attempt: int
+    steps: int
+
+
+class FetchingCheckpoint(Event, frozen=True):
+    """The state after `steps` steps is being downloaded."""
+
+    steps: int
+
+
+class Step(Event, frozen=True, kw_only=True):
+    """The swarm has committed the all-reduce number `step`, counted from 0.
+
+    Attributes:
+        share: This trainer's part of the step's `samples`; `shares` has that of every peer.
+        credited: Its samples in all steps so far, which are paid once they are certified.
+        samples_per_s: The speed of the whole swarm.
+        compute: The seconds that this trainer spent on each part of the step.
+        digest: That of the state after the step.
+    """
+
+    step: int
+    attempt: int
+    loss: float | None
+    samples: int
+    share: int
+    shares: dict[str, int]
+    credited: int
+    seconds: float
+    samples_per_s: float
+    compute: dict[str, float] | None
+    peers: int
+    contributors: int
+    digest: str
+
+
+class LowShare(Event, frozen=True):
+    """The trainer contributes far fewer `samples` to each step than an `equal_share`."""
+
+    samples: float
+    equal_share: float
+    reason: str
+
+
+class WorkOmitted(Event, frozen=True):
+    """The swarm has left out so many of this trainer's samples that it pauses."""
+
+    omitted: int
+
+
+class Trained(Event, frozen=True):
+    """The last step is committed, and leads to the state with this `digest`."""
+
+    steps: int
+    digest: str
+
+
+class ResultAdverse(Event, frozen=True):
+    """A proposed result slashes or underpays this trainer. It can be appealed until `appeal_end`."""
+
+    appeal_end: int
+
+
+class PaySettled(Event, frozen=True, tag="round_settled"):
+    """A final round pays `account` for `samples` in all, and names any `offence`. No round follows the `last`."""
+
+    last: bool
+    account: str
+    samples: int
+    offence: str
+
+
+class Done(Event, frozen=True):
+    """The trainer's part in a job has ended, with these totals."""
+
+    steps: int
+    samples: int
+    claimed_wei: int
+
+
+class GatewayResult(Event, frozen=True):
+    """How a job's pay was divided, and the samples that the gateway `computed`, `delegated` and `checked`."""
+
+    browsers_wei: int
+    own_wei: int
+    computed: int
+    delegated: int
+    checked: int
+    banned: int
+
+
+# Verification of a job
+
+
+class Verifying(Event, frozen=True):
+    """A replay starts at `step`, from a state whose `source` is "initial", "saved" or "validator"."""
+
+    step: int
+    stop: int
+    source: str
+
+
+class Replaying(Event, frozen=True, tag="progress"):
+    """A replay has reached `step`."""
+
+    step: int
+    stop: int
+    left_seconds: int
+
+
+class Verified(Event, frozen=True):
+    """The steps from `first` to before `stop` are true. They lead to the digest `state`, and to any `model`."""
+
+    first: int
+    stop: int
+    state: str
+    model: str | None
+
+
+class FalseStep(Event, frozen=True):
+    """A certified step is false. `culprits` has the offence of each wallet."""
+
+    step: int
+    culprits: dict[str, str]
+
+
+class MayAccuse(Event, frozen=True):
+    """The false step can still be accused, with this `command`."""
+
+    bond_wei: int
+    command: str
+
+
+class Accused(Event, frozen=True):
+    """The accusation with this `number` is on chain."""
+
+    number: int
+    cid: str
+    bond_wei: int
+
+
+class Judged(Event, frozen=True):
+    """A final round has decided the accusation with this `number`."""
+
+    number: int
+    outcome: str

@@ -1,0 +1,101 @@
+"""Every role works through the Python API, in a script and in a notebook."""
+
+import os
+import re
+from collections.abc import Iterator
+from pathlib import Path
+
+import nbformat
+import pytest
+from nbclient import NotebookClient
+from sklearn.datasets import load_digits
+
+import hydra_validator
+from hydra_node import CampaignRequest, Client, Config, HydraError, JobRequest, ReadOptions, TrainingOptions, events
+from hydra_node.client import background
+from tests.support.commands import PASSWORD
+from tests.support.paths import ROOT
+
+pytestmark = pytest.mark.slow
+HYDRA = 10**18
+
+
+def funded(home: Path, wallet: str, **options: object) -> Client:
+    client = Client(Config(home=home, wallet=wallet), password=PASSWORD, **options)
+    client.devnet.fund(client.create_wallet(), "1000 HYDRA")
+    return client
+
+
+@pytest.fixture
+def homes(tmp_path: Path) -> Iterator[list[Path]]:
+    """Two folders for devnets, in which everything is stopped afterward."""
+    folders = [tmp_path / "playground", tmp_path / "other"]
+    yield folders
+    for home in folders:
+        for node in home.glob("nodes/*"):
+            background.stop(node, timeout=60)
+        Client(Config(home=home)).devnet.down()
+
+
+def test_two_clients_on_two_chains_share_nothing(homes: list[Path], capfd: pytest.CaptureFixture[str]) -> None:
+    environment = dict(os.environ)
+    for home in homes:
+        Client(Config(home=home)).devnet.up(port=0)
+    ada, ben = funded(homes[0], "ada"), funded(homes[1], "ben")
+    ada.stake(10)
+    ben.transfer("2.5", ada.address)
+    ada.transfer(7, ben.address)
+    assert (ada.balance().tokens_wei, ada.balance().stake_wei["trainer"]) == (983 * HYDRA, 10 * HYDRA)
+    assert (ben.balance().tokens_wei, ben.balance().stake_wei["trainer"]) == (9975 * HYDRA // 10, 0)
+    assert os.environ == environment and capfd.readouterr() == ("", "")
+
+
+def test_one_script_plays_every_role(homes: list[Path], tmp_path: Path) -> None:
+    table = load_digits(as_frame=True).frame.astype(int)
+    table[:300].to_csv(tmp_path / "clean.csv", index=False)
+    table[300:500].to_csv(tmp_path / "mine.csv", index=False)
+    Client(Config(home=homes[0])).devnet.up(port=0)
+    questions: list[str] = []
+    sponsor = funded(homes[0], "sponsor", confirm=questions.append)
+    ada, tom, vera = (funded(homes[0], name) for name in ("ada", "tom", "vera"))
+
+    with hydra_validator.run(vera, stake=900) as validating:
+        next(event for event in validating.watch() if event.kind == "staked")
+        wanted = CampaignRequest(
+            reference=tmp_path / "clean.csv",
+            columns=ReadOptions(label="target"),
+            reward=100,
+            commit_seconds=60,
+            reveal_seconds=15,
+        )
+        campaign = sponsor.create_campaign(wanted)
+        assert sponsor.create_campaign(wanted).number == campaign.number and len(questions) == 1
+        number = ada.campaign(campaign.number).submit(tmp_path / "mine.csv").number
+        assert ada.submission(number).status().state == "committed"
+        with pytest.raises(TimeoutError):
+            campaign.wait(timeout=1)
+        accepted = campaign.export(tmp_path / "bought.parquet")  # only the background node can have revealed it
+        score = ada.submission(number).wait()
+        assert score.accepted == accepted > 150 and ada.balance().tokens_wei > 1000 * HYDRA
+
+        training = TrainingOptions(steps=20, lr=0.01, min_trainers=1)
+        job = sponsor.create_job(JobRequest(model="mlp", data=campaign, reward=100, training=training))
+        with tom.train(job.number, stake=100) as trainer:
+            seen = list(job.watch())
+            (done,) = [event for event in trainer.watch() if isinstance(event, events.Done)]
+    assert [event.steps for event in seen if isinstance(event, events.Progress)][-1] == 20
+    assert done.claimed_wei == done.samples * job.status().rate_per_sample_wei > 0
+    assert job.export(tmp_path / "model").metrics["after"]["accuracy"] > 0.5
+    assert job.verify()
+    assert [each.state for each in (*ada.campaigns(), *ada.jobs())] == ["settled", "settled"]
+    with pytest.raises(HydraError, match="not found"):
+        ada.job(campaign.number)
+
+
+@pytest.mark.usefixtures("homes")
+def test_the_notebook_goes_from_a_csv_file_to_a_paid_model(tmp_path: Path) -> None:
+    notebook = nbformat.read(ROOT / "examples" / "csv_to_model.ipynb", as_version=4)
+    NotebookClient(notebook, timeout=400, resources={"metadata": {"path": tmp_path}}).execute()
+    printed = "".join(output.get("text", "") for cell in notebook.cells for output in cell.get("outputs", ()))
+    assert float(re.search(r"accuracy: ([\d.]+)", printed)[1]) > 0.8
+    assert "certified samples paid" in printed

@@ -1,0 +1,20 @@
+"""Clients and nodes for tests that already have a chain connection, or need none."""
+
+from pathlib import Path
+from typing import Any
+
+from hydra_node.client.client import Client
+from hydra_node.client.config import Config
+from hydra_node.client.node import Node
+from hydra_node.events import Listener, show
+
+
+def client_on(chain: Any, home: Path, on_event: Listener = show) -> Client:
+    """Return a client whose wallet and network are those of `chain`."""
+    client = Client(Config(home=home), on_event=on_event)
+    client.session.signer = chain
+    return client
+
+
+def node_in(home: Path, **settings: Any) -> Node:
+    return Node(Client(Config(home=home, **settings)).session)

@@ -1,0 +1,100 @@
+"""Asynchronous work can be waited for, watched and canceled from any thread, with or without an event loop."""
+
+import asyncio
+import signal
+import threading
+from concurrent.futures import CancelledError
+
+import pytest
+
+from hydra_node import Client, Config, HydraError, JobRequest, ReadOptions, TrainingOptions
+from hydra_node.client.operation import Operation
+from hydra_node.events import Listener, Note, Notice, Progress, Topic
+
+
+def ignore(_event: object) -> None:
+    pass
+
+
+async def two_notes(report: Listener) -> int:
+    report(Note("one"))
+    report(Note("two"))
+    return 3
+
+
+def endless(cleaned: list[str], started: threading.Event):
+    async def work(_report: Listener) -> None:
+        try:
+            started.set()
+            await asyncio.Event().wait()
+        finally:
+            await asyncio.to_thread(cleaned.append, "cleaned")
+
+    return work
+
+
+async def test_blocking_and_awaiting_both_work_in_a_running_loop() -> None:
+    assert Operation.start(two_notes, ignore).wait() == 3 == await Operation.start(two_notes, ignore)
+
+
+def test_a_late_watcher_sees_every_event_and_then_the_error() -> None:
+    async def fail(report: Listener) -> None:
+        await two_notes(report)
+        raise HydraError("failed")
+
+    heard, seen = [], []
+    operation = Operation.start(fail, heard.append)
+    with pytest.raises(HydraError):
+        operation.wait()
+    with pytest.raises(HydraError):
+        seen.extend(operation.watch())
+    assert seen == heard == [Note("one"), Note("two")]
+
+
+def test_a_timeout_leaves_the_work_running_and_a_cancellation_waits_for_its_cleanup() -> None:
+    cleaned, started = [], threading.Event()
+    with Operation.start(endless(cleaned, started), ignore) as operation:
+        started.wait()
+        with pytest.raises(TimeoutError):
+            operation.wait(0.01)
+        assert not operation.is_done
+    assert cleaned
+    with pytest.raises(CancelledError):
+        operation.wait()
+
+
+def test_ctrl_c_cancels_what_is_waited_for(monkeypatch: pytest.MonkeyPatch) -> None:
+    cleaned, started = [], threading.Event()
+    operation = Operation.start(endless(cleaned, started), ignore)
+    started.wait()
+
+    def interrupt_once(_timeout: float) -> None:
+        monkeypatch.undo()
+        signal.default_int_handler(signal.SIGINT, None)
+
+    monkeypatch.setattr(operation._changed, "wait", interrupt_once)
+    with pytest.raises(KeyboardInterrupt):
+        operation.wait()
+    assert cleaned
+
+
+def test_an_event_prints_safely_and_has_one_json_form() -> None:
+    assert str(Note("\x1b[2J")) == r"\x1b[2J"
+    assert Progress("half", 5, job=2).to_json() == '{"event": "progress", "message": "half", "steps": 5, "job": 2}'
+    assert Notice("", Topic.PAUSED).to_json().startswith('{"event": "paused"')
+
+
+@pytest.mark.parametrize(
+    ("fields", "reason"),
+    [
+        ({"links": "LAN"}, "invalid links"),
+        ({"loss": print}, "need your own module"),
+        ({"data": {"x": [1]}}, "need your own module"),
+        ({"model": object()}, "needs a loss"),
+        ({"model": object(), "loss": print, "data": {}, "training": TrainingOptions(lora=4)}, "lora has no effect"),
+        ({"model": object(), "loss": print, "data": {}, "columns": ReadOptions(label="y")}, "--label cannot"),
+    ],
+)
+def test_a_request_whose_parts_do_not_fit_is_refused(tmp_path, fields: dict[str, object], reason: str) -> None:
+    with pytest.raises(HydraError, match=reason):
+        Client(Config(home=tmp_path)).create_job(JobRequest(**{"model": "mlp", "data": "a.csv"} | fields))

@@ -1,0 +1,106 @@
+"""Run a validator, or check a result, from Python."""
+
+from hydra_node.chain.enums import Role
+from hydra_node.client.account import Amount, confirm_stake
+from hydra_node.client.client import Client
+from hydra_node.client.node import Node
+from hydra_node.client.operation import Operation
+from hydra_node.events import Listener
+from hydra_node.system import extras
+from hydra_validator import validator
+from hydra_validator.committee.agent import JobAgent
+from hydra_validator.committee.judge import Opinion, Services
+from hydra_validator.committee.policy import Policy
+from hydra_validator.events import ResultChecked, ValidatorStarted
+from hydra_validator.scoring import pieces
+from hydra_validator.validator import Validator
+
+
+def run(
+    client: Client,
+    *,
+    stake: Amount = "",
+    appeal_budget: Amount = "",
+    hourly_fee: Amount = "",
+    storage_fee: Amount = "",
+    annual_return: float = 5.0,
+    device: str = "cpu",
+    ray: str = "",
+    announce: bool = True,
+    agent_class: type[JobAgent] = JobAgent,
+) -> Operation[None]:
+    """Start a validator in the background. It scores campaigns, audits jobs and appeals false results until canceled.
+
+    Args:
+        client: Has the validator's wallet, and receives its events.
+        stake: Top up the validator stake to this amount first.
+        appeal_budget: The most to lose on appeals in 30 days. Default: half of the stake, and one appeal.
+        hourly_fee: The lowest pay for an hour of computation. Default: 0.1 tokens.
+        storage_fee: The lowest pay for a GB and 30 days. Default: 0.02 tokens.
+        annual_return: The lowest yearly return on allocated stake, in percent.
+        device: For audits: "auto", "cpu", "cuda", "cuda:N" or "mps".
+        ray: The address of a Ray cluster to score on, such as "auto".
+        announce: Whether to publish the node's address on chain, if it is public or the chain is local.
+        agent_class: A subclass that replaces the validator's conduct in each job.
+    """
+    extras.require(extras.Extra.VALIDATOR)  # not at the first job, when stake is allocated
+    session = client.session
+    node = Node(session)
+    device = _resolve(device)
+    chain = session.connect(signing=True, daemon=True)
+
+    def wei(amount: Amount) -> int | None:
+        return None if amount == "" else chain.currency.parse(str(amount))
+
+    policy = Policy(chain.currency, wei(hourly_fee), annual_return, wei(appeal_budget), wei(storage_fee))
+    if ray:
+        pieces.connect(ray)
+    total = confirm_stake(session, chain, Role.VALIDATOR, stake)
+
+    async def work(report: Listener) -> None:
+        async with node.exclusive(chain) as (host, _):
+            text = f"validator {chain.address} at {host.address}"
+            report(ValidatorStarted(text, chain.address, str(host.peer_id), str(host.address)))
+            services = Services.create(host, chain, report, device, ray)
+            is_automatic = announce and not session.config.announce
+            await Validator(services, node.secrets(), total, policy, agent_class, is_automatic).run()
+
+    return session.start(work, daemon=chain)
+
+
+def verify(client: Client, job: int, *, device: str = "cpu") -> ResultChecked:
+    """Recompute the latest result of a job or campaign from public data. This needs no stake or wallet.
+
+    Raises:
+        NoResultError: No round has a result yet.
+    """
+    extras.require(extras.Extra.VALIDATOR)
+    chain = client.session.reader
+
+    async def check(report: Listener) -> ResultChecked:
+        async with Node(client.session).ephemeral(chain) as host:
+            event, opinion = await validator.verify(Services.create(host, chain, report, _resolve(device)), job)
+        hint = "; peers delete training evidence when appeals end" if opinion is Opinion.UNKNOWN else ""
+        checked = ResultChecked(
+            f"the result of round {event.round} {opinion.value}{hint}",
+            holds=opinion is Opinion.HOLDS,
+            warrants_appeal=opinion.warrants_appeal,
+            check=opinion.name.lower(),
+            root=event.result.root.hex(),
+            total_wei=event.result.total,
+            job=job,
+            round=event.round,
+        )
+        report(checked)
+        return checked
+
+    return client.session.run(check)
+
+
+def _resolve(device: str) -> str:
+    """Return the device to audit on. The CPU is tested with the first job, so that an idle validator stays small."""
+    if device == "cpu":
+        return device
+    from hydra_node.compute.exact.self_test import choose_device
+
+    return choose_device(device)
