@@ -1,17 +1,20 @@
-# Hydra with a CPU build of torch. See docs/how-to/testnet.md. This file has been linted, but never built.
+# Hydra with the validator extra and a CPU build of torch. See docs/how-to/testnet.md.
+# This file has been linted, but never built.
 
 FROM python:3.11-bookworm AS build
-ARG TORCH_INDEX=https://download.pytorch.org/whl/cpu
-ENV PATH=/opt/hydra/bin:$PATH
+ARG EXTRAS=validator
+ARG TORCH=cpu
 WORKDIR /source
 COPY requirements.lock ./
-# Only torch comes from its own index: PyPI's is a CUDA build of several gigabytes. The lock file pins all versions.
-RUN python -m venv /opt/hydra \
-    && /opt/hydra/bin/pip install --no-cache-dir --no-deps --index-url "$TORCH_INDEX" --constraint requirements.lock torch
+# uv finds the CPU build of torch; pip's default downloads 3 GB for CUDA. The lock file pins all versions.
+RUN pip install --no-cache-dir --constraint requirements.lock uv \
+    && python -m venv /opt/hydra \
+    && uv pip install --no-cache --python /opt/hydra/bin/python --constraint requirements.lock \
+        --no-deps --torch-backend "$TORCH" torch
 COPY pyproject.toml README.md LICENSE ./
 COPY node node
 COPY validator validator
-RUN pip install --no-cache-dir --constraint requirements.lock .
+RUN /opt/hydra/bin/pip install --no-cache-dir --constraint requirements.lock ".[$EXTRAS]"
 
 FROM python:3.11-slim-bookworm
 RUN useradd --uid 10001 --home-dir /data --create-home hydra

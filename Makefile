@@ -1,8 +1,9 @@
-# `make demo` and `make test` need only Python 3.11+ (with venv), git and make. `make help` lists the targets.
+# `make demo` and `make test` need only Python 3.11 to 3.13 (with venv), git and make. `make help` lists the targets.
 # Targets that start with an underscore are steps of the others.
 
 PYTHON ?= python3
 PIP_ARGS ?=
+TORCH ?= cpu
 CHAIN ?= embedded
 SEED ?= 1
 SEEDS ?= 1
@@ -111,16 +112,26 @@ _schedules: $(DEV)
 
 # --- installation -----------------------------------------------------------------------------------------------------
 
-install: $(NODE) $(BROWNIE) ## Hydra, the test tools, Ganache and brownie (PIP_ARGS=... selects another torch build)
+install: $(NODE) $(BROWNIE) ## Hydra, the test tools, Ganache and brownie (TORCH=auto picks a build of torch for your GPU)
+
+# Installs torch into the environment $(1), without its dependencies (decision 0121). On Linux, pip's default build
+# downloads 3 GB for CUDA. So a build that is already on this machine comes first, and then the one that uv finds.
+define install_torch
+	@$(1)/bin/python $(PIP_INSTALL) -c $(LOCK) --no-deps --no-index torch 2>/dev/null || \
+		{ $(1)/bin/python $(PIP_INSTALL) -c $(LOCK) uv && \
+		$(1)/bin/uv pip install --python $(1)/bin/python -c $(LOCK) --no-deps --torch-backend $(TORCH) torch; } || \
+		$(if $(filter cpu,$(TORCH)),echo "found no CPU build of torch; pip takes its default (3 GB on Linux)",exit 2)
+endef
 
 $(PY):
-	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11))' || \
-		{ echo "Hydra needs Python 3.11 or newer; run: make PYTHON=/path/to/python3.11 $(MAKECMDGOALS)"; exit 2; }
+	@$(PYTHON) -c 'import sys; sys.exit(not (3, 11) <= sys.version_info < (3, 14))' || \
+		{ echo "Hydra needs Python 3.11, 3.12 or 3.13; run: make PYTHON=/path/to/python3.11 $(MAKECMDGOALS)"; exit 2; }
 	@$(PYTHON) -c 'import venv, ensurepip' 2>/dev/null || \
 		{ echo "this Python has no venv; on Debian and Ubuntu run: sudo apt-get install -y python3-venv"; exit 2; }
 	$(PYTHON) -m venv $(VENV)
 
 $(RUNTIME): pyproject.toml $(LOCK) | $(PY)
+	$(call install_torch,$(VENV))
 	$(PY) $(PIP_INSTALL) -c $(LOCK) -e '.[all]'
 	$(PY) -c 'from hydra_node.compute.exact import self_test; self_test.check()'  # compiles and caches the kernels
 	@touch $@
@@ -151,6 +162,7 @@ $(SLITHER): | $(PY)
 # Baselines for the benchmarks. Newer releases of the last two packages are incompatible with torchft and hivemind.
 $(OTHERS): | $(PY)
 	$(PYTHON) -m venv $(@D)
+	$(call install_torch,$(@D))
 	$(@D)/bin/python $(PIP_INSTALL) $(shell grep '^torch==' $(LOCK)) \
 		hivemind==1.1.12 torchft==0.2.0 'opentelemetry-sdk<1.40' 'grpcio-tools<1.80'
 	@touch $@
@@ -189,6 +201,8 @@ release: $(DEV) ## build dist/ with an SBOM, and run the demo against the wheel 
 	$(RELEASE)/tools/bin/python -m build --outdir dist
 	$(RELEASE)/tools/bin/twine check --strict dist/*
 	$(PYTHON) -m venv $(RELEASE)/clean
+	$(call install_torch,$(RELEASE)/clean)
+	$(RELEASE)/clean/bin/python -m pip uninstall --quiet --yes uv  # no part of the SBOM
 	$(RELEASE)/clean/bin/python $(PIP_INSTALL) -c $(LOCK) "$$(echo dist/*.whl)[all]"
 	rm $(RELEASE)/clean/lib/python*/site-packages/hydra_node-*.dist-info/direct_url.json
 	$(RELEASE)/tools/bin/cyclonedx-py environment --no-validate --output-reproducible \

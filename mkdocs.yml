@@ -48,6 +48,7 @@ nav:
       - tutorials/quickstart.md
       - tutorials/walkthrough.md
   - How-to guides:
+      - how-to/install.md
       - how-to/contribute-data.md
       - how-to/run-a-trainer.md
       - how-to/run-a-node.md

@@ -28,9 +28,6 @@ jobs:
           persist-credentials: false
       - name: Run the gate, the demo and the smoke tests
         run: .ci/run
-        env:
-          # An optional repository variable, for example to select a CPU build of torch.
-          PIP_ARGS: ${{ vars.PIP_ARGS }}
       - uses: actions/upload-artifact@v4
         if: always()
         with:

@@ -13,6 +13,7 @@ from hydra_node.errors import HydraError
 from hydra_node.events import Notice
 from hydra_node.p2p.tasks import in_background
 from hydra_node.protocol.jobs import registration, rendezvous
+from hydra_node.system import extras
 from hydra_validator.campaign.judge import CampaignJudge
 from hydra_validator.committee import funds, retention
 from hydra_validator.committee.agent import JobAgent
@@ -51,8 +52,10 @@ class Validator:
         Raises:
             CannotValidateError: The wallet has no stake, or cannot afford the requested one.
             MachineTooSmallError: The machine is below the deployment's minimum, so nothing was staked.
-            HydraError: An unrecoverable chain error, such as a deployment mismatch.
+            HydraError: The validator extra is not installed, or the chain has an unrecoverable error.
         """
+        # Otherwise it would stake, take a seat on a committee, and only then find that it cannot score.
+        extras.require(extras.Extra.VALIDATOR)
         services = self.services
         await asyncio.to_thread(funds.top_up, services, self.stake)
         # The other members of a committee find this validator by its key.
@@ -94,6 +97,7 @@ def judge_for(services: Services, job_id: int) -> Judge:
     """Return the judge for a job's kind. Raises UnknownJobError."""
     kind = lifecycle.job_state(services.watch.client.history, job_id).kind
     if kind == Kind.CAMPAIGN:
+        extras.require(extras.Extra.VALIDATOR)  # the sandbox would report a missing library as a crash
         return CampaignJudge(services, job_id)
     from hydra_validator.audit.judge import TrainingJudge  # loads the kernels, which an idle validator does not need
 

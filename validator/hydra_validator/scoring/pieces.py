@@ -53,6 +53,6 @@ def connect(cluster: str) -> None:
     except (ImportError, ConnectionError, ValueError) as error:
         raise NoClusterError(
             f"there is no Ray cluster at {cluster!r} ({error})",
-            remedy="run `pip install ray` and `ray start --head`, or score without --ray",
+            remedy='run `pip install ".[cluster]"` in the Hydra checkout and `ray start --head`, or omit --ray',
         ) from error
     register_ray()

@@ -17,6 +17,7 @@ from blake3 import blake3
 from hydra_node.compute.exact.execution import REFERENCE, executor
 from hydra_node.compute.exact.graph import Array, Graph
 from hydra_node.errors import HydraError
+from hydra_node.system import extras
 
 logger = logging.getLogger(__name__)
 
@@ -87,9 +88,12 @@ def choose_device(requested: str) -> str:
     Raises:
         UnknownDeviceError: The name is mistyped.
         SelfTestError: The CPU fails too.
+        HydraError: Another device than the CPU is requested, and torch is not installed.
     """
     if not re.fullmatch(rf"auto|cpu|{REFERENCE}|(cuda|mps|xpu)(:[0-9]+)?", requested):
         raise UnknownDeviceError(f"device {requested!r} is not available", expected="auto, cpu, cuda, cuda:N or mps")
+    if requested != "cpu":
+        extras.require(extras.Extra.GPU)
     device = _find_gpu() if requested == "auto" else requested
     if device != "cpu":
         try:

@@ -12,6 +12,7 @@ from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.errors import HydraError
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.roles.sponsor import evaluations
+from hydra_node.system import extras
 from hydra_node.system.allocator import release_freed_memory
 
 log = logging.getLogger(__name__)
@@ -70,7 +71,8 @@ class Exporter:
 
     async def _run(self, job: int) -> None:
         try:
-            self._status = await asyncio.to_thread(self._export, job)
+            with extras.explained():
+                self._status = await asyncio.to_thread(self._export, job)
         except (HydraError, OSError) as error:
             self._status = {"state": _State.FAILED, "error": str(error)[:500]}
         except Exception:

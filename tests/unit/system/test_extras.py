@@ -1,0 +1,82 @@
+"""The base roles import no library of an extra, and whatever lacks one says how to install it."""
+
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from hydra_node.compute.exact import self_test
+from hydra_node.errors import HydraError
+from hydra_node.system import extras
+from hydra_validator.validator import Validator
+
+BLOCKED = sorted({"scipy", "pandas", *(module for modules in extras.MODULES.values() for module in modules)})
+# Python refuses to import a module whose entry is None, with the error that it raises for a missing one.
+WITHOUT_EXTRAS = f"""
+import importlib, pkgutil, sys
+sys.modules.update(dict.fromkeys({BLOCKED}))
+import hydra_node
+from hydra_node.errors import HydraError
+
+for package in sys.argv[1:]:
+    for module in pkgutil.walk_packages(importlib.import_module(package).__path__, package + "."):
+        importlib.import_module(module.name)
+import hydra_validator.cli
+try:
+    hydra_node.ExactTrainer
+except HydraError as error:
+    print(error)
+"""
+BASE_PACKAGES = (
+    "cli.commands",
+    "roles.trainer",
+    "roles.contributor",
+    "web",
+    "protocol.jobs",
+    "protocol.campaigns",
+    "compute.engine",
+    "compute.exact.fused",
+    "datasets",
+)
+
+
+def test_the_base_roles_import_without_any_extra() -> None:
+    command = [sys.executable, "-c", WITHOUT_EXTRAS, *(f"hydra_node.{name}" for name in BASE_PACKAGES)]
+    result = subprocess.run(command, capture_output=True, text=True, check=False)
+    assert result.returncode == 0, result.stderr
+    assert result.stdout.endswith('pip install ".[sponsor]"\n')
+
+
+def test_one_command_installs_all_that_is_missing(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setitem(sys.modules, "sklearn", None)
+    monkeypatch.setitem(sys.modules, "eth", None)
+    with pytest.raises(HydraError, match=r'sklearn.*pip install "\.\[validator,devnet\]"'):
+        extras.require("sponsor", "validator", "devnet")
+
+
+def test_a_folder_with_the_name_of_a_library_does_not_count(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    (tmp_path / "only_a_folder").mkdir()
+    monkeypatch.syspath_prepend(tmp_path)
+    monkeypatch.setitem(extras.MODULES, extras.Extra.SPONSOR, ("only_a_folder",))
+    with pytest.raises(HydraError, match="only_a_folder"):
+        extras.require("sponsor")
+
+
+@pytest.mark.parametrize("name", ["mistyped", "torch.removed"])
+def test_other_failed_imports_keep_their_traceback(name: str) -> None:
+    with pytest.raises(ModuleNotFoundError), extras.explained():
+        raise ModuleNotFoundError(name=name)
+
+
+async def test_a_validator_stops_before_it_touches_the_chain(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setitem(sys.modules, "sklearn", None)
+    with pytest.raises(HydraError, match=r"\[validator\]"):
+        await Validator(services=None, secrets=None, stake=1).run()
+
+
+@pytest.mark.parametrize("device", ["auto", "cuda"])
+def test_a_gpu_needs_torch(monkeypatch: pytest.MonkeyPatch, device: str) -> None:
+    monkeypatch.setitem(sys.modules, "torch", None)
+    with pytest.raises(HydraError, match=r"\[gpu\]"):
+        self_test.choose_device(device)
