@@ -12,6 +12,11 @@ repos:
         entry: .venv/bin/ruff format --force-exclude
         language: system
         types: [python]
+      - id: biome
+        name: biome
+        entry: .venv/bin/node node_modules/.bin/biome check --write --error-on-warnings --no-errors-on-unmatched
+        language: system
+        types: [javascript]
       - id: import-layers
         name: import layers
         entry: .venv/bin/lint-imports --no-cache

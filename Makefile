@@ -58,11 +58,14 @@ demo-finetune: $(RUNTIME) ## fine-tune a pretrained model as a paid job (MODEL=n
 test: install ## the gate: lint, types, unit and core integration tests, contracts on Ganache
 	$(MAKE) --jobs=2 _python lint _contracts
 
-lint: $(DEV) ## style, import layers and types
+lint: $(NODE) ## style, import layers and types, for Python and JavaScript
 	$(VENV)/bin/ruff check $(SOURCES)
 	$(VENV)/bin/ruff format --check $(SOURCES)
 	$(VENV)/bin/lint-imports --no-cache
 	$(VENV)/bin/mypy
+	$(WITH_NODE) node_modules/.bin/biome check --error-on-warnings
+	$(WITH_NODE) node_modules/.bin/tsc --project .
+	$(WITH_NODE) node_modules/.bin/tsc --project scripts
 
 ifneq ($(origin SEED),command line)
 verify: SEED := $(shell $(PYTHON) -c 'import random; print(random.randrange(2, 10**6))')

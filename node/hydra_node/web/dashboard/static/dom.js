@@ -7,9 +7,15 @@ export function h(tag, attributes = {}, ...children) {
   const element = document.createElement(tag);
   for (const [name, value] of Object.entries(attributes)) {
     if (typeof value === "function") element.addEventListener(name, value);
-    else if (value !== null && value !== undefined && value !== false) element.setAttribute(name, value === true ? "" : value);
+    else if (value !== null && value !== undefined && value !== false)
+      element.setAttribute(name, value === true ? "" : value);
   }
-  element.append(...children.flat(9).filter((child) => child !== null && child !== undefined && child !== false).map(clip));
+  element.append(
+    ...children
+      .flat(9)
+      .filter((child) => child !== null && child !== undefined && child !== false)
+      .map(clip),
+  );
   return element;
 }
 
@@ -30,12 +36,17 @@ export function show(id, ...children) {
 /** Create a table. Each column is [title, row => content, "number"?]. On narrow screens, rows become blocks. */
 export function table(caption, columns, rows) {
   const heads = columns.map(([title, , kind]) => h("th", { scope: "col", class: kind }, title));
-  const cells = (row) => columns.map(([title, content, kind]) => h("td", { class: kind, "data-label": title }, whole(content(row))));
+  const cells = (row) =>
+    columns.map(([title, content, kind]) => h("td", { class: kind, "data-label": title }, whole(content(row))));
   return h(
     "table",
     { "aria-label": caption },
     h("thead", {}, h("tr", {}, heads)),
-    h("tbody", {}, rows.map((row) => h("tr", {}, cells(row)))),
+    h(
+      "tbody",
+      {},
+      rows.map((row) => h("tr", {}, cells(row))),
+    ),
   );
 }
 
@@ -48,11 +59,16 @@ function whole(content) {
 /** Create a description list from [name, value] pairs, skipping empty values. */
 export function facts(...pairs) {
   const known = pairs.filter(([, value]) => value !== null && value !== undefined && value !== "");
-  return h("dl", { class: "facts" }, known.map(([name, value]) => h("div", {}, h("dt", {}, name), h("dd", {}, value))));
+  return h(
+    "dl",
+    { class: "facts" },
+    known.map(([name, value]) => h("div", {}, h("dt", {}, name), h("dd", {}, value))),
+  );
 }
 
 export const nothing = (text) => h("p", { class: "quiet" }, text);
 export const panel = (title, ...body) => h("section", { class: "panel" }, h("h2", {}, title), body);
 
 /** Create a key figure for a list of the class "numbers". */
-export const tile = (name, value, note) => h("div", {}, h("dt", {}, name), h("dd", { class: "value" }, value), h("dd", { class: "quiet" }, note));
+export const tile = (name, value, note) =>
+  h("div", {}, h("dt", {}, name), h("dd", { class: "value" }, value), h("dd", { class: "quiet" }, note));

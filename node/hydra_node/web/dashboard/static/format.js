@@ -11,7 +11,9 @@ export function setCurrency(received) {
 
 /** Write wei as a decimal number of tokens, without rounding. */
 function tokens(wei, decimals) {
-  const digits = BigInt(wei).toString().padStart(decimals + 1, "0");
+  const digits = BigInt(wei)
+    .toString()
+    .padStart(decimals + 1, "0");
   const point = digits.length - decimals;
   const fraction = digits.slice(point).replace(/0+$/, "");
   return digits.slice(0, point) + (fraction && `.${fraction}`);
@@ -22,13 +24,18 @@ export function amount(wei) {
   const { symbol, decimals } = currency;
   const exact = tokens(wei, decimals);
   const value = Number(exact);
-  const digits = value < 10 ? { maximumSignificantDigits: 4 } : { maximumFractionDigits: 2, notation: value < 1e12 ? "standard" : "scientific" };
-  const text = value > 0 && value < 1e-6 ? "under 0.000001" : new Intl.NumberFormat(undefined, { ...digits, roundingMode: "trunc" }).format(exact);
+  /** @type {Intl.NumberFormatOptions} */
+  const large = { maximumFractionDigits: 2, notation: value < 1e12 ? "standard" : "scientific" };
+  const digits = value < 10 ? { maximumSignificantDigits: 4 } : large;
+  const format = new Intl.NumberFormat(undefined, { ...digits, roundingMode: "trunc" });
+  // Formatted from the text, because the nearest float may round up.
+  const text = value > 0 && value < 1e-6 ? "under 0.000001" : format.format(/** @type {`${number}`} */ (exact));
   return h("span", { title: `${exact} ${symbol}` }, `${text} ${symbol}`);
 }
 
 export const count = (number) => number.toLocaleString();
-export const short = (value) => value.toLocaleString(undefined, { maximumSignificantDigits: 3, notation: value >= 1e5 ? "compact" : "standard" });
+export const short = (value) =>
+  value.toLocaleString(undefined, { maximumSignificantDigits: 3, notation: value >= 1e5 ? "compact" : "standard" });
 export const percent = (share) => `${short(100 * share)}%`;
 
 /** Format a byte count, such as "1.2 MB". */
@@ -42,8 +49,14 @@ export function size(bytes) {
 export function when(seconds) {
   const date = new Date(seconds * 1000);
   const today = date.toDateString() === new Date().toDateString();
-  const text = today ? date.toLocaleTimeString() : date.toLocaleString(undefined, { dateStyle: "medium", timeStyle: "short" });
-  return h("time", { datetime: date.toISOString(), title: date.toLocaleString(undefined, { dateStyle: "full", timeStyle: "long" }) }, text);
+  const text = today
+    ? date.toLocaleTimeString()
+    : date.toLocaleString(undefined, { dateStyle: "medium", timeStyle: "short" });
+  return h(
+    "time",
+    { datetime: date.toISOString(), title: date.toLocaleString(undefined, { dateStyle: "full", timeStyle: "long" }) },
+    text,
+  );
 }
 
 let now = 0;
@@ -56,7 +69,8 @@ export function until(seconds) {
 /** Update all countdowns to the given chain time. */
 export function tick(seconds) {
   now = seconds;
-  for (const each of document.querySelectorAll("[data-until]")) each.textContent = remaining(Number(each.dataset.until));
+  for (const each of document.querySelectorAll("[data-until]"))
+    each.textContent = remaining(Number(each.getAttribute("data-until")));
 }
 
 function remaining(seconds) {
@@ -73,4 +87,5 @@ export const account = (name, address) => h("span", { title: address }, name);
 export const named = ({ kind, number }) => (kind === "campaign" ? `Campaign ${number}` : `Job ${number}`);
 
 /** Show a job's status, and how long it lasts if that is known. */
-export const phase = (job) => h("span", { class: "tag", "data-phase": job.phase }, job.phase, job.until ? [", ", until(job.until), " left"] : "");
+export const phase = (job) =>
+  h("span", { class: "tag", "data-phase": job.phase }, job.phase, job.until ? [", ", until(job.until), " left"] : "");

@@ -16,7 +16,7 @@ function part(name, data, render) {
 export function clear() {
   for (const place of document.querySelectorAll("#job > div")) {
     place.replaceChildren();
-    delete place.dataset.key;
+    place.removeAttribute("data-key");
   }
   show("job-title", "Loading …");
 }
@@ -44,14 +44,23 @@ function groups(rows) {
     ["Group", (row) => row.group],
     ["Extra pay", (row) => (row.extra_percent ? `+${row.extra_percent}%` : "–"), "number"],
     ["In the reference", (row) => count(row.reference), "number"],
-    ["Accepted", (row) => (row.submitted === null ? "–" : `${count(row.accepted)} of ${count(row.submitted)}`), "number"],
+    [
+      "Accepted",
+      (row) => (row.submitted === null ? "–" : `${count(row.accepted)} of ${count(row.submitted)}`),
+      "number",
+    ],
   ];
   return panel("Coverage", table("Coverage by group", columns, rows));
 }
 
 function summary(page) {
   const { sponsor, description, title, ended } = page;
-  const origin = [named(page), " · by ", account(sponsor.name, sponsor.account), description && [" · ", h("bdi", {}, description)]];
+  const origin = [
+    named(page),
+    " · by ",
+    account(sponsor.name, sponsor.account),
+    description && [" · ", h("bdi", {}, description)],
+  ];
   return [
     h("p", { class: "lead" }, origin),
     title === null && nothing("No peer has provided the description yet."),
@@ -61,7 +70,10 @@ function summary(page) {
 }
 
 function campaignTiles(page) {
-  return [tile("Submissions", count(page.count)), tile("Awarded", amount(page.awarded_wei), ["of ", amount(page.reward_wei)])];
+  return [
+    tile("Submissions", count(page.count)),
+    tile("Awarded", amount(page.awarded_wei), ["of ", amount(page.reward_wei)]),
+  ];
 }
 
 /** POST to the server. Errors carry its user-facing message. */
@@ -71,26 +83,39 @@ async function post(path) {
 }
 
 function model({ number, model: cid, export: status }) {
-  const prepare = () => post(`/jobs/${number}/model`).catch((error) => alert(`Cannot prepare the model: ${error.message}`));
+  const prepare = () =>
+    post(`/jobs/${number}/model`).catch((error) => alert(`Cannot prepare the model: ${error.message}`));
   const measured = Object.entries(status.metrics ?? {});
   const columns = [
     ["Measured on this machine", ([stage]) => `${stage} training`],
     ["Validation loss", ([, each]) => each.loss !== null && short(each.loss), "number"],
   ];
-  if (measured.every(([, each]) => Number.isFinite(each.accuracy))) columns.push(["Accuracy", ([, each]) => percent(each.accuracy), "number"]);
+  if (measured.every(([, each]) => Number.isFinite(each.accuracy)))
+    columns.push(["Accuracy", ([, each]) => percent(each.accuracy), "number"]);
   return panel(
     "Model",
-    facts(["certified parameters", h("code", {}, cid)], ["to replay the job", h("code", {}, `hydra-node job verify ${number}`)]),
+    facts(
+      ["certified parameters", h("code", {}, cid)],
+      ["to replay the job", h("code", {}, `hydra-node job verify ${number}`)],
+    ),
     measured.length > 0 && table("Measured metrics", columns, measured),
     status.warnings?.map((text) => h("p", { class: "bad" }, `Warning: ${text}.`)),
     status.error && h("p", { class: "bad", role: "alert" }, status.error),
-    status.state === "running" && h("p", { role: "status" }, "Fetching and building the model. You can leave this page."),
-    status.state !== "running" && h(
-      "p",
-      { class: "buttons" },
-      status.state === "ready" && h("a", { class: "button", href: `/jobs/${number}/model.zip`, download: true }, `Download (${size(status.size)})`),
-      status.state !== "ready" && h("button", { id: "evaluate", type: "button", click: prepare }, "Evaluate and prepare the download"),
-    ),
+    status.state === "running" &&
+      h("p", { role: "status" }, "Fetching and building the model. You can leave this page."),
+    status.state !== "running" &&
+      h(
+        "p",
+        { class: "buttons" },
+        status.state === "ready" &&
+          h(
+            "a",
+            { class: "button", href: `/jobs/${number}/model.zip`, download: true },
+            `Download (${size(status.size)})`,
+          ),
+        status.state !== "ready" &&
+          h("button", { id: "evaluate", type: "button", click: prepare }, "Evaluate and prepare the download"),
+      ),
   );
 }
 
@@ -104,32 +129,45 @@ function audits({ final, error, false_steps: falseSteps, trainers, settled }) {
     ["Trainer", (who) => account(who.name, who.account)],
     ["Conduct", conduct],
     ["Samples paid", (who) => count(who.samples), "number"],
-    ["Earned", (who) => [amount(who.earned_wei), who.slashed_wei && line([amount(who.slashed_wei), " slashed"], "bad")], "number"],
+    [
+      "Earned",
+      (who) => [amount(who.earned_wei), who.slashed_wei && line([amount(who.slashed_wei), " slashed"], "bad")],
+      "number",
+    ],
   ];
+  const warning = `These false steps were certified, and are part of the model: ${falseSteps.join(", ")}.`;
   return panel(
     ["Audits and pay ", !final && h("span", { class: "tag" }, "not final: can be appealed")],
     error && nothing(`The latest result is unavailable: ${error}`),
-    falseSteps.length > 0 && h("p", { class: "bad" }, `These false steps were certified, and are part of the model: ${falseSteps.join(", ")}.`),
+    falseSteps.length > 0 && h("p", { class: "bad" }, warning),
     trainers.length ? table("Trainers", columns, trainers) : nothing("No trainers have joined."),
     nothing(`Pay is settled for ${count(settled)} steps.`),
   );
 }
 
 function configuration({ spec, rate_wei: rate, stake_wei: stake }) {
-  const training = spec ? [
-    ["optimizer", `${spec.optimizer.name}, learning rate ${spec.optimizer.lr}`],
-    ["global batch", count(spec.global_batch)],
-    ["local steps", spec.local?.steps],
-    ["codec", spec.codec],
-    ["first gradient", h("code", {}, spec.first_gradient)],
-    ["audit rate", percent(spec.audit_rate)],
-    ["validation split", percent(spec.validation_split)],
-    ["dataset", h("code", {}, spec.provenance?.dataset || spec.dataset)],
-  ] : [];
+  const training = spec
+    ? [
+        ["optimizer", `${spec.optimizer.name}, learning rate ${spec.optimizer.lr}`],
+        ["global batch", count(spec.global_batch)],
+        ["local steps", spec.local?.steps],
+        ["codec", spec.codec],
+        ["first gradient", h("code", {}, spec.first_gradient)],
+        ["audit rate", percent(spec.audit_rate)],
+        ["validation split", percent(spec.validation_split)],
+        ["dataset", h("code", {}, spec.provenance?.dataset || spec.dataset)],
+      ]
+    : [];
   return panel(
     "Configuration",
     facts(["pay per sample", amount(rate)], ["stake per trainer", amount(stake)], ...training),
-    spec && h("details", { id: "spec" }, h("summary", {}, "Full spec"), h("pre", {}, JSON.stringify(spec, null, 2).split(/(?<=\n)/))),
+    spec &&
+      h(
+        "details",
+        { id: "spec" },
+        h("summary", {}, "Full spec"),
+        h("pre", {}, JSON.stringify(spec, null, 2).split(/(?<=\n)/)),
+      ),
   );
 }
 

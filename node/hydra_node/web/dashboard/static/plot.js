@@ -2,12 +2,18 @@
 
 import { h, table } from "./dom.js";
 import { count, percent, short } from "./format.js";
-import uPlot from "./vendor/uplot.js";
+import bundled from "./vendor/uplot.js";
+
+// The minified bundle has lost the types that its package declares.
+const uPlot = /** @type {typeof import("uplot")} */ (/** @type {unknown} */ (bundled));
 
 const TABLE_ROWS = 8;
 
 /** A plot that follows its container's width and is released when it leaves the page. */
 class StepPlot extends HTMLElement {
+  data;
+  options;
+
   connectedCallback() {
     this.observer = new ResizeObserver(() => this.draw());
     this.observer.observe(this);
@@ -22,13 +28,18 @@ class StepPlot extends HTMLElement {
     const size = { width: this.clientWidth, height: this.options.height };
     if (!size.width) return;
     if (this.chart) this.chart.setSize(size);
-    else this.chart = new uPlot({ cursor: { drag: { x: false }, y: false }, ...this.options, ...size }, this.data, this);
+    else
+      this.chart = new uPlot({ cursor: { drag: { x: false }, y: false }, ...this.options, ...size }, this.data, this);
   }
 }
 customElements.define("step-plot", StepPlot);
 
-const plot = (label, data, options) => Object.assign(h("step-plot", { role: "img", "aria-label": label }), { data, options });
-const color = (name, opacity = "") => () => getComputedStyle(document.body).getPropertyValue(name) + opacity;
+const plot = (label, data, options) =>
+  Object.assign(h("step-plot", { role: "img", "aria-label": label }), { data, options });
+const color =
+  (name, opacity = "") =>
+  () =>
+    getComputedStyle(document.body).getPropertyValue(name) + opacity;
 const stepScale = (steps) => ({ time: false, range: [0, steps] });
 const stepSeries = (last) => ({ label: "step", value: (_, step) => count(step ?? last) });
 const transposed = (points) => [points.map(([step]) => step), points.map(([, value]) => value)];
@@ -53,7 +64,10 @@ export function sparkline(name, points, steps) {
     cursor: hidden,
     legend: hidden,
     scales: { x: stepScale(steps) },
-    series: [{}, { stroke: color("--line-1"), fill: color("--line-1", "22"), width: 1.5, points: { show: points.length === 1 } }],
+    series: [
+      {},
+      { stroke: color("--line-1"), fill: color("--line-1", "22"), width: 1.5, points: { show: points.length === 1 } },
+    ],
   });
 }
 
@@ -75,19 +89,39 @@ export function linePlot({ id, title, lines: all, steps, format }) {
     },
   }));
   const label = `${title}: ${lines.map((line) => trend(line.name, line.points, format)).join("; ")}`;
-  const chart = plot(label, data, { height: 180, axes: axes(format), scales: { x: stepScale(steps) }, series: [stepSeries(data[0].at(-1)), ...series] });
+  const chart = plot(label, data, {
+    height: 180,
+    axes: axes(format),
+    scales: { x: stepScale(steps) },
+    series: [stepSeries(data[0].at(-1)), ...series],
+  });
   const stride = Math.ceil(data[0].length / TABLE_ROWS);
   const rows = [...data[0].keys()].filter((row) => (data[0].length - 1 - row) % stride === 0);
-  const columns = lines.map((line, index) => [line.name, (row) => data[index + 1][row] != null && format(data[index + 1][row]), "number"]);
+  const columns = lines.map((line, index) => [
+    line.name,
+    (row) => data[index + 1][row] != null && format(data[index + 1][row]),
+    "number",
+  ]);
   const values = table(title, [["step", (row) => count(data[0][row])], ...columns], rows);
-  return h("figure", { class: "panel" }, h("figcaption", {}, title), chart, h("details", { id }, h("summary", {}, "Table"), values));
+  return h(
+    "figure",
+    { class: "panel" },
+    h("figcaption", {}, title),
+    chart,
+    h("details", { id }, h("summary", {}, "Table"), values),
+  );
 }
 
-/** Stack `bands`, which have a share for each column between two `edges`. Each flag's `element` stands above its `step`. */
+/**
+ * Stack `bands`, which have a share for each column between two `edges`.
+ * Each flag's `element` stands above its `step`.
+ */
 export function sharePlot({ edges, bands, steps, flags }) {
   const shareAt = (band, column) => band.shares[column] ?? band.shares.at(-1);
   // Each band is filled down to zero, and the later ones are painted over it.
-  const tops = bands.map((_, first) => edges.map((_, column) => bands.slice(first).reduce((sum, band) => sum + shareAt(band, column), 0)));
+  const tops = bands.map((_, first) =>
+    edges.map((_, column) => bands.slice(first).reduce((sum, band) => sum + shareAt(band, column), 0)),
+  );
   const series = bands.map((band, index) => ({
     label: band.name,
     fill: color(`--band-${index + 1}`),

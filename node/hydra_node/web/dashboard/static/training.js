@@ -22,7 +22,11 @@ export function validationMetric(curves) {
 function metricTile({ curves, configuration: { spec } }) {
   const metric = validationMetric(curves);
   if (metric) return tile(`Validation ${metric.name}`, metric.latest, `at step ${count(metric.step)}`);
-  return tile("Validation", "–", spec?.validation_split === 0 ? "no data is held out" : "measured when you export the model");
+  return tile(
+    "Validation",
+    "–",
+    spec?.validation_split === 0 ? "no data is held out" : "measured when you export the model",
+  );
 }
 
 function timeTile({ progress, ended, ended_at: endedAt, work_end: deadline }) {
@@ -42,7 +46,11 @@ export function tiles(page) {
     metricTile(page),
     tile("Progress", [done, progressBar(certified, steps, "Progress")], `${count(certified)} of ${count(steps)} steps`),
     timeTile(page),
-    tile(page.ended ? "Spend" : "Estimated spend", amount(page.spent_wei), ["of ", amount(page.reward_wei), ", with fees"]),
+    tile(page.ended ? "Spend" : "Estimated spend", amount(page.spent_wei), [
+      "of ",
+      amount(page.reward_wei),
+      ", with fees",
+    ]),
   ];
 }
 
@@ -84,6 +92,7 @@ export function shares({ timeline: { edges, bands, marks }, segments, progress: 
     "Each trainer's share of the work",
     bands.length > 0 && sharePlot({ edges, bands, steps, flags: flags(marks) }),
     h("ul", { class: "marks" }, key),
-    segments.read < segments.certified && nothing(`Drawn from ${count(segments.read)} of the job's ${count(segments.certified)} segments.`),
+    segments.read < segments.certified &&
+      nothing(`Drawn from ${count(segments.read)} of the job's ${count(segments.certified)} segments.`),
   );
 }

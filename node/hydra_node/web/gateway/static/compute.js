@@ -10,8 +10,15 @@ const RECEIPTS = "hydra-receipts";
 const MEMORY_SHARE = 0.4; // of the device's memory that a tab can expect
 const ASSUMED_MEMORY = 2 ** 31; // for a tab, where the browser does not tell
 
-const size = (bytes) => (bytes < 1e6 ? `${Math.ceil(bytes / 1e3)} kB` : `${(bytes / 1e6).toLocaleString(undefined, { maximumFractionDigits: 1 })} MB`);
+function size(bytes) {
+  if (bytes < 1e6) return `${Math.ceil(bytes / 1e3)} kB`;
+  return `${(bytes / 1e6).toLocaleString(undefined, { maximumFractionDigits: 1 })} MB`;
+}
+
 const plural = (count) => `${count.toLocaleString()} sample${count === 1 ? "" : "s"}`;
+
+/** @type {Navigator & {deviceMemory?: number, getBattery?: () => Promise<any>}} Only Chromium has these two. */
+const device = navigator;
 
 const status = h("p", { id: "compute-status", role: "status" });
 const details = h("dl", { id: "compute-offer" });
@@ -19,21 +26,40 @@ const progress = h("progress", { hidden: true, "aria-label": "Download" });
 const totals = h("p", { id: "compute-totals", class: "quiet" });
 const button = h("button", { id: "compute-button", type: "button", hidden: true, click: toggle });
 const receipts = h("ul", { id: "compute-receipts" });
-const save = h("button", { type: "button", class: "secondary", hidden: true, click: saveReceipts }, "Save the receipts");
+const save = h(
+  "button",
+  { type: "button", class: "secondary", hidden: true, click: saveReceipts },
+  "Save the receipts",
+);
 const useBattery = h("input", { id: "compute-battery", type: "checkbox", change: update });
 const batteryField = h("label", { class: "check", hidden: true }, useBattery, h("span", {}, "Also compute on battery"));
 
-let offer, worker, identity, battery, wakeLock;
+let offer; // undefined until the gateway has answered, and null if it has no job
+let worker;
+let identity; // the job, key and payout address that the worker was started with
+let battery;
+let wakeLock;
 let wanted = false;
 let note = "";
-let [samples, traffic] = [0, 0];
+let samples = 0;
+let traffic = 0;
 
 export function mount(section) {
   section.setAttribute("aria-labelledby", "compute-title");
-  section.append(h("h2", { id: "compute-title" }, "Train a model on this device"), details, button, batteryField, progress, status, totals, receipts, save);
+  section.append(
+    h("h2", { id: "compute-title" }, "Train a model on this device"),
+    details,
+    button,
+    batteryField,
+    progress,
+    status,
+    totals,
+    receipts,
+    save,
+  );
   document.addEventListener("visibilitychange", update);
   addEventListener("hydra-wallet", update);
-  navigator.getBattery?.().then((found) => {
+  device.getBattery?.().then((found) => {
     battery = found;
     battery.addEventListener("chargingchange", update);
     update();
@@ -55,20 +81,28 @@ function toggle() {
 
 function pauseReason() {
   if (document.hidden) return "Paused while this tab is hidden.";
-  return battery && !battery.charging && !useBattery.checked ? "Paused on battery. Plug in, or tick the box above." : "";
+  return battery && !battery.charging && !useBattery.checked
+    ? "Paused on battery. Plug in, or tick the box above."
+    : "";
 }
 
+/** Return why this device cannot compute now, or "" if it can. */
 function obstacle() {
-  if (!(globalThis.WebAssembly && globalThis.Worker && globalThis.DecompressionStream)) return "This browser is too old to compute.";
-  const available = navigator.deviceMemory ? MEMORY_SHARE * 2 ** 30 * navigator.deviceMemory : ASSUMED_MEMORY;
+  if (offer === undefined) return "Looking for a job …";
+  if (offer === null) return "No job is ready for browsers. A new one appears here by itself.";
+  if (!(globalThis.WebAssembly && globalThis.Worker && globalThis.DecompressionStream))
+    return "This browser is too old to compute.";
+  const available = device.deviceMemory ? MEMORY_SHARE * 2 ** 30 * device.deviceMemory : ASSUMED_MEMORY;
   const needed = offer.summary.memory_bytes;
-  return needed > available ? `This job is too large for this device: it needs about ${size(needed)} of memory, and ${size(available)} are available.` : "";
+  if (needed <= available) return "";
+  const amounts = `it needs about ${size(needed)} of memory, and ${size(available)} are available`;
+  return `This job is too large for this device: ${amounts}.`;
 }
 
 /** Bring the worker and the display in line with the offer, the button, the wallet and the device's state. */
 async function update() {
   const [key, payout] = [await pageKey(), payoutAddress().toLowerCase()];
-  const blocked = offer ? obstacle() : offer === null ? "No job is ready for browsers. A new one appears here by itself." : "Looking for a job …";
+  const blocked = obstacle();
   const [runs, paused] = [wanted && !blocked, pauseReason()];
   if (worker && !(runs && identity === `${offer.job} ${key} ${payout}`)) {
     worker.terminate();
@@ -93,15 +127,25 @@ async function update() {
   keepAwake(runs && !paused);
 }
 
+/** @param {{state: string, loaded?: number, count?: number, bytes?: number, reason?: string}} report */
 function onReport({ state, loaded, count, bytes, reason }) {
   progress.hidden = state !== "loading";
-  if (state === "loading") return void (progress.value = loaded / (offer?.summary.download_bytes ?? Infinity));
+  if (state === "loading") {
+    progress.value = loaded / (offer?.summary.download_bytes ?? Infinity);
+    return;
+  }
   if (state === "computed") {
-    [samples, traffic] = [samples + count, traffic + bytes];
+    samples += count;
+    traffic += bytes;
     totals.textContent = `${plural(samples)} computed in this tab, with ${size(traffic)} of traffic.`;
   }
   if (state === "failed") wanted = false;
-  const texts = { ready: "Waiting for samples …", computed: "Computing. Keep this tab open.", disconnected: "Reconnecting …", failed: "Stopped." };
+  const texts = {
+    ready: "Waiting for samples …",
+    computed: "Computing. Keep this tab open.",
+    disconnected: "Reconnecting …",
+    failed: "Stopped.",
+  };
   const next = [texts[state], reason].filter(Boolean).join(" ");
   if (next === note) return;
   note = next;
@@ -141,13 +185,18 @@ async function poll() {
   setTimeout(poll, POLL_MS);
 }
 
+function describeOffer({ title, model, summary, wei_per_thousand: wei, currency, commission }) {
+  const eachBatch = `up to ${size(8 * summary.parameters)} plus the data for every ${plural(summary.micro_batch)}`;
+  return [
+    ["Job", title],
+    ["Model", model],
+    ["Download", `${size(summary.download_bytes)} once, then ${eachBatch}`],
+    ["Pay", `${tokens(wei, currency)} for ${plural(1000)}, after a commission of ${commission / 100}%`],
+  ];
+}
+
 function showOffer() {
-  const facts = offer ? [
-    ["Job", offer.title],
-    ["Model", offer.model],
-    ["Download", `${size(offer.summary.download_bytes)} once, then up to ${size(8 * offer.summary.parameters)} plus the data for every ${plural(offer.summary.micro_batch)}`],
-    ["Pay", `${tokens(offer.wei_per_thousand, offer.currency)} for ${plural(1000)}, after a commission of ${offer.commission / 100}%`],
-  ] : [];
+  const facts = offer ? describeOffer(offer) : [];
   details.replaceChildren(...facts.flatMap(([name, text]) => [h("dt", {}, name), h("dd", {}, text)]));
 }
 
@@ -163,7 +212,8 @@ async function storeReceipts(received) {
   const valid = [];
   for (const each of received) {
     const known = stored()[fieldsOf(each).account]?.signature === each.signature;
-    if (known || (await verifyMessage({ address: each.gateway, message: each.text, signature: each.signature }))) valid.push(each);
+    if (known || (await verifyMessage({ address: each.gateway, message: each.text, signature: each.signature })))
+      valid.push(each);
   }
   const all = stored();
   for (const each of valid) {
@@ -178,8 +228,11 @@ async function storeReceipts(received) {
 function showReceipts() {
   const rows = Object.values(stored()).map((each) => {
     const { job, payout, count, wei } = fieldsOf(each);
-    const earned = each.banned ? "pay forfeited for a wrong result" : `${plural(count)} accepted, ${tokens(wei, each.currency)} earned`;
-    return h("li", {}, `Job ${job}: ${earned}; ${tokens(each.paid, each.currency)} paid to ${payout.slice(0, 8)}… so far.`);
+    const earned = each.banned
+      ? "pay forfeited for a wrong result"
+      : `${plural(count)} accepted, ${tokens(wei, each.currency)} earned`;
+    const paid = `${tokens(each.paid, each.currency)} paid to ${payout.slice(0, 8)}… so far`;
+    return h("li", {}, `Job ${job}: ${earned}; ${paid}.`);
   });
   receipts.replaceChildren(...rows);
   save.hidden = rows.length === 0;

@@ -5,6 +5,9 @@ const clip = (child) => (typeof child === "string" && child.length > MAX_TEXT ? 
 
 export const at = (id) => document.getElementById(id);
 
+/** Return a form control. Menus, text areas and buttons have the properties of an input that the page uses. */
+export const field = (id) => /** @type {HTMLInputElement} */ (at(id));
+
 /** Create an element. Function-valued attributes become event listeners. */
 export function h(tag, attributes = {}, ...children) {
   const element = document.createElement(tag);

@@ -11,7 +11,7 @@ const TRACE_SIZE = 8; // as in exact/execution_trace.py
 /**
  * Check this device's arithmetic, and then download a job's program or read it from the cache.
  *
- * @param {object} summary `Download.summary`.
+ * @param {{contents: object[]}} summary `Download.summary`.
  * @param {string} base The URL prefix of `Download.parts`.
  * @param {(loadedBytes: number) => void} onProgress Counts up to `summary.download_bytes`, including cached parts.
  * @returns {Promise<{gradient: Function}>} Rejects if the self-test fails, or a download fails or is corrupt.
@@ -23,7 +23,12 @@ export async function loadEngine(summary, base, onProgress = () => {}) {
   selfTest(await Interpreter.create(wasm), await files.readJson(contents.vectors));
 
   const tensors = Object.entries(contents.frozen);
-  await files.keepOnly([summary.contents, contents.vectors, ...Object.values(contents.graphs), ...tensors.map(([, each]) => each.file)]);
+  await files.keepOnly([
+    summary.contents,
+    contents.vectors,
+    ...Object.values(contents.graphs),
+    ...tensors.map(([, each]) => each.file),
+  ]);
   const graphs = new Map();
   for (const [bucket, file] of Object.entries(contents.graphs)) graphs.set(Number(bucket), await files.readJson(file));
   const frozen = new Map();
@@ -40,7 +45,10 @@ export async function loadEngine(summary, base, onProgress = () => {}) {
     async gradient(parameters, encoded) {
       const { bucket, inputs } = decodeMicroBatch(await gunzip(encoded));
       const result = new Float32Array(parameters.length + TRACE_SIZE + 1);
-      const totals = new Map([["trace", result.subarray(parameters.length, -1)], ["loss", result.subarray(-1)]]);
+      const totals = new Map([
+        ["trace", result.subarray(parameters.length, -1)],
+        ["loss", result.subarray(-1)],
+      ]);
       let start = 0;
       for (const [name, size] of contents.parameters) {
         inputs.set(`state/${name}`, parameters.subarray(start, start + size));
@@ -98,7 +106,10 @@ class Files {
     const wanted = new Set(files.flat().map((part) => part.name));
     await cached(async () => {
       const stored = await keys(this.#store);
-      await delMany(stored.filter((name) => !wanted.has(name)), this.#store);
+      await delMany(
+        stored.filter((name) => !wanted.has(name)),
+        this.#store,
+      );
     });
   }
 

@@ -23,8 +23,8 @@ export async function photoItem(file, [height, width, channels = 1]) {
   // Some browsers alias when they shrink by more than half in one step.
   let scale = 1;
   while (scale < 8 && 2 * scale * width < image.naturalWidth && 2 * scale * height < image.naturalHeight) scale *= 2;
-  let canvas = image;
-  for (; scale >= 1; scale /= 2) canvas = draw(canvas, scale * width, scale * height);
+  let canvas = draw(image, scale * width, scale * height);
+  for (scale /= 2; scale >= 1; scale /= 2) canvas = draw(canvas, scale * width, scale * height);
   const { data } = canvas.getContext("2d").getImageData(0, 0, width, height);
   const features = new Uint8Array(width * height * channels);
   for (let pixel = 0; pixel < width * height; pixel++) {

@@ -5,7 +5,11 @@ import * as viem from "./vendor/viem.js";
 const [KEY, PAYOUT, CONNECTED] = ["hydra-key", "hydra-payout", "hydra-wallet"];
 const store = viem.createStore();
 const changed = () => dispatchEvent(new Event("hydra-wallet"));
-const fields = (text) => text.split(",").map((field) => field.split(" ")).map(([type, name]) => ({ type, name }));
+const fields = (text) =>
+  text
+    .split(",")
+    .map((field) => field.split(" "))
+    .map(([type, name]) => ({ type, name }));
 let wallet = null;
 
 function storedKey() {
@@ -29,13 +33,15 @@ export function payoutAddress() {
 
 /** Set the payout address, or clear it with "". */
 export function setPayout(address) {
-  if (address && (!viem.isAddress(address) || BigInt(address) === 0n)) throw new Error("This is not a valid address. Check it for typing errors.");
+  if (address && (!viem.isAddress(address) || BigInt(address) === 0n))
+    throw new Error("This is not a valid address. Check it for typing errors.");
   localStorage.setItem(PAYOUT, address && viem.getAddress(address));
   changed();
 }
 
 /** Return the text of a backup file. */
-export const backup = () => JSON.stringify({ privateKey: storedKey(), address: pageAddress(), payout: enteredAddress() }, null, 2);
+export const backup = () =>
+  JSON.stringify({ privateKey: storedKey(), address: pageAddress(), payout: enteredAddress() }, null, 2);
 
 /** Replace the page's key and payout address with those of a backup. */
 export function restore(text) {
@@ -91,11 +97,16 @@ export function reconnect() {
  */
 export function contributor({ chain_id: chainId, registry, permit_domain: permitDomain, gateway }) {
   const [connected, payout] = [wallet, wallet ? "" : enteredAddress()];
-  const local = viem.privateKeyToAccount(payout ? viem.keccak256(viem.concat([storedKey(), viem.getAddress(gateway), payout])) : storedKey());
-  const address = connected?.address ?? local.address;
-  const typed = ({ name, version, verifyingContract }, primaryType, types, message) => (
-    { domain: { name, version, chainId, verifyingContract }, primaryType, types: { [primaryType]: fields(types) }, message }
+  const local = viem.privateKeyToAccount(
+    payout ? viem.keccak256(viem.concat([storedKey(), viem.getAddress(gateway), payout])) : storedKey(),
   );
+  const address = connected?.address ?? local.address;
+  const typed = ({ name, version, verifyingContract }, primaryType, types, message) => ({
+    domain: { name, version, chainId, verifyingContract },
+    primaryType,
+    types: { [primaryType]: fields(types) },
+    message,
+  });
   return {
     address,
     payout,
@@ -104,7 +115,8 @@ export function contributor({ chain_id: chainId, registry, permit_domain: permit
       const domain = { name: "Hydra submissions", version: "1", verifyingContract: registry };
       const commit = typed(domain, "Commit", types, { jobId, contributor: address, commitment, nonce, deadline });
       if (!connected) return local.signTypedData(commit);
-      if ((await viem.getChainId(connected.client)) !== chainId) await viem.switchChain(connected.client, { id: chainId });
+      if ((await viem.getChainId(connected.client)) !== chainId)
+        await viem.switchChain(connected.client, { id: chainId });
       return viem.signTypedData(connected.client, { account: address, ...commit });
     },
     async signPermit() {

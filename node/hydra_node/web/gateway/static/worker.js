@@ -8,7 +8,13 @@ const RESULT_HEADER = 72;
 const REJECTED = 4000; // a close code after which reconnecting is pointless
 const MAX_RETRY_MS = 15_000;
 
-let engine, offer, account, payout, socket, retry, parameters;
+let engine;
+let offer;
+let account;
+let payout;
+let socket;
+let retry;
+let parameters;
 let paused = false;
 let failures = 0;
 let queue = Promise.resolve(); // the engine runs one micro-batch at a time, also across connections
@@ -16,7 +22,7 @@ let queue = Promise.resolve(); // the engine runs one micro-batch at a time, als
 const report = (state, more) => postMessage({ state, ...more });
 const fail = (error) => report("failed", { reason: error.message ?? String(error) });
 
-onmessage = async ({ data }) => {
+self.onmessage = async ({ data }) => {
   try {
     paused = data.paused;
     if (data.offer) {
@@ -40,7 +46,8 @@ function disconnect() {
 
 function connect() {
   clearTimeout(retry);
-  const own = (socket = new WebSocket(`${location.origin.replace(/^http/, "ws")}/compute/socket/${offer.job}`));
+  const own = new WebSocket(`${location.origin.replace(/^http/, "ws")}/compute/socket/${offer.job}`);
+  socket = own;
   let session;
   own.binaryType = "arraybuffer";
   own.onmessage = ({ data }) => {
@@ -74,7 +81,9 @@ async function answer(buffer, session) {
 
   const message = new Uint8Array(RESULT_HEADER + result.byteLength);
   message.set(new Uint8Array(result.buffer), RESULT_HEADER); // as bytes, which keeps the bits of NaN
-  const signature = await account.signMessage({ message: `${session}:${number}:${sha256(message.subarray(RESULT_HEADER))}` });
+  const signature = await account.signMessage({
+    message: `${session}:${number}:${sha256(message.subarray(RESULT_HEADER))}`,
+  });
   new DataView(message.buffer).setUint32(0, number, true);
   message.set(hexToBytes(signature), 4);
   report("computed", { count, bytes: buffer.byteLength + message.length });

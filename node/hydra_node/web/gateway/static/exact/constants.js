@@ -10,7 +10,7 @@ export const MIN_PEAK = 2 ** -100;
 
 export const EXP_MIN = -87;
 export const EXP_MAX = 88;
-export const LOG2_E = Math.fround(1.4426950408889634);
+export const LOG2_E = Math.fround(Math.LOG2E);
 export const LN2 = Float32Array.of(0.693359375, -0.00021219444005469057);
 export const EXP_SERIES = Float32Array.from([6, 5, 4, 3, 2, 1, 0], (power) => 1 / factorial(power));
 

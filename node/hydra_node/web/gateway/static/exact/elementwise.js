@@ -21,8 +21,8 @@ function fromBits(bits) {
 }
 
 const clamp = (value, low, high) => Math.min(Math.max(value, low), high);
-const minimum = (left, right) => (left < right || left !== left ? left : right);
-export const maximum = (left, right) => (left > right || left !== left ? left : right);
+const minimum = (left, right) => (left < right || Number.isNaN(left) ? left : right);
+export const maximum = (left, right) => (left > right || Number.isNaN(left) ? left : right);
 
 /** Round to the nearest integer, and a tie to the even one. `Math.round` rounds ties up. */
 function round(value) {
@@ -75,40 +75,92 @@ function sine(value, phase) {
 
 // Each operator has a loop of its own, because a shared one that calls back for each element is several times slower.
 const SHARED = {
-  copy(out, a) { out.set(a); },
-  add(out, a, b) { for (let i = 0; i < out.length; i++) out[i] = a[i] + b[i]; },
-  subtract(out, a, b) { for (let i = 0; i < out.length; i++) out[i] = a[i] - b[i]; },
-  maximum(out, a, b) { for (let i = 0; i < out.length; i++) out[i] = maximum(a[i], b[i]); },
-  minimum(out, a, b) { for (let i = 0; i < out.length; i++) out[i] = minimum(a[i], b[i]); },
-  where(out, condition, a, b) { for (let i = 0; i < out.length; i++) out[i] = condition[i] !== 0 ? a[i] : b[i]; },
+  copy(out, a) {
+    out.set(a);
+  },
+  add(out, a, b) {
+    for (let i = 0; i < out.length; i++) out[i] = a[i] + b[i];
+  },
+  subtract(out, a, b) {
+    for (let i = 0; i < out.length; i++) out[i] = a[i] - b[i];
+  },
+  maximum(out, a, b) {
+    for (let i = 0; i < out.length; i++) out[i] = maximum(a[i], b[i]);
+  },
+  minimum(out, a, b) {
+    for (let i = 0; i < out.length; i++) out[i] = minimum(a[i], b[i]);
+  },
+  where(out, condition, a, b) {
+    for (let i = 0; i < out.length; i++) out[i] = condition[i] !== 0 ? a[i] : b[i];
+  },
 };
 
 /** The operators by the type of their result. Each fills `out` from arrays of the same length. */
 export const ELEMENTWISE = {
   float32: {
     ...SHARED,
-    multiply(out, a, b) { for (let i = 0; i < out.length; i++) out[i] = a[i] * b[i]; },
-    divide(out, a, b) { for (let i = 0; i < out.length; i++) out[i] = a[i] / b[i]; },
-    sqrt(out, a) { for (let i = 0; i < out.length; i++) out[i] = Math.sqrt(a[i]); },
-    exp(out, a) { for (let i = 0; i < out.length; i++) out[i] = exp(a[i]); },
-    log(out, a) { for (let i = 0; i < out.length; i++) out[i] = log(a[i]); },
-    sin(out, a) { for (let i = 0; i < out.length; i++) out[i] = sine(a[i], 0); },
-    cos(out, a) { for (let i = 0; i < out.length; i++) out[i] = sine(a[i], 0.5); },
-    floor(out, a) { for (let i = 0; i < out.length; i++) out[i] = Math.floor(a[i]); },
-    round(out, a) { for (let i = 0; i < out.length; i++) out[i] = round(a[i]); },
-    to_float(out, a) { out.set(a); },
+    multiply(out, a, b) {
+      for (let i = 0; i < out.length; i++) out[i] = a[i] * b[i];
+    },
+    divide(out, a, b) {
+      for (let i = 0; i < out.length; i++) out[i] = a[i] / b[i];
+    },
+    sqrt(out, a) {
+      for (let i = 0; i < out.length; i++) out[i] = Math.sqrt(a[i]);
+    },
+    exp(out, a) {
+      for (let i = 0; i < out.length; i++) out[i] = exp(a[i]);
+    },
+    log(out, a) {
+      for (let i = 0; i < out.length; i++) out[i] = log(a[i]);
+    },
+    sin(out, a) {
+      for (let i = 0; i < out.length; i++) out[i] = sine(a[i], 0);
+    },
+    cos(out, a) {
+      for (let i = 0; i < out.length; i++) out[i] = sine(a[i], 0.5);
+    },
+    floor(out, a) {
+      for (let i = 0; i < out.length; i++) out[i] = Math.floor(a[i]);
+    },
+    round(out, a) {
+      for (let i = 0; i < out.length; i++) out[i] = round(a[i]);
+    },
+    to_float(out, a) {
+      out.set(a);
+    },
   },
   int32: {
     ...SHARED,
-    multiply(out, a, b) { for (let i = 0; i < out.length; i++) out[i] = Math.imul(a[i], b[i]); },
-    divide(out, a, b) { for (let i = 0; i < out.length; i++) out[i] = Math.floor(a[i] / b[i]); },
-    less(out, a, b) { for (let i = 0; i < out.length; i++) out[i] = Number(a[i] < b[i]); },
-    less_equal(out, a, b) { for (let i = 0; i < out.length; i++) out[i] = Number(a[i] <= b[i]); },
-    equal(out, a, b) { for (let i = 0; i < out.length; i++) out[i] = Number(a[i] === b[i]); },
-    to_int(out, a) { for (let i = 0; i < out.length; i++) out[i] = clamp(a[i], -(2 ** 31), c.MAX_INT_AS_FLOAT); },
-    and(out, a, b) { for (let i = 0; i < out.length; i++) out[i] = a[i] & b[i]; },
-    or(out, a, b) { for (let i = 0; i < out.length; i++) out[i] = a[i] | b[i]; },
-    xor(out, a, b) { for (let i = 0; i < out.length; i++) out[i] = a[i] ^ b[i]; },
-    shift_right(out, a, b) { for (let i = 0; i < out.length; i++) out[i] = a[i] >>> b[i]; },
+    multiply(out, a, b) {
+      for (let i = 0; i < out.length; i++) out[i] = Math.imul(a[i], b[i]);
+    },
+    divide(out, a, b) {
+      for (let i = 0; i < out.length; i++) out[i] = Math.floor(a[i] / b[i]);
+    },
+    less(out, a, b) {
+      for (let i = 0; i < out.length; i++) out[i] = Number(a[i] < b[i]);
+    },
+    less_equal(out, a, b) {
+      for (let i = 0; i < out.length; i++) out[i] = Number(a[i] <= b[i]);
+    },
+    equal(out, a, b) {
+      for (let i = 0; i < out.length; i++) out[i] = Number(a[i] === b[i]);
+    },
+    to_int(out, a) {
+      for (let i = 0; i < out.length; i++) out[i] = clamp(a[i], -(2 ** 31), c.MAX_INT_AS_FLOAT);
+    },
+    and(out, a, b) {
+      for (let i = 0; i < out.length; i++) out[i] = a[i] & b[i];
+    },
+    or(out, a, b) {
+      for (let i = 0; i < out.length; i++) out[i] = a[i] | b[i];
+    },
+    xor(out, a, b) {
+      for (let i = 0; i < out.length; i++) out[i] = a[i] ^ b[i];
+    },
+    shift_right(out, a, b) {
+      for (let i = 0; i < out.length; i++) out[i] = a[i] >>> b[i];
+    },
   },
 };

@@ -3,7 +3,7 @@
 import { BLOCK, NAN_BITS, VERSION } from "./constants.js";
 import { ELEMENTWISE, maximum } from "./elementwise.js";
 import { Multiplier } from "./matmul.js";
-import { View, sizeOf } from "./view.js";
+import { sizeOf, View } from "./view.js";
 
 export const ARRAYS = { float32: Float32Array, int32: Int32Array };
 const CHUNK = 4096; // elements that are read at a time, so that a strided operand is never copied whole
@@ -28,12 +28,13 @@ export class Interpreter {
   /**
    * Run a graph and add each output to its total.
    *
-   * @param {object} graph The parsed result of `Graph.to_bytes`.
+   * @param {{version: number, nodes: any[], outputs: Record<string, any>}} graph The parsed result of `Graph.to_bytes`.
    * @param {Map<string, Float32Array | Int32Array>} inputs The inputs that are not frozen, in row-major order.
    * @param {Map<string, Float32Array | Int32Array>} totals An array for each output, which is changed in place.
    */
   accumulate(graph, inputs, totals) {
-    if (graph.version !== VERSION) throw new Error(`The job needs version ${graph.version} of the arithmetic. Reload the page.`);
+    if (graph.version !== VERSION)
+      throw new Error(`The job needs version ${graph.version} of the arithmetic. Reload the page.`);
     const lastReaders = findLastReaders(graph);
     const results = new Map();
     const open = ([source, shape, strides, offset]) => new View(results.get(source), shape, strides, offset);
@@ -54,15 +55,32 @@ export class Interpreter {
   #compute({ operator, dtype, shape, value = 0 }, operands) {
     const out = new ARRAYS[dtype](sizeOf(shape));
     switch (operator) {
-      case "constant": new Int32Array(out.buffer).fill(value); break;
-      case "range": for (let i = 0; i < out.length; i++) out[i] = i; break;
-      case "sum": reduce(out, operands[0], dtype === "float32" ? sumFloats : sumIntegers); break;
-      case "max": reduce(out, operands[0], largest); break;
-      case "matmul": this.#multiplier.multiply(out, ...operands); break;
-      case "concat": concat(out, operands, sizeOf(shape.slice(0, value))); break;
-      case "gather": gather(out, ...operands); break;
-      case "scatter_add": scatterAdd(out, ...operands); break;
-      default: map(out, operands, ELEMENTWISE[dtype][operator]);
+      case "constant":
+        new Int32Array(out.buffer).fill(value);
+        break;
+      case "range":
+        for (let i = 0; i < out.length; i++) out[i] = i;
+        break;
+      case "sum":
+        reduce(out, operands[0], dtype === "float32" ? sumFloats : sumIntegers);
+        break;
+      case "max":
+        reduce(out, operands[0], largest);
+        break;
+      case "matmul":
+        this.#multiplier.multiply(out, ...operands);
+        break;
+      case "concat":
+        concat(out, operands, sizeOf(shape.slice(0, value)));
+        break;
+      case "gather":
+        gather(out, ...operands);
+        break;
+      case "scatter_add":
+        scatterAdd(out, ...operands);
+        break;
+      default:
+        map(out, operands, ELEMENTWISE[dtype][operator]);
     }
     return out;
   }

@@ -10,7 +10,7 @@ const panelsOf = (rows) => Math.ceil(rows / PANEL_ROWS);
 const padded = (depth) => 4 * Math.ceil(depth / 4);
 const panelBytes = (depth) => PANEL_ROWS * (2 * padded(depth) + 4 * Math.ceil(depth / BLOCK));
 
-/** Multiplies matrices. Its memory is a stack: quantized frozen weights at the bottom, one product's data above them. */
+/** Multiplies matrices. Its memory is a stack: quantized frozen weights at the bottom, one product's data on top. */
 export class Multiplier {
   #kernels;
   #top = 0;
@@ -18,7 +18,7 @@ export class Multiplier {
 
   /**
    * @param {BufferSource} wasm The assembled matmul.wat.
-   * @param {Iterable<Float32Array | Int32Array>} frozen Arrays that never change, and are therefore quantized only once.
+   * @param {Iterable<Float32Array | Int32Array>} frozen Arrays that never change, and so are quantized only once.
    */
   static async create(wasm, frozen) {
     const { instance } = await WebAssembly.instantiate(wasm, { constants: { BLOCK, LEVELS, MIN_PEAK } });
@@ -30,7 +30,10 @@ export class Multiplier {
     this.#frozen = new Map(Array.from(frozen, (values) => [values, new Map()]));
   }
 
-  /** Fill `out` (batch, m, n) with the dot products of the rows of the views `left` (batch, m, k) and `right` (batch, n, k). */
+  /**
+   * Fill `out` (batch, m, n) with the dot products of the rows of two views:
+   * `left` (batch, m, k) and `right` (batch, n, k).
+   */
   multiply(out, left, right) {
     const [batch, rows, depth] = left.shape;
     const columns = right.shape[1];
@@ -45,7 +48,15 @@ export class Multiplier {
       for (let first = 0; first < rows; first += STRIP_ROWS) {
         const count = Math.min(STRIP_ROWS, rows - first);
         const panels = leftAddress + panelsOf(first) * panelBytes(depth);
-        this.#kernels.multiply(panels, panelsOf(count), rightAddress, panelsOf(columns), padded(depth), panelBytes(depth), strip.byteOffset);
+        this.#kernels.multiply(
+          panels,
+          panelsOf(count),
+          rightAddress,
+          panelsOf(columns),
+          padded(depth),
+          panelBytes(depth),
+          strip.byteOffset,
+        );
         for (let row = 0; row < count; row++) {
           out.set(strip.subarray(row * stride, row * stride + columns), (matrix * rows + first + row) * columns);
         }

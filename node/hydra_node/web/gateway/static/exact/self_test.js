@@ -8,7 +8,7 @@ import { sizeOf } from "./view.js";
  * Run the known graphs, and throw unless every output has its known digest.
  *
  * @param {import("./interpreter.js").Interpreter} interpreter
- * @param {object[]} vectors The parsed vectors.json.
+ * @param {{name: string, graph: any, inputs: any, digests: any}[]} vectors The parsed vectors.json.
  */
 export function selfTest(interpreter, vectors) {
   for (const vector of vectors) {

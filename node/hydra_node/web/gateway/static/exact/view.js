@@ -45,7 +45,8 @@ export class View {
     if (this.#steps.length === 1 && this.#steps[0] === 1) {
       return this.values.subarray(this.offset + start, this.offset + start + count);
     }
-    if (this.#scratch?.length !== count) this.#scratch = new this.values.constructor(count);
+    const SameArray = /** @type {Float32ArrayConstructor | Int32ArrayConstructor} */ (this.values.constructor);
+    if (this.#scratch?.length !== count) this.#scratch = new SameArray(count);
     this.copy(start, count, this.#scratch, 0);
     return this.#scratch;
   }

@@ -1,0 +1,23 @@
+// What the data form and the list of submissions both show.
+
+import { h } from "./dom.js";
+
+/** Format the local time that is `seconds` from now. */
+export function moment(seconds) {
+  return new Date(Date.now() + 1000 * seconds).toLocaleString([], { dateStyle: "medium", timeStyle: "short" });
+}
+
+export function preview(item, index) {
+  return item.thumbnail ? h("img", { src: item.thumbnail, alt: `Photo ${index + 1}` }) : h("div", {}, item.text);
+}
+
+/** Return a table of `groups`, with a last column whose cells `describe` makes. One group is not worth a table. */
+export function groupTable(caption, groups, heading, describe) {
+  if (groups.length < 2) return "";
+  const head = ["Group", "Sponsor has", heading].map((name) => h("th", { scope: "col" }, name));
+  const rows = groups.map((each) => {
+    const name = h("th", { scope: "row" }, each.group);
+    return h("tr", {}, name, h("td", {}, String(each.reference)), h("td", {}, describe(each)));
+  });
+  return h("table", {}, h("caption", {}, caption), h("thead", {}, h("tr", {}, head)), h("tbody", {}, rows));
+}
