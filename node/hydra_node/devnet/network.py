@@ -16,7 +16,7 @@ from filelock import FileLock, Timeout
 from hydra_node.chain.amounts import HYDRA_TOKEN
 from hydra_node.devnet import chains, network_file, services, workers
 from hydra_node.errors import HydraError
-from hydra_node.system import supervisor
+from hydra_node.system import extras, supervisor
 from hydra_node.system.filesystem import private_directory, write_private
 
 DEFAULT_PORT = 8545
@@ -62,6 +62,13 @@ class _Settings(msgspec.Struct, frozen=True):
     block_time: int = 1
     trainers: int | None = None
 
+    def needed_extras(self) -> Iterator[extras.Extra]:
+        """Yield the extras that the devnet's processes import. Each would report a missing one only in its log."""
+        if self.trainers is not None:
+            yield extras.Extra.VALIDATOR
+        if self.chain == "embedded":
+            yield extras.Extra.DEVNET
+
 
 @dataclass(frozen=True, slots=True)
 class Devnet:
@@ -105,7 +112,7 @@ class Devnet:
 
         Raises:
             HydraError: An argument is invalid or contradicts the existing chain, another command is starting or
-                stopping this devnet, or a process failed to start. `down` stops those that did.
+                stopping this devnet, an extra is missing, or a process failed to start. `down` stops those that did.
         """
         public = _public_address(share) if share else ""
         with self._locked():
@@ -116,6 +123,7 @@ class Devnet:
             if public and settings.block_time == 0:
                 # Each block is at least a second later than its parent, so anybody could advance time by transacting.
                 raise HydraError("a devnet with --block-time 0 cannot be shared", remedy="restart it with another")
+            extras.require(*settings.needed_extras())
             url = self._chain_up(settings, port)
             peer = self._peer_up(public, listen or "127.0.0.1:0")
             network_file.write(self.folder, url, (peer,))

@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 
 from hydra_node.compute.exact import self_test
+from hydra_node.devnet.network import Devnet
 from hydra_node.errors import HydraError
 from hydra_node.system import extras
 from hydra_validator.validator import Validator
@@ -48,11 +49,12 @@ def test_the_base_roles_import_without_any_extra() -> None:
     assert result.stdout.endswith('pip install ".[sponsor]"\n')
 
 
-def test_one_command_installs_all_that_is_missing(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_devnet_names_all_that_it_lacks_at_once(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(sys.modules, "sklearn", None)
     monkeypatch.setitem(sys.modules, "eth", None)
     with pytest.raises(HydraError, match=r'sklearn.*pip install "\.\[validator,devnet\]"'):
-        extras.require("sponsor", "validator", "devnet")
+        Devnet(tmp_path).up(trainers=2)
+    assert Devnet(tmp_path).status() is None
 
 
 def test_a_folder_with_the_name_of_a_library_does_not_count(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
