@@ -30,6 +30,7 @@ except HydraError as error:
     print(error)
 """
 BASE_PACKAGES = (
+    "client",
     "cli.commands",
     "roles.trainer",
     "roles.contributor",
