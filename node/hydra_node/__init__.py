@@ -30,6 +30,7 @@ from typing import TYPE_CHECKING, Any
 from hydra_node.system import extras
 
 if TYPE_CHECKING:
+    from hydra_node import events as events
     from hydra_node.client.account import Balance as Balance
     from hydra_node.client.campaigns import Campaign as Campaign
     from hydra_node.client.campaigns import CampaignStatus as CampaignStatus
@@ -55,6 +56,8 @@ if TYPE_CHECKING:
     from hydra_node.swarm.huggingface import train as train
     from hydra_node.swarm.job import SwarmJob as SwarmJob
     from hydra_node.swarm.member import Swarm as Swarm
+    from hydra_node.web.gateway.service import GatewayOptions as GatewayOptions
+    from hydra_node.web.gateway.service import run_gateway as run_gateway
 
 _MODULES = {
     "AdamWSpec": "compute.spec",
@@ -66,6 +69,7 @@ _MODULES = {
     "Config": "client.config",
     "Dataset": "client.datasets",
     "ExactTrainer": "compute.exact_trainer",
+    "GatewayOptions": "web.gateway.service",
     "HydraError": "errors",
     "Job": "client.jobs",
     "JobRequest": "client.requests",
@@ -80,6 +84,7 @@ _MODULES = {
     "Swarm": "swarm.member",
     "SwarmJob": "swarm.job",
     "TrainingOptions": "roles.sponsor.options",
+    "run_gateway": "web.gateway.service",
     "seeded": "compute.exact.seeding",
     "train": "swarm.huggingface",
 }

@@ -524,6 +524,14 @@ class Done(Event, frozen=True):
     claimed_wei: int
 
 
+class GatewayStarted(Event, frozen=True, tag="gateway"):
+    """A gateway serves its page at `url`, and its node at the multiaddr `peer`."""
+
+    url: str
+    port: int
+    peer: str
+
+
 class GatewayResult(Event, frozen=True):
     """How a job's pay was divided, and the samples that the gateway `computed`, `delegated` and `checked`."""
 

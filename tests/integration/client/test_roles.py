@@ -83,10 +83,10 @@ def test_one_script_plays_every_role(homes: list[Path], tmp_path: Path) -> None:
         with tom.train(job.number, stake=100) as trainer:
             seen = list(job.watch())
             (done,) = [event for event in trainer.watch() if isinstance(event, events.Done)]
+        assert job.verify()
     assert [event.steps for event in seen if isinstance(event, events.Progress)][-1] == 20
     assert done.claimed_wei == done.samples * job.status().rate_per_sample_wei > 0
     assert job.export(tmp_path / "model").metrics["after"]["accuracy"] > 0.5
-    assert job.verify()
     assert [each.state for each in (*ada.campaigns(), *ada.jobs())] == ["settled", "settled"]
     with pytest.raises(HydraError, match="not found"):
         ada.job(campaign.number)

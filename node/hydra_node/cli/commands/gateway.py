@@ -1,15 +1,11 @@
 """`hydra-node gateway`: serve the public page through which browsers contribute."""
 
-import asyncio
 from pathlib import Path
 from typing import Annotated
 
 import segno
 import typer
-from aiohttp.web import AbstractRouteDef
 
-from hydra_node.chain.amounts import ETHER
-from hydra_node.chain.enums import Role
 from hydra_node.cli.console.client_options import (
     WorkerNodeOptions,
     open_client,
@@ -18,23 +14,8 @@ from hydra_node.cli.console.options import (
     reject_without,
 )
 from hydra_node.cli.console.output import InteractiveOutput
-from hydra_node.client.account import confirm_stake, positive_amount
-from hydra_node.client.node import Node
-from hydra_node.client.registry import Registration
-from hydra_node.client.training import ProgressLines
-from hydra_node.events import Listener
-from hydra_node.p2p.host import Host, parse_listen
-from hydra_node.p2p.tasks import race
-from hydra_node.roles.trainer.options import TrainerOptions
-from hydra_node.roles.trainer.scheduler import train
-from hydra_node.web.gateway.budget import Cost
-from hydra_node.web.gateway.compute import ComputeOptions, ComputeService
-from hydra_node.web.gateway.data import DataApi
-from hydra_node.web.gateway.payouts import Payouts, ledger_folder
-from hydra_node.web.gateway.relayer import Relayer
-from hydra_node.web.gateway.server import Gateway, link, load_certificate
-
-MIN_PAYOUT = "0.001"
+from hydra_node.events import GatewayStarted
+from hydra_node.web.gateway.service import MIN_PAYOUT, GatewayOptions, run_gateway
 
 
 def gateway(
@@ -65,45 +46,23 @@ def gateway(
     """
     if not (stake or job):
         reject_without(context, "--stake", "commission", "check_rate")
-    if public_url and not public_url.startswith(("http://", "https://")):
-        raise typer.BadParameter("expected a URL such as https://hydra.example.org", param_hint="--public-url")
-    if ":" not in web:
-        raise typer.BadParameter("expected HOST:PORT, such as 0.0.0.0:8480", param_hint="--web")
-    address, port = parse_listen(web)
-    tls = load_certificate(certificate, key)
-    session = open_client(output, options).session
-    node = Node(session)
-    client = session.connect(signing=True, daemon=True)
-    budget = Cost(client.currency.parse(relay_budget), round(gas_budget * ETHER.unit), disk_budget * 2**20)
-    least = positive_amount(min_payout, client.currency) if min_payout else client.currency.at_least(MIN_PAYOUT)
-    wei = confirm_stake(session, client, Role.TRAINER, stake)
-    terms = ComputeOptions(round(100 * commission), check_rate)
-    ledgers = ledger_folder(client, node.folder)
-    log = ProgressLines(output.report, client.currency)
-
-    async def work(host: Host, compute: ComputeService, me: Registration) -> None:
-        trainer = TrainerOptions(node.folder / "training", job or None, wei, follow=not job, remote=compute)
-        if wei or job:
-            await train(host, client, trainer, log.report, lambda jobs: me.update(attending=tuple(jobs)))
-        await asyncio.Event().wait()
-
-    async def serve(_report: Listener) -> None:
-        async with (
-            node.exclusive(client, keys=True) as (host, me),
-            Relayer(host, client, budget, campaign).running() as relayer,
-        ):
-            payouts = Payouts(client, host.ipfs, str(host.peer_id), ledgers, min_payout=least, report=log.report)
-            compute = ComputeService(client, ledgers, terms, payouts.certified_samples)
-            routes: list[AbstractRouteDef] = [*DataApi(relayer).routes(), *compute.routes()]
-            server = Gateway(routes, public_url=public_url, behind_proxy=behind_proxy)
-            async with server.running(address, port, tls) as chosen:
-                url = public_url or link(address, chosen, secure=tls is not None)
-                if not output.as_json:
-                    segno.make_qr(url).terminal(compact=True)
-                text = f"press Ctrl-C to stop; the gateway is at {url}"
-                if "://127." in url or "://[::1]" in url:
-                    text += f"\nonly this computer can open it; for phones, pass --web 0.0.0.0:{chosen}"
-                output.event("gateway", text, url=url, port=chosen, peer=str(host.address))
-                await race(work(host, compute, me), payouts.run())
-
-    session.start(serve, daemon=client).wait()
+    settings = GatewayOptions(
+        web=web,
+        public_url=public_url,
+        behind_proxy=behind_proxy,
+        certificate=certificate,
+        key=key,
+        relay_budget=relay_budget,
+        gas_budget=gas_budget,
+        disk_budget=disk_budget,
+        campaigns=campaign,
+        stake=stake,
+        job=job or None,
+        commission=commission,
+        check_rate=check_rate,
+        min_payout=min_payout,
+    )
+    with run_gateway(open_client(output, options), settings) as serving:
+        for event in serving.watch():
+            if isinstance(event, GatewayStarted) and not output.as_json:
+                segno.make_qr(event.url).terminal(compact=True)

@@ -1,0 +1,120 @@
+"""A whole gateway: the page, the relayer of submissions, and a trainer that shares its work with browsers."""
+
+import asyncio
+from collections.abc import Sequence
+from dataclasses import dataclass
+from pathlib import Path
+
+from aiohttp.web import AbstractRouteDef
+
+from hydra_node.chain.amounts import ETHER
+from hydra_node.chain.enums import Role
+from hydra_node.client.account import Amount, confirm_stake, positive_amount
+from hydra_node.client.client import Client
+from hydra_node.client.node import Node
+from hydra_node.client.operation import Operation
+from hydra_node.client.registry import Registration
+from hydra_node.client.training import ProgressLines
+from hydra_node.errors import InvalidOptionError
+from hydra_node.events import GatewayStarted, Listener
+from hydra_node.p2p.host import Host, parse_listen
+from hydra_node.p2p.tasks import race
+from hydra_node.roles.trainer.options import TrainerOptions
+from hydra_node.roles.trainer.scheduler import train
+from hydra_node.web.gateway.budget import Cost
+from hydra_node.web.gateway.compute import ComputeOptions, ComputeService
+from hydra_node.web.gateway.data import DataApi
+from hydra_node.web.gateway.payouts import Payouts, ledger_folder
+from hydra_node.web.gateway.relayer import Relayer
+from hydra_node.web.gateway.server import Gateway, link, load_certificate
+
+MIN_PAYOUT = "0.001"
+
+
+@dataclass(frozen=True, kw_only=True)
+class GatewayOptions:
+    """Where a gateway serves, and what it may spend on its visitors.
+
+    Attributes:
+        web: HOST:PORT of the page; "0.0.0.0:8480" for other devices.
+        public_url: The URL that browsers use, if it has a DNS name or a proxy.
+        behind_proxy: Whether to trust a proxy's X-Forwarded-For.
+        certificate: A PEM certificate chain, to serve HTTPS, with its private `key`.
+        relay_budget: The limit on a day's fees plus open bonds, in tokens.
+        gas_budget: The limit on a day's gas, in ether.
+        disk_budget: The limit on the stored submissions, in MiB.
+        campaigns: Pay only for these. Default: all.
+        stake: Stake this much in total, and train jobs with the browsers' help.
+        job: Train only this job.
+        commission: The percentage of the browsers' pay to keep.
+        check_rate: The lowest fraction of their results to recompute.
+        min_payout: The smallest pay to transfer. Default: 0.001 tokens.
+    """
+
+    web: str = "127.0.0.1:8480"
+    public_url: str = ""
+    behind_proxy: bool = False
+    certificate: Path | None = None
+    key: Path | None = None
+    relay_budget: Amount = 100
+    gas_budget: float = 0.1
+    disk_budget: int = 2048
+    campaigns: Sequence[int] = ()
+    stake: Amount = ""
+    job: int | None = None
+    commission: float = 50.0
+    check_rate: float = 0.0
+    min_payout: Amount = ""
+
+    def __post_init__(self) -> None:
+        if self.public_url and not self.public_url.startswith(("http://", "https://")):
+            raise InvalidOptionError("invalid --public-url", expected="a URL such as https://hydra.example.org")
+        if ":" not in self.web:
+            raise InvalidOptionError("invalid --web", expected="HOST:PORT, such as 0.0.0.0:8480")
+        if not (0 <= self.commission <= 100 and 0 <= self.check_rate <= 1):
+            raise InvalidOptionError("invalid terms", expected="a commission up to 100, and a check rate up to 1")
+
+
+def run_gateway(client: Client, options: GatewayOptions) -> Operation[None]:
+    """Start a gateway in the background, through which browsers give data and compute until it is canceled.
+
+    The client's wallet pays the visitors' fees, bonds and gas. The event `GatewayStarted` has the page's URL.
+    """
+    address, port = parse_listen(options.web)
+    tls = load_certificate(options.certificate, options.key)
+    session = client.session
+    node = Node(session)
+    chain = session.connect(signing=True, daemon=True)
+    currency = chain.currency
+    tokens = currency.parse(str(options.relay_budget))
+    budget = Cost(tokens, round(options.gas_budget * ETHER.unit), options.disk_budget * 2**20)
+    least = positive_amount(options.min_payout, currency) if options.min_payout else currency.at_least(MIN_PAYOUT)
+    stake = confirm_stake(session, chain, Role.TRAINER, options.stake)
+    terms = ComputeOptions(round(100 * options.commission), options.check_rate)
+    ledgers = ledger_folder(chain, node.folder)
+
+    async def work(host: Host, compute: ComputeService, me: Registration, report: Listener) -> None:
+        trainer = TrainerOptions(node.folder / "training", options.job, stake, follow=not options.job, remote=compute)
+        if stake or options.job:
+            lines = ProgressLines(report, currency)
+            await train(host, chain, trainer, lines.report, lambda jobs: me.update(attending=tuple(jobs)))
+        await asyncio.Event().wait()
+
+    async def serve(report: Listener) -> None:
+        async with (
+            node.exclusive(chain, keys=True) as (host, me),
+            Relayer(host, chain, budget, options.campaigns).running() as relayer,
+        ):
+            payouts = Payouts(chain, host.ipfs, str(host.peer_id), ledgers, min_payout=least, report=report)
+            compute = ComputeService(chain, ledgers, terms, payouts.certified_samples)
+            routes: list[AbstractRouteDef] = [*DataApi(relayer).routes(), *compute.routes()]
+            server = Gateway(routes, public_url=options.public_url, behind_proxy=options.behind_proxy)
+            async with server.running(address, port, tls) as chosen:
+                url = options.public_url or link(address, chosen, secure=tls is not None)
+                text = f"press Ctrl-C to stop; the gateway is at {url}"
+                if "://127." in url or "://[::1]" in url:
+                    text += f"\nonly this computer can open it; for phones, pass --web 0.0.0.0:{chosen}"
+                report(GatewayStarted(text, url, chosen, str(host.address)))
+                await race(work(host, compute, me, report), payouts.run())
+
+    return session.start(serve, daemon=chain)
