@@ -116,7 +116,7 @@ class Member:
         self.wake_at = replica.heartbeat_at
         if replica.proposer is not None:
             slot = replica.proposer.slot
-            self.heartbeats.repair(slot.log, now)
+            self.heartbeats.repair(slot, now)
             self.wake_at = min(self.wake_at, slot.wake_at, replica.proposer.wake_at, detector.wake_at)
 
     def _drain(self, now: float) -> None:

@@ -5,8 +5,7 @@ from collections.abc import Callable, Iterable
 import msgspec
 import numpy as np
 
-from hydra_node.allreduce.consensus.drafting import build_record
-from hydra_node.allreduce.consensus.proposer import Proposal, Proposer
+from hydra_node.allreduce.consensus.proposer import Proposal, Proposer, build_record
 from hydra_node.allreduce.consensus.slot import Slot
 from hydra_node.allreduce.core.context import SignedContribution
 from hydra_node.allreduce.core.events import Contributed, Sum
@@ -41,7 +40,7 @@ def equivocate(first: int) -> type[Member]:
                 done = Contributed(
                     signed.step, signed.ranges, work, measure(opposite, len(opposite)), signed.commitment.state
                 )
-                signed = sign_contribution(self.context, done, 0.0)
+                signed = sign_contribution(self.context, done, wait_seconds=0.0, send_seconds=0.0)
             super()._send_shards(signed, owner, pieces)
 
     return _member(slot=Equivocate)

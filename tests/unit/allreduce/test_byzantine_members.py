@@ -8,8 +8,7 @@ import msgspec
 import pytest
 
 from hydra_node.allreduce.consensus.proposer import Proposal, Proposer
-from hydra_node.allreduce.consensus.slot import MAX_BALLOTS, Slot
-from hydra_node.allreduce.consensus.validity import Removal
+from hydra_node.allreduce.consensus.slot import MAX_BALLOTS, Removal, Slot
 from hydra_node.allreduce.core import messages as msg
 from hydra_node.allreduce.core.events import Action, Contributed, Event, Send, SnapshotTaken, Tick
 from hydra_node.allreduce.core.record import Ranges, Record, StepRecord

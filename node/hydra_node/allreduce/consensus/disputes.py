@@ -12,7 +12,7 @@ from typing import NamedTuple
 import msgspec
 from blake3 import blake3
 
-from hydra_node.allreduce.core.context import Context
+from hydra_node.allreduce.consensus.slot import Slot
 from hydra_node.allreduce.core.contribution_buffer import BufferedContribution
 from hydra_node.allreduce.core.messages import ContributionRequest, Shard, ShardReceipt
 from hydra_node.allreduce.core.record import StepRecord, count_samples
@@ -39,9 +39,10 @@ class Disputes:
         suspects: Owners that may have used up the checks with omissions that they then withdrew, to hide others.
     """
 
-    def __init__(self, context: Context, current: Reduction) -> None:
+    def __init__(self, slot: Slot, current: Reduction) -> None:
         self.suspects: list[str] = []
-        self._context = context
+        self._slot = slot
+        self._context = slot.context
         self._reduction = current
         self._is_open = True
         self._requested_at: dict[str, float] = {}
@@ -56,7 +57,7 @@ class Disputes:
         omitted = [
             peer
             for peer in current.plan.participants
-            if peer not in draft.contributors and not context.should_remove(peer)
+            if peer not in draft.contributors and not self._slot.should_remove(peer)
             if count_samples(draft.ranges.get(peer, ()))
         ]
         computed = [peer for peer in omitted if peer in current.reports and current.reports[peer].telemetry is not None]

@@ -9,20 +9,32 @@ import operator
 from collections import Counter
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field
+from typing import TypeVar
 
 from hydra_node.allreduce.consensus.acceptor import MAX_ATTEMPT_GAP
 from hydra_node.allreduce.consensus.disputes import MAX_UNPROVEN_RETRIES, Disputes
-from hydra_node.allreduce.consensus.drafting import build_record
-from hydra_node.allreduce.consensus.slot import Slot
-from hydra_node.allreduce.consensus.validity import Removal
-from hydra_node.allreduce.core import aliases
+from hydra_node.allreduce.consensus.slot import Removal, Slot
 from hydra_node.allreduce.core import record as records
 from hydra_node.allreduce.core.context import Context
 from hydra_node.allreduce.core.events import RequestPlan
-from hydra_node.allreduce.core.messages import Accept, Plan, Prepare, Promise, Report, Resend, Status
-from hydra_node.allreduce.core.record import Ranges, Record, StepRecord, View, ViewRecord
+from hydra_node.allreduce.core.log import Log
+from hydra_node.allreduce.core.messages import (
+    Accept,
+    Plan,
+    Prepare,
+    Promise,
+    Report,
+    Resend,
+    ShardReceipt,
+    Status,
+    shorten_ids,
+)
+from hydra_node.allreduce.core.record import Ranges, Record, StepRecord, View, ViewRecord, count_samples
 from hydra_node.allreduce.reduction import Reduction
+from hydra_node.allreduce.tensor import vectors
 from hydra_node.batching.telemetry import MAX_SECONDS
+
+T = TypeVar("T")
 
 MAX_ATTEMPT_JUMP = MAX_ATTEMPT_GAP // 16
 """Small enough that an acceptor that missed some attempts still finds the next one plausible."""
@@ -136,7 +148,7 @@ class Proposer:
 
     def _is_leader(self) -> bool:
         earlier = self.view.members[: self.rank]
-        return all(self.context.should_remove(peer) for peer in earlier)
+        return all(self.slot.should_remove(peer) for peer in earlier)
 
     def _count_alive(self) -> int:
         """Count the live voters, including a stand-in in a two-member view (`Replica.stands_in`)."""
@@ -188,7 +200,7 @@ class Proposer:
         if proposal.plan is not None or (planned and all(each.voted is None for each in promises)):
             return True
         deadline = proposal.started + self.context.options.min_timeout
-        silent = self.context.down | self.context.faulty_proposers
+        silent = self.context.down | self.slot.faulty_proposers
         if now >= deadline or all(peer in proposal.promises for peer in self.view.members if peer not in silent):
             return True
         self.wake_at = min(self.wake_at, deadline)
@@ -228,7 +240,7 @@ class Proposer:
         """Build the next view if any peer is down, leaving, banned or joining."""
         context = self.context
         view = self.view
-        removed = {peer: self._removal_reason(peer).value for peer in view.members if context.should_remove(peer)}
+        removed = {peer: self._removal_reason(peer).value for peer in view.members if self.slot.should_remove(peer)}
         joining = {
             peer: incarnation
             for peer, incarnation in context.joining.items()
@@ -253,7 +265,7 @@ class Proposer:
     def _removal_reason(self, peer: str) -> Removal:
         if self.context.is_banned(peer):
             return Removal.BANNED
-        if peer in self.context.faulty_proposers:
+        if peer in self.slot.faulty_proposers:
             return Removal.INVALID_PROPOSAL
         return Removal.LEFT if peer in self.context.leaving else Removal.DOWN
 
@@ -302,7 +314,7 @@ class Proposer:
         self._send(members, Accept(**self.slot.fence(proposal.attempt), record=record))
 
     def _send(self, to: Iterable[str], message: Plan | Accept) -> None:
-        self.context.send(to, aliases.shorten(message, self.view))
+        self.context.send(to, shorten_ids(message, self.view))
 
     # timeouts and retries
 
@@ -337,7 +349,7 @@ class Proposer:
         draft = proposal.draft = proposal.draft or build_record(self.context, current, self.slot.log)
         if draft is None:
             return
-        disputes = proposal.disputes = proposal.disputes or Disputes(self.context, current)
+        disputes = proposal.disputes = proposal.disputes or Disputes(self.slot, current)
         current.confirm(draft.contributors)
         delay = disputes.drive(draft, now) if self.context.options.grace else None
         if delay is not None:
@@ -378,3 +390,103 @@ class Proposer:
             self._begin(now)
         else:
             self.wake_at = min(self.wake_at, deadline)
+
+
+# drafting a step
+
+
+def build_record(context: Context, current: Reduction, log: Log) -> StepRecord | None:
+    """Choose the step's contributors, weights and clip factors; return None if the size or state is unknown.
+
+    Each owner sees only one shard of a contribution, so the leader compares their receipts to judge the whole. It is
+    included if it reached all its owners with the same digest, is finite, has the common size and was computed from
+    the common state.
+    """
+    arrived, rejected = _arrived(current, log.view)
+    if context.policy.trusts_state_of_peers():
+        reported = (report.state_digest for report in current.reports.values() if report.state_digest)
+        state = _most_common(reported, context.state_digest)
+    elif context.synced:
+        state = context.state_digest
+    else:
+        return None
+    size = context.constraints.size if context.constraints is not None else 0
+    reported_sizes = (held.size for report in current.reports.values() for held in report.received)
+    size = size or _most_common(reported_sizes, log.size)
+    if size == 0:
+        return None
+    for peer in list(arrived):
+        reason = _objection(context, current.plan, arrived[peer], state, size)
+        if reason:
+            rejected[peer] = reason
+            del arrived[peer]
+    signed = list(arrived.values())
+    samples = tuple(received.samples for received in signed)
+    norms = tuple(received.norm for received in signed)
+    return StepRecord(
+        swarm=context.swarm,
+        height=log.height,
+        view=log.view.number,
+        attempt=current.plan.attempt,
+        step=log.step,
+        members=log.view.members,
+        incarnations=log.view.incarnations,
+        ranges=dict(current.plan.ranges),
+        size=size,
+        codec=context.options.codec,
+        contributors=tuple(arrived),
+        samples=samples,
+        norms=norms,
+        clip_factors=vectors.clip_factors(norms, samples, context.options.clip_slack),
+        contribution_digests=tuple(received.digest for received in signed),
+        contribution_signatures=tuple(received.signature for received in signed),
+        attachments=tuple(received.attachment for received in signed),
+        rejected=rejected,
+        owners=current.plan.owners,
+        shares=current.plan.shares,
+        state_digest=state,
+        previous_digest=log.head,
+    )
+
+
+def _objection(context: Context, plan: Plan, receipt: ShardReceipt, state: bytes, size: int) -> str:
+    """Return why voters would refuse a step from `state` with this contribution, or an empty string."""
+    policy = context.policy
+    is_excused = not receipt.state and policy.accepts_unknown_state()
+    if receipt.state != state and not is_excused:
+        return "computed from a different state"
+    assigned = count_samples(plan.ranges.get(receipt.peer, ()))
+    if receipt.samples != assigned and not policy.accepts_partial_batches():
+        return "not the assigned number of samples"
+    return "" if receipt.size == size else "vector size mismatch"
+
+
+def _arrived(current: Reduction, view: View) -> tuple[dict[str, ShardReceipt], dict[str, str]]:
+    """Return a signed receipt per fully delivered contribution in view order, and the rejection reasons."""
+    tables = {owner: {held.peer: held for held in current.reports[owner].received} for owner in current.plan.owners}
+    arrived: dict[str, ShardReceipt] = {}
+    rejected: dict[str, str] = {}
+    for peer in view.members:
+        held = [table[peer] for table in tables.values() if peer in table]
+        faults = [received.fault for received in held if received.fault]
+        norm = math.sqrt(sum(received.squared_norm for received in held))
+        signed = next(filter(current.is_signed, held), None)
+        if faults:
+            rejected[peer] = faults[0][:64]
+        elif len({received.digest for received in held}) > 1:
+            rejected[peer] = "equivocation: two different contributions"
+        elif not math.isfinite(norm):
+            rejected[peer] = "values are not finite"
+        elif signed is None:
+            continue  # voters would remove the leader for proposing what an owner has forged
+        elif not norm / vectors.NORM_SLACK <= signed.norm < math.inf:
+            rejected[peer] = "the norm is larger than declared"
+        elif len(held) == len(tables):
+            arrived[peer] = signed
+    return arrived, rejected
+
+
+def _most_common(values: Iterable[T], default: T) -> T:
+    """Return the most frequent value, or `default` if it ties for first place or there are no values."""
+    counts = Counter(values)
+    return max((default, *counts), key=counts.__getitem__)

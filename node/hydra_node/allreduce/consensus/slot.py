@@ -8,19 +8,19 @@ Nothing here blocks: `receive` handles a message, `drive` does what has become p
 import logging
 import math
 from collections.abc import Iterable, Mapping
+from enum import StrEnum
 from typing import NamedTuple
 
-from hydra_node.allreduce.consensus import validity
 from hydra_node.allreduce.consensus.acceptor import Acceptor
 from hydra_node.allreduce.consensus.early_messages import EarlyMessages
-from hydra_node.allreduce.core import aliases, commit_proof
+from hydra_node.allreduce.core import commit_proof
 from hydra_node.allreduce.core import messages as msg
 from hydra_node.allreduce.core import record as records
 from hydra_node.allreduce.core.commit_proof import CommitProof
 from hydra_node.allreduce.core.context import Context, SignedContribution
 from hydra_node.allreduce.core.events import RequestContribution, Sum
 from hydra_node.allreduce.core.log import Entry, Log
-from hydra_node.allreduce.core.record import Range, Ranges, Record, StepRecord, ViewRecord
+from hydra_node.allreduce.core.record import Range, Ranges, Record, StepRecord, View, ViewRecord, validly_signed
 from hydra_node.allreduce.errors import InvalidRecordError
 from hydra_node.allreduce.reduction import ReduceSpec, Reduction, SignedSum, sum_message, unsigned_shards
 from hydra_node.allreduce.tensor import vectors
@@ -30,6 +30,15 @@ from hydra_node.allreduce.tensor.vectors import Vector
 log = logging.getLogger(__name__)
 
 MAX_BALLOTS = 64  # votes kept per sender
+
+
+class Removal(StrEnum):
+    """Why a view removes a member."""
+
+    BANNED = "banned"
+    DOWN = "gone"
+    INVALID_PROPOSAL = "invalid proposal"
+    LEFT = "left"
 
 
 class ProposedRecord(NamedTuple):
@@ -51,6 +60,7 @@ class Slot:
         self.staged: dict[bytes, tuple[Record, Vector]] = {}  # complete records and their results, by digest
         self.wanted = b""  # the digest of a record whose result must be fetched from a peer
         self.proposal: ProposedRecord | None = None
+        self.faulty_proposers: set[str] = set()
         self.wake_at = math.inf
         self._votes: dict[tuple[int, bytes], dict[str, bytes]] = {}  # signatures, by attempt and digest, then voter
         self._own_vote: msg.Vote | None = None
@@ -89,6 +99,12 @@ class Slot:
         # The votes of a majority are the commit proof. Nothing is applied without it.
         return self._committed()
 
+    def should_remove(self, peer: str) -> bool:
+        """Return whether `peer` should be excluded from the next view."""
+        context = self.context
+        is_going = peer in context.down or peer in context.leaving
+        return is_going or peer in self.faulty_proposers or context.is_banned(peer)
+
     # message handlers
 
     def receive(self, sender: str, message: msg.Fenced, now: float) -> None:
@@ -98,12 +114,12 @@ class Slot:
                 self._on_vote(sender, message)
             case msg.Value():
                 self._on_value(message)
-            case _ if self._is_stale(message.attempt) or sender in self.context.faulty_proposers:
+            case _ if self._is_stale(message.attempt) or sender in self.faulty_proposers:
                 return
             case msg.Plan():
-                self._on_plan(sender, aliases.expand(message, self.view), now)
+                self._on_plan(sender, msg.expand_ids(message, self.view), now)
             case msg.Accept():
-                self._on_accept(sender, aliases.expand(message, self.view), now)
+                self._on_accept(sender, msg.expand_ids(message, self.view), now)
             case msg.Prepare():
                 self._on_prepare(sender, message)
             case msg.Part():
@@ -149,9 +165,9 @@ class Slot:
 
     def _distrust(self, sender: str, reason: str) -> None:
         """Ignore a proposer for the rest of this slot, so that the next member in line takes over."""
-        if sender not in self.context.faulty_proposers:
+        if sender not in self.faulty_proposers:
             log.warning("invalid proposal for step %d from %s: %s", self.log.step, sender, reason)
-            self.context.faulty_proposers.add(sender)
+            self.faulty_proposers.add(sender)
 
     def _on_part(self, sender: str, part: msg.Part) -> None:
         """Store a part of the result, or set it aside if it has overtaken its plan."""
@@ -188,7 +204,7 @@ class Slot:
             return  # or any member could depose the leader by skipping `Prepare`
         awaits_result = isinstance(record, StepRecord) and not record.result_digest
         if awaits_result and self._lacks_plan(message.attempt):
-            self._early.add(sender, aliases.shorten(message, self.view), self.view.members)
+            self._early.add(sender, msg.shorten_ids(message, self.view), self.view.members)
             return
         if not self._admit_or_distrust(sender, record, message.attempt):
             return
@@ -217,7 +233,7 @@ class Slot:
             return False
         if isinstance(record, ViewRecord):
             return True
-        if not validity.is_faithful(self.context, record, attempt):
+        if not _is_faithful(self.context, record, attempt):
             self._distrust(sender, "it misstates its attempt, codec or contributions")
             return False
         return not self._reject_invalid(sender, record.ranges, record.size)
@@ -251,7 +267,7 @@ class Slot:
     def _may_follow(self, sender: str) -> bool:
         """Return whether all members ranked before `sender` are suspected here too: one bad link deposes no leader."""
         before = self.view.members[: self.view.members.index(sender)]
-        return sender == self.context.me or all(self.context.should_remove(peer) for peer in before)
+        return sender == self.context.me or all(self.should_remove(peer) for peer in before)
 
     def _on_vote(self, sender: str, vote: msg.Vote) -> None:
         """Count one vote per sender and attempt. The limit is per sender, so that junk displaces no other's vote."""
@@ -378,7 +394,7 @@ class Slot:
         if isinstance(record, StepRecord) and not record.result_digest:
             return
         digest = records.digest(record)
-        if digest not in self.staged or not validity.may_vote(self.context, self.log, record):
+        if digest not in self.staged or not _may_vote(self.context, self.log, record):
             return
         if not self.acceptor.vote(attempt, record):
             return
@@ -392,7 +408,7 @@ class Slot:
         if self.proposal is None or self.context.policy.trusts_state_of_peers():
             return
         attempt, record = self.proposal
-        if isinstance(record, StepRecord) and validity.state_differs(self.context, record):
+        if isinstance(record, StepRecord) and _state_differs(self.context, record):
             self._distrust(self.view.proposer(attempt), "it starts from another state")
 
     def outvoted_by(self) -> tuple[str, ...]:
@@ -403,7 +419,7 @@ class Slot:
         if self.proposal is None or not self.context.policy.trusts_state_of_peers():
             return ()
         attempt, record = self.proposal
-        if not isinstance(record, StepRecord) or not validity.state_differs(self.context, record):
+        if not isinstance(record, StepRecord) or not _state_differs(self.context, record):
             return ()
         voters = tuple(self._votes.get((attempt, records.digest(record)), ()))
         return voters if 2 * len(voters) >= len(self.view.members) else ()
@@ -496,3 +512,57 @@ class Slot:
 
     def _ballot(self, attempt: int, digest: bytes) -> bytes:
         return commit_proof.ballot(self.context.swarm, self.view.number, self.log.height, attempt, digest)
+
+
+# what a member checks before it votes
+
+
+def _is_faithful(context: Context, record: StepRecord, attempt: int) -> bool:
+    """Return whether a step belongs to `attempt`, and says only what its contributors signed or what follows from it.
+
+    This does not depend on the local state, so a proposer that fails it is certainly faulty.
+    """
+    is_reproposed = bool(record.result_digest)
+    if record.attempt > attempt or is_reproposed != (record.attempt < attempt):
+        return False
+    if record.codec != context.options.codec:
+        return False
+    if not record.has_assigned_samples() and not context.policy.accepts_partial_batches():
+        return False
+    signers = validly_signed(record, context.keys.verify, allow_unknown_state=context.policy.accepts_unknown_state())
+    return len(signers) == len(record.contributors) and record.is_clipped_correctly(context.options.clip_slack)
+
+
+def _state_differs(context: Context, record: StepRecord) -> bool:
+    """Return whether a step is known to start from another state than this member's."""
+    if not context.synced:
+        return False
+    is_unknown = not context.state_digest or not record.state_digest
+    if is_unknown and context.policy.accepts_unknown_state():
+        return False
+    return record.state_digest != context.state_digest
+
+
+def _may_vote(context: Context, log: Log, record: Record) -> bool:
+    """Return whether this member can vouch for a record now. It may be able to once it has applied the last step."""
+    if isinstance(record, ViewRecord):
+        return _may_vote_for_view(context, log.view, record)
+    if not context.policy.may_vote_for_step(is_synced=context.synced, is_finished=context.finished(log)):
+        return False
+    return (
+        context.may_start(record.step)
+        and not _state_differs(context, record)
+        and context.can_apply(log, record.ranges, record.size)
+    )
+
+
+def _may_vote_for_view(context: Context, view: View, record: ViewRecord) -> bool:
+    """Return whether a successor of `view` agrees with this member's options and ban list."""
+    banned = [peer for peer, reason in record.removed.items() if reason == Removal.BANNED]
+    return (
+        all(context.is_banned(peer) for peer in banned)
+        and not any(context.is_banned(peer) for peer in record.next.members)
+        and len(record.next.members) <= context.options.max_members
+        and record.next.epoch == view.epoch
+        and record.next.incarnation(context.me) in {None, view.incarnation(context.me), context.incarnation}
+    )

@@ -15,7 +15,7 @@ from hydra_node.allreduce.core.workload import UNCONSTRAINED, StepConstraints
 from hydra_node.allreduce.options import Options
 from hydra_node.allreduce.tensor.piece import Piece
 from hydra_node.allreduce.tensor.sharding import LinkSpeeds
-from hydra_node.batching.telemetry import MAX_SECONDS, Telemetry
+from hydra_node.batching.telemetry import Telemetry
 from hydra_node.errors import HydraError
 
 
@@ -52,7 +52,6 @@ class Context:
     # the workload
     synced: bool = True  # whether it has a state, and has applied the whole log
     state_digest: bytes = b""  # empty if unknown
-    is_state_confirmed: bool = True  # false from a snapshot until a committed step names the same state
     constraints: StepConstraints | None = UNCONSTRAINED  # on the next step; None if unknown
 
     # the peers
@@ -60,8 +59,6 @@ class Context:
     down: set[str] = field(default_factory=set)
     joining: dict[str, int] = field(default_factory=dict)  # the incarnations that await admission
     leaving: set[str] = field(default_factory=set)
-    distrusted: set[str] = field(default_factory=set)  # donors that served invalid data
-    faulty_proposers: set[str] = field(default_factory=set)  # at the current height
     telemetry: dict[str, Telemetry] = field(default_factory=dict)
     speeds: LinkSpeeds = field(default_factory=LinkSpeeds)
 
@@ -69,7 +66,6 @@ class Context:
     assignment: tuple[int, Mapping[str, Ranges]] | None = None  # the step and its plan
     requested: tuple[int, Ranges] | None = None  # what the workload was last asked to compute
     contribution: SignedContribution | None = None
-    send_seconds: float = 0.0  # the upload time of the latest contribution
 
     # the output
     actions: list[Action] = field(default_factory=list)
@@ -100,23 +96,10 @@ class Context:
         """The measured seconds that this member needs to send one vector; 0 if unknown."""
         return self.speeds.reported(self.me)
 
-    def measure_upload(self, now: float) -> None:
-        """Update `send_seconds` and `pace` from the acknowledgements of the current contribution."""
-        if self.contribution is not None:
-            seconds, elements = self.contribution.upload.measure(self.me, now, self.send_seconds)
-            # Zero if nothing was sent. Repeating an old time would keep a member idle after a single slow upload.
-            self.send_seconds = seconds
-            if elements:
-                self.speeds.report(self.me, min(MAX_SECONDS, seconds * len(self.contribution.vector) / elements))
-
     def finished(self, log: Log) -> bool:
         """Return whether the final step is committed."""
         extra = 0 if self.constraints is None else self.constraints.extra_steps
         return self.until is not None and log.step >= self.until + extra
-
-    def should_remove(self, peer: str) -> bool:
-        """Return whether `peer` should be excluded from the next view."""
-        return peer in self.down or peer in self.leaving or peer in self.faulty_proposers or self.is_banned(peer)
 
     def can_apply(self, log: Log, ranges: Mapping[str, Ranges], size: int = 0) -> bool:
         """Return whether a step with these ranges and result `size` (0 if unknown) satisfies the constraints."""

@@ -7,13 +7,14 @@ carries buffers that are sent in sequence without copying.
 import io
 import struct
 from collections.abc import Callable, Sequence
-from typing import Annotated, Self
+from typing import Annotated, Self, TypeVar
 
 import msgspec
 import numpy as np
+from msgspec.structs import replace
 
 from hydra_node.allreduce.core.log import Entry
-from hydra_node.allreduce.core.record import Commitment, Count, Ranges, Record, ShortBytes, StepRecord
+from hydra_node.allreduce.core.record import Commitment, Count, Ranges, Record, ShortBytes, StepRecord, View, ViewRecord
 from hydra_node.allreduce.errors import MalformedMessageError
 from hydra_node.allreduce.tensor import vectors
 from hydra_node.allreduce.tensor.codec import CODECS, Codec
@@ -327,10 +328,10 @@ def encode(message: Message, codec: Codec) -> tuple[bytes, Buffers]:
 
 def _encode(message: Message, codec: Codec) -> tuple[bytes, Buffers]:
     if isinstance(message, VectorMessage):
-        bare = msgspec.structs.replace(message, payload=EMPTY_PIECE)
+        bare = replace(message, payload=EMPTY_PIECE)
         return _encoder.encode(bare), (pack(message.payload.values, message.size, codec),)
     if isinstance(message, BytesMessage):
-        return _encoder.encode(msgspec.structs.replace(message, payload=())), message.payload
+        return _encoder.encode(replace(message, payload=())), message.payload
     return _encoder.encode(message), ()
 
 
@@ -365,9 +366,9 @@ def decode(body: bytes, payload: bytes | bytearray | memoryview, codec: Codec) -
         values = np.empty(count_packed(len(payload), message.start, message.size, codec), vectors.DTYPE)
         fill = make_unpacker(io.BytesIO(payload).readinto, codec)
         measured = measure(values, message.size, fill, norms=isinstance(message, Shard))
-        return msgspec.structs.replace(message, payload=measured)
+        return replace(message, payload=measured)
     if isinstance(message, BytesMessage):
-        return msgspec.structs.replace(message, payload=(memoryview(payload),))
+        return replace(message, payload=(memoryview(payload),))
     if payload:
         raise MalformedMessageError(f"unexpected payload in a {type(message).__name__} message")
     return message
@@ -426,3 +427,41 @@ def unpack_state(payload: Buffers) -> tuple[list[Entry], memoryview]:
     if at > len(data):
         raise MalformedMessageError(f"committed entries need {at} bytes, but the payload has {len(data)}")
     return entries, data[at:]
+
+
+# short names for peers
+
+Broadcast = TypeVar("Broadcast", bound=Plan | Accept)
+
+_LITERAL = "="
+"""Prefix of a peer ID that is not in the view."""
+
+
+def shorten_ids(message: Broadcast, view: View) -> Broadcast:
+    """Replace the peer IDs in a proposer's broadcast, of which they would be more than half, with aliases.
+
+    A member's alias is its index in the view, which sender and receiver share because these messages are fenced.
+    """
+    aliases = {peer: str(index) for index, peer in enumerate(view.members)}
+    return _rename(message, lambda peer: aliases.get(peer, _LITERAL + peer))
+
+
+def expand_ids(message: Broadcast, view: View) -> Broadcast:
+    """Invert `shorten_ids`. The result is as untrusted as the message."""
+    peers = {str(index): peer for index, peer in enumerate(view.members)}
+    return _rename(message, lambda alias: peers.get(alias, alias.removeprefix(_LITERAL)))
+
+
+def _rename(message: Broadcast, name: Callable[[str], str]) -> Broadcast:
+    def each(peers: tuple[str, ...]) -> tuple[str, ...]:
+        return tuple(map(name, peers))
+
+    if isinstance(message, Plan):
+        ranges = {name(peer): assigned for peer, assigned in message.ranges.items()}
+        return replace(message, participants=each(message.participants), owners=each(message.owners), ranges=ranges)
+    record = message.record
+    if isinstance(record, ViewRecord):
+        return replace(message, record=replace(record, next=replace(record.next, members=each(record.next.members))))
+    ranges = {name(peer): assigned for peer, assigned in record.ranges.items()}
+    lists = {field: each(getattr(record, field)) for field in ("members", "contributors", "owners")}
+    return replace(message, record=replace(record, ranges=ranges, **lists))

@@ -1,8 +1,6 @@
 """Catch-up by replicating the log from one donor."""
 
-import hashlib
 import math
-from collections.abc import Iterable
 
 import msgspec
 
@@ -10,6 +8,7 @@ from hydra_node.allreduce.core.context import Context
 from hydra_node.allreduce.core.log import Log
 from hydra_node.allreduce.core.messages import Status
 from hydra_node.allreduce.core.record import STAND_IN_VIEW
+from hydra_node.allreduce.recovery.state_transfer import StateTransfer, shuffle_peers
 
 MIN_TIMEOUT_HEARTBEATS = 4
 MAX_TIMEOUT_HEARTBEATS = 600
@@ -24,8 +23,9 @@ class Learner:
     results take to download, it catches up only when the swarm waits for it.
     """
 
-    def __init__(self, context: Context) -> None:
+    def __init__(self, context: Context, transfer: StateTransfer) -> None:
         self._context = context
+        self._transfer = transfer
         self._donor: str | None = None
         self._previous: str | None = None
         self._requested_at: float | None = None
@@ -74,7 +74,7 @@ class Learner:
         """
         context = self._context
         is_awaited = len(log.view.members) == STAND_IN_VIEW and context.me in log.view.members
-        is_trusted = context.policy.trusts_state_of_peers() or context.is_state_confirmed
+        is_trusted = context.policy.trusts_state_of_peers() or self._transfer.is_state_confirmed
         return context.synced and (is_trusted or is_awaited)
 
     def on_receiving(self, peer: str) -> None:
@@ -120,7 +120,7 @@ class Learner:
 
     def distrust(self, peer: str) -> None:
         """Permanently exclude a donor that sent invalid data."""
-        self._context.distrusted.add(peer)
+        self._transfer.distrusted.add(peer)
         self.on_peer_down(peer)
 
     def _leaders(self, log: Log) -> set[str]:
@@ -135,13 +135,8 @@ class Learner:
         leader, *others = log.view.members
         non_members = self._context.discovered - set(log.view.members)
         order = [*shuffle_peers(me, others), leader, *shuffle_peers(me, non_members)]
-        order = [peer for peer in order if peer not in self._context.distrusted and peer != me]
+        order = [peer for peer in order if peer not in self._transfer.distrusted and peer != me]
         order = [peer for peer in order if peer not in self._context.down] or order
         index = order.index(self._previous) + 1 if self._previous in order else 0
         self._previous = self._donor = order[index % len(order)] if order else None
         self._head = self._requested_at = None
-
-
-def shuffle_peers(me: str, peers: Iterable[str], salt: int = 0) -> list[str]:
-    """Shuffle `peers` deterministically by learner and `salt`, to spread load across donors."""
-    return sorted(peers, key=lambda peer: hashlib.sha256(f"{me} {salt} {peer}".encode()).digest())

@@ -9,6 +9,7 @@ sends something invalid, or offers more than fits in memory. An aborted download
 that `_select_log` declines returns to `_Idle`.
 """
 
+import hashlib
 import logging
 import math
 from collections.abc import Iterable
@@ -22,7 +23,6 @@ from hydra_node.allreduce.core.log import Log
 from hydra_node.allreduce.errors import CollectiveError
 from hydra_node.allreduce.options import Options
 from hydra_node.allreduce.recovery.donor import MAX_CHUNK
-from hydra_node.allreduce.recovery.learner import shuffle_peers
 
 log = logging.getLogger(__name__)
 
@@ -105,6 +105,8 @@ class StateTransfer:
 
     def __init__(self, context: Context) -> None:
         self.duration = 0.0  # of the last download, in seconds
+        self.is_state_confirmed = True  # false from a snapshot until a committed step names the same state
+        self.distrusted: set[str] = set()  # donors that served invalid entries or snapshots
         self._context = context
         self._phase: _Idle | _Requested | _Downloading = _Idle()
         self._timer = _RetryTimer(context.options)
@@ -151,7 +153,7 @@ class StateTransfer:
             log.warning("local state diverged before step %d; fetching a snapshot", step)
             self.resync(members, now)
         if mine and agreed:
-            self._context.is_state_confirmed = mine == agreed
+            self.is_state_confirmed = mine == agreed
 
     def resync(self, peers: Iterable[str], now: float) -> None:
         """Mark the local state as diverged and request a snapshot from one of `peers`."""
@@ -182,7 +184,7 @@ class StateTransfer:
         is_urgent = self._needs_snapshot and isinstance(self._phase, _Idle)
         if self._timer.is_running(now) and not is_urgent:
             return
-        self._peers = tuple(peer for peer in self._context.others(peers) if peer not in self._context.distrusted)
+        self._peers = tuple(peer for peer in self._context.others(peers) if peer not in self.distrusted)
         if not self._peers:
             return
         self._timer.start(now)
@@ -207,7 +209,7 @@ class StateTransfer:
 
     def on_offer(self, sender: str, offer: msg.StateOffer, local_log: Log, now: float) -> None:
         """Start to download a snapshot if it was requested and is usable. Otherwise release it."""
-        if self._phase == _Requested(sender) and sender not in self._context.distrusted:
+        if self._phase == _Requested(sender) and sender not in self.distrusted:
             self._begin_download(sender, offer, local_log, now)
         if self._download_from(sender) is None:
             self._context.send((sender,), msg.StateRelease(step=offer.step))
@@ -258,7 +260,7 @@ class StateTransfer:
         if selected is None:
             return None
         self._installed_from = sender
-        self._context.is_state_confirmed = self._needs_snapshot = False
+        self.is_state_confirmed = self._needs_snapshot = False
         self._timer.reset()
         return selected, download.state
 
@@ -275,7 +277,7 @@ class StateTransfer:
         self._exclude(donor)
 
     def _exclude(self, donor: str) -> None:
-        self._context.distrusted.add(donor)
+        self.distrusted.add(donor)
         self._end_download()
         self._timer.expire()
 
@@ -308,3 +310,8 @@ class StateTransfer:
         if lag == 1 and not self._lacks_state:
             return None
         return local_log if lag == 0 else offered
+
+
+def shuffle_peers(me: str, peers: Iterable[str], salt: int = 0) -> list[str]:
+    """Shuffle `peers` deterministically by learner and `salt`, to spread load across donors."""
+    return sorted(peers, key=lambda peer: hashlib.sha256(f"{me} {salt} {peer}".encode()).digest())

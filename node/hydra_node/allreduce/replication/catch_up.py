@@ -20,7 +20,7 @@ class CatchUp:
         self._replica = replica
         self._context = replica.context
         self._transfer = replica.transfer
-        self.learner = Learner(replica.context)
+        self.learner = Learner(replica.context, replica.transfer)
 
     def receive(self, sender: str, message: msg.CatchUpMessage, local_log: Log, now: float) -> None:
         replica = self._replica

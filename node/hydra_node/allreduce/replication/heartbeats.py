@@ -6,6 +6,7 @@ They repair message loss: peers compare positions and resend the difference (ant
 import msgspec
 
 from hydra_node.allreduce.consensus.proposer import Proposer
+from hydra_node.allreduce.consensus.slot import Slot
 from hydra_node.allreduce.core import messages as msg
 from hydra_node.allreduce.core.log import Log
 from hydra_node.allreduce.core.record import EPOCH_VIEWS
@@ -57,23 +58,23 @@ class Heartbeats:
         replica.transfer.on_heartbeat(replica.peers, now)
         replica.donor.on_heartbeat(now)
 
-    def repair(self, local_log: Log, now: float) -> None:
+    def repair(self, slot: Slot, now: float) -> None:
         """Send a status early if this member knows that it is missing data, at most once per heartbeat."""
         if self._context.needs_repair and not self._has_asked:
             self._has_asked = True
-            self._send_status(local_log, now)
+            self._send_status(slot, now)
         self._context.needs_repair = False
 
     def _beat_as_member(self, proposer: Proposer, local_log: Log, now: float) -> None:
         context = self._context
-        self._send_status(local_log, now)
+        self._send_status(proposer.slot, now)
         proposer.slot.resend_shards(now)
         if self._idle_beats:
             proposer.on_heartbeat()
         if self._replica.is_leaving:
             context.send(local_log.view.members, msg.Leave())
         seeks_new_epoch = context.policy.allows_takeover() and self._beats % PROBE_HEARTBEATS == 0
-        if (self._idle_beats >= IDLE_HEARTBEATS or seeks_new_epoch) and self._watches_everyone(local_log):
+        if (self._idle_beats >= IDLE_HEARTBEATS or seeks_new_epoch) and self._watches_everyone(proposer.slot):
             context.send(sorted(context.discovered - set(local_log.view.members)), self._replica.status(local_log))
 
     def _beat_as_learner(self, local_log: Log, now: float) -> None:
@@ -84,28 +85,28 @@ class Heartbeats:
             # Quorum recovery needs to hear from everyone.
             context.send(sorted(context.discovered | set(self._replica.peers)), status)
 
-    def _send_status(self, local_log: Log, now: float) -> None:
+    def _send_status(self, slot: Slot, now: float) -> None:
         """Ping the members that this one watches, and tell the owners of lost parts."""
         context = self._context
         watched = self._replica.peers
-        if not self._watches_everyone(local_log):
-            relevant = {local_log.view.leader, *context.down, *self._reported_down}
+        if not self._watches_everyone(slot):
+            relevant = {slot.view.leader, *context.down, *self._reported_down}
             watched = tuple(peer for peer in watched if peer in relevant)
         self._replica.detector.watch(watched, now)
-        status = self._replica.status(local_log)
+        status = self._replica.status(slot.log)
         context.send(watched, msgspec.structs.replace(status, ping=True))
         context.send((owner for owner in context.others(status.parts) if owner not in watched), status)
 
-    def _watches_everyone(self, local_log: Log) -> bool:
+    def _watches_everyone(self, slot: Slot) -> bool:
         """Return whether the view is small, or this member leads it or may have to act without its leader."""
         context = self._context
-        view = local_log.view
+        view = slot.view
         return (
             len(view.members) <= MAX_MESH
             or view.leader == context.me
-            or context.should_remove(view.leader)
+            or slot.should_remove(view.leader)
             or len(view.members) - len(context.down) < view.majority
-            or context.finished(local_log)  # each member waits until the others have the last step
+            or context.finished(slot.log)  # each member waits until the others have the last step
         )
 
     def on_shard_ack(self, sender: str, ack: msg.ShardAck, now: float) -> None:
@@ -116,7 +117,7 @@ class Heartbeats:
         if slot is None or signed is None or ack.signature != signed.commitment.signature:
             return
         if signed.upload.acknowledge((sender, ack.incarnation), (ack.start, ack.stop), now):
-            context.measure_upload(now)
+            self._replica.measure_upload(now)
             context.send({slot.view.leader} - {context.me}, self._replica.status(slot.log))
 
     # receiving

@@ -19,6 +19,7 @@ from hydra_node.allreduce.membership.failure_detector import FailureDetector
 from hydra_node.allreduce.recovery.donor import Donor
 from hydra_node.allreduce.recovery.state_transfer import StateTransfer
 from hydra_node.allreduce.reduction import sign_contribution
+from hydra_node.batching.telemetry import MAX_SECONDS
 from hydra_node.errors import HydraError
 
 log = logging.getLogger(__name__)
@@ -56,6 +57,7 @@ class Replica:
         self._create_proposer = create_proposer
         self._contributed_at = 0.0
         self._waited = 0.0
+        self._send_seconds = 0.0  # the upload time of the latest contribution
 
     # standing
 
@@ -198,7 +200,7 @@ class Replica:
     def _apply_step(self, record: StepRecord, entry: Entry, now: float) -> None:
         context = self.context
         slot = self.slot
-        context.measure_upload(now)
+        self.measure_upload(now)
         context.speeds.on_step(set(record.members))
         if slot is not None and slot.reduction is not None:
             slot.reduction.observe_owners(now)
@@ -221,7 +223,6 @@ class Replica:
     def _open_slot(self, local_log: Log, now: float) -> None:
         """Open the slot at the log's height if this peer is a voter."""
         context = self.context
-        context.faulty_proposers = set()
         context.contributions.prune(local_log.step)
         self.detector.enter(local_log.view, now)
         known = local_log.view.incarnation(context.me)
@@ -246,8 +247,20 @@ class Replica:
     def on_contributed(self, event: ev.Contributed, now: float) -> None:
         """Sign this member's contribution, unless its step is committed or the workload's state is about to change."""
         if self.log is not None and event.step >= self.log.step and self.context.synced:
-            self.context.contribution = sign_contribution(self.context, event, self._waited)
+            self.context.contribution = sign_contribution(self.context, event, self._waited, self._send_seconds)
             self._contributed_at = now
+
+    def measure_upload(self, now: float) -> None:
+        """Update this member's upload time and `Context.pace` from the acknowledgements of its contribution."""
+        context = self.context
+        signed = context.contribution
+        if signed is None:
+            return
+        seconds, elements = signed.upload.measure(context.me, now, self._send_seconds)
+        # Zero if nothing was sent. Repeating an old time would keep a member idle after a single slow upload.
+        self._send_seconds = seconds
+        if elements:
+            context.speeds.report(context.me, min(MAX_SECONDS, seconds * len(signed.vector) / elements))
 
     def on_shard(self, sender: str, message: msg.Shard) -> None:
         """Buffer a shard for the current step, or for the next one if its sender is ahead."""

@@ -3,7 +3,6 @@
 import msgspec
 import pytest
 
-from hydra_node.allreduce.core import aliases
 from hydra_node.allreduce.core import messages as msg
 from hydra_node.allreduce.core.record import Commitment, StepRecord, View
 from hydra_node.allreduce.options import Options
@@ -73,6 +72,6 @@ def test_the_largest_message_fits(message: msg.Message) -> None:
 @pytest.mark.parametrize("message", [LARGEST[0], LARGEST[3]], ids=["Plan", "Accept"])
 def test_aliases_halve_a_broadcast_and_lose_nothing(message: msg.Plan | msg.Accept) -> None:
     view = View(1, ("7", *MEMBERS[1:]), ())
-    short = aliases.shorten(message, view)
-    assert aliases.expand(short, view) == message
+    short = msg.shorten_ids(message, view)
+    assert msg.expand_ids(short, view) == message
     assert len(msgspec.msgpack.encode(short)) < len(msgspec.msgpack.encode(message)) / 2

@@ -131,4 +131,4 @@ def test_slow_donor_is_not_distrusted_for_a_late_chunk() -> None:
 
     sim = Late(Schedule(seed=3, peers=4, steps=200, crashes=(Crash(2, 150, False, 2.0),)), options=NO_HISTORY)
     sim.run()
-    assert not any(machine.member.context.distrusted for machine in sim.machines.values())
+    assert not any(machine.member.replica.transfer.distrusted for machine in sim.machines.values())

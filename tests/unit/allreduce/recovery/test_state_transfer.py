@@ -76,7 +76,7 @@ def test_corrupt_snapshot_is_replaced_without_distrusting_honest_peers() -> None
     sim = returning(Poisoned)
     assert sim.byzantine
     for machine in sim.machines.values():
-        assert machine.member.context.distrusted <= sim.byzantine
+        assert machine.member.replica.transfer.distrusted <= sim.byzantine
 
 
 @pytest.mark.usefixtures("many_chunks")

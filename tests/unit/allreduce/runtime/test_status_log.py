@@ -7,7 +7,7 @@ import pytest
 
 from hydra_node.allreduce.core.events import MemberRole
 from hydra_node.allreduce.core.policy import TRUSTED_PEERS
-from hydra_node.allreduce.runtime.status_log import StatusLog
+from hydra_node.allreduce.runtime.driver import StatusLog
 
 
 def member(role: MemberRole, *, done: bool = False, synced: bool = True) -> Any:
