@@ -35,9 +35,13 @@ class Acceptor:
 
     def vote(self, attempt: int, record: Record) -> bool:
         """Vote for `record` in `attempt` if permitted, and return whether it was."""
+        # A later proposer relies on the votes that this member reported with its promise. One more vote in an older
+        # attempt could commit a record that it never hears of, and it would then commit a second one.
         if attempt < self.promised:
             return False
+        # A proposer that sends two records in one attempt must not get a majority for each.
         if self.voted_attempt == attempt and self.voted is not None:
             return records.digest(self.voted) == records.digest(record)
+        # A vote is also a promise, or a delayed proposal could overwrite it with the record of an older attempt.
         self.promised, self.voted_attempt, self.voted = attempt, attempt, record
         return True

@@ -60,6 +60,7 @@ class Disputes:
             if peer not in draft.contributors and not self._slot.should_remove(peer)
             if count_samples(draft.ranges.get(peer, ()))
         ]
+        # A member's own report has telemetry once its gradient is signed. Stragglers must not use up the checks.
         computed = [peer for peer in omitted if peer in current.reports and current.reports[peer].telemetry is not None]
         # The order changes with every step, so that an owner's accomplices cannot always take all places.
         for peer in sorted(computed, key=lambda peer: blake3(draft.previous_digest + peer.encode()).digest()):
@@ -68,6 +69,7 @@ class Disputes:
                 self._request(peer)
         # Honest owners wait at least this long for a member that is still computing.
         computing = Delay(current.deadlines.started + context.options.grace)
+        # No dispute opens after that, or an owner could stall the step by opening one after another.
         self._is_open = now < computing.until
         delays = [self._check(peer, draft, now) for peer in computed if peer in self._requested_at]
         delays.append(computing if len(computed) < len(omitted) else None)
@@ -85,6 +87,7 @@ class Disputes:
             incarnation = draft.incarnations[draft.members.index(peer)]
             held = self._context.contributions.find(draft.step, peer, incarnation, draft.ranges[peer])
             deadline = self._requested_at[peer] + self._context.options.grace
+            # The size is checked before any relay, or a contributor could have the leader upload an oversized vector.
             if now >= deadline or (held is not None and (held.fault or held.commitment.size != draft.size)):
                 return None
             if held is None or held.part(0, draft.size) is None:
@@ -99,6 +102,8 @@ class Disputes:
         for owner in current.plan.owners:
             expected = current.extract_shard(copy, owner)
             assert expected is not None
+            # The last receipt counts, as in the draft. Otherwise an owner could list a true one for this check,
+            # followed by a false one for the draft.
             reported = next((each for each in reversed(current.reports[owner].received) if each.peer == peer), None)
             if reported is not None and _signed(reported) != _signed(expected[0]) and current.is_signed(reported):
                 return None  # the contributor has signed two contributions
@@ -125,5 +130,6 @@ def _signed(receipt: ShardReceipt) -> tuple[object, ...]:
 
 
 def _agree(reported: ShardReceipt, expected: ShardReceipt) -> bool:
+    # Norms, unlike sums, are not bit-identical between machines, and rounding must not cost an owner its shard.
     close = math.isclose(reported.squared_norm, expected.squared_norm, rel_tol=NORM_SLACK - 1)
     return close and msgspec.structs.replace(reported, squared_norm=expected.squared_norm) == expected

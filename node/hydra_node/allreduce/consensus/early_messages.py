@@ -20,6 +20,7 @@ class EarlyMessages:
     def add(self, sender: str, message: msg.Fenced, members: Collection[str]) -> None:
         """Keep a message, unless its sender has used up its quota."""
         is_vector = isinstance(message, msg.VectorMessage)
+        # A flood must not displace the messages of others. Identities cost nothing, so strangers share one quota.
         account = (sender if sender in members else "", is_vector)
         if self._counts[account] < (MAX_VECTORS if is_vector else MAX_MESSAGES):
             self._counts[account] += 1

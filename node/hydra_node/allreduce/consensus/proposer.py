@@ -75,12 +75,14 @@ class Proposer:
     def receive(self, sender: str, message: Promise | Report, now: float) -> None:
         """Handle a member's response to this member's attempt."""
         proposal = self.proposal
+        # A promise for an earlier attempt says nothing about the votes that its sender has cast since.
         if proposal is None or message.attempt != proposal.attempt:
             return
         if isinstance(message, Promise):
             proposal.promises[sender] = message
         elif proposal.plan is not None and self.slot.reduction is not None:
             self.slot.reduction.record_report(sender, message, now)
+            # The report may complete a contribution that the draft leaves out.
             proposal.draft = None
 
     def resend(self, peer: str, request: Resend) -> None:
@@ -170,6 +172,8 @@ class Proposer:
         """Return the attempt to outbid: the highest one that denies lower attempts a quorum of live members."""
         live = (attempt for peer, attempt in self._peer_attempts.items() if peer not in self.context.down)
         reported = sorted(live, reverse=True)
+        # A heartbeat may lie about its promise. As long as the others form a quorum, the highest claims are ignored, or
+        # one member could abort every attempt.
         spare = max(0, self._count_alive() - self.view.majority)
         lost = self._clamp_attempt(reported[spare]) if len(reported) > spare else -1
         return max(self.slot.acceptor.promised, self._outbid, lost)
@@ -182,6 +186,7 @@ class Proposer:
     def _next_attempt(self, highest: int) -> int:
         """Return the lowest attempt above `highest` that belongs to this member."""
         count = len(self.view.members)
+        # No two members share an attempt. Paxos depends on that: all votes in one attempt answer the same proposer.
         return highest + 1 + (self.rank - highest - 1) % count
 
     def _has_quorum(self, proposal: Proposal) -> bool:
@@ -209,16 +214,20 @@ class Proposer:
     # choosing a value
 
     def _choose(self, proposal: Proposal, now: float) -> None:
+        # This comes before everything else, even the removal of a dead leader: some member may already have applied
+        # that record, and any other value would fork the log.
         adopted = self._voted_value(proposal)
         if adopted is not None:
             self._propose(proposal, adopted)
         elif proposal.plan is not None:
             self._watch_reports(proposal, proposal.plan, now)
         elif not self.context.finished(self.slot.log):
+            # The promises end with this slot, so the assignment is saved before a view change closes it.
             self._adopt_assignment(proposal)
             change = self._build_view_change(proposal)
             if change is not None:
                 self._propose(proposal, change)
+            # Members accept plans only from the first of the view, so a successor must commit its own view first.
             elif self.rank == 0 and self.context.may_start(self.slot.log.step):
                 self._plan(proposal)
 
@@ -234,6 +243,7 @@ class Proposer:
         silent = len(self.view.members) - len(proposal.promises)
         needed = self.view.majority - silent if len(self.view.members) > records.STAND_IN_VIEW else 1
         possible = [vote for vote in votes if counts[records.digest(vote[1])] >= needed]
+        # If a record was committed, every later attempt has proposed it again. So the latest vote is the safe one.
         return max(possible, key=operator.itemgetter(0))[1] if possible else None
 
     def _build_view_change(self, proposal: Proposal) -> ViewRecord | None:
@@ -247,6 +257,8 @@ class Proposer:
             if not context.is_banned(peer) and view.incarnation(peer) != incarnation
         }
         remaining = [peer for peer in view.members if peer not in removed and peer not in joining]
+        # Those who join go last: a leader that keeps crashing does not return as the leader, and a full view turns away
+        # newcomers instead of members.
         members = (*remaining, *sorted(joining))[: context.options.max_members]
         incarnations = tuple(joining[peer] if peer in joining else view.incarnation(peer) or 0 for peer in members)
         if not members or (members, incarnations) == (view.members, view.incarnations):
@@ -275,12 +287,14 @@ class Proposer:
             return
         for promise in proposal.promises.values():
             reported = promise.ranges if promise.step == self.slot.log.step else None
+            # A promise may lie, and the voters would remove this member for planning invalid ranges.
             if reported is not None and self.context.can_apply(self.slot.log, reported):
                 self.context.assignment = (promise.step, reported)
 
     def _plan(self, proposal: Proposal) -> None:
         context = self.context
         step = self.slot.log.step
+        # Members may be computing an earlier plan of this step already. Other ranges would waste that work.
         ranges = context.ranges_of(step)
         if ranges is None:
             ranges = self._planned
@@ -330,6 +344,7 @@ class Proposer:
             return
         if current is None:
             return
+        # Nobody else holds a dead owner's shard, so waiting for the deadline would gain nothing.
         if any(peer in self.context.down for peer in plan.owners):
             self._begin(now)
             return
@@ -350,11 +365,13 @@ class Proposer:
         if draft is None:
             return
         disputes = proposal.disputes = proposal.disputes or Disputes(self.slot, current)
+        # Otherwise an owner could withdraw a victim's receipt after decoys have used up the disputes.
         current.confirm(draft.contributors)
         delay = disputes.drive(draft, now) if self.context.options.grace else None
         if delay is not None:
             self._retry_at(delay.until, now, delay.owners)
         elif disputes.suspects and self._unproven_retries < MAX_UNPROVEN_RETRIES:
+            # The suspects may be honest owners from which contributors withheld shards, so these retries are limited.
             self._unproven_retries += 1
             self._retry_at(now, now, disputes.suspects)
         else:
@@ -375,6 +392,7 @@ class Proposer:
             if missing:
                 self._retry_at(current.deadlines.parts_deadline, now, missing)
             elif now >= current.deadlines.parts_deadline:
+                # All parts are here, yet no majority agrees. An owner may have signed a different sum for each voter.
                 equivocating = self.slot.find_equivocating_owners(now)
                 if equivocating:
                     self._retry_at(now, now, equivocating)
@@ -410,6 +428,7 @@ def build_record(context: Context, current: Reduction, log: Log) -> StepRecord |
         state = context.state_digest
     else:
         return None
+    # The workload's size comes first: a vector of the wrong size may be the only one that has arrived.
     size = context.constraints.size if context.constraints is not None else 0
     reported_sizes = (held.size for report in current.reports.values() for held in report.received)
     size = size or _most_common(reported_sizes, log.size)
@@ -472,6 +491,7 @@ def _arrived(current: Reduction, view: View) -> tuple[dict[str, ShardReceipt], d
         norm = math.sqrt(sum(received.squared_norm for received in held))
         signed = next(filter(current.is_signed, held), None)
         if faults:
+            # An owner chooses this text, and the voters would remove the leader for an oversized record.
             rejected[peer] = faults[0][:64]
         elif len({received.digest for received in held}) > 1:
             rejected[peer] = "equivocation: two different contributions"
@@ -480,6 +500,8 @@ def _arrived(current: Reduction, view: View) -> tuple[dict[str, ShardReceipt], d
         elif signed is None:
             continue  # voters would remove the leader for proposing what an owner has forged
         elif not norm / vectors.NORM_SLACK <= signed.norm < math.inf:
+            # Clip factors follow from the declared norms, so a huge vector could escape clipping by understating its
+            # own.
             rejected[peer] = "the norm is larger than declared"
         elif len(held) == len(tables):
             arrived[peer] = signed

@@ -110,6 +110,8 @@ class Slot:
     def receive(self, sender: str, message: msg.Fenced, now: float) -> None:
         """Handle a member's message for this height and view, dropping those of stale attempts."""
         match message:
+            # Votes and values are never stale: a majority in an old attempt has committed its record, whatever this
+            # member has promised since.
             case msg.Vote():
                 self._on_vote(sender, message)
             case msg.Value():
@@ -146,18 +148,22 @@ class Slot:
             return
         self.acceptor.promise(plan.attempt)
         if self.reduction is not None and self.reduction.plan.attempt == plan.attempt:
+            # The leader repeats its plan when it lacks this member's report.
             if self.reduction.reported:
                 self._report(self.reduction)
             return
         if self._reject_invalid(sender, plan.ranges):
             return
         self.reduction = Reduction(plan, self.context, self.view, now)
+        # Promises report this, so that the next leader assigns the same samples and no gradient is wasted.
         self.context.assignment = (plan.step, plan.ranges)
         for early_sender, message in self._early.drain():
             self.receive(early_sender, message, now)
 
     def _reject_invalid(self, sender: str, ranges: Mapping[str, Ranges], size: int = 0) -> bool:
         """Return whether a proposal violates the known constraints; if so, mark its proposer for removal."""
+        # While it restores a snapshot, a member cannot judge, and must not depose an honest leader for that. It checks
+        # again before it computes or votes.
         if self.context.constraints is None or self.context.can_apply(self.log, ranges, size):
             return False
         self._distrust(sender, "its samples or its size do not fit the workload")
@@ -180,6 +186,7 @@ class Slot:
     def _on_contribution_request(self, sender: str, request: msg.ContributionRequest, now: float) -> None:
         signed = self.context.contribution
         current = self.reduction
+        # The answer is a whole vector, so other members could use such requests to saturate this one's uplink.
         if sender != self.view.leader or signed is None or current is None or not current.shards_sent:
             return
         if request.attempt == current.plan.attempt:
@@ -204,11 +211,13 @@ class Slot:
             return  # or any member could depose the leader by skipping `Prepare`
         awaits_result = isinstance(record, StepRecord) and not record.result_digest
         if awaits_result and self._lacks_plan(message.attempt):
+            # It has overtaken its plan, and will pass through `receive` again, which expects short IDs.
             self._early.add(sender, msg.shorten_ids(message, self.view), self.view.members)
             return
         if not self._admit_or_distrust(sender, record, message.attempt):
             return
         self.acceptor.promise(message.attempt)
+        # A duplicate would replace the record that `_stage` has completed with one that still lacks its result.
         if self.proposal is not None and self.proposal.attempt == message.attempt:
             return
         self.proposal = ProposedRecord(message.attempt, record)
@@ -229,6 +238,7 @@ class Slot:
         try:
             self.log.check_follows(record)
         except InvalidRecordError as error:
+            # This proves no fault. Messages name only a height and a view, which a rival genesis has too.
             log.debug("ignoring a proposal from %s: %s", sender, error)
             return False
         if isinstance(record, ViewRecord):
@@ -244,6 +254,7 @@ class Slot:
         if not self._may_follow(sender):
             self._deferred_prepare = sender, message
             return
+        # From here on this member votes in no older attempt, so the vote that it reports cannot go out of date.
         self.acceptor.promise(message.attempt)
         ranges = self.context.ranges_of(self.log.step)
         promise = msg.Promise(
@@ -271,6 +282,7 @@ class Slot:
 
     def _on_vote(self, sender: str, vote: msg.Vote) -> None:
         """Count one vote per sender and attempt. The limit is per sender, so that junk displaces no other's vote."""
+        # Votes from different attempts do not add up: between them, another record may have been committed.
         key = (vote.attempt, vote.digest)
         cast = [each for each, votes in self._votes.items() if sender in votes]
         has_voted = vote.attempt in dict(cast)
@@ -287,6 +299,7 @@ class Slot:
         record = value.record
         result = value.payload
         digest = records.digest(record)
+        # Unrequested results would fill the memory. The digest covers the result, so any member may supply it.
         if digest != self.wanted or len(result) != record.size:
             return
         intact = vectors.combine(record.size, result.digests) == record.result_digest
@@ -303,6 +316,8 @@ class Slot:
             return
         ranges = plan.ranges.get(context.me, ())
         signed = context.contribution
+        # A contribution outlives retries and views. Owners would take a different one for the same samples for
+        # equivocation, and leave this member unpaid.
         if signed is None or (signed.step, signed.ranges) != (plan.step, ranges):
             # Validate a plan that arrived while the constraints were unknown.
             if context.requested != (plan.step, ranges) and not self._reject_invalid(self.view.leader, plan.ranges):
@@ -313,6 +328,7 @@ class Slot:
         for owner in plan.owners:
             shard = current.shard(owner, len(signed.vector))
             self._send_shards(signed, owner, signed.upload.start((owner, self.view.incarnation(owner)), shard, now))
+        # A member without a shard reports too, so that the leader knows of its gradient if an owner denies it.
         if context.me not in plan.owners:
             self._report(current)
 
@@ -322,6 +338,7 @@ class Slot:
             self.context.send((owner,), msg.Shard(commitment=signed.commitment, start=start, payload=payload))
 
     def _sum_shard(self, current: Reduction) -> None:
+        # Summing on a guess saves the wait for the proposal. A wrong guess is harmless, since parts name their inputs.
         spec = ReduceSpec.of(current.record) if current.record is not None else current.predict_spec()
         work = current.begin_sum(spec) if spec is not None else None
         if work is not None:
@@ -332,10 +349,12 @@ class Slot:
         current = self.reduction
         position = work.position
         me = self.context.me
+        # The sum ran in another thread. Meanwhile a retry may have moved the shards.
         if current is None or (position.height, position.attempt) != (self.log.height, current.plan.attempt):
             return
         message = sum_message(self.context.swarm, work.step, work.spec_id, position.start, total.digests)
         part = SignedSum(work.spec_id, total, self.context.keys.sign(message))
+        # Or the proposal may have arrived, with other inputs than this owner had guessed.
         if work.spec_id == current.own_sum_id and current.add_part(me, part):
             self._send_part(current, me, position.size, self.context.others(self.view.members))
 
@@ -358,6 +377,7 @@ class Slot:
         deadline = current.deadlines.shards_deadline if missing else now
         if len(current.shards) == len(current.reported):
             return
+        # After the first report, a late shard is reported at once: it still counts if the leader has not proposed yet.
         if current.reported or now >= deadline:
             self._report(current)
         else:
@@ -386,6 +406,7 @@ class Slot:
             self.proposal = ProposedRecord(self.proposal.attempt, record)  # votes name the completed record
 
     def _vote(self) -> None:
+        # Collecting the result takes time, in which this member may have promised a later attempt.
         if self.proposal is None or self._is_stale(self.proposal.attempt):
             return
         attempt, record = self.proposal
@@ -444,6 +465,7 @@ class Slot:
             if not self._is_quorum(len(votes)):
                 continue
             if digest not in self.staged:
+                # The votes have overtaken the result. Fetching it while its parts are in flight wastes the link.
                 expects_parts = self.reduction is not None and self.reduction.plan.attempt == attempt
                 if not self.wanted and not expects_parts:
                     self._request_value(digest)
@@ -522,6 +544,7 @@ def _is_faithful(context: Context, record: StepRecord, attempt: int) -> bool:
 
     This does not depend on the local state, so a proposer that fails it is certainly faulty.
     """
+    # Only a step from an earlier attempt may come with its result. That of a new step is joined by each voter.
     is_reproposed = bool(record.result_digest)
     if record.attempt > attempt or is_reproposed != (record.attempt < attempt):
         return False
@@ -529,12 +552,14 @@ def _is_faithful(context: Context, record: StepRecord, attempt: int) -> bool:
         return False
     if not record.has_assigned_samples() and not context.policy.accepts_partial_batches():
         return False
+    # Samples decide pay, and clip factors decide influence. Without these checks the leader could falsify both.
     signers = validly_signed(record, context.keys.verify, allow_unknown_state=context.policy.accepts_unknown_state())
     return len(signers) == len(record.contributors) and record.is_clipped_correctly(context.options.clip_slack)
 
 
 def _state_differs(context: Context, record: StepRecord) -> bool:
     """Return whether a step is known to start from another state than this member's."""
+    # A member that is still applying a step has an older digest, against which honest proposals would look forged.
     if not context.synced:
         return False
     is_unknown = not context.state_digest or not record.state_digest
@@ -560,9 +585,12 @@ def _may_vote_for_view(context: Context, view: View, record: ViewRecord) -> bool
     """Return whether a successor of `view` agrees with this member's options and ban list."""
     banned = [peer for peer, reason in record.removed.items() if reason == Removal.BANNED]
     return (
+        # A leader can neither ban a member on its own word, nor admit a banned one.
         all(context.is_banned(peer) for peer in banned)
         and not any(context.is_banned(peer) for peer in record.next.members)
         and len(record.next.members) <= context.options.max_members
+        # A new epoch voids commits of the old one, so only quorum recovery may start it.
         and record.next.epoch == view.epoch
+        # With an invented incarnation, this member would count toward the view's size but have no vote.
         and record.next.incarnation(context.me) in {None, view.incarnation(context.me), context.incarnation}
     )

@@ -57,6 +57,7 @@ class Donor:
     def follow(self, peer: str, now: float) -> None:
         """Subscribe a peer to new entries. It renews the subscription with every heartbeat."""
         follower = self.followers.setdefault(peer, _Follower(now))
+        # A reader stays alive by reading. Heartbeats alone must not pin a copy of the whole state in memory.
         if follower.snapshot is None:
             follower.seen_at = now
 
@@ -78,6 +79,7 @@ class Donor:
     def forward(self, log: Log, entry: Entry) -> None:
         """Send a new entry to the followers that have all earlier ones, and unsubscribe those that now take part."""
         record = entry.record
+        # A follower drops an entry that does not extend its log, so sending it to the others would waste the uplink.
         caught_up = [peer for peer, follower in self.followers.items() if follower.next_height == record.height]
         if caught_up:
             self._context.send(caught_up, msg.Committed(height=log.height, payload=msg.pack_entries([entry])))
@@ -95,9 +97,12 @@ class Donor:
     def request_snapshot(self, peer: str, log: Log, now: float) -> None:
         """Offer `peer` the latest state, after asking the workload for a copy if there is none yet."""
         held = {follower.snapshot for follower in self.followers.values() if follower.snapshot is not None}
+        # The step alone does not identify a snapshot: a takeover gives the same step another commit point.
         latest = next((each for each in held if each.commit_point is log.commit_point(log.step)), None)
         if latest is not None:
             self._offer(peer, latest, log, now)
+        # At the limit, the request goes unanswered and its sender retries. Evicting a snapshot instead would let
+        # learners abort each other's downloads forever.
         elif len(held) < MAX_SNAPSHOTS:
             if not self._awaiting_snapshot:
                 self._context.actions.append(RequestSnapshot())
@@ -105,6 +110,7 @@ class Donor:
 
     def on_snapshot_taken(self, log: Log | None, step: int, state: memoryview, now: float) -> None:
         """Offer the state before `step` to the peers that wait for it."""
+        # Training went on during the copy, so the proof must be that of the copied step and not of the log's head.
         commit_point = log.commit_point(step) if log is not None else None
         if log is not None and commit_point is not None:
             snapshot = _Snapshot(step, commit_point, state)

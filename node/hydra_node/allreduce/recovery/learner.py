@@ -48,11 +48,14 @@ class Learner:
         timeout = self._timeout + (self._context.options.grace * len(log.view.members) if receiving else 0.0)
         overdue = self._requested_at is not None and now - self._requested_at > timeout
         if overdue:
+            # The donor may only be slow. With a fixed timeout, a large result would be abandoned with every donor.
             self._timeout = min(2 * self._timeout, MAX_TIMEOUT_HEARTBEATS * self._context.options.heartbeat_interval)
         if overdue or self._donor is None:
             self._choose_donor(log)
         elif receiving:
+            # Renew the subscription without asking again, which would queue a second copy behind the first.
             self._context.send((self._donor,), msgspec.structs.replace(status, follow=True))
+        # The request for admission is repeated, since it may have been lost, or have reached a leader that then failed.
         self._sent_ready = False
         self._request_entries(status, now)
         self.advance(log, status, now)
@@ -62,6 +65,7 @@ class Learner:
         missing = math.inf if self._head is None else self._head - log.height
         if missing > 0:
             self._request_entries(status, now)
+        # A member counts toward the quorum at once, so one that is admitted far behind could hold up every step.
         near = missing <= 0 or missing * self._result_seconds <= self._context.options.min_timeout
         if near and self._has_usable_state(log) and not self._sent_ready:
             self._sent_ready = True
@@ -133,9 +137,11 @@ class Learner:
         """Rotate to the next donor: followers in the latest known view, then its leader, then non-members."""
         me = self._context.me
         leader, *others = log.view.members
+        # After a long absence, every member of the view that this learner knows may be gone.
         non_members = self._context.discovered - set(log.view.members)
         order = [*shuffle_peers(me, others), leader, *shuffle_peers(me, non_members)]
         order = [peer for peer in order if peer not in self._transfer.distrusted and peer != me]
+        # If all seem down, the fault was probably this learner's own link, and only asking again can show that.
         order = [peer for peer in order if peer not in self._context.down] or order
         index = order.index(self._previous) + 1 if self._previous in order else 0
         self._previous = self._donor = order[index % len(order)] if order else None

@@ -127,6 +127,7 @@ class StateTransfer:
     def finish_update(self, digest: bytes) -> None:
         """Record a completed update and the new state's digest (empty if unknown)."""
         self._pending_updates -= 1
+        # A member that catches up queues several steps. Until the last is applied, its state is older than its log.
         self._context.synced = self._pending_updates == 0
         self._context.state_digest = digest
         self._lacks_state = False
@@ -135,6 +136,7 @@ class StateTransfer:
         """Record a failed update. Return the snapshot's donor the first time."""
         self._pending_updates -= 1
         self._needs_snapshot = self._lacks_state = True
+        # The steps that were queued behind a failed restore fail too, and end up here as well.
         donor = self._installed_from
         self._installed_from = None
         return donor
@@ -145,6 +147,7 @@ class StateTransfer:
 
     def check(self, step: int, members: Iterable[str], now: float) -> None:
         """Request a snapshot if the workload is idle and its state before `step` differs from the committed digest."""
+        # With updates pending, the digest is that of an earlier step, and would look like a divergence.
         if not self._context.synced:
             return
         self._committed_digests = {known: digest for known, digest in self._committed_digests.items() if known >= step}
@@ -189,6 +192,7 @@ class StateTransfer:
             return
         self._timer.start(now)
         self._end_download()
+        # Every peer gets a turn before any gets a second, so a faulty donor cannot be drawn again and again.
         if self._tried >= set(self._peers):
             self._tried.clear()
         donor = shuffle_peers(self._context.me, set(self._peers) - self._tried, int(now))[0]
@@ -209,13 +213,17 @@ class StateTransfer:
 
     def on_offer(self, sender: str, offer: msg.StateOffer, local_log: Log, now: float) -> None:
         """Start to download a snapshot if it was requested and is usable. Otherwise release it."""
+        # An offer makes this member allocate as much memory as it names, so only the chosen donor may make one.
         if self._phase == _Requested(sender) and sender not in self.distrusted:
             self._begin_download(sender, offer, local_log, now)
+        # The donor would otherwise hold its copy of the state until a timeout, and it has room for only a few.
         if self._download_from(sender) is None:
             self._context.send((sender,), msg.StateRelease(step=offer.step))
 
     def _begin_download(self, donor: str, offer: msg.StateOffer, local_log: Log, now: float) -> None:
         try:
+            # The proof shows only the position in the log. The bytes remain the donor's word until `check` finds their
+            # digest in a committed step.
             offered = self._context.log_from_proof(msg.unpack_entries(offer.payload))
             state = np.empty(offer.size, np.uint8).data
         except MemoryError:
@@ -240,6 +248,7 @@ class StateTransfer:
         download = self._download_from(sender)
         if download is None or chunk.step != download.log.step:
             return None
+        # Overdue chunks are requested again, so an honest donor may send one twice.
         request = download.pending.pop(chunk.start, None)
         if request is None:
             return None
@@ -256,6 +265,7 @@ class StateTransfer:
         self._end_download()
         self._phase = _Idle()
         self.duration = now - download.started
+        # Decide again, because the local log may have grown during the download.
         selected = self._select_log(download.log, local_log)
         if selected is None:
             return None
