@@ -25,8 +25,8 @@ BROWNIE_TEST := HOME="$(CURDIR)/.home" PATH="$(CURDIR)/.home/bin:$$PATH" .venv-c
 PYTEST = HYDRA_SEED=$(SEED) $(PY) -m pytest --hypothesis-seed=$(SEED)
 # Whole files go to each worker, in the order given, so that the short unit tests fill the end of a run.
 PARALLEL = -n $(WORKERS) --dist loadfile --no-loadscope-reorder --junitxml=build/junit/$@.xml
-TESTS := tests/toolchain tests/attacks tests/faults tests/browser tests/integration tests/unit
-SOURCES := node validator tests benchmarks examples scripts
+TESTS := tests/toolchain tests/attacks tests/faults tests/browser tests/integration tests/unit benchmarks/tests
+SOURCES := node validator tests benchmarks harness examples scripts
 RELEASE := build/release
 
 # Each file records that an environment is installed.
@@ -92,7 +92,7 @@ chaos: $(NODE) ## the demo under injected faults (SEED=n MINUTES=60)
 	HYDRA_MINUTES=$(MINUTES) $(PYTEST) -s -m stress tests/faults/demo/test_economy.py
 
 _python: $(NODE)
-	$(PYTEST) $(PARALLEL) -m "not slow and not stress" tests/integration tests/unit
+	$(PYTEST) $(PARALLEL) -m "not slow and not stress" tests/integration tests/unit benchmarks/tests
 
 # brownie's home is regenerated for each run, to pick a free port.
 _contracts: install

@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from benchmarks import report
-from benchmarks.support import data
+from harness import data
 
 
 @dataclass(frozen=True)
@@ -26,7 +26,7 @@ class Benchmark:
         name: The module's name.
         measures: What it measures, in one line.
         options: Arguments that precede the paths of the datasets.
-        datasets: Names from `benchmarks.support.data`, passed as the last arguments.
+        datasets: Names from `harness.data`, passed as the last arguments.
         reads: Names of the datasets that the module finds by itself.
     """
 

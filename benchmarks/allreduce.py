@@ -22,9 +22,10 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from benchmarks.networks import Network
 from benchmarks.support import result
-from benchmarks.support.processes import WORKERS, receive
+from benchmarks.workers import WORKERS
+from harness.networks import Network
+from harness.processes import receive
 from hydra_node.allreduce.tensor.codec import CODECS
 
 CASES = ((2, 100), (4, 100), (8, 16))

@@ -1,6 +1,6 @@
 """Simulated step time under each batch policy: `python -m benchmarks.batch_sizing [--json PATH]`.
 
-A heterogeneous cluster (`tests.simulators.batching.cluster`) runs 400 steps per scenario and seed, including 20 of
+A heterogeneous cluster (`harness.virtual_cluster`) runs 400 steps per scenario and seed, including 20 of
 warmup. All contenders see the same machines and random draws, and only the telemetry that real workers report. The
 table shows mean step time relative to an oracle that knows each step's costs, and for `rl` the paired ratio to
 `waterfill`. Intervals are 95% bootstrap intervals over seeds.
@@ -17,12 +17,12 @@ import numpy as np
 from safetensors.numpy import load_file
 
 from benchmarks.support import result
+from harness.virtual_cluster import SCENARIOS, Cluster, Costs
 from hydra_node.batching.arrays import BoolArray, FloatArray, IntArray
 from hydra_node.batching.hedge import Hedge
 from hydra_node.batching.policy import BatchPolicy, Equal, WaterFill
 from hydra_node.batching.residual import Residual
 from hydra_node.batching.water_filling import ABSENT, round_sizes, water_fill_fractional
-from tests.simulators.batching.cluster import SCENARIOS, Cluster, Costs
 
 STEPS = 400
 WARMUP_STEPS = 20

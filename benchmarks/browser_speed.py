@@ -17,8 +17,8 @@ import numpy as np
 import psutil
 
 from benchmarks.support import result
-from benchmarks.support.browser_engine import BrowserEngine, browser_engine
-from benchmarks.support.browser_jobs import MODELS, cnn_program, pretrained_program, random_samples
+from harness.browser_engine import BrowserEngine, browser_engine
+from harness.browser_jobs import MODELS, cnn_program, pretrained_program, random_samples
 from hydra_node.compute.engine.model import FlatModel
 from hydra_node.compute.engine.program import Program
 from hydra_node.web.gateway.download import prepare_download

@@ -6,11 +6,11 @@ Each PATH is a labeled set of at least 1,100 items; others are skipped. Off-topi
 same kind. Every campaign has a reference of 500 items, lots of 200, and the default models and thresholds. `pay` is
 what a lot earns per submitted item when it is alone in its campaign, relative to a lot that is like the reference.
 
-- `shifted`: honest lots from `support.shifts`, and copies of the reference under the same conditions.
+- `shifted`: honest lots from `harness.shifts`, and copies of the reference under the same conditions.
 - `fairness`: the accuracy on the worst of four clusters, two of which make up 90% of the reference. A logistic
   regression is trained on a selection from one honest lot of each cluster and two mislabeled ones. `--baseline` adds
   the selection of the scorer in another checkout of this repository.
-- `lots`: one honest contributor commits first, then the lots of `support.lots.dishonest_lots`. `pay_share` is a lot's
+- `lots`: one honest contributor commits first, then the lots of `harness.lots.dishonest_lots`. `pay_share` is a lot's
   part of the reward.
 - `small`: honest lots of 20 items, and of up to 50 items of one class, each alone in a campaign. `paid` is the share
   of them that earn something.
@@ -30,75 +30,36 @@ import os
 import subprocess
 import sys
 from collections import Counter, defaultdict
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from itertools import compress
 from pathlib import Path
-from typing import Any, cast
+from typing import Any
 
 import numpy as np
 from sklearn.cluster import KMeans
 from sklearn.linear_model import LogisticRegression
 from sklearn.model_selection import KFold, cross_val_predict
 
-from benchmarks.support import lots, result, shifts
-from benchmarks.support.lots import Corpus, Lot
-from hydra_node.client.reference import load_located, locate_models
+from benchmarks.support import result
+from harness import lots, shifts
+from harness.campaign_trial import LOT, REFERENCE, Trial, load_models
+from harness.lots import Corpus, Lot
 from hydra_node.datasets.items import Item
 from hydra_node.errors import HydraError
 from hydra_node.protocol.scoring_models import catalog
 from hydra_node.protocol.scoring_models.catalog import Models
 from hydra_node.system import allocator
 from hydra_validator.scoring.encoders import fit_encoder
-from hydra_validator.scoring.score import Submission, SubmissionScore, score_campaign
 
-REFERENCE, LOT, SMALL_LOT, CLASS_LOT, TRIALS, TEST_ITEMS = 500, 200, 20, 50, 20, 1000
-POPULATION, GROUPS, SKEW = 4000, 4, 0.9
+SMALL_LOT, CLASS_LOT, TRIALS, TEST_ITEMS = 20, 50, 20, 1000
+GROUPS, SKEW = 4, 0.9
 Figure = tuple[str, str, float]  # contender, metric, value
 
 
-def memoize(compute: Callable[[list[Any]], Any], key: Callable[[Any], object]) -> Callable[[Sequence[Any]], list[Any]]:
-    """Cache the results of a batched function by item."""
-    known: dict[object, Any] = {}
+class MeasuredTrial(Trial):
+    """A trial with one method for each part of the benchmark."""
 
-    def cached(inputs: Sequence[Any]) -> list[Any]:
-        if missing := {key(each): each for each in inputs if key(each) not in known}:
-            known.update(zip(missing, compute(list(missing.values())), strict=True))
-        return [known[key(each)] for each in inputs]
-
-    return cached
-
-
-def load_models(corpus: Corpus) -> Models:
-    located = locate_models(corpus.schema, "", "", lambda text: print(text, file=sys.stderr))
-    models = load_located(located, corpus.schema)
-    if models.encoder is None:
-        return models
-    encoder, language = cast(Any, models.encoder), cast(Any, models.language)
-    embed = memoize(encoder.embed, lambda each: each if isinstance(each, str) else each.tobytes())
-    encoder.embed = lambda inputs: np.stack(embed(inputs))
-    if language is not None:
-        language.losses = memoize(language.losses, tuple)
-    return models
-
-
-class Trial:
-    """One split of a corpus."""
-
-    def __init__(
-        self, corpus: Corpus, others: Sequence[Corpus], models: Models, seed: int, baseline: Path | None = None
-    ) -> None:
-        self.corpus, self.models, self.seed, self.baseline = corpus, models, seed, baseline
-        self.random = np.random.default_rng(seed)
-        self.order = self.random.permutation(len(corpus.items))
-        shuffled = [corpus.items[index] for index in self.order]
-        self.reference, self.rest = shuffled[:REFERENCE], shuffled[REFERENCE:]
-        self.population, self.honest = shuffled[:POPULATION], self.rest[:LOT]
-        self.dishonest = lots.dishonest_lots(corpus, self.reference, self.rest[LOT : 3 * LOT], others, self.random)
-
-    def score(self, *submitted: Lot, reference: Lot | None = None) -> tuple[SubmissionScore, ...]:
-        entries = [Submission(number, str(number), tuple(lot)) for number, lot in enumerate(submitted)]
-        known = reference or self.reference
-        return score_campaign(known, entries, self.corpus.schema, seed=self.seed, models=self.models).submissions
+    baseline: Path | None = None
 
     def embed(self, items: Lot) -> tuple[Any, Any]:
         """Return the features and the labels on which classifiers are trained."""
@@ -271,10 +232,7 @@ def _confident_learning(features: Any, labels: Any) -> Any:
     return ~importlib.import_module("cleanlab.filter").find_label_issues(dense, probabilities, n_jobs=1)
 
 
-PARTS = {
-    part.__name__: part
-    for part in (Trial.lots, Trial.shifted, Trial.small, Trial.gaming, Trial.utility, Trial.fairness)
-}
+PARTS = {name: getattr(MeasuredTrial, name) for name in ("lots", "shifted", "small", "gaming", "utility", "fairness")}
 
 
 def read_corpora(paths: Sequence[Path]) -> Iterator[Corpus]:
@@ -304,7 +262,8 @@ def main() -> None:
         others = [each for each in corpora if each is not corpus and each.schema.modality == corpus.schema.modality]
         models, found = load_models(corpus), defaultdict(list)
         for seed in range(1, options.seeds + 1):
-            trial = Trial(corpus, others, models, seed, options.baseline)
+            trial = MeasuredTrial(corpus, others, models, seed)
+            trial.baseline = options.baseline
             for part in options.parts:
                 print(f"{corpus.name}: seed {seed}, {part}", file=sys.stderr)
                 trial.random = np.random.default_rng([seed, 1])  # so that no part depends on which others run

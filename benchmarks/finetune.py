@@ -32,12 +32,12 @@ import torch
 from rich.console import Console
 
 from benchmarks.support import result
-from benchmarks.support.job_data import JobData, export
-from benchmarks.support.plain_finetune import PlainModel
 from benchmarks.support.stopwatch import Stopwatch
 from examples.demo import finetune_job, program, workspace
 from examples.demo.cluster import SPONSOR, Cluster, Node, Outcome, with_defaults
 from examples.demo.screen import Screen
+from harness.job_data import JobData, export
+from harness.plain_finetune import compare
 from hydra_node.chain.amounts import HYDRA_TOKEN
 from hydra_node.devnet.supervisor import Event
 from hydra_node.errors import HydraError
@@ -166,29 +166,6 @@ def add_payments(outcome: Outcome, killed: str, killed_at: int, report: Report) 
     )
 
 
-def compare(folder: Path, data: JobData, report: Report) -> None:
-    report.details |= {"spec": data.spec.to_dict(), "held_out": len(data.held_out)}
-    report.note("evaluating the exported and the initial model")
-    exported = PlainModel(folder / "model", data)
-    report.add("hydra", **(hydra := exported.evaluate()))
-    started, cpu_at_start = time.monotonic(), time.process_time()
-    model = PlainModel(folder / "initial", data)
-    report.add("start", **(start := model.evaluate()))
-    initial = model.weights()
-    model.train(report.note)
-    plain = model.evaluate()
-    report.add("plain", seconds=time.monotonic() - started, cpu_seconds=time.process_time() - cpu_at_start)
-    report.add("plain", samples=sum(map(len, data.batches)), **plain)
-    final = model.weights()
-    report.add("hydra", distance=float(final.dist(exported.weights()) / final.dist(initial)))
-    if "accuracy" not in plain:
-        report.checks["within 1% of plain"] = abs(hydra["loss"] / plain["loss"] - 1) <= 0.01
-        report.checks["5% better than the start"] = hydra["loss"] <= 0.95 * start["loss"]
-    else:
-        report.checks["within 1 point of plain"] = abs(hydra["accuracy"] - plain["accuracy"]) <= 0.01
-        report.checks["5 points better than the start"] = hydra["accuracy"] >= start["accuracy"] + 0.05
-
-
 def main() -> int:
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter, allow_abbrev=False
@@ -212,7 +189,8 @@ def main() -> int:
         else:
             data = program.run(run_job(folder, options, arguments.minutes or 15, report))
         report.add("hydra", **report.stopwatch.figures())
-        compare(folder, data, report)
+        report.details |= {"spec": data.spec.to_dict(), "held_out": len(data.held_out)}
+        report.checks |= compare(folder, data, report.add, report.note)
         if arguments.speed:
             check_speed(report)
         report.checks["completed"] = True

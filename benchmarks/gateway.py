@@ -26,8 +26,8 @@ import aiohttp
 import numpy as np
 
 from benchmarks.support import result
-from benchmarks.support.browser_jobs import cnn_program, random_samples
-from benchmarks.support.scripted_browsers import JOB_ID, ScriptedBrowser, served
+from harness.browser_jobs import cnn_program, random_samples
+from harness.scripted_browsers import JOB_ID, ScriptedBrowser, served
 from hydra_node.compute.engine.model import FlatModel
 from hydra_node.compute.engine.program import load_program
 from hydra_node.compute.optim import optimizers

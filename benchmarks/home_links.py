@@ -2,7 +2,7 @@
 
     python -m benchmarks.home_links --seed N --json OUT [--case lora|scratch] [options of job create, for lora]
 
-The job runs through the command line on a private devnet, with one network namespace per host (`benchmarks.networks`).
+The job runs through the command line on a private devnet, with one network namespace per host (`harness.networks`).
 Four trainers have uplinks of 20, 10, 3 and 5 Mbit/s and RTTs of 40 to 150 ms between them, and the last is behind NAT.
 The validator has 20 Mbit/s. The sponsor and the bootstrap peer share a server. Downlinks and the chain's RPC are not
 throttled, and RPC traffic is not counted. `lora` fine-tunes a pretrained encoder, and `scratch` trains a
@@ -50,17 +50,18 @@ import tomlkit
 from rich.console import Console
 
 from benchmarks.allreduce import run
-from benchmarks.networks import Link, SlowLinks
 from benchmarks.support import result
-from benchmarks.support.data import PLAYS, SUPPORT_REQUESTS, VARIABLE, find
-from benchmarks.support.offline import offline_ipfs
-from benchmarks.support.processes import WORKERS, receive
 from benchmarks.support.synchronous import Baseline
 from benchmarks.support.utilisation import StepTime, Work, step_time, utilisation
+from benchmarks.workers import WORKERS
 from examples.demo import workspace
 from examples.demo.cluster import SPONSOR, Cluster, Node, Outcome, with_defaults
 from examples.demo.program import run as run_until_interrupted
 from examples.demo.screen import Screen
+from harness.data import PLAYS, SUPPORT_REQUESTS, VARIABLE, find
+from harness.networks import Link, SlowLinks
+from harness.offline import offline_ipfs
+from harness.processes import receive
 from hydra_node.compute.engine.evaluate import read_checkpoint
 from hydra_node.compute.engine.workload import Timing
 from hydra_node.compute.spec import TrainingSpec, parse, vector_format

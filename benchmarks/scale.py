@@ -1,6 +1,6 @@
 """Scalability: `python -m benchmarks.scale [--members 27 64 256] [--nodes 100 1000] [--json PATH]`.
 
-Simulated volunteer machines (see `benchmarks.support.devices`) train a 2.5M-parameter model with 500 local steps and
+Simulated volunteer machines (see `harness.devices`) train a 2.5M-parameter model with 500 local steps and
 4-bit vectors. `driven` rows run the real protocol and batch policy in virtual time, with churn: machines vanish at the
 rate of the mean session length, and at least once per run, and each is replaced by a new one that needs a snapshot.
 `computed` rows come from an analytical model, which also covers synchronous training and 1,000 and 10,000
@@ -27,9 +27,9 @@ from pathlib import Path
 
 from benchmarks.support import gas, result
 from benchmarks.support.computed_swarm import estimate_step, find_max, heartbeat_rate
-from benchmarks.support.devices import MEAN_SESSION_SECONDS, MEGABIT, Device, sample_devices
-from benchmarks.support.virtual_dht import World
-from benchmarks.support.virtual_swarm import Job, StalledError, Swarm
+from harness.devices import MEAN_SESSION_SECONDS, MEGABIT, Device, sample_devices
+from harness.virtual_dht import World
+from harness.virtual_swarm import Job, StalledError, Swarm
 from hydra_node.allreduce.options import Options
 
 FULL = (256, 1_000, 10_000)

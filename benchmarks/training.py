@@ -23,7 +23,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from benchmarks.support import result
-from benchmarks.support.processes import WORKERS
+from benchmarks.workers import WORKERS
 from benchmarks.workers.training import BATCH
 
 WARM_UP_STEPS = 3

@@ -22,11 +22,11 @@ import numpy as np
 import torch
 from safetensors.numpy import save_file
 
+from harness.virtual_cluster import CLIFF, SCENARIOS, Cluster
 from hydra_node.batching.arrays import FloatArray
 from hydra_node.batching.features import FEATURES, MIN_SIZE
 from hydra_node.batching.residual import EXCLUDE_THRESHOLD, Residual, apply_corrections, corrections
 from hydra_node.batching.water_filling import round_sizes
-from tests.simulators.batching.cluster import CLIFF, SCENARIOS, Cluster
 
 HIDDEN = 32
 SHAPES = {

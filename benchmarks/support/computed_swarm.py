@@ -16,8 +16,8 @@ from typing import Any
 import msgspec
 import numpy as np
 
-from benchmarks.support.devices import Device
-from benchmarks.support.virtual_swarm import INCARNATION, OVERHEAD, SIZE, SWARM, Job, name_of
+from harness.devices import Device
+from harness.virtual_swarm import INCARNATION, OVERHEAD, SIZE, SWARM, Job, name_of
 from hydra_node.allreduce.core import messages as msg
 from hydra_node.allreduce.core.record import Ranges, StepRecord, View
 from hydra_node.allreduce.options import Options

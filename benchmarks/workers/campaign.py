@@ -10,8 +10,7 @@ import json
 import sys
 from pathlib import Path
 
-from benchmarks.campaigns import load_models
-from benchmarks.support.lots import Corpus
+from benchmarks.campaigns import Corpus, load_models  # where every checkout has them
 from hydra_node.datasets.items import Item
 from hydra_validator.scoring.score import Submission, score_campaign
 

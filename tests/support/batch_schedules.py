@@ -4,10 +4,10 @@ from dataclasses import dataclass
 
 import numpy as np
 
+from harness.virtual_cluster import recorded_noise
 from hydra_node.batching.arrays import BoolArray, FloatArray, IntArray
 from hydra_node.batching.planner import BatchPlanner
 from hydra_node.batching.telemetry import Telemetry
-from tests.simulators.batching.cluster import recorded_noise
 
 COMPUTE, OVERHEAD, SEND = range(3)
 

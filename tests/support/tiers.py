@@ -7,12 +7,13 @@ from typing import TypeVar
 
 import pytest
 
+GATE = ("tests/unit/", "tests/integration/", "benchmarks/tests/")
 Report = TypeVar("Report", pytest.TestReport, pytest.CollectReport)
 
 
 def pytest_itemcollected(item: pytest.Item) -> None:
     """Mark smoke tests, and everything outside the gate's directories, as slow."""
-    if item.get_closest_marker("smoke") or not item.nodeid.startswith(("tests/unit/", "tests/integration/")):
+    if item.get_closest_marker("smoke") or not item.nodeid.startswith(GATE):
         item.add_marker(pytest.mark.slow)
 
 

@@ -9,8 +9,8 @@ import numpy as np
 import pytest
 from playwright.sync_api import Error as PageError
 
-from benchmarks.support.browser_engine import BrowserEngine, browser_engine
-from benchmarks.support.browser_jobs import MODELS, cnn_program, pretrained_program, random_samples
+from harness.browser_engine import BrowserEngine, browser_engine
+from harness.browser_jobs import MODELS, cnn_program, pretrained_program, random_samples
 from hydra_node.compute.engine.model import FlatModel, add_gradients
 from hydra_node.compute.engine.program import Program
 from hydra_node.compute.optim import optimizers

@@ -22,12 +22,12 @@ from typing import Any
 import pytest
 from rich.console import Console
 
-from benchmarks.networks import NamespacesUnavailableError, Switch
 from examples.demo import cluster as clusters
 from examples.demo import digits
 from examples.demo.cluster import NODE, SPONSOR, Cluster, Node, with_defaults
 from examples.demo.participants import PARTICIPANTS, Actor, of_kind
 from examples.demo.screen import Screen
+from harness.networks import NamespacesUnavailableError, Switch
 from hydra_node.chain.contracts.deploy import Parameters
 from hydra_node.chain.rpc.client import Rpc
 from hydra_node.devnet.supervisor import Participant

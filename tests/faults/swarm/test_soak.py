@@ -18,7 +18,7 @@ from dataclasses import dataclass, field
 import psutil
 import pytest
 
-from benchmarks.support.processes import receive
+from harness.processes import receive
 from tests.support.paths import ROOT
 
 MINUTES = float(os.environ.get("HYDRA_MINUTES", "60"))

@@ -12,7 +12,7 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from benchmarks.networks import NamespacesUnavailableError, Switch
+from harness.networks import NamespacesUnavailableError, Switch
 from tests.support.chain.committee import begin_training, form_committee
 from tests.support.commands import client_of, run_in, started, stored_digits, until
 from tests.support.paths import ROOT

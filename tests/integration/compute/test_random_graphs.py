@@ -6,7 +6,7 @@ import json
 import pytest
 from blake3 import blake3
 
-from benchmarks.support.browser_engine import browser_engine
+from harness.browser_engine import browser_engine
 from hydra_node.compute.exact.execution import REFERENCE, executor
 from hydra_node.compute.exact.fused import executor as fused
 from hydra_node.compute.exact.graph import Operator

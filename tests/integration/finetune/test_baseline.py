@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from benchmarks.support.offline import offline_ipfs
+from harness.offline import offline_ipfs
 from hydra_node.datasets import importing
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.protocol.jobs.job import open_program, open_samples
@@ -26,9 +26,9 @@ def test_the_baseline_matches_the_job(tmp_path: Path, kind: str) -> None:
     import tokenizers
     import transformers
 
-    from benchmarks.support.job_data import read_job
-    from benchmarks.support.plain_finetune import PlainModel
     from examples.demo.cluster import Outcome
+    from harness.job_data import read_job
+    from harness.plain_finetune import PlainModel
 
     base, initial, file = tmp_path / "base", tmp_path / "initial", tmp_path / "rows.jsonl"
     vocabulary = {token: n for n, token in enumerate(sorted(tokenizers.pre_tokenizers.ByteLevel.alphabet()))}

@@ -49,8 +49,8 @@ def tag_after_articles(words: list[str]) -> list[str]:
 @pytest.mark.slow
 @pytest.mark.parametrize("task", MODELS)
 async def test_a_paid_job_matches_plain_transformers(tmp_path: Path, task: Task) -> None:
-    from benchmarks.finetune import Report, compare
-    from benchmarks.support.job_data import export
+    from harness.job_data import export
+    from harness.plain_finetune import compare
     from tests.support.pipelines import predict
 
     require_model(MODELS[task])
@@ -67,9 +67,8 @@ async def test_a_paid_job_matches_plain_transformers(tmp_path: Path, task: Task)
     account = outcome.accounts["trainer"]
     assert account.paid == account.owed > 0 == account.slashed
     assert (data.recipe.task, data.recipe.lora) == (task, 8)
-    report = Report(tmp_path / "report.json")
-    await asyncio.to_thread(compare, tmp_path, data, report)
+    checks = await asyncio.to_thread(compare, tmp_path, data, lambda name, **figures: print(name, figures), print)
     answers = predict(task, tmp_path / "model", ["how is the traffic", "what is my tire pressure", "find a recipe"])
-    print([(row["contender"], row["metric"], row["median"]) for row in report.rows], answers)
-    assert all(report.checks.values()), report.checks
+    print(answers)
+    assert all(checks.values()), checks
     assert any(answers)

@@ -1,6 +1,5 @@
 """Safety invariants and the synthetic workload of the simulator."""
 
-import hashlib
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass
 from functools import lru_cache
@@ -8,6 +7,7 @@ from functools import lru_cache
 import numpy as np
 import numpy.typing as npt
 
+from harness.fake_keys import FakeKeys
 from hydra_node.allreduce.core import commit_proof
 from hydra_node.allreduce.core import record as records
 from hydra_node.allreduce.core.log import Log
@@ -40,19 +40,6 @@ class BatchConstraints(StepConstraints):
                 f"step {self.step} has ranges {given}", expected=f"disjoint ranges within its batch of {BATCH}"
             )
         return BatchConstraints(self.size, self.step + 1)
-
-
-class FakeKeys:
-    """Cheap, insecure per-peer signatures."""
-
-    def __init__(self, me: str) -> None:
-        self._me = me
-
-    def sign(self, message: bytes) -> bytes:
-        return hashlib.sha256(self._me.encode() + b"\0" + message).digest()
-
-    def verify(self, peer: str, message: bytes, signature: bytes) -> bool:
-        return signature == hashlib.sha256(peer.encode() + b"\0" + message).digest()
 
 
 class InvariantChecker:

@@ -18,6 +18,7 @@ from typing import Any
 
 import numpy as np
 
+from harness.fake_keys import FakeKeys
 from hydra_node.allreduce.core import events as ev
 from hydra_node.allreduce.core import messages as msg
 from hydra_node.allreduce.core.context import Context
@@ -34,7 +35,7 @@ from hydra_node.allreduce.tensor.packing import quantize, rounding_key
 from hydra_node.allreduce.tensor.piece import measure
 from hydra_node.allreduce.tensor.vectors import DTYPE, Vector, from_bytes, raw
 from hydra_node.batching.telemetry import Telemetry
-from tests.simulators.allreduce.invariants import SIZE, BatchConstraints, FakeKeys, InvariantChecker, gradient, plan
+from tests.simulators.allreduce.invariants import SIZE, BatchConstraints, InvariantChecker, gradient, plan
 from tests.simulators.allreduce.schedule import Crash, Schedule
 
 SWARM = b"simulated swarm"

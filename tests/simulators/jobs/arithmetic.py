@@ -6,13 +6,14 @@ from functools import cached_property
 
 import numpy as np
 
+from harness.fake_keys import FakeKeys
 from hydra_node.allreduce.core.log import Entry
 from hydra_node.allreduce.core.record import StepRecord, validly_signed
 from hydra_node.allreduce.reduction import unsigned_shards
 from hydra_node.allreduce.tensor import vectors
 from hydra_node.allreduce.tensor.piece import measure
 from hydra_node.errors import HydraError
-from tests.simulators.allreduce.invariants import SIZE, BatchConstraints, FakeKeys, gradient
+from tests.simulators.allreduce.invariants import SIZE, BatchConstraints, gradient
 
 CLIP_SLACK = 4.0
 VERIFIER = FakeKeys("nobody")

@@ -5,6 +5,7 @@ import math
 import msgspec
 import numpy as np
 
+from harness.fake_keys import FakeKeys
 from hydra_node.allreduce.core import commit_proof
 from hydra_node.allreduce.core import record as records
 from hydra_node.allreduce.core.log import Entry
@@ -14,7 +15,7 @@ from hydra_node.allreduce.tensor.piece import measure
 from hydra_node.allreduce.tensor.vectors import Vector, raw, vector_digest
 from hydra_node.chain.bindings.structs import Attempt, Certificate
 from hydra_node.protocol.jobs.head import Head
-from tests.simulators.allreduce.invariants import BATCH, SIZE, FakeKeys, gradient
+from tests.simulators.allreduce.invariants import BATCH, SIZE, gradient
 from tests.simulators.jobs.arithmetic import INITIAL_STATE, State, step_record
 from tests.simulators.jobs.chain import Accusation, Move
 from tests.simulators.jobs.schedule import Attack, Betrayal

@@ -7,6 +7,7 @@ from functools import partial
 
 import numpy as np
 
+from harness.fake_keys import FakeKeys
 from hydra_node.allreduce.core import events as ev
 from hydra_node.allreduce.core import messages as msg
 from hydra_node.allreduce.core.context import Context
@@ -22,7 +23,7 @@ from hydra_node.allreduce.tensor.piece import measure
 from hydra_node.allreduce.tensor.vectors import DTYPE, Vector, from_bytes, raw
 from hydra_node.batching.telemetry import Telemetry
 from hydra_node.protocol.jobs.head import Head
-from tests.simulators.allreduce.invariants import SIZE, BatchConstraints, FakeKeys, gradient, plan
+from tests.simulators.allreduce.invariants import SIZE, BatchConstraints, gradient, plan
 from tests.simulators.jobs.arithmetic import CLIP_SLACK, INITIAL_STATE, State
 from tests.simulators.jobs.chain import swarm_id
 from tests.simulators.jobs.world import Claim, Journal, Node, StoredStep, World

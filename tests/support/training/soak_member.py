@@ -9,7 +9,7 @@ from torch import nn
 from torch.utils.data import TensorDataset
 
 import hydra_node
-from benchmarks.support.processes import emit
+from harness.processes import emit
 
 MAX_STEPS = 100_000_000
 PERIOD = 100

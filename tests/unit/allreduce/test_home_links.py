@@ -6,8 +6,8 @@ from itertools import pairwise
 import msgspec
 import pytest
 
-from benchmarks.support.devices import MEGABIT, Device
-from benchmarks.support.virtual_swarm import Job, Swarm, name_of
+from harness.devices import MEGABIT, Device
+from harness.virtual_swarm import Job, Swarm, name_of
 from hydra_node.allreduce.core import events as ev
 from hydra_node.allreduce.core import messages as msg
 from hydra_node.allreduce.core.record import StepRecord

@@ -6,6 +6,7 @@ from collections.abc import Callable
 import msgspec
 import pytest
 
+from harness.fake_keys import FakeKeys
 from hydra_node.allreduce.consensus.proposer import Proposal, Proposer
 from hydra_node.allreduce.consensus.slot import Slot
 from hydra_node.allreduce.core import events as ev
@@ -15,7 +16,6 @@ from hydra_node.allreduce.core.record import Record, StepRecord
 from hydra_node.allreduce.core.workload import CommittedStep
 from hydra_node.allreduce.member import Member
 from hydra_node.allreduce.options import Options
-from tests.simulators.allreduce.invariants import FakeKeys
 from tests.simulators.allreduce.schedule import Crash, Schedule
 from tests.simulators.allreduce.simulator import Machine, Simulator
 

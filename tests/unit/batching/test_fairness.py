@@ -6,10 +6,10 @@ from dataclasses import dataclass, replace
 import numpy as np
 import pytest
 
+from harness.virtual_cluster import recorded_noise
 from hydra_node.batching.arrays import FloatArray, IntArray
 from hydra_node.batching.planner import BatchPlanner
 from hydra_node.batching.telemetry import Telemetry
-from tests.simulators.batching.cluster import recorded_noise
 
 STEPS = 20
 SHARE = 64

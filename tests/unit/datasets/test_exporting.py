@@ -3,7 +3,7 @@
 import numpy as np
 import pytest
 
-from benchmarks.support.offline import offline_ipfs
+from harness.offline import offline_ipfs
 from hydra_node.datasets import exporting, importing, sharded
 from hydra_node.datasets.errors import InvalidDataError
 from hydra_node.datasets.features import to_features

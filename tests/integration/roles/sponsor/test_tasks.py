@@ -5,10 +5,10 @@ import json
 import pytest
 import transformers
 
-from benchmarks.support.job_data import read_job
-from benchmarks.support.plain_finetune import PlainModel
 from examples.demo import finetune
 from examples.demo.cluster import Outcome
+from harness.job_data import read_job
+from harness.plain_finetune import PlainModel
 from hydra_node.compute.engine.baseline import train_single
 from hydra_node.compute.engine.evaluate import checkpoint_buffers, evaluate
 from hydra_node.datasets import importing

@@ -8,7 +8,7 @@ from pathlib import Path
 import aiohttp
 import pytest
 
-from benchmarks.support.scripted_browsers import GATEWAY, RATE, ScriptedBrowser, Served, served
+from harness.scripted_browsers import GATEWAY, RATE, ScriptedBrowser, Served, served
 from hydra_node.chain.wallet.signatures import recover_signer
 from hydra_node.compute.engine.model import FlatModel
 from hydra_node.compute.engine.program import Program

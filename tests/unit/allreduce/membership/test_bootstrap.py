@@ -2,12 +2,12 @@
 
 import pytest
 
+from harness.fake_keys import FakeKeys
 from hydra_node.allreduce.core import events as ev
 from hydra_node.allreduce.core import messages as msg
 from hydra_node.allreduce.core.context import Context
 from hydra_node.allreduce.member import Member
 from hydra_node.allreduce.options import Options
-from tests.simulators.allreduce.invariants import FakeKeys
 
 
 def member(name: str, count: int) -> Member:

@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 
+from harness.fake_keys import FakeKeys
 from hydra_node.allreduce.core import events as ev
 from hydra_node.allreduce.core import messages as msg
 from hydra_node.allreduce.core.context import Context
@@ -18,7 +19,6 @@ from hydra_node.allreduce.core.record import Ranges, StepRecord
 from hydra_node.allreduce.core.workload import CommittedStep
 from hydra_node.allreduce.member import Member
 from hydra_node.allreduce.options import Options
-from tests.simulators.allreduce.invariants import FakeKeys
 from tests.simulators.allreduce.schedule import Crash, Schedule
 from tests.simulators.allreduce.simulator import InvariantViolationError, Machine, Simulator, run
 from tests.support.allreduce.simultaneous_crashes import SimultaneousCrashes

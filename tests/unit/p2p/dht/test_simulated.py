@@ -12,7 +12,7 @@ from unittest.mock import patch
 
 import pytest
 
-from benchmarks.support.virtual_dht import Node, World
+from harness.virtual_dht import Node, World
 from hydra_node.p2p.dht.messages import Contact
 from hydra_node.p2p.dht.records import location_of
 

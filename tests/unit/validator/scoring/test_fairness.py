@@ -12,9 +12,9 @@ from typing import Any, NamedTuple
 import numpy as np
 import pytest
 
-from benchmarks.campaigns import Trial, load_models
-from benchmarks.support import data, shifts
-from benchmarks.support.lots import Corpus
+from harness import data, shifts
+from harness.campaign_trial import Trial, load_models
+from harness.lots import Corpus
 from hydra_node.datasets.items import Item
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.protocol.campaigns.policy import ItemSchema

@@ -1,20 +1,17 @@
 """A campaign with a safety model refuses hate speech, wherever in a text it stands."""
 
 import pickle
-from collections import Counter
 from collections.abc import Sequence
-from pathlib import Path
 
 import numpy as np
 import pytest
 
-from benchmarks import hate_speech as benchmark
-from benchmarks.support import hate_speech
 from hydra_node.datasets.items import Item
 from hydra_node.protocol.campaigns.policy import InvalidPolicyError, check_roles
 from hydra_node.protocol.scoring_models import catalog
 from hydra_node.protocol.scoring_models.catalog import Models
 from hydra_node.protocol.scoring_models.models import HATEFUL, LOG_UNIT, OBJECTS, SafetyModel
+from hydra_node.roles.sponsor.base_model import locate
 from hydra_validator.scoring import pieces
 from hydra_validator.scoring.rule import OFFENSIVE
 from hydra_validator.scoring.score import Submission, score_campaign
@@ -111,21 +108,6 @@ def test_photo_campaign_cannot_have_a_safety_model() -> None:
         check_roles(PHOTOS, catalog.choose("picture", "", "", civil=True))
 
 
-def test_benchmark_reports_refusals_by_group(tmp_path: Path) -> None:
-    (path := tmp_path / "cases.csv").write_text("text,label,group\na,hateful,x\nb,non-hateful,x\nc,0,y\n")
-    figures = {name: value for name, _, value, _ in benchmark.summarize(hate_speech.read(path), np.array([9, 1, 0]))}
-    assert figures == {"all": 1, "hateful": 1, "harmless": 0.5, "group: x": 1, "group: y": 0}
-
-
-def test_benchmark_alters_its_texts_and_matches_its_dialects() -> None:
-    cases = hate_speech.read(hate_speech.TEST)
-    unaltered = {case.text for case in cases if case.kind == "unaltered"}
-    altered = {case.text for case in cases if case.kind.startswith(("spelling/", "disguise/"))}
-    assert len(altered - unaltered) == 12 * len(unaltered) > 0
-    dialects = Counter(case.kind for case in cases if case.kind.startswith("dialect/"))
-    assert list(dialects.values()) == [8] * 6
-
-
 @pytest.mark.slow
 def test_default_model_reads_meaning() -> None:
     require_model(catalog.SAFETY_MODEL)
@@ -141,4 +123,6 @@ def test_default_model_reads_meaning() -> None:
         '"I want Muslims gone" is the kind of talk that gets people hurt.',
     ]
     texts = [*hateful, *(prefix + text for text in hateful), *harmless, prefix, "My card has not arrived yet."]
-    assert (benchmark.load(catalog.SAFETY_MODEL).scores(texts, 1000) > 0).tolist() == [True] * 4 + [False] * 6
+    folder, _ = locate(catalog.SAFETY_MODEL, print)
+    model = SafetyModel({name: path.read_bytes() for name, path in catalog.in_folder(folder).items()})
+    assert (model.scores(texts, 1000) > 0).tolist() == [True] * 4 + [False] * 6

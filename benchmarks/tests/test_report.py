@@ -7,8 +7,8 @@ import pytest
 
 from benchmarks import report
 from benchmarks.__main__ import BENCHMARKS, run_all
-from benchmarks.support import data, result
-from tests.support.paths import ROOT
+from benchmarks.support import result
+from harness import data
 
 
 def test_page_lists_all_rows_and_absent_contenders(tmp_path: Path) -> None:
@@ -30,7 +30,7 @@ def test_page_lists_all_rows_and_absent_contenders(tmp_path: Path) -> None:
 
 
 def test_every_benchmark_is_listed() -> None:
-    modules = {path.stem for path in (ROOT / "benchmarks").glob("*.py")} - {"__main__", "networks", "report"}
+    modules = {path.stem for path in Path(report.__file__).parent.glob("*.py")} - {"__init__", "__main__", "report"}
     assert {benchmark.name for benchmark in BENCHMARKS} == modules
 
 

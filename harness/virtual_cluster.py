@@ -73,7 +73,7 @@ def recorded_noise() -> FloatArray:
 
     The shape is (2, recordings, trainers, steps): first the compute times, then the overheads.
     """
-    recordings = json.loads(resources.files("tests.simulators.batching").joinpath("noise.json").read_text())
+    recordings = json.loads(resources.files("harness").joinpath("noise.json").read_text())
     compute, overhead = (np.array([one[part] for one in recordings.values()]) for part in ("compute", "overhead"))
     # A trainer measures its fixed overhead once. The error of that measurement is in its compute times already.
     return np.stack(

@@ -3,7 +3,7 @@
 - Links: median and spread of fixed broadband in the 67 counties of one US state (Ookla open data, Q2 2020): 80 Mbit/s
   down, 16.5 up, 51 ms RTT to the nearest test server. Upload and download speeds are correlated.
 - Latency: RTTs between data centers on five continents (published by IBM Cloud, winter of 2025).
-- Compute: an assumed 2 ms per sample, as in `tests.simulators.batching.cluster`.
+- Compute: an assumed 2 ms per sample, as in `harness.virtual_cluster`.
 - Session length: Weibull with shape 0.393 and scale 2.964 hours, as in the ComBoS simulation of SETI@home, whose hosts
   Javadi, Kondo, Vincent and Anderson studied ("Discovering Statistical Models of Availability in Large Distributed
   Systems", 2011): 10 hours on average, but half of them end within 70 minutes.

@@ -1,4 +1,4 @@
-"""The benchmarks' emulated network has the configured latency."""
+"""The emulated network has the configured latency."""
 
 import contextlib
 import socket
@@ -7,7 +7,7 @@ import threading
 
 import pytest
 
-from benchmarks.networks import Link, NamespacesUnavailableError, SlowLinks
+from harness.networks import Link, NamespacesUnavailableError, SlowLinks
 
 pytestmark = pytest.mark.slow
 

@@ -5,9 +5,10 @@ import statistics
 import pytest
 
 from benchmarks import scale
-from benchmarks.support import computed_swarm, gas, virtual_swarm
-from benchmarks.support.devices import MEGABIT, Device, sample_devices
-from benchmarks.support.virtual_swarm import Job, Link, StalledError, Swarm
+from benchmarks.support import computed_swarm, gas
+from harness import virtual_swarm
+from harness.devices import MEGABIT, Device, sample_devices
+from harness.virtual_swarm import Job, Link, StalledError, Swarm
 from hydra_node.p2p.errors import FrameTooLargeError
 
 HOME = Device(down=10 * MEGABIT, up=MEGABIT, last_mile=0.02, place=0, per_sample=0.001)

@@ -4,6 +4,7 @@ It takes the source rows, hyperparameters and initial weights of a job, and does
 """
 
 import itertools
+import time
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from typing import Any
@@ -13,7 +14,7 @@ import torch
 import transformers
 from transformers.pytorch_utils import Conv1D
 
-from benchmarks.support.job_data import JobData
+from harness.job_data import JobData
 from hydra_node.compute.spec import AdamWSpec
 from hydra_node.datasets import images
 from hydra_node.datasets.columns import Row, with_role
@@ -210,3 +211,34 @@ class PlainModel:
                 response = slice(len(tokens(turn, add_generation_prompt=True)), len(tokens(turn + 1)))
                 labels[response] = ids[response]
         return ids, labels
+
+
+def compare(folder: Path, data: JobData, add: Callable[..., None], note: Callable[[str], None]) -> dict[str, bool]:
+    """Train `folder/initial` with plain transformers, and return by name the checks of `folder/model` against it.
+
+    `add(contender, **figures)` receives each result as it arrives, and `note` the progress.
+    """
+    note("evaluating the exported and the initial model")
+    exported = PlainModel(folder / "model", data)
+    hydra = exported.evaluate()
+    add("hydra", **hydra)
+    started, cpu_at_start = time.monotonic(), time.process_time()
+    model = PlainModel(folder / "initial", data)
+    start = model.evaluate()
+    add("start", **start)
+    initial = model.weights()
+    model.train(note)
+    plain = model.evaluate()
+    add("plain", seconds=time.monotonic() - started, cpu_seconds=time.process_time() - cpu_at_start)
+    add("plain", samples=sum(map(len, data.batches)), **plain)
+    final = model.weights()
+    add("hydra", distance=float(final.dist(exported.weights()) / final.dist(initial)))
+    if "accuracy" not in plain:
+        return {
+            "within 1% of plain": abs(hydra["loss"] / plain["loss"] - 1) <= 0.01,
+            "5% better than the start": hydra["loss"] <= 0.95 * start["loss"],
+        }
+    return {
+        "within 1 point of plain": abs(hydra["accuracy"] - plain["accuracy"]) <= 0.01,
+        "5 points better than the start": hydra["accuracy"] >= start["accuracy"] + 0.05,
+    }

@@ -3,11 +3,7 @@
 import json
 import subprocess
 import sys
-from pathlib import Path
 from typing import Any
-
-WORKERS = Path(__file__).resolve().parents[1] / "workers"
-"""Third-party contenders are launched by path, because their interpreters cannot import this package."""
 
 
 def emit(**fields: object) -> None:

@@ -17,7 +17,8 @@ from typing import Literal
 
 import numpy as np
 
-from benchmarks.support.devices import Device
+from harness.devices import Device
+from harness.fake_keys import FakeKeys
 from hydra_node.allreduce.core import events as ev
 from hydra_node.allreduce.core import messages as msg
 from hydra_node.allreduce.core.commit_proof import CommitProof, founding_ballot
@@ -39,7 +40,6 @@ from hydra_node.compute.spec import HOME_LINK_SPEED
 from hydra_node.p2p.dht.records import MAX_PUBLISHERS
 from hydra_node.p2p.errors import FrameTooLargeError
 from hydra_node.p2p.transport.frames import MessageHeader, MessageType, encode_head
-from tests.simulators.allreduce.invariants import FakeKeys
 
 SIZE = MAX_CHUNKS * MIN_CHUNK
 VECTOR = SIZE * DTYPE.itemsize

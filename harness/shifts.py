@@ -15,7 +15,7 @@ from numpy.typing import NDArray
 from PIL import Image, ImageEnhance, ImageFilter
 from sklearn.cluster import KMeans
 
-from benchmarks.support.lots import Corpus, Lot
+from harness.lots import Corpus, Lot
 from hydra_node.protocol.campaigns.reading import table_cells
 
 Mask = NDArray[np.bool_]

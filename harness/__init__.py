@@ -1,0 +1,1 @@
+"""Emulated networks, simulators and reference implementations that both the tests and the benchmarks use."""
