@@ -44,7 +44,7 @@ from hydra_node.errors import HydraError
 from hydra_node.system import allocator
 
 KILLED = Node("killed")
-CHEAT = Node("cheat", ("--adversary", "bit-flip@0"))
+CHEAT = Node("cheat", attack="bit-flip@0")
 HONEST = (Node("trainer-a", ("--threads", "2")), Node("trainer-b", env={"NUMBA_CPU_NAME": "generic"}), KILLED)
 VALIDATORS = (Node("validator-a"), Node("validator-b"))
 WORK_SHARE = 0.65  # of the total time; the rest is startup and settlement

@@ -4,5 +4,6 @@
     python -m examples.demo.finetune    fine-tune a pretrained model as a paid job
     python -m examples.demo.data DIR    write the digits, for use in the tutorials
 
-Start reading at `digits.run`. Each participant is a process of its own, so that the demo can kill it.
+Start reading at `digits.run`. Each participant is a process of its own, so that the demo can kill it. The honest ones
+run the command line, and the cheats are the programs in `adversaries`.
 """

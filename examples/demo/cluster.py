@@ -43,16 +43,20 @@ PARAMETERS = Parameters(appeal_seconds=2, grace_seconds=4)
 
 @dataclass(frozen=True, slots=True)
 class Node:
-    """A participant, with additional arguments and environment variables, and a command that wraps it."""
+    """A participant, with additional arguments and environment variables, and a command that wraps it.
+
+    A trainer or validator with an `attack` runs its program in `examples.demo.adversaries` instead of the honest one.
+    """
 
     name: str
     arguments: tuple[str, ...] = ()
     env: Mapping[str, str] = field(default_factory=dict)
     wrapper: Sequence[str] = ()
+    attack: str = ""
 
     @property
     def honest(self) -> bool:
-        return "--adversary" not in self.arguments
+        return not self.attack
 
 
 @dataclass(frozen=True, slots=True)
@@ -164,14 +168,20 @@ class Cluster(Supervisor):
     async def start_validators(self, stake: str) -> None:
         """Start the validators and wait until they have staked, because a job's draw counts only earlier stake."""
         for node in self.validators:
-            await self.spawn(node, VALIDATOR, "run", "--stake", stake, "--yes")
+            if node.honest:
+                await self.spawn(node, VALIDATOR, "run", "--stake", stake, "--yes")
+            else:
+                await self.spawn(node, "examples.demo.adversaries.validator", node.attack, "--stake", stake)
         for node in self.validators:
             await self.event(node.name, "staked")
 
     async def start_trainers(self, stake: str) -> None:
         """Start the trainers, which join the next job."""
         for node in self.trainers:
-            await self.spawn(node, NODE, "stake-and-train", "--stake", stake, "--yes")
+            if node.honest:
+                await self.spawn(node, NODE, "stake-and-train", "--stake", stake, "--yes")
+            else:
+                await self.spawn(node, "examples.demo.adversaries.trainer", node.attack, "--stake", stake)
 
     async def open_job(self, *arguments: str) -> None:
         """Run `job create` with `arguments`, start the validators and trainers, and wait until the job is open."""

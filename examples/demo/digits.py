@@ -91,10 +91,10 @@ def nodes(roles: Sequence[Actor], kind: str) -> list[Node]:
         arguments = []
         if role.cpu_limit < 1:
             arguments += ["--cpu-limit", f"{role.cpu_limit:.4f}"]
-        if role.adversary:
-            attack = f"{role.adversary}@{CHEAT_FROM_STEP}" if kind == "trainer" else role.adversary
-            arguments += ["--adversary", attack]
-        found.append(Node(role.name, tuple(arguments)))
+        attack = role.adversary
+        if attack and kind == "trainer":
+            attack += f"@{CHEAT_FROM_STEP}"
+        found.append(Node(role.name, tuple(arguments), attack=attack))
     return found
 
 

@@ -11,6 +11,7 @@ from typing import Annotated, Any, TypeVar
 
 import typer
 
+from hydra_node.chain.wallet import password
 from hydra_node.errors import HydraError
 from hydra_node.p2p import event_loop
 from hydra_node.system import allocator, logs, processes
@@ -32,6 +33,7 @@ def start(command: Callable[..., None], *, extra_options: bool = False) -> None:
     """
     allocator.retain_freed_memory()
     processes.protect_descendants()
+    password.withhold_from_descendants()
     logs.configure(os.environ.get("HYDRA_LOG") or "warning", sys.stderr)
     app = typer.Typer(add_completion=False, pretty_exceptions_enable=False, rich_markup_mode=None)
     app.command(context_settings={"allow_extra_args": extra_options, "ignore_unknown_options": extra_options})(command)

@@ -63,8 +63,8 @@ def unpaid(world: World, submission: int) -> int:
     return BUDGET - fee - profit(world, "honest")
 
 
-async def start(world: World, host: Host, names: list[str], *options: str) -> list[ValidatorProcess]:
-    validators = [world.validator(name, str(host.address), *options) for name in names]
+async def start(world: World, host: Host, names: list[str], *options: str, attack: str = "") -> list[ValidatorProcess]:
+    validators = [world.validator(name, str(host.address), *options, attack=attack) for name in names]
     for validator in validators:
         await validator.wait_for("staked")
     return validators
@@ -162,7 +162,7 @@ async def test_dead_cids_and_payloads_for_one_validator(
 async def test_dead_cid_does_not_protect_a_false_result(world: World, outcome: Outcome) -> None:
     world.fund("sponsor", "honest", "dead", "liar", "juror")
     async with Host.start(world.folder / "host") as host, world.time_warp(contributors=2):
-        await start(world, host, ["liar"], "--adversary", "false-result")
+        await start(world, host, ["liar"], attack="false-result")
         campaign, dead = await open_campaign(world, host), world.client("dead")
         await campaign.sponsor.wait_for_committee(campaign.id)
         (juror,) = await start(world, host, ["juror"], "--stake", "700 HYDRA")

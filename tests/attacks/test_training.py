@@ -13,6 +13,8 @@ from unittest import mock
 import numpy as np
 import pytest
 
+from examples.demo.adversaries.gradients import Adversary
+from examples.demo.adversaries.validator import FalseResult
 from hydra_node.allreduce.core import record
 from hydra_node.chain.abi.reverts import RevertedError
 from hydra_node.chain.bindings import events
@@ -23,9 +25,7 @@ from hydra_node.protocol.jobs import deterrence
 from hydra_node.protocol.jobs.final_checkpoint import audit_warnings
 from hydra_node.protocol.jobs.registration import stake_up_to
 from hydra_node.protocol.jobs.segments import encode_segment
-from hydra_node.roles.adversaries.gradients import Adversary
 from hydra_node.roles.sponsor.options import AUDIT_RATE
-from hydra_validator.adversaries import FalseResult
 from hydra_validator.audit.replayer import Replayer
 from tests.attacks.accounts import close_accounts, first_false_step
 from tests.support.chain.committee import form_committee, make_move

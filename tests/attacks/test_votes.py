@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from examples.demo.adversaries.validator import FalseResult
 from hydra_node.chain.bindings import events
 from hydra_node.chain.bindings.structs import Ballot
 from hydra_node.chain.contracts import actions
@@ -25,7 +26,6 @@ from hydra_node.protocol.jobs.accusations import Judgment, evidence_limit
 from hydra_node.protocol.jobs.head import head_of
 from hydra_node.protocol.jobs.registration import stake_up_to
 from hydra_node.protocol.jobs.replay import Offence
-from hydra_validator.adversaries import FalseResult
 from hydra_validator.audit.judge import TrainingJudge
 from hydra_validator.audit.reports import Finding, Holdings
 from hydra_validator.committee.judge import Inputs, ProposedResult

@@ -29,7 +29,7 @@ log = logging.getLogger(__name__)
 class Member:
     """The protocol state of one peer. `ignored` holds the peers whose messages could not be processed.
 
-    Adversaries and tests replace the classes of its parts.
+    Tests replace the classes of its parts.
     """
 
     replica_class: type[Replica] = Replica

@@ -94,7 +94,7 @@ async def check_that_a_lying_committee_is_noticed(cluster: Cluster, model: str) 
 
 
 async def test_a_certified_false_step_is_found_and_accused(tmp_path: Path) -> None:
-    trainers = [Node("ann"), Node("eve", ("--adversary", f"bit-flip@{FIRST_FALSE_STEP}"))]
+    trainers = [Node("ann"), Node("eve", attack=f"bit-flip@{FIRST_FALSE_STEP}")]
     async with Cluster.start(tmp_path, trainers, [Node("validator")], others=["accuser"]) as cluster:
         await open_job(cluster, "--steps=100000", "--audit-rate=0")
         await wait_for_head(cluster, 100)

@@ -10,7 +10,7 @@ from sklearn.datasets import load_digits
 from examples.demo.cluster import SPONSOR, Cluster, Node
 
 HONEST = (Node("trainer"), Node("other-kernels", env={"NUMBA_CPU_NAME": "generic"}))
-CHEAT = Node("cheat", ("--adversary", "skip-steps@0"))
+CHEAT = Node("cheat", attack="skip-steps@0")
 
 
 @pytest.mark.slow

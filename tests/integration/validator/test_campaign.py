@@ -71,7 +71,7 @@ async def test_a_campaign_is_scored_and_paid(world: World) -> None:
     async with Host.start(world.folder / "host") as host, world.time_warp(contributors=2):
         address = str(host.address)
         honest = [world.validator(name, address) for name in NAMES[3:5]]
-        copier = world.validator(NAMES[5], address, "--adversary", "copy-commitment")
+        copier = world.validator(NAMES[5], address, attack="copy-commitment")
         for validator in (*honest, copier):
             await validator.wait_for("staked")
         sponsor_client = world.client("sponsor")

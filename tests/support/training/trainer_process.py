@@ -4,10 +4,13 @@ import asyncio
 import json
 import signal
 import sys
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
+from functools import partial
 from pathlib import Path
 from typing import Any
 
+from examples.demo.adversaries.gradients import Adversary
+from examples.demo.adversaries.trainer import CheatingWorkload
 from hydra_node.chain.contracts.client import connect
 from hydra_node.chain.wallet.keystore import Wallet
 from hydra_node.compute.engine.workload import WorkerOptions
@@ -17,7 +20,6 @@ from hydra_node.errors import HydraError
 from hydra_node.events import Event
 from hydra_node.p2p.host import Host
 from hydra_node.protocol.jobs import pace
-from hydra_node.roles.adversaries.gradients import Adversary
 from hydra_node.roles.trainer import agent
 from hydra_node.roles.trainer.agent import Trainer
 from hydra_node.roles.trainer.availability import Availability
@@ -46,15 +48,16 @@ async def main(options: dict[str, Any]) -> None:
     pace.MAX_SEGMENT_STEPS = options.get("max_segment_steps", pace.MAX_SEGMENT_STEPS)
     wallet = Wallet.from_key(dev_accounts(DEV_MNEMONIC, options["account"] + 1)[options["account"]].key)
     client = connect(options["rpc"], Path(options["deployment"]), wallet, folder)
-    adversary = Adversary.parse(options["adversary"]) if options.get("adversary") else None
     trainer = TrainerOptions(
         folder=folder,
         job_id=options.get("job"),
         stake=options["stake"],
-        worker=WorkerOptions(options.get("cpu_limit", 1.0), adversary),
+        worker=WorkerOptions(options.get("cpu_limit", 1.0)),
         availability=FakeAvailability(folder=folder),
         follow="patience" in options,
     )
+    if options.get("adversary"):
+        trainer = replace(trainer, workload=partial(CheatingWorkload, Adversary.parse(options["adversary"])))
     if trainer.follow:
         agent.FORMATION_SECONDS, agent.STALL_SECONDS = options["patience"]
     async with Host.start(folder, bootstrap=options["bootstrap"]) as host:

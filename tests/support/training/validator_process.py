@@ -7,6 +7,7 @@ import sys
 from pathlib import Path
 from typing import Any
 
+from examples.demo.adversaries.validator import validator_class
 from hydra_node.chain.contracts.client import connect
 from hydra_node.chain.wallet.keystore import Wallet
 from hydra_node.chain.wallet.secrets import SecretStore
@@ -15,7 +16,6 @@ from hydra_node.devnet.embedded.accounts import dev_accounts
 from hydra_node.events import Event
 from hydra_node.p2p.host import Host
 from hydra_node.protocol.jobs import pace
-from hydra_validator.adversaries import validator_class
 from hydra_validator.committee.agent import JobAgent
 from hydra_validator.committee.judge import Services
 from hydra_validator.validator import Validator

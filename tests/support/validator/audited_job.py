@@ -4,13 +4,16 @@ import asyncio
 import contextlib
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
+from functools import partial
 from pathlib import Path
 from typing import Any, NamedTuple, TypeVar
 from unittest import mock
 
 import numpy as np
 
+from examples.demo.adversaries.gradients import Adversary
+from examples.demo.adversaries.trainer import CheatingWorkload
 from hydra_node.chain.bindings.events import Accepted, Accused, JobEnded, ResultProposed, RoundSettled
 from hydra_node.chain.bindings.structs import JobTerms, TrainingTerms
 from hydra_node.chain.contracts import actions
@@ -20,7 +23,6 @@ from hydra_node.chain.events.base import E
 from hydra_node.chain.rpc.clock import chain_time
 from hydra_node.chain.wallet.secrets import SecretStore
 from hydra_node.compute.engine.state import TrainState
-from hydra_node.compute.engine.workload import FaultInjector, WorkerOptions
 from hydra_node.datasets import campaign_manifest, items
 from hydra_node.p2p.host import Host
 from hydra_node.p2p.tasks import TaskOwner
@@ -38,6 +40,7 @@ from hydra_validator.committee.judge import Services
 from hydra_validator.validator import Validator
 from tests.support.chain.committee import skip_time
 from tests.support.items import from_arrays
+from tests.support.training.cheats import cheating_collective
 from tests.support.training.programs import mlp_program, publish
 from tests.support.validator.agents import Agent
 from tests.support.validator.scripted_swarm import FIELDS
@@ -108,10 +111,12 @@ class AuditedJob:
         agent.start(self.host, work)
         return agent
 
-    async def train(self, name: str, adversary: FaultInjector | None = None) -> Agent:
+    async def train(self, name: str, adversary: Adversary | None = None) -> Agent:
         """Start a trainer, and wait until it has joined."""
         agent, client = self._agent(name), self.client(name)
-        options = TrainerOptions(agent.folder, self.job.job_id, STAKE, worker=WorkerOptions(adversary=adversary))
+        options = TrainerOptions(agent.folder, self.job.job_id, STAKE)
+        if adversary is not None:
+            options = replace(options, workload=partial(CheatingWorkload, adversary))
 
         async def work(host: Host) -> None:
             with contextlib.suppress(BannedError):
@@ -227,6 +232,7 @@ async def audited_job(
     async with contextlib.AsyncExitStack() as stack:
         clock = pace.DEVNET_CLOCK._replace(min_stall_seconds=stall_seconds)
         stack.enter_context(mock.patch.object(pace, "DEVNET_CLOCK", clock))
+        stack.enter_context(mock.patch("hydra_node.roles.trainer.session.Collective", cheating_collective))
         host = await stack.enter_async_context(Host.start(world.folder / "host"))
         for name, seat in seats.items():
             await asyncio.to_thread(actions.stake, world.client(name), Role.VALIDATOR, seat.tickets * TICKET)

@@ -10,6 +10,7 @@ from typing import Any, Self
 import numpy as np
 from msgspec import structs
 
+from examples.demo.adversaries.gradients import Adversary
 from hydra_node.allreduce.core import commit_proof, record
 from hydra_node.allreduce.core.keys import IdentityKeys
 from hydra_node.allreduce.core.log import Entry
@@ -32,7 +33,6 @@ from hydra_node.compute.spec import TrainingSpec
 from hydra_node.p2p.identity import Identity
 from hydra_node.protocol.jobs.replay import Offence, replay
 from hydra_node.protocol.jobs.segments import SignedStep, check_signed
-from hydra_node.roles.adversaries.gradients import Adversary
 from tests.support.training.digits import digits_spec, labeled
 from tests.support.training.programs import mlp_program
 

@@ -7,11 +7,13 @@ import itertools
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass, field
-from functools import cache
+from functools import cache, partial
 from typing import Self
 
 import numpy as np
 
+from examples.demo.adversaries.gradients import SLOW_SECONDS
+from examples.demo.adversaries.trainer import CheatingWorkload
 from hydra_node.allreduce.core import events as ev
 from hydra_node.allreduce.core import messages as msg
 from hydra_node.allreduce.core.context import Context
@@ -28,9 +30,8 @@ from hydra_node.allreduce.tensor.piece import measure
 from hydra_node.compute.data.samples import Samples
 from hydra_node.compute.engine.program import Program
 from hydra_node.compute.engine.state import TrainState
-from hydra_node.compute.engine.workload import TrainingWorkload, WorkerOptions
+from hydra_node.compute.engine.workload import TrainingWorkload
 from hydra_node.p2p.identity import Identity, verify
-from hydra_node.roles.adversaries.gradients import SLOW_SECONDS
 from tests.support.training.cheats import Cheat
 from tests.support.validator.scripted_swarm import SWARM, Step
 
@@ -121,7 +122,8 @@ class VirtualSwarm:
         for key in keys:
             peer = str(key.peer_id)
             adversary = cheats.get(peer)
-            workload = TrainingWorkload(program, data, peer, options=WorkerOptions(adversary=adversary))
+            build = TrainingWorkload if adversary is None else partial(CheatingWorkload, adversary)
+            workload = build(program, data, peer)
             self._exit.enter_context(workload)
             workload.swarm = SWARM
             digest = self._loop.run(workload.resume(copy.deepcopy(state)))

@@ -29,6 +29,7 @@ from hydra_node.chain.wallet.keystore import Kdf, Wallet, WalletStore
 from hydra_node.devnet.chains import LocalChain
 from hydra_node.protocol.campaigns.terms import Offer
 from tests.support.chain.snapshots import deployed_chain
+from tests.support.paths import ROOT
 
 HYDRA = 10**18
 PASSWORD = "a password of a test"
@@ -75,9 +76,9 @@ class World:
         wallet = WalletStore(self.folder / name / "keystore").load(name, PASSWORD)
         return ChainClient(self.rpc, self.deployment, Sender(self.rpc, wallet, self.folder / name / "account"))
 
-    def validator(self, name: str, bootstrap: str, *options: str) -> ValidatorProcess:
-        """Start `hydra-validator run` for a funded name."""
-        process = ValidatorProcess(self, name, bootstrap, options)
+    def validator(self, name: str, bootstrap: str, *options: str, attack: str = "") -> ValidatorProcess:
+        """Start `hydra-validator run` for a funded name, or the demo's cheat that plays `attack`."""
+        process = ValidatorProcess(self, name, bootstrap, options, attack)
         self.validators.append(process)
         process.start()
         return process
@@ -103,6 +104,7 @@ class ValidatorProcess:
     name: str
     bootstrap: str
     options: tuple[str, ...]
+    attack: str = ""
     process: subprocess.Popen[bytes] | None = None
 
     @property
@@ -111,16 +113,27 @@ class ValidatorProcess:
 
     def start(self) -> None:
         home = self.world.folder / self.name
-        options = with_defaults(
-            ["--bootstrap", self.bootstrap, *self.options],
-            *(f"--rpc={self.world.chain.rpc_url}", f"--deployment={self.world.folder / 'deployment.json'}"),
-            *(f"--keystore={home / 'keystore'}", f"--wallet={self.name}", f"--stake={300 * HYDRA} wei"),
-            *(f"--password-file={home / 'password'}", f"--data-dir={home / 'data'}"),
-        )
-        command = [sys.executable, "-m", "hydra_validator", "run", "--json", "--yes", *options]
+        settings = {
+            "bootstrap": self.bootstrap,
+            "rpc": self.world.chain.rpc_url,
+            "deployment": self.world.folder / "deployment.json",
+            "keystore": home / "keystore",
+            "wallet": self.name,
+            "password_file": home / "password",
+            "data_dir": home / "data",
+        }
+        options = with_defaults(self.options, f"--stake={300 * HYDRA} wei")
         environment = {**os.environ, "HYDRA_HOME": str(home / "home"), "OMP_NUM_THREADS": "1"}
+        if self.attack:
+            command = [sys.executable, "-m", "examples.demo.adversaries.validator", self.attack, "--json", *options]
+            environment |= {f"HYDRA_{name.upper()}": str(value) for name, value in settings.items()}
+        else:
+            bootstrap = ("--bootstrap", str(settings.pop("bootstrap")))
+            defaults = (f"--{name.replace('_', '-')}={value}" for name, value in settings.items())
+            options = with_defaults([*bootstrap, *options], *defaults)
+            command = [sys.executable, "-m", "hydra_validator", "run", "--json", "--yes", *options]
         with self.log.open("ab") as out, (home / "errors.txt").open("ab") as err:
-            self.process = subprocess.Popen(command, stdout=out, stderr=err, env=environment)
+            self.process = subprocess.Popen(command, stdout=out, stderr=err, env=environment, cwd=ROOT)
 
     def events(self, kind: str = "") -> list[dict[str, Any]]:
         lines = self.log.read_text().splitlines() if self.log.exists() else []

@@ -321,7 +321,7 @@ class JobAgent:
             self._notify(Notice("committed", Topic.COMMITTED), opened)
 
     async def _ballot(self, inputs: Inputs, contested: ProposedResult | None) -> Ballot:
-        """Return the honest ballot. This is the hook that `adversaries` overrides to vote falsely."""
+        """Return the honest ballot."""
         return await self._judge.ballot(inputs, contested)
 
     async def _reveal(self, opened: events.VoteOpened) -> None:

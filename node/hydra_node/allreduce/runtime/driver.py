@@ -68,7 +68,7 @@ class Collective:
             and does everything else as usual. Polled at least once per heartbeat; must not block.
         absent_are_gone: Returns whether quorum recovery may proceed without the members that are absent.
         uploads: Scheduler for large uploads.
-        member_class: State machine to run; devnets substitute adversarial ones.
+        member_class: State machine to run; tests substitute adversarial ones.
     """
 
     def __init__(

@@ -8,13 +8,12 @@ from collections.abc import Callable, Mapping
 from concurrent.futures import CancelledError, ThreadPoolExecutor
 from dataclasses import dataclass
 from functools import partial
-from typing import NamedTuple, Protocol, Self, TypeVar
+from typing import NamedTuple, Self, TypeVar
 
 import numpy as np
 
 from hydra_node.allreduce.core.record import Ranges
 from hydra_node.allreduce.core.workload import CommittedStep, Contribution
-from hydra_node.allreduce.member import Member
 from hydra_node.allreduce.tensor.packing import quantize, rounding_key
 from hydra_node.batching.telemetry import Telemetry
 from hydra_node.compute.data.sampler import Sampler
@@ -27,7 +26,6 @@ from hydra_node.compute.engine.profiler import build_model_within_memory
 from hydra_node.compute.engine.program import Program
 from hydra_node.compute.engine.shares import Planner, SamplerPlanValidator
 from hydra_node.compute.engine.state import InvalidStateError, TrainState
-from hydra_node.compute.optim.optimizers import Vector
 from hydra_node.compute.spec import vector_format
 from hydra_node.errors import HydraError
 
@@ -73,15 +71,6 @@ class StepReport:
     timing: Timing | None
 
 
-class FaultInjector(Protocol):
-    """Hooks through which tests and devnets override a worker's behavior."""
-
-    def member_class(self) -> type[Member]: ...
-    def pause(self, step: int) -> float: ...
-    def learn(self, average: Vector) -> None: ...
-    def contribution(self, model: FlatModel, samples: SampleSource, step: int) -> Gradient: ...
-
-
 RemoteGradient = Callable[[int, FlatModel, Samples], Gradient]
 
 
@@ -91,7 +80,6 @@ class WorkerOptions:
 
     Attributes:
         cpu_limit: Fraction of each thread's core to use, in (0, 1]; enforced by sleeping after each computation.
-        adversary: Injects faults. For tests and development networks only.
         device: Where gradients are computed: "cpu", "auto" or a GPU.
         memory_limit: Maximum resident memory of the process in bytes; a job that needs more is refused.
         threads: CPU threads that compute gradients and optimizer steps.
@@ -99,7 +87,6 @@ class WorkerOptions:
     """
 
     cpu_limit: float = 1.0
-    adversary: FaultInjector | None = None
     device: str = "cpu"
     memory_limit: int | None = None
     threads: int = 1
@@ -203,14 +190,23 @@ class TrainingWorkload:
         computed, timing = await self._in_thread(partial(self._compute, ranges))
         if count:
             await asyncio.sleep(self._options.pause_after(timing.cpu))
-            if self._options.adversary is not None:
-                await asyncio.sleep(self._options.adversary.pause(step))
             self._loss = computed.loss
             self._timing = timing
 
         self._contributed_at = time.monotonic()
         telemetry = self._telemetry(count, self._contributed_at - started, timing)
         return Contribution(computed.vector, count, telemetry, attachment(computed, self.swarm, step, self._me))
+
+    def gradient(self, model: FlatModel, samples: SampleSource, step: int) -> Gradient:
+        """Compute the contribution of a local batch in the worker thread. `model` holds the parameters before `step`.
+
+        A subclass may compute it elsewhere, but validators slash any result that differs in one bit.
+        """
+        remote = self._options.remote
+        if remote is None:
+            return contribution(model, samples, step)
+        cancellation_check.set(self._require_open)  # closing must not wait for other devices
+        return contribution(model, samples, step, partial(remote, step, model))
 
     def _telemetry(self, count: int, spent: float, timing: Timing) -> Telemetry:
         """Describe a contribution of `count` samples that took `spent` seconds, so that the leader can size the next.
@@ -296,13 +292,7 @@ class TrainingWorkload:
 
         samples = local_batch(self.spec, self._samples, self._sampler, ranges)
         self._model.load(self.training.parameters)
-        if options.adversary is not None:
-            computed = options.adversary.contribution(self._model, samples, step)
-        elif options.remote is not None:
-            cancellation_check.set(self._require_open)  # closing must not wait for other devices
-            computed = contribution(self._model, samples, step, partial(options.remote, step, self._model))
-        else:
-            computed = contribution(self._model, samples, step)
+        computed = self.gradient(self._model, samples, step)
         quantized = quantize(computed.vector, self._format.codec, rounding_key(step, ranges))
         return computed._replace(vector=quantized), Timing(started, time.time(), options.cpu_seconds() - cpu_started)
 
@@ -316,8 +306,6 @@ class TrainingWorkload:
         sampler_state = training.sampler_state.after(record.ranges, record.contributors, self.spec.global_batch)
         with self._state_lock:
             training.apply(committed.vector, sampler_state)
-        if self._options.adversary is not None:
-            self._options.adversary.learn(committed.vector)
         self.on_applied(committed, training)
         return training.digest()
 

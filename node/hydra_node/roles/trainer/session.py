@@ -19,7 +19,6 @@ from hydra_node.allreduce.core.log import Entry
 from hydra_node.allreduce.core.policy import Roster
 from hydra_node.allreduce.core.workload import CommittedStep
 from hydra_node.allreduce.errors import EjectedError
-from hydra_node.allreduce.member import Member
 from hydra_node.allreduce.options import Options
 from hydra_node.allreduce.runtime.driver import Collective
 from hydra_node.batching.low_share import LowShareMonitor
@@ -300,7 +299,6 @@ class TrainingSession:
     def _build_swarm(self, head: Head) -> Collective:
         spec = self._spec
         monitor = self._monitor
-        adversary = self._options.worker.adversary
         self._workload.swarm = swarm_id(monitor.client, monitor.job_id, head.attempt)
         return Collective(
             self._host.node,
@@ -311,7 +309,6 @@ class TrainingSession:
             policy=Roster(monitor.enrollment.peers(head.roster), head.first_step),
             may_start=self._may_start,
             uploads=self._host.exchange.uploads,
-            member_class=adversary.member_class() if adversary is not None else Member,
         )
 
     async def _run_swarm(self, part: _Participation, swarm: Collective) -> None:

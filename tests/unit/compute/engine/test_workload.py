@@ -5,11 +5,14 @@ import threading
 import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
+from functools import partial
 from typing import Any
 
 import numpy as np
 import pytest
 
+from examples.demo.adversaries.gradients import Adversary
+from examples.demo.adversaries.trainer import CheatingWorkload
 from hydra_node.batching.telemetry import Telemetry
 from hydra_node.compute.data.sampler_state import InvalidPlanError
 from hydra_node.compute.engine.attachments import attached_loss
@@ -24,7 +27,7 @@ from hydra_node.compute.engine.workload import (
     WorkerOptions,
 )
 from hydra_node.compute.spec import LocalSteps, MuonSpec
-from hydra_node.roles.adversaries.gradients import Adversary, UnknownAdversaryError
+from hydra_node.errors import HydraError
 from tests.support.training.digits import digits_samples, digits_spec
 from tests.support.training.in_process_swarm import committed, one_step
 from tests.support.training.positions import trained_positions
@@ -43,7 +46,7 @@ def program(**fields: Any) -> Program:
 @pytest.fixture
 def make() -> Iterator[Make]:
     with ExitStack() as stack:
-        yield lambda me, **more: stack.enter_context(TrainingWorkload(program(), SAMPLES, me, **more))
+        yield lambda me, build=TrainingWorkload, **more: stack.enter_context(build(program(), SAMPLES, me, **more))
 
 
 async def test_unequal_local_batches_match_single_process_training(make: Make) -> None:
@@ -137,7 +140,7 @@ async def test_rejects_out_of_order_and_repeated_steps(make: Make) -> None:
 
 
 async def test_sign_flip_adversary_negates_the_gradient(make: Make) -> None:
-    honest, adversarial = make("a"), make("b", options=WorkerOptions(adversary=Adversary.parse("sign-flip@1")))
+    honest, adversarial = make("a"), make("b", build=partial(CheatingWorkload, Adversary.parse("sign-flip@1")))
     before = [await workload.contribute(0, ((0, 30),)) for workload in (honest, adversarial)]
     assert (before[0].vector == before[1].vector).all()
     await one_step(0, {"a": honest, "b": adversarial}, {})
@@ -276,7 +279,7 @@ def test_rejects_invalid_cpu_limit(limit: float) -> None:
 
 @pytest.mark.parametrize("text", ["", "sign-flip", "sign-flip@-1", "noise@3"])
 def test_rejects_unknown_adversary(text: str) -> None:
-    with pytest.raises(UnknownAdversaryError, match="KIND@STEP"):
+    with pytest.raises(HydraError, match="KIND@STEP"):
         Adversary.parse(text)
 
 

@@ -6,13 +6,13 @@ from typing import Any
 import numpy as np
 import pytest
 
+from examples.demo.adversaries.gradients import ATTACKS, Adversary
 from hydra_node.allreduce.consensus.slot import Slot
 from hydra_node.allreduce.core.events import Sum
 from hydra_node.allreduce.member import Member
 from hydra_node.allreduce.tensor.piece import Piece, measure
 from hydra_node.protocol.jobs.replay import Offence, replay_contribution
 from hydra_node.protocol.jobs.segments import SignedStep
-from hydra_node.roles.adversaries.gradients import ATTACKS, Adversary
 from hydra_validator.audit.follower import RefutedStep
 from tests.support.validator.following import follow, follower_of
 from tests.support.validator.scripted_swarm import ANN, DATA, EVE, MEMBERS, PEERS, program, three_trainers

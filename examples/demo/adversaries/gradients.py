@@ -1,4 +1,4 @@
-"""Gradient attacks, used by tests and devnets to show that cheating is detected and unprofitable."""
+"""The false gradients that a trainer can submit. Start with `ATTACKS`."""
 
 import itertools
 from collections.abc import Callable
@@ -6,7 +6,6 @@ from dataclasses import dataclass, replace
 
 import numpy as np
 
-from hydra_node.allreduce.member import Member
 from hydra_node.compute.data.samples import Samples, SampleSource
 from hydra_node.compute.engine.contribution import contribution, inner_batches
 from hydra_node.compute.engine.model import FlatModel, Gradient, empty_trace
@@ -14,10 +13,6 @@ from hydra_node.compute.optim.optimizers import Vector
 from hydra_node.errors import HydraError
 
 SLOW_SECONDS = 20.0
-
-
-class UnknownAdversaryError(HydraError):
-    """The adversary specification is invalid."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -117,7 +112,7 @@ ATTACKS: dict[str, Callable[[StepInputs], Gradient]] = {
 
 
 class Adversary:
-    """A `FaultInjector` that runs the attack `kind`, a key of ATTACKS, from step `first` on."""
+    """Runs the attack `kind`, a key of ATTACKS, from step `first` on."""
 
     attacks = ATTACKS
 
@@ -132,13 +127,8 @@ class Adversary:
         """Parse `KIND@STEP`."""
         kind, _, first = text.partition("@")
         if kind not in ATTACKS or not first.isdecimal():
-            raise UnknownAdversaryError(
-                f"invalid adversary {text!r}", expected=f"KIND@STEP, KIND one of {', '.join(ATTACKS)}"
-            )
+            raise HydraError(f"invalid adversary {text!r}", expected=f"KIND@STEP, KIND one of {', '.join(ATTACKS)}")
         return cls(kind, int(first))
-
-    def member_class(self) -> type[Member]:
-        return Member
 
     def pause(self, step: int) -> float:
         """Return the delay before contributing, in seconds."""

@@ -1,9 +1,14 @@
-"""Byzantine validators, used by tests and devnets to show that misbehavior is detected and unprofitable."""
+"""Validators that copy a vote or forge a result."""
 
 import asyncio
 from dataclasses import replace
-from typing import Any
+from typing import Annotated, Any
 
+import typer
+
+import hydra_validator
+from examples.demo import program
+from examples.demo.adversaries.devnet import open_client
 from hydra_node.chain.abi.reverts import RevertedError
 from hydra_node.chain.bindings.events import BallotCommitted, BallotRevealed, ResultProposed, TrainerJoined, VoteOpened
 from hydra_node.chain.bindings.structs import Ballot
@@ -64,7 +69,22 @@ ADVERSARIES = {"copy-commitment": CopyCommitment, "false-result": FalseResult}
 
 
 def validator_class(name: str) -> type[JobAgent]:
-    """Return the agent that `hydra-validator run --adversary name` runs."""
+    """Return the agent that plays an attack. Raises HydraError."""
     if name not in ADVERSARIES:
         raise HydraError(f"unknown adversary {name!r}", expected=f"one of {', '.join(ADVERSARIES)}")
     return ADVERSARIES[name]
+
+
+def main(
+    attack: Annotated[str, typer.Argument(help=" or ".join(ADVERSARIES))],
+    stake: Annotated[str, typer.Option(help="Top up the validator stake to this amount.")] = "",
+    as_json: program.AsJson = False,
+) -> None:
+    """Validate on a devnet until stopped, and cheat in every job."""
+    agent_class = validator_class(attack)
+    client = open_client(as_json=as_json)
+    hydra_validator.run(client, stake=stake, agent_class=agent_class).wait()
+
+
+if __name__ == "__main__":
+    program.start(main)

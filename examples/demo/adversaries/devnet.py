@@ -1,0 +1,31 @@
+"""The client of a cheat."""
+
+import signal
+
+from hydra_node import Client, Config, HydraError, events
+from hydra_node.chain.finality import LOCAL_CHAINS
+
+
+def open_client(*, as_json: bool) -> Client:
+    """Return a client that prints its events, and let SIGTERM stop its work as Ctrl-C does.
+
+    Raises:
+        HydraError: The configured chain is not a devnet.
+    """
+    client = Client(Config.load(), on_event=_print_json if as_json else events.show)
+    require_devnet(client)
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
+    return client
+
+
+def require_devnet(client: Client) -> None:
+    """Raise HydraError on a chain where an attack would cost real stake and other people's time."""
+    chain_id = client.session.reader.deployment.chain_id
+    if chain_id not in LOCAL_CHAINS:
+        raise HydraError(
+            f"cheats do not run on chain {chain_id}", expected="a devnet", remedy="start one: hydra-node devnet up"
+        )
+
+
+def _print_json(event: events.Event) -> None:
+    print(event.to_json() + "\n", end="", flush=True)  # one write, because events come from several threads
