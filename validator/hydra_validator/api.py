@@ -73,8 +73,8 @@ def verify(client: Client, job: int, *, device: str = "cpu") -> ResultChecked:
 
     Raises:
         NoResultError: No round has a result yet.
+        HydraError: It is a campaign, and the validator extra is missing. A training job needs no extra.
     """
-    extras.require(extras.Extra.VALIDATOR)
     chain = client.session.reader
 
     async def check(report: Listener) -> ResultChecked:

@@ -52,10 +52,8 @@ class Validator:
         Raises:
             CannotValidateError: The wallet has no stake, or cannot afford the requested one.
             MachineTooSmallError: The machine is below the deployment's minimum, so nothing was staked.
-            HydraError: The validator extra is not installed, or the chain has an unrecoverable error.
+            HydraError: An unrecoverable chain error, such as a deployment mismatch.
         """
-        # Otherwise it would stake, take a seat on a committee, and only then find that it cannot score.
-        extras.require(extras.Extra.VALIDATOR)
         services = self.services
         await asyncio.to_thread(funds.top_up, services, self.stake)
         # The other members of a committee find this validator by its key.

@@ -10,7 +10,7 @@ from hydra_node.compute.exact import self_test
 from hydra_node.devnet.network import Devnet
 from hydra_node.errors import HydraError
 from hydra_node.system import extras
-from hydra_validator.validator import Validator
+from hydra_validator import api
 
 BLOCKED = sorted({"scipy", "pandas", *(module for modules in extras.MODULES.values() for module in modules)})
 # Python refuses to import a module whose entry is None, with the error that it raises for a missing one.
@@ -23,7 +23,7 @@ from hydra_node.errors import HydraError
 for package in sys.argv[1:]:
     for module in pkgutil.walk_packages(importlib.import_module(package).__path__, package + "."):
         importlib.import_module(module.name)
-import hydra_validator.cli
+import hydra_validator.cli, hydra_validator.audit.judge  # a trainer may have to appeal
 try:
     hydra_node.ExactTrainer
 except HydraError as error:
@@ -72,10 +72,10 @@ def test_other_failed_imports_keep_their_traceback(name: str) -> None:
         raise ModuleNotFoundError(name=name)
 
 
-async def test_a_validator_stops_before_it_touches_the_chain(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_validator_stops_before_it_touches_the_chain(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(sys.modules, "sklearn", None)
     with pytest.raises(HydraError, match=r"\[validator\]"):
-        await Validator(services=None, secrets=None, stake=1).run()
+        api.run(client=None, stake="400")
 
 
 @pytest.mark.parametrize("device", ["auto", "cuda"])
