@@ -39,9 +39,9 @@ from examples.demo.screen import Screen
 from harness.job_data import JobData, export
 from harness.plain_finetune import compare
 from hydra_node.chain.amounts import HYDRA_TOKEN
-from hydra_node.devnet.supervisor import Event
 from hydra_node.errors import HydraError
 from hydra_node.system import allocator
+from hydra_node.system.supervisor import Event
 
 KILLED = Node("killed")
 CHEAT = Node("cheat", attack="bit-flip@0")

@@ -6,7 +6,7 @@ import time
 import psutil
 
 from examples.demo.cluster import SPONSOR
-from hydra_node.devnet.supervisor import Event
+from hydra_node.system.supervisor import Event
 
 
 class Stopwatch:

@@ -17,6 +17,7 @@ from pathlib import Path
 from typing import Self
 
 from examples.demo import facts
+from examples.demo.supervision import Listener, Supervisor
 from hydra_node.allreduce.core.record import StepRecord
 from hydra_node.chain.amounts import HYDRA_TOKEN
 from hydra_node.chain.contracts.client import ChainClient
@@ -27,7 +28,6 @@ from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.tx.sender import Sender
 from hydra_node.chain.wallet.keystore import Kdf, Wallet, WalletStore
 from hydra_node.devnet import brownie, chains, network_file
-from hydra_node.devnet.supervisor import Listener, Supervisor
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.p2p.host import read_api_address
 from hydra_node.system.filesystem import private_directory, write_private

@@ -17,9 +17,10 @@ from examples.demo.cluster import NODE, SPONSOR, Cluster, Node
 from examples.demo.data import MAX_PIXEL, digits_scenario
 from examples.demo.participants import PARTICIPANTS, Actor, of_kind
 from examples.demo.screen import Screen, hydra_node_command
+from examples.demo.supervision import Participant
 from examples.demo.time_warp import TimeWarp
-from hydra_node.devnet.supervisor import Event, Participant, ParticipantFailedError
 from hydra_node.system.filesystem import write_private
+from hydra_node.system.supervisor import Event, ProcessFailedError
 
 STEPS = 160
 CHEAT_FROM_STEP = 40  # by then a segment is certified, from which the others will continue
@@ -77,7 +78,7 @@ async def run(folder: Path, chain: str, seed: int, screen: Screen) -> dict[str, 
             await _start_report(cluster)
             await settle(cluster)
             await cluster.exits(*contributors, *(node.name for node in trainers))
-        except ParticipantFailedError as error:
+        except ProcessFailedError as error:
             screen.stage(f"stage failed: {error}")
             cluster.may_fail.update(cluster.participants.keys() - {"report"})
         screen.stage("the report is computed from the chain and the block store")

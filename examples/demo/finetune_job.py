@@ -17,13 +17,13 @@ from examples.demo.facts import MissingDataError
 from hydra_node.compute.data.samples import Samples, SampleSource
 from hydra_node.compute.spec import TrainingSpec, parse
 from hydra_node.datasets.sharded import open_dataset
-from hydra_node.devnet.supervisor import Event
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.p2p.host import Host
 from hydra_node.protocol.jobs.estimate import PARAMETERS_PER_SECOND
 from hydra_node.roles.sponsor.base_model import locate
 from hydra_node.roles.sponsor.options import MAX_DEFAULT_BATCH, InvalidRequestError, Note
+from hydra_node.system.supervisor import Event
 
 T = TypeVar("T")
 

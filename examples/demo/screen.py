@@ -17,9 +17,9 @@ from rich.text import Text
 
 from examples.demo.participants import PARTICIPANTS
 from hydra_node.chain.amounts import HYDRA_TOKEN, pluralize
-from hydra_node.devnet.supervisor import Event
 from hydra_node.errors import printable
 from hydra_node.system.processes import python_command
+from hydra_node.system.supervisor import Event
 
 _SHOWN = ("step", "loss", "share", "accepted", "items", "campaign", "job", "round", "steps", "attempt")
 _ROLES = {role.name: ", ".join(filter(None, (role.kind, role.adversary, role.fate))) for role in PARTICIPANTS}

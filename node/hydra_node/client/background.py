@@ -1,9 +1,6 @@
 """Start a node that outlives the command that needs it."""
 
 import os
-import subprocess
-import sys
-import time
 from dataclasses import replace
 from pathlib import Path
 
@@ -13,18 +10,11 @@ from hydra_node.client.node import Node
 from hydra_node.client.registry import ProcessRecord, Rank, processes, request_stop
 from hydra_node.errors import HydraError
 from hydra_node.events import InBackground, Listener
-from hydra_node.system.filesystem import private_directory
+from hydra_node.system import supervisor
 from hydra_node.system.processes import python_command
 
 LOG_FILE = "node.log"
-MAX_LOG_BYTES = 10 << 20  # checked at each start
 START_SECONDS = 60.0
-POLL_SECONDS = 0.1
-_DETACHED_ON_WINDOWS = 0x208  # DETACHED_PROCESS | CREATE_NEW_PROCESS_GROUP
-
-
-class NodeError(HydraError):
-    """The background node failed to start or to stop."""
 
 
 def running(folder: Path) -> ProcessRecord | None:
@@ -36,53 +26,39 @@ def running(folder: Path) -> ProcessRecord | None:
 
 
 def start(node: Node, arguments: list[str], *, unlock: bool = True) -> ProcessRecord:
-    """Run `node start --foreground` as a detached process, and return its record once it serves. Raises NodeError.
+    """Run `node start --foreground` as a detached process, and return its record once it serves.
 
     Args:
         node: The node, whose configuration the process gets.
         arguments: Further options of the command.
         unlock: Whether to pass it the wallet's password, through a pipe.
+
+    Raises:
+        ProcessFailedError: It exited, or did not serve in time.
     """
-    log = private_directory(node.folder) / LOG_FILE
-    if log.exists() and log.stat().st_size > MAX_LOG_BYTES:
-        log.replace(log.with_suffix(".log.1"))
     command = python_command("-m", "hydra_node", "node", "start", "--foreground", *arguments)
     command += ["--password-file", "-"] if unlock else ["--locked"]
     # The configuration is no argument, since the RPC URL may hold an API key.
     config = replace(node.session.config, wallet=node.session.wallet_name, data_dir=node.folder)
     environment = {"HYDRA_LOG": current(config.home).get("log") or "info", **os.environ, **config.environment()}
     environment.pop(PASSWORD_VARIABLE, None)
-    with open(log, "ab", opener=lambda path, flags: os.open(path, flags, 0o600)) as output:
-        process = subprocess.Popen(  # noqa: S603  this package's own command, no shell
-            command,
-            env=environment,
-            stdin=subprocess.PIPE,
-            stdout=output,
-            stderr=output,
-            start_new_session=True,
-            creationflags=_DETACHED_ON_WINDOWS if sys.platform == "win32" else 0,
-        )
-    assert process.stdin is not None
-    with process.stdin as pipe:
-        if unlock:
-            pipe.write(node.session.password().encode() + b"\r\n")  # the reader strips exactly this
-    deadline = time.monotonic() + START_SECONDS
-    while not (found := running(node.folder)):
-        if process.poll() is not None or time.monotonic() > deadline:
-            process.kill()
-            raise NodeError("the background node failed to start", remedy=f"see {log}")
-        time.sleep(POLL_SECONDS)
-    return found
+    password = node.session.password().encode() + b"\r\n" if unlock else b""  # the reader strips exactly this ending
+    log = node.folder / LOG_FILE
+    child = supervisor.start("the background node", command, log, environment=environment, secret=password)
+    return child.wait_until_ready(lambda: running(node.folder), START_SECONDS)
 
 
 def stop(folder: Path, timeout: float, *, only_on_demand: bool = False) -> int:
-    """Stop the processes that share a node and return their number. Raises NodeError after `timeout` seconds."""
+    """Stop the processes that share a node and return their number. Raises HydraError after `timeout` seconds."""
+    # They are asked and never killed, since a trainer among them must first leave its job.
     asked = request_stop(folder, only_on_demand=only_on_demand)
-    deadline = time.monotonic() + timeout
-    while left := [each.pid for name, each in processes(folder).items() if name in asked]:
-        if time.monotonic() > deadline:
-            raise NodeError(f"process {left[0]} has not exited yet", remedy="wait, or kill it")
-        time.sleep(POLL_SECONDS)
+
+    def remaining() -> list[int]:
+        return [each.pid for name, each in processes(folder).items() if name in asked]
+
+    supervisor.poll(lambda: not remaining(), timeout)
+    if left := remaining():
+        raise HydraError(f"process {left[0]} has not exited yet", remedy="wait, or kill it")
     return len(asked)
 
 

@@ -27,10 +27,10 @@ from examples.demo import digits
 from examples.demo.cluster import NODE, SPONSOR, Cluster, Node, with_defaults
 from examples.demo.participants import PARTICIPANTS, Actor, of_kind
 from examples.demo.screen import Screen
+from examples.demo.supervision import Participant
 from harness.networks import NamespacesUnavailableError, Switch
 from hydra_node.chain.contracts.deploy import Parameters
 from hydra_node.chain.rpc.client import Rpc
-from hydra_node.devnet.supervisor import Participant
 from hydra_node.ipfs.blockstore.store import BlockStore
 from tests.support.chain.fault_proxy import FaultProxy, Plan
 from tests.support.paths import ROOT

@@ -9,11 +9,11 @@ import pytest
 
 from examples.demo.cluster import NODE, SPONSOR, Cluster, Node
 from examples.demo.data import digits_scenario
+from examples.demo.supervision import Participant
 from hydra_node.chain.bindings.events import Accused, AccuserRewarded
 from hydra_node.chain.enums import Role
 from hydra_node.compute.engine.model import FlatModel
 from hydra_node.compute.engine.state import TrainState
-from hydra_node.devnet.supervisor import Participant
 from hydra_node.protocol.jobs import verification
 from hydra_node.protocol.jobs.head import head_of
 from hydra_node.protocol.jobs.segments import InvalidEvidenceError, InvalidStepError
@@ -43,7 +43,7 @@ async def start_verifier(cluster: Cluster, node: Node, *options: str) -> Partici
 async def run_verifier(cluster: Cluster, node: Node, *options: str, status: int = 0) -> Participant:
     verifier = await start_verifier(cluster, node, *options)
     await cluster.exits(node.name)
-    assert verifier.process.returncode == status, verifier.failure("its verdict")
+    assert verifier.process.returncode == status, verifier.child.failure("its verdict")
     return verifier
 
 
@@ -116,7 +116,7 @@ async def test_a_certified_false_step_is_found_and_accused(tmp_path: Path) -> No
         offered = whole.last("may_accuse")["command"].split()[4:]
         accuser = await start_verifier(cluster, Node("accuser"), *offered, "--yes")
         await cluster.until(lambda: cluster["validator"].last("judged") or not accuser.running, "the replay")
-        assert accuser.last("accused"), accuser.failure("it accused")
+        assert accuser.last("accused"), accuser.child.failure("it accused")
         await cluster[SPONSOR].stop()
         await cluster.command("job", "cancel", "1", "--yes")
         cluster.client.rpc.request("evm_increaseTime", cluster.client.escrow.job(1).notice_seconds)

@@ -1,43 +1,31 @@
-"""Process supervision for a development network, leaving no orphans.
+"""What the demos add to Hydra's process supervisor: they follow many processes at once, and notice when all are stuck.
 
-Each participant runs in its own session. Its stdout is parsed as JSON Lines events and its stderr goes to a log file.
-The supervisor sends no input to participants: it only starts, monitors, kills and restarts them.
+No participant outlives the demo, and none receives input: each is only started, watched, killed and restarted.
 """
 
 import asyncio
 import contextlib
 import json
 import os
-import signal
 import subprocess
-import sys
 import time
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
-from functools import partial
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import TypeVar
 
 import psutil
 
-from hydra_node.errors import HydraError
-from hydra_node.system.processes import end_with_parent
-from hydra_node.system.supervisor import KILL
+from hydra_node.system import supervisor
+from hydra_node.system.supervisor import KILL, Child, Event, ProcessFailedError
 
 T = TypeVar("T")
-Event = Mapping[str, Any]
 Listener = Callable[[str, Event], None]
 
-MAX_LINE_BYTES = 1 << 20
-STOP_SECONDS = 8.0
 _POLL_SECONDS = 0.1
-_REAP_SECONDS = 1.0
+_READ_SECONDS = 0.05  # benchmarks time the events by their arrival
 _MEMORY_SECONDS = 15.0  # a measurement walks every page table
-_TAIL_LINES = 5
-
-
-class ParticipantFailedError(HydraError):
-    """A participant exited unexpectedly, or all of them stopped making progress."""
 
 
 @dataclass(slots=True)
@@ -49,8 +37,12 @@ class Participant:
     log: Path
     env: Mapping[str, str]
     events: list[Event] = field(default_factory=list)
-    process: asyncio.subprocess.Process = field(init=False)
+    child: Child = field(init=False)
     reader: asyncio.Task[None] = field(init=False)
+
+    @property
+    def process(self) -> subprocess.Popen[bytes]:
+        return self.child.process
 
     @property
     def running(self) -> bool:
@@ -61,45 +53,27 @@ class Participant:
         """Return the latest event of the given kind."""
         return next((event for event in reversed(self.events) if event.get("event") == kind), None)
 
-    def failure(self, what: str) -> ParticipantFailedError:
-        """Return an error that says how this participant exited before `what`, and quotes the end of its log."""
-        lines = self.log.read_text(encoding="utf-8", errors="replace").splitlines()
-        tail = [line.strip()[:500] for line in lines if line.strip()][-_TAIL_LINES:]
-        return ParticipantFailedError(
-            f"{self.name} exited with status {self.process.returncode} before {what}",
-            remedy=" | ".join([f"see {self.log}", *tail]),
-        )
-
     def send_signal(self, number: int) -> None:
         """Send a signal to the process group, unless the process has exited."""
-        if self.process.returncode is not None:
-            return
-        with contextlib.suppress(ProcessLookupError):
-            if sys.platform == "win32":
-                self.process.send_signal(number)
-            else:
-                os.killpg(self.process.pid, number)
+        self.child.identity.send_signal(number)
 
     async def stop(self) -> None:
-        """Terminate the process, kill it after STOP_SECONDS, and kill whatever it has left behind."""
-        self.send_signal(signal.SIGTERM)
-        try:
-            await asyncio.wait_for(self.process.wait(), STOP_SECONDS)
-        except TimeoutError:
-            self.send_signal(KILL)
-            await self.process.wait()
-        await asyncio.to_thread(_kill_session, self.process.pid)
+        """Stop the process with its descendants, and read its last events."""
+        # In a thread of its own: the default pool has fewer than a demo has participants, and each may take seconds.
+        with ThreadPoolExecutor(1) as thread:
+            await asyncio.wrap_future(thread.submit(self.child.stop))
         await asyncio.wait([self.reader])
 
 
 class Supervisor:
     """Starts participants and waits for their events. `supervisor[name]` is a participant.
 
-    Waits have no deadline, because machines differ in speed. They raise ParticipantFailedError if a participant fails,
+    Waits have no deadline, because machines differ in speed. They raise ProcessFailedError if a participant fails,
     or if none reports anything new for `stall_seconds`.
 
     Args:
-        log_dir: Receives each participant's stderr as NAME.log and its events as NAME.jsonl.
+        log_dir: Receives each participant's stderr as NAME.log, its stdout as NAME.out, and its events with their
+            times as NAME.jsonl.
         listener: Called with the participant's name for every event.
 
     Attributes:
@@ -134,7 +108,7 @@ class Supervisor:
     async def launch(self, name: str, command: Sequence[str], env: Mapping[str, str] | None = None) -> Participant:
         """Start `command` (arguments, no shell) as participant `name`, with additional environment variables."""
         participant = Participant(name, command, self.log_dir / f"{name}.log", env or {})
-        await self._run(participant)
+        self._run(participant)
         self.participants[name] = participant
         return participant
 
@@ -145,7 +119,7 @@ class Supervisor:
         """
         self[name].send_signal(KILL)
         await self[name].stop()
-        await self._run(self[name])
+        self._run(self[name])
 
     async def until(self, condition: Callable[[], T | None], what: str) -> T:
         """Wait until `condition` returns a true value, and return it. `what` names it in errors."""
@@ -153,13 +127,13 @@ class Supervisor:
         while True:
             for name, participant in self.participants.items():
                 if participant.process.returncode and name not in self.may_fail:
-                    raise participant.failure(what)
+                    raise participant.child.failure(what)
             result = condition()
             if result:
                 return result
             if time.monotonic() - self._progress_at > self.stall_seconds:
                 latest = {name: participant.events[-1:] for name, participant in self.participants.items()}
-                raise ParticipantFailedError(
+                raise ProcessFailedError(
                     f"no progress for {self.stall_seconds:.0f} s while waiting for {what}; latest events: {latest}",
                     remedy=f"see {self.log_dir}",
                 )
@@ -173,7 +147,7 @@ class Supervisor:
         def emitted() -> Event | None:
             event = participant.last(kind)
             if event is None and not participant.running and name not in self.may_fail:
-                raise participant.failure(what)
+                raise participant.child.failure(what)
             return event
 
         return await self.until(emitted, what)
@@ -182,29 +156,25 @@ class Supervisor:
         """Wait until these participants have exited."""
         await self.until(lambda: not any(self[name].running for name in names), f"the end of {', '.join(names)}")
 
-    async def _run(self, participant: Participant) -> None:
-        with participant.log.open("ab") as log:
-            participant.process = await asyncio.create_subprocess_exec(
-                *participant.command,
-                stdin=subprocess.DEVNULL,
-                stdout=subprocess.PIPE,
-                stderr=log,
-                env={**os.environ, **_RESOURCE_LIMITS, **participant.env},
-                start_new_session=True,
-                preexec_fn=partial(end_with_parent, signal.SIGTERM) if sys.platform == "linux" else None,
-                limit=MAX_LINE_BYTES,
-            )
-        participant.reader = asyncio.create_task(self._read(participant))
+    def _run(self, participant: Participant) -> None:
+        participant.child = supervisor.start(
+            participant.name,
+            participant.command,
+            participant.log,
+            environment={**os.environ, **_RESOURCE_LIMITS, **participant.env},
+            output=participant.log.with_suffix(".out"),
+            outlives=False,
+        )
+        participant.reader = asyncio.create_task(self._read(participant, participant.child))
 
-    async def _read(self, participant: Participant) -> None:
-        assert participant.process.stdout is not None
-        async for line in participant.process.stdout:
-            try:
-                event = json.loads(line)
-            except ValueError:
-                continue  # chains print plain text
-            if isinstance(event, dict):
+    async def _read(self, participant: Participant, child: Child) -> None:
+        while True:
+            has_exited = child.process.poll() is not None  # checked first, so that its last events are read
+            for event in child.new_events():
                 self._record(participant, event)
+            if has_exited:
+                return
+            await asyncio.sleep(_READ_SECONDS)
 
     def _record(self, participant: Participant, event: Event) -> None:
         participant.events.append(event)
@@ -240,24 +210,3 @@ def _proportional_memory() -> int:
         with contextlib.suppress(psutil.Error):  # it has just exited
             total += getattr(process.memory_full_info(), "pss", 0)
     return total
-
-
-def _kill_session(leader: int) -> None:
-    """Kill the orphans in the session of an exited process. Blocking."""
-    deadline = time.monotonic() + STOP_SECONDS
-    while (left := _session(leader)) and time.monotonic() < deadline:
-        for process in left:
-            with contextlib.suppress(psutil.NoSuchProcess):
-                process.kill()
-        psutil.wait_procs(left, timeout=_REAP_SECONDS)
-
-
-def _session(leader: int) -> list[psutil.Process]:
-    found: list[psutil.Process] = []
-    if sys.platform == "win32":
-        return found
-    for process in psutil.process_iter():
-        with contextlib.suppress(OSError, psutil.Error):
-            if os.getsid(process.pid) == leader and process.status() != psutil.STATUS_ZOMBIE:
-                found.append(process)
-    return found

@@ -1,4 +1,4 @@
-"""The supervisor with real processes."""
+"""The demos' supervision of real processes."""
 
 from __future__ import annotations
 
@@ -8,24 +8,23 @@ from pathlib import Path
 import psutil
 import pytest
 
-from hydra_node.devnet.supervisor import ParticipantFailedError, Supervisor
+from examples.demo.supervision import Supervisor
+from hydra_node.system.supervisor import ProcessFailedError
 
 pytestmark = pytest.mark.slow
 
 SAYS = 'import json, sys; print(json.dumps({"event": "hello", "n": 7}), flush=True); sys.stdin.read()\n'
-STUBBORN = (
-    "import signal, time, json\n"
-    "signal.signal(signal.SIGTERM, signal.SIG_IGN)\n"
-    'print(json.dumps({"event": "deaf"}), flush=True)\n'
-    "while True: time.sleep(60)\n"
-)
 CHILD = (
     "import signal, time, json, os\n"
     "signal.signal(signal.SIGTERM, signal.SIG_IGN)\n"
     "print(json.dumps({'event': 'child', 'pid': os.getpid()}), flush=True)\n"
     "while True: time.sleep(60)\n"
 )
-PARENT = f"import subprocess, sys, time\nsubprocess.Popen([sys.executable, '-c', {CHILD!r}])\n"
+PARENT = (
+    "import subprocess, sys, time\n"
+    f"child = subprocess.Popen([sys.executable, '-c', {CHILD!r}], stdout=subprocess.PIPE, text=True)\n"
+    "print(child.stdout.readline(), flush=True)\n"
+)
 LASTING = "import time\nprint('not json', flush=True)\ntime.sleep(600)\n"
 REPEATS = 'import time\nwhile True: print(\'{"event": "retry"}\', flush=True); time.sleep(0.05)\n'
 FAILS = "import sys; sys.stderr.write('the cause of it\\n'); sys.exit(3)\n"
@@ -49,15 +48,6 @@ async def test_a_wait_sees_past_events(tmp_path: Path) -> None:
         await supervisor.exits("speaker")
         assert speaker.process.returncode == 0
     assert heard == ["speaker:hello"]
-
-
-async def test_process_that_ignores_sigterm_is_killed(tmp_path: Path) -> None:
-    supervisor = Supervisor(tmp_path)
-    async with supervisor.running():
-        deaf = await supervisor.launch("deaf", python(STUBBORN))
-        await supervisor.event("deaf", "deaf")
-        assert alive(deaf.process.pid)
-    assert not alive(deaf.process.pid)
 
 
 @pytest.mark.parametrize("parent_code", [PARENT, PARENT + "time.sleep(600)\n"], ids=["parent-ended", "parent-runs"])
@@ -86,7 +76,7 @@ async def test_a_failure_ends_any_wait_with_its_cause(tmp_path: Path) -> None:
     async with supervisor.running():
         await supervisor.launch("silent", python(LASTING))
         await supervisor.launch("failing", python(FAILS))
-        with pytest.raises(ParticipantFailedError, match=r"failing exited.*3 before hello.*the cause of it"):
+        with pytest.raises(ProcessFailedError, match=r"failing exited.*3 before hello.*the cause of it"):
             await supervisor.event("silent", "hello")
         supervisor.may_fail.add("failing")
         await supervisor.exits("failing")
@@ -96,7 +86,7 @@ async def test_exit_without_the_awaited_event_is_a_failure(tmp_path: Path) -> No
     supervisor = Supervisor(tmp_path)
     async with supervisor.running():
         await supervisor.launch("speaker", python(SAYS))
-        with pytest.raises(ParticipantFailedError, match="speaker exited with status 0 before goodbye"):
+        with pytest.raises(ProcessFailedError, match="speaker exited with status 0 before goodbye"):
             await supervisor.event("speaker", "goodbye")
 
 
@@ -106,7 +96,7 @@ async def test_a_wait_without_progress_times_out(tmp_path: Path, code: str) -> N
     supervisor.stall_seconds = 0.5
     async with supervisor.running():
         await supervisor.launch("stuck", python(code))
-        with pytest.raises(ParticipantFailedError, match=r"no progress .* waiting for hello from stuck"):
+        with pytest.raises(ProcessFailedError, match=r"no progress .* waiting for hello from stuck"):
             await supervisor.event("stuck", "hello")
 
 
