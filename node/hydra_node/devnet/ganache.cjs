@@ -7,14 +7,16 @@
 const { setTimeout: sleep } = require("node:timers/promises");
 
 const MINING_METHODS = ["eth_sendRawTransaction", "eth_sendTransaction", "evm_mine"];
-const MAX_WAIT_MILLISECONDS = 2000;
+const NONCE_GAP_MILLISECONDS = 2000;
+const MAX_WAIT_MILLISECONDS = 60_000;
 
 const [directory, port, blockSeconds, options] = process.argv.slice(2);
 const server = require(directory).server(JSON.parse(options));
 const provider = server.provider;
 
-// A gas estimate reads the live state, and is never answered if a block is being mined meanwhile. So estimates wait for
-// earlier requests that mine, and the reverse. The wait is bounded, since a transaction behind a nonce gap never returns.
+// A gas estimate runs its call many times on the live state. If a block is mined meanwhile and makes the call fail, it
+// raises the gas forever, never answers, and slows every other request. So estimates wait for earlier requests that mine,
+// and the reverse. Either can take several seconds on a busy machine.
 const estimates = new Set();
 const mining = new Set();
 const request = provider._requestRaw.bind(provider);
@@ -24,12 +26,24 @@ provider._requestRaw = (call) => {
   const [own, others] = mines ? [mining, estimates] : [estimates, mining];
   const started = Promise.all([...others]).then(() => request(call));
   const done = started
-    .then((response) => Promise.race([response.value, sleep(MAX_WAIT_MILLISECONDS)]))
+    .then((response) => Promise.race([response.value, givenUp(mines)]))
     .catch(() => {}) // the caller receives the error
     .finally(() => own.delete(done));
   own.add(done);
   return started;
 };
+
+/**
+ * Resolves when other requests should stop waiting for one that has not been answered.
+ * @param {boolean} mines
+ */
+async function givenUp(mines) {
+  await sleep(NONCE_GAP_MILLISECONDS);
+  // A transaction behind a nonce gap is queued, and not answered before the gap is filled. That may need an estimate.
+  const { queued } = await provider.request({ method: "txpool_content", params: [] });
+  if (mines && Object.keys(queued).length > 0) return;
+  await sleep(MAX_WAIT_MILLISECONDS);
+}
 
 // As in Ganache's own command, an internal error does not stop the chain.
 process.on("unhandledRejection", console.error);

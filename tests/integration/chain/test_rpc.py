@@ -14,9 +14,17 @@ from eth_abi.abi import encode
 
 from hydra_node.chain.abi.reverts import RevertedError
 from hydra_node.chain.bindings.contracts import HydraToken
+from hydra_node.chain.rpc import outages
 from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.rpc.clock import chain_time
-from hydra_node.chain.rpc.errors import RpcError, RpcUnavailableError, UnknownEndpointError, WrongChainError
+from hydra_node.chain.rpc.errors import (
+    NoResponseError,
+    RpcError,
+    RpcUnavailableError,
+    UnknownEndpointError,
+    WrongChainError,
+)
+from hydra_node.chain.rpc.transport import HttpEndpoint
 
 if TYPE_CHECKING:
     from hydra_node.devnet.chains import LocalChain
@@ -239,3 +247,28 @@ def test_send_with_a_malformed_result_is_not_repeated() -> None:
     with server([answer({**GOOD, "result": "ok"})]) as (url, asked), pytest.raises(RpcUnavailableError):
         Rpc(url).w3.eth.send_raw_transaction(b"signed")
     assert asked == ["eth_sendRawTransaction"]
+
+
+@pytest.mark.parametrize("method", ["eth_call", "eth_estimateGas"])
+def test_a_slow_execution_is_not_requested_twice(method: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    attempts: list[float] = []
+
+    def needs_five_seconds(_endpoint: HttpEndpoint, _method: str, _params: object, timeout: float) -> str:
+        attempts.append(timeout)
+        if timeout < 5:
+            raise NoResponseError("timeout", timed_out=True)
+        return "0x01"
+
+    monkeypatch.setattr(HttpEndpoint, "attempt", needs_five_seconds)
+    assert Rpc("http://127.0.0.1:1").request(method, {}, "latest") == "0x01"
+    assert len(attempts) == 1
+
+
+def test_an_outage_is_reported_only_if_a_retry_fails_too(
+    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    monkeypatch.setattr(outages, "QUIET_SECONDS", 0.0)
+    for failures, is_reported in ((1, False), (2, True)):
+        with server([(503, b"")] * failures + [answer(GOOD)]) as (url, _):
+            Rpc(url).request("eth_chainId")
+        assert ("is unavailable" in caplog.text) == is_reported

@@ -197,3 +197,42 @@ def test_ganache_answers_gas_estimates_while_it_mines(tmp_path: Path) -> None:
         while not mining.done():
             assert int(call("eth_estimateGas", transfer), 16) == 21_000
         mining.result()
+
+
+def test_ganache_mines_nothing_during_a_slow_gas_estimate(tmp_path: Path) -> None:
+    def call(method: str, *params: object) -> Any:
+        request = {"jsonrpc": "2.0", "id": 1, "method": method, "params": params}
+        return requests.post(chain.rpc_url, json=request, timeout=40).json()["result"]
+
+    # Called with a number, the contract reads that many balances. Called with 0, it reverts from then on. It also needs
+    # spare gas, as nested calls do, so that the estimate is a search over many executions.
+    revert_if_closed = "60005415600b57600080fd5b"
+    close_if_zero = "60003580601957600160005500"
+    read_balances = "5b8031506001900380601957"
+    require_spare_gas = "5a61c35010602e57fe5b00"
+    deploy_code = "0x603080600b6000396000f3" + revert_if_closed + close_if_zero + read_balances + require_spare_gas
+    try:
+        chain = launch(ChainSpec("ganache", block_time=0, data=tmp_path / "data"), tmp_path / "log")
+    except ChainNotInstalledError as error:
+        pytest.skip(str(error))
+    with chain:
+        sender = {"from": call("eth_accounts")[0]}
+        creation = call("eth_sendTransaction", sender | {"data": deploy_code, "gas": hex(10**6)})
+        contract = sender | {"to": call("eth_getTransactionReceipt", creation)["contractAddress"]}
+        # A batch fixes the order: the estimate takes seconds, and the transaction arrives just after it has begun.
+        estimate = {"method": "eth_estimateGas", "params": [contract | {"data": f"0x{600:064x}"}]}
+        close = {"method": "eth_sendTransaction", "params": [contract | {"gas": hex(10**5)}]}
+        batch = [{"jsonrpc": "2.0", "id": number, **each} for number, each in enumerate((estimate, close))]
+        answers = requests.post(chain.rpc_url, json=batch, timeout=40).json()
+    assert all("result" in answer for answer in answers), answers
+
+
+def test_ganache_estimates_gas_while_a_transaction_waits_behind_a_nonce_gap(tmp_path: Path) -> None:
+    with started("ganache", tmp_path) as chain:
+        rpc = Rpc(chain.rpc_url)
+        sender, receiver = rpc.request("eth_accounts")[:2]
+        transfer = {"from": sender, "to": receiver}
+        early = {"jsonrpc": "2.0", "id": 1, "method": "eth_sendTransaction", "params": [transfer | {"nonce": "0x5"}]}
+        with pytest.raises(requests.Timeout):
+            requests.post(chain.rpc_url, json=early, timeout=1)
+        assert int(rpc.request("eth_estimateGas", transfer, "latest"), 16) == 21_000

@@ -46,6 +46,7 @@ class Outages:
         """
         started = time.monotonic()
         backoff = INITIAL_BACKOFF
+        is_retry = False
         while True:
             try:
                 return attempt()
@@ -57,11 +58,13 @@ class Outages:
                     f"the chain at {self._name} did not respond within {self.patience:g} s ({failure})",
                     remedy="check that the node is running and the URL is correct",
                 )
-            if waited >= QUIET_SECONDS and self.patience > BRIEF_PATIENCE:
+            # The first attempt has a short timeout, which a node that is merely busy can miss.
+            if is_retry and waited >= QUIET_SECONDS and self.patience > BRIEF_PATIENCE:
                 self.report(f"the chain at {self._name} is unavailable ({failure}); retrying")
             pause = max(failure.retry_after, self._jitter.uniform(backoff / 2, backoff))
             time.sleep(max(0.0, min(pause, self.patience - waited)))
             backoff = min(2 * backoff, MAX_BACKOFF)
+            is_retry = True
 
     def report(self, text: str) -> None:
         """Warn of a delay, unless any thread has done so recently."""
