@@ -50,7 +50,7 @@ class Validator:
         """Top up the stake, then take part in every job until canceled.
 
         Raises:
-            CannotValidateError: The wallet has no stake, or cannot afford the requested one.
+            HydraError: The wallet has no stake, or cannot afford the requested one.
             MachineTooSmallError: The machine is below the deployment's minimum, so nothing was staked.
             HydraError: An unrecoverable chain error, such as a deployment mismatch.
         """
@@ -92,7 +92,7 @@ class Validator:
 
 
 def judge_for(services: Services, job_id: int) -> Judge:
-    """Return the judge for a job's kind. Raises UnknownJobError."""
+    """Return the judge for a job's kind. Raises HydraError."""
     kind = lifecycle.job_state(services.watch.client.history, job_id).kind
     if kind == Kind.CAMPAIGN:
         extras.require(extras.Extra.VALIDATOR)  # the sandbox would report a missing library as a crash

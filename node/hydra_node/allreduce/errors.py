@@ -19,9 +19,5 @@ class InvalidCommitProofError(CollectiveError):
     """A commit proof does not prove that a majority of the view voted for the record."""
 
 
-class UnknownStateError(CollectiveError):
-    """A member was not told the digest of its state, although its swarm's policy requires one."""
-
-
 class EjectedError(CollectiveError):
     """This peer is banned from the job and was removed from the swarm."""

@@ -24,10 +24,6 @@ _MIN_SECONDS = 1e-6
 _NO_REPORT = Telemetry(0, math.nan, math.nan, math.nan)
 
 
-class UnknownPolicyError(HydraError):
-    """No batch policy has the given name."""
-
-
 @dataclass(frozen=True, slots=True)
 class BatchPlan:
     """Each member's local batch size and predicted duration in seconds for the next step."""
@@ -43,12 +39,12 @@ class BatchPlanner:
         name: The policy: `equal`, `waterfill` or `rl`.
 
     Raises:
-        UnknownPolicyError: `name` is none of these.
+        HydraError: `name` is none of these.
     """
 
     def __init__(self, name: str) -> None:
         if name not in POLICIES:
-            raise UnknownPolicyError(f"unknown batch policy {name!r}", expected=f"one of {', '.join(POLICIES)}")
+            raise HydraError(f"unknown batch policy {name!r}", expected=f"one of {', '.join(POLICIES)}")
         self._policy = POLICIES[name]((0,))
         self._members: tuple[str, ...] = ()
         self._latest: dict[str, Telemetry] = {}

@@ -67,7 +67,7 @@ class Registration:
 
 @contextlib.contextmanager
 def register(folder: Path, rank: Rank, *, unlocked: bool = False) -> Iterator[Registration]:
-    """List this process in the data directory `folder`. Raises FolderUnusableError."""
+    """List this process in the data directory `folder`. Raises HydraError."""
     file = private_directory(private_directory(folder) / "control") / f"{secrets.token_hex(8)}.json"
     try:
         with FileLock(file.with_suffix(".lock"), thread_local=False):

@@ -80,7 +80,7 @@ class Session:
             raise WalletNotFoundError(error.what, expected=error.expected, remedy=remedy) from None
 
     def address_of(self, account: str) -> str:
-        """Resolve an address or wallet name. Raises InvalidAccountError, WalletNotFoundError, InvalidWalletError."""
+        """Resolve an address or wallet name. Raises HydraError, WalletNotFoundError, InvalidWalletError."""
         if account.startswith("0x"):
             return parse_address(account)
         try:
@@ -98,7 +98,7 @@ class Session:
         return self.given_password
 
     def unlock(self) -> Wallet:
-        """Load and unlock the wallet. Raises WalletNotFoundError, PasswordMissingError, WrongPasswordError."""
+        """Load and unlock the wallet. Raises WalletNotFoundError, HydraError, WrongPasswordError."""
         _ = self.address  # report a missing wallet before asking for its password
         return self.wallets.load(self.wallet_name, self.password())
 

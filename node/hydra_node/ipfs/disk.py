@@ -7,7 +7,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import BinaryIO
 
-from hydra_node.ipfs.errors import UnreadableFileError
+from hydra_node.ipfs.errors import StorageError
 from hydra_node.system.filesystem import sync_directory
 
 
@@ -35,7 +35,7 @@ def atomic_write(path: Path) -> Iterator[BinaryIO]:
 def atomic_create(path: Path) -> Iterator[Path]:
     """Yield a temporary path for a file or directory, renamed to `path` on success and removed on error.
 
-    Raises UnreadableFileError if `path` exists on entry or on exit.
+    Raises StorageError if `path` exists on entry or on exit.
     """
     _require_absent(path)
     path.parent.stat()  # fail early if the parent directory is missing
@@ -56,7 +56,7 @@ def _temporary_path(path: Path) -> Path:
 
 def _require_absent(path: Path) -> None:
     if os.path.lexists(path):
-        raise UnreadableFileError(f"{path} exists", remedy="choose another path")
+        raise StorageError(f"{path} exists", remedy="choose another path")
 
 
 def remove(path: Path) -> None:

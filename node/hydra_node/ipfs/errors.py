@@ -27,14 +27,6 @@ class TooLargeError(StorageError):
     """Content is larger than the caller allows."""
 
 
-class QuotaExceededError(StorageError):
-    """A write would exceed the store's quota."""
-
-
-class StoreBusyError(StorageError):
-    """Another process held the store's lock for too long."""
-
-
 class NotPinnedError(StorageError):
     """The CID is not pinned."""
 
@@ -45,10 +37,6 @@ class StorageUnavailableError(StorageError):
 
 class ContentNotFoundError(StorageError):
     """The storage node could not find the content, in its store or among its peers."""
-
-
-class UnreadableFileError(StorageError):
-    """A user-supplied file is missing, empty, corrupt or of an unsupported type."""
 
 
 INVALID_CONTENT = (InvalidCidError, MalformedNodeError, TooLargeError)

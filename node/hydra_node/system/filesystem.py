@@ -10,16 +10,12 @@ from pathlib import Path
 from hydra_node.errors import HydraError
 
 
-class FolderUnusableError(HydraError):
-    """A directory cannot be created."""
-
-
 def private_directory(path: Path) -> Path:
-    """Create `path` with mode 0700; an existing directory keeps its mode. Raises `FolderUnusableError`."""
+    """Create `path` with mode 0700; an existing directory keeps its mode. Raises `HydraError`."""
     try:
         path.mkdir(mode=0o700, parents=True, exist_ok=True)
     except OSError as error:
-        raise FolderUnusableError(
+        raise HydraError(
             f"cannot create directory {path} ({error.strerror})", remedy="choose a writable location"
         ) from None
     return path

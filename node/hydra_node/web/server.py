@@ -43,10 +43,6 @@ _HEADERS: Final = {
 _BEHIND_PROXY: Final = web.AppKey("behind_proxy", bool)
 
 
-class CannotServeError(HydraError):
-    """A web server cannot listen as configured."""
-
-
 def client_subnet(request: web.Request) -> str:
     """Return the key of a client's limits: its /24 or /48 subnet, or its own address on a private network."""
     address = request.remote or ""
@@ -98,12 +94,12 @@ class WebServer:
 
     @contextlib.asynccontextmanager
     async def running(self, host: str, port: int, tls: ssl.SSLContext | None = None) -> AsyncIterator[int]:
-        """Serve for the duration of the context and yield the bound port. Raises CannotServeError."""
+        """Serve for the duration of the context and yield the bound port. Raises HydraError."""
         family = socket.AF_INET6 if ":" in host else socket.AF_INET
         try:
             listener = socket.create_server((host, port), family=family, dualstack_ipv6=host == "::")
         except OSError as error:
-            raise CannotServeError(
+            raise HydraError(
                 f"cannot serve the page at {host}:{port} ({error.strerror})", remedy="choose another --web"
             ) from None
         runner = web.AppRunner(

@@ -8,7 +8,7 @@ import pytest
 from hydra_node.allreduce.core.policy import Roster
 from hydra_node.allreduce.core.record import Ranges, StepRecord
 from hydra_node.allreduce.core.workload import CommittedStep, Contribution
-from hydra_node.allreduce.errors import UnknownStateError
+from hydra_node.allreduce.errors import CollectiveError
 from hydra_node.allreduce.runtime.driver import Collective
 from hydra_node.p2p.identity import Identity
 from hydra_node.p2p.node.peer import PeerNode
@@ -76,5 +76,5 @@ async def test_a_peer_without_a_state_joins_and_signs_for_the_true_one() -> None
 async def test_a_founder_must_know_the_digest_of_its_state() -> None:
     identity = Identity.generate()
     async with PeerNode.start(identity, "127.0.0.1") as node:
-        with pytest.raises(UnknownStateError):
+        with pytest.raises(CollectiveError, match="the initial state has"):
             await Collective(node, identity, b"job", Counting(), policy=Roster(frozenset({identity.peer_id}))).run(1)

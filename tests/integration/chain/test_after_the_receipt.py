@@ -10,9 +10,10 @@ from filelock import FileLock
 
 from hydra_node.chain.contracts.deploy import deploy
 from hydra_node.chain.deployment import Deployment
-from hydra_node.chain.tx.outbox import Outbox, OutboxUnusableError
+from hydra_node.chain.tx.outbox import Outbox
 from hydra_node.chain.tx.sender import Sender
 from hydra_node.chain.wallet.keystore import Wallet
+from hydra_node.errors import HydraError
 from hydra_node.events import Event, Sent
 from tests.support.chain.network import Network, balance, gift
 from tests.support.sessions import client_on
@@ -46,8 +47,8 @@ def test_lock_files_are_closed_before_they_are_deleted(tmp_path: Path, monkeypat
     [
         (Path, "unlink", PermissionError("a virus scanner has the file open")),
         (FileLock, "release", OSError("stale file handle")),
-        (Outbox, "set_state", OutboxUnusableError("the disk is full")),
-        (Outbox, "mark_reported", OutboxUnusableError("the disk is full")),
+        (Outbox, "set_state", HydraError("the disk is full")),
+        (Outbox, "mark_reported", HydraError("the disk is full")),
     ],
 )
 def test_a_failed_cleanup_is_only_a_warning(

@@ -11,7 +11,6 @@ from eth_utils.address import to_checksum_address
 from hydra_node.chain.abi.artifacts import load, names
 from hydra_node.chain.abi.reverts import RevertedError
 from hydra_node.chain.bindings.events import CampaignOpened, JobOpened, JobUpdated, Staked, Transfer, WithdrawRequested
-from hydra_node.chain.contracts.base import NotAContractError, NoWalletError
 from hydra_node.chain.contracts.client import ChainClient, connect
 from hydra_node.chain.deployment import Deployment, InvalidDeploymentError
 from hydra_node.chain.enums import Kind, Role, State
@@ -19,6 +18,7 @@ from hydra_node.chain.rpc.clock import ChainTimeNotReachedError, chain_time, wai
 from hydra_node.chain.rpc.errors import WrongChainError
 from hydra_node.chain.tx.transactions import ContractCall, InsufficientFundsError
 from hydra_node.chain.wallet.keystore import Wallet
+from hydra_node.errors import HydraError
 from tests.support.chain.committee import CAMPAIGN, JOB
 from tests.support.chain.network import Network
 
@@ -110,9 +110,9 @@ def test_account_without_gas_raises_insufficient_funds(network: Network) -> None
 def test_a_client_without_a_wallet_only_reads(network: Network) -> None:
     reader = ChainClient(network.rpc, network.deployment)
     assert reader.token.total_supply() > 0
-    with pytest.raises(NoWalletError, match="approve needs a wallet"):
+    with pytest.raises(HydraError, match="approve needs a wallet"):
         reader.token.approve(network.treasury.address, 1)
-    with pytest.raises(NoWalletError):
+    with pytest.raises(HydraError, match="needs a wallet"):
         _ = reader.address
 
 
@@ -135,7 +135,7 @@ def test_connect_checks_the_chain_and_the_contracts(network: Network, tmp_path: 
 def test_address_without_code_raises(network: Network) -> None:
     nobody = Wallet.create().address
     deployment = network.deployment.replace(addresses={"HydraToken": nobody})
-    with pytest.raises(NotAContractError, match="no HydraToken at"):
+    with pytest.raises(HydraError, match="no HydraToken at"):
         ChainClient(network.rpc, deployment).token.total_supply()
 
 

@@ -15,9 +15,10 @@ import pytest
 
 from hydra_node.chain.rpc import endpoints, provider
 from hydra_node.chain.rpc.client import Rpc
-from hydra_node.chain.rpc.errors import RpcError, RpcUnavailableError, UnknownEndpointError, WrongChainError
+from hydra_node.chain.rpc.errors import RpcError, RpcUnavailableError, WrongChainError
 from hydra_node.chain.rpc.provider import SEND
 from hydra_node.devnet.chains import LocalChain
+from hydra_node.errors import HydraError
 
 
 @dataclass
@@ -235,7 +236,7 @@ def test_error_response_is_propagated(chain: LocalChain, unused_port: int) -> No
     "urls", ["", ",", "http://127.0.0.1:1,ftp://127.0.0.1", "http://127.0.0.1:99999", "http://[::1", "http://"]
 )
 def test_invalid_url_in_a_list_is_rejected(urls: str) -> None:
-    with pytest.raises(UnknownEndpointError, match="invalid RPC URL"):
+    with pytest.raises(HydraError, match="invalid RPC URL"):
         Rpc(urls)
 
 
@@ -255,7 +256,7 @@ def test_invalid_url_in_a_list_is_rejected(urls: str) -> None:
     ],
 )
 def test_invalid_url_is_redacted(url: str) -> None:
-    with pytest.raises(UnknownEndpointError) as caught:
+    with pytest.raises(HydraError, match="invalid RPC URL") as caught:
         Rpc(url)
     assert "secret" not in str(caught.value)
     assert "secret" not in repr(caught.value)

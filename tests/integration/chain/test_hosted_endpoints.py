@@ -26,6 +26,7 @@ from hydra_node.chain.tx.transactions import ContractCall, InsufficientFundsErro
 from hydra_node.chain.wallet.keystore import Kdf, Wallet, WalletStore
 from hydra_node.cli.console.groups import INTERRUPTED
 from hydra_node.devnet.chains import ChainNotInstalledError, ChainSpec, launch
+from hydra_node.errors import HydraError
 from tests.support.chain.committee import CAMPAIGN, JOB
 from tests.support.chain.fault_proxy import FaultProxy, Plan
 from tests.support.chain.faults import (
@@ -260,7 +261,7 @@ def test_doctor_names_what_an_endpoint_lacks(world: World) -> None:
     assert "reach back" in requirements.check_history(client)
     assert "gas costs" in requirements.check_transactions(client)
     world.inject(instead(error("no such method", -32601)), SEND)
-    with pytest.raises(requirements.UnsuitableEndpointError, match="accepts no transactions"):
+    with pytest.raises(HydraError, match="accepts no transactions"):
         requirements.check_transactions(client)
     world.inject(instead(Reply({"result": []})), "eth_getLogs", times=10_000)
     with pytest.raises(RpcUnavailableError, match="left out logs"):

@@ -14,7 +14,7 @@ from hydra_node.chain.enums import Role
 from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.rpc.errors import RpcUnavailableError, WrongChainError
 from hydra_node.chain.rpc.provider import SEND
-from hydra_node.chain.tx.outbox import Outbox, OutboxCorruptError, OutboxUnusableError, TxState
+from hydra_node.chain.tx.outbox import Outbox, TxState
 from hydra_node.chain.tx.sender import Sender
 from hydra_node.chain.tx.transactions import (
     TransactionReplacedError,
@@ -22,6 +22,7 @@ from hydra_node.chain.tx.transactions import (
 )
 from hydra_node.chain.wallet.keystore import Wallet
 from hydra_node.devnet.chains import ChainSpec, launch
+from hydra_node.errors import HydraError
 from hydra_node.protocol.jobs.registration import stake_up_to
 from tests.support.chain.network import Network, balance, gift, mining_stopped, submit
 from tests.support.chain.outbox import add_entry
@@ -177,7 +178,7 @@ def test_full_disk_is_not_reported_as_corruption(anvil_network: Network, tmp_pat
     sender = Sender(anvil_network.rpc, anvil_network.account().wallet, tmp_path)
     (size,) = sender.outbox._db.execute("PRAGMA page_count").fetchone()
     sender.outbox._db.execute(f"PRAGMA max_page_count = {size}")
-    with pytest.raises(OutboxUnusableError, match=r"full.*keep the file.*free some space"):
+    with pytest.raises(HydraError, match=r"full.*keep the file.*free some space"):
         for nonce in range(100):
             add_entry(sender.outbox, nonce)
 
@@ -191,7 +192,7 @@ def test_corruption_after_the_first_page_is_reported(anvil_network: Network, tmp
     sender.outbox._db.close()
     whole = file.read_bytes()
     file.write_bytes(whole[:4096] + b"\xff" * (len(whole) - 4096))
-    with pytest.raises(OutboxCorruptError, match=file.name):
+    with pytest.raises(HydraError, match=file.name):
         Outbox(file).entries()
 
 

@@ -11,13 +11,9 @@ from hydra_node.chain.contracts.actions import commit_submission, open_job
 from hydra_node.chain.enums import Role
 from hydra_node.chain.tx.outbox import TxState
 from hydra_node.chain.tx.sender import Sender
-from hydra_node.chain.tx.transactions import (
-    FeeTooLowError,
-    NotPendingError,
-    TransactionReplacedError,
-    TransactionStatusUnknownError,
-)
+from hydra_node.chain.tx.transactions import FeeTooLowError, TransactionReplacedError, TransactionStatusUnknownError
 from hydra_node.chain.wallet.keystore import Wallet
+from hydra_node.errors import HydraError
 from tests.support.chain.committee import CAMPAIGN, JOB, form_committee
 from tests.support.chain.network import Network, balance, gift, mining_stopped, submit
 
@@ -106,7 +102,7 @@ def test_a_replacement_respects_the_fee_cap(anvil_network: Network, tmp_path: Pa
         assert offered < sender.outbox.entry(sent.number).latest.fees.limit <= 2 * offered
         network.rpc.request("anvil_mine", "0x1")
     assert sender.send(gift(receiver)).tx_hash == sender.outbox.entry(sent.number).latest.tx_hash
-    with pytest.raises(NotPendingError, match="final"):
+    with pytest.raises(HydraError, match="final"):
         sender.cancel(sent.number)
 
 

@@ -21,10 +21,10 @@ from hydra_node.chain.rpc.errors import (
     NoResponseError,
     RpcError,
     RpcUnavailableError,
-    UnknownEndpointError,
     WrongChainError,
 )
 from hydra_node.chain.rpc.transport import HttpEndpoint
+from hydra_node.errors import HydraError
 
 if TYPE_CHECKING:
     from hydra_node.devnet.chains import LocalChain
@@ -170,7 +170,7 @@ def test_api_key_is_redacted() -> None:
 
 @pytest.mark.parametrize("url", ["", "127.0.0.1:8545", "ws://127.0.0.1:8545", "file:///etc/passwd", "http://"])
 def test_invalid_url_is_rejected(url: str) -> None:
-    with pytest.raises(UnknownEndpointError, match="invalid RPC URL"):
+    with pytest.raises(HydraError, match="invalid RPC URL"):
         Rpc(url)
 
 

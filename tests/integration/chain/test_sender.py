@@ -17,10 +17,11 @@ from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.rpc.errors import RpcUnavailableError
 from hydra_node.chain.rpc.provider import SEND
-from hydra_node.chain.tx.outbox import OutboxCorruptError, TxState
+from hydra_node.chain.tx.outbox import TxState
 from hydra_node.chain.tx.sender import Sender
 from hydra_node.chain.tx.transactions import ContractCall, TransactionReplacedError, TransactionStatusUnknownError
 from hydra_node.chain.wallet.keystore import Kdf, Wallet, WalletStore
+from hydra_node.errors import HydraError
 from tests.support.chain.network import Network, gift, mining_stopped, submit
 from tests.support.chain.rpc import InterceptedRpc
 
@@ -153,7 +154,7 @@ def test_corrupt_outbox_is_reported_and_preserved(network: Network, tmp_path: Pa
     for side in tmp_path.glob("outbox/*.sqlite-*"):
         side.unlink()
     file.write_bytes(b"\x00garbage" * 1000)
-    with pytest.raises(OutboxCorruptError, match=file.name):
+    with pytest.raises(HydraError, match=file.name):
         Sender(network.rpc, wallet, tmp_path)
     assert file.read_bytes() == b"\x00garbage" * 1000
 

@@ -23,7 +23,6 @@ from hydra_node.ipfs.errors import (
     StorageError,
     StorageUnavailableError,
     TooLargeError,
-    UnreadableFileError,
 )
 from hydra_node.ipfs.http_listener import MAX_CONNECTIONS
 from hydra_node.ipfs.ipld import filesystem, unixfs
@@ -107,7 +106,7 @@ def test_files_and_directories(client, tmp_path):
     assert inner.size == CHUNK_BYTES + 1
     assert client.add(tree / "sub" / "é") == inner.cid
     assert client.ls(inner.cid) == []
-    with pytest.raises(UnreadableFileError):
+    with pytest.raises(StorageError, match=r"cannot be read|exists|is not UTF-8|is not a regular"):
         client.add(tree / "none")
 
 

@@ -14,7 +14,7 @@ import pytest
 
 from hydra_node.ipfs.blockstore.fetching import FetchingReader
 from hydra_node.ipfs.blockstore.store import BlockStore
-from hydra_node.ipfs.errors import ContentNotFoundError, QuotaExceededError
+from hydra_node.ipfs.errors import ContentNotFoundError, StorageError
 from hydra_node.ipfs.ipld import unixfs
 from hydra_node.ipfs.ipld.cid import Cid, Multicodec
 from hydra_node.ipfs.kubo.client import IpfsClient
@@ -264,7 +264,7 @@ async def test_a_full_store_ends_the_download_with_its_own_error(tmp_path: Path)
         seeder, mine = Member(one, tmp_path / "seeder"), Member(reader, tmp_path / "mine", quota=MB)
         root = seed(seeder, data_of(5 * MB, 7))
         await seeder.exchange.provide(root)
-        with pytest.raises(QuotaExceededError):
+        with pytest.raises(StorageError, match=r"bytes would exceed the|the disk has no"):
             await mine.fetch(root)
 
 

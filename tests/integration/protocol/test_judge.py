@@ -17,12 +17,13 @@ from hydra_node.chain.events.base import Event
 from hydra_node.chain.rewards import claim
 from hydra_node.chain.wallet.keystore import Wallet
 from hydra_node.datasets.items import pack
+from hydra_node.errors import UnsupportedModelError
 from hydra_node.ipfs.blockstore import tags
 from hydra_node.ipfs.ipld import unixfs
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.p2p.host import Host
 from hydra_node.protocol.claims import reward_tree, settle_bonds
-from hydra_node.protocol.scoring_models.catalog import VARIABLE, UntrustedModelError, in_folder, require_trusted
+from hydra_node.protocol.scoring_models.catalog import VARIABLE, in_folder, require_trusted
 from hydra_node.roles.contributor.commitment import commit_authorization, commitment_of
 from hydra_node.roles.sponsor.funding import Sponsor
 from hydra_validator.campaign.judge import CampaignJudge
@@ -205,7 +206,7 @@ async def test_withholding_a_copy_of_ones_own_data_costs_the_challenger_nothing(
 async def test_only_trusted_models_are_run(world: World, monkeypatch: pytest.MonkeyPatch, tokenizer: str) -> None:
     """A crafted tokenizer can pass the trial, and then make scores random or end the process."""
     folder = save_model("bert", world.folder / "model", max_position_embeddings=256)
-    with pytest.raises(UntrustedModelError) as refusal:
+    with pytest.raises(UnsupportedModelError, match="model is not a") as refusal:
         require_trusted({"encoder": {name: path.read_bytes() for name, path in in_folder(folder).items()}})
     monkeypatch.setenv(VARIABLE, ",".join(["another", *re.findall("[0-9a-f]{64}", str(refusal.value))]))
     if tokenizer == "crafted":

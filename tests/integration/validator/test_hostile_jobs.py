@@ -16,8 +16,9 @@ from hydra_node.chain.contracts import actions, lifecycle
 from hydra_node.datasets import sharded
 from hydra_node.datasets.columns import Column
 from hydra_node.datasets.items import Item, pack
+from hydra_node.errors import UnsupportedModelError
 from hydra_node.p2p.host import Host
-from hydra_node.protocol.scoring_models.catalog import VARIABLE, UntrustedModelError, in_folder, require_trusted
+from hydra_node.protocol.scoring_models.catalog import VARIABLE, in_folder, require_trusted
 from hydra_node.roles.contributor.commitment import prepare_items
 from hydra_node.roles.sponsor.funding import Sponsor
 from hydra_node.system.sandbox.process import CouldNotCheckError
@@ -48,7 +49,7 @@ def trusted_model(monkeypatch: pytest.MonkeyPatch, file: Path, changes: dict) ->
     """Save an encoder with changes to one file, and have validators trust it, as a careless operator might."""
     folder = save_model("bert", file.parent, max_position_embeddings=256)
     file.write_text(json.dumps(json.loads(file.read_bytes()) | changes))
-    with pytest.raises(UntrustedModelError) as refusal:
+    with pytest.raises(UnsupportedModelError, match="model is not a") as refusal:
         require_trusted({"encoder": {name: path.read_bytes() for name, path in in_folder(folder).items()}})
     monkeypatch.setenv(VARIABLE, re.findall("[0-9a-f]{64}", str(refusal.value))[0], prepend=",")
     return folder

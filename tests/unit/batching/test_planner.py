@@ -8,9 +8,10 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from hydra_node.batching.planner import POLICIES, BatchPlanner, UnknownPolicyError
+from hydra_node.batching.planner import POLICIES, BatchPlanner
 from hydra_node.batching.telemetry import Telemetry
 from hydra_node.batching.telemetry_check import TelemetryCheck
+from hydra_node.errors import HydraError
 from tests.unit.batching.costs import CostModel, split
 
 BATCH = 256
@@ -134,7 +135,7 @@ def test_telemetry_msgpack_round_trip() -> None:
 
 
 def test_an_unknown_policy_names_the_known_ones() -> None:
-    with pytest.raises(UnknownPolicyError, match="equal, waterfill, rl"):
+    with pytest.raises(HydraError, match="equal, waterfill, rl"):
         BatchPlanner("luck")
 
 

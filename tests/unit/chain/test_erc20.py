@@ -6,7 +6,8 @@ import pytest
 from eth_abi.abi import encode
 
 from hydra_node.chain.amounts import Currency
-from hydra_node.chain.contracts.erc20 import UnsupportedTokenError, read_currency
+from hydra_node.chain.contracts.erc20 import read_currency
+from hydra_node.errors import HydraError
 
 SIX = encode(["uint8"], [6])
 UNSAFE = [
@@ -41,5 +42,5 @@ def test_an_unsafe_or_missing_symbol_is_never_shown() -> None:
 
 @pytest.mark.parametrize("answer", [b"", b"\x06", encode(["uint8"], [255])])
 def test_decimals_are_never_guessed(answer: bytes) -> None:
-    with pytest.raises(UnsupportedTokenError):
+    with pytest.raises(HydraError, match="does not report usable"):
         currency_of(answer, b"")

@@ -12,13 +12,13 @@ import pytest
 
 from hydra_node.client.election import Candidate
 from hydra_node.client.registry import Rank, processes, register, request_stop
+from hydra_node.errors import HydraError
 from hydra_node.ipfs.blockstore import tags
 from hydra_node.ipfs.errors import StorageError
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.p2p.errors import DirectoryBusyError
 from hydra_node.p2p.host import API_FILE, Host
 from hydra_node.protocol.jobs import disk
-from hydra_node.protocol.jobs.disk import InsufficientDiskError
 
 
 @pytest.fixture(autouse=True)
@@ -101,7 +101,7 @@ async def test_ended_job_frees_its_quota_and_spares_other_pins(tmp_path: Path) -
         (folder := tmp_path / "training" / "job-7" / "journal").mkdir(parents=True)
         (folder / "vectors").write_bytes(bytes(30_000))
         host.store.set_quota(50_000)
-        with pytest.raises(InsufficientDiskError, match="data limit"):
+        with pytest.raises(HydraError, match="data limit"):
             disk.require_room(host.store, 30_000)
         disk.discard_job(host.store, tmp_path / "training", 7)
         disk.require_room(host.store, 40_000)
@@ -125,6 +125,6 @@ async def test_making_room_spares_a_download_that_is_not_pinned_yet(tmp_path: Pa
     async with Host.start(tmp_path) as host:
         downloading = await asyncio.to_thread(host.ipfs.add, bytes(9000), pin=False)
         host.store.set_quota(15_000)
-        with pytest.raises(InsufficientDiskError):
+        with pytest.raises(HydraError, match=r"GB free|MB of the disk"):
             disk.require_room(host.store, 9000)
         assert host.store.has(downloading)

@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from hydra_node.ipfs.disk import atomic_create, atomic_write
-from hydra_node.ipfs.errors import UnreadableFileError
+from hydra_node.ipfs.errors import StorageError
 
 
 def test_a_failed_write_leaves_the_old_file(tmp_path: Path) -> None:
@@ -44,14 +44,14 @@ def test_atomic_create_publishes_on_success(tmp_path: Path) -> None:
 
 def test_atomic_create_rejects_existing_target_or_missing_parent(tmp_path: Path) -> None:
     (tmp_path / "taken").symlink_to("nowhere")
-    with pytest.raises(UnreadableFileError, match="exists"), atomic_create(tmp_path / "taken"):
+    with pytest.raises(StorageError, match="exists"), atomic_create(tmp_path / "taken"):
         pytest.fail("begun")
     with pytest.raises(FileNotFoundError), atomic_create(tmp_path / "missing" / "photos"):
         pytest.fail("begun")
 
 
 def test_atomic_create_preserves_a_concurrently_created_target(tmp_path: Path) -> None:
-    with pytest.raises(UnreadableFileError, match="exists"), atomic_create(tmp_path / "notes") as fresh:
+    with pytest.raises(StorageError, match="exists"), atomic_create(tmp_path / "notes") as fresh:
         fresh.write_bytes(b"new")
         (tmp_path / "notes").write_bytes(b"somebody else's")
     assert (tmp_path / "notes").read_bytes() == b"somebody else's"

@@ -38,10 +38,6 @@ from hydra_validator.committee.workers import StoreAccess
 MAX_OPERATIONS_PER_SECOND = 2e11  # more than one processor core achieves
 
 
-class WindowTooShortError(HydraError):
-    """This machine could not audit the job within its window."""
-
-
 class FollowerLostError(HydraError):
     """The child that followed the job has been replaced."""
 
@@ -99,7 +95,7 @@ class Progress(NamedTuple):
 
 
 def working_bytes(setting: Setting) -> int:
-    """Validate the graphs, and return `profiler.working_bytes`. Raises InvalidProgramError."""
+    """Validate the graphs, and return `profiler.working_bytes`. Raises HydraError."""
     with setting.store.connect() as ipfs:
         return profiler.working_bytes(open_program(ipfs, setting.spec))
 
@@ -133,7 +129,7 @@ def _build_model(job: TrainingJob, device: str) -> FlatModel:
 def _check_window(spec: TrainingSpec, samples_per_s: float, window: int) -> None:
     needed = estimate.audit_window(spec, samples_per_s)
     if needed > window:
-        raise WindowTooShortError(f"an audit may take {needed:,} s, but the window is {window:,} s")
+        raise HydraError(f"an audit may take {needed:,} s, but the window is {window:,} s")
 
 
 def _mean_operations(ipfs: IpfsClient, job: TrainingJob) -> float:

@@ -13,7 +13,7 @@ from hydra_node.chain.bindings.events import Accepted, Accused, DrawRequested
 from hydra_node.chain.bindings.structs import TrainingTerms
 from hydra_node.chain.deployment import chain_name
 from hydra_node.compute.spec import TrainingSpec
-from hydra_node.ipfs.errors import INVALID_CONTENT, BlockNotFoundError, QuotaExceededError
+from hydra_node.ipfs.errors import INVALID_CONTENT, BlockNotFoundError, StorageError
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.p2p.exchange.blocks import FETCH_SECONDS
 from hydra_node.protocol.jobs import accusations
@@ -180,7 +180,7 @@ class Workbench:
             async with contextlib.aclosing(read_chunks(host, root, limit, FETCH_SECONDS, [])) as chunks:
                 async for _ in chunks:
                     if spare_bytes and await self.transfer(lambda: free_disk(host.store)) < spare_bytes:
-                        raise QuotaExceededError(f"the disk has no room for {cid}", remedy="free up space")
+                        raise StorageError(f"the disk has no room for {cid}", remedy="free up space")
             # Deleting another party's file may just have removed blocks that the two share.
             with contextlib.suppress(BlockNotFoundError):
                 return await self.transfer(lambda: keep_as(host, tag, root))

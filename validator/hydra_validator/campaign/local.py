@@ -49,7 +49,7 @@ class LocalCampaign:
 
     @classmethod
     async def fetch(cls, client: ChainClient, node: Node, campaign: int, report: Report) -> Self:
-        """Fetch a campaign's inputs from peers. Raises NoSuchCampaignError, StorageError or UnsupportedModelError."""
+        """Fetch a campaign's inputs from peers. Raises HydraError, StorageError or UnsupportedModelError."""
         async with node.ephemeral(client) as host:
             policy = await fetch_policy(client, host, campaign)
             reference = await asyncio.to_thread(load_reference, host.ipfs, policy)

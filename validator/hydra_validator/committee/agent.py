@@ -55,10 +55,6 @@ Args = TypeVarTuple("Args")
 _log = logging.getLogger(__name__)
 
 
-class StakeAllocatedError(HydraError):
-    """Other jobs hold the stake that this one needs."""
-
-
 class JobAgent:
     """Runs the committee protocol for the job of `judge`. `secrets` stores ballots between commit and reveal."""
 
@@ -186,7 +182,7 @@ class JobAgent:
             case StakeCover.TOO_SMALL:
                 raise UnsuitableJobError(needs, remedy="lower the reward, or stake more")
             case StakeCover.HELD_BY_OTHER_JOBS:  # retried, since they may end in time
-                raise StakeAllocatedError(f"{needs}; other jobs hold {show(account.allocated)}")
+                raise HydraError(f"{needs}; other jobs hold {show(account.allocated)}")
 
     async def _assess(self) -> float:
         if self._compute_seconds is None:

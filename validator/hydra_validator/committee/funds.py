@@ -30,12 +30,8 @@ MAX_RETRY_SECONDS = 3600
 _WEIGHT_GAS = 700_000
 
 
-class CannotValidateError(HydraError):
-    """The wallet has no validator stake, or too few tokens to stake."""
-
-
 def top_up(services: Services, target: int) -> None:
-    """Raise the validator's stake to `target` wei. Blocking; raises CannotValidateError or MachineTooSmallError."""
+    """Raise the validator's stake to `target` wei. Blocking; raises HydraError or MachineTooSmallError."""
     client = services.watch.client
     # Before the stake is read: a deposit that was pending when the process died would otherwise be made twice.
     key = actions.prepare_top_up(client, Role.VALIDATOR)
@@ -43,7 +39,7 @@ def top_up(services: Services, target: int) -> None:
     total = max(present, target)
     missing = total - present
     if not total:
-        raise CannotValidateError(
+        raise HydraError(
             f"{client.address} has no validator stake", remedy=f'pass --stake, such as "400 {client.currency.symbol}"'
         )
     try:
@@ -57,7 +53,7 @@ def top_up(services: Services, target: int) -> None:
     if missing:
         tokens = client.token.balance_of(client.address)
         if tokens < missing:
-            raise CannotValidateError(
+            raise HydraError(
                 f"the wallet {client.address} holds {client.currency.format(tokens)}",
                 expected=f"{client.currency.format(missing, 'up')} to stake",
                 remedy="lower --stake or fund the wallet",

@@ -15,10 +15,6 @@ PIECE = 1024  # items
 Result = TypeVar("Result")
 
 
-class NoClusterError(HydraError):
-    """There is no Ray cluster to score on."""
-
-
 def map_pieces(compute: Callable[[Sequence[Item]], Result], items: Sequence[Item]) -> list[Result]:
     """Return the results of `compute` for consecutive pieces of the items, on the backend that `using` has chosen."""
     if len(items) <= PIECE:
@@ -29,7 +25,7 @@ def map_pieces(compute: Callable[[Sequence[Item]], Result], items: Sequence[Item
 def using(cluster: str = "") -> parallel_config:
     """Return a context in which `map_pieces` runs on all cores, or on the Ray cluster at an address.
 
-    "auto" is the cluster that this machine is part of. Raises NoClusterError.
+    "auto" is the cluster that this machine is part of. Raises HydraError.
     """
     if not cluster:
         return parallel_config(backend="threading", n_jobs=os.cpu_count())
@@ -38,7 +34,7 @@ def using(cluster: str = "") -> parallel_config:
 
 
 def connect(cluster: str) -> None:
-    """Connect this process to the Ray cluster at an address, unless it is connected. Raises NoClusterError.
+    """Connect this process to the Ray cluster at an address, unless it is connected. Raises HydraError.
 
     Call this before starting threads that use relative paths, because it briefly changes the current directory.
     """
@@ -51,7 +47,7 @@ def connect(cluster: str) -> None:
             with chdir(Path(__file__).parents[2]):
                 ray.init(cluster, log_to_driver=False)
     except (ImportError, ConnectionError, ValueError) as error:
-        raise NoClusterError(
+        raise HydraError(
             f"there is no Ray cluster at {cluster!r} ({error})",
             remedy='run `pip install ".[cluster]"` in the Hydra checkout and `ray start --head`, or omit --ray',
         ) from error

@@ -23,7 +23,7 @@ from hydra_node.allreduce.core.log import Entry
 from hydra_node.allreduce.core.policy import TRUSTED_PEERS, MembershipPolicy
 from hydra_node.allreduce.core.record import View
 from hydra_node.allreduce.core.workload import CommittedStep, Workload
-from hydra_node.allreduce.errors import EjectedError, MalformedMessageError, UnknownStateError
+from hydra_node.allreduce.errors import CollectiveError, EjectedError, MalformedMessageError
 from hydra_node.allreduce.member import Member
 from hydra_node.allreduce.options import Options
 from hydra_node.allreduce.runtime.rendezvous import Rendezvous
@@ -177,11 +177,11 @@ class Collective:
 
         Raises:
             EjectedError: If `eject` returns True for this peer.
-            UnknownStateError: If the swarm has a roster and the initial state has no `state_digest`.
+            CollectiveError: If the swarm has a roster and the initial state has no `state_digest`.
         """
         context = self._context
         if has_state and not state_digest and not context.policy.accepts_unknown_state():
-            raise UnknownStateError("the initial state has no digest", remedy="pass state_digest or has_state=False")
+            raise CollectiveError("the initial state has no digest", remedy="pass state_digest or has_state=False")
         context.until = until_step
         context.is_banned = eject
         context.state_digest = self._state_digest = state_digest

@@ -13,14 +13,6 @@ from hydra_node.errors import HydraError
 ARTIFACTS = Path(__file__).parents[1] / "artifacts"
 
 
-class UnknownContractError(HydraError):
-    """The package has no artifact with this name."""
-
-
-class UnknownFunctionError(HydraError):
-    """The contract has no function of this name."""
-
-
 @dataclass(frozen=True, slots=True)
 class Artifact:
     """A contract's JSON ABI and hex-encoded creation bytecode."""
@@ -34,11 +26,11 @@ class Artifact:
         return [entry for entry in self.abi if entry["type"] == kind]
 
     def function(self, name: str) -> Any:
-        """Return a function's ABI entry. Raises `UnknownFunctionError`."""
+        """Return a function's ABI entry. Raises `HydraError`."""
         for entry in self.entries("function"):
             if entry["name"] == name:
                 return entry
-        raise UnknownFunctionError(f"{self.name} has no function {name[:80]!r}", expected="a name from its ABI")
+        raise HydraError(f"{self.name} has no function {name[:80]!r}", expected="a name from its ABI")
 
 
 def names() -> list[str]:
@@ -48,9 +40,9 @@ def names() -> list[str]:
 
 @cache
 def load(name: str) -> Artifact:
-    """Return a contract's artifact. Raises `UnknownContractError`."""
+    """Return a contract's artifact. Raises `HydraError`."""
     if name not in names():
-        raise UnknownContractError(f"unknown contract {name[:80]!r}", expected=f"one of {', '.join(names())}")
+        raise HydraError(f"unknown contract {name[:80]!r}", expected=f"one of {', '.join(names())}")
     artifact = json.loads((ARTIFACTS / f"{name}.json").read_text())
     return Artifact(name, artifact["abi"], artifact["bytecode"])
 

@@ -20,10 +20,6 @@ if TYPE_CHECKING:
     from web3 import Web3
 
 
-class InvalidArgumentError(HydraError):
-    """An argument does not match its ABI type."""
-
-
 @cache
 def offline_web3() -> Web3:
     """Return a shared `Web3` that only decodes."""
@@ -33,7 +29,7 @@ def offline_web3() -> Web3:
 
 
 def encode_call(contract: str, function: str, args: Sequence[Any]) -> bytes:
-    """Return the calldata for a function. Raises `InvalidArgumentError`, `UnknownFunctionError`."""
+    """Return the calldata for a function. Raises `HydraError`."""
     abi = load(contract).function(function)
     return function_abi_to_4byte_selector(abi) + encode_params(abi["inputs"], args, function)
 
@@ -45,14 +41,14 @@ def encode_values(prefix: Sequence[str], contract: str, function: str, values: S
 
 
 def encode_params(params: Sequence[Any], values: Sequence[Any], where: str) -> bytes:
-    """Return `abi.encode` of values for ABI parameters. Raises `InvalidArgumentError`, prefixed with `where`."""
+    """Return `abi.encode` of values for ABI parameters. Raises `HydraError`, prefixed with `where`."""
     return encode([collapse_if_tuple(each) for each in params], to_abi(params, values, where))
 
 
 def to_abi(params: Sequence[Any], args: Sequence[Any], where: str) -> tuple[Any, ...]:
-    """Validate arguments and convert them for web3.py. Raises `InvalidArgumentError`, prefixed with `where`."""
+    """Validate arguments and convert them for web3.py. Raises `HydraError`, prefixed with `where`."""
     if len(params) != len(args):
-        raise InvalidArgumentError(f"{where} was given {len(args)} values", expected=f"{len(params)}")
+        raise HydraError(f"{where} was given {len(args)} values", expected=f"{len(params)}")
     return tuple(_convert(param, value, where) for param, value in zip(params, args, strict=True))
 
 
@@ -68,7 +64,7 @@ def _convert(param: Any, value: Any, where: str) -> Any:
     valid = not kind.endswith("]") and is_encodable(kind, value)
     # The encoder would silently pad a bytesN value that is too short.
     if not valid or (kind.startswith("bytes") and kind not in ("bytes", f"bytes{len(value)}")):
-        raise InvalidArgumentError(f"{label} is not a valid {kind}")
+        raise HydraError(f"{label} is not a valid {kind}")
     return to_checksum_address(value) if kind == "address" else value
 
 

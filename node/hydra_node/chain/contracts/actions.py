@@ -16,7 +16,7 @@ CONCURRENT_COMMITS = 16
 
 @contextmanager
 def ensure_allowance(client: ChainClient, spender: str, amount: int) -> Iterator[None]:
-    """Approve `amount` wei if needed and hold the allowance lock. Raises `NoWalletError`, `AccountBusyError`."""
+    """Approve `amount` wei if needed and hold the allowance lock. Raises `HydraError`, `AccountBusyError`."""
     with require_sender(client.sender, "paying").lock_allowances():
         for _ in range(2):  # the first call may only resume a crashed process's approval, which has been spent
             if client.token.allowance(client.address, spender) >= amount:

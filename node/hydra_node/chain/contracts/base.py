@@ -16,22 +16,10 @@ from hydra_node.chain.tx.transactions import ContractCall, Receipt
 from hydra_node.errors import HydraError
 
 
-class NoWalletError(HydraError):
-    """A read-only client was asked to sign or send."""
-
-
-class NotAContractError(HydraError):
-    """The address has no code on this chain."""
-
-
-class InvalidReturnDataError(HydraError):
-    """Return data does not match the ABI, usually because a different contract is at the address."""
-
-
 def require_sender(sender: Sender | None, action: str) -> Sender:
-    """Return the sender, or raise NoWalletError on behalf of a read-only client."""
+    """Return the sender, or raise HydraError on behalf of a read-only client."""
     if sender is None:
-        raise NoWalletError(f"{action} needs a wallet", remedy="select one with --wallet")
+        raise HydraError(f"{action} needs a wallet", remedy="select one with --wallet")
     return sender
 
 
@@ -94,8 +82,8 @@ class Contract:
         except BadFunctionCallOutput:
             remedy = "check that the deployment file belongs to this chain"
             if eth.get_code(function.address):
-                raise InvalidReturnDataError(f"cannot decode the return data of {title}", remedy=remedy) from None
-            raise NotAContractError(f"there is no {self.NAME} at {self.address}", remedy=remedy) from None
+                raise HydraError(f"cannot decode the return data of {title}", remedy=remedy) from None
+            raise HydraError(f"there is no {self.NAME} at {self.address}", remedy=remedy) from None
         return from_abi(outputs[0], result) if len(outputs) == 1 else tuple(map(from_abi, outputs, result))
 
     def send(self, name: str, *args: Any, key: str | None = None) -> Receipt:

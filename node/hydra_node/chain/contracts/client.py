@@ -77,7 +77,7 @@ class ChainClient:
 
     @property
     def address(self) -> str:
-        """The sender's address. Raises `NoWalletError` on a read-only client."""
+        """The sender's address. Raises `HydraError` on a read-only client."""
         return require_sender(self.sender, "this operation").address
 
     def command(self, arguments: str) -> str:
@@ -86,19 +86,19 @@ class ChainClient:
         return f"hydra-node {arguments}" + (f" --wallet {name}" if name else "")
 
     def send(self, call: ContractCall, *, key: str | None = None) -> Receipt:
-        """Send a call and wait until it is mined. Raises `NoWalletError` and the errors of `Sender.send`."""
+        """Send a call and wait until it is mined. Raises `HydraError` and the errors of `Sender.send`."""
         with explaining_reverts(lambda: self.currency):
             return require_sender(self.sender, "this operation").send(call, key=key)
 
     def operation(self) -> AbstractContextManager[object]:
-        """Keep a block's transactions resumable until it has ended; see `Sender.operation`. Raises `NoWalletError`."""
+        """Keep a block's transactions resumable until it has ended; see `Sender.operation`. Raises `HydraError`."""
         return require_sender(self.sender, "this operation").operation()
 
     def sign_message(self, message: bytes) -> bytes:
         """Return the 65-byte signature of an EIP-191 personal message.
 
         Raises:
-            NoWalletError: The client is read-only.
+            HydraError: The client is read-only.
         """
         return require_sender(self.sender, "signing").wallet.sign_message(message)
 
@@ -113,7 +113,7 @@ class ChainClient:
 
     @cached_property
     def currency(self) -> Currency:
-        """The symbol and decimals of the deployment's token, read once. Raises `UnsupportedTokenError`."""
+        """The symbol and decimals of the deployment's token, read once. Raises `HydraError`."""
         return read_currency(self.rpc, self.token.address)
 
     @cached_property
@@ -210,7 +210,7 @@ def connect(
     Raises:
         InvalidDeploymentError: The file is unreadable or a contract is missing.
         WrongChainError: The endpoint serves another chain.
-        UnknownEndpointError: The URL is malformed.
+        HydraError: The URL is malformed.
         RpcUnavailableError: No endpoint responded in time.
     """
     deployment = Deployment.load(deployment_path)

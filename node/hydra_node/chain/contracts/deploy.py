@@ -18,13 +18,14 @@ from hydra_node.chain.abi.codec import encode_call
 from hydra_node.chain.abi.reverts import RevertedError
 from hydra_node.chain.contracts import plan
 from hydra_node.chain.contracts.erc20 import read_currency
-from hydra_node.chain.contracts.plan import InvalidParametersError, Parameters
+from hydra_node.chain.contracts.plan import Parameters
 from hydra_node.chain.contracts.verification import check_window
 from hydra_node.chain.deployment import Deployment, Origin
 from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.tx.sender import Sender
 from hydra_node.chain.tx.simulation import simulate
 from hydra_node.chain.tx.transactions import TIMEOUT, ContractCall, Receipt
+from hydra_node.errors import HydraError
 
 __all__ = ["Funds", "Parameters", "check_parameters", "creation_address", "deploy", "fund"]
 
@@ -53,7 +54,7 @@ def check_parameters(rpc: Rpc, deployer: str, parameters: Parameters) -> None:
             simulate(rpc, deployer, ContractCall(f"creation of {contract.name}", None, contract.code))
         except RevertedError as error:
             reason = error.reason if error.error_name else "one is too large"
-            raise InvalidParametersError(f"{contract.name} refuses its parameters: {reason}") from error
+            raise HydraError(f"{contract.name} refuses its parameters: {reason}") from error
 
 
 def deploy(
@@ -62,7 +63,7 @@ def deploy(
     """Deploy all contracts, name their controllers and write the deployment file.
 
     The file is written only after everything is mined. Repeating an interrupted call with the same parameters resumes
-    its transactions. Raises `InvalidParametersError` and the errors of `Sender.send`.
+    its transactions. Raises `HydraError` and the errors of `Sender.send`.
     """
     values = _values(rpc, sender.address, parameters or Parameters())
     # Titles are part of a call's identity, so contracts of a run with other parameters are never mixed in.
@@ -114,7 +115,7 @@ def _values(rpc: Rpc, deployer: str, parameters: Parameters) -> dict[str, int | 
     decimals = read_currency(rpc, parameters.token).decimals
     if decimals not in _TOKEN_DECIMALS:
         expected = f"{_TOKEN_DECIMALS[0]} to {_TOKEN_DECIMALS[-1]}"
-        raise InvalidParametersError(f"the token has {decimals} decimals", expected=expected)
+        raise HydraError(f"the token has {decimals} decimals", expected=expected)
     return parameters.values(deployer, decimals)
 
 

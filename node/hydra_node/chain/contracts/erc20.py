@@ -18,16 +18,12 @@ _WORD_BYTES = 32
 _MAX_TEXT_BYTES = 1024
 
 
-class UnsupportedTokenError(HydraError):
-    """The token does not tell how many decimals it has, so its amounts cannot be read or shown."""
-
-
 def read_currency(rpc: Rpc, token: str) -> Currency:
-    """Return the symbol and decimals of the token at an address. Raises UnsupportedTokenError, RpcError."""
+    """Return the symbol and decimals of the token at an address. Raises HydraError, RpcError."""
     word = _ask(rpc, token, "decimals")[:_WORD_BYTES]
     decimals = int.from_bytes(word)
     if len(word) < _WORD_BYTES or decimals > MAX_DECIMALS:
-        raise UnsupportedTokenError(
+        raise HydraError(
             f"the token at {token} does not report usable decimals",
             expected=f"an ERC-20 whose decimals() is at most {MAX_DECIMALS}",
             remedy="check that the address belongs to this chain",

@@ -21,26 +21,22 @@ RETENTION_DAYS = 30
 T = TypeVar("T")
 
 
-class UnknownJobError(HydraError):
-    """No campaign or training job has this ID."""
-
-
 class JobEndedError(HydraError):
     """A job ended before the awaited event."""
 
 
 def opening(history: EventStore, job_id: int) -> JobOpened:
-    """Return a job's `JobOpened` event. Raises UnknownJobError."""
+    """Return a job's `JobOpened` event. Raises HydraError."""
     return _latest(history, JobOpened, job_id)
 
 
 def job_state(history: EventStore, job_id: int) -> Job:
-    """Return what `JobEscrow.job` would, without a request. Raises UnknownJobError."""
+    """Return what `JobEscrow.job` would, without a request. Raises HydraError."""
     return _latest(history, JobUpdated, job_id).job
 
 
 def retained_until(history: EventStore, job_id: int) -> int | None:
-    """Return the chain time at which validators delete a job's data, or None until it ends. Raises UnknownJobError."""
+    """Return the chain time at which validators delete a job's data, or None until it ends. Raises HydraError."""
     ended_at = job_state(history, job_id).ended_at
     if not ended_at:
         return None
@@ -104,5 +100,5 @@ def end_reason(history: EventStore, job_id: int) -> str:
 def _latest(history: EventStore, kind: type[E], job_id: int) -> E:
     events = history.find(kind, job_id=job_id)
     if not events:
-        raise UnknownJobError(f"there is no campaign or job {job_id}", remedy="see: hydra-node job list")
+        raise HydraError(f"there is no campaign or job {job_id}", remedy="see: hydra-node job list")
     return events[-1]

@@ -35,7 +35,7 @@ def move_digest(deployment: Deployment, job_id: int, link: bytes, move: Move) ->
     """Return what members sign to make `move` directly after the move whose digest is `link`, at first zero.
 
     Raises:
-        InvalidArgumentError: A field of the move does not fit its Solidity type.
+        HydraError: A field of the move does not fit its Solidity type.
     """
     kind = _Kind.CERTIFY if isinstance(move, Certificate) else _Kind.RESTART
     function = kind.name.lower()

@@ -30,7 +30,7 @@ def display_name(kind: Kind, number: int, title: str = "") -> str:
 
 
 def current_phase(client: ChainClient, number: int) -> Phase:
-    """Return a job's phase at the latest block. Blocking. Raises UnknownJobError."""
+    """Return a job's phase at the latest block. Blocking. Raises HydraError."""
     client.history.refresh()
     opening(client.history, number)
     return phase_of(project_events(client.history.all()), chain_time(client.rpc), number)

@@ -28,10 +28,6 @@ Values = Mapping[str, int | str]
 """Every parameter by name."""
 
 
-class InvalidParametersError(HydraError):
-    """A deployment parameter is unknown or invalid."""
-
-
 class Profile(StrEnum):
     """A set of limits and delays: of days on a public network, minutes among friends, and seconds on a devnet."""
 
@@ -80,7 +76,7 @@ class Parameters:
 
     @property
     def token(self) -> str:
-        """The address of the existing token, or "" if the deployment creates HYDRA. Raises InvalidAccountError."""
+        """The address of the existing token, or "" if the deployment creates HYDRA. Raises HydraError."""
         return str(_parse("token", self.overrides.get("token", "")))
 
     def values(self, deployer: str, decimals: int = DECIMALS) -> dict[str, int | str]:
@@ -91,17 +87,15 @@ class Parameters:
             decimals: Those of the token. The profile's amounts are scaled to them; overrides are not.
 
         Raises:
-            InvalidParametersError: The profile or a name is unknown, or a value is invalid.
-            InvalidAccountError: An address is invalid.
+            HydraError: The profile or a name is unknown, or a value is invalid.
+            HydraError: An address is invalid.
         """
         if self.profile not in set(Profile):
-            raise InvalidParametersError(f"unknown profile {self.profile!r}", expected=f"one of {', '.join(Profile)}")
+            raise HydraError(f"unknown profile {self.profile!r}", expected=f"one of {', '.join(Profile)}")
         settable = [name for name in parameter_names() if name != "deployer"]
         unknown = self.overrides.keys() - settable
         if unknown:
-            raise InvalidParametersError(
-                f"unknown parameter {min(unknown)!r}", expected=f"one of {', '.join(settable)}"
-            )
+            raise HydraError(f"unknown parameter {min(unknown)!r}", expected=f"one of {', '.join(settable)}")
         values = {}
         for name, entry in _plan()["parameters"].items():
             default = entry.get(self.profile, deployer)
@@ -116,9 +110,9 @@ def parameter_names() -> list[str]:
 
 
 def parse_values(untrusted: Values) -> dict[str, int | str]:
-    """Return a complete set of parameters in canonical form. Raises InvalidParametersError, InvalidAccountError."""
+    """Return a complete set of parameters in canonical form. Raises HydraError."""
     if untrusted.keys() != set(parameter_names()):
-        raise InvalidParametersError("the deployment has other parameters than this release", remedy="use its release")
+        raise HydraError("the deployment has other parameters than this release", remedy="use its release")
     return {name: _parse(name, untrusted[name]) for name in parameter_names()}
 
 
@@ -161,11 +155,11 @@ def _parse(name: str, value: int | str) -> int | str:
     if unit is Unit.KEY:
         digits = text.removeprefix("0x").lower()
         if not re.fullmatch("([0-9a-f]{256})?", digits):
-            raise InvalidParametersError(f"{name} is invalid", expected="the 256 hex digits of a public key on BN254")
+            raise HydraError(f"{name} is invalid", expected="the 256 hex digits of a public key on BN254")
         return digits
     if not re.fullmatch("[0-9]{1,60}", text):
         expected = "a non-negative integer, in seconds, bytes or the token's smallest unit"
-        raise InvalidParametersError(f"{name} is {text[:80]!r}", expected=expected)
+        raise HydraError(f"{name} is {text[:80]!r}", expected=expected)
     return int(text)
 
 

@@ -19,10 +19,6 @@ _NOBODY = "0x" + "00" * 20
 _REMEDY = "use another endpoint, or list several: hydra-node config set rpc URL,URL"
 
 
-class UnsuitableEndpointError(HydraError):
-    """The endpoint lacks something that Hydra needs."""
-
-
 def check_history(client: ChainClient) -> str:
     """Check that the headers, receipts and logs of the deployment's first blocks have not been pruned."""
     first = client.deployment.block
@@ -71,4 +67,4 @@ def _probe_broadcast(rpc: Rpc) -> None:
         raise NoResponseError(error.what) from None
     except RpcError as error:  # expected, since this is not a transaction
         if error.code == _METHOD_NOT_FOUND:
-            raise UnsuitableEndpointError("the endpoint accepts no transactions", remedy=_REMEDY) from None
+            raise HydraError("the endpoint accepts no transactions", remedy=_REMEDY) from None

@@ -25,10 +25,6 @@ _TIMESTAMP_CACHE_SIZE = 4_096
 _ERC20 = "HydraToken"
 
 
-class UndecodableLogError(HydraError):
-    """A log does not match the ABI, so a different contract version is deployed."""
-
-
 class BlockReplacedError(NoResponseError):
     """A reorg removed a block while it was being read, or the node that was asked does not have it yet."""
 
@@ -70,11 +66,11 @@ class LogDecoder:
         return [LogRecord(log, self.time_of(_to_bytes(log["blockHash"]))) for log in ours]
 
     def decode(self, logs: Iterable[Mapping[str, Any]]) -> list[Event]:
-        """Return the deployment's events in `logs`. Raises `UndecodableLogError`, `BlockReplacedError`."""
+        """Return the deployment's events in `logs`. Raises `HydraError`, `BlockReplacedError`."""
         return list(filter(None, map(self.event, self.records(logs))))
 
     def event(self, record: LogRecord) -> Event | None:
-        """Decode one log, or return None for an event that has no binding. Raises `UndecodableLogError`."""
+        """Decode one log, or return None for an event that has no binding. Raises `HydraError`."""
         from web3.exceptions import LogTopicError
 
         log = record.raw
@@ -86,7 +82,7 @@ class LogDecoder:
         except (LookupError, LogTopicError, DecodingError):
             if contract.name == _ERC20:  # any ERC-20, which may have events of its own
                 return None
-            raise UndecodableLogError(
+            raise HydraError(
                 f"{contract.name} emitted a log that is not in its ABI (block {to_int(log['blockNumber'])})",
                 remedy="use the release that deployed the contracts",
             ) from None

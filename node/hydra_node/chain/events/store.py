@@ -42,10 +42,6 @@ INSERT OR IGNORE INTO progress VALUES (1, {first}, 0, 0, '');
 """
 
 
-class EventStoreCorruptError(HydraError):
-    """The event database cannot be read or written."""
-
-
 @dataclass(frozen=True, slots=True)
 class _Progress:
     """The sync cursor: first unread block, number of full resyncs, and anchor block."""
@@ -247,7 +243,7 @@ class EventStore:
         try:
             yield
         except sqlite3.DatabaseError as error:
-            raise EventStoreCorruptError(
+            raise HydraError(
                 f"cannot access the event store {self._path} ({error})",
                 remedy="check the disk, or delete the file; it is rebuilt from the chain",
             ) from None

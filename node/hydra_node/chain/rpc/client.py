@@ -32,7 +32,7 @@ class Rpc:
             fields that Hydra reads; `request` returns them in full.
 
     Raises:
-        UnknownEndpointError: A URL is malformed.
+        HydraError: A URL is malformed.
     """
 
     def __init__(

@@ -15,10 +15,6 @@ _VERDICTS = (
 )
 
 
-class UnknownEndpointError(HydraError):
-    """The URL is malformed."""
-
-
 class WrongChainError(HydraError):
     """The endpoint serves a different chain than expected."""
 

@@ -18,8 +18,9 @@ import requests
 import urllib3
 from web3 import Web3
 
-from hydra_node.chain.rpc.errors import NoResponseError, RpcError, UnknownEndpointError
+from hydra_node.chain.rpc.errors import NoResponseError, RpcError
 from hydra_node.chain.rpc.schema import parse_result
+from hydra_node.errors import HydraError
 
 MAX_RESPONSE_BYTES = 64 * 2**20
 MIN_BYTES_PER_SECOND = 20_000
@@ -34,13 +35,13 @@ for _name in ("urllib3.connectionpool", "urllib3.connection"):
 
 
 class HttpEndpoint:
-    """One URL. Thread-safe. Raises `UnknownEndpointError` if the URL is malformed."""
+    """One URL. Thread-safe. Raises `HydraError` if the URL is malformed."""
 
     def __init__(self, url: str) -> None:
         self.name = _redact(url)
         parts = _split(url)
         if parts is None or parts.scheme not in {"http", "https"} or not parts.hostname:
-            raise UnknownEndpointError(f"invalid RPC URL {self.name!r}", expected='one like "http://127.0.0.1:8545"')
+            raise HydraError(f"invalid RPC URL {self.name!r}", expected='one like "http://127.0.0.1:8545"')
         self._url = url
         self._host = parts.hostname
         self._local = threading.local()

@@ -46,18 +46,6 @@ CREATE INDEX IF NOT EXISTS unreported ON entries (number) WHERE owner IS NOT NUL
 _MAX_SQLITE_INTEGER = 2**63 - 1
 
 
-class OutboxCorruptError(HydraError):
-    """The outbox database is corrupt."""
-
-
-class OutboxUnusableError(HydraError):
-    """The outbox database is temporarily inaccessible."""
-
-
-class NoSuchEntryError(HydraError):
-    """The outbox has no entry with this number."""
-
-
 _CORRUPTION_CODES = (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB)
 
 
@@ -121,7 +109,7 @@ class OutboxEntry:
 class Outbox:
     """The transactions of one account on one chain, shared across threads and processes.
 
-    Any method may raise `OutboxCorruptError` or `OutboxUnusableError`. Queries return the oldest entry first.
+    Any method may raise `HydraError`. Queries return the oldest entry first.
     """
 
     def __init__(self, path: Path) -> None:
@@ -136,10 +124,10 @@ class Outbox:
         self._db.row_factory = sqlite3.Row
 
     def entry(self, number: int) -> OutboxEntry:
-        """Return an entry by number. Raises `NoSuchEntryError`."""
+        """Return an entry by number. Raises `HydraError`."""
         found = self._select("number = ?", number) if 0 < number <= _MAX_SQLITE_INTEGER else []
         if not found:
-            raise NoSuchEntryError(f"there is no transaction number {number}", remedy="see: hydra-node tx list")
+            raise HydraError(f"there is no transaction number {number}", remedy="see: hydra-node tx list")
         return found[0]
 
     def entries(self) -> list[OutboxEntry]:
@@ -237,11 +225,11 @@ class Outbox:
             yield
         except sqlite3.DatabaseError as error:
             if getattr(error, "sqlite_errorcode", sqlite3.SQLITE_CORRUPT) & 0xFF in _CORRUPTION_CODES:
-                raise OutboxCorruptError(
+                raise HydraError(
                     f"the outbox {self._path} is corrupt ({error})",
                     remedy="move the file away; it may list sent transactions, so check the account on chain first",
                 ) from None
-            raise OutboxUnusableError(
+            raise HydraError(
                 f"cannot access the outbox {self._path} ({error})",
                 remedy="keep the file; free some space, or check the disk and the directory's permissions",
             ) from None

@@ -37,7 +37,6 @@ from hydra_node.chain.tx.transactions import (
     ContractCall,
     FeeTooLowError,
     InsufficientFundsError,
-    NotPendingError,
     Receipt,
     TransactionReplacedError,
     TransactionStatusUnknownError,
@@ -284,13 +283,13 @@ class Sender:
         """Send a no-op with the nonce of the pending outbox entry `number`. The original may still be mined first.
 
         Raises:
-            NotPendingError: The transaction is not pending.
+            HydraError: The transaction is not pending.
             FeeTooLowError: The replacement would exceed the fee cap.
         """
         with self._locked():
             entry = self.outbox.entry(number)
             if entry.state is not TxState.SENT:
-                raise NotPendingError(f"transaction number {number} is {entry.state}", expected="a pending transaction")
+                raise HydraError(f"transaction number {number} is {entry.state}", expected="a pending transaction")
             self._replace(entry, cancels=True)
 
     def _prepare(self, call: ContractCall, key: str | None) -> ContractCall:

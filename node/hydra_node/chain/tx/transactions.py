@@ -52,16 +52,8 @@ class TransactionReplacedError(HydraError):
     """The transaction will never be mined: it was canceled, or another one used its nonce."""
 
 
-class NotPendingError(HydraError):
-    """Only a pending transaction can be canceled."""
-
-
 class FeeTooLowError(HydraError):
     """Replacing a stuck transaction would exceed the fee cap."""
-
-
-class EventMissingError(HydraError):
-    """A transaction did not emit the expected event."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -95,8 +87,8 @@ class Receipt:
     events: tuple[Event, ...]
 
     def event(self, kind: type[E]) -> E:
-        """Return the first event of this class. Raises `EventMissingError`."""
+        """Return the first event of this class. Raises `HydraError`."""
         for event in self.events:
             if isinstance(event, kind):
                 return event
-        raise EventMissingError(f"transaction 0x{self.tx_hash.hex()} did not emit {kind.__name__}")
+        raise HydraError(f"transaction 0x{self.tx_hash.hex()} did not emit {kind.__name__}")

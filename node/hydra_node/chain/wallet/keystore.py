@@ -45,10 +45,6 @@ class WrongPasswordError(HydraError):
     """The password does not decrypt the keystore."""
 
 
-class SigningFailedError(HydraError):
-    """The transaction or message cannot be signed."""
-
-
 class Kdf(Enum):
     """A key derivation function and its cost."""
 
@@ -95,13 +91,13 @@ class Wallet:
             transaction: Fields as in eth-account, including `nonce`, `gas`, `chainId` and the fees.
 
         Raises:
-            SigningFailedError: A field is missing or invalid.
+            HydraError: A field is missing or invalid.
         """
         try:
             return bytes(self._account.sign_transaction(dict(transaction)).raw_transaction)
         except Exception as error:  # noqa: BLE001  the library's frames hold the key
             reason = f"{type(error).__name__}: {error}"
-        raise SigningFailedError(f"the transaction cannot be signed ({reason[:200]})")
+        raise HydraError(f"the transaction cannot be signed ({reason[:200]})")
 
     def sign_message(self, message: bytes | str) -> bytes:
         """Return the 65-byte signature of an EIP-191 personal message, like `personal_sign`."""

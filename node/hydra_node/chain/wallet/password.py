@@ -16,10 +16,6 @@ MAX_PASSWORD = 1024
 _withheld_variables: dict[str, str] = {}
 
 
-class PasswordMissingError(HydraError):
-    """No source provided a valid password."""
-
-
 class Password(str):
     """A string that cannot be pickled and is hidden from `repr`, and thus from tracebacks that show locals."""
 
@@ -45,7 +41,7 @@ def read_password(file: Path | None = None, *, prompt: str = "Wallet password: "
     """Return the password from the first of `file`, HYDRA_PASSWORD_FILE, HYDRA_PASSWORD and a prompt.
 
     The prompt asks twice with `confirm`. One trailing newline is stripped from a file; the file `-` is standard input.
-    Raises `PasswordMissingError`.
+    Raises `HydraError`.
     """
     environment = {**_withheld_variables, **os.environ}
     if file is None and environment.get(PASSWORD_FILE_VARIABLE):
@@ -55,14 +51,14 @@ def read_password(file: Path | None = None, *, prompt: str = "Wallet password: "
     if environment.get(PASSWORD_VARIABLE):
         return _checked(Password(environment[PASSWORD_VARIABLE]), f"the variable {PASSWORD_VARIABLE}")
     if sys.stdin is None or not sys.stdin.isatty():
-        raise PasswordMissingError(
+        raise HydraError(
             "no wallet password was provided and there is no terminal to prompt on",
             remedy=f"set {PASSWORD_FILE_VARIABLE} to a file that holds it, or {PASSWORD_VARIABLE}; "
             "in Python, pass password= to Client",
         )
     password = _checked(Password(getpass.getpass(prompt)), "the prompt")
     if confirm and getpass.getpass("Confirm password: ") != password:
-        raise PasswordMissingError("the passwords do not match", remedy="try again")
+        raise HydraError("the passwords do not match", remedy="try again")
     return password
 
 
@@ -71,17 +67,15 @@ def _from_file(path: Path) -> Password:
         with contextlib.nullcontext(sys.stdin.buffer) if path == Path("-") else path.open("rb") as file:
             raw = file.read(4 * MAX_PASSWORD + 2)
     except OSError as error:
-        raise PasswordMissingError(f"the password file {path} cannot be read ({error.strerror})") from None
+        raise HydraError(f"the password file {path} cannot be read ({error.strerror})") from None
     try:
         text = Password(raw.decode())
     except UnicodeDecodeError:
-        raise PasswordMissingError(f"the password file {path} is not UTF-8 text") from None
+        raise HydraError(f"the password file {path} is not UTF-8 text") from None
     return _checked(Password(text.removesuffix("\n").removesuffix("\r")), f"the file {path}")
 
 
 def _checked(password: Password, source: str) -> Password:
     if not 0 < len(password) <= MAX_PASSWORD:
-        raise PasswordMissingError(
-            f"{source} did not provide a valid password", expected=f"1 to {MAX_PASSWORD} characters"
-        )
+        raise HydraError(f"{source} did not provide a valid password", expected=f"1 to {MAX_PASSWORD} characters")
     return password

@@ -21,14 +21,6 @@ _KEY = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,127}", re.ASCII)
 _SUFFIX = ".secret"
 
 
-class InvalidSecretError(HydraError):
-    """A record cannot be stored or read."""
-
-
-class SecretExistsError(HydraError):
-    """The key holds a different record. Overwriting it could make a reveal impossible."""
-
-
 class _Binary(msgspec.Struct):
     """Tells bytes from text in JSON."""
 
@@ -46,24 +38,24 @@ class SecretStore:
         return os.urandom(SALT_BYTES)
 
     def put(self, key: str, record: Mapping[str, Value]) -> None:
-        """Store a record durably and idempotently. Raises `SecretExistsError`, `InvalidSecretError`."""
+        """Store a record durably and idempotently. Raises `HydraError`."""
         if any(isinstance(value, bool) or not isinstance(value, Value) for value in record.values()):
-            raise InvalidSecretError(f"the secret {key!r} could not be read back", expected="only int, str and bytes")
+            raise HydraError(f"the secret {key!r} could not be read back", expected="only int, str and bytes")
         packed = {name: _Binary(bytes(value)) if isinstance(value, bytes) else value for name, value in record.items()}
         data = msgspec.json.encode(packed)
         if len(data) > MAX_RECORD:
-            raise InvalidSecretError(f"the secret {key!r} is too large", expected=f"at most {MAX_RECORD} bytes")
+            raise HydraError(f"the secret {key!r} is too large", expected=f"at most {MAX_RECORD} bytes")
         private_directory(self._directory)
         try:
             create_private(self._path(key), data)
         except FileExistsError:
             if self.get(key) != dict(record):
-                raise SecretExistsError(
+                raise HydraError(
                     f"a different secret is stored as {key!r}", remedy="delete it once it is revealed"
                 ) from None
 
     def get(self, key: str) -> dict[str, Value] | None:
-        """Return a record, or None. Raises `InvalidSecretError` if its file is corrupt."""
+        """Return a record, or None. Raises `HydraError` if its file is corrupt."""
         path = self._path(key)
         try:
             with path.open("rb") as file:
@@ -71,7 +63,7 @@ class SecretStore:
         except FileNotFoundError:
             return None
         except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
-            raise InvalidSecretError(f"the secret file {path} is corrupt", remedy="restore it from a backup") from None
+            raise HydraError(f"the secret file {path} is corrupt", remedy="restore it from a backup") from None
         return {name: value.base64 if isinstance(value, _Binary) else value for name, value in packed.items()}
 
     def delete(self, key: str) -> None:
@@ -88,7 +80,7 @@ class SecretStore:
 
     def _path(self, key: str) -> Path:
         if not _KEY.fullmatch(key):
-            raise InvalidSecretError(
+            raise HydraError(
                 f"{key[:140]!r} is not a valid secret name", expected="a letter or digit, then letters, digits or . _ -"
             )
         return self._directory / f"{key}{_SUFFIX}"

@@ -37,10 +37,6 @@ WEB = "127.0.0.1:8470"
 MIN_PASSWORD_LENGTH = 12
 
 
-class PasswordRequiredError(HydraError):
-    """The dashboard password is missing or too short."""
-
-
 @dataclass(frozen=True, kw_only=True)
 class DashboardOptions(NodeOptions):
     """The options of the dashboard's node, which belongs to no wallet and so has no `--wallet`."""
@@ -109,12 +105,12 @@ def _has_desktop() -> bool:
 
 
 def read_web_password(address: str, file: Path | None) -> str:
-    """Return the dashboard password, which may be omitted ("") only on loopback. Raises PasswordRequiredError."""
+    """Return the dashboard password, which may be omitted ("") only on loopback. Raises HydraError."""
     password = file.read_text(encoding="utf-8").strip() if file else ""
     if ipaddress.ip_address(address).is_loopback and file is None:
         return ""
     if len(password) < MIN_PASSWORD_LENGTH:
-        raise PasswordRequiredError(
+        raise HydraError(
             f"the dashboard at {address} needs a password",
             expected=f"at least {MIN_PASSWORD_LENGTH} characters",
             remedy="pass --web-password-file, or listen on 127.0.0.1",

@@ -47,10 +47,6 @@ MIN_GAS = 1_000_000
 """Gas for about ten transactions."""
 
 
-class UnhealthyError(HydraError):
-    """A check failed."""
-
-
 @dataclass(frozen=True, slots=True)
 class Finding:
     """The result of one check. `problem` is empty if it passed."""
@@ -112,10 +108,10 @@ def check_disk(folder: Path) -> str:
     """Check that the data directory is writable and has enough free space."""
     existing = next(path for path in (folder, *folder.absolute().parents) if path.exists())
     if not existing.is_dir() or not os.access(existing, os.W_OK):
-        raise UnhealthyError(f"{existing} is not a directory that you can write to", remedy="change --data-dir")
+        raise HydraError(f"{existing} is not a directory that you can write to", remedy="change --data-dir")
     free = shutil.disk_usage(existing).free
     if free < MIN_FREE_BYTES:
-        raise UnhealthyError(f"only {free / 1e9:.1f} GB free at {existing}", expected=f"{MIN_FREE_BYTES / 1e9:.0f} GB")
+        raise HydraError(f"only {free / 1e9:.1f} GB free at {existing}", expected=f"{MIN_FREE_BYTES / 1e9:.0f} GB")
     return f"{free / 1e9:.0f} GB free at {existing}"
 
 
@@ -137,12 +133,12 @@ def check_keys(folder: Path) -> str:
     names = [entry.name for entry in store.list()]
     damaged = store.list_corrupt()
     if damaged:
-        raise UnhealthyError(f"{damaged[0]} is not a valid keystore", remedy="restore it from a backup, or move it")
+        raise HydraError(f"{damaged[0]} is not a valid keystore", remedy="restore it from a backup, or move it")
     if not names:
-        raise UnhealthyError(f"no wallet in {folder}", remedy="run: hydra-node wallet new me")
+        raise HydraError(f"no wallet in {folder}", remedy="run: hydra-node wallet new me")
     exposed = [entry.path for entry in store.list() if os.name == "posix" and entry.path.stat().st_mode & 0o077]
     if exposed:
-        raise UnhealthyError(f"{exposed[0]} is accessible to other users", remedy=f"run: chmod 600 {exposed[0]}")
+        raise HydraError(f"{exposed[0]} is accessible to other users", remedy=f"run: chmod 600 {exposed[0]}")
     return f"wallets: {', '.join(names)}"
 
 
@@ -168,7 +164,7 @@ def check_balance(client: ChainClient, wallet: str, address: str) -> str:
     found = f"{wallet} has {client.currency.format(tokens)}, and {format_coin(coin)} for gas"
     if not tokens or coin < enough:
         lacking = "ether" if coin < enough else client.currency.symbol
-        raise UnhealthyError(
+        raise HydraError(
             found,
             expected=f"some {client.currency.symbol}, and at least {format_coin(enough, 'up')} for gas",
             remedy=funding_remedy(client.deployment.chain_id, address, lacking),
@@ -179,7 +175,7 @@ def check_balance(client: ChainClient, wallet: str, address: str) -> str:
 def check_clock(behind: float) -> str:
     """Check the local clock against the latest block, because peers reject records with skewed timestamps."""
     if abs(behind) > MAX_CLOCK_SKEW:
-        raise UnhealthyError(
+        raise HydraError(
             f"the latest block is {abs(behind):.0f} s {'old' if behind > 0 else 'ahead of the local clock'}",
             expected=f"at most {MAX_CLOCK_SKEW} s",
             remedy="synchronize the system clock, or check that the chain is producing blocks",

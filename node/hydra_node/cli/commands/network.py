@@ -38,18 +38,6 @@ DEPLOY_TIMEOUT = 900.0
 """Generous, because a public chain may spread the transactions over several blocks."""
 
 
-class AlreadyDeployedError(HydraError):
-    """The deployment file already exists."""
-
-
-class AlreadyConfiguredError(HydraError):
-    """This machine is set up for another network."""
-
-
-class NotFundedError(HydraError):
-    """The settings are saved, but the devnet's faucet has not funded the wallet."""
-
-
 def deploy(
     out: Annotated[Path, typer.Argument(help="Deployment file to write. Every participant needs a copy.")],
     profile: Annotated[
@@ -72,7 +60,7 @@ def deploy(
     Example: hydra-node deploy sepolia.json --rpc https://... --profile testnet --set max_memory_bytes=16000000000
     """
     if out.exists():
-        raise AlreadyDeployedError(
+        raise HydraError(
             f"{out} already exists", remedy="choose another path: this file may be the only record of a deployment"
         )
     changed = _parse_overrides(overrides, token)
@@ -184,7 +172,7 @@ def join(
 
 
 def _fund_and_report(client: ChainClient, wallet: str, address: str, output: Output) -> None:
-    """Draw from a devnet's faucet, and tell the newcomer its balance. Raises NotFundedError."""
+    """Draw from a devnet's faucet, and tell the newcomer its balance. Raises HydraError."""
     chain_id = client.deployment.chain_id
     refusal = ""
     if chain_id in LOCAL_CHAINS:
@@ -195,7 +183,7 @@ def _fund_and_report(client: ChainClient, wallet: str, address: str, output: Out
     tokens = client.token.balance_of(address)
     gas = client.rpc.balance_of(address)
     if chain_id in LOCAL_CHAINS and not (gas and (tokens or not refusal)):
-        raise NotFundedError(
+        raise HydraError(
             f"joined chain {chain_id}, but {wallet} has no funds ({refusal or 'the faucet tries once a day'})",
             remedy=f"ask the operator to run: hydra-node devnet fund {address}",
         )
@@ -209,21 +197,21 @@ def _fund_and_report(client: ChainClient, wallet: str, address: str, output: Out
 
 
 def _check_settings(session: Session, wanted: Mapping[str, str | None], *, replace: bool) -> None:
-    """Raise AlreadyConfiguredError if the settings would have no effect, or displace others without `replace`."""
+    """Raise HydraError if the settings would have no effect, or displace others without `replace`."""
     saved = settings.saved()
     for name, value in wanted.items():
         variable = settings.variable_of(name)
         if (os.environ.get(variable) or None) not in (None, value, saved.get(name)):
-            raise AlreadyConfiguredError(f"{variable} would override the link", remedy="unset it")
+            raise HydraError(f"{variable} would override the link", remedy="unset it")
     if replace:
         return
     differing = [name for name, value in wanted.items() if saved.get(name, value) != value]
     if differing:
-        raise AlreadyConfiguredError(
+        raise HydraError(
             f"{settings.config_file()} has other settings for {', '.join(differing)}",
             remedy="pass --replace to overwrite them, or use another HYDRA_HOME",
         )
     if "rpc" not in saved and network_file.read(session.devnet_folder):
-        raise AlreadyConfiguredError(
+        raise HydraError(
             "commands here use the local devnet", remedy="pass --replace to use the link's network instead"
         )

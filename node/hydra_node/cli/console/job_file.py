@@ -28,12 +28,8 @@ MAX_FILE_BYTES = 64 * 1024
 _COMMAND_LINE_ONLY = ("yes", "file", "help_all", *(field.name for field in fields(NodeOptions)))
 
 
-class InvalidJobFileError(HydraError):
-    """A job file is unreadable, or has an unknown key or a value of the wrong kind."""
-
-
 def apply_job_file(context: typer.Context, path: Path | None) -> Path | None:
-    """Make a file's values the command's defaults, as an eager option's callback. Raises InvalidJobFileError."""
+    """Make a file's values the command's defaults, as an eager option's callback. Raises HydraError."""
     if path is None or context.resilient_parsing:
         return path
     values, context.meta[SPEC_OVERRIDES] = _read(path)
@@ -42,14 +38,14 @@ def apply_job_file(context: typer.Context, path: Path | None) -> Path | None:
     for key, value in values.items():
         if key not in known:
             similar = difflib.get_close_matches(key, known, n=1) or ["model"]
-            raise InvalidJobFileError(
+            raise HydraError(
                 f"unknown key {key[:80]!r} in {path}",
                 expected=f"an option's name, such as {similar[0]}",
                 remedy="see: hydra-node job create --help-all",
             )
         name = str(known[key].name)
         if name in _COMMAND_LINE_ONLY:
-            raise InvalidJobFileError(f"{path} cannot set {key}", remedy=f"pass --{key} on the command line")
+            raise HydraError(f"{path} cannot set {key}", remedy=f"pass --{key} on the command line")
         context.default_map[name] = _as_typed(known[key], value, f"invalid {key} in {path}")
     return path
 
@@ -70,17 +66,17 @@ def _read(path: Path) -> tuple[dict[str, Any], dict[str, Any]]:
         with path.open("rb") as file:
             content = file.read(MAX_FILE_BYTES + 1)
     except OSError as error:
-        raise InvalidJobFileError(f"cannot read {path} ({error.strerror})", remedy="check the path") from None
+        raise HydraError(f"cannot read {path} ({error.strerror})", remedy="check the path") from None
     if len(content) > MAX_FILE_BYTES:
-        raise InvalidJobFileError(f"{path} is too large", expected=f"at most {MAX_FILE_BYTES:,} bytes of TOML")
+        raise HydraError(f"{path} is too large", expected=f"at most {MAX_FILE_BYTES:,} bytes of TOML")
     try:
         text = content.decode("utf-8-sig")
         options = tomllib.loads(text, parse_float=str)  # amounts must keep all their digits
         spec = tomllib.loads(text).get("spec", {})
     except (ValueError, RecursionError) as error:
-        raise InvalidJobFileError(f"{path} is not valid TOML ({error})", remedy="correct the file") from None
+        raise HydraError(f"{path} is not valid TOML ({error})", remedy="correct the file") from None
     if not isinstance(spec, dict):
-        raise InvalidJobFileError(f"invalid spec in {path}", expected="a [spec] table")
+        raise HydraError(f"invalid spec in {path}", expected="a [spec] table")
     options.pop("spec", None)
     return options, spec
 
@@ -89,9 +85,9 @@ def _as_typed(option: TyperOption, value: Any, problem: str) -> bool | str | lis
     """Return a value as if it had been typed on the command line."""
     if option.is_flag:
         if not isinstance(value, bool):
-            raise InvalidJobFileError(problem, expected="true or false")
+            raise HydraError(problem, expected="true or false")
         return value
     values = value if option.multiple and isinstance(value, list) else [value]
     if any(type(each) not in (str, int) for each in values):
-        raise InvalidJobFileError(problem, expected="a text or a number")
+        raise HydraError(problem, expected="a text or a number")
     return [str(each) for each in values] if option.multiple else str(value)

@@ -28,10 +28,6 @@ _PIPE_WIDTH = 1_000
 """Table width when stdout is not a terminal, so that addresses are never wrapped."""
 
 
-class NotConfirmedError(HydraError):
-    """Confirmation is required, but `--yes` was not passed and no answer could be read."""
-
-
 @dataclass(frozen=True, slots=True)
 class Labeled:
     """A value shown as `code` in JSON output and as `label` in text output."""
@@ -116,7 +112,7 @@ class InteractiveOutput(Output):
     def confirm(self, question: str) -> None:
         """Prompt for confirmation unless `yes` is set.
 
-        Raises typer.Abort if the user declines, and NotConfirmedError if there is no answer. JSON mode never prompts.
+        Raises typer.Abort if the user declines, and HydraError if there is no answer. JSON mode never prompts.
         """
         stop_spinner()
         if self.yes:
@@ -124,11 +120,11 @@ class InteractiveOutput(Output):
         # It may quote a stranger, who must not hide the price or scroll it off the screen.
         question = printable(" ".join(question.split()))
         if self.as_json:
-            raise NotConfirmedError(f"confirmation required: {question}", remedy="pass --yes to confirm")
+            raise HydraError(f"confirmation required: {question}", remedy="pass --yes to confirm")
         try:
             agreed = typer.confirm(question)
         except typer.Abort:
-            raise NotConfirmedError("no answer to the confirmation prompt", remedy="pass --yes to confirm") from None
+            raise HydraError("no answer to the confirmation prompt", remedy="pass --yes to confirm") from None
         if not agreed:
             raise typer.Abort
 

@@ -20,10 +20,6 @@ cancellation_check = ContextVar[Callable[[], object]]("cancellation_check", defa
 """Called before each micro-batch of this thread. It may raise `concurrent.futures.CancelledError`."""
 
 
-class InvalidVectorError(HydraError):
-    """A vector's length differs from the model's parameter count."""
-
-
 class GradientMismatchError(HydraError):
     """This machine does not reproduce the sponsor's first gradient."""
 
@@ -88,7 +84,7 @@ class FlatModel:
 
         Raises:
             SelfTestError: This machine's arithmetic is wrong.
-            InvalidProgramError: The weights do not match the graphs.
+            HydraError: The weights do not match the graphs.
         """
         device = self_test.choose_device(device)
         executor = execution.executor(program.read_frozen(), device, threads)
@@ -99,9 +95,9 @@ class FlatModel:
         return self.parameters.copy()
 
     def load(self, parameters: Vector) -> None:
-        """Replace the trainable parameters. Raises InvalidVectorError unless they have the shape (size,)."""
+        """Replace the trainable parameters. Raises HydraError unless they have the shape (size,)."""
         if parameters.shape != (self.size,):
-            raise InvalidVectorError(f"the parameter vector has shape {parameters.shape}", expected=f"({self.size},)")
+            raise HydraError(f"the parameter vector has shape {parameters.shape}", expected=f"({self.size},)")
         self.parameters[:] = parameters
 
     def gradient(self, samples: Samples) -> Gradient:

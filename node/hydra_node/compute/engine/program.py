@@ -41,10 +41,6 @@ SCORES = ("loss", "correct", "targets")
 _REMEDY = "choose another job, or create this one again"
 
 
-class InvalidProgramError(HydraError):
-    """A job's program is malformed, too costly, or does not match its spec."""
-
-
 class SizedFile(Protocol):
     """A file that is not on the local file system, such as one in the block store. `size` is in bytes."""
 
@@ -141,7 +137,7 @@ class Program:
         return sorted(self.files.keys() - {MANIFEST_FILE, *graphs, *(shard.name for shard in shards)})
 
     def read_parameters(self) -> Vector:
-        """Read the initial trainable weights into a new flat vector. Raises InvalidProgramError."""
+        """Read the initial trainable weights into a new flat vector. Raises HydraError."""
         vector = np.empty(self.spec.parameters, np.float32)
         views = self.unflatten(vector, "state/")
         types = {name: TensorType(DType.FLOAT, view.shape) for name, view in views.items()}
@@ -150,7 +146,7 @@ class Program:
         return vector
 
     def read_frozen(self) -> dict[str, Array]:
-        """Read the frozen tensors that the graphs use, by their input names. Raises InvalidProgramError."""
+        """Read the frozen tensors that the graphs use, by their input names. Raises HydraError."""
         return dict(self._read_tensors(FROZEN_PREFIX, self.frozen_types))
 
     def read_weights(self) -> dict[str, Array]:
@@ -209,12 +205,12 @@ class Program:
                 tensor = tensors[name]
                 if (tensor.dtype.name, tensor.shape) != types[name]:
                     found = f"{tensor.dtype}{list(tensor.shape)}"
-                    raise InvalidProgramError(f"the program's tensor {name!r} is {found}", expected=str(types[name]))
+                    raise HydraError(f"the program's tensor {name!r} is {found}", expected=str(types[name]))
                 missing.remove(name)
                 yield name, tensor
             tensors.clear()  # or two files would be in memory at once
         if missing:
-            raise InvalidProgramError(f"the program's weights lack {min(missing)!r}", remedy=_REMEDY)
+            raise HydraError(f"the program's weights lack {min(missing)!r}", remedy=_REMEDY)
 
     def _shards(self, *prefixes: str) -> list[ProgramFile]:
         return [self.files[name] for name in sorted(self.files) if name.startswith(prefixes)]
@@ -228,16 +224,16 @@ def load_program(spec: TrainingSpec, files: Iterable[ProgramFile]) -> Program:
         files: The contents of the folder `spec.program`, such as `folder.iterdir()`.
 
     Raises:
-        InvalidProgramError: A file is missing or malformed, the parts disagree, or a graph exceeds MAX_OPERATIONS.
+        HydraError: A file is missing or malformed, the parts disagree, or a graph exceeds MAX_OPERATIONS.
     """
     by_name = {file.name: file for file in files}
     try:
         manifest = ProgramManifest.from_json(_read(by_name, MANIFEST_FILE, MAX_MANIFEST_BYTES))
     except ValidationError as error:
-        raise InvalidProgramError(f"invalid {MANIFEST_FILE}: {error}") from None
+        raise HydraError(f"invalid {MANIFEST_FILE}: {error}") from None
     size = sum(parameter.size for parameter in manifest.parameters)
     if size != spec.parameters:
-        raise InvalidProgramError(f"the program trains {size:,} parameters", expected=f"{spec.parameters:,}")
+        raise HydraError(f"the program trains {size:,} parameters", expected=f"{spec.parameters:,}")
 
     graphs = _read_graphs(manifest, by_name)
     frozen_types: dict[str, TensorType] = {}
@@ -248,7 +244,7 @@ def load_program(spec: TrainingSpec, files: Iterable[ProgramFile]) -> Program:
             _check_inputs(graph, supplied, frozen_types)
     frozen = sum(math.prod(shape) for _, shape in frozen_types.values())
     if frozen > spec.frozen:
-        raise InvalidProgramError(f"the program reads {frozen:,} frozen values", expected=f"at most {spec.frozen:,}")
+        raise HydraError(f"the program reads {frozen:,} frozen values", expected=f"at most {spec.frozen:,}")
     program = Program(spec, manifest, graphs, frozen_types, by_name)
     if isinstance(spec.optimizer, MuonSpec):
         _check_operations("a step of Muon", sum(matrix.operations for matrix in program.hidden_matrices()))
@@ -282,7 +278,7 @@ def write_program(
         The counts that the job's spec must state.
 
     Raises:
-        InvalidProgramError: An argument is outside the limits of a manifest.
+        HydraError: An argument is outside the limits of a manifest.
     """
     parameters = [
         {"name": name.removeprefix("state/"), "shape": tensor.shape, "hidden": name in hidden}
@@ -292,7 +288,7 @@ def write_program(
     try:
         manifest = ProgramManifest.from_dict(fields | {"targets_per_sample": targets_per_sample})
     except ValidationError as error:
-        raise InvalidProgramError(f"invalid {MANIFEST_FILE}: {error}") from None
+        raise HydraError(f"invalid {MANIFEST_FILE}: {error}") from None
     (folder / MANIFEST_FILE).write_bytes(manifest.to_json())
     for bucket, pair in graphs.items():
         (folder / gradient_file(bucket)).write_bytes(with_trace(pair.gradient).to_bytes())
@@ -321,10 +317,10 @@ def _size(file: ProgramFile) -> int:
 
 def _read(files: Mapping[str, ProgramFile], name: str, max_bytes: int) -> bytes:
     if name not in files:
-        raise InvalidProgramError(f"the program has no {name}", remedy=_REMEDY)
+        raise HydraError(f"the program has no {name}", remedy=_REMEDY)
     size = _size(files[name])
     if size > max_bytes:
-        raise InvalidProgramError(f"the program's {name} has {size:,} bytes", expected=f"at most {max_bytes:,}")
+        raise HydraError(f"the program's {name} has {size:,} bytes", expected=f"at most {max_bytes:,}")
     return files[name].read_bytes()
 
 
@@ -332,7 +328,7 @@ def _load_tensors(shard: ProgramFile) -> dict[str, Array]:
     try:
         tensors, _ = serialization.load(shard.read_bytes())
     except serialization.InvalidTensorsError as error:
-        raise InvalidProgramError(f"the program's weights are malformed: {error}", remedy=_REMEDY) from error
+        raise HydraError(f"the program's weights are malformed: {error}", remedy=_REMEDY) from error
     return tensors
 
 
@@ -353,14 +349,14 @@ def _parse_graph(name: str, document: bytes) -> Graph:
     try:
         graph = Graph.from_bytes(document)
     except InvalidGraphError as error:
-        raise InvalidProgramError(f"the program's {name} is invalid: {error}") from error
+        raise HydraError(f"the program's {name} is invalid: {error}") from error
     _check_operations(f"the program's {name}", graph.operations)
     return graph
 
 
 def _check_operations(what: str, operations: int) -> None:
     if operations > MAX_OPERATIONS:
-        raise InvalidProgramError(
+        raise HydraError(
             f"{what} takes {operations:,} operations",
             expected=f"at most {MAX_OPERATIONS:,}",
             remedy="use a smaller model, shorter samples or a smaller micro-batch",
@@ -384,7 +380,7 @@ def _check_inputs(graph: Graph, supplied: Mapping[str, TensorType], frozen_types
         if name in supplied:
             expected = supplied[name]
         elif name.startswith("batch/"):
-            raise InvalidProgramError(f"a graph reads {name!r}, but the program has no such feed", remedy=_REMEDY)
+            raise HydraError(f"a graph reads {name!r}, but the program has no such feed", remedy=_REMEDY)
         else:
             expected = frozen_types.setdefault(name, found)
         _check_type(f"the input {name!r}", found, expected)
@@ -397,14 +393,14 @@ def _check_outputs(manifest: ProgramManifest, graphs: Graphs) -> None:
     outputs = graphs.gradient.output_types
     if outputs.keys() != expected.keys():
         name = min(outputs.keys() ^ expected.keys())
-        raise InvalidProgramError(f"a gradient graph and the manifest disagree about the output {name!r}")
+        raise HydraError(f"a gradient graph and the manifest disagree about the output {name!r}")
     for name, shape in expected.items():
         _check_type(f"the output {name!r}", outputs[name], TensorType(DType.FLOAT, shape))
 
     scores = graphs.evaluation.output_types
     per_sample = all(score.shape == (manifest.micro_batch,) for score in scores.values())
     if "loss" not in scores or not scores.keys() <= set(SCORES) or not per_sample:
-        raise InvalidProgramError(
+        raise HydraError(
             "an evaluation graph has invalid outputs",
             expected="loss, and optionally correct and targets, with one value for each sample",
         )
@@ -412,4 +408,4 @@ def _check_outputs(manifest: ProgramManifest, graphs: Graphs) -> None:
 
 def _check_type(what: str, found: TensorType, expected: TensorType) -> None:
     if found != expected:
-        raise InvalidProgramError(f"{what} of the program is {found}", expected=str(expected), remedy=_REMEDY)
+        raise HydraError(f"{what} of the program is {found}", expected=str(expected), remedy=_REMEDY)

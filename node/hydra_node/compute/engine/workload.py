@@ -34,14 +34,6 @@ MAX_LOCAL_OVERHEAD = 0.9  # of the time that a contribution of local steps takes
 _T = TypeVar("_T")
 
 
-class StepMismatchError(HydraError):
-    """A step was requested out of order."""
-
-
-class InvalidLimitError(HydraError):
-    """The CPU limit or the number of threads is out of range."""
-
-
 class Timing(NamedTuple):
     """A computation's start and end in Unix time, and its CPU seconds per thread, which exclude other load."""
 
@@ -94,9 +86,9 @@ class WorkerOptions:
 
     def __post_init__(self) -> None:
         if not 0.0 < self.cpu_limit <= 1.0:
-            raise InvalidLimitError(f"invalid CPU limit {self.cpu_limit}", expected="above 0, at most 1")
+            raise HydraError(f"invalid CPU limit {self.cpu_limit}", expected="above 0, at most 1")
         if self.threads < 1:
-            raise InvalidLimitError(f"invalid number of threads {self.threads}", expected="at least 1")
+            raise HydraError(f"invalid number of threads {self.threads}", expected="at least 1")
 
     def cpu_seconds(self) -> float:
         """Read a clock that counts the CPU time of the calling thread's computations, divided by `threads`."""
@@ -326,7 +318,7 @@ class TrainingWorkload:
 
     def _expect(self, step: int) -> None:
         if step != self.training.step:
-            raise StepMismatchError(f"step {step} was requested out of order", expected=f"step {self.training.step}")
+            raise HydraError(f"step {step} was requested out of order", expected=f"step {self.training.step}")
 
     async def _in_thread(self, work: Callable[[], _T]) -> _T:
         # Shielded so that a canceled step still completes and the state stays consistent.

@@ -6,15 +6,11 @@ from collections.abc import Collection, Iterable, Mapping
 
 import numpy as np
 
-from hydra_node.compute.exact.graph import Array, Graph, InvalidInputError, check_arrays
+from hydra_node.compute.exact.graph import Array, Graph, check_arrays
 from hydra_node.errors import HydraError
 
 REFERENCE = "reference"
 """The device name that selects the reference implementation on the CPU."""
-
-
-class FlushToZeroError(HydraError):
-    """This thread's processor is set to treat subnormal numbers as zero, which changes results."""
 
 
 class Executor(abc.ABC):
@@ -32,17 +28,17 @@ class Executor(abc.ABC):
             totals: Arrays that overlap neither each other nor an input.
 
         Raises:
-            InvalidInputError: An array is missing or read-only, or has the wrong type or shape.
-            FlushToZeroError: A library has changed how this thread rounds.
+            HydraError: An array is missing or read-only, or has the wrong type or shape.
+            HydraError: A library has changed how this thread rounds.
         """
         arrays = {**inputs, **self._frozen}
         check_arrays(graph.inputs, arrays)
         check_arrays(graph.output_types, totals)
         for name in graph.outputs:
             if not totals[name].flags.writeable:
-                raise InvalidInputError(f"the array for {name!r} is read-only")
+                raise HydraError(f"the array for {name!r} is read-only")
         if sys.float_info.min / 2 == 0:
-            raise FlushToZeroError(
+            raise HydraError(
                 "this thread flushes subnormal numbers to zero, so its results would differ from other machines'",
                 remedy="call torch.set_flush_denormal(False), or do not import libraries built with -ffast-math",
             )

@@ -40,10 +40,6 @@ class InvalidGraphError(HydraError):
     """A graph is malformed, too large or of another version."""
 
 
-class InvalidInputError(HydraError):
-    """An array that was passed to a graph is missing, or has the wrong type or shape."""
-
-
 class DType(enum.StrEnum):
     """The type of an element. Booleans are the integers 0 and 1."""
 
@@ -244,16 +240,16 @@ def check_arrays(types: Mapping[str, TensorType], arrays: Mapping[str, Array]) -
     """Check that `arrays` has a matching, C-contiguous array for each of `types`.
 
     Raises:
-        InvalidInputError: One is missing or differs.
+        HydraError: One is missing or differs.
     """
     for name, expected in types.items():
         array = arrays.get(name)
         if not isinstance(array, np.ndarray):
-            raise InvalidInputError(f"there is no array for {name!r}", expected=str(expected))
+            raise HydraError(f"there is no array for {name!r}", expected=str(expected))
         if array.dtype != expected.dtype.value or array.shape != expected.shape:
-            raise InvalidInputError(f"{name!r} is {array.dtype}{list(array.shape)}", expected=str(expected))
+            raise HydraError(f"{name!r} is {array.dtype}{list(array.shape)}", expected=str(expected))
         if not (array.flags.c_contiguous and array.flags.aligned):
-            raise InvalidInputError(f"{name!r} is not contiguous and aligned", remedy="pass a copy of it")
+            raise HydraError(f"{name!r} is not contiguous and aligned", remedy="pass a copy of it")
 
 
 def contiguous_strides(shape: Shape) -> tuple[int, ...]:

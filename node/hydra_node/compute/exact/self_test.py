@@ -26,10 +26,6 @@ class SelfTestError(HydraError):
     """A device does not compute what every other machine computes."""
 
 
-class UnknownDeviceError(HydraError):
-    """A name is not that of any kind of device."""
-
-
 class KnownResult(msgspec.Struct):
     """One known result.
 
@@ -86,12 +82,12 @@ def choose_device(requested: str) -> str:
         requested: "cpu", a torch GPU such as "cuda:0" or "mps", or "auto" for a GPU if there is one.
 
     Raises:
-        UnknownDeviceError: The name is mistyped.
+        HydraError: The name is mistyped.
         SelfTestError: The CPU fails too.
         HydraError: Another device than the CPU is requested, and torch is not installed.
     """
     if not re.fullmatch(rf"auto|cpu|{REFERENCE}|(cuda|mps|xpu)(:[0-9]+)?", requested):
-        raise UnknownDeviceError(f"device {requested!r} is not available", expected="auto, cpu, cuda, cuda:N or mps")
+        raise HydraError(f"device {requested!r} is not available", expected="auto, cpu, cuda, cuda:N or mps")
     if requested != "cpu":
         extras.require(extras.Extra.GPU)
     device = _find_gpu() if requested == "auto" else requested

@@ -30,9 +30,7 @@ from hydra_node.ipfs.errors import (
     CorruptBlockError,
     InvalidCidError,
     NotPinnedError,
-    QuotaExceededError,
     StorageError,
-    StoreBusyError,
     TooLargeError,
 )
 from hydra_node.ipfs.ipld.cid import DIGEST_BYTES, MAX_BLOCK_BYTES, Cid
@@ -116,7 +114,7 @@ class BlockStore:
         Raises:
             CorruptBlockError: The data does not match the CID.
             TooLargeError: The block exceeds 2 MiB.
-            QuotaExceededError: The write would exceed the quota.
+            StorageError: The write would exceed the quota.
         """
         self.put_all({cid: data})
 
@@ -148,7 +146,7 @@ class BlockStore:
         used = self.usage().size
         new = sum(len(data) for path, data in files.items() if not path.exists())
         if new and used + new > quota:
-            raise QuotaExceededError(
+            raise StorageError(
                 f"writing {new} bytes would exceed the store's quota of {quota} ({used} in use)",
                 remedy="free space (hydra-node data remove) or raise the quota (hydra-node data limit)",
             )
@@ -396,7 +394,7 @@ class BlockStore:
         try:
             lock.acquire()
         except Timeout as error:
-            raise StoreBusyError(
+            raise StorageError(
                 f"another process has locked {self.directory} for {LOCK_SECONDS:.0f} s", remedy="stop it, or wait"
             ) from error
         try:

@@ -5,7 +5,7 @@ from collections import defaultdict
 from collections.abc import Iterator
 from pathlib import Path
 
-from hydra_node.ipfs.errors import MalformedNodeError, TooLargeError, UnreadableFileError
+from hydra_node.ipfs.errors import MalformedNodeError, StorageError, TooLargeError
 from hydra_node.ipfs.ipld.cid import Cid, Multicodec
 from hydra_node.ipfs.ipld.unixfs import (
     Get,
@@ -24,7 +24,7 @@ MAX_ENTRIES = 1_000_000  # a few blocks that link to each other repeatedly can d
 def scan(path: Path) -> list[Path]:
     """List `path` and its descendants, parents first, including hidden files.
 
-    Raises UnreadableFileError for symlinks, devices, pipes and non-UTF-8 names.
+    Raises StorageError for symlinks, devices, pipes and non-UTF-8 names.
     """
     found = [path]
     for each in found:
@@ -32,11 +32,11 @@ def scan(path: Path) -> list[Path]:
         if stat.S_ISDIR(mode):
             found.extend(sorted(each.iterdir()))
         elif not stat.S_ISREG(mode):
-            raise UnreadableFileError(f"{each} is not a regular file or directory", remedy="move or remove it")
+            raise StorageError(f"{each} is not a regular file or directory", remedy="move or remove it")
         try:
             each.name.encode()
         except UnicodeEncodeError as error:
-            raise UnreadableFileError(f"the name of {str(each)!r} is not UTF-8", remedy="rename it") from error
+            raise StorageError(f"the name of {str(each)!r} is not UTF-8", remedy="rename it") from error
     return found
 
 

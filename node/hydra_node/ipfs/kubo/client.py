@@ -27,7 +27,6 @@ from hydra_node.ipfs.errors import (
     StorageError,
     StorageUnavailableError,
     TooLargeError,
-    UnreadableFileError,
 )
 from hydra_node.ipfs.ipld import dag, unixfs
 from hydra_node.ipfs.ipld.cid import MAX_BLOCK_BYTES, Cid, Multicodec
@@ -174,7 +173,7 @@ class IpfsClient:
     def get(self, cid: Cid, path: Path, max_bytes: int) -> None:
         """Stream a verified file or directory of at most `max_bytes` in total to the new `path`, atomically.
 
-        Raises the same errors as `cat`, and UnreadableFileError if `path` exists.
+        Raises the same errors as `cat`, and StorageError if `path` exists.
         """
         with atomic_create(path) as temporary:
             for file_cid, target in walk_tree(cid, self.block, temporary):
@@ -386,7 +385,7 @@ def _split_into_blocks(content: bytes | Path | Iterable[memoryview], put: unixfs
             return import_tree(content, put).cid
         except OSError as error:
             reason = error.strerror or error
-            raise UnreadableFileError(f"{content} cannot be read ({reason})", remedy="check the path") from error
+            raise StorageError(f"{content} cannot be read ({reason})", remedy="check the path") from error
     writer = unixfs.FileWriter(put)
     chunks = [memoryview(content)] if isinstance(content, bytes) else content
     for chunk in chunks:

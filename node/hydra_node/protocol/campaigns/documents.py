@@ -13,22 +13,16 @@ FETCH_TIMEOUT = 10.0
 """Seconds without progress after which a reader that can try again gives up."""
 
 
-class NoSuchCampaignError(HydraError):
-    """The job ID does not identify a campaign on this chain."""
-
-
 def campaign_terms(history: EventStore, campaign: int) -> CampaignTerms:
-    """Return a campaign's limits and bond. Raises NoSuchCampaignError."""
+    """Return a campaign's limits and bond. Raises HydraError."""
     opened = history.find(CampaignOpened, job_id=campaign)
     if not opened:
-        raise NoSuchCampaignError(
-            f"there is no campaign {campaign} on this chain", remedy="see: hydra-node campaign list"
-        )
+        raise HydraError(f"there is no campaign {campaign} on this chain", remedy="see: hydra-node campaign list")
     return opened[0].terms
 
 
 def policy_source(history: EventStore, campaign: int) -> tuple[CampaignTerms, JobTerms]:
-    """Return the arguments of `download_policy`, which can also key a cache. Raises NoSuchCampaignError."""
+    """Return the arguments of `download_policy`, which can also key a cache. Raises HydraError."""
     return campaign_terms(history, campaign), history.find(JobOpened, job_id=campaign)[0].terms
 
 

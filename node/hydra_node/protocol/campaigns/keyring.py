@@ -4,8 +4,9 @@ from dataclasses import dataclass
 
 import msgspec
 
-from hydra_node.chain.wallet.secrets import InvalidSecretError, SecretStore, Value
+from hydra_node.chain.wallet.secrets import SecretStore, Value
 from hydra_node.datasets.sealing import Keys
+from hydra_node.errors import HydraError
 from hydra_node.ipfs.ipld.cid import Cid
 
 KEYS_FOLDER = "keys"
@@ -42,7 +43,7 @@ class KeyRing:
         self._secrets.put(name, record)
 
     def get(self, payload: Cid, job: int | None = None) -> KeyRecord | None:
-        """Return the payload's record for campaign `job`, or for any. Raises InvalidSecretError if it is corrupt."""
+        """Return the payload's record for campaign `job`, or for any. Raises HydraError if it is corrupt."""
         return next((entry for entry in self._records(f"{payload}-") if job in (None, entry.job)), None)
 
     def get_keys(self, payload: Cid) -> Keys | None:
@@ -69,5 +70,5 @@ def _decode(name: str, record: dict[str, Value]) -> KeyRecord:
     payload = Cid.parse(name.split("-")[1])
     job, root, keys = record.get("job"), record.get("root"), record.get("keys")
     if not isinstance(job, int) or not isinstance(root, bytes) or not isinstance(keys, bytes):
-        raise InvalidSecretError(f"the key file for {payload} is corrupt", remedy="restore it from a backup")
+        raise HydraError(f"the key file for {payload} is corrupt", remedy="restore it from a backup")
     return KeyRecord(payload, job, msgspec.msgpack.decode(keys, type=Keys), root)

@@ -46,10 +46,6 @@ RETRY_INTERVAL = 1.0
 REVOCATION_SECONDS = 5.0
 
 
-class AccessDeniedError(HydraError):
-    """The wallet is not authorized to receive the requested keys."""
-
-
 class KeyRequest(msgspec.Struct, frozen=True, array_like=True):
     """A signed request for the keys of `payload` in campaign `job`, to be encrypted to `recipient`."""
 
@@ -197,7 +193,7 @@ class KeyExchange:
         wallet = recover_signer(context, request.signature)
         record = self.ring.get(payload, request.job)
         if wallet is None or record is None:
-            raise AccessDeniedError(f"no keys for {payload} are available to {wallet or 'an invalid signer'}")
+            raise HydraError(f"no keys for {payload} are available to {wallet or 'an invalid signer'}")
         keys = self._authorized_keys(wallet, record)
         log.info("sent keys for %s to %s at %s", payload, wallet, peer)
         return Message(b"", sealing.seal_envelope(keys, request.recipient, context))
@@ -212,10 +208,10 @@ class KeyExchange:
                 self._refresh_at = started + min(10 * (time.monotonic() - started), REVOCATION_SECONDS)
 
     def _authorized_keys(self, wallet: str, record: KeyRecord) -> Keys:
-        """Return the keys that `wallet` is authorized to receive, or raise AccessDeniedError."""
+        """Return the keys that `wallet` is authorized to receive, or raise HydraError."""
         self._refresh()
         if is_revoked(self._history, record, self._now):
-            raise AccessDeniedError(f"{record.payload} was revoked")
+            raise HydraError(f"{record.payload} was revoked")
         # Before the reveal, a validator could still submit the data as its own.
         reveals = self._history.find(Revealed, job_id=record.job, cid=str(record.payload))
         access = get_access(self._client, record.job, wallet) if reveals else Access.NONE
@@ -227,7 +223,7 @@ class KeyExchange:
             ids = {event.submission_id for event in reveals}
             accepted = [index for entry in scores.submissions if entry.id in ids for index in entry.accepted]
             return record.keys.only(accepted)
-        raise AccessDeniedError(f"{wallet} is not authorized to decrypt {record.payload}", remedy="ask its sponsor")
+        raise HydraError(f"{wallet} is not authorized to decrypt {record.payload}", remedy="ask its sponsor")
 
     def _signing_context(self, job: int, payload: Cid, recipient: bytes) -> bytes:
         """Return the message that the wallet signs, which is also the envelope's HPKE `info`."""

@@ -98,7 +98,7 @@ def committee_collateral(client: ChainClient, reward: int) -> int:
 
 
 def check_campaign(client: ChainClient, offer: Offer, terms: CampaignTerms) -> None:
-    """Raise InvalidTermsError or InvalidArgumentError if the terms are invalid."""
+    """Raise InvalidTermsError or HydraError if the terms are invalid."""
     _check_phases(client, offer.duration - terms.reveal_seconds, terms.reveal_seconds)
     _check(client, offer, lambda job: client.submissions.check_terms(job, terms))
 
@@ -123,7 +123,7 @@ def _check_phases(client: ChainClient, commit_seconds: int, reveal_seconds: int)
 
 
 def check_training(client: ChainClient, offer: Offer, terms: TrainingTerms, samples: int) -> None:
-    """Raise InvalidTermsError or InvalidArgumentError if the terms are invalid for a job of `samples` in total."""
+    """Raise InvalidTermsError or HydraError if the terms are invalid for a job of `samples` in total."""
     currency = client.currency
     needed = samples * terms.rate_per_sample + offer.validator_fee
     if offer.reward < needed:

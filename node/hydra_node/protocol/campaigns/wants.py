@@ -45,10 +45,6 @@ _COMPARISONS: dict[str, Callable[[Any, Any], bool]] = {
 }
 
 
-class InvalidWantError(HydraError):
-    """A wanted group is malformed, or does not apply to a campaign's items."""
-
-
 class Condition(Document, frozen=True, kw_only=True):
     """A comparison of a column or measure with a value, such as `age>65`."""
 
@@ -101,15 +97,15 @@ def parse_wants(options: Sequence[str], schema: ItemSchema) -> tuple[WantedGroup
         The groups. One without a percentage pays DEFAULT_EXTRA_PERCENT, or nothing extra if it `is_editable`.
 
     Raises:
-        InvalidWantError: An option is malformed or does not apply to the items.
+        HydraError: An option is malformed or does not apply to the items.
     """
     if len(options) > MAX_WANTS:
-        raise InvalidWantError(f"{len(options)} groups are wanted", expected=f"at most {MAX_WANTS}")
+        raise HydraError(f"{len(options)} groups are wanted", expected=f"at most {MAX_WANTS}")
     return tuple(_parse(option, schema) for option in options)
 
 
 def check_wants(wants: Sequence[WantedGroup], schema: ItemSchema) -> None:
-    """Raise InvalidWantError or InvalidDataError unless every condition can be tested on a campaign's items."""
+    """Raise HydraError or InvalidDataError unless every condition can be tested on a campaign's items."""
     subjects = _subjects(schema)
     class_names = schema.class_names
     columns = {column.name: column for column in schema.typed_columns()}
@@ -117,22 +113,22 @@ def check_wants(wants: Sequence[WantedGroup], schema: ItemSchema) -> None:
         subject = subjects.get(condition.subject)
         invalid = f"invalid condition {str(condition)!r}"
         if subject is None:
-            raise InvalidWantError(invalid, expected=f"one about {abbreviate(list(subjects), 30)}")
+            raise HydraError(invalid, expected=f"one about {abbreviate(list(subjects), 30)}")
         if subject in _NUMERIC:
             _number(condition.value)
         elif condition.comparison not in ("=", "!="):
-            raise InvalidWantError(invalid, expected="= or !=, since it is not about a number")
+            raise HydraError(invalid, expected="= or !=, since it is not about a number")
         elif subject is _Subject.CATEGORY:
             column = columns[condition.subject]
             records.encode_name(column, condition.value)
             if condition.value not in column.names and _STRAY_SYNTAX.search(condition.value):
-                raise InvalidWantError(invalid, expected="a single =, commas between conditions, and + before a rate")
+                raise HydraError(invalid, expected="a single =, commas between conditions, and + before a rate")
         elif subject is _Subject.CLASS and condition.value not in class_names:
-            raise InvalidWantError(invalid, expected=f"one of the classes {abbreviate(class_names)}")
+            raise HydraError(invalid, expected=f"one of the classes {abbreviate(class_names)}")
         elif subject is _Subject.GRAYSCALE and condition.value not in ("yes", "no"):
-            raise InvalidWantError(invalid, expected="yes or no")
+            raise HydraError(invalid, expected="yes or no")
         elif subject is _Subject.MENTIONS and _searchable(condition.value).isspace():
-            raise InvalidWantError(invalid, expected="a word or phrase")
+            raise HydraError(invalid, expected="a word or phrase")
 
 
 def is_editable(want: WantedGroup, schema: ItemSchema) -> bool:
@@ -175,19 +171,19 @@ def _parse(option: str, schema: ItemSchema) -> WantedGroup:
     example = 'a group such as "Older women: sex=Female,age>65 +50%"'
     parts = _WANT.fullmatch(option.strip())
     if parts is None or len(option.splitlines()) != 1:
-        raise InvalidWantError(invalid, expected=example)
+        raise HydraError(invalid, expected=example)
     conditions = []
     for text in next(csv.reader([parts["conditions"]], skipinitialspace=True)):
         match = _CONDITION.fullmatch(text)
         if match is None:
-            raise InvalidWantError(invalid, expected=example)
+            raise HydraError(invalid, expected=example)
         value, _ = values.parse(match[3])  # spelled as the readers spell a category
         conditions.append({"subject": match[1].strip(), "comparison": match[2], "value": value})
     fields = {"title": parts["title"] or "", "conditions": conditions, "extra_percent": parts["extra"] or 0}
     try:
         want = WantedGroup.from_dict(fields)
     except ValidationError as error:
-        raise InvalidWantError(f"{invalid}: {error}", expected=example) from error
+        raise HydraError(f"{invalid}: {error}", expected=example) from error
     check_wants([want], schema)
     if parts["extra"] or is_editable(want, schema):
         return want
@@ -239,7 +235,7 @@ def _number(text: str) -> float:
     """Return a number rounded as cells are, so that `dose=0.1` finds its rows."""
     _, number = values.parse(text)
     if number is None or "," in text or abs(number) > float(np.finfo(np.float32).max):
-        raise InvalidWantError(f"a condition compares a number with {text!r}", expected="a number such as 65 or 0.5")
+        raise HydraError(f"a condition compares a number with {text!r}", expected="a number such as 65 or 0.5")
     return float(np.float32(number))
 
 

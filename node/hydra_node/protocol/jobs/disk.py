@@ -15,10 +15,6 @@ GRACE_SECONDS = 600.0  # for blocks that another download has not pinned yet
 _INPUT_TAG = re.compile("training/([0-9]+)/")
 
 
-class InsufficientDiskError(HydraError):
-    """The disk cannot hold a job's inputs, checkpoints and results."""
-
-
 def usage(store: BlockStore) -> int:
     """Return the bytes that count against the quota. Blocking."""
     size = store.usage().size
@@ -38,10 +34,10 @@ def unpin_inputs(store: BlockStore, unused: Callable[[int], bool]) -> None:
 
 
 def require_room(store: BlockStore, needed: int) -> None:
-    """Raise InsufficientDiskError unless `needed` more bytes fit on the disk and within the quota. Blocking."""
+    """Raise HydraError unless `needed` more bytes fit on the disk and within the quota. Blocking."""
     free = shutil.disk_usage(store.directory).free
     if needed > free:
-        raise InsufficientDiskError(
+        raise HydraError(
             f"{store.directory.parent} has {free / 1e9:,.1f} GB free",
             expected=f"{needed / 1e9:,.1f} GB for the job's model, data and checkpoints",
             remedy="free up space, choose another --data-dir, or choose a smaller job",
@@ -52,7 +48,7 @@ def require_room(store: BlockStore, needed: int) -> None:
     store.gc(grace_seconds=GRACE_SECONDS)
     used = usage(store)
     if used + needed > quota:
-        raise InsufficientDiskError(
+        raise HydraError(
             f"{used / 1e6:,.1f} MB of the disk quota of {quota / 1e6:,.1f} MB are in use",
             expected=f"room for the job's {needed / 1e6:,.1f} MB",
             remedy="raise it with: hydra-node data limit",

@@ -28,10 +28,6 @@ PROGRAM_EXTRA_BYTES = 256 << 20
 """Allowance for the graphs, the tokenizer and the config in a program's folder."""
 
 
-class InvalidJobError(HydraError):
-    """The job does not exist or has a spec that contradicts its terms."""
-
-
 @dataclass(frozen=True, slots=True)
 class TrainingJob:
     """A verified job with its training split (`samples`) and validation split."""
@@ -66,7 +62,7 @@ def load(client: ChainClient, ipfs: IpfsClient, job_id: int, *, tag: str = "") -
     All are pinned and served to peers, so the job does not depend on its sponsor staying online. See `pin_inputs`
     for `tag`.
 
-    Raises InvalidJobError, InvalidSpecError, InvalidProgramError, InvalidSamplesError, and chain or storage errors.
+    Raises HydraError, InvalidSpecError, InvalidSamplesError, and chain or storage errors.
     """
     spec, terms = load_spec(client, ipfs, job_id, tag=tag)
     program = open_program(ipfs, spec)
@@ -105,14 +101,12 @@ def publish_inputs(client: ChainClient, ipfs: IpfsClient, job_id: int) -> None:
 
 
 def program_files(ipfs: IpfsClient, spec: TrainingSpec) -> list[StoredFile]:
-    """List the folder of a job's program. Raises InvalidJobError if it is larger than the model warrants."""
+    """List the folder of a job's program. Raises HydraError if it is larger than the model warrants."""
     entries = ipfs.ls(Cid.parse(spec.program))
     limit = 4 * total_parameter_count(spec) + PROGRAM_EXTRA_BYTES
     flat = all(entry.kind is not UnixfsKind.DIRECTORY for entry in entries)
     if not (flat and 0 < len(entries) <= MAX_PROGRAM_FILES and sum(entry.size for entry in entries) <= limit):
-        raise InvalidJobError(
-            f"invalid program {spec.program}", expected=f"a folder of files with at most {limit:,} bytes"
-        )
+        raise HydraError(f"invalid program {spec.program}", expected=f"a folder of files with at most {limit:,} bytes")
     return [StoredFile(ipfs, entry.name, entry.cid, entry.size) for entry in entries]
 
 
@@ -160,18 +154,18 @@ def load_spec(
     history.refresh()
     opened = history.find(JobOpened, job_id=job_id)
     if not opened or opened[0].kind != Kind.TRAINING:
-        raise InvalidJobError(f"there is no training job {job_id} on this chain", remedy="see: hydra-node job list")
+        raise HydraError(f"there is no training job {job_id} on this chain", remedy="see: hydra-node job list")
     terms = client.training.terms(job_id)
     cid = Cid.parse(opened[0].terms.spec_cid)
     document = ipfs.cat(cid, MAX_SPEC_BYTES)
     if cid_of(document) != cid:  # thousands of tiny blocks would time out for some jurors, and not for others
-        raise InvalidJobError(
+        raise HydraError(
             f"the spec of job {job_id} is split unusually", expected="the layout of `ipfs add --cid-version=1`"
         )
     spec = parse_published(document, opened[0].terms.spec_hash)
     pin(ipfs, cid, MAX_SPEC_DAG_BYTES, tag, "spec")
     if (spec.steps, spec.min_trainers) != (terms.steps, terms.min_trainers):
-        raise InvalidJobError(
+        raise HydraError(
             f"job {job_id}: the spec has {spec.steps} steps for {spec.min_trainers} or more trainers",
             expected=f"the terms: {terms.steps} for {terms.min_trainers}",
         )

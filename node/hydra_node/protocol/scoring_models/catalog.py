@@ -37,10 +37,6 @@ DEFAULTS = {
 """The digests of the default models in their roles."""
 
 
-class UntrustedModelError(UnsupportedModelError):
-    """A model is neither one of the defaults nor listed in `VARIABLE`."""
-
-
 @dataclass(frozen=True, slots=True)
 class Models:
     """The models by role; None where a campaign has none."""
@@ -91,13 +87,13 @@ def in_folder(folder: Path) -> dict[str, Path]:
 
 
 def require_trusted(files: Mapping[str, Mapping[str, bytes]]) -> None:
-    """Raise UntrustedModelError unless every model is trusted in its role, given the contents of its files by role."""
+    """Fail unless every model is trusted in its role, given the contents of its files by role."""
     trusted = {*DEFAULTS.values(), *os.environ.get(VARIABLE, "").replace(",", " ").split()}
     for role, contents in files.items():
         hashes = " ".join(f"{name}={hashlib.sha256(contents[name]).hexdigest()}" for name in sorted(contents))
         digest = hashlib.sha256(f"{role} {hashes}".encode()).hexdigest()
         if digest not in trusted:
-            raise UntrustedModelError(
+            raise UnsupportedModelError(
                 f"the campaign's {role} model is not a trusted one",
                 remedy=f"the sponsor and the validators must add {digest} to {VARIABLE}",
             )

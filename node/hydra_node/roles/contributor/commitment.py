@@ -22,10 +22,6 @@ RevealArgs = tuple[bytes, int, str, bytes, bytes]
 """The arguments of the registry's `reveal` between the submission ID and the salt."""
 
 
-class SubmissionRejectedError(HydraError):
-    """The data or its license violates the campaign policy."""
-
-
 @dataclass(frozen=True, slots=True)
 class PreparedSubmission:
     """A packed payload, not yet encrypted even if the campaign is `sealed`, and the values to reveal for it."""
@@ -65,16 +61,16 @@ class Opening:
 
 
 def prepare_items(policy: CampaignPolicy, found: Sequence[items.Item], licence: str, name: str) -> PreparedSubmission:
-    """Pack items, which errors call `name`. Raises SubmissionRejectedError or MalformedSubmissionError."""
+    """Pack items, which errors call `name`. Raises HydraError or MalformedSubmissionError."""
     if licence not in policy.licences:
-        raise SubmissionRejectedError(
+        raise HydraError(
             f"the campaign does not accept the license {licence!r}", expected=f"one of {', '.join(policy.licences)}"
         )
     schema = items.Schema.of(policy.item_schema)
     if len(found) > policy.max_items:
-        raise SubmissionRejectedError(f"{name} has {len(found)} items", expected=f"at most {policy.max_items}")
+        raise HydraError(f"{name} has {len(found)} items", expected=f"at most {policy.max_items}")
     if len(found) < MIN_ITEMS:
-        raise SubmissionRejectedError(
+        raise HydraError(
             f"{name} has {len(found)} items, too few to earn a reward",
             expected=f"at least {MIN_ITEMS} valid items (20 or more recommended)",
             remedy="collect more items and submit them together",

@@ -63,10 +63,6 @@ class NotRevealedError(HydraError):
     """The submission can no longer be revealed."""
 
 
-class NotOwnerError(HydraError):
-    """The submission does not exist or belongs to another account."""
-
-
 class Submitter:
     """Submits data to one campaign.
 
@@ -357,7 +353,7 @@ class Submitter:
 
 
 async def fetch_policy(client: ChainClient, host: Host, campaign: int) -> CampaignPolicy:
-    """Fetch a campaign's policy from peers. Raises NoSuchCampaignError, StorageError or InvalidPolicyError."""
+    """Fetch a campaign's policy from peers. Raises HydraError, StorageError or InvalidPolicyError."""
     await asyncio.to_thread(client.history.refresh)
     return await asyncio.to_thread(download_policy, host.ipfs, *policy_source(client.history, campaign), timeout=None)
 
@@ -414,13 +410,13 @@ def reveal_due(host: Host, client: ChainClient, campaign: int) -> None:
 def forget_submission(client: ChainClient, folder: Path, secrets: SecretStore, submission: int) -> int:
     """Revoke a submission, delete its keys and blocks from `folder`, and return the number of keys destroyed.
 
-    `secrets` is the submitter's store. Idempotent, and safe while the node runs. Raises NotOwnerError or RevertedError.
+    `secrets` is the submitter's store. Idempotent, and safe while the node runs. Raises HydraError or RevertedError.
     """
     history = client.history
     history.refresh()
     commits = history.find(events.Committed, submission_id=submission, contributor=client.address)
     if not commits:
-        raise NotOwnerError(
+        raise HydraError(
             f"{client.address} does not own submission {submission}", remedy=f"see: {client.command('data status')}"
         )
     job = commits[0].job_id

@@ -95,7 +95,7 @@ class TrainedModel(NamedTuple):
 
 
 async def find_model(client: ChainClient, ipfs: IpfsClient, job_id: int) -> TrainedModel:
-    """Download and pin a job's model. Raises InvalidJobError and the errors of `pin_model`."""
+    """Download and pin a job's model. Raises HydraError and the errors of `pin_model`."""
     checkpoint = await pin_model(client, ipfs, job_id)
     spec, _ = await asyncio.to_thread(load_spec, client, ipfs, job_id)
     document = await asyncio.to_thread(settlements.read, ipfs, settlements.settled_rounds(client.history, job_id)[-1])

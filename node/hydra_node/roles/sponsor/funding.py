@@ -53,10 +53,6 @@ class CampaignFailedError(HydraError):
     """A campaign ended without an accepted dataset."""
 
 
-class NotRefundableError(HydraError):
-    """The job is still active, so its funds are locked in escrow."""
-
-
 class Sponsor:
     """A client that funds data campaigns and training jobs.
 
@@ -94,7 +90,7 @@ class Sponsor:
 
         Raises:
             InvalidTermsError: The terms are inconsistent or underfunded. No funds have moved.
-            InvalidArgumentError: A term does not fit its ABI type. No funds have moved.
+            HydraError: A term does not fit its ABI type. No funds have moved.
         """
         await asyncio.to_thread(check_campaign, self.client, offer, terms)
         job = await self._open(policy.canonical_bytes(), policy.digest(), offer, terms, key)
@@ -249,11 +245,11 @@ class Sponsor:
             await lifecycle.wait_for(self.client, job, news, "its end")
 
     async def refund(self, job: int) -> int:
-        """End `job` if that is due, and return the wei that its sponsor received. Raises NotRefundableError."""
+        """End `job` if that is due, and return the wei that its sponsor received. Raises HydraError."""
         await asyncio.to_thread(lifecycle.advance, self.client, job)
         found = await asyncio.to_thread(self.client.escrow.job, job)
         if not found.ended_at:
-            raise NotRefundableError(
+            raise HydraError(
                 f"{display_name(found.kind, job)} has not ended yet",
                 remedy=f"retry when it has, at the latest after {format_timestamp(found.expiry)}",
             )

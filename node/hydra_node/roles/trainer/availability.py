@@ -9,10 +9,6 @@ import psutil
 from hydra_node.errors import HydraError
 
 
-class InvalidTimeRangeError(HydraError):
-    """A time range is not in HH:MM-HH:MM format."""
-
-
 @dataclass(frozen=True, slots=True)
 class TimeRange:
     """A daily interval [start, stop) in local time, which may span midnight."""
@@ -22,11 +18,11 @@ class TimeRange:
 
     @classmethod
     def parse(cls, text: str) -> Self:
-        """Parse HH:MM-HH:MM, such as 22:00-07:30, or raise InvalidTimeRangeError."""
+        """Parse HH:MM-HH:MM, such as 22:00-07:30, or raise HydraError."""
         try:
             start, stop = (datetime.datetime.strptime(part.strip(), "%H:%M").time() for part in text.split("-"))
         except ValueError:
-            raise InvalidTimeRangeError(f"invalid hours {text!r}", expected="HH:MM-HH:MM such as 22:00-07:30") from None
+            raise HydraError(f"invalid hours {text!r}", expected="HH:MM-HH:MM such as 22:00-07:30") from None
         return cls(start, stop)
 
     def __contains__(self, now: datetime.time) -> bool:

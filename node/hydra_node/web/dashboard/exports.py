@@ -18,10 +18,6 @@ from hydra_node.system.allocator import release_freed_memory
 log = logging.getLogger(__name__)
 
 
-class ExportUnavailableError(HydraError):
-    """Another export is running, or this one is not ready."""
-
-
 class _State(StrEnum):
     NONE = auto()
     RUNNING = auto()
@@ -56,17 +52,17 @@ class Exporter:
         return self._status if job == self._job and self._status else {"state": _State.NONE}
 
     def start(self, job: int) -> None:
-        """Begin an export. Raises ExportUnavailableError."""
+        """Begin an export. Raises HydraError."""
         if self._status.get("state") == _State.RUNNING:
-            raise ExportUnavailableError(f"the model of job {self._job} is being prepared", remedy="wait for it")
+            raise HydraError(f"the model of job {self._job} is being prepared", remedy="wait for it")
         self._job = job
         self._status = {"state": _State.RUNNING}
         self._task = asyncio.create_task(self._run(job), name="export")
 
     def archive(self, job: int) -> Path:
-        """Return a job's finished archive. Raises ExportUnavailableError."""
+        """Return a job's finished archive. Raises HydraError."""
         if self.status(job)["state"] != _State.READY:
-            raise ExportUnavailableError(f"the model of job {job} is not prepared", remedy="open the job's page")
+            raise HydraError(f"the model of job {job} is not prepared", remedy="open the job's page")
         return self._folder / f"hydra-job-{job}.zip"
 
     async def _run(self, job: int) -> None:

@@ -39,10 +39,6 @@ WRITE_BYTES = 1 << 16  # of a file at a time, so that a slow client holds little
 REJECTED = 4000  # a close code after which the page does not reconnect
 
 
-class BrowsersNotAdmittedError(HydraError):
-    """A job's terms do not admit browsers."""
-
-
 @dataclass(frozen=True, slots=True)
 class ComputeOptions:
     """A gateway's terms.
@@ -111,7 +107,7 @@ class ComputeService:
 
     def admit(self, spec: TrainingSpec) -> None:
         if not spec.browser_wait:
-            raise BrowsersNotAdmittedError("the job does not admit browsers", remedy="train it with stake-and-train")
+            raise HydraError("the job does not admit browsers", remedy="train it with stake-and-train")
 
     async def prepare(self, job: TrainingJob) -> None:
         await asyncio.to_thread(check_fits, job.program)

@@ -73,7 +73,7 @@ def prepare_download(program: Program) -> Download:
     """Read a program's frozen weights and cut all its files into parts. Blocking.
 
     Raises:
-        InvalidProgramError: The weights do not match the graphs.
+        HydraError: The weights do not match the graphs.
     """
     parts: dict[str, memoryview] = {}
     sizes = []

@@ -8,7 +8,8 @@ from pathlib import Path
 
 from aiohttp import web
 
-from hydra_node.web.server import CannotServeError, WebServer
+from hydra_node.errors import HydraError
+from hydra_node.web.server import WebServer
 
 STATIC = Path(__file__).parent / "static"
 _HEADERS = {
@@ -30,14 +31,14 @@ class Gateway(WebServer):
 
 
 def load_certificate(certificate: Path | None, key: Path | None) -> ssl.SSLContext | None:
-    """Return a TLS context for PEM files, or None if there are none. Raises CannotServeError."""
+    """Return a TLS context for PEM files, or None if there are none. Raises HydraError."""
     if certificate is None and key is None:
         return None
     context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
     try:
         context.load_cert_chain(certificate or "", key)
     except OSError as error:
-        raise CannotServeError(
+        raise HydraError(
             f"cannot load the certificate ({error.strerror})", remedy="pass PEM files as --certificate and --key"
         ) from None
     return context

@@ -413,7 +413,7 @@ def test_job_too_large_for_the_machine_is_refused_from_its_spec(draft, tmp_path)
     spec = draft("bert", TEXTS, lora=2)
     with pytest.raises(profiler.InsufficientMemoryError):
         profiler.check_memory(spec.replace(frozen=10**13), None)
-    with pytest.raises(disk.InsufficientDiskError):
+    with pytest.raises(HydraError, match=r"GB free|MB of the disk"):
         disk.require_room(BlockStore(tmp_path), estimate.trainer_disk_bytes(spec, 10**18))
 
 

@@ -6,13 +6,13 @@ from eth_utils.abi import event_abi_to_log_topic, get_abi_input_types
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from hydra_node.chain.abi.artifacts import UnknownContractError, UnknownFunctionError, load, names, type_name
-from hydra_node.chain.abi.codec import InvalidArgumentError, encode_call, from_abi, offline_web3, to_abi
+from hydra_node.chain.abi.artifacts import load, names, type_name
+from hydra_node.chain.abi.codec import encode_call, from_abi, offline_web3, to_abi
 from hydra_node.chain.bindings.contracts import HydraToken
 from hydra_node.chain.bindings.structs import CampaignTerms
-from hydra_node.chain.contracts.base import InvalidReturnDataError
 from hydra_node.chain.enums import ENUMS, Kind, Role, State
-from hydra_node.chain.events.logs import LogDecoder, LogRecord, UndecodableLogError
+from hydra_node.chain.events.logs import LogDecoder, LogRecord
+from hydra_node.errors import HydraError
 from tests.support.chain.committee import JOB
 from tests.support.chain.rpc import InterceptedRpc
 
@@ -74,17 +74,17 @@ def test_unknown_enum_value_stays_an_int() -> None:
     ],
 )
 def test_invalid_argument_is_rejected(kind: str, value: object) -> None:
-    with pytest.raises(InvalidArgumentError, match="the call"):
+    with pytest.raises(HydraError, match="the call"):
         to_abi([{"name": "value", "type": kind}], [value], "the call")
 
 
 def test_the_number_of_values_is_checked() -> None:
-    with pytest.raises(InvalidArgumentError, match="was given 1 values"):
+    with pytest.raises(HydraError, match="was given 1 values"):
         encode_call("HydraToken", "transfer", [ACCOUNT])
 
 
 def test_invalid_return_data_raises() -> None:
-    with pytest.raises(InvalidReturnDataError, match="balanceOf"):
+    with pytest.raises(HydraError, match="balanceOf"):
         token_returning(b"\x01").balance_of(ACCOUNT)
 
 
@@ -98,9 +98,9 @@ def test_invalid_utf8_is_decoded_leniently() -> None:
 
 
 def test_unknown_contract_or_function_raises() -> None:
-    with pytest.raises(UnknownContractError, match="HydraToken"):
+    with pytest.raises(HydraError, match="HydraToken"):
         load("../../etc/passwd")
-    with pytest.raises(UnknownFunctionError, match="no function 'steal'"):
+    with pytest.raises(HydraError, match="no function 'steal'"):
         load("HydraToken").function("steal")
 
 
@@ -123,5 +123,5 @@ def test_malformed_log_raises_a_named_error(topic_count: int) -> None:
     staked = next(each for each in load("StakeManager").entries("event") if each["name"] == "Staked")
     topics = [event_abi_to_log_topic(staked), bytes(32), bytes(32)][:topic_count]
     decoder = LogDecoder(InterceptedRpc(), {"StakeManager": ACCOUNT})
-    with pytest.raises(UndecodableLogError, match="block 7"):
+    with pytest.raises(HydraError, match="block 7"):
         decoder.event(LogRecord({"address": ACCOUNT, "topics": topics, "data": "0x", "blockNumber": "0x7"}, 0))

@@ -13,13 +13,13 @@ from eth_account.messages import encode_defunct
 from hydra_node.chain.wallet.keystore import (
     InvalidWalletError,
     Kdf,
-    SigningFailedError,
     Wallet,
     WalletExistsError,
     WalletNotFoundError,
     WalletStore,
     WrongPasswordError,
 )
+from hydra_node.errors import HydraError
 
 KEY = "4c0883a69102937d6231471b5dbb6204fe5129617082792ae468d01a3f362318"
 ADDRESS = "0x2c7536E3605D9C16a7a3D7b1898e529396a65c23"
@@ -100,7 +100,7 @@ def test_wallet_repr_hides_the_key(caplog: pytest.LogCaptureFixture) -> None:
 
 def test_a_failed_signature_does_not_show_the_key() -> None:
     wallet = Wallet.from_key(KEY)
-    with pytest.raises(SigningFailedError) as caught:
+    with pytest.raises(HydraError, match="the transaction cannot be") as caught:
         wallet.sign_transaction({"nonce": "not a number", "chainId": 1})
     assert not shows_key(format_with_locals(caught.value))
 

@@ -4,7 +4,8 @@ from unittest.mock import MagicMock, patch
 
 import pytest
 
-from hydra_node.chain.wallet.password import Password, PasswordMissingError, read_password
+from hydra_node.chain.wallet.password import Password, read_password
+from hydra_node.errors import HydraError
 
 
 def read(file=None, *, environment, ask=None, confirm=False) -> Password:
@@ -41,13 +42,13 @@ def test_the_environment_wins_over_the_prompt() -> None:
 def test_new_password_is_confirmed() -> None:
     answers = iter(["one", "one", "one", "two"])
     assert read(environment={}, ask=lambda prompt: next(answers), confirm=True) == "one"
-    with pytest.raises(PasswordMissingError, match="do not match"):
+    with pytest.raises(HydraError, match="do not match"):
         read(environment={}, ask=lambda prompt: next(answers), confirm=True)
 
 
 def test_missing_password_error_has_a_remedy(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("sys.stdin", None)
-    with pytest.raises(PasswordMissingError, match="HYDRA_PASSWORD_FILE"):
+    with pytest.raises(HydraError, match="HYDRA_PASSWORD_FILE"):
         read(environment={})
 
 
@@ -55,9 +56,9 @@ def test_missing_password_error_has_a_remedy(monkeypatch: pytest.MonkeyPatch) ->
 def test_invalid_password_file_is_reported(tmp_path: Path, content: bytes) -> None:
     file = tmp_path / "password"
     file.write_bytes(content)
-    with pytest.raises(PasswordMissingError, match="password"):
+    with pytest.raises(HydraError, match="password"):
         read(file, environment={})
-    with pytest.raises(PasswordMissingError, match="cannot be read"):
+    with pytest.raises(HydraError, match="cannot be read"):
         read(tmp_path / "nowhere", environment={})
 
 

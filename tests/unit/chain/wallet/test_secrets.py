@@ -7,7 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from hydra_node.chain.wallet.secrets import InvalidSecretError, SecretExistsError, SecretStore
+from hydra_node.chain.wallet.secrets import SecretStore
+from hydra_node.errors import HydraError
 
 REVEAL = {"round": 12, "root": bytes(range(32)), "total": 10**30, "evidence": "bafy", "salt": b"\xff" * 32}
 
@@ -56,7 +57,7 @@ def test_a_salt_in_use_is_never_overwritten(tmp_path: Path) -> None:
     store = SecretStore(tmp_path)
     store.put("round-12", REVEAL)
     store.put("round-12", REVEAL)
-    with pytest.raises(SecretExistsError, match="round-12"):
+    with pytest.raises(HydraError, match="round-12"):
         store.put("round-12", REVEAL | {"salt": b"\0" * 32})
     assert store.get("round-12") == REVEAL
 
@@ -72,7 +73,7 @@ def test_revealed_secret_is_deleted(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("key", ["", "../round", "a/b", ".x", "k" * 129])
 def test_keys_cannot_leave_the_directory(tmp_path: Path, key: str) -> None:
-    with pytest.raises(InvalidSecretError, match="not a valid secret name"):
+    with pytest.raises(HydraError, match="not a valid secret name"):
         SecretStore(tmp_path).put(key, REVEAL)
 
 
@@ -80,7 +81,7 @@ def test_corrupt_record_raises(tmp_path: Path) -> None:
     store = SecretStore(tmp_path)
     store.put("round-12", REVEAL)
     next(tmp_path.iterdir()).write_bytes(b'{"salt": {"hex": "zz"}}')
-    with pytest.raises(InvalidSecretError, match="corrupt"):
+    with pytest.raises(HydraError, match="corrupt"):
         store.get("round-12")
 
 
@@ -92,5 +93,5 @@ def test_salts_differ() -> None:
 
 @pytest.mark.parametrize("value", [True, None, 0.5, [1], bytearray(1)])
 def test_a_record_that_could_not_be_read_back_is_refused(tmp_path: Path, value) -> None:
-    with pytest.raises(InvalidSecretError, match="read back"):
+    with pytest.raises(HydraError, match="read back"):
         SecretStore(tmp_path).put("opening", {"field": value})

@@ -10,10 +10,10 @@ import pytest
 import typer
 from typer.testing import CliRunner
 
-from hydra_node.chain.tx.outbox import NoSuchEntryError, Outbox
+from hydra_node.chain.tx.outbox import Outbox
 from hydra_node.cli.console.entry import run
 from hydra_node.cli.main import app
-from hydra_node.errors import InvalidOptionError
+from hydra_node.errors import HydraError, InvalidOptionError
 
 
 def test_full_disk_is_reported_in_one_line(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> None:
@@ -33,7 +33,7 @@ def test_full_disk_is_reported_in_one_line(capsys: pytest.CaptureFixture[str], m
 
 
 def test_out_of_range_transaction_number_is_not_found(tmp_path: Path) -> None:
-    with pytest.raises(NoSuchEntryError):
+    with pytest.raises(HydraError, match="there is no transaction"):
         Outbox(tmp_path / "outbox").entry(10**30)
 
 

@@ -5,7 +5,8 @@ from typing import Any
 
 import pytest
 
-from hydra_node.cli.console.job_file import MAX_FILE_BYTES, InvalidJobFileError
+from hydra_node.cli.console.job_file import MAX_FILE_BYTES
+from hydra_node.errors import HydraError
 from tests.unit.cli.console.test_request import CREATE, key
 
 
@@ -59,5 +60,5 @@ def test_only_a_changed_value_opens_another_job() -> None:
     ],
 )
 def test_mistakes_are_named(content: str, message: str) -> None:
-    with pytest.raises(InvalidJobFileError, match=message):
+    with pytest.raises(HydraError, match=message):
         parse(content)

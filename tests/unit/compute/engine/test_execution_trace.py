@@ -7,11 +7,12 @@ from torch import nn
 
 from hydra_node.compute.engine.contribution import contribution
 from hydra_node.compute.engine.model import FlatModel, Gradient
-from hydra_node.compute.engine.program import InvalidProgramError, load_program
+from hydra_node.compute.engine.program import load_program
 from hydra_node.compute.exact import seeding, tracing
 from hydra_node.compute.exact.execution import executor
 from hydra_node.compute.exact.execution_trace import TRACE_SIZE, with_trace
 from hydra_node.compute.exact.symbolic import to_array
+from hydra_node.errors import HydraError
 from tests.support.exact.comparison import run_everywhere
 from tests.support.training.digits import digits_samples
 from tests.support.training.programs import MemoryFile, classify, digits_program, mlp
@@ -122,5 +123,5 @@ def test_a_program_without_a_trace_is_refused():
         **program.files,
         "gradient-0.json": MemoryFile("gradient-0.json", graph.checked(graph.nodes, outputs).to_bytes()),
     }
-    with pytest.raises(InvalidProgramError, match="'trace'"):
+    with pytest.raises(HydraError, match="'trace'"):
         load_program(program.spec, list(files.values()))

@@ -17,13 +17,13 @@ from hydra_node.compute.engine.model import (
     FlatModel,
     Gradient,
     GradientMismatchError,
-    InvalidVectorError,
     add_gradients,
     check_first_gradient,
 )
 from hydra_node.compute.engine.serialization import save
 from hydra_node.compute.engine.state import InvalidStateError, TrainState
 from hydra_node.compute.exact.execution import executor
+from hydra_node.errors import HydraError
 from tests.support.training.digits import digits_samples, digits_spec, labeled
 from tests.support.training.programs import (
     digits_program,
@@ -105,7 +105,7 @@ def test_empty_batch_has_zero_gradient() -> None:
 
 
 def test_rejects_vector_of_wrong_size() -> None:
-    with pytest.raises(InvalidVectorError):
+    with pytest.raises(HydraError, match="the parameter vector has"):
         FlatModel.of(digits_program()).load(np.zeros(3, np.float32))
 
 

@@ -22,11 +22,12 @@ from hydra_node.compute.engine.profiler import (
     state_bytes,
     working_bytes,
 )
-from hydra_node.compute.engine.program import InvalidProgramError, Program, load_program
+from hydra_node.compute.engine.program import Program, load_program
 from hydra_node.compute.exact.graph import DType, Graph, Node, Operator, View
 from hydra_node.compute.exact.seeding import seeded
 from hydra_node.compute.optim.muon import Matrix, orthogonalize
 from hydra_node.datasets.columns import Column
+from hydra_node.errors import HydraError
 from tests.support.training.programs import MemoryFile, digits_program, trace_program, with_spec
 
 PADDING = -1
@@ -117,7 +118,7 @@ def reload(changes: Mapping[str, bytes | None], **fields: Any) -> Program:
 @pytest.mark.parametrize("name", ["program.json", "gradient-8.json", "evaluation-4.json"])
 @pytest.mark.parametrize("data", [None, b"", b"[]", b"[" * 100_000], ids=["missing", "empty", "list", "nested"])
 def test_rejects_a_missing_or_malformed_file(name: str, data: bytes | None) -> None:
-    with pytest.raises(InvalidProgramError, match=name):
+    with pytest.raises(HydraError, match=name):
         reload({name: data})
 
 
@@ -139,12 +140,12 @@ def test_rejects_a_missing_or_malformed_file(name: str, data: bytes | None) -> N
 def test_rejects_a_manifest_that_does_not_match_the_graphs(change: Callable[[Any], object], message: str) -> None:
     manifest = json.loads(text_program().files["program.json"].read_bytes())
     change(manifest)
-    with pytest.raises(InvalidProgramError, match=message):
+    with pytest.raises(HydraError, match=message):
         reload({"program.json": json.dumps(manifest).encode()})
 
 
 def test_rejects_more_frozen_values_than_the_spec_declares() -> None:
-    with pytest.raises(InvalidProgramError, match="frozen values"):
+    with pytest.raises(HydraError, match="frozen values"):
         reload({}, frozen=119)
 
 
@@ -155,7 +156,7 @@ def test_rejects_weights_that_do_not_match_the_graphs(tensor: np.ndarray | None)
     del tensors["state/0.weight"]
     if tensor is not None:
         tensors["state/0.weight"] = tensor
-    with pytest.raises(InvalidProgramError, match=r"state/0\.weight"):
+    with pytest.raises(HydraError, match=r"state/0\.weight"):
         FlatModel.of(reload({name: bytes(serialization.save(tensors, {}))}))
 
 
@@ -170,7 +171,7 @@ def evaluation_with_a_product(rows: int, depth: int) -> bytes:
 
 
 def test_rejects_a_small_graph_that_would_run_for_hours() -> None:
-    with pytest.raises(InvalidProgramError, match=r"evaluation-8\.json takes [\d,]+ operations"):
+    with pytest.raises(HydraError, match=r"evaluation-8\.json takes [\d,]+ operations"):
         reload({"evaluation-8.json": evaluation_with_a_product(40_000, 40_000)})
 
 

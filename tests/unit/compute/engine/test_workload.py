@@ -19,13 +19,7 @@ from hydra_node.compute.engine.attachments import attached_loss
 from hydra_node.compute.engine.baseline import train_single
 from hydra_node.compute.engine.program import Program
 from hydra_node.compute.engine.state import InvalidStateError, TrainState
-from hydra_node.compute.engine.workload import (
-    InvalidLimitError,
-    StepMismatchError,
-    StepReport,
-    TrainingWorkload,
-    WorkerOptions,
-)
+from hydra_node.compute.engine.workload import StepReport, TrainingWorkload, WorkerOptions
 from hydra_node.compute.spec import LocalSteps, MuonSpec
 from hydra_node.errors import HydraError
 from tests.support.training.digits import digits_samples, digits_spec
@@ -130,12 +124,12 @@ async def test_empty_local_batch_gives_a_zero_contribution(make: Make) -> None:
 
 async def test_rejects_out_of_order_and_repeated_steps(make: Make) -> None:
     workload = make("a")
-    with pytest.raises(StepMismatchError):
+    with pytest.raises(HydraError, match="was requested out of"):
         await workload.contribute(1, ((0, 10),))
     ranges = workload.plan(0, ("a",), {})
     step = committed(0, ("a",), ranges, {"a": await workload.contribute(0, ranges["a"])})
     await workload.apply(step)
-    with pytest.raises(StepMismatchError):
+    with pytest.raises(HydraError, match="was requested out of"):
         await workload.apply(step)
 
 
@@ -273,7 +267,7 @@ async def test_state_is_never_copied_mid_step(make: Make, monkeypatch: pytest.Mo
 
 @pytest.mark.parametrize("limit", [0.0, -1.0, 1.1, float("nan")])
 def test_rejects_invalid_cpu_limit(limit: float) -> None:
-    with pytest.raises(InvalidLimitError):
+    with pytest.raises(HydraError, match=r"invalid CPU limit|invalid number of threads"):
         WorkerOptions(cpu_limit=limit)
 
 

@@ -11,9 +11,10 @@ from hypothesis import strategies as st
 
 from hydra_node.compute.exact import self_test
 from hydra_node.compute.exact.builder import Builder, ValueKind, matmul
-from hydra_node.compute.exact.execution import FlushToZeroError, executor, memory_bytes
+from hydra_node.compute.exact.execution import executor, memory_bytes
 from hydra_node.compute.exact.fused.instructions import SCRATCH_BYTES
-from hydra_node.compute.exact.graph import MAX_BYTES, Graph, InvalidGraphError, InvalidInputError, Operator
+from hydra_node.compute.exact.graph import MAX_BYTES, Graph, InvalidGraphError, Operator
+from hydra_node.errors import HydraError
 from tests.support.exact.comparison import run_everywhere
 
 
@@ -113,7 +114,7 @@ def test_a_run_allocates_what_was_counted():
     [None, np.zeros((2, 3)), np.zeros((2, 2), np.float32), np.zeros((3, 2), np.float32).T, np.zeros((2, 3), ">f4")],
 )
 def test_a_wrong_array_is_refused_by_name(values):
-    with pytest.raises(InvalidInputError, match="'values'"):
+    with pytest.raises(HydraError, match="'values'"):
         executor({}).run(doubling(), {"values": values})
 
 
@@ -121,7 +122,7 @@ def test_a_thread_that_flushes_subnormals_is_refused():
     if not torch.set_flush_denormal(True):
         return
     try:
-        with pytest.raises(FlushToZeroError):
+        with pytest.raises(HydraError, match="so its results would"):
             executor({}).run(doubling(), {"values": np.zeros((2, 3), np.float32)})
     finally:
         torch.set_flush_denormal(False)

@@ -8,14 +8,7 @@ import pytest
 
 from hydra_node.ipfs.blockstore.fetching import FetchingReader
 from hydra_node.ipfs.blockstore.store import BlockStore
-from hydra_node.ipfs.errors import (
-    BlockNotFoundError,
-    CorruptBlockError,
-    NotPinnedError,
-    QuotaExceededError,
-    StorageError,
-    TooLargeError,
-)
+from hydra_node.ipfs.errors import BlockNotFoundError, CorruptBlockError, NotPinnedError, StorageError, TooLargeError
 from hydra_node.ipfs.ipld import dag
 from hydra_node.ipfs.ipld.cid import MAX_BLOCK_BYTES, Cid, Multicodec
 from tests.support.ipfs.files import export_file, import_file
@@ -262,14 +255,14 @@ def test_a_write_past_the_quota_changes_nothing(tmp_path):
     store = BlockStore(tmp_path)
     store.set_quota(CHUNK + 10)
     _put(store, b"12345")
-    with pytest.raises(QuotaExceededError):
+    with pytest.raises(StorageError, match=r"bytes would exceed the|the disk has no"):
         store.put_all({_raw(data): data for data in (b"small", b"x" * CHUNK, b"y")})
     assert list((tmp_path / "tmp").iterdir()) == []
     assert store.usage().size == 5
     assert store.pins() == set()
     _put(store, b"12345")
     _put(BlockStore(tmp_path), b"x" * CHUNK)  # by another process
-    with pytest.raises(QuotaExceededError):
+    with pytest.raises(StorageError, match=r"bytes would exceed the|the disk has no"):
         _put(BlockStore(tmp_path), b"123456")
     store.gc()
     _put(store, b"123456")

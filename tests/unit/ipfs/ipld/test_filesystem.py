@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from hydra_node.ipfs.disk import remove
-from hydra_node.ipfs.errors import MalformedNodeError, UnreadableFileError
+from hydra_node.ipfs.errors import MalformedNodeError, StorageError
 from hydra_node.ipfs.ipld import dagpb, filesystem, unixfs
 from hydra_node.ipfs.ipld.cid import Cid, Multicodec
 from tests.support.ipfs.files import export_file
@@ -58,7 +58,7 @@ def test_deep_directory_round_trip(tmp_path):
 
 def test_symlinks_are_rejected(tmp_path):
     (tmp_path / "out").symlink_to("/etc/passwd")
-    with pytest.raises(UnreadableFileError):
+    with pytest.raises(StorageError, match=r"cannot be read|exists|is not UTF-8|is not a regular"):
         filesystem.import_tree(tmp_path, lambda _cid, _block: None)
 
 
@@ -76,12 +76,12 @@ def test_duplicate_entry_names_are_rejected(tmp_path):
 def test_pipe_is_rejected_without_blocking(tmp_path):
     os.mkfifo(tmp_path / "pipe")
     for path in (tmp_path / "pipe", tmp_path):
-        with pytest.raises(UnreadableFileError, match="not a regular file"):
+        with pytest.raises(StorageError, match="not a regular file"):
             filesystem.import_tree(path, lambda _cid, _block: None)
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="names are text there")
 def test_a_name_that_is_not_utf8_is_rejected(tmp_path):
     (tmp_path / os.fsdecode(b"\xff")).touch()
-    with pytest.raises(UnreadableFileError, match="UTF-8"):
+    with pytest.raises(StorageError, match="UTF-8"):
         filesystem.import_tree(tmp_path, lambda _cid, _block: None)

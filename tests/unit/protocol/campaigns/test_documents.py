@@ -11,11 +11,11 @@ import pytest
 
 from hydra_node.datasets import items, merkle
 from hydra_node.datasets.errors import InvalidDataError
+from hydra_node.errors import HydraError
 from hydra_node.ipfs.ipld.unixfs import cid_of
 from hydra_node.protocol.campaigns.documents import download_policy
 from hydra_node.protocol.campaigns.policy import MAX_POLICY_BYTES, CampaignPolicy, InvalidPolicyError, ItemSchema
 from hydra_node.protocol.campaigns.scores import InvalidScoresError, Scores
-from hydra_node.roles.contributor.commitment import SubmissionRejectedError
 from tests.support.submissions import prepare
 
 POLICY = CampaignPolicy(
@@ -85,11 +85,11 @@ def test_a_submission_commits_to_its_items_licence_and_consent(tmp_path: Path) -
 
 
 def test_submission_violating_the_policy_is_rejected(tmp_path: Path) -> None:
-    with pytest.raises(SubmissionRejectedError, match="does not accept the license"):
+    with pytest.raises(HydraError, match="does not accept the license"):
         prepare(POLICY, save(tmp_path / "d.npz"), "proprietary")
-    with pytest.raises(SubmissionRejectedError, match="26 items"):
+    with pytest.raises(HydraError, match="26 items"):
         prepare(POLICY, save(tmp_path / "many.npz", count=26), "MIT")
-    with pytest.raises(SubmissionRejectedError, match="too few to earn a reward"):
+    with pytest.raises(HydraError, match="too few to earn a reward"):
         prepare(POLICY, save(tmp_path / "few.npz", count=11), "MIT")
     with pytest.raises(InvalidDataError):
         prepare(POLICY, save(tmp_path / "large.npz", side=3), "MIT")

@@ -6,9 +6,10 @@ from hydra_node.client.reference import note_wants
 from hydra_node.datasets.items import Item, item_bytes
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.datasets.readers.table import open_table
+from hydra_node.errors import HydraError
 from hydra_node.protocol.campaigns.policy import ItemSchema
 from hydra_node.protocol.campaigns.reading import infer_schema, to_items
-from hydra_node.protocol.campaigns.wants import InvalidWantError, find_groups, parse_wants
+from hydra_node.protocol.campaigns.wants import find_groups, parse_wants
 from tests.support.ipfs.datasets import picture, write_files
 
 TABLE = {"a.csv": 'age,sex,home,label\n70,F,Peru,>50K\n65,F,"Korea, South",<=50K\n0.1,M,Peru,<=50K\n,,,>50K\n'}
@@ -70,7 +71,7 @@ def test_members_and_pay(tmp_path, files, option, members, extra):
     ],
 )
 def test_mistakes_are_explained(tmp_path, files, option, reason):
-    with pytest.raises(InvalidWantError, match=reason):
+    with pytest.raises(HydraError, match=reason):
         parse_wants([option], read(tmp_path, files)[0])
 
 

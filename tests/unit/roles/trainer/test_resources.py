@@ -11,7 +11,8 @@ from hydra_node.compute.engine import profiler
 from hydra_node.compute.engine.metrics import Metrics
 from hydra_node.compute.engine.model import FlatModel
 from hydra_node.compute.engine.profiler import InsufficientMemoryError
-from hydra_node.roles.trainer.availability import Availability, InvalidTimeRangeError, TimeRange
+from hydra_node.errors import HydraError
+from hydra_node.roles.trainer.availability import Availability, TimeRange
 from tests.support.training.digits import digits_samples
 from tests.support.training.programs import digits_program
 
@@ -40,7 +41,7 @@ def test_availability_follows_hours_and_battery(
 
 @pytest.mark.parametrize("text", ["7-9", "22:00", "25:00-07:00", "a-b", "1:00-2:00-3:00"])
 def test_invalid_time_range_is_rejected(text: str) -> None:
-    with pytest.raises(InvalidTimeRangeError, match="HH:MM-HH:MM"):
+    with pytest.raises(HydraError, match="HH:MM-HH:MM"):
         TimeRange.parse(text)
 
 

@@ -16,6 +16,7 @@ from PIL import Image
 from hydra_node.datasets import records
 from hydra_node.datasets.columns import Column
 from hydra_node.datasets.items import Item
+from hydra_node.errors import HydraError
 from hydra_node.protocol.campaigns.policy import ItemSchema
 from hydra_node.protocol.scoring_models.catalog import Models
 from hydra_validator.scoring import alignment, duplicates, encoders, linalg, neighbors, pieces, report
@@ -154,5 +155,5 @@ def test_pieces_on_all_cores_change_nothing(here: list[CampaignScore], monkeypat
 
 
 def test_a_cluster_that_is_not_there_is_named() -> None:
-    with pytest.raises(pieces.NoClusterError, match="nowhere"), pieces.using("ray://nowhere:1"):
+    with pytest.raises(HydraError, match="nowhere"), pieces.using("ray://nowhere:1"):
         pass

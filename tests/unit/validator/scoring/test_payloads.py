@@ -18,7 +18,7 @@ import numpy as np
 import pytest
 
 from hydra_node.datasets import items, merkle
-from hydra_node.ipfs.errors import MalformedNodeError, QuotaExceededError
+from hydra_node.ipfs.errors import MalformedNodeError, StorageError
 from hydra_node.ipfs.ipld import dag, dagpb, unixfs
 from hydra_node.ipfs.ipld.cid import Cid, Multicodec
 from hydra_node.p2p.host import Host
@@ -144,7 +144,7 @@ async def test_local_errors_propagate_and_a_fault_survives_garbage_collection(
             tiny_blocks = replace(revealed(GOOD), cid=str(cid := import_file(io.BytesIO(PACKED), source.store.put)))
         source.store.pin(cid)
         host.store.set_quota(1)
-        with pytest.raises(QuotaExceededError):
+        with pytest.raises(StorageError, match=r"bytes would exceed the|the disk has no"):
             await payloads(host).fetch([tiny_blocks])
         host.store.set_quota(None)
         await payloads(host).fetch([tiny_blocks])

@@ -6,7 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from hydra_node.cli.commands.dashboard import PasswordRequiredError, read_web_password
+from hydra_node.cli.commands.dashboard import read_web_password
+from hydra_node.errors import HydraError
 from hydra_node.ipfs.http_listener import is_allowed_host
 
 
@@ -24,11 +25,11 @@ def test_disallowed_hosts(host: str) -> None:
 
 def test_non_loopback_address_requires_long_password(tmp_path: Path) -> None:
     assert read_web_password("127.0.0.1", None) == ""
-    with pytest.raises(PasswordRequiredError, match="--web-password-file"):
+    with pytest.raises(HydraError, match="--web-password-file"):
         read_web_password("0.0.0.0", None)
     file = tmp_path / "password"
     file.write_text("short\n")
-    with pytest.raises(PasswordRequiredError, match="12 characters"):
+    with pytest.raises(HydraError, match="12 characters"):
         read_web_password("0.0.0.0", file)
     file.write_text("long enough to be one\n")
     assert read_web_password("0.0.0.0", file) == "long enough to be one"

@@ -193,5 +193,5 @@ def test_https(tmp_path: Path) -> None:
             return await status(http.get(f"https://localhost:{port}/", ssl=ssl.create_default_context(cafile=file)))
 
     assert event_loop.run(fetch()) == 200
-    with pytest.raises(web_server.CannotServeError, match="--certificate"):
+    with pytest.raises(HydraError, match="--certificate"):
         server.load_certificate(None, file)
