@@ -5,6 +5,7 @@ import pytest
 from benchmarks.audit_cost import CASES, cheated_jobs, honest_jobs
 from benchmarks.support.virtual_committee import Cheating
 from hydra_node.protocol.jobs import deterrence
+from hydra_validator.audit import backlog
 
 pytestmark = pytest.mark.slow
 
@@ -23,4 +24,6 @@ def test_validators_compute_what_the_plan_says_and_one_of_them_deters(name: str)
 
 def test_without_a_limit_on_its_exposure_a_cheat_outruns_the_replay(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(deterrence, "EXPOSURE_SHARE", 1000)
+    assert profit("8x5", Cheating.RACES) > 0
+    monkeypatch.setattr(backlog, "PACED_SHARE", 1000)  # the other limit, which is meant for many identities
     assert profit("8x5", Cheating.RACES) > 5

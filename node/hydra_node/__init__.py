@@ -52,6 +52,7 @@ if TYPE_CHECKING:
     from hydra_node.compute.spec import SgdSpec as SgdSpec
     from hydra_node.datasets.readers import ReadOptions as ReadOptions
     from hydra_node.errors import HydraError as HydraError
+    from hydra_node.roles.sponsor.networks import classify as classify
     from hydra_node.roles.sponsor.options import TrainingOptions as TrainingOptions
     from hydra_node.swarm.huggingface import train as train
     from hydra_node.swarm.job import SwarmJob as SwarmJob
@@ -84,6 +85,7 @@ _MODULES = {
     "Swarm": "swarm.member",
     "SwarmJob": "swarm.job",
     "TrainingOptions": "roles.sponsor.options",
+    "classify": "roles.sponsor.networks",
     "run_gateway": "web.gateway.service",
     "seeded": "compute.exact.seeding",
     "train": "swarm.huggingface",

@@ -62,9 +62,14 @@ def stop(folder: Path, timeout: float, *, only_on_demand: bool = False) -> int:
     return len(asked)
 
 
+def ensure_running(node: Node) -> ProcessRecord:
+    """Return the wallet's background node. If there is none, start one that exits when no duty is left."""
+    return running(node.folder) or start(node, ["--until-idle"])
+
+
 def hand_over(node: Node, report: Listener, job: int, submission: int | None = None) -> None:
     """Leave the wallet's duties to a background node, which exits when none is left."""
-    record = running(node.folder) or start(node, ["--until-idle"])
+    record = ensure_running(node)
     does = "serves this wallet's jobs" + (" and claims its rewards" if record.unlocked else ", but cannot claim")
     text = f"a background node {does}; see: {node.status_command}"
     report(InBackground(text, record.pid, job=job, submission=submission))

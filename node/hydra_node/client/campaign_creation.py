@@ -45,7 +45,7 @@ def open_campaign(session: Session, request: CampaignRequest, *, wait: bool) -> 
     packed = items.pack(schema, examples)
     wants = parse_wants(_as_tuple(request.wants), schema)
     client = session.signer
-    key = request_key(request, "reference", "encoder", "language_model")
+    key = request_key(request, client.currency, "reference", "encoder", "language_model")
     resumed = resume_opening(session, key)
     if resumed:
         session.run(partial(resume, session, number=resumed, wait=wait))

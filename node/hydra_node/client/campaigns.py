@@ -55,7 +55,7 @@ class Campaign(Escrowed[Dataset]):
 
         This returns once the chain holds a commitment to the data. A background node reveals it when the commit phase
         ends, serves it and claims the reward, so the computer must stay on: otherwise the bond is lost. Submitting the
-        same items again resumes their submission.
+        same file under the same license again resumes its submission.
 
         Args:
             file: A file or folder with items like the campaign's reference.

@@ -47,8 +47,8 @@ class Client:
         password: The wallet's password. Default: from `config.password_file`, HYDRA_PASSWORD or a terminal's prompt.
         on_event: Receives every event, possibly in another thread. `hydra_node.events.show` prints them. By default,
             nothing is printed.
-        confirm: Receives a question before tokens are spent or data is published, and raises to decline. By default,
-            nothing is asked.
+        confirm: Receives a question before tokens are spent or data is published. Unless it returns True, the call
+            ends with a `HydraError`. By default, nothing is asked.
 
     Attributes:
         session: What the client shares with its handles. It is not part of the stable API.
@@ -60,7 +60,7 @@ class Client:
         *,
         password: str | None = None,
         on_event: Listener = lambda _event: None,
-        confirm: Callable[[str], None] = lambda _question: None,
+        confirm: Callable[[str], bool] = lambda _question: True,
     ) -> None:
         hidden = None if password is None else Password(password)
         self.session = Session(config or Config.load(), on_event, confirm, hidden)

@@ -37,6 +37,7 @@ MAX_BACKOFF_SECONDS = 3600.0
 MAX_FAILURES = 12  # about two hours of attempts, after which a duty no longer keeps an on-demand node running
 MAX_CONCURRENCY = 4  # for ended jobs, whose documents may have no provider
 SWEEP_SECONDS = 60.0
+HEAD_START = 1 / 3  # of a reveal window, in which an attending process reveals alone, so that gas is not paid twice
 
 
 class Involvement(StrEnum):
@@ -131,7 +132,7 @@ class Duties:
             await tasks.close()
 
     async def _poll(self) -> list[Duty]:
-        """Return the duties that are due, and that no other process attends to."""
+        """Return the duties that are due, and that are not left to another process."""
         try:
             pending = await asyncio.to_thread(self._list.pending)
             if time.monotonic() >= self._sweep_at:
@@ -145,7 +146,8 @@ class Duties:
         self.idle = all(self._failures[duty] >= MAX_FAILURES for duty in pending)
         attended = self._attended()
         due = [duty for duty in pending if self._retry_at.get(duty, 0) <= time.monotonic()]
-        return [duty for duty in due if duty.job not in attended]
+        # A process attends to one submission, but the wallet may have made others to the same campaign.
+        return [duty for duty in due if duty.job not in attended or duty.role is Involvement.CONTRIBUTOR]
 
     def _attended(self) -> set[int]:
         return {job for each in processes(self._host.directory).values() for job in each.attending}
@@ -157,7 +159,10 @@ class Duties:
     async def _attempt(self, duty: Duty) -> None:
         ended = lifecycle.job_state(self._client.history, duty.job).ended_at
         try:
-            if not ended:
+            if duty.role is Involvement.CONTRIBUTOR and duty.job in self._attended():
+                if not ended and self._client.sender is not None:
+                    await asyncio.to_thread(reveal_due, self._host, self._client, duty.job, HEAD_START)
+            elif not ended:
                 await self._serve(duty)
             elif duty.role is Involvement.SPONSOR or self._client.sender is not None:
                 async with self._slots:

@@ -10,6 +10,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, ClassVar, Generic, TypeVar
 
+from hydra_node.chain.amounts import Currency
 from hydra_node.chain.bindings.events import Declined
 from hydra_node.chain.contracts import actions
 from hydra_node.chain.contracts.client import ChainClient
@@ -49,6 +50,8 @@ from hydra_node.roles.sponsor.funding import Sponsor, format_refund
 
 FETCH_TIMEOUT = 8.0
 """Timeout for fetching a document that the caller can do without."""
+
+_AMOUNTS = ("reward", "rate", "validator_fee", "min_stake", "price", "bond")
 
 T = TypeVar("T")
 
@@ -193,7 +196,7 @@ def appeal_round(session: Session, number: int, round_number: int) -> None:
 # Opening a job only once
 
 
-def request_key(request: Any, *inputs: str, **replaced: object) -> str:
+def request_key(request: Any, currency: Currency, *inputs: str, **replaced: object) -> str:
     """Return the idempotency key of a request that escrows a reward, so that repeating it escrows nothing more.
 
     The transaction cannot serve as its own key, because the machine's measured speed enters the terms. The key is
@@ -201,24 +204,40 @@ def request_key(request: Any, *inputs: str, **replaced: object) -> str:
 
     Args:
         request: A dataclass. Fields at their default are omitted, so that new options change no key.
+        currency: That of its amounts, which count by their value.
         *inputs: The fields that may name a file or folder, which then counts by its contents.
         **replaced: What stands in for fields that JSON cannot hold.
     """
-    chosen = _chosen(request, {"reward": str(request.reward), **replaced})
+    chosen = _chosen(request, currency, replaced)
     for name in chosen.keys() & inputs:
         chosen[name] = _contents(Path(str(chosen[name])).expanduser()) or chosen[name]
     return hashlib.sha256(json.dumps(chosen, sort_keys=True, default=str).encode()).hexdigest()
 
 
-def _chosen(options: Any, replaced: Mapping[str, object]) -> dict[str, Any]:
+def _chosen(options: Any, currency: Currency, replaced: Mapping[str, object]) -> dict[str, Any]:
     chosen = {}
     for each in dataclasses.fields(options):
         value = replaced.get(each.name, getattr(options, each.name))
         if dataclasses.is_dataclass(value):
-            value = _chosen(value, {})
+            value = _chosen(value, currency, {})
+        elif each.name in _AMOUNTS and value != "":
+            value = currency.parse(str(value))
+        value = _canonical(value)
         if value not in (each.default, {}):
             chosen[each.name] = value
     return chosen
+
+
+def _canonical(value: Any) -> Any:
+    """Give equal values one form: an edit from 2 to 2.0 must not escrow a second reward."""
+    match value:
+        case float() if value.is_integer():
+            return int(value)
+        case list() | tuple():
+            return tuple(map(_canonical, value))
+        case Mapping():
+            return {name: _canonical(part) for name, part in value.items()}
+    return value
 
 
 def _contents(path: Path) -> dict[str, str]:

@@ -81,8 +81,9 @@ class JobCreation:
         """
         self._check_request()
         session = self.session
+        currency = session.signer.currency
         # Planning takes long, so what needs no plan is settled first. Only the plan tells one module from another.
-        key = "" if self._has_module else job_key(self.request)
+        key = "" if self._has_module else job_key(self.request, currency)
         number = resume_opening(session, key) if key else None
         if number is None:
             if key:
@@ -90,7 +91,9 @@ class JobCreation:
             with self._discarding_unused():
                 _, price = session.run(self._plan)
                 if not key:
-                    key = request_key(self.request, model=price.spec.program, data=price.spec.dataset, loss=None)
+                    key = request_key(
+                        self.request, currency, model=price.spec.program, data=price.spec.dataset, loss=None
+                    )
                     number = resume_opening(session, key)
                 if number is None:
                     self._require_funds()
@@ -300,9 +303,9 @@ class JobCreation:
         return event
 
 
-def job_key(request: JobRequest) -> str:
+def job_key(request: JobRequest, currency: Currency) -> str:
     """Return the key by which a request that names its model finds its job again."""
-    return request_key(request, "model", "data", data=_data_name(request))
+    return request_key(request, currency, "model", "data", data=_data_name(request))
 
 
 def _data_name(request: JobRequest) -> str:

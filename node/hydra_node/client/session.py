@@ -37,16 +37,21 @@ class Session:
 
     Attributes:
         report: Receives every event.
-        confirm: Receives a question before tokens are spent or something irreversible is done, and raises to decline.
+        agrees: Answers a question before tokens are spent or something irreversible is done.
     """
 
     config: Config
     report: Listener
-    confirm: Callable[[str], None]
+    agrees: Callable[[str], bool]
     given_password: Password | None = field(default=None, repr=False)
 
     def note(self, text: str) -> None:
         self.report(Note(text))
+
+    def confirm(self, question: str) -> None:
+        """Raise HydraError unless the user agrees. A reply such as "no" is true in Python, so only True counts."""
+        if self.agrees(question) is not True:
+            raise HydraError(f"not confirmed: {question}", expected="confirm to return True")
 
     # The wallet
 

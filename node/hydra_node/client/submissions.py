@@ -33,6 +33,7 @@ class SubmissionStatus:
         state: "committed", "revealed", "scored", "revoked", "missed" if it was not revealed in time, or "unavailable"
             if validators could not fetch it.
         reveal_until_at: The deadline, while it is still to be revealed.
+        items: Its number of items, which the chain learns at the reveal.
         claimed_wei: What its contributor has claimed from the campaign.
     """
 
@@ -61,7 +62,9 @@ class Submission(Handle[Scored]):
         and delivered, and others delete their keys one notice period after the campaign ends.
         """
         client, node = self._session.signer, Node(self._session)
-        self._session.confirm(f"Revoke submission {self.number} and permanently delete its keys?")
+        self._session.confirm(
+            f"Revoke submission {self.number} and delete its keys for good? In the reveal phase, this costs the bond."
+        )
         count = forget_submission(client, node.folder, node.secrets(), self.number)
         text = f"submission {self.number} revoked; local keys deleted: {count}"
         self._session.report(Forgotten(text, count, submission=self.number))
@@ -105,7 +108,12 @@ def submit(
         policy, prepared, is_committed = session.run(prepare)
     if not is_committed:
         session.confirm(_question(client, campaign, policy, prepared.item_count, license_name))
-    return Submission(session, session.run(contribute))
+    try:
+        return Submission(session, session.run(contribute))
+    except BaseException:
+        if not wait:  # the bond may be at stake already, and nobody else would reveal the data
+            background.ensure_running(node)
+        raise
 
 
 def _question(client: ChainClient, campaign: int, policy: CampaignPolicy, items: int, licence: str) -> str:

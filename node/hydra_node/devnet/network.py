@@ -178,7 +178,7 @@ class Devnet:
             contracts=Deployment.load(deployment).addresses if deployment.exists() else None,
         )
 
-    def fund(self, address: str, amount: str = "1000 HYDRA") -> int:
+    def fund(self, address: str, amount: str | int = 1000) -> int:
         """Send test tokens, and ether for gas, to an address. Return the amount of tokens in wei.
 
         Raises:
@@ -186,7 +186,7 @@ class Devnet:
         """
         from hydra_node.devnet.deployer import Deployer
 
-        tokens = HYDRA_TOKEN.parse(amount)
+        tokens = HYDRA_TOKEN.parse(str(amount))
         if not tokens:
             raise HydraError(f"invalid amount {amount!r}", expected="an amount above 0")
         url = self._url()

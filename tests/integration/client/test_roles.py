@@ -12,8 +12,10 @@ from sklearn.datasets import load_digits
 
 import hydra_validator
 from hydra_node import CampaignRequest, Client, Config, HydraError, JobRequest, ReadOptions, TrainingOptions, events
+from hydra_node.chain.rpc.clock import chain_time
 from hydra_node.client import background
-from tests.support.commands import PASSWORD
+from tests.support.chain.committee import skip_time
+from tests.support.commands import PASSWORD, save
 from tests.support.paths import ROOT
 
 pytestmark = pytest.mark.slow
@@ -56,7 +58,11 @@ def test_one_script_plays_every_role(homes: list[Path], tmp_path: Path) -> None:
     table[300:500].to_csv(tmp_path / "mine.csv", index=False)
     Client(Config(home=homes[0])).devnet.up(port=0)
     questions: list[str] = []
-    sponsor = funded(homes[0], "sponsor", confirm=questions.append)
+    sponsor = funded(
+        homes[0],
+        "sponsor",
+        confirm=lambda question: not questions.append(question),  # type: ignore[func-returns-value]
+    )
     ada, tom, vera = (funded(homes[0], name) for name in ("ada", "tom", "vera"))
 
     with hydra_validator.run(vera, stake=900) as validating:
@@ -90,6 +96,31 @@ def test_one_script_plays_every_role(homes: list[Path], tmp_path: Path) -> None:
     assert [each.state for each in (*ada.campaigns(), *ada.jobs())] == ["settled", "settled"]
     with pytest.raises(HydraError, match="not found"):
         ada.job(campaign.number)
+
+
+def test_no_bond_is_left_without_its_reveal(homes: list[Path], tmp_path: Path) -> None:
+    """Ada waits for only the first of two submissions, and Ben's listener fails once his bond is at stake."""
+
+    def fail_after_the_commitment(event: events.Event) -> None:
+        if isinstance(event, events.SubmissionCommitted):
+            raise ZeroDivisionError
+
+    files = [save(tmp_path / f"{start}.npz", start, start + 100) for start in range(0, 400, 100)]
+    Client(Config(home=homes[0])).devnet.up(port=0)
+    sponsor, ada, vera = (funded(homes[0], name) for name in ("sponsor", "ada", "vera"))
+    ben = funded(homes[0], "ben", on_event=fail_after_the_commitment)
+    with hydra_validator.run(vera, stake=900) as validating:
+        next(event for event in validating.watch() if event.kind == "staked")
+        wanted = CampaignRequest(reference=files[0], reward=100, commit_seconds=3600, reveal_seconds=30)
+        number = sponsor.create_campaign(wanted).number
+        first, second = (ada.campaign(number).submit(file) for file in files[1:3])
+        with pytest.raises(ZeroDivisionError):
+            ben.campaign(number).submit(files[3])
+        for event in first.watch():
+            if isinstance(event, events.RevealDue):
+                chain = ada.session.reader
+                skip_time(chain, event.reveal_from_at - chain_time(chain.rpc))
+    assert [each.state for each in (first.status(), second.status(), *ben.submissions())] == ["scored"] * 3
 
 
 @pytest.mark.usefixtures("homes")

@@ -4,10 +4,12 @@ import asyncio
 import signal
 import threading
 from concurrent.futures import CancelledError
+from unittest.mock import MagicMock
 
 import pytest
 
 from hydra_node import Client, Config, HydraError, JobRequest, ReadOptions, TrainingOptions
+from hydra_node.chain.amounts import HYDRA_TOKEN
 from hydra_node.client.operation import Operation
 from hydra_node.events import Listener, Note, Notice, Progress, Topic
 
@@ -98,3 +100,13 @@ def test_an_event_prints_safely_and_has_one_json_form() -> None:
 def test_a_request_whose_parts_do_not_fit_is_refused(tmp_path, fields: dict[str, object], reason: str) -> None:
     with pytest.raises(HydraError, match=reason):
         Client(Config(home=tmp_path)).create_job(JobRequest(**{"model": "mlp", "data": "a.csv"} | fields))
+
+
+@pytest.mark.parametrize("answer", [False, None, "no"])
+def test_only_true_confirms(tmp_path, answer) -> None:
+    client = Client(Config(home=tmp_path), confirm=lambda _question: answer)
+    client.session.signer = chain = MagicMock(currency=HYDRA_TOKEN)
+    chain.token.balance_of.return_value = 10**20
+    with pytest.raises(HydraError, match="not confirmed"):
+        client.transfer(7, "0x" + "11" * 20)
+    chain.operation.assert_not_called()

@@ -109,14 +109,14 @@ class InteractiveOutput(Output):
 
     yes: Annotated[bool, typer.Option("--yes", "-y", help="Skip confirmation prompts.")] = False
 
-    def confirm(self, question: str) -> None:
-        """Prompt for confirmation unless `yes` is set.
+    def confirm(self, question: str) -> bool:
+        """Prompt for confirmation unless `yes` is set, and return True.
 
         Raises typer.Abort if the user declines, and HydraError if there is no answer. JSON mode never prompts.
         """
         stop_spinner()
         if self.yes:
-            return
+            return True
         # It may quote a stranger, who must not hide the price or scroll it off the screen.
         question = printable(" ".join(question.split()))
         if self.as_json:
@@ -127,6 +127,7 @@ class InteractiveOutput(Output):
             raise HydraError("no answer to the confirmation prompt", remedy="pass --yes to confirm") from None
         if not agreed:
             raise typer.Abort
+        return True
 
 
 def _write_line(line: str) -> None:

@@ -13,6 +13,7 @@ from typing import Any
 
 from eth_utils.crypto import keccak
 
+from hydra_node.chain.abi.reverts import RevertedError
 from hydra_node.chain.bindings import events
 from hydra_node.chain.bindings.structs import Job, Result
 from hydra_node.chain.contracts import actions, lifecycle
@@ -256,7 +257,7 @@ class Submitter:
             await wait_until(self._client.rpc, start, max(0, start - now) + GRACE_SECONDS)
             submission = await self._wait_for_finality(opening)
             await self._require_revealable(submission)
-            await asyncio.to_thread(opening.reveal, self._client, submission)
+            await asyncio.to_thread(self._send_reveal, submission, opening)
         except asyncio.CancelledError:
             self._report(
                 Notice(f"to reveal submission {submission}, {again}", Topic.INTERRUPTED, submission=submission)
@@ -265,6 +266,14 @@ class Submitter:
         text = f"submission {submission} revealed as {opening.cid}"
         self._report(SubmissionRevealed(text, submission=submission, cid=opening.cid))
         return submission
+
+    def _send_reveal(self, submission: int, opening: Opening) -> None:
+        try:
+            opening.reveal(self._client, submission)
+        except RevertedError:
+            self._client.history.refresh()
+            if not self._is_revealed(submission):  # otherwise the wallet's node was first
+                raise
 
     async def _require_revealable(self, submission: int) -> None:
         """Raise NotRevealedError unless the submission is revealed or still can be."""
@@ -389,8 +398,8 @@ def publish_unless_sealed(host: Host, campaign: int, payload: Cid) -> None:
         host.store.mark_public(payload)
 
 
-def reveal_due(host: Host, client: ChainClient, campaign: int) -> None:
-    """Reveal the stored commitments that this account paid for, if the reveal window is open. Blocking."""
+def reveal_due(host: Host, client: ChainClient, campaign: int, after: float = 0) -> None:
+    """Reveal the stored commitments that this account paid for, `after` this fraction of the window. Blocking."""
     secrets = SecretStore(host.directory / "secrets")
     history = client.history
     closed = {each.submission_id for each in history.find(events.Revealed)}
@@ -400,7 +409,7 @@ def reveal_due(host: Host, client: ChainClient, campaign: int) -> None:
     if not waiting:
         return
     start, end = client.submissions.deadlines(campaign)
-    if start <= chain_time(client.rpc) < end:
+    if start + after * (end - start) <= chain_time(client.rpc) < end:
         for opening in _stored_openings(secrets, f"job-{campaign}-"):
             if opening.commitment in waiting:
                 opening.reveal(client, waiting[opening.commitment])

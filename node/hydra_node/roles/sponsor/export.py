@@ -236,9 +236,7 @@ def _usage(recipe: Recipe) -> str:
         arguments = filter(None, (f'"{traits.pipeline}"', 'model="."', traits.pipeline_options))
         return f"from transformers import pipeline\n\nmodel = pipeline({', '.join(arguments)})"
     if isinstance(recipe, NetworkRecipe):
-        return (
-            'from hydra_node.roles.sponsor.networks import classify\n\nprint(classify(".", [{"COLUMN": VALUE, ...}]))'
-        )
+        return 'from hydra_node import classify\n\nprint(classify(".", [{"COLUMN": VALUE, ...}]))'
     return f'from safetensors.torch import load_model\n\nload_model(model, "{WEIGHTS_FILE}")  # the sponsor\'s module'
 
 

@@ -3,7 +3,8 @@
 from pathlib import Path
 from unittest.mock import patch
 
-from hydra_node import Client, JobRequest
+from hydra_node import Client, JobRequest, PaymentOptions, ReadOptions, TrainingOptions
+from hydra_node.chain.amounts import HYDRA_TOKEN
 from hydra_node.client.job_creation import job_key
 from tests.unit.cli.commands.test_help import COMMANDS
 
@@ -14,7 +15,7 @@ def key_of(*arguments: str) -> str:
     """Return the key of the request that `job create` makes of its arguments."""
     with patch.object(Client, "create_job") as create_job, CREATE.make_context("create", list(arguments)) as context:
         CREATE.invoke(context)
-    return job_key(create_job.call_args.args[0])
+    return job_key(create_job.call_args.args[0], HYDRA_TOKEN)
 
 
 def key(data: Path, *options: str) -> str:
@@ -34,4 +35,12 @@ def test_only_the_options_and_data_of_the_job_count(tmp_path: Path) -> None:
 
 
 def test_python_finds_the_job_of_the_same_command(tmp_path: Path) -> None:
-    assert job_key(JobRequest(model="mlp", data=tmp_path, reward=5)) == key(tmp_path, "--reward=5")
+    request = JobRequest(
+        model="mlp",
+        data=tmp_path,
+        reward=5,
+        training=TrainingOptions(epochs=2),
+        columns=ReadOptions(drop=[]),
+        payment=PaymentOptions(rate="0.10"),
+    )
+    assert job_key(request, HYDRA_TOKEN) == key(tmp_path, "--reward=5.0 HYDRA", "--epochs=2.0", "--rate=0.1")
