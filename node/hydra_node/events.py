@@ -116,7 +116,7 @@ class Notice(Event, frozen=True):
 
 
 class Note(Event, frozen=True):
-    """A remark on the input, such as which columns were read or how many rows were left out."""
+    """A remark for people, such as which columns were read. `--json` prints it to stderr, as plain text."""
 
 
 class Busy(Event, frozen=True):
@@ -127,15 +127,6 @@ def show(event: Event) -> None:
     """Print an event's message, if it has one. Pass this as `on_event` to see what the command line would print."""
     if event.message:
         print(event, flush=True)  # noqa: T201
-
-
-def notes_to(listener: Listener) -> Callable[[str], None]:
-    """Return a function that passes each line of text on as a `Note`."""
-
-    def note(text: str) -> None:
-        listener(Note(text))
-
-    return note
 
 
 # Tokens
@@ -217,6 +208,10 @@ class InBackground(Event, frozen=True):
 
 
 # Sponsors
+
+
+class Planning(Event, frozen=True, tag="note"):
+    """What was inferred or changed on the way to a `Plan`, such as the task or the truncated samples."""
 
 
 class Plan(Event, frozen=True, kw_only=True):
@@ -382,6 +377,10 @@ class RevealDue(Event, frozen=True):
     reveal_from_at: int
     reveal_until_at: int
     bond_wei: int
+
+
+class RevealInterrupted(RevealDue, frozen=True, tag="interrupted"):
+    """The wait for the reveal was interrupted, so another call or a node must make it."""
 
 
 class SubmissionRevealed(Event, frozen=True, tag="revealed"):

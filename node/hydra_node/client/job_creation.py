@@ -34,7 +34,7 @@ from hydra_node.compute.spec import MAX_TITLE_LENGTH, TrainingSpec, describe_mod
 from hydra_node.datasets import importing
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.errors import InvalidOptionError
-from hydra_node.events import Busy, Listener, Notice, Plan, Topic, notes_to
+from hydra_node.events import Busy, Listener, Notice, Plan, Planning, Topic
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.p2p.host import Host
 from hydra_node.protocol.jobs.deterrence import describe_guarantee
@@ -205,7 +205,7 @@ class JobCreation:
         from hydra_node.roles.sponsor import custom, planner
 
         request = self.request
-        note = notes_to(report)
+        note = partial(_note, report)
         if isinstance(request.model, str | Path):
             dataset = await self._dataset(host, report)
             return await asyncio.to_thread(
@@ -220,7 +220,7 @@ class JobCreation:
         request = self.request
         client = self.session.signer
         data = _data_name(request)
-        note = notes_to(report)
+        note = partial(_note, report)
         campaign = re.fullmatch(r"campaign:(\d+)", data)
         if campaign:
             self._reject_reading_options("a campaign's data")
@@ -301,6 +301,10 @@ class JobCreation:
             text = f"trainers must stop after {timedelta(seconds=allowed)}, before the last step: raise --duration"
             report(Notice(text, Topic.SHORT_DURATION))
         return event
+
+
+def _note(report: Listener, text: str) -> None:
+    report(Planning(text))
 
 
 def job_key(request: JobRequest, currency: Currency) -> str:

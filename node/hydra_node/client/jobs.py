@@ -13,6 +13,7 @@ from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.enums import Kind
 from hydra_node.client.account import require_tokens
 from hydra_node.client.escrow import FETCH_TIMEOUT, Escrowed, EscrowStatus, fetch_spec, resume
+from hydra_node.client.listing import require_job
 from hydra_node.client.node import Node
 from hydra_node.compute.spec import TrainingSpec
 from hydra_node.errors import HydraError, InvalidOptionError, UnsupportedModelError
@@ -113,7 +114,7 @@ class Job(Escrowed["Job"]):
         if not path.absolute().parent.is_dir():
             raise InvalidOptionError(f"directory {path.parent} does not exist", remedy="create it, or choose another")
         client = self._session.reader
-        client.history.refresh()
+        require_job(client, number, Kind.TRAINING)
         write = write_file if path.suffix == ".safetensors" else write_folder
 
         async def download(report: Listener) -> ModelExported:

@@ -98,7 +98,7 @@ class Session:
     def password(self, *, is_new: bool = False) -> Password:
         """Return the wallet's password, which is read once. A prompt asks twice if it `is_new`."""
         if self.given_password is None:
-            prompt = "Password for the new wallet: " if is_new else "Wallet password: "
+            prompt = "New wallet password: " if is_new else "Wallet password: "
             self.given_password = read_password(self.config.password_file, prompt=prompt, confirm=is_new)
         return self.given_password
 

@@ -110,7 +110,7 @@ def find(path: Path, details: type[T]) -> Record[T] | None:
         found = Record(record.process, msgspec.convert(record.details, details))
     except FileNotFoundError:
         return None
-    except (msgspec.DecodeError, OSError) as error:
+    except (msgspec.DecodeError, RecursionError, OSError) as error:
         remedy = "stop its process manually if it is running, then delete the file"
         raise HydraError(f"cannot read {path}", remedy=remedy) from error
     return found if found.process.running else None

@@ -342,7 +342,7 @@ def test_reference_that_validators_would_decline_costs_no_fee(
 BAD_JOBS: dict[str, tuple[list[str], str]] = {
     "window overflows uint32": (["--window", "4294967296"], "window"),
     "a fee above the cap": (["--validator-fee", "200 HYDRA"], "validatorFee"),
-    "a reward that does not pay for the samples": (["--rate", "1 HYDRA"], "at least 1040 HYDRA"),
+    "a reward that does not pay for the samples": (["--rate", "1 HYDRA"], "expected 1250 HYDRA"),
 }
 
 

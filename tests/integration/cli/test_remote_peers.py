@@ -67,7 +67,8 @@ def test_second_machine_trains_after_two_commands(
     network: Switch, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, system: str
 ) -> None:
     first, second = tmp_path / "first", tmp_path / "second"
-    job = ("job", "create", "--reward", "20 HYDRA", "--steps", "4", "--min-trainers", "1")
+    # Nobody certifies here, and a trainer works only two steps of so short a job ahead of that.
+    job = ("job", "create", "--reward", "20 HYDRA", "--steps", "2", "--min-trainers", "1")
     with network.joined(0):
         try:
             up = run_in(first, "devnet", "up", "--share", network.address(0))

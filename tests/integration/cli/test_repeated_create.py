@@ -119,7 +119,7 @@ def test_a_killed_command_resumes_its_job(home: Path, hydra: Command, tmp_path: 
         assert killed.returncode == -signal.SIGKILL, killed.stderr
     done = hydra(*command)
     assert done.returncode == 0, done.stderr
-    event = next(each for each in map(json.loads, done.stdout.splitlines()) if each["event"] != "note")
+    event = json.loads(done.stdout.splitlines()[0])
     assert (event["event"], event[noun], event["resumed"]) == (f"{noun}_created", number, True)
     assert before - client.token.balance_of(client.address) == 50 * HYDRA + client.escrow.opening_fee(50 * HYDRA)
     if noun == "job":

@@ -8,6 +8,7 @@ import os
 import signal
 import subprocess
 from pathlib import Path
+from unittest.mock import ANY
 
 import pytest
 
@@ -48,7 +49,7 @@ def test_interrupt_before_reveal_exits_promptly_and_resumes(
             assert until(second.stdout, "resumed")[-1]["submission"] == submission
         contributor.send_signal(signal.SIGINT)
         assert contributor.wait(15) == 130
-        assert until(contributor.stdout, "interrupted")[-1] == {**due, "event": "interrupted"}
+        assert until(contributor.stdout, "interrupted")[-1] == {**due, "event": "interrupted", "message": ANY}
         assert contributor.stderr is not None and contributor.stderr.read() == f"read 50 row(s) from {data}\n"
     listed = json.loads(hydra("data", "status", "--json").stdout)["items"]
     assert [(item["state"], item["reveal_until_at"]) for item in listed] == [("committed", due["reveal_until_at"])]

@@ -16,6 +16,7 @@ from hydra_node.cli.console.client_options import (
 )
 from hydra_node.cli.console.data_options import FORMATS, ColumnOptions, LicenseOption
 from hydra_node.cli.console.output import InteractiveOutput, Output
+from hydra_node.client.campaigns import Campaign
 from hydra_node.client.node import Node
 from hydra_node.client.submissions import SubmissionStatus
 from hydra_node.ipfs.blockstore import tags
@@ -41,8 +42,8 @@ def submit(
 
     Example: hydra-node data submit --campaign 1 --file my-digits.npz --licence CC0-1.0
     """
-    client = open_client(output, node)
-    submission = client.campaign(campaign).submit(file, columns=columns.read_options(), license_name=licence, wait=wait)
+    chosen = Campaign(open_client(output, node).session, campaign)  # a bad file is reported before the chain is asked
+    submission = chosen.submit(file, columns=columns.read_options(), license_name=licence, wait=wait)
     if wait:
         output.event("done", submission=submission.number)
 

@@ -18,6 +18,7 @@ from hydra_node.cli.console.options import (
     NumberArgument,
 )
 from hydra_node.cli.console.output import InteractiveOutput, Output, labeled_state
+from hydra_node.client.jobs import Job
 from hydra_node.client.listing import UNAVAILABLE
 from hydra_node.compute.spec import TrainingSpec, describe_model, job_title
 from hydra_node.errors import InvalidOptionError
@@ -97,7 +98,7 @@ def export(
 
     Example: hydra-node job export 2 --out my-model/
     """
-    open_client(output, chain, node).job(number).export(out)
+    Job(open_client(output, chain, node).session, number).export(out)
 
 
 def verify(

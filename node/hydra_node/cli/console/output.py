@@ -51,6 +51,8 @@ class Output:
         if isinstance(event, Busy):
             if sys.stderr.isatty():
                 _spinner.enter_context(Console(stderr=True).status(escape(str(event))))
+        elif isinstance(event, Note):
+            typer.echo(str(event), err=self.as_json)
         elif self.as_json:
             _write_line(event.to_json())
         elif event.message:
@@ -99,7 +101,7 @@ class Output:
         Console(width=None if sys.stdout.isatty() else _PIPE_WIDTH).print(table)
 
     def note(self, text: str) -> None:
-        """Print a line of information."""
+        """Print a line of information. In JSON mode it goes to stderr."""
         self.report(Note(text))
 
 

@@ -30,6 +30,7 @@ from hydra_node.events import (
     Notice,
     Proposed,
     RevealDue,
+    RevealInterrupted,
     Scored,
     SubmissionCommitted,
     SubmissionResumed,
@@ -240,18 +241,20 @@ class Submitter:
 
         return await lifecycle.wait_for(self._client, self._campaign, final_id, "the commitment was final")
 
-    async def _announce_reveal(self, submission: int, advice: str) -> tuple[int, str]:
-        """Report when the reveal is due. Return that chain time, and what to do after an interruption."""
+    async def _announce_reveal(self, submission: int, advice: str) -> RevealInterrupted:
+        """Report when the reveal is due, and return what to report after an interruption."""
         start, end = await asyncio.to_thread(self._client.submissions.deadlines, self._campaign)
         bond = campaign_terms(self._client.history, self._campaign).bond
         again = f"rerun this command before {format_timestamp(end)}, or {self._describe_penalty()}"
         text = f"reveal scheduled for {format_timestamp(start)}: {advice}, {again}"
         self._report(RevealDue(text, start, end, bond, submission=submission))
-        return start, again
+        text = f"to reveal submission {submission}, {again}"
+        return RevealInterrupted(text, start, end, bond, submission=submission)
 
     async def _reveal(self, submission: int, opening: Opening) -> int:
         """Reveal a submission once that is allowed, and return its final ID."""
-        start, again = await self._announce_reveal(submission, "keep this running; if it stops")
+        interrupted = await self._announce_reveal(submission, "keep this running; if it stops")
+        start = interrupted.reveal_from_at
         try:
             now = await asyncio.to_thread(chain_time, self._client.rpc)
             await wait_until(self._client.rpc, start, max(0, start - now) + GRACE_SECONDS)
@@ -259,9 +262,7 @@ class Submitter:
             await self._require_revealable(submission)
             await asyncio.to_thread(self._send_reveal, submission, opening)
         except asyncio.CancelledError:
-            self._report(
-                Notice(f"to reveal submission {submission}, {again}", Topic.INTERRUPTED, submission=submission)
-            )
+            self._report(interrupted)
             raise
         text = f"submission {submission} revealed as {opening.cid}"
         self._report(SubmissionRevealed(text, submission=submission, cid=opening.cid))
