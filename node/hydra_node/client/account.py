@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 
 from hydra_node.chain.amounts import Currency, format_coin
-from hydra_node.chain.bindings import events as logs
+from hydra_node.chain.bindings import events
 from hydra_node.chain.contracts import actions
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.lifecycle import advance
@@ -123,7 +123,7 @@ def unstake(session: Session, amount: Amount, role: Role) -> int:
     session.report(_CHAIN)
     _require_unallocated(client, role, wei)
     with client.operation():
-        ready = client.stakes.request_withdraw(role, wei).event(logs.WithdrawRequested).ready_at
+        ready = client.stakes.request_withdraw(role, wei).event(events.WithdrawRequested).ready_at
         then = f"hydra-node unstake --role {name} --wallet {session.wallet_name}"
         unbonding = client.currency.format(wei, "exact")
         text = f"{unbonding} can be withdrawn from {format_timestamp(ready)}; then run: {then}"
@@ -147,7 +147,7 @@ def transfer(session: Session, amount: Amount, to: str) -> None:
 def withdraw(session: Session, role: Role) -> int:
     client = session.signer
     session.report(_CHAIN)
-    paid = client.stakes.withdraw(role).event(logs.Withdrawn).amount
+    paid = client.stakes.withdraw(role).event(events.Withdrawn).amount
     session.report(Withdrawn(f"{client.currency.format(paid)} withdrawn", paid, role.name.lower()))
     return paid
 
@@ -155,7 +155,7 @@ def withdraw(session: Session, role: Role) -> int:
 def _require_unallocated(client: ChainClient, role: Role, wei: int) -> None:
     """Release the stake and bonds that can be. Raises InvalidOptionError if less than `wei` is then free."""
     client.history.refresh()
-    for job in {event.job_id for event in client.history.find(logs.Allocated, role=role, operator=client.address)}:
+    for job in {event.job_id for event in client.history.find(events.Allocated, role=role, operator=client.address)}:
         advance(client, job)
     client.history.refresh()
     release_ended(client)
@@ -215,7 +215,7 @@ def _unclaimed_rewards(session: Session, address: str) -> tuple[int, Sequence[in
     Asking peers is slow, so jobs whose rewards have all been claimed are left out.
     """
     client = session.reader
-    settled = {event.job_id for event in client.history.find(logs.RoundSettled)}
+    settled = {event.job_id for event in client.history.find(events.RoundSettled)}
     ledgers = {job: client.escrow.ledger(job) for job in settled}
     jobs = [job for job, ledger in ledgers.items() if ledger.claimed < ledger.total]
     if not jobs:
@@ -282,7 +282,7 @@ def _release_stake(client: ChainClient) -> int:
 def _pending_results(client: ChainClient, address: str) -> list[Pending]:
     """Describe the results that are not final yet, in the jobs that an account worked on."""
     find = client.history.find
-    work = find(logs.TrainerJoined, trainer=address) + find(logs.Committed, contributor=address)
+    work = find(events.TrainerJoined, trainer=address) + find(events.Committed, contributor=address)
     pending = []
     for job in sorted({event.job_id for event in work}):
         end = client.settlements.round(job).appeal_end

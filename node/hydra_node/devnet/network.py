@@ -209,7 +209,7 @@ class Devnet:
             return msgspec.json.decode(path.read_bytes(), type=_Settings)
         except FileNotFoundError:
             return None
-        except msgspec.DecodeError as error:
+        except (msgspec.DecodeError, RecursionError) as error:
             remedy = "delete it, and give the devnet's --chain to the next: hydra-node devnet up"
             raise HydraError(f"{path} is corrupt ({error})", remedy=remedy) from None
 

@@ -18,7 +18,8 @@ def test_bindings_are_up_to_date() -> None:
 
 @cache
 def production_source() -> str:
-    paths = [*(ROOT / "node" / "hydra_node").rglob("*.py"), *(ROOT / "validator" / "hydra_validator").rglob("*.py")]
+    folders = ("node/hydra_node", "validator/hydra_validator", "examples/demo")
+    paths = [path for folder in folders for path in (ROOT / folder).rglob("*.py")]
     return "\n".join(path.read_text() for path in paths if path.parent != generate_bindings.BINDINGS)
 
 

@@ -23,7 +23,8 @@ class Clock:
         self.now += seconds
 
 
-def test_slow_node_is_not_flooded_with_retries(monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize(("method", "patience"), [("eth_getTransactionReceipt", 3), ("eth_estimateGas", 9)])
+def test_slow_node_is_not_flooded_with_retries(monkeypatch: pytest.MonkeyPatch, method: str, patience: int) -> None:
     """The node processes duplicates serially, so the last timeout must cover the earlier attempts too."""
     clock = Clock()
     sent: list[float] = []
@@ -38,6 +39,6 @@ def test_slow_node_is_not_flooded_with_retries(monkeypatch: pytest.MonkeyPatch) 
     monkeypatch.setattr(outages, "time", clock)
     monkeypatch.setattr(HttpEndpoint, "attempt", never_answers)
     with pytest.raises(RpcUnavailableError):
-        Rpc("http://127.0.0.1:8545").request("eth_estimateGas", {})
-    assert sent[1] < 3, "a request that was lost is soon repeated"
+        Rpc("http://127.0.0.1:8545").request(method, {})
+    assert sent[1] < patience, "a lost request is repeated soon; later if the node must execute a contract for it"
     assert len(sent) <= 4 and max(waited) >= 15
