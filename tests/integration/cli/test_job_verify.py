@@ -16,6 +16,7 @@ from hydra_node.compute.engine.model import FlatModel
 from hydra_node.compute.engine.state import TrainState
 from hydra_node.protocol.jobs import verification
 from hydra_node.protocol.jobs.head import head_of
+from hydra_node.protocol.jobs.pace import MAX_SEGMENT_STEPS
 from hydra_node.protocol.jobs.segments import InvalidEvidenceError, InvalidStepError
 from hydra_node.protocol.jobs.verification import CertifiedJob, Progress, SavedProgress
 
@@ -97,7 +98,7 @@ async def test_a_certified_false_step_is_found_and_accused(tmp_path: Path) -> No
     trainers = [Node("ann"), Node("eve", attack=f"bit-flip@{FIRST_FALSE_STEP}")]
     async with Cluster.start(tmp_path, trainers, [Node("validator")], others=["accuser"]) as cluster:
         await open_job(cluster, "--steps=100000", "--audit-rate=0")
-        await wait_for_head(cluster, 100)
+        await wait_for_head(cluster, MAX_SEGMENT_STEPS + 1)  # past the first checkpoint of the validator
         for trainer in trainers:  # so that the validator keeps its states
             await cluster[trainer.name].stop()
             cluster.may_fail.add(trainer.name)
