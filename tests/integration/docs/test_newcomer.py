@@ -107,7 +107,7 @@ def test_first_training_job(home: Path, committee_member: ChainClient, newcomer:
         number = until(sponsor.stdout, "job_created")[-1]["job"]
         form_committee(committee_member, number)
         with run_confirmed(folder, training) as lines:
-            assert_prints(lines, "Stake up to 100 HYDRA", "staked 100 HYDRA", f"joined job {number}")
+            assert_prints(lines, "Stake up to 500 HYDRA", "staked 500 HYDRA", f"joined job {number}")
             begin_training(committee_member, number)
             assert_prints(lines, "trained 4 steps")
             # A trainer that is stopped would otherwise wait for this.
