@@ -103,13 +103,14 @@ def test_first_training_job(home: Path, committee_member: ChainClient, newcomer:
     (training,) = documented_commands("how-to/run-a-trainer.md", "Start training")[:1]
     made = run_in(home, "dataset", "create", save(folder / "own.npz", 0, 200), "--scale", "16", "--json", password=None)
     job = ("job", "create", "--model=cnn", "--data", json.loads(made.stdout)["cid"], "--reward", "20 HYDRA")
-    with started(home, *job, "--steps", "4", "--min-trainers", "1") as sponsor:
+    # Nobody certifies here, and a trainer works only two steps of so short a job ahead of that.
+    with started(home, *job, "--steps", "2", "--min-trainers", "1") as sponsor:
         number = until(sponsor.stdout, "job_created")[-1]["job"]
         form_committee(committee_member, number)
         with run_confirmed(folder, training) as lines:
             assert_prints(lines, "Stake up to 500 HYDRA", "staked 500 HYDRA", f"joined job {number}")
             begin_training(committee_member, number)
-            assert_prints(lines, "trained 4 steps")
+            assert_prints(lines, "trained 2 steps")
             # A trainer that is stopped would otherwise wait for this.
-            make_move(committee_member, number, Certificate(4, bytes(32), bytes(32), "bafy"))
+            make_move(committee_member, number, Certificate(2, bytes(32), bytes(32), "bafy"))
     assert count + 1 <= MAX_TRAIN_COMMANDS
