@@ -126,7 +126,7 @@ class Busy(Event, frozen=True):
 def show(event: Event) -> None:
     """Print an event's message, if it has one. Pass this as `on_event` to see what the command line would print."""
     if event.message:
-        print(event, flush=True)  # noqa: T201
+        print(event, flush=True)  # noqa: T201  the caller asked for printing
 
 
 # Tokens

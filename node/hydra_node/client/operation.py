@@ -75,6 +75,7 @@ class Operation(Generic[T]):
         seen = 0
         while True:
             with self._canceled_by_interrupt():
+                # The default binds this round of the loop; mypy cannot infer the type of such a lambda.
                 self._until(lambda seen=seen: self._reported > seen or self.is_done)  # type: ignore[misc]
             with self._changed:
                 unseen = min(self._reported - seen, len(self._events))

@@ -245,6 +245,7 @@ def start(
             stderr=errors if output else subprocess.STDOUT,
             start_new_session=True,
             creationflags=_DETACHED_ON_WINDOWS if sys.platform == "win32" and outlives else 0,
+            # Only the child itself can ask the kernel for a signal at the death of its parent.
             preexec_fn=partial(end_with_parent, signal.SIGTERM) if ends_with_us else None,  # noqa: PLW1509
         )
     assert process.stdin is not None
