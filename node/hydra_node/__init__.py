@@ -37,6 +37,7 @@ if TYPE_CHECKING:
     from hydra_node.client.client import Client as Client
     from hydra_node.client.config import Config as Config
     from hydra_node.client.datasets import Dataset as Dataset
+    from hydra_node.client.diagnosis import Finding as Finding
     from hydra_node.client.jobs import Job as Job
     from hydra_node.client.jobs import JobStatus as JobStatus
     from hydra_node.client.listing import Summary as Summary
@@ -70,6 +71,7 @@ _MODULES = {
     "Config": "client.config",
     "Dataset": "client.datasets",
     "ExactTrainer": "compute.exact_trainer",
+    "Finding": "client.diagnosis",
     "GatewayOptions": "web.gateway.service",
     "HydraError": "errors",
     "Job": "client.jobs",

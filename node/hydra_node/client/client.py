@@ -26,6 +26,7 @@ from hydra_node.system import extras
 if TYPE_CHECKING:
     from hydra_node.client.campaigns import Campaign
     from hydra_node.client.datasets import Dataset
+    from hydra_node.client.diagnosis import Finding
     from hydra_node.client.jobs import Job
     from hydra_node.client.requests import CampaignRequest, JobRequest
     from hydra_node.client.submissions import Submission, SubmissionStatus
@@ -76,6 +77,12 @@ class Client:
         from hydra_node.devnet.network import Devnet
 
         return Devnet(self.session.devnet_folder)
+
+    def diagnose(self) -> list[Finding]:
+        """Check the disk, arithmetic, wallets, chain, clock, balances, port and peers. This needs no password."""
+        from hydra_node.client.diagnosis import diagnose
+
+        return diagnose(self.session)
 
     # The wallet
 

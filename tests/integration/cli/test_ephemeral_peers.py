@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from pathlib import Path
 
-from hydra_node.cli.commands.doctor import check_network
+from hydra_node.client.diagnosis import check_network
 from hydra_node.p2p.host import Host
 from hydra_node.p2p.identity import Identity
 from hydra_node.p2p.node.peer import PeerNode

@@ -11,7 +11,7 @@ from typing import Any, TypeVar
 import pytest
 
 from harness.networks import Link, NamespacesUnavailableError, SlowLinks
-from hydra_node.cli.commands.doctor import check_network
+from hydra_node.client.diagnosis import check_network
 from hydra_node.p2p.bulk.transport import DIAL_TIMEOUT, BulkTransport
 from hydra_node.p2p.node import reachability
 from hydra_node.p2p.node.peer import PeerNode, PeerOptions

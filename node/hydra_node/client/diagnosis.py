@@ -1,0 +1,214 @@
+"""Check whether this machine, its wallet and its connections are fit to take part in a network."""
+
+import asyncio
+import contextlib
+import os
+import shutil
+import time
+from collections.abc import Callable
+from dataclasses import dataclass
+from functools import partial
+from ipaddress import ip_address
+from pathlib import Path
+
+from hydra_node.chain.amounts import format_coin
+from hydra_node.chain.contracts import beacon, requirements
+from hydra_node.chain.contracts.client import ChainClient
+from hydra_node.chain.rpc.clock import chain_time
+from hydra_node.chain.tx.fees import market_fees
+from hydra_node.chain.tx.transactions import funding_remedy
+from hydra_node.chain.wallet.keystore import WalletStore
+from hydra_node.client.session import Session
+from hydra_node.compute.exact import graph, self_test
+from hydra_node.errors import HydraError
+from hydra_node.ipfs.kubo.client import IpfsClient
+from hydra_node.p2p.address import PeerAddress
+from hydra_node.p2p.errors import PeerError
+from hydra_node.p2p.host import default_listen_address, parse_listen
+from hydra_node.p2p.identity import Identity
+from hydra_node.p2p.node.peer import PeerNode, PeerOptions
+from hydra_node.p2p.node.reachability import DialBackResult
+from hydra_node.protocol.jobs import rendezvous
+
+MIN_FREE_BYTES = 2 * 10**9
+MAX_CLOCK_SKEW = 120
+CHECK_SECONDS = 10.0
+MIN_GAS = 1_000_000
+"""Gas for about ten transactions."""
+
+
+@dataclass(frozen=True, slots=True)
+class Finding:
+    """The result of one check.
+
+    Attributes:
+        check: What was checked, such as "disk" or "reachable".
+        found: What the check saw.
+        problem: What is wrong and how to fix it. It is empty if the check passed.
+    """
+
+    check: str
+    found: str
+    problem: str = ""
+
+
+def diagnose(session: Session) -> list[Finding]:
+    """Run every check. A failure becomes a finding, so that one problem does not hide the next."""
+    config = session.config
+    findings = [
+        run_check("disk", lambda: check_disk(config.data_dir or config.home)),
+        run_check("arithmetic", check_arithmetic),
+        run_check("keys", lambda: check_keys(session.keystore)),
+    ]
+    peers = session.bootstrap()
+    try:
+        client = session.connect(signing=False)  # not the shared connection, which must stay patient
+        client.rpc.outages.patience = CHECK_SECONDS
+    except HydraError as error:
+        findings.append(Finding("chain", "", str(error)))
+    else:
+        findings += check_chain(client, session)
+        with contextlib.suppress(HydraError):  # the checks of the chain have reported it
+            peers = peers or [str(address) for address in rendezvous.announced_peers(client)]
+    if config.ipfs_api:
+        findings.append(run_check("kubo", partial(check_kubo, config.ipfs_api)))
+    return findings + session.run(lambda _report: check_network(config.listen, peers))
+
+
+def run_check(check: str, probe: Callable[[], str]) -> Finding:
+    """Run `probe`, which returns a summary on success and raises on failure."""
+    try:
+        return Finding(check, probe())
+    except (HydraError, OSError) as error:
+        return Finding(check, "", str(error))
+
+
+def check_disk(folder: Path) -> str:
+    """Check that the data directory is writable and has enough free space."""
+    existing = next(path for path in (folder, *folder.absolute().parents) if path.exists())
+    if not existing.is_dir() or not os.access(existing, os.W_OK):
+        raise HydraError(f"{existing} is not a directory that you can write to", remedy="change --data-dir")
+    free = shutil.disk_usage(existing).free
+    if free < MIN_FREE_BYTES:
+        raise HydraError(f"only {free / 1e9:.1f} GB free at {existing}", expected=f"{MIN_FREE_BYTES / 1e9:.0f} GB")
+    return f"{free / 1e9:.0f} GB free at {existing}"
+
+
+def check_arithmetic() -> str:
+    """Check that the CPU reproduces the known results of the exact arithmetic, on which a trainer stakes."""
+    self_test.check("cpu")
+    return f"the CPU passes the self-test of version {graph.VERSION}"
+
+
+def check_kubo(api: str) -> str:
+    """Check that the Kubo daemon responds."""
+    with IpfsClient(api, timeout=10) as kubo:
+        return f"version {kubo.version()} at {api}"
+
+
+def check_keys(folder: Path) -> str:
+    """Check that a wallet exists and that all keystore files are valid and private."""
+    store = WalletStore(folder)
+    names = [entry.name for entry in store.list()]
+    damaged = store.list_corrupt()
+    if damaged:
+        raise HydraError(f"{damaged[0]} is not a valid keystore", remedy="restore it from a backup, or move it")
+    if not names:
+        raise HydraError(f"no wallet in {folder}", remedy="run: hydra-node wallet new me")
+    exposed = [entry.path for entry in store.list() if os.name == "posix" and entry.path.stat().st_mode & 0o077]
+    if exposed:
+        raise HydraError(f"{exposed[0]} is accessible to other users", remedy=f"run: chmod 600 {exposed[0]}")
+    return f"wallets: {', '.join(names)}"
+
+
+def check_chain(client: ChainClient, session: Session) -> list[Finding]:
+    """Check what the endpoint offers, the clock skew and the wallet's balances."""
+    found = f"connected to chain {client.deployment.chain_id} with {len(client.deployment.addresses)} contracts"
+    return [
+        Finding("chain", found),
+        run_check("history", partial(requirements.check_history, client)),
+        run_check("logs", partial(requirements.check_log_ranges, client)),
+        run_check("transactions", partial(requirements.check_transactions, client)),
+        run_check("seeds", partial(beacon.check_relays, client)),
+        run_check("clock", lambda: check_clock(time.time() - chain_time(client.rpc))),
+        run_check("balance", lambda: check_balance(client, session.wallet_name, session.address)),
+    ]
+
+
+def check_balance(client: ChainClient, wallet: str, address: str) -> str:
+    """Check that the wallet can pay for gas and has tokens to stake or deposit."""
+    tokens = client.token.balance_of(address)
+    coin = client.rpc.balance_of(address)
+    enough = MIN_GAS * market_fees(client.rpc).limit
+    found = f"{wallet} has {client.currency.format(tokens)}, and {format_coin(coin)} for gas"
+    if not tokens or coin < enough:
+        lacking = "ether" if coin < enough else client.currency.symbol
+        raise HydraError(
+            found,
+            expected=f"some {client.currency.symbol}, and at least {format_coin(enough, 'up')} for gas",
+            remedy=funding_remedy(client.deployment.chain_id, address, lacking),
+        )
+    return found
+
+
+def check_clock(behind: float) -> str:
+    """Check the local clock against the latest block, because peers reject records with skewed timestamps."""
+    if abs(behind) > MAX_CLOCK_SKEW:
+        raise HydraError(
+            f"the latest block is {abs(behind):.0f} s {'old' if behind > 0 else 'ahead of the local clock'}",
+            expected=f"at most {MAX_CLOCK_SKEW} s",
+            remedy="synchronize the system clock, or check that the chain is producing blocks",
+        )
+    return f"within {abs(behind):.0f} s of the latest block"
+
+
+async def check_network(listen: str, bootstrap: list[str]) -> list[Finding]:
+    """Check that the listen port is available, then check connectivity."""
+    try:
+        start = [PeerAddress.parse(text) for text in bootstrap]
+        host, port = parse_listen(listen or default_listen_address(address.host for address in start))
+        async with PeerNode.start(Identity.generate(), host, port, options=PeerOptions(client_mode=True)) as node:
+            assert node.address is not None
+            port_found = Finding("port", f"{node.address.host} port {node.address.port} is available")
+            return [port_found, *await _check_peers(node, start)]
+    except HydraError as error:
+        return [Finding("port", "", str(error))]
+
+
+async def _check_peers(node: PeerNode, start: list[PeerAddress]) -> list[Finding]:
+    """Check that the bootstrap peers respond and can dial this node back."""
+    if not start:
+        return [Finding("peers", "no bootstrap peers configured or announced on chain: this node would be the first")]
+    answers = await asyncio.gather(*(node.request_dial_back(address) for address in start), return_exceptions=True)
+    seen = [answer for answer in answers if isinstance(answer, DialBackResult)]
+    failures = [str(answer) for answer in answers if isinstance(answer, PeerError)]
+    found = f"{len(seen)} of {len(start)} responded"
+    if not seen:
+        return [Finding("peers", found, "; ".join(failures))]
+    found = "; ".join([found, *failures])
+    assert node.address is not None
+    if ip_address(node.address.host).is_loopback:
+        return [Finding("peers", found), Finding("reachable", "from this machine only; see --listen")]
+    reached = [answer.host for answer in seen if not answer.failure]
+    if reached:
+        return [Finding("peers", found), Finding("reachable", f"directly at {reached[0]} port {node.address.port}")]
+    pairs = zip(start, answers, strict=True)
+    relays = [address for address, answer in pairs if isinstance(answer, DialBackResult) and answer.relays]
+    return [Finding("peers", found), await _check_relays(node, relays, seen[0].failure)]
+
+
+async def _check_relays(node: PeerNode, relays: list[PeerAddress], direct_failure: str) -> Finding:
+    """Check that a second node can connect to an undialable one through a relay."""
+    assert node.address is not None
+    remedy = f"forward port {node.address.port} (TCP and UDP) in your router and firewall, and keep it with --listen"
+    failure = "no peer offers to relay"
+    async with PeerNode.start(Identity.generate(), node.host, options=PeerOptions(client_mode=True)) as caller:
+        for relay in relays:
+            try:
+                await caller.connect(relay.circuit_to(node.peer_id))
+            except PeerError as error:
+                failure = error.what
+            else:
+                return Finding("reachable", f"through the relay {relay}; to be reached directly, {remedy}")
+    problem = f"{direct_failure}, and {failure}; {remedy}, or add a peer that relays with --bootstrap"
+    return Finding("reachable", "not at all", problem)
