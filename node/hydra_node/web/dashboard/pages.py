@@ -4,6 +4,7 @@ from typing import Any
 
 from hydra_node.chain.contracts.lifecycle import end_reason
 from hydra_node.chain.contracts.phases import phase_of
+from hydra_node.client.submissions import submission_status
 from hydra_node.errors import printable
 from hydra_node.protocol.campaigns.coverage import campaign_coverage
 from hydra_node.protocol.campaigns.documents import download_policy, download_scores, policy_source
@@ -90,6 +91,6 @@ def _submission(view: ChainView, key: int) -> dict[str, Any]:
     return {
         "contributor": view.name(submission.contributor),
         "account": submission.contributor,
-        "state": submission.state.name.lower(),
+        "state": submission_status(view.projection, key, view.now),
         "items": submission.item_count,
     }

@@ -4,16 +4,16 @@ import math
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
-from enum import StrEnum
 from itertools import pairwise
-from typing import Any, NamedTuple
+from typing import Any
 
+from hydra_node import events
 from hydra_node.allreduce.core.record import StepRecord
 from hydra_node.chain.bindings.events import Accused
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.protocol.campaigns.documents import FETCH_TIMEOUT
 from hydra_node.protocol.curves import StepMetrics
-from hydra_node.protocol.jobs.accusation_outcome import outcome_of
+from hydra_node.protocol.jobs.accusation_outcome import AccusationOutcome, outcome_of
 from hydra_node.protocol.jobs.admission import enrollment
 from hydra_node.protocol.jobs.head import Certification, head_of
 from hydra_node.protocol.jobs.segments import fetch_segment
@@ -26,19 +26,8 @@ MAX_MARKS = 20
 """Of the latest departures, restarts and accusations, each."""
 
 
-class MarkKind(StrEnum):
-    AUDIT = "audit"
-    DEPARTURE = "departure"
-    ACCUSATION = "accusation"
-    RESTART = "restart"
-
-
-class Mark(NamedTuple):
-    """Something that happened when `step` steps were done."""
-
-    step: int
-    kind: MarkKind
-    text: str
+Mark = tuple[int, events.Event]
+"""The number of steps that were done when something happened, and its event."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -114,16 +103,16 @@ def timeline(view: ChainView, number: int, segments: Sequence[SegmentSummary], i
     if segments:
         edges.append(segments[-1].end)
     marks = [
-        *(Mark(each.end, MarkKind.AUDIT, "Validators certified the steps up to here") for each in segments),
+        *((each.end, events.Progress("Validators certified the steps up to here", each.end)) for each in segments),
         *list(_departures(spans, names))[-MAX_MARKS:],
         *_accusations(view, number),
         *list(_restarts(view, number))[-MAX_MARKS:],
     ]
-    marks.sort(key=lambda mark: mark.step)
+    marks.sort(key=lambda mark: mark[0])
     return {
         "edges": [step * inner_steps for step in edges],
         "bands": _bands(spans, names),
-        "marks": [{"step": mark.step * inner_steps, "kind": mark.kind, "text": mark.text} for mark in marks],
+        "marks": [{"step": step * inner_steps, "kind": event.kind, "text": event.message} for step, event in marks],
     }
 
 
@@ -152,19 +141,25 @@ def _departures(spans: Sequence[Span], names: Mapping[str, str]) -> Iterator[Mar
     for span, following in pairwise(spans):
         for peer, step in span.last_seen.items():
             if peer in names and peer not in following.last_seen:
-                yield Mark(step, MarkKind.DEPARTURE, f"{names[peer]} left")
+                yield step, events.Notice(f"{names[peer]} left", events.Topic.LEFT)
 
 
 def _accusations(view: ChainView, number: int) -> Iterator[Mark]:
     history = view.history
     for accused in history.find(Accused, job_id=number)[-MAX_MARKS:]:
-        text = f"An accusation by {view.name(accused.accuser)} {outcome_of(history, accused)}"
-        yield Mark(head_of(history, number, before=accused).step, MarkKind.ACCUSATION, text)
+        step = head_of(history, number, before=accused).step
+        outcome = outcome_of(history, accused)
+        text = f"An accusation by {view.name(accused.accuser)} {outcome}"
+        if outcome is AccusationOutcome.OPEN:
+            yield step, events.Accused(text, accused.number, accused.cid, accused.bond)
+        else:
+            yield step, events.Judged(text, accused.number, outcome.name.lower())
 
 
 def _restarts(view: ChainView, number: int) -> Iterator[Mark]:
-    for restart in head_of(view.history, number).restarts[1:]:  # the first attempt is the start
+    restarts = head_of(view.history, number).restarts[1:]  # the first attempt is the start
+    for attempt, restart in enumerate(restarts, start=2):
         text = "Validators restarted the training"
         if restart.attempt.expelled:
             text += " and expelled " + ", ".join(map(view.name, restart.attempt.expelled))
-        yield Mark(restart.step, MarkKind.RESTART, text)
+        yield restart.step, events.Attempt(text, attempt, restart.step)

@@ -78,6 +78,7 @@ def test_restarts_and_accusations_are_listed() -> None:
         (100, "An accusation by 0xbbbb…bbbb was dismissed, and its bond burned"),
         (100, "Validators restarted the training and expelled ada"),
     ]
+    assert [mark["kind"] for mark in page["timeline"]["marks"]] == ["accused", "judged", "attempt"]
 
 
 def test_a_titled_job_with_local_steps_and_no_accuracy() -> None:

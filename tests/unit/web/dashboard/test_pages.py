@@ -100,6 +100,12 @@ def test_job_phase(changed: dict[str, Any], stage: Stage, label: str) -> None:
     assert label.startswith(pages.overview(seen)["jobs"][0]["phase"])
 
 
+def test_a_submission_has_the_state_that_the_api_reports() -> None:
+    view = snapshot(now=200)
+    view.projection.submissions[7] = SubmissionSummary(1, ADA, SubmissionState.COMMITTED, 0)
+    assert pages.job_page(view, 1)["submissions"][0]["state"] == "missed"
+
+
 def test_pages_serialize_amounts_as_strings() -> None:
     # JavaScript numbers lose precision above 2^53, so amounts must be strings.
     for page in (pages.overview, lambda view: pages.job_page(view, 1)):

@@ -35,7 +35,7 @@ def test_a_crashed_trainer_leaves_its_share_to_the_others() -> None:
     found = plot([impostor, *joined(ADA, ada), *joined(BOB, bob)], steps, inner_steps=5)
     assert found["edges"] == [0, 5, 10]
     assert found["bands"] == [{"name": "ada", "shares": [0.75, 0]}, {"name": "0xbbbb…bbbb", "shares": [0.25, 1]}]
-    assert [(mark["step"], mark["kind"]) for mark in found["marks"]] == [(5, "departure"), (10, "audit")]
+    assert [(mark["step"], mark["kind"]) for mark in found["marks"]] == [(5, "left"), (10, "progress")]
     assert found["marks"][0]["text"] == "ada left"
 
 

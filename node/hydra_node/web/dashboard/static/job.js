@@ -177,7 +177,7 @@ function submissions(page) {
     ["Items", (row) => (row.items ? count(row.items) : ""), "number"],
     ["Accepted", (row) => (row.accepted === undefined ? "" : count(row.accepted)), "number"],
     ["Reward", (row) => row.reward_wei && amount(row.reward_wei), "number"],
-    ["Notes", (row) => row.why || (row.state === "revealed" ? "" : row.state)],
+    ["Notes", (row) => row.why || (["revealed", "scored"].includes(row.state) ? "" : row.state)],
   ];
   return panel(
     "Submissions",

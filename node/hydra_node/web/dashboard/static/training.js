@@ -4,7 +4,8 @@ import { h, nothing, panel, tile } from "./dom.js";
 import { amount, count, percent, short, until, when } from "./format.js";
 import { linePlot, sharePlot } from "./plot.js";
 
-const SYMBOLS = { audit: "✓", departure: "↓", restart: "↻", accusation: "!" };
+// By the kinds of the events in `hydra_node.events`.
+const SYMBOLS = { progress: "✓", left: "↓", attempt: "↻", accused: "!", judged: "!" };
 
 export const progressBar = (value, max, label) => h("progress", { value, max, "aria-label": label });
 
@@ -74,18 +75,18 @@ const symbol = (kind) => h("span", { class: `symbol ${kind}`, "aria-hidden": "tr
 function flags(marks) {
   return [...new Set(marks.map((mark) => mark.step))].map((step) => {
     const here = marks.filter((mark) => mark.step === step);
-    const incidents = [...new Set(here.map((mark) => mark.kind))].filter((kind) => kind !== "audit");
+    const incidents = [...new Set(here.map((mark) => mark.kind))].filter((kind) => kind !== "progress");
     const title = [`Step ${count(step)}`, ...here.map((mark) => mark.text)].join("\n");
-    if (!incidents.length) return { step, element: h("div", { class: "flag", title }, symbol("audit")) };
+    if (!incidents.length) return { step, element: h("div", { class: "flag", title }, symbol("progress")) };
     return { step, element: h("div", { class: "flag incident", title }, incidents.map(symbol)) };
   });
 }
 
 export function shares({ timeline: { edges, bands, marks }, segments, progress: { steps } }) {
   if (!segments.certified) return null;
-  const incidents = marks.filter((mark) => mark.kind !== "audit");
+  const incidents = marks.filter((mark) => mark.kind !== "progress");
   const key = [
-    h("li", {}, symbol("audit"), "Certified"),
+    h("li", {}, symbol("progress"), "Certified"),
     incidents.map((mark) => h("li", {}, symbol(mark.kind), `Step ${count(mark.step)}: ${mark.text}`)),
   ];
   return panel(
