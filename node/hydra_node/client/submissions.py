@@ -5,6 +5,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from hydra_node.chain.amounts import pluralize
+from hydra_node.chain.bindings.events import Revealed
 from hydra_node.chain.contracts.actions import max_submission_fee
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.projection import Projection, project_events
@@ -12,15 +13,23 @@ from hydra_node.chain.enums import SubmissionState
 from hydra_node.chain.rpc.clock import chain_time
 from hydra_node.client import background
 from hydra_node.client.account import require_tokens
+from hydra_node.client.datasets import Dataset
 from hydra_node.client.escrow import Handle
 from hydra_node.client.node import Node
 from hydra_node.client.session import Session
+from hydra_node.datasets.campaign_manifest import Manifest, ManifestEntry, save
+from hydra_node.datasets.items import Schema
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.datasets.readers.table import open_table
+from hydra_node.errors import HydraError
 from hydra_node.events import Forgotten, Listener, Scored
+from hydra_node.ipfs.ipld.cid import Cid
+from hydra_node.ipfs.kubo.client import IpfsClient
+from hydra_node.protocol.campaigns.documents import download_policy, download_scores, policy_source
 from hydra_node.protocol.campaigns.policy import CampaignPolicy
 from hydra_node.protocol.campaigns.reading import to_items
 from hydra_node.protocol.campaigns.scores import submission_bit
+from hydra_node.protocol.claims import final_result
 from hydra_node.roles.contributor.commitment import PreparedSubmission, prepare_items
 from hydra_node.roles.contributor.submit import Submitter, forget_submission
 
@@ -69,11 +78,50 @@ class Submission(Handle[Scored]):
         text = f"submission {self.number} revoked; local keys deleted: {count}"
         self._session.report(Forgotten(text, count, submission=self.number))
 
+    def export(self, out: str | Path) -> int:
+        """Wait for the score, save the accepted items as `Dataset.export` does, and return their number.
+
+        Raises:
+            HydraError: No item was accepted.
+        """
+        score = self.wait()
+        if not score.accepted:
+            raise HydraError(f"submission {self.number} has nothing to export: {score}", expected="an accepted item")
+        client = self._session.signer
+
+        async def store(_report: Listener) -> Cid:
+            async with Node(self._session).guest(client) as host:
+                return await asyncio.to_thread(_store_accepted, client, host.ipfs, self.number)
+
+        return Dataset(self._session, str(self._session.run(store))).export(out)
+
     async def _follow(self, report: Listener) -> Scored:
         client, node = self._session.signer, Node(self._session)
         campaign = (await asyncio.to_thread(self.status)).campaign
         async with node.shared(client, campaign) as host:
             return await Submitter(host, client, node.secrets(), campaign, report).resume(self.number)
+
+
+def _store_accepted(client: ChainClient, ipfs: IpfsClient, number: int) -> Cid:
+    """Store a scored submission's accepted items as a dataset. The campaign's would fetch everybody's data."""
+    (revealed,) = client.history.find(Revealed, submission_id=number)
+    result = final_result(client.history, revealed.job_id)
+    assert result is not None
+    policy = download_policy(ipfs, *policy_source(client.history, revealed.job_id))
+    scores = download_scores(ipfs, result.evidence_cid)
+    own = scores.of(number)
+    entry = ManifestEntry(
+        submission=number,
+        contributor=revealed.contributor,
+        payload=Cid.parse(revealed.cid),
+        licence_hash=revealed.licence_hash,
+        consent_hash=revealed.consent_hash,
+        accepted=own.accepted,
+        scores=tuple(own.buckets[index] for index in own.accepted),
+    )
+    schema, columns = Schema.of(policy.item_schema), policy.item_schema.typed_columns()
+    licence = " OR ".join(policy.licences)
+    return save(ipfs, Manifest(schema=schema, columns=columns, licence=licence, rule=scores.rule, entries=(entry,)))
 
 
 def submit(

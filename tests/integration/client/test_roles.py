@@ -83,6 +83,8 @@ def test_one_script_plays_every_role(homes: list[Path], tmp_path: Path) -> None:
         accepted = campaign.export(tmp_path / "bought.parquet")  # only the background node can have revealed it
         score = ada.submission(number).wait()
         assert score.accepted == accepted > 150 and ada.balance().tokens_wei > 1000 * HYDRA
+        assert ada.submission(number).export(tmp_path / "sold.parquet") == accepted
+        assert (tmp_path / "sold.parquet").read_bytes() == (tmp_path / "bought.parquet").read_bytes()
 
         training = TrainingOptions(steps=20, lr=0.01, min_trainers=1)
         job = sponsor.create_job(JobRequest(model="mlp", data=campaign, reward=100, training=training))
