@@ -7,13 +7,14 @@ wallet.
 
 import ctypes
 import os
+import signal
 import sys
+from collections.abc import Sequence
 from pathlib import Path
 
 CHECKOUT = Path(__file__).resolve().parents[3]
 """The repository's root, if Hydra runs from one. Its tools are looked up here, never from the current directory."""
 _PR_SET_PDEATHSIG = 1
-_prctl = ctypes.CDLL(None).prctl if sys.platform == "linux" else None  # looking it up after a fork could deadlock
 
 
 def python_command(*arguments: str) -> list[str]:
@@ -32,7 +33,22 @@ def protect_descendants() -> None:
     os.environ["NODEFAULTCURRENTDIRECTORYINEXEPATH"] = "1"
 
 
-def end_with_parent(signal: int) -> None:
-    """Have Linux send this process a signal when its parent dies, even by SIGKILL. Does nothing elsewhere."""
-    if _prctl is not None:
-        _prctl(_PR_SET_PDEATHSIG, signal)
+def end_with_parent(parent: int, number: int) -> None:
+    """Have Linux send this process a signal when the process `parent` dies, even by SIGKILL. Only for Linux."""
+    ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, number)
+    if os.getppid() != parent:  # it ended before that call
+        sys.exit(1)
+
+
+def tied_to_parent(command: Sequence[str]) -> list[str]:
+    """Return a command line that runs `command`, which Linux terminates when the thread that started it ends.
+
+    Only the child itself can ask for that. In `preexec_fn`, it could deadlock on a lock that another thread held at the
+    fork. So a new interpreter runs this file, asks, and becomes the command.
+    """
+    return python_command("-S", __file__, str(os.getpid()), *command)
+
+
+if __name__ == "__main__":
+    end_with_parent(int(sys.argv[1]), signal.SIGTERM)
+    os.execvp(sys.argv[2], sys.argv[2:])  # noqa: S606  this project's own commands, no shell

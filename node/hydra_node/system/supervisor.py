@@ -19,7 +19,6 @@ import sys
 import time
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
-from functools import partial
 from pathlib import Path
 from typing import Any, BinaryIO, Generic, TypeVar
 
@@ -28,7 +27,7 @@ import psutil
 
 from hydra_node.errors import HydraError
 from hydra_node.system.filesystem import private_directory, write_private
-from hydra_node.system.processes import end_with_parent
+from hydra_node.system.processes import tied_to_parent
 
 T = TypeVar("T")
 Event = Mapping[str, Any]
@@ -233,7 +232,8 @@ def start(
         output: A separate file for its standard output, which holds the events.
         outlives: If false, Linux terminates it when the calling thread ends, even if this process is killed.
     """
-    ends_with_us = sys.platform == "linux" and not outlives
+    if sys.platform == "linux" and not outlives:
+        command = tied_to_parent(command)
     with _open_log(log) as errors, _open_log(output or log) as events:
         # Earlier runs have written to these files, and their events must not be taken for this one's.
         new_errors, new_events = _Lines(log, errors.tell()), _Lines(output or log, events.tell())
@@ -245,8 +245,6 @@ def start(
             stderr=errors if output else subprocess.STDOUT,
             start_new_session=True,
             creationflags=_DETACHED_ON_WINDOWS if sys.platform == "win32" and outlives else 0,
-            # Only the child itself can ask the kernel for a signal at the death of its parent.
-            preexec_fn=partial(end_with_parent, signal.SIGTERM) if ends_with_us else None,  # noqa: PLW1509
         )
     assert process.stdin is not None
     with contextlib.suppress(BrokenPipeError), process.stdin as pipe:  # an early exit is reported by the wait

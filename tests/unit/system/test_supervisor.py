@@ -1,6 +1,7 @@
 """The supervisor with real, small processes."""
 
 import stat
+import sys
 from pathlib import Path
 
 import psutil
@@ -89,3 +90,23 @@ def test_a_process_that_is_not_ready_in_time_is_stopped(tmp_path: Path) -> None:
     with pytest.raises(ProcessFailedError, match="not ready within"):
         child.wait_for_event("goodbye", 0.1)
     assert not child.identity.running
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux signals the death of a parent")
+def test_a_process_ends_with_its_killed_starter_and_no_code_runs_in_the_fork(tmp_path: Path) -> None:
+    code = f"""
+from pathlib import Path
+from hydra_node.system import supervisor
+os.register_at_fork(after_in_child=lambda: os._exit(1))  # stands for a lock that another thread holds
+command = ["sh", "-c", "echo '{{\\"event\\": \\"hello\\"}}'; exec sleep 600"]
+child = supervisor.start("it", command, Path({str(tmp_path / "inner")!r}), outlives=False)
+child.wait_for_event("hello", {SECONDS})
+say(pid=child.identity.pid)
+time.sleep(600)
+"""
+    starter = supervisor.start("the starter", python_command("-c", PRELUDE + code), tmp_path / "log")
+    pid = starter.wait_for_event("hello", SECONDS)["pid"]
+    assert alive(pid)
+    starter.process.kill()
+    starter.process.wait(SECONDS)
+    assert supervisor.poll(lambda: not alive(pid), SECONDS)

@@ -39,9 +39,7 @@ def _confine(parent: int) -> None:
     if sys.platform == "linux":
         import resource
 
-        end_with_parent(signal.SIGKILL)
-        if os.getppid() != parent:  # it ended before that call
-            sys.exit(1)
+        end_with_parent(parent, signal.SIGKILL)
         resource.setrlimit(resource.RLIMIT_CORE, (0, 0))  # dumps would fill the disk, and may hold sealed data
         with contextlib.suppress(OSError):  # some containers forbid it; the parent's limit still applies
             Path("/proc/self/oom_score_adj").write_text("1000", encoding="ascii")
