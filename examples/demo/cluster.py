@@ -205,7 +205,7 @@ class Cluster(Supervisor):
         if chains.parse_kind(chain) is None:
             return chain
         command = chains.command(chains.ChainSpec(chain, data=private_directory(self.folder / "chain")))
-        await self.launch("chain", command.arguments)
+        await self.launch("chain", command.arguments, command.environment)
         await self.until(lambda: chains.probe_chain_id(command.rpc_url), "the chain's first response")
         return command.rpc_url
 

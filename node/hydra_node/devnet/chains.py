@@ -31,6 +31,7 @@ from hydra_node.system.filesystem import private_directory
 from hydra_node.system.processes import CHECKOUT, python_command
 
 DEV_MNEMONIC = "test test test test test test test test test test test junk"
+MNEMONIC_VARIABLE = "DEVNET_MNEMONIC"
 DEV_ACCOUNTS = 10
 DEV_ETHER = 1_000_000
 CHAIN_ID = 1337
@@ -65,7 +66,8 @@ class PortTakenError(ChainFailedError):
 class ChainSpec:
     """Launch options. `kind` is a key of PROGRAMS, `port` 0 picks a free port, and without `data` nothing persists.
 
-    The mnemonic is visible on the command line, so it must never control real funds.
+    The default mnemonic is public, but a devnet's own is a secret. It is passed in the environment, which other users
+    of the machine cannot read. Anvil takes it only on the command line, so it must never control real funds.
     """
 
     kind: str
@@ -78,9 +80,10 @@ class ChainSpec:
 
 @dataclass(frozen=True, slots=True)
 class ChainCommand:
-    """A chain's command line and the URL it will listen on."""
+    """A chain's command line, the variables to add to its environment, and the URL it will listen on."""
 
     arguments: tuple[str, ...]
+    environment: dict[str, str] = field(repr=False)
     rpc_url: str
 
 
@@ -125,7 +128,8 @@ def parse_kind(text: str) -> str | None:
 def command(spec: ChainSpec) -> ChainCommand:
     """Choose a port and build the chain's command line. Raises ChainNotInstalledError."""
     port = spec.port or free_port()
-    return ChainCommand(tuple(PROGRAMS[spec.kind](spec, str(port))), f"http://127.0.0.1:{port}")
+    arguments = tuple(PROGRAMS[spec.kind](spec, str(port)))
+    return ChainCommand(arguments, {MNEMONIC_VARIABLE: spec.mnemonic}, f"http://127.0.0.1:{port}")
 
 
 def launch(spec: ChainSpec, log: Path) -> LocalChain:
@@ -137,7 +141,7 @@ def launch(spec: ChainSpec, log: Path) -> LocalChain:
         private_directory(spec.data)
     url = invocation.rpc_url
     port = urlsplit(url).port or 0
-    child = supervisor.start("the chain", invocation.arguments, log)
+    child = supervisor.start("the chain", invocation.arguments, log, environment=os.environ | invocation.environment)
     try:
         child.wait_until_ready(lambda: _listens(child.process.pid, port) and probe_chain_id(url), START_SECONDS)
     except supervisor.ProcessFailedError as error:
@@ -190,7 +194,7 @@ def _listens(pid: int, port: int) -> bool:
 
 
 def _embedded(spec: ChainSpec, port: str) -> Iterator[str]:
-    yield from python_command("-m", "hydra_node.devnet.embedded", "--port", port, "--mnemonic", spec.mnemonic)
+    yield from python_command("-m", "hydra_node.devnet.embedded", "--port", port)
     yield from ("--block-time", str(spec.block_time), "--chain-id", str(spec.chain_id))
     if spec.data is not None:
         yield from ("--data", str(spec.data))
@@ -200,7 +204,7 @@ def _ganache(spec: ChainSpec, port: str) -> Iterator[str]:
     options = {
         "chain": {"chainId": spec.chain_id, "networkId": spec.chain_id, "hardfork": "london"},
         "miner": {"blockTime": 0, "blockGasLimit": GAS_LIMIT, "callGasLimit": GAS_LIMIT},
-        "wallet": {"mnemonic": spec.mnemonic, "totalAccounts": DEV_ACCOUNTS, "defaultBalance": DEV_ETHER},
+        "wallet": {"totalAccounts": DEV_ACCOUNTS, "defaultBalance": DEV_ETHER},
         "logging": {"quiet": True},
         "database": {} if spec.data is None else {"dbPath": str(spec.data)},
     }

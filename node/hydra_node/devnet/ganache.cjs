@@ -1,7 +1,7 @@
 // Runs Ganache 7.9.2, which is archived, with workarounds for two of its bugs. With a block time, it never mines some
 // of an account's pipelined transactions. So it mines each on arrival, and a heartbeat makes chain time pass.
 //
-//     node ganache.cjs PACKAGE_DIRECTORY PORT BLOCK_SECONDS OPTIONS_AS_JSON
+//     DEVNET_MNEMONIC=WORDS node ganache.cjs PACKAGE_DIRECTORY PORT BLOCK_SECONDS OPTIONS_AS_JSON
 "use strict";
 
 const { setTimeout: sleep } = require("node:timers/promises");
@@ -11,7 +11,9 @@ const NONCE_GAP_MILLISECONDS = 2000;
 const MAX_WAIT_MILLISECONDS = 60_000;
 
 const [directory, port, blockSeconds, options] = process.argv.slice(2);
-const server = require(directory).server(JSON.parse(options));
+const settings = JSON.parse(options);
+settings.wallet.mnemonic = process.env.DEVNET_MNEMONIC;
+const server = require(directory).server(settings);
 const provider = server.provider;
 
 // A gas estimate runs its call many times on the live state. If a block is mined meanwhile and makes the call fail, it

@@ -9,6 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any, ClassVar
 
+import psutil
 import pytest
 import requests
 
@@ -47,6 +48,14 @@ def started(kind: str, directory: Path, block_time: int = 0) -> LocalChain:
         return launch(ChainSpec(chosen, block_time=block_time), directory / "chain.log")
     except ChainNotInstalledError as error:
         pytest.skip(str(error))
+
+
+@pytest.mark.parametrize("kind", ["embedded", "ganache"])
+def test_other_users_cannot_read_the_mnemonic(kind: str, tmp_path: Path) -> None:
+    words = "abandon " * 11 + "about"
+    with launch(ChainSpec(kind, mnemonic=words), tmp_path / "chain.log") as chain:
+        assert "abandon" not in " ".join(psutil.Process(chain.child.process.pid).cmdline())
+        assert Rpc(chain.rpc_url).w3.eth.get_balance(Wallet.from_key(chain.deployer_key()).address) > 0
 
 
 @pytest.mark.parametrize("kind", BACKENDS)

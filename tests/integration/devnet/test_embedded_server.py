@@ -311,9 +311,11 @@ def test_graceful_shutdown(tmp_path: Path) -> None:
             assert running.log.read_text() == ""
 
 
-def refused(*options: str) -> str:
+def refused(*options: str, mnemonic: str = DEV_MNEMONIC) -> str:
+    chain = command(ChainSpec("embedded", mnemonic=mnemonic))
+    environment = os.environ | chain.environment
     done = subprocess.run(
-        [*command(ChainSpec("embedded")).arguments, *options], capture_output=True, text=True, timeout=60, check=False
+        [*chain.arguments, *options], env=environment, capture_output=True, text=True, timeout=60, check=False
     )
     assert done.returncode == 2
     assert done.stdout == ""
@@ -329,7 +331,7 @@ def test_startup_errors_print_one_line_and_exit_2(tmp_path: Path, server: Server
     assert "already in use" in taken
     other = refused("--data", str(data), "--chain-id", "5")
     assert "chain id 5" in other
-    words = refused("--mnemonic", "not a phrase")
+    words = refused(mnemonic="not a phrase")
     assert "mnemonic" in words
     for message in (locked, taken, other, words):
         assert len(message.strip().splitlines()) == 1

@@ -3,6 +3,7 @@
 import argparse
 import asyncio
 import contextlib
+import os
 import signal
 import sys
 import time
@@ -12,7 +13,7 @@ from aiohttp import web
 from eth_utils.address import to_canonical_address
 
 from hydra_node.devnet import jsonrpc
-from hydra_node.devnet.chains import DEV_ACCOUNTS, DEV_ETHER
+from hydra_node.devnet.chains import DEV_ACCOUNTS, DEV_ETHER, MNEMONIC_VARIABLE
 from hydra_node.devnet.embedded.accounts import dev_accounts
 from hydra_node.devnet.embedded.api import EthApi
 from hydra_node.devnet.embedded.evm import EvmChain
@@ -27,11 +28,10 @@ def main() -> int:
     parser.add_argument("--port", type=int, required=True)
     parser.add_argument("--block-time", type=int, required=True)
     parser.add_argument("--chain-id", type=int, required=True)
-    parser.add_argument("--mnemonic", required=True)
     parser.add_argument("--data", type=Path)
     options = parser.parse_args()
     try:
-        accounts = dev_accounts(options.mnemonic, DEV_ACCOUNTS)
+        accounts = dev_accounts(os.environ[MNEMONIC_VARIABLE], DEV_ACCOUNTS)
         balances = {to_canonical_address(account.address): DEV_ETHER * 10**18 for account in accounts}
         with contextlib.closing(ChainDatabase.open(options.data)) as database:
             chain = EvmChain.open(database, options.chain_id, int(time.time()), balances)
