@@ -1,7 +1,6 @@
 """Known peer addresses and their persistence across restarts."""
 
 import logging
-import os
 from collections import OrderedDict
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
@@ -13,6 +12,7 @@ import msgspec
 from hydra_node.p2p.address import PeerAddress
 from hydra_node.p2p.errors import InvalidAddressError
 from hydra_node.p2p.identity import PeerId
+from hydra_node.system.filesystem import write_private
 
 log = logging.getLogger(__name__)
 
@@ -81,14 +81,9 @@ def read_state(path: Path, kind: type[T]) -> T | None:
 def save_state(path: Path, value: object) -> None:
     """Replace a JSON file atomically, if its content changes. A node can run without it, so a failure only warns."""
     content = msgspec.json.encode(value)
-    temporary = path.with_name(f".{path.name}.new")  # a fixed name, so that crashes leave at most one
     try:
         if path.exists() and path.read_bytes() == content:
             return
-        with temporary.open("wb") as file:
-            file.write(content)
-            file.flush()
-            os.fsync(file.fileno())
-        temporary.replace(path)
+        write_private(path, content)  # under a temporary name of its own, because a node's guests share their files
     except OSError as error:
         log.warning("cannot save %s: %s", path, error)

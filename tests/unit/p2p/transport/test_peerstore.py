@@ -52,6 +52,19 @@ def test_interrupted_write_keeps_old_file_and_leaks_no_temp_files(tmp_path: Path
     assert [(each.name, read_state(each, str)) for each in tmp_path.iterdir()] == [("dht.json", "newer")]
 
 
+def test_two_guests_can_save_one_file_at_once(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    path = tmp_path / "peers.json"
+    waiting = ["second"]
+
+    def save_meanwhile(_descriptor: int) -> None:
+        if waiting:
+            save_state(path, waiting.pop())
+
+    with patch("os.fsync", save_meanwhile):
+        save_state(path, "first")
+    assert (read_state(path, str), caplog.text) == ("first", "")
+
+
 def test_corrupt_file_is_ignored(tmp_path: Path) -> None:
     path = tmp_path / "dht.json"
     path.write_text("{", encoding="utf-8")
