@@ -9,6 +9,7 @@ from hydra_node.chain.bindings.structs import CampaignTerms
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.client import reference
 from hydra_node.client.account import positive_amount, require_tokens
+from hydra_node.client.arguments import require_type
 from hydra_node.client.escrow import follow, request_key, resume, resume_opening
 from hydra_node.client.node import Node
 from hydra_node.client.requests import CampaignRequest
@@ -29,6 +30,7 @@ from hydra_node.roles.sponsor.funding import Sponsor
 
 def open_campaign(session: Session, request: CampaignRequest, *, wait: bool) -> int:
     """Open a campaign unless an equal request has, `follow` it, and return its number."""
+    require_type("request", request, CampaignRequest)
     with open_table(request.reference, request.columns, session.note) as table:
         policy = CampaignPolicy.from_fields(
             title=request.title,

@@ -5,6 +5,7 @@ Each method imports what it needs, so that reading a balance does not wait for t
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
@@ -14,6 +15,7 @@ from hydra_node.chain.enums import Kind
 from hydra_node.chain.wallet.password import Password
 from hydra_node.client import account, listing
 from hydra_node.client.account import Amount, Balance, parse_role
+from hydra_node.client.arguments import require_type
 from hydra_node.client.config import Config
 from hydra_node.client.listing import NoSuchJobError, Summary
 from hydra_node.client.node import Node
@@ -35,6 +37,11 @@ if TYPE_CHECKING:
     from hydra_node.devnet.network import Devnet
 
 RoleName = Literal["trainer", "validator"]
+
+# Without any handler, Python prints warnings to stderr. This is not in the package's `__init__`, because a `Swarm` and
+# the devnet's processes have no events, and rely on that.
+for _package in ("hydra_node", "hydra_validator"):
+    logging.getLogger(_package).addHandler(logging.NullHandler())
 
 
 class Client:
@@ -63,6 +70,7 @@ class Client:
         on_event: Listener = lambda _event: None,
         confirm: Callable[[str], bool] = lambda _question: True,
     ) -> None:
+        require_type("config", config, Config | None)
         hidden = None if password is None else Password(password)
         self.session = Session(config or Config.load(), on_event, confirm, hidden)
 
@@ -207,6 +215,7 @@ class Client:
         from hydra_node.roles.trainer.availability import Availability, TimeRange
         from hydra_node.roles.trainer.options import TrainerOptions
 
+        require_type("job", job, int | None)
         if threads < 1 or not 0 < cpu_limit <= 1:
             raise InvalidOptionError(
                 "invalid CPU limits", expected="at least 1 thread, and a cpu_limit above 0, up to 1"

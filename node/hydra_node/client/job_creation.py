@@ -21,6 +21,7 @@ from hydra_node.chain.contracts.phases import current_phase
 from hydra_node.chain.enums import Kind
 from hydra_node.chain.finality import LOCAL_CHAINS
 from hydra_node.client.account import require_tokens
+from hydra_node.client.arguments import require_type
 from hydra_node.client.campaigns import Campaign
 from hydra_node.client.datasets import Dataset
 from hydra_node.client.escrow import follow, request_key, resume, resume_opening
@@ -111,6 +112,7 @@ class JobCreation:
     def _check_request(self) -> None:
         """Raise a HydraError for options that are invalid or would have no effect."""
         request = self.request
+        require_type("request", request, JobRequest)
         training = request.training
         check_overrides(request.spec)
         training.reject_overridden(request.spec)

@@ -11,6 +11,7 @@ from hydra_node.chain.contracts.phases import phase_of
 from hydra_node.chain.contracts.projection import project_events
 from hydra_node.chain.enums import Kind
 from hydra_node.chain.rpc.clock import chain_time
+from hydra_node.client.arguments import require_type
 from hydra_node.client.node import Node
 from hydra_node.client.session import Session
 from hydra_node.errors import HydraError
@@ -43,6 +44,7 @@ class Summary:
 
 def require_job(client: ChainClient, number: int, kind: Kind) -> None:
     """Raise NoSuchJobError unless `number` is the ID of a job of this kind."""
+    require_type("number", number, int)
     if not 1 <= number <= client.escrow.job_count() or client.escrow.job(number).kind != kind:
         noun = NOUN[kind]
         raise NoSuchJobError(f"{noun} {number} not found on this chain", remedy=f"see: hydra-node {noun} list")

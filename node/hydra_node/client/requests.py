@@ -1,13 +1,12 @@
 """What a sponsor asks for. A request is also its own idempotency key: an equal one finds the job that it has opened."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal
 
 from hydra_node.client.account import Amount
+from hydra_node.client.arguments import check_fields
 from hydra_node.client.quote import PaymentOptions
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.roles.sponsor.options import TrainingOptions
@@ -52,11 +51,11 @@ class JobRequest:
         request_id: A new name opens a second job for an otherwise equal request.
     """
 
-    model: str | Path | nn.Module
-    data: str | Path | Campaign | Dataset | Data
+    model: "str | Path | nn.Module"
+    data: "str | Path | Campaign | Dataset | Data"
     reward: Amount = ""
     title: str = ""
-    loss: Loss | None = None
+    loss: "Loss | None" = None
     padding: Mapping[str, int] = field(default_factory=dict)
     columns: ReadOptions = field(default_factory=ReadOptions)
     license_name: str = "none"
@@ -66,6 +65,9 @@ class JobRequest:
     spec: Mapping[str, Any] = field(default_factory=dict)
     payment: PaymentOptions = field(default_factory=PaymentOptions)
     request_id: str = ""
+
+    def __post_init__(self) -> None:
+        check_fields(self)
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -122,3 +124,6 @@ class CampaignRequest:
     window: int | None = None
     validator_fee: Amount = ""
     request_id: str = ""
+
+    def __post_init__(self) -> None:
+        check_fields(self)
