@@ -36,6 +36,7 @@ from hydra_node.roles.sponsor.splitting import EncodedRow, fingerprint, split_ro
 
 MAX_FEATURES = MAX_ROW_BYTES // 8
 _READ_VALUES = 1 << 20
+_OUTPUT_SCALE = 0.1
 
 
 def build(network: SmallModel, shape: tuple[int, ...], classes: int) -> nn.Module:
@@ -48,6 +49,11 @@ def build(network: SmallModel, shape: tuple[int, ...], classes: int) -> nn.Modul
         if isinstance(layer, nn.Linear | nn.Conv2d):
             # torch's default initialization is too small for a stack of ReLUs.
             nn.init.kaiming_uniform_(layer.weight, nonlinearity="relu")
+    if network is SmallModel.MLP:
+        # Large initial logits are confident guesses, which a short job cannot unlearn. With zeros, the first gradient
+        # would not reach the hidden layer, and the plan's comparison with PyTorch would say nothing about it.
+        for parameter in layers[-1].parameters():
+            parameter.detach().mul_(_OUTPUT_SCALE)
     return nn.Sequential(*layers)
 
 
