@@ -6,6 +6,7 @@ Use a `Client` to buy or sell data and training, or `Swarm` to train from your o
 Each package imports only from those below it:
 
     cli        the `hydra-node` program and the background node
+    dashboard  runs the dashboard's pages on a client's node
     web        the dashboard, and the gateway through which browsers contribute
     client     the Python API, and the node that serves a wallet's jobs in the background
     roles      what a sponsor, a contributor and a trainer do
@@ -32,6 +33,7 @@ from hydra_node.system import extras
 if TYPE_CHECKING:
     from hydra_node import events as events
     from hydra_node.client.account import Balance as Balance
+    from hydra_node.client.account import Transaction as Transaction
     from hydra_node.client.campaigns import Campaign as Campaign
     from hydra_node.client.campaigns import CampaignStatus as CampaignStatus
     from hydra_node.client.client import Client as Client
@@ -51,6 +53,7 @@ if TYPE_CHECKING:
     from hydra_node.compute.exact_trainer import ExactTrainer as ExactTrainer
     from hydra_node.compute.spec import AdamWSpec as AdamWSpec
     from hydra_node.compute.spec import SgdSpec as SgdSpec
+    from hydra_node.dashboard import run_dashboard as run_dashboard
     from hydra_node.datasets.readers import ReadOptions as ReadOptions
     from hydra_node.errors import HydraError as HydraError
     from hydra_node.roles.sponsor.networks import classify as classify
@@ -87,7 +90,9 @@ _MODULES = {
     "Swarm": "swarm.member",
     "SwarmJob": "swarm.job",
     "TrainingOptions": "roles.sponsor.options",
+    "Transaction": "client.account",
     "classify": "roles.sponsor.networks",
+    "run_dashboard": "dashboard",
     "run_gateway": "web.gateway.service",
     "seeded": "compute.exact.seeding",
     "train": "swarm.huggingface",

@@ -523,6 +523,30 @@ class Done(Event, frozen=True):
     claimed_wei: int
 
 
+class Deployed(Event, frozen=True):
+    """A new network's `contracts` exist at these addresses, and its deployment file is at `path`."""
+
+    chain_id: int
+    contracts: dict[str, str]
+    path: str
+
+
+class NetworkJoined(Event, frozen=True):
+    """A network's settings are saved, and the `wallet` at `address` has these balances on it."""
+
+    chain_id: int
+    wallet: str
+    address: str
+    tokens_wei: int
+    gas_wei: int
+
+
+class DashboardStarted(Event, frozen=True, tag="dashboard"):
+    """The dashboard is served at `url`, which contains an access token unless there is a password."""
+
+    url: str
+
+
 class GatewayStarted(Event, frozen=True, tag="gateway"):
     """A gateway serves its page at `url`, and its node at the multiaddr `peer`."""
 

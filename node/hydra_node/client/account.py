@@ -1,6 +1,7 @@
 """A wallet's tokens: its balances, stakes, transfers and claims."""
 
 from collections.abc import Sequence
+from dataclasses import dataclass
 
 from hydra_node.chain.amounts import Currency, format_coin
 from hydra_node.chain.bindings import events
@@ -8,8 +9,12 @@ from hydra_node.chain.contracts import actions
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.lifecycle import advance
 from hydra_node.chain.contracts.phases import display_name
+from hydra_node.chain.deployment import chain_name
 from hydra_node.chain.enums import Role
 from hydra_node.chain.rpc.clock import chain_time, format_timestamp
+from hydra_node.chain.tx.outbox import Outbox, TxState
+from hydra_node.chain.tx.sender import outbox_path
+from hydra_node.chain.tx.tracking import Tracker
 from hydra_node.chain.tx.transactions import funding_remedy
 from hydra_node.client.node import Node
 from hydra_node.client.session import Session
@@ -56,6 +61,18 @@ class Balance(Event, frozen=True, kw_only=True):
     claimable_wei: int
     pending: list[Pending]
     unreadable_jobs: list[int]
+
+
+@dataclass(frozen=True)
+class Transaction:
+    """A `call` that the wallet has sent, with the `hashes` of its attempts and the `reason` of a failure or delay."""
+
+    number: int
+    state: TxState
+    call: str
+    created_at: int
+    hashes: list[str]
+    reason: str
 
 
 def require_tokens(client: ChainClient, wei: int) -> None:
@@ -150,6 +167,28 @@ def withdraw(session: Session, role: Role) -> int:
     paid = client.stakes.withdraw(role).event(events.Withdrawn).amount
     session.report(Withdrawn(f"{client.currency.format(paid)} withdrawn", paid, role.name.lower()))
     return paid
+
+
+def transactions(session: Session) -> list[Transaction]:
+    address = session.address
+    rpc = session.reader.rpc
+    outbox = Outbox(outbox_path(chain_name(rpc), address, session.accounts_folder))
+    Tracker(rpc, address, outbox).refresh_all()
+    found = []
+    for each in outbox.entries():
+        hashes = [f"0x{attempt.tx_hash.hex()}" for attempt in each.attempts]
+        found.append(
+            Transaction(each.number, each.state, each.call.title, int(each.created), hashes, each.reason or "")
+        )
+    return found
+
+
+def cancel_transaction(session: Session, number: int) -> None:
+    sender = session.signer.sender
+    assert sender is not None
+    title = sender.outbox.entry(number).call.title
+    session.confirm(f"Cancel transaction {number} ({title})?")
+    sender.cancel(number)
 
 
 def _require_unallocated(client: ChainClient, role: Role, wei: int) -> None:

@@ -6,7 +6,7 @@ Each method imports what it needs, so that reading a balance does not wait for t
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Literal
@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Literal
 from hydra_node.chain.enums import Kind
 from hydra_node.chain.wallet.password import Password
 from hydra_node.client import account, listing
-from hydra_node.client.account import Amount, Balance, parse_role
+from hydra_node.client.account import Amount, Balance, Transaction, parse_role
 from hydra_node.client.arguments import require_type
 from hydra_node.client.config import Config
 from hydra_node.client.listing import NoSuchJobError, Summary
@@ -22,7 +22,7 @@ from hydra_node.client.node import Node
 from hydra_node.client.operation import Operation
 from hydra_node.client.session import Session
 from hydra_node.errors import InvalidOptionError
-from hydra_node.events import Listener, Plan
+from hydra_node.events import Deployed, Listener, NetworkJoined, Plan
 from hydra_node.system import extras
 
 if TYPE_CHECKING:
@@ -37,6 +37,7 @@ if TYPE_CHECKING:
     from hydra_node.devnet.network import Devnet
 
 RoleName = Literal["trainer", "validator"]
+Profile = Literal["public", "testnet", "devnet"]
 
 # Without any handler, Python prints warnings to stderr. This is not in the package's `__init__`, because a `Swarm` and
 # the devnet's processes have no events, and rely on that.
@@ -92,6 +93,44 @@ class Client:
 
         return diagnose(self.session)
 
+    # The network
+
+    def deploy(
+        self, out: str | Path, *, profile: Profile | None = None, parameters: Mapping[str, str] | None = None
+    ) -> Deployed:
+        """Deploy the contracts to the chain at `config.rpc`. Nobody can change them afterwards.
+
+        Args:
+            out: The deployment file to write, which must not exist. Every participant needs a copy.
+            profile: Delays of days, minutes or seconds. Default: "public", but "devnet" on a local chain.
+            parameters: Overrides by name, in seconds, bytes or wei. "token" is the address of an ERC-20 to pay in.
+        """
+        from hydra_node.client import networks
+
+        return networks.deploy(self.session, Path(out), profile, parameters or {})
+
+    def invite(self, *, public_rpc: str = "") -> str:
+        """Return a link with which others can `join` this network.
+
+        Args:
+            public_rpc: The RPC URL to put in the link. Default: the client's own, if it cannot contain an API key.
+        """
+        from hydra_node.client import networks
+
+        return networks.invite(self.session, public_rpc)
+
+    def join(self, link: str, *, rpc: str = "", replace: bool = False) -> NetworkJoined:
+        """Verify the network of a link, save its settings and use them. Creates the wallet, and funds it on a devnet.
+
+        Args:
+            link: What `invite` returned.
+            rpc: Your own RPC URL, to use instead of the link's.
+            replace: Whether to overwrite the settings of another network, instead of raising an error.
+        """
+        from hydra_node.client import networks
+
+        return networks.join(self.session, link, rpc, replace=replace)
+
     # The wallet
 
     @property
@@ -134,6 +173,14 @@ class Client:
     def claim(self) -> int:
         """Collect the wallet's rewards, fees and refunds, and return them in wei. Also frees ended jobs' stake."""
         return account.claim(self.session)
+
+    def transactions(self) -> list[Transaction]:
+        """List the transactions that the wallet has sent from this machine, oldest first. This needs no password."""
+        return account.transactions(self.session)
+
+    def cancel_transaction(self, number: int) -> None:
+        """Replace a pending transaction by one that does nothing. The original may still be mined first."""
+        account.cancel_transaction(self.session, number)
 
     # Training jobs
 

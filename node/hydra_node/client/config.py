@@ -177,9 +177,9 @@ def variable_of(name: str) -> str:
     return f"HYDRA_{name.upper()}"
 
 
-def update(values: Mapping[str, str | None]) -> None:
+def update(values: Mapping[str, str | None], home: Path | None = None) -> None:
     """Save settings atomically, keeping the file's comments. None removes a setting."""
-    path = config_file()
+    path = config_file(home)
     document = tomlkit.parse(path.read_text(encoding="utf-8")) if path.exists() else tomlkit.document()
     for name, value in values.items():
         if value is None:

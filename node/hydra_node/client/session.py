@@ -143,6 +143,12 @@ class Session:
         devnet = network_file.read(self.devnet_folder)
         return list(self.config.bootstrap or (devnet.bootstrap if devnet else ()))
 
+    def reconfigure(self, config: Config) -> None:
+        """Use another network from now on, and forget the connections to the former."""
+        self.config = config
+        for connection in ("signer", "reader"):
+            vars(self).pop(connection, None)
+
     @cached_property
     def signer(self) -> ChainClient:
         """A connection that signs with the wallet."""

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from hydra_node.cli.commands.dashboard import read_web_password
+from hydra_node.dashboard import read_web_password
 from hydra_node.errors import HydraError
 from hydra_node.ipfs.http_listener import is_allowed_host
 
