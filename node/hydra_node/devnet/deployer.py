@@ -1,6 +1,5 @@
 """The account that deploys a devnet's contracts, owns all its tokens at first, and hands them out."""
 
-import contextlib
 from collections.abc import Iterable
 from dataclasses import dataclass
 from pathlib import Path
@@ -44,13 +43,24 @@ class Deployer:
     folder: Path
     url: str
 
-    def deploy_if_missing(self) -> None:
-        """Deploy the contracts, unless the chain already has them."""
+    def is_deployed(self) -> bool:
+        """Return whether the contracts have been deployed. Raises HydraError if the chain has lost them since."""
+        if not (self.folder / DEPLOYMENT).exists():
+            return False
+        deployment = self._deployment()
+        try:
+            deployment.check(self._connect())
+        except InvalidDeploymentError:  # deploying again would give the same addresses, and so hide the loss
+            raise HydraError(
+                "the chain does not have this devnet's contracts, balances and jobs",
+                remedy=f"restore {self.folder / 'data'} and give the --chain that wrote it; "
+                f"or, to start with an empty chain, delete {self.folder / DEPLOYMENT}",
+            ) from None
+        return True
+
+    def deploy(self) -> None:
+        """Deploy the contracts, or resume an interrupted deployment."""
         rpc = self._connect()
-        if (self.folder / DEPLOYMENT).exists():
-            with contextlib.suppress(InvalidDeploymentError):  # the chain crashed before it had saved them
-                self._deployment().check(rpc)
-                return
         deploy.deploy(rpc, self._sender(rpc), self.folder / DEPLOYMENT)
 
     def fund(self, account: str, tokens: int) -> None:

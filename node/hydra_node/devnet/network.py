@@ -253,9 +253,12 @@ class Devnet:
                 assert chain.child is not None
                 url = chain.rpc_url
                 supervisor.Record(chain.child.identity, url).save(self.folder / _CHAIN_RECORD)
-            # Saved only now, so that a backend which is not installed does not become this devnet's for good.
+            deployer = Deployer(self.folder, url)
+            is_deployed = deployer.is_deployed()
+            # Saved only now, so that a backend which is missing or wrong does not become this devnet's for good.
             write_private(self.folder / _SETTINGS, msgspec.json.encode(settings))
-            Deployer(self.folder, url).deploy_if_missing()
+            if not is_deployed:
+                deployer.deploy()
             on_failure.pop_all()
         return url
 

@@ -178,6 +178,22 @@ def test_devnet_resumes_its_chain_after_a_restart(kind: str, tmp_path: Path) -> 
         devnet.down()
 
 
+def test_devnet_does_not_replace_a_lost_chain_unasked(tmp_path: Path) -> None:
+    devnet = Devnet(tmp_path)
+    try:
+        devnet.up(port=0)
+        devnet.down()
+        (tmp_path / "data").rename(tmp_path / "moved")
+        (tmp_path / "settings.json").unlink()
+        with pytest.raises(HydraError, match="balances and jobs"):
+            devnet.up(port=0)
+        assert devnet.status() is None and not (tmp_path / "settings.json").exists()
+        (tmp_path / "deployment.json").unlink()
+        assert devnet.up(port=0).contracts
+    finally:
+        devnet.down()
+
+
 def test_devnet_resumes_its_workers(tmp_path: Path) -> None:
     devnet = Devnet(tmp_path)
     try:
