@@ -46,6 +46,7 @@ from hydra_node.protocol.jobs.registration import closing_seconds
 from hydra_node.roles.sponsor.funding import Sponsor
 from hydra_node.roles.sponsor.links import Links
 from hydra_node.roles.sponsor.options import AUDIT_RATE, check_overrides
+from hydra_node.roles.sponsor.recipe import SmallModel
 from hydra_node.system import extras
 from hydra_node.system.allocator import release_freed_memory
 from hydra_node.system.filesystem import write_private
@@ -311,7 +312,9 @@ def _note(report: Listener, text: str) -> None:
 
 def job_key(request: JobRequest, currency: Currency) -> str:
     """Return the key by which a request that names its model finds its job again."""
-    return request_key(request, currency, "model", "data", data=_data_name(request))
+    # "mlp" is no path. If a folder of that name counted, exporting to it would make the next run pay again.
+    inputs = ("data",) if str(request.model) in tuple(SmallModel) else ("model", "data")
+    return request_key(request, currency, *inputs, data=_data_name(request))
 
 
 def _data_name(request: JobRequest) -> str:

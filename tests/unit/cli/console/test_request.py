@@ -3,6 +3,8 @@
 from pathlib import Path
 from unittest.mock import patch
 
+import pytest
+
 from hydra_node import Client, JobRequest, PaymentOptions, ReadOptions, TrainingOptions
 from hydra_node.chain.amounts import HYDRA_TOKEN
 from hydra_node.client.job_creation import job_key
@@ -32,6 +34,14 @@ def test_only_the_options_and_data_of_the_job_count(tmp_path: Path) -> None:
     others = [key(folder, *each) for each in (("--seed", "2"), ("--request-id", "b"), ("--validation-split", "0"))]
     (folder / "a.csv").write_text("2")
     assert len({first, *others, key(folder), key(folder / "a.csv"), key(tmp_path / "absent")}) == 7
+
+
+def test_a_folder_named_like_a_built_in_model_does_not_count(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)
+    first = key(tmp_path / "a.csv")
+    (tmp_path / "mlp").mkdir()
+    (tmp_path / "mlp" / "model.safetensors").write_text("exported")
+    assert key(tmp_path / "a.csv") == first
 
 
 def test_python_finds_the_job_of_the_same_command(tmp_path: Path) -> None:
