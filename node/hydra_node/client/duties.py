@@ -19,7 +19,8 @@ from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.deployment import chain_name
 from hydra_node.chain.enums import Kind
 from hydra_node.chain.rpc.clock import chain_time
-from hydra_node.client.registry import processes
+from hydra_node.chain.tx.outbox import TxState
+from hydra_node.client.registry import Rank, processes
 from hydra_node.errors import HydraError
 from hydra_node.p2p.host import Host
 from hydra_node.p2p.tasks import TaskOwner
@@ -99,7 +100,7 @@ class Duties:
     """Performs the duties of `account`. With a read-only client, those that need a signature stay pending.
 
     Attributes:
-        idle: Whether no duty is left, except for those that keep failing.
+        idle: Whether no duty is left or on its way, except for those that keep failing.
         delayed_at: The monotonic time since which every poll has failed, or 0.
     """
 
@@ -134,6 +135,7 @@ class Duties:
     async def _poll(self) -> list[Duty]:
         """Return the duties that are due, and that are not left to another process."""
         try:
+            expects_more = await asyncio.to_thread(self._expects_more)  # first, or a duty could slip between the two
             pending = await asyncio.to_thread(self._list.pending)
             if time.monotonic() >= self._sweep_at:
                 self._sweep_at = time.monotonic() + SWEEP_SECONDS
@@ -143,11 +145,24 @@ class Duties:
             self.delayed_at = self.delayed_at or time.monotonic()
             return []
         self.delayed_at = 0.0
-        self.idle = all(self._failures[duty] >= MAX_FAILURES for duty in pending)
+        self.idle = not expects_more and all(self._failures[duty] >= MAX_FAILURES for duty in pending)
         attended = self._attended()
         due = [duty for duty in pending if self._retry_at.get(duty, 0) <= time.monotonic()]
         # A process attends to one submission, but the wallet may have made others to the same campaign.
         return [duty for duty in due if duty.job not in attended or duty.role is Involvement.CONTRIBUTOR]
+
+    def _expects_more(self) -> bool:
+        """Return whether a command or a pending transaction may yet add a duty, such as a reveal that saves a bond."""
+        if any(each.rank is Rank.COMMAND for each in processes(self._host.directory).values()):
+            return True
+        sender = self._client.sender
+        if sender is None:
+            return False
+        for entry in sender.outbox.unsettled():
+            if entry.state is TxState.SENT:
+                sender.tracker.refresh(entry)  # its caller may be gone
+                return True
+        return False
 
     def _attended(self) -> set[int]:
         return {job for each in processes(self._host.directory).values() for job in each.attending}

@@ -87,7 +87,7 @@ class Node:
     @contextlib.asynccontextmanager
     async def shared(self, client: ChainClient, *jobs: int) -> AsyncIterator[Host]:
         """Yield a guest, and run the node whenever no other process does. The caller handles `jobs` itself."""
-        with register(self.folder, Rank.COMMAND, unlocked=client.sender is not None) as me:
+        with self._register(Rank.COMMAND, client) as me:
             me.update(attending=jobs)
             async with Candidate(self.folder, me, partial(self.running, client)).standing(), self.guest(client) as host:
                 yield host
@@ -98,7 +98,7 @@ class Node:
 
         Yields the node, and the registration in which a trainer publishes its jobs. `keys` is as for `running`.
         """
-        with register(self.folder, Rank.EXCLUSIVE, unlocked=client.sender is not None) as me:
+        with self._register(Rank.EXCLUSIVE, client) as me:
             candidate = Candidate(self.folder, me, partial(self.running, client, keys=keys))
             async with candidate.standing():
                 assert candidate.host is not None
@@ -147,10 +147,18 @@ class Node:
                 report(Serving(f"serving at {host.address}", str(host.address), str(self.folder)))
                 yield host
 
-        with register(self.folder, Rank.SERVICE, unlocked=bool(client and client.sender)) as me:
+        with self._register(Rank.SERVICE, client) as me:
             me.update(until_idle=until_idle)
             async with Candidate(self.folder, me, run_node).standing():
                 await finished.wait()
+
+    def _register(self, rank: Rank, client: ChainClient | None) -> contextlib.AbstractContextManager[Registration]:
+        if client is None:
+            return register(self.folder, rank)
+        network = f"{client.deployment.chain_id}:{client.escrow.address}"
+        if client.sender is None:
+            return register(self.folder, rank, network=network)
+        return register(self.folder, rank, unlocked=True, network=network, account=client.address)
 
     def _with(self, **settings: Any) -> Node:
         return Node(replace(self.session, config=replace(self.session.config, **settings)))

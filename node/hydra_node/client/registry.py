@@ -17,6 +17,7 @@ from pathlib import Path
 import msgspec
 from filelock import FileLock, Timeout
 
+from hydra_node.p2p.errors import DirectoryBusyError
 from hydra_node.system.filesystem import private_directory, write_private
 
 
@@ -33,6 +34,7 @@ class ProcessRecord(msgspec.Struct):
 
     Attributes:
         unlocked: Whether it can sign for the wallet.
+        serves: Its "network" and "account", as far as it has them.
         address: The node's multiaddr, while this process runs the node.
         attending: The jobs that it handles itself, and which the node therefore leaves alone.
         until_idle: Whether it exits when no duty is left.
@@ -41,6 +43,7 @@ class ProcessRecord(msgspec.Struct):
     pid: int
     rank: Rank
     unlocked: bool = False
+    serves: dict[str, str] = {}
     address: str = ""
     attending: tuple[int, ...] = ()
     until_idle: bool = False
@@ -66,12 +69,20 @@ class Registration:
 
 
 @contextlib.contextmanager
-def register(folder: Path, rank: Rank, *, unlocked: bool = False) -> Iterator[Registration]:
-    """List this process in the data directory `folder`. Raises HydraError."""
+def register(folder: Path, rank: Rank, *, unlocked: bool = False, **serves: str) -> Iterator[Registration]:
+    """List this process in the data directory `folder`. Raises HydraError if another one `serves` something else."""
     file = private_directory(private_directory(folder) / "control") / f"{secrets.token_hex(8)}.json"
     try:
         with FileLock(file.with_suffix(".lock"), thread_local=False):
-            yield Registration(file, ProcessRecord(os.getpid(), rank, unlocked))
+            me = Registration(file, ProcessRecord(os.getpid(), rank, unlocked, serves))
+            # One process runs the node for all. That of another chain would reveal nothing, and a bond would be lost.
+            for other in processes(folder).values():
+                if any(other.serves.get(name, value) != value for name, value in serves.items()):
+                    raise DirectoryBusyError(
+                        f"process {other.pid} uses {folder} for another network or wallet",
+                        remedy=f"choose another --data-dir, or see: hydra-node node status --data-dir {folder}",
+                    )
+            yield me
     finally:
         _remove(file)
 

@@ -12,9 +12,11 @@ from hydra_node.chain.bindings.events import JobOpened
 from hydra_node.chain.contracts import lifecycle
 from hydra_node.chain.enums import Kind
 from hydra_node.chain.rpc.errors import RpcUnavailableError
+from hydra_node.chain.tx.outbox import TxState
 from hydra_node.client import duties as module
 from hydra_node.client.duties import Duties
 from hydra_node.client.node import DEVNET_GRACE_SECONDS, is_finished
+from hydra_node.client.registry import Rank, register
 from hydra_node.ipfs.errors import StorageError
 from hydra_node.p2p.tasks import TaskOwner
 from hydra_node.roles.sponsor.funding import CampaignFailedError, Sponsor
@@ -48,6 +50,18 @@ async def test_a_sponsors_node_stores_the_dataset_once_even_across_restarts(
     for _ in range(2):
         await run_until_idle()
     assert [call.args for call in build.await_args_list] == [(7,)] * len(outcomes)
+
+
+async def test_a_node_stays_for_a_commitment_that_is_still_on_its_way(client: MagicMock, tmp_path: Path) -> None:
+    client.history.find = lambda *_, **__: []
+    duties = Duties(MagicMock(directory=tmp_path), client, "0xMe")
+    with register(tmp_path, Rank.COMMAND):
+        await duties._poll()
+        assert not duties.idle
+    for state in (TxState.SENT, TxState.MINED):
+        client.sender.outbox.unsettled.return_value = [SimpleNamespace(state=state)]
+        await duties._poll()
+        assert duties.idle == (state is TxState.MINED)
 
 
 async def test_only_a_lasting_outage_of_a_local_devnet_ends_the_node(client: MagicMock, tmp_path: Path) -> None:
