@@ -200,8 +200,8 @@ class Client:
         """Plan a job, publish its model and data, and escrow its reward. An equal request returns the same job.
 
         This returns once validators hold the inputs, so that you may go offline. A background node then fetches the
-        model and the refund, and exits. It raises like `plan_job`; only an error after the event `JobCreated` leaves
-        funds in escrow.
+        model and the refund, and exits. It raises like `plan_job`. An interruption cannot take back a signed
+        transaction, so funds may be in escrow after it: an equal request then finds the job.
 
         Args:
             request: What to train.

@@ -10,6 +10,7 @@ from collections.abc import Callable, Coroutine, Generator, Iterator
 from concurrent.futures import CancelledError
 from typing import Any, Generic, Self, TypeVar
 
+from hydra_node.chain.tx.transactions import is_abandoned
 from hydra_node.events import Event, Listener
 from hydra_node.p2p import event_loop
 
@@ -19,6 +20,7 @@ Work = Callable[[Listener], Coroutine[Any, Any, T]]
 
 KEPT_EVENTS = 10_000  # a trainer may run for months, whether or not anybody watches
 _WAKE_SECONDS = 0.25  # Windows delivers Ctrl-C only between waits
+_AWAIT_SECONDS = 0.05
 _THREAD_GRACE_SECONDS = 1.0
 
 
@@ -88,6 +90,9 @@ class Operation(Generic[T]):
 
     def cancel(self) -> None:
         """Stop the work, and wait while it cleans up. A trainer first hands its last steps over to the validators."""
+        if threading.current_thread() is self._thread:  # a listener, which would wait for the loop that it blocks
+            self._interrupt()
+            return
         while not self.is_done:
             self._interrupt()
             with contextlib.suppress(KeyboardInterrupt):  # another Ctrl-C interrupts the cleanup too
@@ -97,10 +102,13 @@ class Operation(Generic[T]):
     def __await__(self) -> Generator[Any, None, T]:
         async def wait() -> T:
             try:
-                return await asyncio.to_thread(self.wait)
+                # Waiting in threads would fill the caller's few, and leave none for the cancellation that frees them.
+                while not self.is_done:  # noqa: ASYNC110  the work runs in another loop
+                    await asyncio.sleep(_AWAIT_SECONDS)
             except asyncio.CancelledError:
                 await asyncio.to_thread(self.cancel)
                 raise
+            return await asyncio.to_thread(self.wait)
 
         return wait().__await__()
 
@@ -111,6 +119,8 @@ class Operation(Generic[T]):
         self.cancel()
 
     async def _run(self, work: Work[T]) -> None:
+        # A thread cannot be canceled. In a notebook, it would go on from an approval to a payment after Ctrl-C.
+        is_abandoned.set(lambda: self._task is not None and self._task.cancelled())
         task = asyncio.create_task(work(self._report))
         with self._changed:
             self._task = task

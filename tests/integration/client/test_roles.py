@@ -1,8 +1,11 @@
 """Every role works through the Python API, in a script and in a notebook."""
 
+import asyncio
 import os
 import re
+import threading
 from collections.abc import Iterator
+from dataclasses import replace
 from pathlib import Path
 
 import nbformat
@@ -14,6 +17,7 @@ import hydra_validator
 from hydra_node import CampaignRequest, Client, Config, HydraError, JobRequest, ReadOptions, TrainingOptions, events
 from hydra_node.chain.rpc.clock import chain_time
 from hydra_node.client import background
+from hydra_node.client.node import Node
 from tests.support.chain.committee import skip_time
 from tests.support.commands import PASSWORD, save
 from tests.support.paths import ROOT
@@ -50,6 +54,43 @@ def test_two_clients_on_two_chains_share_nothing(homes: list[Path], capfd: pytes
     assert (ada.balance().tokens_wei, ada.balance().stake_wei["trainer"]) == (983 * HYDRA, 10 * HYDRA)
     assert (ben.balance().tokens_wei, ben.balance().stake_wei["trainer"]) == (9975 * HYDRA // 10, 0)
     assert os.environ == environment and capfd.readouterr() == ("", "")
+
+
+def test_a_node_of_another_chain_or_wallet_is_not_relied_on(homes: list[Path], tmp_path: Path) -> None:
+    Client(Config(home=homes[0])).devnet.up(port=0)
+    ada, ben = funded(homes[0], "ada"), funded(homes[0], "ben")
+    other = Client(Config(home=homes[1])).devnet.up(port=0, user=ada.address)
+    node = Node(ada.session)
+    background.start(node, [])
+    wanted = CampaignRequest(reference=save(tmp_path / "clean.npz", 0, 100), reward=100)
+    elsewhere = replace(ada.config, rpc=other.rpc, deployment=other.deployment, bootstrap=[str(other.peer)])
+    for config in (elsewhere, replace(ben.config, data_dir=node.folder)):
+        client = Client(config, password=PASSWORD)
+        with pytest.raises(HydraError, match="another network or wallet"):
+            client.create_campaign(wanted)
+        assert not client.campaigns()
+    ada.create_campaign(wanted)
+
+
+def test_canceled_work_signs_nothing_more(homes: list[Path]) -> None:
+    """As after Ctrl-C in a notebook, between an approval and the payment that follows it."""
+    Client(Config(home=homes[0])).devnet.up(port=0)
+    ada = funded(homes[0], "ada")
+    started, canceled, ended = (threading.Event() for _ in range(3))
+
+    def pay() -> None:
+        started.set()
+        canceled.wait()
+        try:
+            ada.stake(10)
+        finally:
+            ended.set()
+
+    with ada.session.start(lambda _report: asyncio.to_thread(pay)):
+        started.wait()
+    canceled.set()
+    ended.wait()
+    assert ada.balance().tokens_wei == 1000 * HYDRA
 
 
 def test_one_script_plays_every_role(homes: list[Path], tmp_path: Path) -> None:

@@ -3,7 +3,7 @@
 import asyncio
 import signal
 import threading
-from concurrent.futures import CancelledError
+from concurrent.futures import CancelledError, ThreadPoolExecutor
 from unittest.mock import MagicMock
 
 import pytest
@@ -78,6 +78,30 @@ def test_ctrl_c_cancels_what_is_waited_for(monkeypatch: pytest.MonkeyPatch) -> N
     with pytest.raises(KeyboardInterrupt):
         operation.wait()
     assert cleaned
+
+
+async def test_awaiting_occupies_no_thread_that_a_cancellation_needs() -> None:
+    asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(1))
+    with Operation.start(endless([], threading.Event()), ignore) as operation:
+        waiting = asyncio.ensure_future(operation)
+        await asyncio.sleep(0.1)
+        waiting.cancel()
+        await asyncio.wait([waiting], timeout=10)
+        assert waiting.cancelled()
+
+
+def test_a_listener_can_cancel_its_own_operation() -> None:
+    known = threading.Event()
+
+    async def work(report: Listener) -> None:
+        await asyncio.to_thread(known.wait)
+        report(Note("enough"))
+        await asyncio.Event().wait()
+
+    operation = Operation.start(work, lambda _event: operation.cancel())
+    known.set()
+    with pytest.raises(CancelledError):
+        operation.wait(10)
 
 
 def test_an_event_prints_safely_and_has_one_json_form() -> None:

@@ -38,8 +38,10 @@ from hydra_node.chain.tx.transactions import (
     FeeTooLowError,
     InsufficientFundsError,
     Receipt,
+    TransactionRejectedError,
     TransactionReplacedError,
     TransactionStatusUnknownError,
+    is_abandoned,
 )
 from hydra_node.chain.wallet.keystore import Wallet
 from hydra_node.errors import HydraError
@@ -245,6 +247,8 @@ class Sender:
                 self._require_funds(call, fees)
                 nonce = next_nonce(self._rpc, self.address, self.outbox)
                 signed = self._sign(call, nonce, fees)
+                if is_abandoned.get()():
+                    raise TransactionRejectedError(f"{call.title} was canceled", remedy="repeat the call to send it")
                 # From here on the call has its nonce for good: after any crash, `_find_earlier` finds it.
                 entry = self.outbox.add(call, key, batch.operation.owner, nonce, signed)
                 self._broadcast(entry)

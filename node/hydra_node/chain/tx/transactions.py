@@ -1,5 +1,7 @@
 """A call, its receipt, and the errors that can come between them."""
 
+from collections.abc import Callable
+from contextvars import ContextVar
 from dataclasses import dataclass, field
 
 from eth_utils.address import to_checksum_address
@@ -10,6 +12,8 @@ from hydra_node.chain.rpc.errors import RpcUnavailableError
 from hydra_node.errors import HydraError
 
 TIMEOUT = 120.0
+is_abandoned: ContextVar[Callable[[], bool]] = ContextVar("is_abandoned", default=lambda: False)
+"""Tells whether the work that started this thread has been canceled, after which no new call is signed for it."""
 
 
 class TransactionRejectedError(HydraError):
