@@ -28,11 +28,9 @@ from hydra_node.allreduce.core.record import Ranges, digest, genesis
 from hydra_node.allreduce.core.workload import Contribution
 from hydra_node.allreduce.member import Member
 from hydra_node.allreduce.options import Options
-from hydra_node.allreduce.runtime.result_buffer import reduce_shard
+from hydra_node.allreduce.runtime.driver import reduce_shard
 from hydra_node.allreduce.runtime.send_queue import MIN_BULK_BYTES, RETRANSMIT_SECONDS
-from hydra_node.allreduce.tensor.codec import CODECS
-from hydra_node.allreduce.tensor.packing import VectorFormat
-from hydra_node.allreduce.tensor.piece import Piece, measure
+from hydra_node.allreduce.tensor.codec import CODECS, Piece, VectorFormat, measure
 from hydra_node.allreduce.tensor.vectors import DTYPE, MAX_CHUNKS, MIN_CHUNK
 from hydra_node.batching.planner import BatchPlanner
 from hydra_node.batching.telemetry import Telemetry

@@ -21,7 +21,7 @@ from hydra_node.allreduce.core.events import Contributed, ResultPosition, Sum
 from hydra_node.allreduce.core.messages import Part, Plan, Report, Shard, ShardReceipt
 from hydra_node.allreduce.core.record import Commitment, Range, StepRecord, View, commitment_message, count_samples
 from hydra_node.allreduce.tensor import vectors
-from hydra_node.allreduce.tensor.piece import Piece, join
+from hydra_node.allreduce.tensor.codec import Piece, join
 from hydra_node.allreduce.tensor.vectors import Vector
 
 

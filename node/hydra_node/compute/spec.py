@@ -6,8 +6,7 @@ from typing import Annotated, Literal
 from msgspec import Meta, ValidationError
 
 from hydra_node.allreduce.options import CodecName
-from hydra_node.allreduce.tensor.codec import CODECS
-from hydra_node.allreduce.tensor.packing import VectorFormat
+from hydra_node.allreduce.tensor.codec import CODECS, VectorFormat
 from hydra_node.errors import HydraError
 from hydra_node.system.schema import Document, Printable
 

@@ -14,8 +14,7 @@ from hydra_node.allreduce.core.log import Log
 from hydra_node.allreduce.core.record import EPOCH_VIEWS, Ranges, StepRecord, View
 from hydra_node.allreduce.core.workload import CommittedStep, StepConstraints
 from hydra_node.allreduce.errors import InvalidCommitProofError, InvalidRecordError
-from hydra_node.allreduce.tensor.codec import BLOCK, Codec
-from hydra_node.allreduce.tensor.packing import quantize, rounding_key
+from hydra_node.allreduce.tensor.codec import BLOCK, Codec, quantize, rounding_key
 from hydra_node.allreduce.tensor.vectors import Vector, from_bytes, raw, vector_digest
 from tests.simulators.allreduce.schedule import Schedule
 from tests.support.allreduce.mean import weighted_mean

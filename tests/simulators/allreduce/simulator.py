@@ -29,10 +29,8 @@ from hydra_node.allreduce.core.workload import CommittedStep, Contribution
 from hydra_node.allreduce.errors import MalformedMessageError
 from hydra_node.allreduce.member import Member
 from hydra_node.allreduce.options import Options
-from hydra_node.allreduce.runtime.result_buffer import reduce_shard
-from hydra_node.allreduce.tensor.codec import CODECS
-from hydra_node.allreduce.tensor.packing import quantize, rounding_key
-from hydra_node.allreduce.tensor.piece import measure
+from hydra_node.allreduce.runtime.driver import reduce_shard
+from hydra_node.allreduce.tensor.codec import CODECS, measure, quantize, rounding_key
 from hydra_node.allreduce.tensor.vectors import DTYPE, Vector, from_bytes, raw
 from hydra_node.batching.telemetry import Telemetry
 from tests.simulators.allreduce.invariants import SIZE, BatchConstraints, InvariantChecker, gradient, plan

@@ -11,7 +11,7 @@ from hydra_node.allreduce.core.log import Entry
 from hydra_node.allreduce.core.record import StepRecord, validly_signed
 from hydra_node.allreduce.reduction import unsigned_shards
 from hydra_node.allreduce.tensor import vectors
-from hydra_node.allreduce.tensor.piece import measure
+from hydra_node.allreduce.tensor.codec import measure
 from hydra_node.errors import HydraError
 from tests.simulators.allreduce.invariants import SIZE, BatchConstraints, gradient
 

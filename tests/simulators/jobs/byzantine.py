@@ -11,7 +11,7 @@ from hydra_node.allreduce.core import record as records
 from hydra_node.allreduce.core.log import Entry
 from hydra_node.allreduce.core.record import Commitment, Ranges, StepRecord
 from hydra_node.allreduce.reduction import sum_messages
-from hydra_node.allreduce.tensor.piece import measure
+from hydra_node.allreduce.tensor.codec import measure
 from hydra_node.allreduce.tensor.vectors import Vector, raw, vector_digest
 from hydra_node.chain.bindings.structs import Attempt, Certificate
 from hydra_node.protocol.jobs.head import Head

@@ -17,9 +17,8 @@ from hydra_node.allreduce.core.record import Ranges, count_samples
 from hydra_node.allreduce.core.workload import CommittedStep, Contribution
 from hydra_node.allreduce.member import Member
 from hydra_node.allreduce.options import Options
-from hydra_node.allreduce.runtime.result_buffer import reduce_shard
-from hydra_node.allreduce.tensor.codec import CODECS
-from hydra_node.allreduce.tensor.piece import measure
+from hydra_node.allreduce.runtime.driver import reduce_shard
+from hydra_node.allreduce.tensor.codec import CODECS, measure
 from hydra_node.allreduce.tensor.vectors import DTYPE, Vector, from_bytes, raw
 from hydra_node.batching.telemetry import Telemetry
 from hydra_node.protocol.jobs.head import Head

@@ -14,7 +14,7 @@ from hydra_node.allreduce.core.record import Range
 from hydra_node.allreduce.core.workload import Contribution
 from hydra_node.allreduce.member import Member
 from hydra_node.allreduce.reduction import Reduction, sign_contribution
-from hydra_node.allreduce.tensor.piece import Piece, measure
+from hydra_node.allreduce.tensor.codec import Piece, measure
 
 
 def false_sum(first: int) -> type[Member]:

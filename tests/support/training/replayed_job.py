@@ -7,8 +7,7 @@ from pathlib import Path
 import numpy as np
 from blake3 import blake3
 
-from hydra_node.allreduce.tensor.codec import CODECS
-from hydra_node.allreduce.tensor.packing import quantize, rounding_key
+from hydra_node.allreduce.tensor.codec import CODECS, quantize, rounding_key
 from hydra_node.compute.data.sampler import Sampler
 from hydra_node.compute.data.samples import Samples
 from hydra_node.compute.engine.contribution import contribution, local_batch

@@ -20,8 +20,7 @@ from hydra_node.allreduce.member import Member
 from hydra_node.allreduce.options import Options
 from hydra_node.allreduce.reduction import sum_messages
 from hydra_node.allreduce.tensor import vectors
-from hydra_node.allreduce.tensor.codec import CODECS
-from hydra_node.allreduce.tensor.piece import measure
+from hydra_node.allreduce.tensor.codec import CODECS, measure
 from hydra_node.allreduce.tensor.vectors import Vector
 from hydra_node.compute.engine.model import FlatModel
 from hydra_node.compute.engine.state import InvalidStateError, TrainState

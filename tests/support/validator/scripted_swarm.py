@@ -18,9 +18,7 @@ from hydra_node.allreduce.core.policy import Roster
 from hydra_node.allreduce.core.record import Ranges, Record, StepRecord, View, ViewRecord
 from hydra_node.allreduce.reduction import sum_messages
 from hydra_node.allreduce.tensor import vectors
-from hydra_node.allreduce.tensor.codec import CODECS
-from hydra_node.allreduce.tensor.packing import quantize, rounding_key
-from hydra_node.allreduce.tensor.piece import measure
+from hydra_node.allreduce.tensor.codec import CODECS, measure, quantize, rounding_key
 from hydra_node.allreduce.tensor.vectors import Vector
 from hydra_node.compute.data.sampler import Sampler
 from hydra_node.compute.data.samples import Samples, SampleSource

@@ -24,9 +24,8 @@ from hydra_node.allreduce.core.policy import Roster
 from hydra_node.allreduce.core.workload import CommittedStep
 from hydra_node.allreduce.member import Member
 from hydra_node.allreduce.options import Options
-from hydra_node.allreduce.runtime.result_buffer import reduce_shard
-from hydra_node.allreduce.tensor.codec import CODECS
-from hydra_node.allreduce.tensor.piece import measure
+from hydra_node.allreduce.runtime.driver import reduce_shard
+from hydra_node.allreduce.tensor.codec import CODECS, measure
 from hydra_node.compute.data.samples import Samples
 from hydra_node.compute.engine.program import Program
 from hydra_node.compute.engine.state import TrainState

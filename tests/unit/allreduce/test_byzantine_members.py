@@ -16,7 +16,7 @@ from hydra_node.allreduce.member import Member
 from hydra_node.allreduce.options import Options
 from hydra_node.allreduce.reduction import Reduction, SignedSum, sum_message
 from hydra_node.allreduce.replication.heartbeats import Heartbeats
-from hydra_node.allreduce.tensor.piece import measure
+from hydra_node.allreduce.tensor.codec import measure
 from tests.simulators.allreduce.schedule import Crash, Schedule
 from tests.simulators.allreduce.simulator import SWARM, Simulator
 from tests.support.allreduce.records import bare_record

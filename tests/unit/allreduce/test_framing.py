@@ -14,7 +14,7 @@ from hydra_node.allreduce.core.record import Record, StepRecord
 from hydra_node.allreduce.member import Member
 from hydra_node.allreduce.options import Options
 from hydra_node.allreduce.tensor import vectors
-from hydra_node.allreduce.tensor.piece import measure
+from hydra_node.allreduce.tensor.codec import measure
 from tests.simulators.allreduce.schedule import Schedule
 from tests.simulators.allreduce.simulator import Simulator
 

@@ -11,7 +11,7 @@ from hydra_node.allreduce.core import messages as msg
 from hydra_node.allreduce.core.record import StepRecord
 from hydra_node.allreduce.core.workload import CommittedStep
 from hydra_node.allreduce.options import Options
-from hydra_node.allreduce.recovery import donor
+from hydra_node.allreduce.recovery import state_transfer
 from tests.simulators.allreduce.schedule import Crash, Pause, Schedule
 from tests.simulators.allreduce.simulator import Machine, Simulator
 
@@ -93,7 +93,7 @@ class SlowCatchUp(SlowGradients):
 def test_restarted_member_rejoins_with_one_snapshot(away: float, monkeypatch: pytest.MonkeyPatch) -> None:
     """One result exceeds every limit in bytes."""
     monkeypatch.setattr(log, "CATCH_UP_BYTES", 0)
-    monkeypatch.setattr(donor, "BATCH_BYTES", 0)
+    monkeypatch.setattr(state_transfer, "BATCH_BYTES", 0)
     sim = SlowCatchUp(Schedule(seed=1, peers=3, steps=12, crashes=(Crash(2, 30, False, away),), limit=400.0), {})
     assert sim.contributors()[-2:] == [3, 3]
     assert sim.snapshots == 1

@@ -24,7 +24,7 @@ from hydra_node.allreduce.core.record import Range, Ranges, Record, StepRecord, 
 from hydra_node.allreduce.errors import InvalidRecordError
 from hydra_node.allreduce.reduction import ReduceSpec, Reduction, SignedSum, sum_message, unsigned_shards
 from hydra_node.allreduce.tensor import vectors
-from hydra_node.allreduce.tensor.piece import EMPTY_PIECE, Piece, unmeasured
+from hydra_node.allreduce.tensor.codec import EMPTY_PIECE, Piece, unmeasured
 from hydra_node.allreduce.tensor.vectors import Vector
 
 log = logging.getLogger(__name__)

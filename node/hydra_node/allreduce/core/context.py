@@ -13,7 +13,7 @@ from hydra_node.allreduce.core.record import Commitment, Ranges
 from hydra_node.allreduce.core.upload import Upload
 from hydra_node.allreduce.core.workload import UNCONSTRAINED, StepConstraints
 from hydra_node.allreduce.options import Options
-from hydra_node.allreduce.tensor.piece import Piece
+from hydra_node.allreduce.tensor.codec import Piece
 from hydra_node.allreduce.tensor.sharding import LinkSpeeds
 from hydra_node.batching.telemetry import Telemetry
 from hydra_node.errors import HydraError

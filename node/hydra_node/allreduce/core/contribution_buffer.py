@@ -12,7 +12,7 @@ import numpy as np
 from hydra_node.allreduce.core.keys import SigningKeys
 from hydra_node.allreduce.core.record import Commitment, Ranges, count_samples
 from hydra_node.allreduce.tensor import vectors
-from hydra_node.allreduce.tensor.piece import EMPTY_PIECE, Piece
+from hydra_node.allreduce.tensor.codec import EMPTY_PIECE, Piece
 from hydra_node.allreduce.tensor.vectors import Vector
 
 MAX_PER_SENDER = 2

@@ -7,7 +7,7 @@ from enum import Enum
 from hydra_node.allreduce.core.messages import Message
 from hydra_node.allreduce.core.record import Ranges
 from hydra_node.allreduce.core.workload import UNCONSTRAINED, CommittedStep, Contribution, StepConstraints
-from hydra_node.allreduce.tensor.piece import Piece
+from hydra_node.allreduce.tensor.codec import Piece
 from hydra_node.allreduce.tensor.vectors import Vector
 from hydra_node.batching.telemetry import Telemetry
 from hydra_node.p2p.transport.frames import Buffer

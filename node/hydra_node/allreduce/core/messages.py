@@ -17,9 +17,17 @@ from hydra_node.allreduce.core.log import Entry
 from hydra_node.allreduce.core.record import Commitment, Count, Ranges, Record, ShortBytes, StepRecord, View, ViewRecord
 from hydra_node.allreduce.errors import MalformedMessageError
 from hydra_node.allreduce.tensor import vectors
-from hydra_node.allreduce.tensor.codec import CODECS, Codec
-from hydra_node.allreduce.tensor.packing import VectorFormat, count_packed, make_unpacker, pack
-from hydra_node.allreduce.tensor.piece import EMPTY_PIECE, Piece, measure
+from hydra_node.allreduce.tensor.codec import (
+    CODECS,
+    EMPTY_PIECE,
+    Codec,
+    Piece,
+    VectorFormat,
+    count_packed,
+    make_unpacker,
+    measure,
+    pack,
+)
 from hydra_node.batching.telemetry import MAX_SECONDS, Telemetry
 from hydra_node.p2p.errors import FrameTooLargeError
 from hydra_node.p2p.transport.frames import MAX_HEADER, Buffer

@@ -16,8 +16,7 @@ from hydra_node.allreduce.core.log import Entry, Log
 from hydra_node.allreduce.core.record import STAND_IN_VIEW, StepRecord, ViewRecord
 from hydra_node.allreduce.core.workload import CommittedStep
 from hydra_node.allreduce.membership.failure_detector import FailureDetector
-from hydra_node.allreduce.recovery.donor import Donor
-from hydra_node.allreduce.recovery.state_transfer import StateTransfer
+from hydra_node.allreduce.recovery.state_transfer import Donor, StateTransfer
 from hydra_node.allreduce.reduction import sign_contribution
 from hydra_node.batching.telemetry import MAX_SECONDS
 from hydra_node.errors import HydraError

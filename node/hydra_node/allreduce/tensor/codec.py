@@ -1,16 +1,92 @@
-"""Vector quantization for slow links.
+"""How vectors travel: quantized for slow links, serialized, and cut into pieces with digests.
 
 The producer of a contribution or result quantizes it once, and it remains a float32 vector. Packing quantized values is
 lossless, so digests, sums and votes work as for any other vector. Rounding is stochastic (Alistarh et al. 2017, QSGD)
 and seeded, so it is unbiased without any carried state, and an auditor's replay rounds to the same bits.
+
+The bytes are scanned once, off the event loop. After that the protocol handles only digests and norms.
 """
 
-from typing import Literal, Protocol
+import io
+from collections.abc import Callable, Iterator, Sequence
+from itertools import pairwise
+from typing import Literal, NamedTuple, Protocol
 
 import numpy as np
+from blake3 import blake3
 
 from hydra_node.allreduce.errors import MalformedMessageError
+from hydra_node.allreduce.tensor import vectors
 from hydra_node.allreduce.tensor.vectors import DTYPE, Vector, raw
+
+# Vector slices with per-chunk digests and norms: the unit that members exchange and reduce.
+
+
+class Piece:
+    """Immutable, chunk-aligned `values`, with `digests` and squared `norms` for every `chunk` elements."""
+
+    __slots__ = ("chunk", "digests", "norms", "values")
+
+    def __init__(self, values: Vector, chunk: int, digests: tuple[bytes, ...], norms: tuple[float, ...]) -> None:
+        self.values = values
+        self.chunk = chunk
+        self.digests = digests
+        self.norms = norms
+
+    def __len__(self) -> int:
+        return len(self.values)
+
+    def part(self, start: int, stop: int) -> "Piece":
+        """Return a zero-copy slice; `start` and `stop` must be chunk boundaries."""
+        first, last = start // self.chunk, -(-stop // self.chunk)
+        return Piece(self.values[start:stop], self.chunk, self.digests[first:last], self.norms[first:last])
+
+
+Fill = Callable[[Vector, int], None]
+
+EMPTY_PIECE = Piece(np.empty(0, DTYPE), 1, (), ())
+
+
+def unmeasured(values: Vector) -> Piece:
+    """Wrap outgoing values without hashing them; the receiver does that."""
+    return Piece(values, 1, (), ())
+
+
+def measure(values: Vector, size: int, fill: Fill = lambda chunk, at: None, *, norms: bool = True) -> Piece:
+    """Compute the chunk digests, and optionally norms, of a slice of a vector of `size` elements in one pass.
+
+    `fill(chunk, offset)` first writes each chunk, so that it is hashed while still in the CPU cache.
+    """
+    chunk = vectors.chunk_length(size)
+    digests, squares = [], []
+    for at in range(0, len(values), chunk):
+        part = values[at : at + chunk]
+        fill(part, at)
+        digests.append(blake3(vectors.raw(part)).digest())
+        if norms:
+            squares.append(vectors.squared_norm(part))
+    return Piece(values, chunk, tuple(digests), tuple(squares))
+
+
+def join(pieces: Sequence[Piece]) -> Vector:
+    """Concatenate consecutive pieces; zero-copy if they are contiguous in one buffer."""
+    parts = [piece.values for piece in pieces if len(piece)]
+    base = parts[0].base if parts else None
+    together = isinstance(base, np.ndarray) and all(part.base is base for part in parts)
+    if not together or any(_address(one) + one.nbytes != _address(two) for one, two in pairwise(parts)):
+        return np.concatenate(parts) if parts else EMPTY_PIECE.values
+    assert isinstance(base, np.ndarray)
+    start = (_address(parts[0]) - _address(base)) // DTYPE.itemsize
+    whole: Vector = base[start : start + sum(map(len, parts))]
+    return whole
+
+
+def _address(vector: Vector) -> int:
+    return int(vector.__array_interface__["data"][0])
+
+
+# Vector quantization for slow links.
+
 
 BLOCK = 128
 """Number of elements that share a scale."""
@@ -18,7 +94,7 @@ _SCALE = np.dtype("<u2")  # bfloat16, so that its product with a level is exact 
 _MIN_SCALE = np.finfo(DTYPE).tiny  # some processors flush smaller numbers to zero
 
 Seed = tuple[int, int]
-"""The vector's `packing.rounding_key`, and the chunk's offset in the vector."""
+"""The vector's `rounding_key`, and the chunk's offset in the vector."""
 
 
 class Codec(Protocol):
@@ -144,3 +220,99 @@ def _dequantize(levels: Vector, scales: Vector) -> Vector:
 
 
 CODECS: dict[str, Codec] = {"fp32": Fp32(), "int8": Blockwise(8), "int4": Blockwise(4)}
+
+
+# Chunkwise quantization and serialization of vectors and their slices.
+
+
+class VectorFormat(NamedTuple):
+    """The length and codec of a job's contributions and results."""
+
+    size: int
+    codec: Codec
+
+    @property
+    def width(self) -> int:
+        """The packed size of one vector, in bytes."""
+        return packed_size(self.size, self.size, self.codec)
+
+    def pack(self, vector: Vector) -> memoryview:
+        """Serialize a quantized vector; zero-copy for fp32."""
+        return pack(vector, self.size, self.codec)
+
+    def unpack(self, data: bytes | memoryview) -> Vector:
+        """Deserialize `width` bytes; a view for fp32. Raises MalformedMessageError."""
+        if len(data) != self.width:
+            raise MalformedMessageError(f"a packed vector has {len(data):,} bytes", expected=f"{self.width:,}")
+        if isinstance(self.codec, Fp32):
+            return vectors.from_bytes(data)
+        values = np.empty(self.size, vectors.DTYPE)
+        fill = make_unpacker(io.BytesIO(data).readinto, self.codec)
+        for part in _chunks(self.size):
+            fill(values[part], part.start)
+        return values
+
+
+def rounding_key(step: int, ranges: Sequence[tuple[int, int]] = ()) -> int:
+    """Return the seed of a step's result, or of the contribution for `ranges`, so that their errors are independent."""
+    return step + (((ranges[0][0] + 1) % 2**64) << 64 if ranges else 0)
+
+
+def quantize(vector: Vector, codec: Codec, key: int) -> Vector:
+    """Return a quantized copy of a whole vector, or the vector itself for fp32. Quantizing again changes nothing."""
+    if isinstance(codec, Fp32):
+        return vector
+    result = vector.astype(vectors.DTYPE)
+    for part in _chunks(len(result)):
+        codec.round(result[part], (key, part.start))
+    return result
+
+
+def pack(values: Vector, size: int, codec: Codec) -> memoryview:
+    """Serialize a slice of a vector of `size` elements; zero-copy for fp32."""
+    if isinstance(codec, Fp32):
+        return vectors.raw(values)
+    chunk = vectors.chunk_length(size)
+    return memoryview(b"".join(codec.pack(values[at : at + chunk]) for at in range(0, len(values), chunk)))
+
+
+def packed_size(count: int, size: int, codec: Codec) -> int:
+    """Return the packed bytes of a slice of `count` elements of a vector of `size`."""
+    chunk = vectors.chunk_length(size)
+    whole, rest = divmod(count, chunk)
+    return whole * codec.size(chunk) + codec.size(rest)
+
+
+def count_packed(packed: int, start: int, size: int, codec: Codec) -> int:
+    """Return the element count of a `packed`-byte slice at `start` of a vector of `size`.
+
+    Raises:
+        MalformedMessageError: No slice has this length.
+    """
+    chunk = vectors.chunk_length(size)
+    whole, rest = divmod(packed, codec.size(chunk))
+    most = whole * chunk + codec.count(rest)
+    # The last byte of a 4-bit vector may hold only one element.
+    for count in (size - start, most):
+        if 0 <= count <= size and packed_size(count, size, codec) == packed:
+            return count
+    raise MalformedMessageError(f"invalid payload length {packed} for a vector of {size} elements")
+
+
+def make_unpacker(read: Callable[[memoryview], object], codec: Codec) -> Fill:
+    """Return a callback that decodes each chunk from the next bytes supplied by `read`."""
+
+    def fill(chunk: Vector, at: int) -> None:
+        if isinstance(codec, Fp32):
+            read(vectors.raw(chunk))
+        else:
+            data = memoryview(bytearray(codec.size(len(chunk))))
+            read(data)
+            codec.unpack(data, chunk)
+
+    return fill
+
+
+def _chunks(size: int) -> Iterator[slice]:
+    chunk = vectors.chunk_length(size)
+    return (slice(at, at + chunk) for at in range(0, size, chunk))

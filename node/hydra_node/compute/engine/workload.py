@@ -14,7 +14,7 @@ import numpy as np
 
 from hydra_node.allreduce.core.record import Ranges
 from hydra_node.allreduce.core.workload import CommittedStep, Contribution
-from hydra_node.allreduce.tensor.packing import quantize, rounding_key
+from hydra_node.allreduce.tensor.codec import quantize, rounding_key
 from hydra_node.batching.telemetry import Telemetry
 from hydra_node.compute.data.sampler import Sampler
 from hydra_node.compute.data.sampler_state import InvalidPlanError, length

@@ -12,8 +12,7 @@ import numpy as np
 
 from hydra_node.allreduce.core.record import StepRecord
 from hydra_node.allreduce.tensor import vectors
-from hydra_node.allreduce.tensor.codec import CODECS
-from hydra_node.allreduce.tensor.packing import quantize, rounding_key
+from hydra_node.allreduce.tensor.codec import CODECS, quantize, rounding_key
 from hydra_node.compute.data.sampler import InvalidPositionError, Sampler
 from hydra_node.compute.data.sampler_state import InvalidPlanError, SamplerState, length
 from hydra_node.compute.data.samples import InvalidSamplesError, SampleSource

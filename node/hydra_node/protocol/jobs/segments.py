@@ -14,7 +14,7 @@ from hydra_node.allreduce.core.record import StepRecord
 from hydra_node.allreduce.errors import InvalidRecordError
 from hydra_node.allreduce.reduction import unsigned_shards
 from hydra_node.allreduce.tensor import vectors
-from hydra_node.allreduce.tensor.piece import measure
+from hydra_node.allreduce.tensor.codec import measure
 from hydra_node.errors import HydraError
 from hydra_node.ipfs.blockstore import tags
 from hydra_node.ipfs.errors import INVALID_CONTENT, StorageError

@@ -10,7 +10,7 @@ from harness.fake_keys import FakeKeys
 from hydra_node.allreduce.core.context import SignedContribution
 from hydra_node.allreduce.core.contribution_buffer import ContributionBuffer
 from hydra_node.allreduce.core.record import Commitment
-from hydra_node.allreduce.tensor.piece import Piece, measure
+from hydra_node.allreduce.tensor.codec import Piece, measure
 from hydra_node.allreduce.tensor.vectors import Vector
 from hydra_node.batching.telemetry import Telemetry
 

@@ -3,8 +3,8 @@
 import numpy as np
 
 from hydra_node.allreduce.core.events import ResultPosition
-from hydra_node.allreduce.runtime.result_buffer import BufferPool, ResultBuffer
-from hydra_node.allreduce.tensor.piece import join, measure
+from hydra_node.allreduce.runtime.driver import BufferPool, ResultBuffer
+from hydra_node.allreduce.tensor.codec import join, measure
 from hydra_node.allreduce.tensor.vectors import raw
 
 

@@ -11,8 +11,7 @@ import pytest
 from hydra_node.allreduce.core import messages as msg
 from hydra_node.allreduce.core.record import Commitment, StepRecord
 from hydra_node.allreduce.runtime.send_queue import MAX_CHUNKS, MIN_BULK_BYTES, SendQueue
-from hydra_node.allreduce.tensor.codec import Fp32
-from hydra_node.allreduce.tensor.piece import unmeasured
+from hydra_node.allreduce.tensor.codec import Fp32, unmeasured
 from hydra_node.p2p.bulk.transport import BulkTransport
 from hydra_node.p2p.identity import PeerId
 from hydra_node.p2p.node.peer import PeerNode

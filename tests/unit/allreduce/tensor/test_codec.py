@@ -9,8 +9,7 @@ from hypothesis import strategies as st
 from hypothesis.extra.numpy import arrays
 
 from hydra_node.allreduce.errors import MalformedMessageError
-from hydra_node.allreduce.tensor.codec import BLOCK, CODECS
-from hydra_node.allreduce.tensor.packing import VectorFormat, count_packed, pack, quantize, rounding_key
+from hydra_node.allreduce.tensor.codec import BLOCK, CODECS, VectorFormat, count_packed, pack, quantize, rounding_key
 from hydra_node.allreduce.tensor.vectors import chunk_length
 
 LEVELS = {"int8": 127, "int4": 7}

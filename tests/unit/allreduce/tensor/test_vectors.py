@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from hydra_node.allreduce.tensor import vectors
-from hydra_node.allreduce.tensor.piece import join, measure
+from hydra_node.allreduce.tensor.codec import join, measure
 from tests.support.allreduce.mean import weighted_mean
 
 

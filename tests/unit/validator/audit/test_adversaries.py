@@ -10,7 +10,7 @@ from examples.demo.adversaries.gradients import ATTACKS, Adversary
 from hydra_node.allreduce.consensus.slot import Slot
 from hydra_node.allreduce.core.events import Sum
 from hydra_node.allreduce.member import Member
-from hydra_node.allreduce.tensor.piece import Piece, measure
+from hydra_node.allreduce.tensor.codec import Piece, measure
 from hydra_node.protocol.jobs.replay import Offence, replay_contribution
 from hydra_node.protocol.jobs.segments import SignedStep
 from hydra_validator.audit.follower import RefutedStep
