@@ -24,8 +24,7 @@ from safetensors.numpy import save_file
 
 from harness.virtual_cluster import CLIFF, SCENARIOS, Cluster
 from hydra_node.batching.arrays import FloatArray
-from hydra_node.batching.features import FEATURES, MIN_SIZE
-from hydra_node.batching.residual import EXCLUDE_THRESHOLD, Residual, apply_corrections, corrections
+from hydra_node.batching.residual import EXCLUDE_THRESHOLD, FEATURES, MIN_SIZE, Residual, apply_corrections, corrections
 from hydra_node.batching.water_filling import round_sizes
 
 HIDDEN = 32

@@ -1,4 +1,7 @@
-"""The leader's batch planner: turns worker telemetry into local batch sizes for the next step."""
+"""The leader's batch planner: turns worker telemetry into local batch sizes for the next step.
+
+With micro-batches of 8, a split of 17 and 15 samples takes half as long again as one of 16 and 16.
+"""
 
 import math
 import operator
@@ -7,12 +10,84 @@ from dataclasses import dataclass
 
 import numpy as np
 
-from hydra_node.batching.arrays import FloatArray, IntArray
+from hydra_node.batching.arrays import BoolArray, FloatArray, IntArray, WorkerIndexed
 from hydra_node.batching.policy import BatchPolicy, Equal, WaterFill
 from hydra_node.batching.residual import Residual
 from hydra_node.batching.telemetry import MAX_SAMPLES, MAX_SECONDS, Telemetry
-from hydra_node.batching.telemetry_check import TelemetryCheck, median
 from hydra_node.errors import HydraError
+
+# Consistency checks on the timings that workers report.
+
+
+_UNEXPLAINED = 0.25  # of the step time
+_MIN_CAP = 1.1
+_CAP_GROWTH = 1.05
+
+
+class TelemetryCheck(WorkerIndexed):
+    """Checks reports against the step time of the first worker, which is the leader and trusts its own clock.
+
+    Attributes:
+        factor: Each worker's inferred over its reported compute time in the previous step.
+        cap: The largest local batch that the reports justify, in equal shares.
+        largest: The largest local batch of the latest plan, in equal shares. The planner sets it.
+    """
+
+    def __init__(self, shape: tuple[int, ...]) -> None:
+        super().__init__(shape)
+        self.factor: FloatArray = np.ones(shape)
+        self.cap = math.inf
+        self.largest = 1.0
+        self._reported = np.full(shape, np.nan)
+        self._compute = np.full(shape, np.nan)
+        self._communication = math.inf
+        self._late = False
+
+    def check(self, compute: FloatArray, overhead: FloatArray, wait: FloatArray, send: FloatArray) -> BoolArray:
+        """Return a mask of the workers newly caught misreporting: compute + overhead + wait must be the step time.
+
+        `wait` and `send` refer to the previous step, and `wait` includes `send`. An idle worker's `compute` is zero.
+        """
+        reported = self._reported + wait
+        self._update_cap(float(reported[0]), float(np.fmax.reduce(self._reported + np.nan_to_num(send))))
+        # Neither a majority that inflates its waits nor a pause of the leader alone may incriminate a worker.
+        cycle = np.fmin(reported[0], median(reported))
+        missing = cycle - reported
+        # A small batch hides little of the step, so a worker that has been caught is measured against its own report.
+        unchanged = (self.factor > 1.0) & (missing > self._compute)
+        inconsistent = ((missing > _UNEXPLAINED * cycle) | unchanged) & (self._compute > 0)
+        flagged: BoolArray = inconsistent & (self.factor == 1.0)
+        self.factor = np.where(inconsistent, 1.0 + missing / np.where(inconsistent, self._compute, 1.0), 1.0)
+        self._compute = compute
+        self._reported = compute + overhead
+        return flagged
+
+    def _update_cap(self, cycle: float, slowest: float) -> None:
+        """Lower the cap if two steps in a row took much longer than the slowest report and communication explain.
+
+        A worker that also falsifies its wait cannot be identified, but it gains only by holding a large batch.
+        """
+        if math.isnan(cycle):
+            return
+        self._communication = min(self._communication, max(cycle - slowest, 0.0))
+        explained = slowest + self._communication
+        late = cycle - explained > _UNEXPLAINED * cycle
+        if late and self._late:
+            self.cap = max(_MIN_CAP, self.largest * explained / cycle)
+            # The network may have become slower instead, so measure it again.
+            self._communication = math.inf
+        else:
+            self.cap *= _CAP_GROWTH
+        self._late = late
+
+
+def median(values: FloatArray) -> float:
+    """Return the upper median of the non-NaN values, or NaN if there are none."""
+    return float(np.sort(values)[np.count_nonzero(~np.isnan(values)) // 2])
+
+
+# The leader's batch planner: turns worker telemetry into local batch sizes for the next step.
+
 
 POLICIES: dict[str, Callable[[tuple[int, ...]], BatchPolicy]] = {"equal": Equal, "waterfill": WaterFill, "rl": Residual}
 
@@ -115,3 +190,35 @@ def _clamp_speed(samples: IntArray, compute: FloatArray) -> FloatArray:
     per_sample = np.where(samples > 0, compute, np.nan) / np.maximum(samples, 1)
     clamped: FloatArray = np.maximum(compute, samples * (median(per_sample) / MAX_SPEEDUP))
     return clamped
+
+
+# Round local batches to whole micro-batches, because a partly filled one takes as long as a full one.
+
+
+MIN_SAVING = 0.1
+"""Of the step's time. Rounding moves pay between members, so it must be worth something."""
+
+
+def round_to_micro_batches(plan: BatchPlan, micro_batch: int) -> BatchPlan:
+    """Return the plan rounded by the largest remainder method, or unchanged if that would hardly shorten the step.
+
+    The total stays the same, nobody computes more micro-batches than before, and nobody loses all of their work.
+    """
+    rounded = dict(plan.sizes)
+    remainders = {member: size % micro_batch for member, size in plan.sizes.items() if size > micro_batch}
+    unassigned = sum(remainders.values())
+    for member in sorted(remainders, key=remainders.__getitem__, reverse=True):
+        extra = min(micro_batch, unassigned)
+        rounded[member] += extra - remainders[member]
+        unassigned -= extra
+
+    seconds_per_sample = {member: plan.seconds[member] / max(1, size) for member, size in plan.sizes.items()}
+
+    def durations(sizes: Mapping[str, int]) -> dict[str, float]:
+        padded = {member: micro_batch * math.ceil(size / micro_batch) for member, size in sizes.items()}
+        return {member: size * seconds_per_sample[member] for member, size in padded.items()}
+
+    before, after = durations(plan.sizes), durations(rounded)
+    if max(after.values()) < (1 - MIN_SAVING) * max(before.values()):
+        return BatchPlan(rounded, after)
+    return plan

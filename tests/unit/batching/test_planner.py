@@ -8,9 +8,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from hydra_node.batching.planner import POLICIES, BatchPlanner
+from hydra_node.batching.planner import POLICIES, BatchPlanner, TelemetryCheck
 from hydra_node.batching.telemetry import Telemetry
-from hydra_node.batching.telemetry_check import TelemetryCheck
 from hydra_node.errors import HydraError
 from tests.unit.batching.costs import CostModel, split
 

@@ -5,11 +5,9 @@ import pytest
 
 from harness.virtual_cluster import SCENARIOS, Cluster
 from hydra_node.batching.estimator import CostEstimator
-from hydra_node.batching.features import FEATURES
-from hydra_node.batching.forecast import Forecast
-from hydra_node.batching.hedge import Hedge
+from hydra_node.batching.hedge import Forecast, Hedge
 from hydra_node.batching.policy import BatchPolicy, WaterFill
-from hydra_node.batching.residual import Residual, corrections, pretrained_weights
+from hydra_node.batching.residual import FEATURES, Residual, corrections, pretrained_weights
 
 WORKERS, BATCH = 8, 512
 UNMEASURED = np.full(1, np.nan)

@@ -6,8 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from hydra_node.batching.planner import BatchPlan
-from hydra_node.batching.rounding import round_to_micro_batches
+from hydra_node.batching.planner import BatchPlan, round_to_micro_batches
 
 
 def rounded(sizes: list[int], micro_batch: int) -> list[int]:

@@ -4,8 +4,7 @@ from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field, replace
 
 from hydra_node.allreduce.core.workload import StepConstraints
-from hydra_node.batching.planner import BatchPlanner
-from hydra_node.batching.rounding import round_to_micro_batches
+from hydra_node.batching.planner import BatchPlanner, round_to_micro_batches
 from hydra_node.batching.telemetry import Telemetry
 from hydra_node.compute.data.sampler_state import Ranges, SamplerState
 
