@@ -7,8 +7,7 @@ from hydra_node.chain.amounts import Currency, format_coin
 from hydra_node.chain.bindings import events
 from hydra_node.chain.contracts import actions
 from hydra_node.chain.contracts.client import ChainClient
-from hydra_node.chain.contracts.lifecycle import advance
-from hydra_node.chain.contracts.phases import display_name
+from hydra_node.chain.contracts.lifecycle import advance, display_name
 from hydra_node.chain.deployment import chain_name
 from hydra_node.chain.enums import Role
 from hydra_node.chain.rpc.clock import chain_time, format_timestamp

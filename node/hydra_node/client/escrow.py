@@ -14,8 +14,7 @@ from hydra_node.chain.amounts import Currency
 from hydra_node.chain.bindings.events import Declined
 from hydra_node.chain.contracts import actions
 from hydra_node.chain.contracts.client import ChainClient
-from hydra_node.chain.contracts.lifecycle import RETENTION_DAYS, advance, opening, retained_until
-from hydra_node.chain.contracts.phases import current_phase
+from hydra_node.chain.contracts.lifecycle import RETENTION_DAYS, advance, current_phase, opening, retained_until
 from hydra_node.chain.enums import Kind
 from hydra_node.chain.rpc.clock import format_timestamp
 from hydra_node.client import background

@@ -16,8 +16,7 @@ from typing import TYPE_CHECKING
 from rich.filesize import decimal
 
 from hydra_node.chain.amounts import Currency, pluralize
-from hydra_node.chain.contracts.lifecycle import RETENTION_DAYS
-from hydra_node.chain.contracts.phases import current_phase
+from hydra_node.chain.contracts.lifecycle import RETENTION_DAYS, current_phase
 from hydra_node.chain.enums import Kind
 from hydra_node.chain.finality import LOCAL_CHAINS
 from hydra_node.client.account import require_tokens

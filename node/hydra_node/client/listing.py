@@ -6,8 +6,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from hydra_node.chain.contracts.client import ChainClient
-from hydra_node.chain.contracts.lifecycle import job_state, opening
-from hydra_node.chain.contracts.phases import phase_of
+from hydra_node.chain.contracts.lifecycle import job_state, opening, phase_of
 from hydra_node.chain.contracts.projection import project_events
 from hydra_node.chain.enums import Kind
 from hydra_node.chain.rpc.clock import chain_time

@@ -13,7 +13,7 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
 
-from hydra_node.chain.rpc import endpoints, provider
+from hydra_node.chain.rpc import provider
 from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.rpc.errors import RpcError, RpcUnavailableError, WrongChainError
 from hydra_node.chain.rpc.provider import SEND
@@ -86,8 +86,8 @@ def _handler(node: Node) -> type[BaseHTTPRequestHandler]:
 @pytest.fixture
 def short_cooldown(monkeypatch: pytest.MonkeyPatch) -> None:
     """Shorten the endpoint cooldown to 20 ms."""
-    monkeypatch.setattr(endpoints, "INITIAL_COOLDOWN", 0.02)
-    monkeypatch.setattr(endpoints, "MAX_COOLDOWN", 0.02)
+    monkeypatch.setattr(provider, "INITIAL_COOLDOWN", 0.02)
+    monkeypatch.setattr(provider, "MAX_COOLDOWN", 0.02)
 
 
 @pytest.mark.parametrize("fault", ["down", "busy", "hanging", "not a chain"])

@@ -17,7 +17,7 @@ from hydra_node.chain.contracts import actions, requirements
 from hydra_node.chain.contracts import client as connecting
 from hydra_node.chain.contracts.client import ChainClient, connect
 from hydra_node.chain.enums import Role
-from hydra_node.chain.events.ranges import RECENT_BLOCKS, RangeReader
+from hydra_node.chain.events.logs import RECENT_BLOCKS, RangeReader
 from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.rpc.errors import RpcUnavailableError
 from hydra_node.chain.tx.fees import OP_FEE_ORACLE

@@ -6,8 +6,7 @@ import pytest
 
 from hydra_node.chain.bindings.structs import Result, TrainingTerms
 from hydra_node.chain.contracts.actions import commit_submission, open_job
-from hydra_node.chain.contracts.lifecycle import advance
-from hydra_node.chain.contracts.phases import current_phase
+from hydra_node.chain.contracts.lifecycle import advance, current_phase
 from tests.support.chain.committee import CAMPAIGN, JOB, decide, form_committee, skip_time
 from tests.support.chain.network import Network
 from tests.support.chain.projection_check import assert_projection_matches_contracts

@@ -5,8 +5,7 @@ Each returns a summary, or raises a `HydraError` that says what is missing.
 
 from hydra_node.chain.amounts import format_gas_price
 from hydra_node.chain.contracts.client import ChainClient
-from hydra_node.chain.events.logs import EventLog
-from hydra_node.chain.events.ranges import RECENT_BLOCKS, Log, RangeReader
+from hydra_node.chain.events.logs import RECENT_BLOCKS, EventLog, Log, RangeReader
 from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.rpc.errors import NoResponseError, RpcError, RpcUnavailableError
 from hydra_node.chain.rpc.schema import to_int

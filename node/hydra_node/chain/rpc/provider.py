@@ -7,13 +7,18 @@ first use and after every failure.
 
 A signed transaction that may have arrived is never retried here, because Ganache executes a duplicate that arrives
 while the original is being mined. `Sender` first checks whether the node has it.
+
+The connection remembers the highest block that it has seen, as a head, in a receipt or in the event store. A lower
+head is not an answer. A read of the "latest" state names the head by number, so a node that lacks it must fail.
 """
+
+from __future__ import annotations
 
 import logging
 import threading
 import time
-from collections.abc import Callable
-from dataclasses import dataclass, field
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Any, cast
 
@@ -28,19 +33,222 @@ from web3.providers import BaseProvider, JSONBaseProvider
 from web3.types import BlockData, BlockIdentifier, RPCEndpoint, RPCResponse
 
 from hydra_node.chain.finality import LOCAL_CHAINS
-from hydra_node.chain.rpc.endpoints import ChainInfo, EndpointPool
-from hydra_node.chain.rpc.errors import NoResponseError, RpcError, RpcUnavailableError, WrongChainError
-from hydra_node.chain.rpc.freshness import Freshness
+from hydra_node.chain.rpc.errors import REVERTED, NoResponseError, RpcError, RpcUnavailableError, WrongChainError
 from hydra_node.chain.rpc.outages import Outages
 from hydra_node.chain.rpc.schema import RESULTS, STATE_READS, parse_result, to_int
 from hydra_node.chain.rpc.transport import HttpEndpoint
+
+log = logging.getLogger(__name__)
+
+
+# Endpoint selection for failover, as pure functions of immutable state. Times are in seconds.
+
+
+INITIAL_COOLDOWN = 1.0
+MAX_COOLDOWN = 60.0
+MAX_BLOCKS_BEHIND = 8
+
+
+@dataclass(frozen=True, slots=True)
+class ChainInfo:
+    """The result of a health check: chain ID, genesis hash and head block number."""
+
+    chain_id: int
+    genesis: str
+    head: int
+
+
+@dataclass(frozen=True, slots=True)
+class EndpointState:
+    """The health of one endpoint.
+
+    `failures` counts consecutive failures, `healthy` is whether it has passed a health check since the last one, and
+    `ban_reason` is set if it is permanently excluded.
+    """
+
+    failures: int = 0
+    cooldown_until: float = 0.0
+    healthy: bool = False
+    ban_reason: str | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class EndpointPool:
+    """All endpoints of a chain, in order of preference.
+
+    The first healthy one fixes `genesis` and, unless given, `chain_id`. `highest` is the highest block seen on any.
+    """
+
+    states: tuple[EndpointState, ...]
+    chain_id: int | None
+    genesis: str | None = None
+    highest: int = 0
+
+    @classmethod
+    def create(cls, count: int, chain_id: int | None) -> EndpointPool:
+        return cls((EndpointState(),) * count, chain_id)
+
+    def select(self, now: float) -> int | None:
+        """Return the first endpoint not in cooldown, else the one whose cooldown ends first; None if all are banned."""
+        allowed = [index for index, endpoint in enumerate(self.states) if endpoint.ban_reason is None]
+        ready = [index for index in allowed if not self.in_cooldown(index, now)]
+        if ready:
+            return ready[0]
+        return min(allowed, key=lambda index: self.states[index].cooldown_until, default=None)
+
+    def in_cooldown(self, index: int, now: float) -> bool:
+        return now < self.states[index].cooldown_until
+
+    def record_health_check(self, index: int, reported: ChainInfo) -> EndpointPool:
+        """Mark an endpoint healthy, unhealthy if it lags far behind, or banned if it serves another chain."""
+        endpoint = self.states[index]
+        if reported.chain_id != (self.chain_id or reported.chain_id):
+            reason = f"serves chain {reported.chain_id}, not {self.chain_id}"
+            return self._with(index, replace(endpoint, healthy=False, ban_reason=reason))
+        if reported.genesis != (self.genesis or reported.genesis):
+            reason = f"serves another chain {reported.chain_id}, with a different genesis block"
+            return self._with(index, replace(endpoint, healthy=False, ban_reason=reason))
+        if self.highest - reported.head > MAX_BLOCKS_BEHIND:
+            return self._with(index, replace(endpoint, healthy=False))
+        healthy = self._with(index, replace(endpoint, healthy=True))
+        highest = max(self.highest, reported.head)
+        return replace(healthy, chain_id=reported.chain_id, genesis=reported.genesis, highest=highest)
+
+    def record_success(self, index: int, head: int = 0) -> EndpointPool:
+        """Reset an endpoint's failure count and record its head block, if reported."""
+        working = self._with(index, replace(self.states[index], failures=0, cooldown_until=0.0))
+        return replace(working, highest=max(self.highest, head))
+
+    def record_failure(self, index: int, now: float) -> EndpointPool:
+        """Start a cooldown that doubles with each consecutive failure, and require a new health check."""
+        endpoint = self.states[index]
+        cooldown = min(INITIAL_COOLDOWN * 2.0 ** min(endpoint.failures, 16), MAX_COOLDOWN)
+        updated = replace(endpoint, failures=endpoint.failures + 1, cooldown_until=now + cooldown, healthy=False)
+        return self._with(index, updated)
+
+    def _with(self, index: int, endpoint: EndpointState) -> EndpointPool:
+        return replace(self, states=(*self.states[:index], endpoint, *self.states[index + 1 :]))
+
+
+# A web3.py provider that retries requests and fails over between HTTP endpoints.
+
+
+# Reads that never go back in time, although each request may reach another node and any node may lag.
+
+
+Ask = Callable[[str, Sequence[Any]], Any]
+"""Sends a method with its parameters once, and returns the result."""
+
+CONFIRMATIONS = 2
+"""How often a negative answer is asked for again if it does not show how far its node had come."""
+_EMPTY_VIEW = {"to": "0x" + "00" * 20, "data": "0x"}
+_UNKNOWN_ACCOUNT = ("0x", "0x0")
+_WORD = 32
+_MAX_UNCONFIRMED_BLOCKS = 16
+# Creation code that calls a view and returns (block.timestamp, success, output). It only ever runs in `eth_call`.
+_DATED_VIEW = (
+    "0x63{size:08x}8038036000"  # the call's data are the last `size` bytes of the code:
+    "39"  # copy them to memory
+    "6000600063{size:08x}6000600073{address}5af1"  # CALL the contract with them
+    "602052"  # word 1 = success
+    "42600052"  # word 0 = TIMESTAMP; on Arbitrum, NUMBER is that of another chain
+    "3d600060403e"  # from word 2: the output
+    "3d6040016000f3"  # return all of it
+    "{data}"
+)
+
+
+class Freshness:
+    """The highest block seen, and the reads that respect it. Thread-safe."""
+
+    def __init__(self) -> None:
+        self._highest = 0
+        self._lock = threading.Lock()
+
+    def observe(self, block: int) -> None:
+        with self._lock:
+            self._highest = max(self._highest, block)
+
+    def request(self, ask: Ask, method: str, params: Sequence[Any]) -> Any:
+        """Make one attempt at a request. Raises `NoResponseError` if a node lags, and the errors of `ask`."""
+        if method == "eth_blockNumber":
+            return self._head(ask)["number"]
+        if method == "eth_getBlockByNumber":
+            return self._head(ask, full=params[1]) if params[0] == "latest" else self._block(ask, params)
+        if method == "eth_getBlockByHash":
+            return _block_by_hash(ask, params)
+        if method not in STATE_READS or params[-1] != "latest":
+            return ask(method, params)
+        return _read_state(ask, method, params[0], self._head(ask))
+
+    def _head(self, ask: Ask, *, full: bool = False) -> Any:
+        known = self._highest  # read first: another thread may see a newer block while this answer travels
+        head = ask("eth_getBlockByNumber", ["latest", full])
+        number = to_int(head["number"])
+        if number < known:
+            raise NoResponseError(f"a node is at block {number}, behind block {known}")
+        # After a false head, such as that of another chain, every true one would seem to lag.
+        if number > known + _MAX_UNCONFIRMED_BLOCKS:
+            confirmed = ask("eth_getBlockByHash", [head["hash"], False])
+            if not confirmed or confirmed.get("number") != head["number"]:
+                raise NoResponseError(f"only one node knows block {number}")
+        self.observe(number)
+        return head
+
+    def _block(self, ask: Ask, params: Sequence[Any]) -> Any:
+        must_exist = params[0].startswith("0x") and to_int(params[0]) <= self._highest
+        block = ask("eth_getBlockByNumber", params)
+        if must_exist and not (block and block.get("hash")):
+            raise NoResponseError(f"a node lacks block {to_int(params[0])}")
+        return block
+
+
+def _block_by_hash(ask: Ask, params: Sequence[Any]) -> Any:
+    """Look up a block. Its hash came from some node, so lag is a likelier cause of its absence than a reorg."""
+    answers = (ask("eth_getBlockByHash", params) for _ in range(1 + CONFIRMATIONS))
+    return next(filter(None, answers), None)
+
+
+def _read_state(ask: Ask, method: str, subject: Any, head: Any) -> Any:
+    if method == "eth_call" and subject.keys() == _EMPTY_VIEW.keys():
+        return _view(ask, subject, head)
+    pinned = [subject, head["number"]]
+    for _ in range(CONFIRMATIONS):
+        try:
+            answer = ask(method, pinned)
+            if method == "eth_call" or answer not in _UNKNOWN_ACCOUNT:
+                return answer
+        except RpcError as error:
+            if not error.is_verdict:
+                raise
+        _view(ask, _EMPTY_VIEW, head)  # only a view shows the time of its state
+    return ask(method, pinned)
+
+
+def _view(ask: Ask, call: dict[str, str], head: Any) -> str:
+    """Call a view at the head, and check which state it ran on, in case a cache has ignored the block number."""
+    data = call["data"].removeprefix("0x")
+    code = _DATED_VIEW.format(size=len(data) // 2, address=call["to"].removeprefix("0x").lower(), data=data)
+    try:
+        answer = bytes.fromhex(ask("eth_call", [{"data": code}, head["number"]])[2:])
+    except RpcError as error:  # this code does not revert, even if the view does
+        raise NoResponseError(error.what) from None
+    earliest = to_int(head["timestamp"]) if to_int(head["number"]) else 0  # Anvil's genesis state has no time
+    if len(answer) < 2 * _WORD or int.from_bytes(answer[:_WORD]) < earliest:
+        raise NoResponseError("a node answered from an earlier state")
+    output = f"0x{answer[2 * _WORD :].hex()}"
+    if not any(answer[_WORD : 2 * _WORD]):
+        raise RpcError("eth_call", {"code": REVERTED, "message": "execution reverted", "data": output})
+    return output
+
+
+# A web3.py provider that retries requests and fails over between HTTP endpoints.
+
 
 INITIAL_TIMEOUT = 2.0
 SEND = "eth_sendRawTransaction"
 _TIMEOUT_FACTOR = 4.0
 _HASH_DIGITS = 64
-
-log = logging.getLogger(__name__)
 
 
 class _ThreadSafeEth(Eth):

@@ -10,6 +10,7 @@ to the caller that waits for it. If that caller stops before it has the outcome,
 identical call takes it over.
 """
 
+import logging
 import sqlite3
 import threading
 import uuid
@@ -24,11 +25,28 @@ import msgspec
 from filelock import FileLock, Timeout
 
 from hydra_node.chain.database import open_database
-from hydra_node.chain.tx.cleanup import cleaning_up
 from hydra_node.chain.tx.fees import Fees
 from hydra_node.chain.tx.transactions import ContractCall
 from hydra_node.errors import HydraError
 from hydra_node.system.filesystem import private_directory
+
+log = logging.getLogger(__name__)
+
+
+# Local housekeeping that must not hide a transaction's outcome.
+
+
+@contextmanager
+def cleaning_up(warning: str) -> Iterator[None]:
+    """Log `warning` if the block fails, because a caller who saw an error after a payment would pay again."""
+    try:
+        yield
+    except (OSError, HydraError) as error:
+        log.warning("%s: %s", warning, error)
+
+
+# The durable transaction outbox of one account, stored in SQLite.
+
 
 SCHEMA_VERSION = 3
 _SCHEMA = """

@@ -18,6 +18,8 @@ from functools import partial
 from pathlib import Path
 
 from eth_hash.auto import keccak
+from eth_utils.address import to_checksum_address
+from filelock import FileLock, Timeout
 
 from hydra_node.chain.abi.reverts import RevertedError
 from hydra_node.chain.amounts import format_gas_price
@@ -26,12 +28,10 @@ from hydra_node.chain.finality import poll_seconds
 from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.rpc.clock import format_timestamp
 from hydra_node.chain.rpc.errors import RpcError, RpcUnavailableError, WrongChainError
-from hydra_node.chain.tx.cleanup import cleaning_up
+from hydra_node.chain.rpc.outages import Outages
 from hydra_node.chain.tx.fees import TRANSFER_GAS, Fees, data_fee, data_gas, market_fees
-from hydra_node.chain.tx.nonces import AccountBusyError, lock_account, next_nonce
-from hydra_node.chain.tx.outbox import SCHEMA_VERSION, Outbox, OutboxEntry, TxAttempt, TxState
-from hydra_node.chain.tx.simulation import MAX_TRANSACTION_GAS, simulate
-from hydra_node.chain.tx.tracking import Tracker
+from hydra_node.chain.tx.outbox import SCHEMA_VERSION, Outbox, OutboxEntry, TxAttempt, TxState, cleaning_up
+from hydra_node.chain.tx.tracking import MAX_TRANSACTION_GAS, Tracker, simulate
 from hydra_node.chain.tx.transactions import (
     TIMEOUT,
     ContractCall,
@@ -46,6 +46,73 @@ from hydra_node.chain.tx.transactions import (
 from hydra_node.chain.wallet.keystore import Wallet
 from hydra_node.errors import HydraError
 
+log = logging.getLogger(__name__)
+
+
+# Nonce allocation across the processes that share a state directory, using a lock file and the outbox.
+
+
+_POLL_SECONDS = 0.01
+
+
+class AccountBusyError(HydraError):
+    """Another process held the account lock for too long."""
+
+
+@contextmanager
+def lock_account(file: Path, address: str, seconds: float, outages: Outages) -> Iterator[None]:
+    """Hold an account's lock file. Raises `AccountBusyError`.
+
+    The wait ends after `seconds` plus the patience of `outages`, because the holder may be waiting for the chain.
+    """
+    lock = FileLock(file)
+    started = time.monotonic()
+    while not lock.is_locked:
+        try:
+            lock.acquire(timeout=1, poll_interval=_POLL_SECONDS)
+        except Timeout:
+            waited = time.monotonic() - started
+            held = f"another process has held the lock for {address} for {waited:.0f} s"
+            if waited > seconds + outages.patience:
+                raise AccountBusyError(held, remedy=f"stop it; the lock is {file}") from None
+            if waited > seconds:
+                outages.report(held)
+    try:
+        yield
+    finally:
+        with cleaning_up(f"cannot release {file}"):
+            lock.release()
+
+
+def next_nonce(rpc: Rpc, address: str, outbox: Outbox) -> int:
+    """Return an account's next nonce. The caller must hold the account's lock.
+
+    Starts at the node's pending count, which includes external senders, and skips nonces of outbox entries that the
+    node has dropped or not counted yet.
+    """
+    account = to_checksum_address(address)
+    nonce: int = rpc.w3.eth.get_transaction_count(account, "pending")
+    if not rpc.is_local:  # a pending count does not show whether its node lags
+        nonce = max(nonce, rpc.w3.eth.get_transaction_count(account, "latest"))
+    # The node does not count a transaction that it has dropped, or that was saved just before a crash. Another call
+    # with that nonce would compete with it, and only one of them could be mined.
+    while any(_holds_its_nonce(rpc, address, entry) for entry in outbox.by_nonce(nonce)):
+        nonce += 1
+    return nonce
+
+
+def _holds_its_nonce(rpc: Rpc, address: str, entry: OutboxEntry) -> bool:
+    """An entry always does, unless a development chain has been rolled back."""
+    if entry.state in (TxState.SENT, TxState.MINED) or not rpc.is_local:
+        return True
+    assert entry.block is not None
+    block = rpc.find_full_block(entry.block)
+    return block is not None and block.find(address, entry.nonce) is not None
+
+
+# Transaction sending: simulate, sign under the account lock, broadcast, and wait for the outcome.
+
+
 POLL_SECONDS = 0.1
 RESEND_SECONDS = 1.0
 BUMP_SECONDS = 8.0
@@ -56,8 +123,6 @@ _RECENT_SECONDS = 24 * 3600
 _MAX_OVERBID = 10  # times the market rate; beyond it, fees are not what holds a transaction back
 # Responses of a node that already has a transaction with this nonce, which is usually the same one.
 _NONCE_IN_USE = ("already", "known transaction", "nonce", "replacement")
-
-log = logging.getLogger(__name__)
 
 
 @dataclass(frozen=True, slots=True)

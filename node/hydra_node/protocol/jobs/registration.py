@@ -4,8 +4,7 @@ from hydra_node.chain.bindings import events
 from hydra_node.chain.bindings.structs import Job
 from hydra_node.chain.contracts import actions
 from hydra_node.chain.contracts.client import ChainClient
-from hydra_node.chain.contracts.lifecycle import job_state
-from hydra_node.chain.contracts.phases import current_phase
+from hydra_node.chain.contracts.lifecycle import current_phase, job_state
 from hydra_node.chain.enums import Role
 from hydra_node.chain.rpc.clock import chain_time
 from hydra_node.errors import HydraError

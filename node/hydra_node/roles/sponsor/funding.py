@@ -9,7 +9,7 @@ from hydra_node.chain.bindings.events import Certified, JobEnded, Revealed, Revo
 from hydra_node.chain.bindings.structs import CampaignTerms, Job, Result, TrainingTerms
 from hydra_node.chain.contracts import actions, lifecycle
 from hydra_node.chain.contracts.client import ChainClient
-from hydra_node.chain.contracts.phases import current_phase, display_name
+from hydra_node.chain.contracts.lifecycle import current_phase, display_name
 from hydra_node.chain.enums import Kind
 from hydra_node.chain.rewards import RewardTree
 from hydra_node.chain.rpc.clock import chain_time, format_timestamp

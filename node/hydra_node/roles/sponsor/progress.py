@@ -2,7 +2,7 @@
 
 from dataclasses import dataclass, field
 
-from hydra_node.chain.contracts.phases import TRAINING, UNDER_APPEAL, Phase
+from hydra_node.chain.contracts.lifecycle import TRAINING, UNDER_APPEAL, Phase
 from hydra_node.chain.rpc.clock import format_timestamp
 
 TOLERANCE = 0.25

@@ -8,7 +8,7 @@ from dataclasses import replace
 from hydra_node.chain.amounts import pluralize
 from hydra_node.chain.contracts import lifecycle
 from hydra_node.chain.contracts.client import ChainClient
-from hydra_node.chain.contracts.phases import display_name
+from hydra_node.chain.contracts.lifecycle import display_name
 from hydra_node.chain.enums import Kind
 from hydra_node.compute.data.samples import InvalidSamplesError
 from hydra_node.compute.spec import job_title

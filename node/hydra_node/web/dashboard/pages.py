@@ -2,8 +2,7 @@
 
 from typing import Any
 
-from hydra_node.chain.contracts.lifecycle import end_reason
-from hydra_node.chain.contracts.phases import phase_of
+from hydra_node.chain.contracts.lifecycle import end_reason, phase_of
 from hydra_node.client.submissions import submission_status
 from hydra_node.errors import printable
 from hydra_node.protocol.campaigns.coverage import campaign_coverage

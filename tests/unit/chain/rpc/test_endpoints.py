@@ -8,7 +8,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 
-from hydra_node.chain.rpc.endpoints import INITIAL_COOLDOWN, MAX_BLOCKS_BEHIND, MAX_COOLDOWN, ChainInfo, EndpointPool
+from hydra_node.chain.rpc.provider import INITIAL_COOLDOWN, MAX_BLOCKS_BEHIND, MAX_COOLDOWN, ChainInfo, EndpointPool
 
 HERE = ChainInfo(1337, "0xaa", 100)
 

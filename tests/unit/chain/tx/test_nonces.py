@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 
-from hydra_node.chain.tx.nonces import next_nonce
 from hydra_node.chain.tx.outbox import Outbox, TxState
+from hydra_node.chain.tx.sender import next_nonce
 from tests.support.chain.outbox import ADDRESS, add_entry
 from tests.support.chain.rpc import InterceptedRpc
 

@@ -1,6 +1,6 @@
 """A sponsor's progress lines."""
 
-from hydra_node.chain.contracts.phases import TRAINING, UNDER_APPEAL, Phase
+from hydra_node.chain.contracts.lifecycle import TRAINING, UNDER_APPEAL, Phase
 from hydra_node.chain.rpc.clock import format_timestamp
 from hydra_node.roles.sponsor.progress import JobProgress
 

@@ -16,7 +16,7 @@ from hydra_node.chain.bindings.events import (
     JobUpdated,
 )
 from hydra_node.chain.bindings.structs import CampaignTerms, Job, JobTerms, Result, TrainingTerms
-from hydra_node.chain.contracts import phases
+from hydra_node.chain.contracts import lifecycle
 from hydra_node.chain.contracts.projection import CampaignSummary, Projection, RoundSummary, SubmissionSummary
 from hydra_node.chain.enums import Kind, Stage, State, SubmissionState
 from hydra_node.chain.events.base import Event
@@ -90,7 +90,7 @@ def test_job_phase(changed: dict[str, Any], stage: Stage, label: str) -> None:
     held = Projection(
         {1: job(Kind.TRAINING, **changed)}, trainings={1: TRAINING}, rounds={1: RoundSummary(stage, 1, 300)}
     )
-    assert str(phases.phase_of(held, 100, 1)) == label
+    assert str(lifecycle.phase_of(held, 100, 1)) == label
     seen = snapshot(
         make_event(JobUpdated, job_id=1, job=held.jobs[1]),
         make_event(JobEnded, job_id=1, refund=0),
