@@ -9,7 +9,7 @@ from pathlib import Path
 
 from hydra_node.datasets import sharded
 from hydra_node.datasets.readers import ReadOptions, Report
-from hydra_node.datasets.readers.sniffing import guess_suffix
+from hydra_node.datasets.readers.formats import guess_suffix
 from hydra_node.datasets.readers.table import open_table
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient

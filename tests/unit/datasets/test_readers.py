@@ -18,7 +18,7 @@ from PIL import Image
 from hydra_node.datasets import images
 from hydra_node.datasets.errors import InvalidDataError
 from hydra_node.datasets.features import to_features
-from hydra_node.datasets.readers import archives, hub
+from hydra_node.datasets.readers import archives, sources
 from tests.support.ipfs.datasets import create, named_values, picture, write_files
 
 
@@ -314,7 +314,7 @@ def test_image_paths_cannot_leave_the_folder(tmp_path):
 def test_hub_repository_layouts(tmp_path, monkeypatch, files, expected):
     monkeypatch.setattr("datasets.config.HF_DATASETS_CACHE", tmp_path / "cache")
     repository = write_files(tmp_path / "repository", files)
-    assert named_values(create(hub.download(str(repository), "", tmp_path / "a.parquet", print))[0]) == expected
+    assert named_values(create(sources.download(str(repository), "", tmp_path / "a.parquet", print))[0]) == expected
 
 
 @pytest.mark.parametrize("through", ["image", "card"])
@@ -326,7 +326,7 @@ def test_hub_dataset_cannot_read_local_files(tmp_path, monkeypatch, through):
     card = f"---\nconfigs:\n- config_name: default\n  data_files: {private}\n---\n" if through == "card" else ""
     files = {"train.parquet": encoded(lambda file: pq.write_table(table, file)), "README.md": card}
     with pytest.raises(InvalidDataError, match="outside"):
-        hub.download(str(write_files(tmp_path / "repository", files)), "", tmp_path / "a.parquet", print)
+        sources.download(str(write_files(tmp_path / "repository", files)), "", tmp_path / "a.parquet", print)
 
 
 def test_a_field_called_names_declares_no_classes(tmp_path):

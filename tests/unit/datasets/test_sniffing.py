@@ -7,7 +7,7 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from hydra_node.datasets.readers.sniffing import guess_suffix
+from hydra_node.datasets.readers.formats import guess_suffix
 
 np.savez(ARRAYS := io.BytesIO(), X=np.zeros(2))
 CONTENTS = {

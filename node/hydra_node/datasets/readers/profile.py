@@ -12,7 +12,7 @@ from PIL import ExifTags
 from hydra_node.datasets import images
 from hydra_node.datasets.columns import Kind
 from hydra_node.datasets.errors import InvalidDataError
-from hydra_node.datasets.readers import conversations
+from hydra_node.datasets.readers import values
 from hydra_node.datasets.readers.values import MAX_NAME, MISSING, is_list, parse, to_image, to_text
 
 MAX_CATEGORIES = 1000
@@ -171,7 +171,7 @@ class ColumnProfile:
         if isinstance(value, list) and value and all(type(v) is dict and v.keys() & {"role", "from"} for v in value):
             self._count("messages", where)
             self.longest = max(self.longest, len(to_text(value).encode(errors="replace")))
-            if any(turn.keys() - conversations.KNOWN_FIELDS for turn in value):
+            if any(turn.keys() - values.KNOWN_FIELDS for turn in value):
                 self._count("message fields", where)
             return
         try:
