@@ -8,14 +8,10 @@ from eth_utils.exceptions import ValidationError
 from hydra_node.errors import HydraError
 
 
-class InvalidMnemonicError(HydraError):
-    """The phrase is not a valid BIP-39 mnemonic."""
-
-
 def dev_accounts(mnemonic: str, count: int) -> list[LocalAccount]:
-    """Derive the first `count` accounts of a mnemonic by BIP-44, as Anvil does. Raises InvalidMnemonicError."""
+    """Derive the first `count` accounts of a mnemonic by BIP-44, as Anvil does. Raises HydraError."""
     try:
         seed = seed_from_mnemonic(mnemonic, "")
     except ValidationError as error:
-        raise InvalidMnemonicError("the mnemonic is not a BIP-39 phrase", remedy="start a new devnet") from error
+        raise HydraError("the mnemonic is not a BIP-39 phrase", remedy="start a new devnet") from error
     return [Account.from_key(key_from_seed(seed, f"m/44'/60'/0'/0/{index}")) for index in range(count)]

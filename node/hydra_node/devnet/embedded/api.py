@@ -2,22 +2,161 @@
 
 from collections.abc import Callable
 from functools import lru_cache
-from typing import Annotated, Any
+from typing import Annotated, Any, cast
 
-from eth.abc import SignedTransactionAPI, StateAPI
-from eth.constants import GAS_TX
-from eth.exceptions import UnrecognizedTransactionType
+from eth._utils.address import generate_contract_address
+from eth.abc import ComputationAPI, SignedTransactionAPI, StateAPI
+from eth.constants import CREATE_CONTRACT_ADDRESS, GAS_TX
+from eth.exceptions import Revert, UnrecognizedTransactionType
 from eth.vm.forks.prague import PragueVM
 from eth.vm.forks.prague.constants import STANDARD_TOKEN_COST, TOTAL_COST_FLOOR_PER_TOKEN
+from eth.vm.spoof import SpoofTransaction
 from eth_keys.exceptions import BadSignature
 from eth_utils.exceptions import ValidationError
 from eth_utils.hexadecimal import encode_hex
 from rlp.exceptions import RLPException  # type: ignore[import-untyped]  # it ships no types
 
+from hydra_node.chain.rpc.errors import REVERTED
 from hydra_node.devnet.chains import GAS_LIMIT
-from hydra_node.devnet.embedded import calls, views
+from hydra_node.devnet.embedded.evm import SealedBlock
 from hydra_node.devnet.embedded.producer import BlockProducer
 from hydra_node.devnet.jsonrpc import Address, Data, Hash, LogFilter, Quantity, RefusalError, SimulatedCall, quantity
+
+# Blocks, transactions, receipts and logs as JSON, with the fields that Hydra and wallets read.
+
+
+Json = dict[str, Any]
+
+
+def block_view(block: SealedBlock, *, full: bool) -> Json:
+    header = block.header
+    transactions: list[Any] = [encode_hex(transaction.hash) for transaction in block.transactions]
+    if full:
+        transactions = [mined_transaction_view(block, index) for index in range(len(transactions))]
+    return {
+        "number": hex(header.block_number),
+        "hash": encode_hex(header.hash),
+        "parentHash": encode_hex(header.parent_hash),
+        "logsBloom": encode_hex(header.bloom.to_bytes(256)),
+        "gasLimit": hex(header.gas_limit),
+        "gasUsed": hex(header.gas_used),
+        "timestamp": hex(header.timestamp),
+        "baseFeePerGas": hex(header.base_fee_per_gas or 0),
+        "transactions": transactions,
+    }
+
+
+def transaction_view(transaction: SignedTransactionAPI) -> Json:
+    return {
+        "hash": encode_hex(transaction.hash),
+        "blockNumber": None,
+        "nonce": hex(transaction.nonce),
+        "from": encode_hex(transaction.sender),
+        "to": encode_hex(transaction.to) if transaction.to else None,
+        "value": hex(transaction.value),
+        "gas": hex(transaction.gas),
+        "input": encode_hex(transaction.data),
+    }
+
+
+def mined_transaction_view(block: SealedBlock, index: int) -> Json:
+    return transaction_view(block.transactions[index]) | _position(block, index)
+
+
+def receipt_view(block: SealedBlock, index: int) -> Json:
+    transaction = block.transactions[index]
+    receipt = block.receipts[index]
+    earlier_gas = block.receipts[index - 1].gas_used if index else 0
+    offered_price = (block.header.base_fee_per_gas or 0) + transaction.max_priority_fee_per_gas
+    created = generate_contract_address(transaction.sender, transaction.nonce)
+    return {
+        **_position(block, index),
+        "from": encode_hex(transaction.sender),
+        "to": encode_hex(transaction.to) if transaction.to else None,
+        "contractAddress": None if transaction.to else encode_hex(created),
+        "gasUsed": hex(receipt.gas_used - earlier_gas),
+        "effectiveGasPrice": hex(min(transaction.max_fee_per_gas, offered_price)),
+        "status": hex(int.from_bytes(receipt.state_root)),  # EIP-658 reuses that field
+        "logs": log_views(block, index),
+    }
+
+
+def log_views(block: SealedBlock, index: int) -> list[Json]:
+    """Format the logs of one transaction. They are numbered through the whole block."""
+    first = sum(len(receipt.logs) for receipt in block.receipts[:index])
+    position = _position(block, index)
+    return [
+        {
+            **position,
+            "address": encode_hex(log.address),
+            "topics": [f"0x{topic:064x}" for topic in log.topics],
+            "data": encode_hex(log.data),
+            "logIndex": hex(number),
+        }
+        for number, log in enumerate(block.receipts[index].logs, first)
+    ]
+
+
+def _position(block: SealedBlock, index: int) -> Json:
+    return {
+        "blockHash": encode_hex(block.header.hash),
+        "blockNumber": hex(block.header.block_number),
+        "transactionHash": encode_hex(block.transactions[index].hash),
+        "transactionIndex": hex(index),
+    }
+
+
+# Call simulation for `eth_call` and `eth_estimateGas`.
+
+
+def execute(state: StateAPI, message: SimulatedCall, gas: int = GAS_LIMIT) -> ComputationAPI:
+    """Run a call without changing the state. Raises RefusalError if it fails, with the data of a revert."""
+    if message.value > state.get_balance(message.sender):
+        raise RefusalError("insufficient funds for transfer")
+    snapshot = state.snapshot()
+    try:
+        unsigned = PragueVM.create_unsigned_transaction(
+            nonce=state.get_nonce(message.sender),
+            gas_price=0,
+            gas=gas,
+            to=message.to or CREATE_CONTRACT_ADDRESS,
+            value=message.value,
+            data=message.payload,
+        )
+        transaction = cast(SignedTransactionAPI, SpoofTransaction(unsigned, from_=message.sender))
+        computation = state.apply_transaction(transaction)
+    except ValidationError as error:
+        raise RefusalError(f"EVM error: {error}") from error
+    finally:
+        state.revert(snapshot)
+    if computation.is_success:
+        return computation
+    if isinstance(computation.error, Revert):
+        raise RefusalError("execution reverted", REVERTED, f"0x{computation.output.hex()}")
+    raise RefusalError(f"EVM error: {computation.error!r}")
+
+
+def estimate(state: StateAPI, message: SimulatedCall) -> int:
+    """Return a gas limit with which the call succeeds. Raises RefusalError if there is none.
+
+    Because of the 63/64 rule, nested calls need slightly more than they use. So the search gallops upward from that.
+    """
+    computation = execute(state, message)
+    gas = GAS_LIMIT - computation.get_gas_remaining() + computation.data_floor_gas
+    stride = gas // 32
+    while gas < GAS_LIMIT:
+        try:
+            execute(state, message, gas)
+        except RefusalError:
+            gas += stride
+            stride *= 2
+        else:
+            return gas
+    return GAS_LIMIT
+
+
+# The JSON-RPC methods of the embedded chain. They run in several threads.
+
 
 PRIORITY_FEE = 10**9
 MAX_LOGS = 10_000
@@ -77,10 +216,10 @@ class EthApi:
         return self._cached_output(message, self._number(tag))
 
     def _output(self, message: SimulatedCall, number: int) -> str:
-        return f"0x{calls.execute(self._state(number), message).output.hex()}"
+        return f"0x{execute(self._state(number), message).output.hex()}"
 
     def _estimate_gas(self, message: SimulatedCall, tag: BlockTag = "latest") -> str:
-        return hex(calls.estimate(self._state(tag), message))
+        return hex(estimate(self._state(tag), message))
 
     def _send(self, raw: Data) -> str:
         try:
@@ -110,34 +249,34 @@ class EthApi:
         if transaction.gas * transaction.max_fee_per_gas + transaction.value > state.get_balance(transaction.sender):
             raise RefusalError("insufficient funds for gas * price + value")
 
-    def _transaction(self, transaction_hash: Hash) -> views.Json | None:
+    def _transaction(self, transaction_hash: Hash) -> Json | None:
         waiting = self._producer.pool.get(transaction_hash)  # first, because it may be mined in between
         mined = self._chain.find_transaction(transaction_hash)
         if mined is not None:
-            return views.mined_transaction_view(*mined)
-        return None if waiting is None else views.transaction_view(waiting)
+            return mined_transaction_view(*mined)
+        return None if waiting is None else transaction_view(waiting)
 
-    def _receipt(self, transaction_hash: Hash) -> views.Json | None:
+    def _receipt(self, transaction_hash: Hash) -> Json | None:
         mined = self._chain.find_transaction(transaction_hash)
-        return None if mined is None else views.receipt_view(*mined)
+        return None if mined is None else receipt_view(*mined)
 
-    def _block_by_number(self, tag: BlockTag, full: bool = False) -> views.Json | None:
+    def _block_by_number(self, tag: BlockTag, full: bool = False) -> Json | None:
         block = self._chain.block(self._number(tag))
-        return None if block is None else views.block_view(block, full=full)
+        return None if block is None else block_view(block, full=full)
 
-    def _block_by_hash(self, block_hash: Hash, full: bool = False) -> views.Json | None:
+    def _block_by_hash(self, block_hash: Hash, full: bool = False) -> Json | None:
         block = self._chain.find_block(block_hash)
-        return None if block is None else views.block_view(block, full=full)
+        return None if block is None else block_view(block, full=full)
 
-    def _logs(self, query: LogFilter) -> list[views.Json]:
+    def _logs(self, query: LogFilter) -> list[Json]:
         wanted = set(map(encode_hex, query.address))
-        logs: list[views.Json] = []
+        logs: list[Json] = []
         for number in range(query.first, query.last + 1):
             block = self._chain.block(number)
             if block is None:
                 break
             for index in range(len(block.receipts)):
-                logs += [log for log in views.log_views(block, index) if log["address"] in wanted]
+                logs += [log for log in log_views(block, index) if log["address"] in wanted]
             if len(logs) > MAX_LOGS:
                 raise RefusalError(f"query returned more than {MAX_LOGS} results: use a smaller block range")
         return logs

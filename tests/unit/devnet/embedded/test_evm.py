@@ -12,7 +12,7 @@ from eth_account import Account
 from eth_account.signers.local import LocalAccount
 from eth_typing import Address
 
-from hydra_node.devnet.embedded import calls
+from hydra_node.devnet.embedded import api
 from hydra_node.devnet.embedded.evm import EvmChain
 from hydra_node.devnet.embedded.store import ChainDatabase, DatabaseUnusableError
 from hydra_node.devnet.jsonrpc import RefusalError, SimulatedCall
@@ -88,7 +88,7 @@ def deployed(chain: EvmChain, owner: LocalAccount, runtime: str) -> bytes:
 
 
 def call(chain: EvmChain, to: bytes) -> bytes:
-    return calls.execute(chain.state(chain.head), message(SINK, to, 0, b"")).output
+    return api.execute(chain.state(chain.head), message(SINK, to, 0, b"")).output
 
 
 def test_a_block_runs_transactions_in_order_and_carries_the_given_time(chain: EvmChain, alice: LocalAccount) -> None:
@@ -164,17 +164,17 @@ def test_gas_estimate_is_tight(chain: EvmChain, alice: LocalAccount) -> None:
         message(sender, None, 0, creation(TIMESTAMP)),
     ):
         state = chain.state(chain.head)
-        gas = calls.estimate(state, wanted)
-        calls.execute(state, wanted, gas)
+        gas = api.estimate(state, wanted)
+        api.execute(state, wanted, gas)
         with pytest.raises(Exception, match=r"OutOfGas|gas cannot be negative"):
-            calls.execute(state, wanted, gas - 1)
+            api.execute(state, wanted, gas - 1)
 
 
 def test_estimate_has_no_side_effects(chain: EvmChain, alice: LocalAccount) -> None:
     sender = bytes.fromhex(alice.address[2:])
     state = chain.state(chain.head)
     before = state.get_balance(Address(sender))
-    calls.estimate(state, message(sender, SINK, ETHER, b""))
+    api.estimate(state, message(sender, SINK, ETHER, b""))
     assert state.get_balance(Address(sender)) == before
     assert state.get_nonce(Address(sender)) == 0
 

@@ -6,11 +6,11 @@ from types import SimpleNamespace
 
 import pytest
 
-from hydra_node.devnet.embedded.pool import TransactionPool
+from hydra_node.devnet.embedded.producer import TransactionPool
 from hydra_node.devnet.jsonrpc import RefusalError
 
 ALICE, BOB = b"a" * 20, b"b" * 20
-POOL = "hydra_node.devnet.embedded.pool"
+POOL = "hydra_node.devnet.embedded.producer"
 
 
 def transaction(sender: bytes, nonce: int, *, fee: int = 100, tip: int = 10) -> SimpleNamespace:
