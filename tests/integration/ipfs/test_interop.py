@@ -8,7 +8,7 @@ from pathlib import Path
 import aleph_cid
 import pytest
 
-from hydra_node.ipfs.ipld import filesystem
+from hydra_node.ipfs.ipld import unixfs
 from tests.support.ipfs.files import import_file
 
 CHUNK, NODE = 256 * 1024, 174 * 256 * 1024
@@ -46,7 +46,7 @@ def has_empty_folder(tree: Path) -> bool:
 def hydra_cid(path: Path) -> str:
     put = lambda _cid, _block: None  # noqa: E731
     if path.is_dir():
-        return str(filesystem.import_tree(path, put).cid)
+        return str(unixfs.import_tree(path, put).cid)
     with path.open("rb") as stream:
         return str(import_file(stream, put))
 

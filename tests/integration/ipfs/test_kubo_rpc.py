@@ -25,7 +25,7 @@ from hydra_node.ipfs.errors import (
     TooLargeError,
 )
 from hydra_node.ipfs.http_listener import MAX_CONNECTIONS
-from hydra_node.ipfs.ipld import filesystem, unixfs
+from hydra_node.ipfs.ipld import unixfs
 from hydra_node.ipfs.ipld.cid import Cid, Multicodec
 from hydra_node.ipfs.ipld.unixfs import CHUNK_BYTES, UnixfsKind
 from hydra_node.ipfs.kubo.client import IpfsClient
@@ -94,7 +94,7 @@ def test_files_and_directories(client, tmp_path):
     (tree / ".hidden").write_bytes(b"")
     (tree / "sub" / "é").write_bytes(os.urandom(CHUNK_BYTES + 1))
     root = client.add(tree)
-    assert root == filesystem.import_tree(tree, lambda _cid, _block: None).cid
+    assert root == unixfs.import_tree(tree, lambda _cid, _block: None).cid
     entries = {entry.name: entry for entry in client.ls(root)}
     assert {name: entry.kind for name, entry in entries.items()} == {
         "a b%20.txt": UnixfsKind.FILE,

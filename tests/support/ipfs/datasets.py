@@ -14,7 +14,7 @@ from hydra_node.datasets.readers import ReadOptions
 from hydra_node.ipfs.errors import ContentNotFoundError
 from hydra_node.ipfs.ipld import dag
 from hydra_node.ipfs.ipld.cid import Cid, Multicodec
-from hydra_node.ipfs.ipld.filesystem import import_tree
+from hydra_node.ipfs.ipld.unixfs import import_tree
 from tests.support.ipfs.files import export_file, import_file
 
 SCHEMA = Schema("u1", (2, 2), 16, 10)

@@ -12,7 +12,7 @@ import pytest
 from hydra_node.errors import HydraError
 from hydra_node.ipfs.blockstore.store import BlockStore
 from hydra_node.ipfs.errors import ContentNotFoundError, MalformedNodeError, TooLargeError
-from hydra_node.ipfs.ipld import dagpb, unixfs
+from hydra_node.ipfs.ipld import unixfs
 from hydra_node.ipfs.ipld.cid import Cid, Multicodec
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.protocol.jobs.job import pin
@@ -44,8 +44,8 @@ class Author:
         """Return a file that declares `size` bytes for each child."""
         sizes = [size] * len(children)
         data = unixfs._UnixFs(Type=2, filesize=sum(sizes), blocksizes=sizes).SerializeToString()
-        links = [dagpb.Link(child, "x" * padding, size) for child in children]
-        return self.block(dagpb.encode(links, data), Multicodec.DAG_PB)
+        links = [unixfs.Link(child, "x" * padding, size) for child in children]
+        return self.block(unixfs.encode_dag_pb(links, data), Multicodec.DAG_PB)
 
     def warm(self, held: slice) -> None:
         self.store.put_all(dict(list(self.blocks.items())[held]))

@@ -2,14 +2,14 @@
 
 from collections.abc import Callable, Iterator, Sequence
 
-from hydra_node.ipfs.ipld import dag, dagpb
+from hydra_node.ipfs.ipld import dag, unixfs
 from hydra_node.ipfs.ipld.cid import Cid, Multicodec
 
 
 def decode_links(cid: Cid, data: bytes) -> list[Cid]:
     """Return the links of a verified block, in order. Raises MalformedNodeError."""
     if cid.codec is Multicodec.DAG_PB:
-        return [link.cid for link in dagpb.decode(data).links]
+        return [link.cid for link in unixfs.decode_dag_pb(data).links]
     return dag.links(dag.decode(data)) if cid.codec is Multicodec.DAG_CBOR else []
 
 

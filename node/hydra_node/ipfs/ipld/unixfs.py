@@ -1,21 +1,117 @@
-"""UnixFS files and directories (specs.ipfs.tech/unixfs).
+"""UnixFS files and directories (specs.ipfs.tech/unixfs), and the dag-pb nodes that hold them.
 
 Files use Kubo's balanced layout (256 KiB leaves, 174 links per node), so CIDs match those of
 `ipfs add --cid-version=1 --raw-leaves`. Memory use is bounded by one chunk and one node per level.
+
+Canonical dag-pb puts `Links` (field 2) before `Data` (field 1), unlike standard protobuf serializers. Concatenated
+protobuf messages parse as their union, so the two fields are serialized separately and joined.
 """
 
+import stat
+from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from enum import IntEnum
-from typing import Any, BinaryIO
+from pathlib import Path
+from typing import Any, BinaryIO, cast
 
-from google.protobuf import descriptor_pb2
+from google.protobuf import descriptor_pb2, descriptor_pool, message_factory
 from google.protobuf.message import DecodeError
 
-from hydra_node.ipfs.errors import MalformedNodeError, TooLargeError
-from hydra_node.ipfs.ipld import dagpb
+from hydra_node.ipfs.errors import InvalidCidError, MalformedNodeError, StorageError, TooLargeError
 from hydra_node.ipfs.ipld.cid import Cid, Multicodec
-from hydra_node.ipfs.ipld.dagpb import Link
+
+_Field = descriptor_pb2.FieldDescriptorProto
+
+
+# The dag-pb codec used by UnixFS (ipld.io/specs/codecs/dag-pb).
+
+
+MAX_LINKS = 8192
+"""More than fit in the largest unsharded directory. Bounds the time that one block takes to decode."""
+
+
+@dataclass(frozen=True, slots=True)
+class Link:
+    """A link to a child, with its name (directories only) and the cumulative size of its DAG in bytes."""
+
+    cid: Cid
+    name: str
+    total_size: int
+
+
+@dataclass(frozen=True, slots=True)
+class PbNode:
+    """A dag-pb node: ordered links and opaque data, which holds the UnixFS message."""
+
+    links: tuple[Link, ...]
+    data: bytes | None
+
+
+def message_class(package: str, schema: dict[str, dict[str, tuple[int, int, int, str]]], name: str) -> Any:
+    """Build a proto2 class without protoc from a schema {message: {field: (number, type, label, type name)}}."""
+    file = descriptor_pb2.FileDescriptorProto(name=f"{package}.proto", package=package, syntax="proto2")
+    for message_name, fields in schema.items():
+        message = file.message_type.add(name=message_name)
+        for field_name, (number, kind, label, type_name) in fields.items():
+            field = message.field.add(name=field_name, number=number)
+            field.type = cast(Any, kind)
+            field.label = cast(Any, label)
+            if type_name:
+                field.type_name = f".{package}.{type_name}"
+    pool = descriptor_pool.DescriptorPool()
+    pool.Add(file)
+    return message_factory.GetMessageClass(pool.FindMessageTypeByName(f"{package}.{name}"))
+
+
+_OPTIONAL, _REPEATED = _Field.LABEL_OPTIONAL, _Field.LABEL_REPEATED
+_PBNode = message_class(
+    "hydra.dagpb",
+    {
+        "PBLink": {
+            "Hash": (1, _Field.TYPE_BYTES, _OPTIONAL, ""),
+            "Name": (2, _Field.TYPE_BYTES, _OPTIONAL, ""),
+            "Tsize": (3, _Field.TYPE_UINT64, _OPTIONAL, ""),
+        },
+        "PBNode": {
+            "Data": (1, _Field.TYPE_BYTES, _OPTIONAL, ""),
+            "Links": (2, _Field.TYPE_MESSAGE, _REPEATED, "PBLink"),
+        },
+    },
+    "PBNode",
+)
+
+
+def encode_dag_pb(links: Sequence[Link], data: bytes | None) -> bytes:
+    head = _PBNode()
+    for link in links:
+        head.Links.add(Hash=bytes(link.cid), Name=link.name.encode(), Tsize=link.total_size)
+    encoded: bytes = head.SerializeToString()
+    if data is not None:
+        encoded += _PBNode(Data=data).SerializeToString()
+    return encoded
+
+
+def decode_dag_pb(block: bytes) -> PbNode:
+    """Decode a node. Raises MalformedNodeError if it is invalid or links to an unsupported CID."""
+    node = _PBNode()
+    try:
+        node.ParseFromString(block)
+    except DecodeError as error:
+        raise MalformedNodeError(f"not a dag-pb node ({error})") from error
+    if len(node.Links) > MAX_LINKS:
+        raise MalformedNodeError(f"dag-pb node has {len(node.Links)} links", expected=f"at most {MAX_LINKS}")
+    try:
+        links = tuple(Link(Cid.from_bytes(link.Hash), link.Name.decode(), link.Tsize) for link in node.Links)
+    except InvalidCidError as error:
+        raise MalformedNodeError(f"invalid link in dag-pb: {error.what}", expected=error.expected) from error
+    except UnicodeDecodeError as error:
+        raise MalformedNodeError("a link's name in dag-pb is not UTF-8") from error
+    return PbNode(links, node.Data if node.HasField("Data") else None)
+
+
+# UnixFS files and directories (specs.ipfs.tech/unixfs), and the dag-pb nodes that hold them.
+
 
 CHUNK_BYTES = 256 * 1024
 LINKS_PER_NODE = 174
@@ -63,8 +159,7 @@ class FsNode:
     fanout: int = 0
 
 
-_Field = descriptor_pb2.FieldDescriptorProto
-_UnixFs: Any = dagpb.message_class(
+_UnixFs: Any = message_class(
     "hydra.unixfs",
     {
         "Data": {
@@ -123,7 +218,7 @@ class FileWriter:
             message = _UnixFs(Type=UnixfsKind.FILE, filesize=len(chunk))
             if chunk:
                 message.Data = chunk
-            block = dagpb.encode((), message.SerializeToString())
+            block = encode_dag_pb((), message.SerializeToString())
             cid = Cid.of(Multicodec.DAG_PB, block, self._version)
         self._put(cid, block)
         self._push(0, UnixfsEntry(cid, len(chunk), len(block)))
@@ -167,7 +262,7 @@ def put_directory(children: Mapping[str, UnixfsEntry], put: Put) -> UnixfsEntry:
 
 
 def _put_node(put: Put, links: Sequence[Link], data: bytes, version: int) -> tuple[Cid, int]:
-    block = dagpb.encode(links, data)
+    block = encode_dag_pb(links, data)
     cid = Cid.of(Multicodec.DAG_PB, block, version)
     put(cid, block)
     return cid, len(block) + sum(link.total_size for link in links)
@@ -179,7 +274,7 @@ def read_node(cid: Cid, block: bytes) -> FsNode:
         return FsNode(UnixfsKind.FILE, block, len(block), (), ())
     if cid.codec is not Multicodec.DAG_PB:
         raise MalformedNodeError(f"{cid} is a {cid.codec.name} node", expected="a UnixFS file or directory")
-    node = dagpb.decode(block)
+    node = decode_dag_pb(block)
     message = _UnixFs()
     try:
         message.ParseFromString(node.data or b"")
@@ -292,3 +387,57 @@ def cid_of(data: bytes) -> Cid:
     writer = FileWriter(lambda _cid, _block: None)
     writer.write(data)
     return writer.finish().cid
+
+
+# UnixFS import and export of local files and directories. Traversal is iterative, so depth is unlimited.
+
+
+MAX_ENTRIES = 1_000_000  # a few blocks that link to each other repeatedly can describe an enormous tree
+
+
+def scan(path: Path) -> list[Path]:
+    """List `path` and its descendants, parents first, including hidden files.
+
+    Raises StorageError for symlinks, devices, pipes and non-UTF-8 names.
+    """
+    found = [path]
+    for each in found:
+        mode = (path.stat() if each is path else each.lstat()).st_mode
+        if stat.S_ISDIR(mode):
+            found.extend(sorted(each.iterdir()))
+        elif not stat.S_ISREG(mode):
+            raise StorageError(f"{each} is not a regular file or directory", remedy="move or remove it")
+        try:
+            each.name.encode()
+        except UnicodeEncodeError as error:
+            raise StorageError(f"the name of {str(each)!r} is not UTF-8", remedy="rename it") from error
+    return found
+
+
+def import_tree(path: Path, put: Put) -> UnixfsEntry:
+    """Import a file or directory tree. Errors from `scan` are raised before any block is stored."""
+    inside: defaultdict[Path, dict[str, UnixfsEntry]] = defaultdict(dict)
+    for each in reversed(scan(path)):
+        if each.is_dir():
+            entry = put_directory(inside.pop(each, {}), put)
+        else:
+            with each.open("rb") as stream:
+                entry = import_stream(stream, put)
+        inside[each.parent][each.name] = entry
+    return entry
+
+
+def walk_tree(root: Cid, get: Get, target: Path) -> Iterator[tuple[Cid, Path]]:
+    """Create a tree's directories at `target` and yield each file's CID and destination."""
+    pending = [(root, target)]
+    for cid, path in pending:
+        if cid.codec is Multicodec.RAW or read_node(cid, get(cid)).kind in (UnixfsKind.FILE, UnixfsKind.RAW):
+            yield cid, path
+            continue
+        path.mkdir()
+        for link in read_directory(cid, get(cid), get):
+            if len(pending) >= MAX_ENTRIES:
+                raise TooLargeError(f"{root} has too many entries", expected=f"at most {MAX_ENTRIES:,}")
+            if link.name in ("", ".", "..") or Path(link.name).name != link.name or "\0" in link.name:
+                raise MalformedNodeError(f"{cid} has an entry named {link.name[:60]!r}", expected="a plain name")
+            pending.append((link.cid, path / link.name))

@@ -30,8 +30,7 @@ from hydra_node.ipfs.errors import (
 )
 from hydra_node.ipfs.ipld import dag, unixfs
 from hydra_node.ipfs.ipld.cid import MAX_BLOCK_BYTES, Cid, Multicodec
-from hydra_node.ipfs.ipld.filesystem import import_tree, walk_tree
-from hydra_node.ipfs.ipld.unixfs import UnixfsKind
+from hydra_node.ipfs.ipld.unixfs import UnixfsKind, import_tree, walk_tree
 
 MAX_LISTING_BYTES = 4 * MAX_BLOCK_BYTES  # of the root blocks of a directory's entries, which state their sizes
 DEFAULT_TIMEOUT = 60.0

@@ -9,7 +9,7 @@ import pytest
 
 from hydra_node.ipfs.disk import remove
 from hydra_node.ipfs.errors import MalformedNodeError, StorageError
-from hydra_node.ipfs.ipld import dagpb, filesystem, unixfs
+from hydra_node.ipfs.ipld import unixfs
 from hydra_node.ipfs.ipld.cid import Cid, Multicodec
 from tests.support.ipfs.files import export_file
 from tests.support.ipfs.known_content import CHUNK, content
@@ -17,7 +17,7 @@ from tests.support.ipfs.known_content import CHUNK, content
 
 def export_tree(root: Cid, get: unixfs.Get, target: Path) -> int:
     """Write the files that `walk_tree` yields and return their total size."""
-    files = filesystem.walk_tree(root, get, target)
+    files = unixfs.walk_tree(root, get, target)
     return sum(path.write_bytes(b"".join(export_file(cid, get))) for cid, path in files)
 
 
@@ -27,9 +27,9 @@ def test_directory_round_trip(tmp_path):
     (source / "sub" / "empty").mkdir(parents=True)
     (source / "sub" / "é z").write_bytes(content(CHUNK + 1))
     (source / "nothing").write_bytes(b"")
-    root = filesystem.import_tree(source, blocks.__setitem__).cid
+    root = unixfs.import_tree(source, blocks.__setitem__).cid
     assert export_tree(root, blocks.__getitem__, tmp_path / "target") == CHUNK + 1
-    assert filesystem.import_tree(tmp_path / "target", blocks.__setitem__).cid == root
+    assert unixfs.import_tree(tmp_path / "target", blocks.__setitem__).cid == root
 
 
 @pytest.mark.parametrize("name", ["..", "../up", "/etc/passwd", "a/b", "", "a\0b"])
@@ -50,7 +50,7 @@ def test_deep_directory_round_trip(tmp_path):
     target = tmp_path / "target"
     try:
         assert export_tree(entry.cid, blocks.__getitem__, target) == 4
-        assert filesystem.import_tree(target, blocks.__setitem__) == entry
+        assert unixfs.import_tree(target, blocks.__setitem__) == entry
     finally:
         remove(target)
     assert not target.exists()
@@ -59,14 +59,14 @@ def test_deep_directory_round_trip(tmp_path):
 def test_symlinks_are_rejected(tmp_path):
     (tmp_path / "out").symlink_to("/etc/passwd")
     with pytest.raises(StorageError, match=r"cannot be read|exists|is not UTF-8|is not a regular"):
-        filesystem.import_tree(tmp_path, lambda _cid, _block: None)
+        unixfs.import_tree(tmp_path, lambda _cid, _block: None)
 
 
 def test_duplicate_entry_names_are_rejected(tmp_path):
     blocks: dict[Cid, bytes] = {}
     file = unixfs.import_stream(io.BytesIO(b"x"), blocks.__setitem__)
-    links = [dagpb.Link(file.cid, "a", 1)] * 2
-    node = dagpb.encode(links, unixfs._UnixFs(Type=unixfs.UnixfsKind.DIRECTORY).SerializeToString())
+    links = [unixfs.Link(file.cid, "a", 1)] * 2
+    node = unixfs.encode_dag_pb(links, unixfs._UnixFs(Type=unixfs.UnixfsKind.DIRECTORY).SerializeToString())
     root = Cid.of(Multicodec.DAG_PB, node)
     with pytest.raises(MalformedNodeError, match="duplicate entry names"):
         export_tree(root, (blocks | {root: node}).__getitem__, tmp_path / "target")
@@ -77,11 +77,11 @@ def test_pipe_is_rejected_without_blocking(tmp_path):
     os.mkfifo(tmp_path / "pipe")
     for path in (tmp_path / "pipe", tmp_path):
         with pytest.raises(StorageError, match="not a regular file"):
-            filesystem.import_tree(path, lambda _cid, _block: None)
+            unixfs.import_tree(path, lambda _cid, _block: None)
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="names are text there")
 def test_a_name_that_is_not_utf8_is_rejected(tmp_path):
     (tmp_path / os.fsdecode(b"\xff")).touch()
     with pytest.raises(StorageError, match="UTF-8"):
-        filesystem.import_tree(tmp_path, lambda _cid, _block: None)
+        unixfs.import_tree(tmp_path, lambda _cid, _block: None)

@@ -4,10 +4,9 @@ import tracemalloc
 import pytest
 
 from hydra_node.ipfs.errors import MalformedNodeError, TooLargeError
-from hydra_node.ipfs.ipld import dagpb, filesystem, unixfs
+from hydra_node.ipfs.ipld import unixfs
 from hydra_node.ipfs.ipld.cid import Cid, Multicodec
-from hydra_node.ipfs.ipld.dagpb import Link
-from hydra_node.ipfs.ipld.unixfs import UnixfsKind
+from hydra_node.ipfs.ipld.unixfs import Link, UnixfsKind
 from tests.support.ipfs.files import export_file, import_file
 from tests.support.ipfs.known_content import CHUNK, EXPECTED, content
 
@@ -59,7 +58,7 @@ def test_directories_get_kubos_cids(tmp_path):
         empty: ("bafybeiczsscdsbs7ffqz55asqdf3smv6klcw3gofszvwlyarci47bgf354", 4),
     }
     for path, (cid, total) in expected.items():
-        entry = filesystem.import_tree(path, blocks.__setitem__)
+        entry = unixfs.import_tree(path, blocks.__setitem__)
         assert (str(entry.cid), entry.total_size, unixfs.read_node(entry.cid, blocks[entry.cid]).kind) == (
             cid,
             total,
@@ -115,7 +114,7 @@ def test_a_file_that_is_too_large_is_rejected_before_any_leaf_is_read():
 
 def _file_node(children: list[tuple[Cid, int]], size: int) -> bytes:
     message = unixfs._UnixFs(Type=UnixfsKind.FILE, filesize=size, blocksizes=[s for _, s in children])
-    return dagpb.encode([Link(cid, "", s) for cid, s in children], message.SerializeToString())
+    return unixfs.encode_dag_pb([Link(cid, "", s) for cid, s in children], message.SerializeToString())
 
 
 def _stored(*parts: bytes) -> tuple[dict[Cid, bytes], Cid]:
@@ -133,11 +132,14 @@ LEAF = Cid.of(Multicodec.RAW, b"leaf")
         (_file_node([(EMPTY, 0)] * 174, 0), "an empty child"),
         (_file_node([(LEAF, 4)], 5), "sizes that do not add up"),
         (_file_node([(LEAF, 3)], 3), "a child of another size"),
-        (dagpb.encode([Link(LEAF, "", 4)], unixfs._UnixFs(Type=2, filesize=4).SerializeToString()), "no block sizes"),
-        (dagpb.encode([], b"\xff\xff"), "no UnixFS"),
-        (dagpb.encode([], None), "no data"),
-        (dagpb.encode([], unixfs._UnixFs(Type=9).SerializeToString()), "an unknown kind"),
-        (dagpb.encode([], unixfs._UnixFs(Type=1).SerializeToString()), "a directory"),
+        (
+            unixfs.encode_dag_pb([Link(LEAF, "", 4)], unixfs._UnixFs(Type=2, filesize=4).SerializeToString()),
+            "no block sizes",
+        ),
+        (unixfs.encode_dag_pb([], b"\xff\xff"), "no UnixFS"),
+        (unixfs.encode_dag_pb([], None), "no data"),
+        (unixfs.encode_dag_pb([], unixfs._UnixFs(Type=9).SerializeToString()), "an unknown kind"),
+        (unixfs.encode_dag_pb([], unixfs._UnixFs(Type=1).SerializeToString()), "a directory"),
         (b"\xff\xff\xff", "no protobuf"),
     ],
 )

@@ -11,7 +11,7 @@ from multiformats import multibase, multicodec, varint
 from hydra_node.datasets import items, sealing
 from hydra_node.datasets.errors import MalformedSubmissionError
 from hydra_node.ipfs.errors import InvalidCidError, MalformedNodeError
-from hydra_node.ipfs.ipld import dag, dagpb, unixfs
+from hydra_node.ipfs.ipld import dag, unixfs
 from hydra_node.ipfs.ipld.cid import Cid, Multicodec
 from tests.support.ipfs.files import import_file
 
@@ -61,7 +61,7 @@ def test_cids_and_links(data, base):
     with contextlib.suppress(InvalidCidError):
         assert bytes(Cid.parse(multibase.encode(data, base))) == data
     with contextlib.suppress(MalformedNodeError):
-        dagpb.decode(pb_node(data))
+        unixfs.decode_dag_pb(pb_node(data))
     with contextlib.suppress(MalformedNodeError):
         dag.decode(cbor_link(data))
 
@@ -109,15 +109,15 @@ def test_running_out_of_memory_does_not_make_a_node_malformed(monkeypatch):
 def test_binary_cids_avoid_the_slow_library(monkeypatch):
     monkeypatch.delattr("multiformats.CID")
     old = Cid(Multicodec.DAG_PB, LEAF.digest, 0)
-    assert dagpb.decode(pb_node(bytes(old))).links[0].cid == old
+    assert unixfs.decode_dag_pb(pb_node(bytes(old))).links[0].cid == old
     with pytest.raises(InvalidCidError):
         Cid.from_bytes(LONG_DIGEST)
 
 
 def test_links_are_counted_before_they_are_decoded():
-    assert len(dagpb.decode(pb_node(bytes(LEAF)) * 8192).links) > unixfs.MAX_DIRECTORY_BYTES // 34
+    assert len(unixfs.decode_dag_pb(pb_node(bytes(LEAF)) * 8192).links) > unixfs.MAX_DIRECTORY_BYTES // 34
     with pytest.raises(MalformedNodeError, match="8193 links"):
-        dagpb.decode(pb_node(b"") * 8193)
+        unixfs.decode_dag_pb(pb_node(b"") * 8193)
 
 
 @pytest.mark.parametrize("unpack", [items.unpack, sealing.unpack])

@@ -19,7 +19,7 @@ import pytest
 
 from hydra_node.datasets import items, merkle
 from hydra_node.ipfs.errors import MalformedNodeError, StorageError
-from hydra_node.ipfs.ipld import dag, dagpb, unixfs
+from hydra_node.ipfs.ipld import dag, unixfs
 from hydra_node.ipfs.ipld.cid import Cid, Multicodec
 from hydra_node.p2p.host import Host
 from hydra_node.protocol.campaigns.policy import CampaignPolicy, ItemSchema
@@ -192,7 +192,7 @@ def test_a_malformed_report_yields_one_short_error(field: str) -> None:
 def file_node(store: Any, children: list[Cid], padding: int = 0) -> Cid:
     """Store a file node that declares one byte for each child."""
     data = unixfs._UnixFs(Type=2, filesize=len(children), blocksizes=[1] * len(children)).SerializeToString()
-    block = dagpb.encode([dagpb.Link(child, "x" * padding, 1) for child in children], data)
+    block = unixfs.encode_dag_pb([unixfs.Link(child, "x" * padding, 1) for child in children], data)
     store.put(cid := Cid.of(Multicodec.DAG_PB, block), block)
     return cid
 
