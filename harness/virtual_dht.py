@@ -12,10 +12,9 @@ from pathlib import Path
 from typing import Any
 from unittest.mock import patch
 
-from hydra_node.p2p.dht import lookup, messages, records
-from hydra_node.p2p.dht.lookup import LookupState
+from hydra_node.p2p.dht import messages, records, service
 from hydra_node.p2p.dht.messages import Contact
-from hydra_node.p2p.dht.service import Dht
+from hydra_node.p2p.dht.service import Dht, LookupState
 from hydra_node.p2p.identity import Identity
 
 START = 1_700_000_000.0
@@ -165,7 +164,7 @@ class World:
         with (
             patch.object(records, "verify", fake_verify),
             patch.object(messages, "verify", fake_verify),
-            patch.object(lookup, "LookupState", MeasuredLookup),
+            patch.object(service, "LookupState", MeasuredLookup),
         ):
             try:
                 loop.run_until_complete(self._run_scenario(scenario))

@@ -13,7 +13,7 @@ import typer
 
 from hydra_node.chain.wallet import password
 from hydra_node.errors import HydraError
-from hydra_node.p2p import event_loop
+from hydra_node.p2p import tasks
 from hydra_node.system import allocator, logs, processes
 
 T = TypeVar("T")
@@ -66,4 +66,4 @@ def run(main: Coroutine[Any, Any, T]) -> T:
             deadline.start()
             raise SystemExit(INTERRUPTED) from None
 
-    return event_loop.run(cancellable())
+    return tasks.run(cancellable())

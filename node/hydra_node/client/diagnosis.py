@@ -26,8 +26,7 @@ from hydra_node.p2p.address import PeerAddress
 from hydra_node.p2p.errors import PeerError
 from hydra_node.p2p.host import default_listen_address, parse_listen
 from hydra_node.p2p.identity import Identity
-from hydra_node.p2p.node.peer import PeerNode, PeerOptions
-from hydra_node.p2p.node.reachability import DialBackResult
+from hydra_node.p2p.node.peer import DialBackResult, PeerNode, PeerOptions
 from hydra_node.protocol.jobs import rendezvous
 
 MIN_FREE_BYTES = 2 * 10**9

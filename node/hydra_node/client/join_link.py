@@ -14,8 +14,7 @@ import msgspec
 from hydra_node.chain.contracts import plan
 from hydra_node.chain.deployment import Deployment, Origin
 from hydra_node.errors import HydraError
-from hydra_node.p2p.address import PeerAddress
-from hydra_node.p2p.dualstack import is_unicast_ip
+from hydra_node.p2p.address import PeerAddress, is_unicast_ip
 
 PREFIX = "hydra://join/"
 MAX_PEERS = 8

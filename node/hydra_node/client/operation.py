@@ -12,7 +12,7 @@ from typing import Any, Generic, Self, TypeVar
 
 from hydra_node.chain.tx.transactions import is_abandoned
 from hydra_node.events import Event, Listener
-from hydra_node.p2p import event_loop
+from hydra_node.p2p import tasks
 
 T = TypeVar("T")
 Work = Callable[[Listener], Coroutine[Any, Any, T]]
@@ -44,7 +44,7 @@ class Operation(Generic[T]):
     def start(cls, work: Work[T], listener: Listener, on_stop: Callable[[], None] = lambda: None) -> Self:
         """Start `work`. `on_stop` is called when it is canceled and when it has ended, to release blocked threads."""
         self = cls(listener, on_stop)
-        self._thread = threading.Thread(target=lambda: event_loop.run(self._run(work)), name="hydra", daemon=True)
+        self._thread = threading.Thread(target=lambda: tasks.run(self._run(work)), name="hydra", daemon=True)
         self._thread.start()
         self._until(lambda: self._task is not None)
         return self

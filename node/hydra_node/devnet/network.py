@@ -293,7 +293,7 @@ def _launch(spec: chains.ChainSpec, port: int | None, log: Path) -> chains.Local
 
 def _public_address(share: str) -> str:
     """Turn IP or IP:PORT into HOST:PORT. Raises HydraError."""
-    from hydra_node.p2p.dualstack import is_unicast_ip
+    from hydra_node.p2p.address import is_unicast_ip
     from hydra_node.p2p.host import parse_listen
 
     host, port = (share, 0) if is_unicast_ip(share) or ":" not in share else parse_listen(share)

@@ -1,15 +1,22 @@
-"""Peer addresses in multiaddr form: `/ip4/127.0.0.1/tcp/4001/p2p/12D3KooW...`.
+"""Peer addresses: their multiaddr form, and their IP addresses on a socket of either family.
 
 The DHT listens on the same port number over UDP. A peer that is not directly dialable advertises a circuit relay
 address: `/ip4/198.51.100.7/tcp/4001/p2p/RELAY/p2p-circuit/p2p/PEER`.
+
+Such sockets use IPv4-mapped addresses (::ffff:192.0.2.1), which are converted at the socket boundary.
 """
 
+import socket
 from dataclasses import dataclass
+from functools import lru_cache
 from ipaddress import IPv4Address, IPv6Address, ip_address
 from typing import Self
 
 from hydra_node.p2p.errors import InvalidAddressError, InvalidPeerIdError
 from hydra_node.p2p.identity import PeerId, parse_peer_id
+
+# Peer addresses in multiaddr form: `/ip4/127.0.0.1/tcp/4001/p2p/12D3KooW...`.
+
 
 MAX_ADDRESS_TEXT = 256
 _FORM = "/ip4/ADDRESS/tcp/PORT/p2p/PEER (or ip6)"
@@ -88,3 +95,38 @@ def _parse_host(family: str, text: str) -> str:
     if not isinstance(host, kind) or "%" in text:
         raise InvalidAddressError(f"{text!r} is not an {family} address", expected=f"an {family} literal")
     return str(host)
+
+
+# Dual-stack sockets: where the OS supports it, a socket bound to `::` serves both IPv4 and IPv6.
+
+
+def is_dualstack(bound: str) -> bool:
+    """Return whether a socket bound to `bound` serves both address families."""
+    return bound == "::" and socket.has_dualstack_ipv6()
+
+
+def can_reach(bound: str, host: str) -> bool:
+    """Return whether a socket bound to `bound` can send to `host`."""
+    return (":" in bound) == (":" in host) or is_dualstack(bound)
+
+
+def unmap_ipv4(host: str) -> str:
+    """Convert an IPv4-mapped address to IPv4, leaving other addresses unchanged."""
+    if host.startswith("::ffff:"):
+        return str(IPv6Address(host).ipv4_mapped)
+    return host
+
+
+def map_ipv4(bound: str, host: str) -> str:
+    """Return `host` in the form required by a socket bound to `bound`."""
+    return f"::ffff:{host}" if ":" in bound and ":" not in host else host
+
+
+@lru_cache(maxsize=4096)
+def is_unicast_ip(text: str) -> bool:
+    """Return whether untrusted text is a canonical unicast IP literal, not a name, group or scoped address."""
+    try:
+        address = ip_address(text)
+    except ValueError:
+        return False
+    return str(address) == text and "%" not in text and not (address.is_multicast or address.is_unspecified)

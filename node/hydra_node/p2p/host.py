@@ -19,8 +19,7 @@ from hydra_node.ipfs.kubo.server import KuboRpcServer
 from hydra_node.p2p.address import PeerAddress, parse_port
 from hydra_node.p2p.dht.service import STATE_FILE, load_state
 from hydra_node.p2p.errors import DirectoryBusyError, InvalidAddressError
-from hydra_node.p2p.exchange.blocks import BlockExchange
-from hydra_node.p2p.exchange.download import Downloads
+from hydra_node.p2p.exchange.blocks import BlockExchange, Downloads
 from hydra_node.p2p.identity import Identity, PeerId
 from hydra_node.p2p.node.peer import PeerNode, PeerOptions
 from hydra_node.p2p.tasks import TaskOwner

@@ -1,4 +1,4 @@
-"""Background tasks that are canceled with their owner and whose failures are logged.
+"""The event loop, and the background tasks that run on it.
 
 Unlike asyncio.TaskGroup, the owner does not wrap errors in an ExceptionGroup, so the body of `async with
 PeerNode.start(...)` sees its own exceptions.
@@ -7,10 +7,16 @@ PeerNode.start(...)` sees its own exceptions.
 import asyncio
 import contextlib
 import logging
-from collections.abc import AsyncIterator, Coroutine, Iterable
+from collections.abc import AsyncIterator, Callable, Coroutine, Iterable
+from concurrent.futures import ThreadPoolExecutor
 from typing import Any, TypeVar
 
 log = logging.getLogger(__name__)
+
+
+# Background tasks that are canceled with their owner and whose failures are logged.
+
+
 _T = TypeVar("_T")
 
 
@@ -68,3 +74,27 @@ async def in_background(*work: Coroutine[Any, Any, None]) -> AsyncIterator[list[
                 task.cancel()
     except ExceptionGroup as failed:
         raise failed.exceptions[0] from failed.exceptions[0].__cause__
+
+
+# Event loop selection: uvloop where available (a third less time per small message), otherwise asyncio's.
+
+
+T = TypeVar("T")
+MAX_THREADS = 64
+"""Threads for `asyncio.to_thread`. A few long transfers would occupy the default of cores + 4 and stall the node."""
+
+
+def _factory() -> Callable[[], asyncio.AbstractEventLoop] | None:
+    try:
+        import uvloop
+    except ImportError:
+        # uvloop does not support Windows.
+        return None
+    return uvloop.new_event_loop
+
+
+def run(main: Coroutine[Any, Any, T]) -> T:
+    """Run a coroutine like `asyncio.run`, on uvloop if available."""
+    with asyncio.Runner(loop_factory=_factory()) as runner:
+        runner.get_loop().set_default_executor(ThreadPoolExecutor(MAX_THREADS, "asyncio"))
+        return runner.run(main)

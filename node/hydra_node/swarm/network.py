@@ -12,7 +12,7 @@ from pathlib import Path
 
 from hydra_node.allreduce.options import Options
 from hydra_node.allreduce.runtime.driver import Collective
-from hydra_node.p2p import event_loop
+from hydra_node.p2p import tasks
 from hydra_node.p2p.address import PeerAddress
 from hydra_node.p2p.host import bootstrap_hosts, default_listen_address, lock_directory, parse_listen
 from hydra_node.p2p.identity import Identity
@@ -87,7 +87,7 @@ class NetworkThread:
     def _run(self) -> None:
         try:
             with self._lock_folder():
-                event_loop.run(self._run_node())
+                tasks.run(self._run_node())
             self._ended.set_result(None)
         except BaseException as error:  # noqa: BLE001  # re-raised in the training thread
             self._ended.set_exception(error)

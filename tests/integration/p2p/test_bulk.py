@@ -12,10 +12,9 @@ import msgspec
 import psutil
 import pytest
 
-from hydra_node.p2p import event_loop
-from hydra_node.p2p.bulk.fallback import BulkFallback
+from hydra_node.p2p import tasks
 from hydra_node.p2p.bulk.stream import MAX_PAYLOAD, BulkSender, InboundPayload, Ticket, new_ticket
-from hydra_node.p2p.bulk.transport import BulkTransport
+from hydra_node.p2p.bulk.transport import BulkFallback, BulkTransport
 from hydra_node.p2p.errors import (
     FrameTooLargeError,
     MalformedFrameError,
@@ -325,7 +324,7 @@ def test_closed_reader_is_reported_on_uvloop() -> None:
                 await sending.send(target.peer_id, b"")
             return refused.value.name
 
-    assert event_loop.run(refusal()) == "UnexpectedFrameError"
+    assert tasks.run(refusal()) == "UnexpectedFrameError"
 
 
 async def test_fallback_rejects_chunks_after_close() -> None:

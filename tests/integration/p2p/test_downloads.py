@@ -18,9 +18,8 @@ from hydra_node.ipfs.errors import ContentNotFoundError, StorageError
 from hydra_node.ipfs.ipld import unixfs
 from hydra_node.ipfs.ipld.cid import Cid, Multicodec
 from hydra_node.ipfs.kubo.client import IpfsClient
-from hydra_node.p2p.exchange import blocks, download
-from hydra_node.p2p.exchange.blocks import PROTOCOL, BlockExchange
-from hydra_node.p2p.exchange.download import Downloads
+from hydra_node.p2p.exchange import blocks
+from hydra_node.p2p.exchange.blocks import PROTOCOL, BlockExchange, Downloads
 from hydra_node.p2p.host import read_api_address
 from hydra_node.p2p.identity import PeerId
 from hydra_node.p2p.node.peer import PeerNode
@@ -245,7 +244,7 @@ async def test_a_provider_without_the_leaves_does_not_stall_download(tmp_path: P
 
 
 async def test_stall_error_names_the_missing_block(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(download, "STALL_SECONDS", 0.5)
+    monkeypatch.setattr(blocks, "STALL_SECONDS", 0.5)
     monkeypatch.setattr(blocks, "FETCH_SECONDS", 1.0)
     async with peer() as one, peer(one) as reader:
         seeder, mine = Member(one, tmp_path / "seeder"), Member(reader, tmp_path / "mine")
@@ -292,7 +291,7 @@ async def test_a_last_leaf_is_found_through_the_providers_of_its_root(tmp_path: 
 async def test_blocks_that_a_source_withholds_are_requested_again(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(download, "LAST_BLOCKS_SECONDS", 0.1)
+    monkeypatch.setattr(blocks, "LAST_BLOCKS_SECONDS", 0.1)
     async with peer() as one, peer(one) as reader:
         store, mine = BlockStore(tmp_path / "source"), Member(reader, tmp_path / "mine")
         root = import_file(io.BytesIO(data_of(MB)), store.put)
@@ -312,9 +311,9 @@ async def test_blocks_that_a_source_withholds_are_requested_again(
 
 
 async def test_a_trickling_source_yields_its_place(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(download, "MAX_SOURCES", 1)
-    monkeypatch.setattr(download, "TURN_SECONDS", 0.2)
-    monkeypatch.setattr(download, "DISCOVERY_SECONDS", 0.1)
+    monkeypatch.setattr(blocks, "MAX_SOURCES", 1)
+    monkeypatch.setattr(blocks, "TURN_SECONDS", 0.2)
+    monkeypatch.setattr(blocks, "DISCOVERY_SECONDS", 0.1)
     async with peer() as slow, peer(slow) as fast, peer(slow) as reader:
         store = BlockStore(tmp_path / "source")
         root = import_file(io.BytesIO(data_of(8 * MB)), store.put)

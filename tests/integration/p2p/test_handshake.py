@@ -11,8 +11,15 @@ from hydra_node.p2p.identity import Identity
 from hydra_node.p2p.node.peer import PeerNode
 from hydra_node.p2p.transport import manager, tcp
 from hydra_node.p2p.transport.frames import MessageHeader, MessageType, encode_head
-from hydra_node.p2p.transport.handshake import Challenge, DuplicateConnectionError, refusal_error, refusal_of
-from hydra_node.p2p.transport.tls import client_context, make_certificate, server_context
+from hydra_node.p2p.transport.handshake import (
+    Challenge,
+    DuplicateConnectionError,
+    client_context,
+    make_certificate,
+    refusal_error,
+    refusal_of,
+    server_context,
+)
 from tests.support.p2p.peers import TIMEOUT, RawClient, address_of, peer, until
 
 

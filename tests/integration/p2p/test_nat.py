@@ -13,7 +13,6 @@ import pytest
 from harness.networks import Link, NamespacesUnavailableError, SlowLinks
 from hydra_node.client.diagnosis import check_network
 from hydra_node.p2p.bulk.transport import DIAL_TIMEOUT, BulkTransport
-from hydra_node.p2p.node import reachability
 from hydra_node.p2p.node.peer import PeerNode, PeerOptions
 from hydra_node.p2p.transport import manager
 from tests.support.p2p.peers import TIMEOUT, address_of, peer, until
@@ -69,7 +68,7 @@ class Host:
 
 @pytest.fixture
 def network(monkeypatch: pytest.MonkeyPatch) -> Iterator[SlowLinks]:
-    monkeypatch.setattr(reachability, "DIAL_TIMEOUT", 1.0)
+    monkeypatch.setattr("hydra_node.p2p.node.peer.DIAL_TIMEOUT", 1.0)
     monkeypatch.setattr(manager, "CONNECT_SECONDS", 1.0)
     with contextlib.ExitStack() as stack:
         try:

@@ -21,8 +21,7 @@ from hydra_node.p2p.bulk.transport import BulkTransport
 from hydra_node.p2p.errors import PeerUnreachableError, RemoteError
 from hydra_node.p2p.exchange.blocks import BlockExchange
 from hydra_node.p2p.identity import PeerId
-from hydra_node.p2p.node import reachability
-from hydra_node.p2p.node.peer import PeerNode, PeerOptions
+from hydra_node.p2p.node.peer import DIAL_BACK_PROTOCOL, DialBackResult, PeerNode, PeerOptions
 from hydra_node.p2p.transport import relay
 from hydra_node.p2p.transport.frames import Message
 from tests.support.p2p.peers import TIMEOUT, address_of, peer, until
@@ -183,11 +182,11 @@ async def test_invalid_chunks_do_not_affect_other_circuits() -> None:
 async def test_dial_back_targets_only_the_requester() -> None:
     async with peer() as a, peer(a) as b:
 
-        async def ask(port: int) -> reachability.DialBackResult:
-            answer = await b.request(a.peer_id, reachability.PROTOCOL, msgspec.msgpack.encode([port]))
-            return msgspec.msgpack.decode(answer.body, type=reachability.DialBackResult)
+        async def ask(port: int) -> DialBackResult:
+            answer = await b.request(a.peer_id, DIAL_BACK_PROTOCOL, msgspec.msgpack.encode([port]))
+            return msgspec.msgpack.decode(answer.body, type=DialBackResult)
 
-        assert await ask(address_of(b).port) == reachability.DialBackResult("127.0.0.1", "", True)
+        assert await ask(address_of(b).port) == DialBackResult("127.0.0.1", "", True)
         assert "another peer answered" in (await ask(address_of(a).port)).failure
         with socket.socket() as closed:
             closed.bind(("127.0.0.1", 0))

@@ -20,7 +20,7 @@ from hydra_node.p2p.identity import Identity, PeerId
 from hydra_node.p2p.node.peer import PeerNode
 from hydra_node.p2p.transport import connection, manager
 from hydra_node.p2p.transport.frames import InboundLimits, Message
-from hydra_node.p2p.transport.tls import TlsStream
+from hydra_node.p2p.transport.handshake import TlsStream
 from tests.support.p2p.peers import address_of, peer, peer_process, until
 
 MB = 1024 * 1024

@@ -17,8 +17,8 @@ from hydra_node.ipfs.blockstore.store import BlockStore
 from hydra_node.ipfs.errors import ContentNotFoundError, MalformedNodeError
 from hydra_node.ipfs.ipld import dag
 from hydra_node.ipfs.ipld.cid import Cid, Multicodec
+from hydra_node.p2p.address import is_unicast_ip
 from hydra_node.p2p.dht import records
-from hydra_node.p2p.dualstack import is_unicast_ip
 from hydra_node.p2p.errors import InvalidDhtRecordError
 from hydra_node.p2p.exchange.blocks import PROTOCOL, BlockExchange
 from hydra_node.p2p.identity import PeerId

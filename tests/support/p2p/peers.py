@@ -15,8 +15,7 @@ from hydra_node.p2p.node.peer import PeerNode
 from hydra_node.p2p.transport.frames import (
     Message,
 )
-from hydra_node.p2p.transport.handshake import Challenge, HandshakeResult, Proof, prove
-from hydra_node.p2p.transport.tls import client_context, fingerprint
+from hydra_node.p2p.transport.handshake import Challenge, HandshakeResult, Proof, client_context, fingerprint, prove
 
 TIMEOUT = 30.0
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from hydra_node.p2p.dualstack import can_reach, is_dualstack, is_unicast_ip, map_ipv4, unmap_ipv4
+from hydra_node.p2p.address import can_reach, is_dualstack, is_unicast_ip, map_ipv4, unmap_ipv4
 
 
 @pytest.mark.parametrize("host", ["192.0.2.1", "2001:db8::1", "::1"])

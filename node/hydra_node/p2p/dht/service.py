@@ -1,15 +1,26 @@
-"""High-level DHT interface: publish signed values and find all values under a key."""
+"""High-level DHT interface: publish signed values and find all values under a key.
+
+The node queries its bootstrap addresses and new contacts for the nodes closest to its own ID. An unknown neighbor in a
+response reveals an unseen part of the network: all of it at startup, or the other side of a partition. The node then
+repeats its self-lookup and refreshes every bucket, and the nodes it contacts do the same. A single node that knows both
+sides therefore merges a partitioned network within seconds.
+
+Follows Maymounkov & Mazières, "Kademlia: A Peer-to-Peer Information System Based on the XOR Metric", 2002, section 2.3,
+with a sliding window of `alpha` queries, so an unresponsive node blocks one slot rather than them all.
+"""
 
 import asyncio
 import contextlib
 import logging
 import time
-from collections.abc import AsyncIterator, Callable, Iterable, Sequence
+from collections import deque
+from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Sequence
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
+from typing import Any
 
-from hydra_node.p2p.dht.bootstrap import Bootstrapper
-from hydra_node.p2p.dht.lookup import REPLICAS, find_nearest
+from hydra_node.p2p.address import is_unicast_ip
 from hydra_node.p2p.dht.messages import Address, Contact, Response
 from hydra_node.p2p.dht.records import (
     CLOCK_SKEW,
@@ -24,12 +35,283 @@ from hydra_node.p2p.dht.records import (
     newest,
 )
 from hydra_node.p2p.dht.rpc import REQUEST_SECONDS, DhtProtocol
-from hydra_node.p2p.dualstack import is_unicast_ip
 from hydra_node.p2p.errors import InvalidDhtRecordError, PortUnavailableError
 from hydra_node.p2p.identity import Identity
+from hydra_node.p2p.tasks import cancel_all
 from hydra_node.p2p.transport.peerstore import read_state, save_state
 
 log = logging.getLogger(__name__)
+
+
+# The search for the nodes that are closest to a key.
+
+
+REPLICAS = 8
+"""The number of nodes that a lookup finds, and that store each record."""
+ALPHA = 6
+MIN_STRAGGLER_WAIT = 0.05
+MAX_STRAGGLER_WAIT = 0.25
+"""Seconds after which a query frees its slot, so that fake contacts cannot stall a lookup."""
+
+Query = Callable[[Contact], Coroutine[Any, Any, Response | None]]
+
+
+class LookupState:
+    """A search for the `width` responsive nodes closest to `target`, without the I/O."""
+
+    def __init__(self, target: bytes, own_id: bytes, start: Iterable[Contact], *, width: int, alpha: int) -> None:
+        self._target = target
+        self._width = width
+        self._alpha = alpha
+        self._candidates: list[Contact] = []
+        self._seen: set[bytes] = {own_id}
+        self._queried: set[bytes] = set()
+        self._responded: set[bytes] = set()
+        self._in_flight: set[bytes] = set()
+        self.add_candidates(start)
+
+    def next(self) -> list[Contact]:
+        """Return the contacts to query now. Report each outcome with `on_response` or `on_failure`."""
+        slots = self._alpha - len(self._in_flight)
+        chosen = [c for c in self._candidates[: self._width] if c.node_id not in self._queried][: max(0, slots)]
+        for contact in chosen:
+            self._queried.add(contact.node_id)
+            self._in_flight.add(contact.node_id)
+        return chosen
+
+    def on_response(self, contact: Contact, nodes: Iterable[Contact]) -> None:
+        """Record a response and the contacts it lists."""
+        self._in_flight.discard(contact.node_id)
+        self._responded.add(contact.node_id)
+        if contact not in self._candidates:
+            self._insert([contact])
+        self.add_candidates(nodes)
+
+    def on_failure(self, contact: Contact) -> None:
+        """Free the slot of a failed or overdue query. A late response is still accepted."""
+        self._in_flight.discard(contact.node_id)
+        self._candidates = [c for c in self._candidates if c.node_id != contact.node_id]
+
+    @property
+    def settled(self) -> bool:
+        """Whether all the closest candidates have been queried. Responses may still be pending."""
+        return all(c.node_id in self._queried for c in self._candidates[: self._width])
+
+    def nearest(self) -> list[Contact]:
+        """Return the closest nodes that responded, closest first."""
+        return [c for c in self._candidates if c.node_id in self._responded][: self._width]
+
+    def add_candidates(self, contacts: Iterable[Contact]) -> None:
+        unseen = {contact.node_id: contact for contact in contacts if contact.node_id not in self._seen}
+        if unseen:
+            self._seen |= unseen.keys()
+            self._insert(unseen.values())
+
+    def _insert(self, contacts: Iterable[Contact]) -> None:
+        self._candidates += contacts
+        self._candidates.sort(key=lambda contact: contact.distance(self._target))
+
+
+async def find_nearest(
+    protocol: DhtProtocol,
+    target: bytes,
+    query: Query | None = None,
+    *,
+    seeds: Iterable[Contact] = (),
+    enough: Callable[[], bool] = lambda: True,
+) -> list[Contact]:
+    """Return the nodes closest to `target` that respond, starting from the routing table and `seeds`.
+
+    `query` asks one node (default: FIND_NODE). Slow and recently silent nodes are skipped once `enough()` is true.
+    """
+    clock = asyncio.get_running_loop().time
+    began = clock()
+    query = query or partial(protocol.find, target=target, records=False)
+    table = protocol.table
+    heard_of = [*table.near(target), *seeds]
+    state = LookupState(target, protocol.node_id, table.responsive(heard_of), width=REPLICAS, alpha=ALPHA)
+    queries = _PendingQueries()
+    try:
+        while True:
+            satisfied = bool(state.nearest()) and enough()
+            if state.settled and not queries.contacts and not satisfied:
+                state.add_candidates(heard_of)  # the silent ones too, since this node may have been the one offline
+            for contact in state.next():
+                queries.start(contact, query(contact))
+            finishing = state.settled and satisfied
+            patience = min(MAX_STRAGGLER_WAIT, max(MIN_STRAGGLER_WAIT, 2 * (clock() - began)))
+            responses = await queries.wait(patience if finishing else None)
+            if not responses and (finishing or not queries.contacts):
+                for contact in queries.contacts:
+                    table.suspect(contact.address)
+                return state.nearest()
+            for contact, response in responses:
+                if response is None:
+                    state.on_failure(contact)
+                else:
+                    listed = protocol.contacts_of(response)
+                    heard_of += listed
+                    state.on_response(contact, table.responsive(listed))
+            for contact in queries.overdue():
+                state.on_failure(contact)
+    finally:
+        await queries.close()
+
+
+class _PendingQueries:
+    """A lookup's in-flight queries. Each becomes overdue after MAX_STRAGGLER_WAIT but may still complete."""
+
+    def __init__(self) -> None:
+        self._loop = asyncio.get_running_loop()
+        self._tasks: dict[asyncio.Task[Response | None], Contact] = {}
+        self._due: dict[Contact, float] = {}
+
+    @property
+    def contacts(self) -> list[Contact]:
+        return list(self._tasks.values())
+
+    def start(self, contact: Contact, request: Coroutine[Any, Any, Response | None]) -> None:
+        self._tasks[asyncio.create_task(request)] = contact
+        self._due[contact] = self._loop.time() + MAX_STRAGGLER_WAIT
+
+    async def wait(self, max_wait: float | None) -> list[tuple[Contact, Response | None]]:
+        """Return the next responses in request order, which keeps simulations deterministic.
+
+        The result is empty if none arrives within `max_wait` seconds or, if that is None, before a query is overdue.
+        """
+        if not self._tasks:
+            return []
+        if max_wait is None:
+            timeout = max(0.0, min(self._due.values()) - self._loop.time()) if self._due else None
+        else:
+            timeout = max_wait if self._due else 0.0
+        done, _ = await asyncio.wait(self._tasks, timeout=timeout, return_when=asyncio.FIRST_COMPLETED)
+        responses = [(self._tasks.pop(task), task.result()) for task in list(self._tasks) if task in done]
+        for contact, _ in responses:
+            self._due.pop(contact, None)
+        return responses
+
+    def overdue(self) -> list[Contact]:
+        """Return the contacts that became overdue since the last call."""
+        now = self._loop.time()
+        late = [contact for contact, due in self._due.items() if due <= now]
+        for contact in late:
+            del self._due[contact]
+        return late
+
+    async def close(self) -> None:
+        await cancel_all(self._tasks)
+
+
+# High-level DHT interface: publish signed values and find all values under a key.
+
+
+# DHT bootstrap and partition healing.
+
+
+NEW_CONTACTS_PER_PASS = 3
+INITIAL_DELAY = 1.0
+"""Seconds until the next pass after one that discovered new neighbors."""
+MAX_RETRY_DELAY = 5.0
+"""Maximum seconds between attempts while no node responds."""
+FIRST_RETRY_DELAY = 0.25
+REFRESH_INTERVAL = 30.0
+PINGS_PER_BUCKET = 4
+"""Unknown nodes pinged per bucket during a refresh."""
+MAX_REFRESH_BUCKETS = 24
+
+
+class Bootstrapper:
+    """Joins the network, and keeps looking for parts of it that this node has not seen."""
+
+    def __init__(self, protocol: DhtProtocol) -> None:
+        self._protocol = protocol
+        self._table = protocol.table
+        self.extra: list[Address] = []
+        """Further addresses to query in every pass."""
+        self._new_contacts: deque[Contact] = deque(maxlen=NEW_CONTACTS_PER_PASS)
+        self.first_attempt = asyncio.Event()
+        """Set when the first attempt finishes, successfully or not."""
+
+    def on_contact(self, contact: Contact) -> None:
+        """Schedule a query to a node that was just added to the routing table."""
+        self._new_contacts.append(contact)
+
+    async def run(self, configured: list[Address], saved: list[Address], after_pass: Callable[[], None]) -> None:
+        """Query the configured or saved addresses until canceled, less and less often while nothing changes."""
+        delay = FIRST_RETRY_DELAY
+        warned = False
+        while True:
+            entries = [*configured, *self.extra]
+            if not configured or not self._table.contacts():
+                entries += saved
+            newcomers = [contact.address for contact in self._new_contacts]
+            self._new_contacts.clear()
+            discovered = await self._discover(dict.fromkeys(entries + newcomers))
+            self.first_attempt.set()
+            isolated = not self._table.contacts()
+            if isolated and entries and not warned:
+                listed = ", ".join(f"{host}:{port}" for host, port in list(dict.fromkeys(entries))[:4])
+                log.warning("no bootstrap peer has responded yet (%s); retrying", listed)
+                warned = True
+            elif warned and not isolated:
+                log.warning("a peer responded; connected to the network")
+                warned = False
+            after_pass()
+            max_delay = MAX_RETRY_DELAY if isolated else REFRESH_INTERVAL
+            delay = INITIAL_DELAY if discovered else min(2 * delay, max_delay)
+            await asyncio.sleep(delay)
+
+    async def _discover(self, addresses: Iterable[Address]) -> bool:
+        """Query each address for this node's neighbors and follow up on unknown ones. Return whether any is live."""
+        own = self._protocol.node_id
+        hosts = [host for host in await asyncio.gather(*map(self._identify, addresses)) if host is not None]
+        discovered = False
+        answers = await asyncio.gather(*(self._find_unknown(host, own) for host in hosts))
+        for host, seeds in zip(hosts, answers, strict=True):
+            unknown = [contact for contact in seeds if not self._knows(contact) and self._is_neighbor(contact)]
+            if unknown:
+                await find_nearest(self._protocol, own, seeds=unknown)
+                # Responses may list nodes that left long ago.
+                if not any(map(self._knows, unknown)):
+                    continue
+                discovered = True
+                await asyncio.gather(*(self._refresh_bucket(host, target) for target in self._refresh_targets()))
+        return discovered
+
+    async def _identify(self, address: Address) -> Contact | None:
+        return self._table.at(address) or await self._protocol.ping(address)
+
+    async def _find_unknown(self, host: Contact, target: bytes) -> list[Contact]:
+        response = await self._protocol.find(host, target, records=False)
+        listed = [] if response is None else self._protocol.contacts_of(response)
+        return [contact for contact in self._table.responsive(listed) if not self._knows(contact)]
+
+    def _knows(self, contact: Contact) -> bool:
+        return contact.node_id == self._protocol.node_id or self._table.at(contact.address) == contact
+
+    def _is_neighbor(self, contact: Contact) -> bool:
+        """Return whether a node would rank among this node's closest known neighbors."""
+        own = self._protocol.node_id
+        near = self._table.near(own, REPLICAS)
+        return len(near) < REPLICAS or contact.distance(own) < near[-1].distance(own)
+
+    def _refresh_targets(self) -> list[bytes]:
+        """Return one target per bucket outside this node's neighborhood: its own ID with one bit flipped."""
+        own = int.from_bytes(self._protocol.node_id)
+        size = len(self._protocol.node_id)
+        nearest = self._table.near(self._protocol.node_id)
+        width = nearest[-1].distance(self._protocol.node_id).bit_length() if nearest else 8 * size
+        return [(own ^ (1 << bit)).to_bytes(size) for bit in range(width, 8 * size)][-MAX_REFRESH_BUCKETS:]
+
+    async def _refresh_bucket(self, host: Contact, target: bytes) -> None:
+        """Ping some unknown nodes that `host` lists near `target`. Those that respond enter the routing table."""
+        unknown = (await self._find_unknown(host, target))[:PINGS_PER_BUCKET]
+        await asyncio.gather(*(self._protocol.ping(contact.address) for contact in unknown))
+
+
+# High-level DHT interface: publish signed values and find all values under a key.
+
 
 STATE_FILE = "dht.json"
 MAX_FOUND = 512

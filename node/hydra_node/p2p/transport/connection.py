@@ -27,7 +27,7 @@ from hydra_node.p2p.identity import PeerId
 from hydra_node.p2p.tasks import TaskOwner
 from hydra_node.p2p.transport import frames
 from hydra_node.p2p.transport.frames import CHUNK, FrameKind, Message, MessageHeader, MessageReceived, MessageType
-from hydra_node.p2p.transport.tls import TlsStream
+from hydra_node.p2p.transport.handshake import TlsStream
 
 log = logging.getLogger(__name__)
 

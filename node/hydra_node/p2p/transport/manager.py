@@ -15,9 +15,8 @@ import weakref
 from collections import Counter
 from collections.abc import Callable, Iterable
 
-from hydra_node.p2p.address import PeerAddress
+from hydra_node.p2p.address import PeerAddress, is_unicast_ip
 from hydra_node.p2p.backoff import Backoff
-from hydra_node.p2p.dualstack import is_unicast_ip
 from hydra_node.p2p.errors import (
     HandshakeFailedError,
     NotAdmittedError,
@@ -31,11 +30,14 @@ from hydra_node.p2p.transport import handshake, tcp
 from hydra_node.p2p.transport.connection import Connection, Handler
 from hydra_node.p2p.transport.handshake import (
     DuplicateConnectionError,
+    TlsStream,
+    fingerprint,
+    make_certificate,
+    server_context,
 )
 from hydra_node.p2p.transport.peerstore import PeerStore
 from hydra_node.p2p.transport.rate_limit import subnet_of, subnet_to_evict
 from hydra_node.p2p.transport.relay import Tunnels
-from hydra_node.p2p.transport.tls import TlsStream, fingerprint, make_certificate, server_context
 
 log = logging.getLogger(__name__)
 

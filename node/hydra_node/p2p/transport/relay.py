@@ -19,8 +19,7 @@ from typing import Annotated, Any
 
 import msgspec
 
-from hydra_node.p2p.address import PeerAddress
-from hydra_node.p2p.dualstack import is_unicast_ip
+from hydra_node.p2p.address import PeerAddress, is_unicast_ip
 from hydra_node.p2p.errors import MalformedFrameError, NotRelayedError, PeerBusyError, PeerError, UnexpectedFrameError
 from hydra_node.p2p.identity import PeerId
 from hydra_node.p2p.tasks import TaskOwner

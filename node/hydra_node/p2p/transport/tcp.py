@@ -9,7 +9,7 @@ from collections import Counter
 from collections.abc import Callable, Coroutine
 from typing import Any
 
-from hydra_node.p2p.dualstack import is_dualstack, unmap_ipv4
+from hydra_node.p2p.address import is_dualstack, unmap_ipv4
 from hydra_node.p2p.errors import PeerError, PortUnavailableError
 from hydra_node.p2p.tasks import TaskOwner
 from hydra_node.p2p.transport.rate_limit import subnet_of

@@ -15,8 +15,7 @@ from hydra_node.chain.bindings.events import JobEnded, JobOpened, PeerAnnounced,
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.enums import Role
 from hydra_node.errors import HydraError
-from hydra_node.p2p.address import PeerAddress
-from hydra_node.p2p.dualstack import is_unicast_ip
+from hydra_node.p2p.address import PeerAddress, is_unicast_ip
 from hydra_node.p2p.identity import Identity
 from hydra_node.p2p.node.peer import PeerNode
 from hydra_node.p2p.tasks import TaskOwner

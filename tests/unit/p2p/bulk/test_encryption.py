@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from hydra_node.p2p.bulk.encryption import KEY_SIZE, SEGMENT, DecryptingReader, EncryptingWriter, fill
+from hydra_node.p2p.bulk.stream import KEY_SIZE, SEGMENT, DecryptingReader, EncryptingWriter, fill
 from hydra_node.p2p.errors import MalformedFrameError, PeerDisconnectedError
 
 KEY = bytes(range(KEY_SIZE))

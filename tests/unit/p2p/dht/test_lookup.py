@@ -5,8 +5,8 @@ import random
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from hydra_node.p2p.dht.lookup import LookupState
 from hydra_node.p2p.dht.messages import Contact
+from hydra_node.p2p.dht.service import LookupState
 
 ME = bytes(20)
 

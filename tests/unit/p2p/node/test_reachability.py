@@ -4,7 +4,7 @@ import pytest
 
 from hydra_node.p2p.address import PeerAddress
 from hydra_node.p2p.identity import Identity
-from hydra_node.p2p.node.reachability import DialBackReport, DialBackResult, addresses, local_hosts
+from hydra_node.p2p.node.peer import DialBackReport, DialBackResult, addresses, local_hosts
 
 ME, *OTHERS = (Identity.from_seed(bytes([n]) * 32).peer_id for n in range(5))
 HOME = PeerAddress("192.168.1.7", 4001, ME)

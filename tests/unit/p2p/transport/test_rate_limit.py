@@ -6,7 +6,7 @@ from types import SimpleNamespace
 import pytest
 
 from hydra_node.p2p.dht.messages import Contact, Response, decode, encode, node_id_of, sign, verify_response
-from hydra_node.p2p.dht.routing_table import MAX_IN_BUCKET, MAX_IN_TABLE, RoutingTable
+from hydra_node.p2p.dht.rpc import MAX_IN_BUCKET, MAX_IN_TABLE, RoutingTable
 from hydra_node.p2p.errors import InvalidDatagramError
 from hydra_node.p2p.identity import Identity
 from hydra_node.p2p.transport.rate_limit import (

@@ -23,7 +23,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 
 from hydra_node.errors import HydraError
 from hydra_node.ipfs.ipld.unixfs import cid_of
-from hydra_node.p2p import event_loop
+from hydra_node.p2p import tasks
 from hydra_node.protocol.campaigns.policy import CampaignPolicy
 from hydra_node.web import server as web_server
 from hydra_node.web.gateway import data, relayer, server
@@ -123,7 +123,7 @@ def test_a_connection_flood_evicts_only_itself(monkeypatch: pytest.MonkeyPatch) 
             for _, writer in (honest, *others):
                 writer.close()
 
-    event_loop.run(flood())  # the commands' loop, whose sockets differ from asyncio's
+    tasks.run(flood())  # the commands' loop, whose sockets differ from asyncio's
 
 
 async def test_uploads_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -192,6 +192,6 @@ def test_https(tmp_path: Path) -> None:
         ):
             return await status(http.get(f"https://localhost:{port}/", ssl=ssl.create_default_context(cafile=file)))
 
-    assert event_loop.run(fetch()) == 200
+    assert tasks.run(fetch()) == 200
     with pytest.raises(HydraError, match="--certificate"):
         server.load_certificate(None, file)
