@@ -21,9 +21,9 @@ from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.protocol import settlements
 from hydra_node.protocol.campaigns.scores import Scores
-from hydra_node.protocol.jobs.admission import enrollment_of
 from hydra_node.protocol.jobs.head import head_of
 from hydra_node.protocol.jobs.job import load_spec
+from hydra_node.protocol.jobs.registration import enrollment_of
 from hydra_node.protocol.jobs.segments import fetch_segment
 
 

@@ -12,8 +12,8 @@ from hydra_node.compute.engine.model import FlatModel
 from hydra_node.compute.engine.state import TrainState
 from hydra_node.protocol import settlements
 from hydra_node.protocol.jobs import pace, verification
-from hydra_node.protocol.jobs.admission import enrollment_of
 from hydra_node.protocol.jobs.head import LEAD_SEGMENTS
+from hydra_node.protocol.jobs.registration import enrollment_of
 from hydra_node.protocol.jobs.segments import certified_samples
 from tests.support.validator.audited_job import FEE, AuditedJob
 

@@ -13,7 +13,7 @@ import pytest
 from hydra_node.allreduce.member import Member
 from hydra_node.chain.bindings.events import JobEnded, Restarted, Slashed
 from hydra_node.p2p.identity import Identity
-from hydra_node.protocol.jobs.admission import committee_peers
+from hydra_node.protocol.jobs.registration import committee_peers
 from hydra_node.roles.trainer.session import OMITTED_FRACTION, TrainingSession
 from tests.attacks.accounts import close_accounts
 from tests.support.allreduce.byzantine_members import censor

@@ -22,7 +22,7 @@ from hydra_node.chain.bindings.structs import Attempt, Certificate
 from hydra_node.chain.enums import Review
 from hydra_node.ipfs.ipld.unixfs import cid_of
 from hydra_node.protocol.jobs import deterrence
-from hydra_node.protocol.jobs.final_checkpoint import audit_warnings
+from hydra_node.protocol.jobs.job import audit_warnings
 from hydra_node.protocol.jobs.registration import stake_up_to
 from hydra_node.protocol.jobs.segments import encode_segment
 from hydra_node.roles.sponsor.options import AUDIT_RATE

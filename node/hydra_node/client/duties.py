@@ -26,7 +26,7 @@ from hydra_node.p2p.host import Host
 from hydra_node.p2p.tasks import TaskOwner
 from hydra_node.protocol.claims import claim_job, final_result, settle_bonds
 from hydra_node.protocol.jobs import disk, registration
-from hydra_node.protocol.jobs.final_checkpoint import NoModelError, pin_model
+from hydra_node.protocol.jobs.job import NoModelError, pin_model
 from hydra_node.roles.contributor.submit import reveal_due
 from hydra_node.roles.sponsor.funding import CampaignFailedError, Sponsor
 from hydra_node.system.filesystem import private_directory

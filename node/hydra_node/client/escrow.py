@@ -42,8 +42,7 @@ from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.p2p.host import Host
 from hydra_node.protocol.campaigns.policy import CampaignPolicy
 from hydra_node.protocol.campaigns.terms import validator_stake
-from hydra_node.protocol.jobs.final_checkpoint import pin_model
-from hydra_node.protocol.jobs.job import load_spec, publish_inputs
+from hydra_node.protocol.jobs.job import load_spec, pin_model, publish_inputs
 from hydra_node.roles.contributor.submit import fetch_policy
 from hydra_node.roles.sponsor.funding import Sponsor, format_refund
 

@@ -15,7 +15,7 @@ from hydra_node.chain.bindings.events import TrainerBanned
 from hydra_node.chain.wallet.signatures import recover_signer
 from hydra_node.compute.engine.baseline import train_single
 from hydra_node.compute.engine.evaluate import accuracy, read_checkpoint
-from hydra_node.protocol.jobs.final_checkpoint import final_checkpoint
+from hydra_node.protocol.jobs.job import final_checkpoint
 from hydra_node.web.gateway.server import STATIC
 from tests.support.browser import AXE, FLAGS, SCREENSHOTS, require_browser
 from tests.support.slow_devices import slow_link, slow_renderers

@@ -24,8 +24,7 @@ from hydra_node.p2p.host import Host
 from hydra_node.protocol.campaigns.keyring import KEYS_FOLDER, KeyRing
 from hydra_node.protocol.claims import claim_everything
 from hydra_node.protocol.jobs import rendezvous
-from hydra_node.protocol.jobs.final_checkpoint import pin_model
-from hydra_node.protocol.jobs.job import load
+from hydra_node.protocol.jobs.job import load, pin_model
 from hydra_node.protocol.settlements import ResultUnavailableError
 from hydra_node.roles.sponsor.funding import Sponsor
 from tests.support.chain.committee import skip_time

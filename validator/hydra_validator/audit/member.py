@@ -13,11 +13,10 @@ from hydra_node.chain.bindings.events import Accused, RoundOpened, RoundSettled
 from hydra_node.chain.contracts.lifecycle import job_state
 from hydra_node.events import Notice
 from hydra_node.protocol.jobs.accusation_outcome import open_accusations
-from hydra_node.protocol.jobs.admission import Enrollment, committee_peers, enrollment_of
 from hydra_node.protocol.jobs.head import Head, head_of
 from hydra_node.protocol.jobs.job import swarm_id
-from hydra_node.protocol.jobs.journal_sync import Activity, JournalStatus, serve_journal
-from hydra_node.protocol.jobs.registration import seconds_left
+from hydra_node.protocol.jobs.journal import Activity, JournalStatus, serve_journal
+from hydra_node.protocol.jobs.registration import Enrollment, committee_peers, enrollment_of, seconds_left
 from hydra_node.protocol.jobs.segments import InvalidStepError
 from hydra_node.system.sandbox.process import CouldNotCheckError
 from hydra_validator.audit import sandboxed

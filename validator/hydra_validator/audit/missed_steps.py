@@ -10,11 +10,10 @@ from functools import partial
 
 from hydra_node.allreduce.core.log import Entry
 from hydra_node.errors import HydraError
-from hydra_node.protocol.jobs.admission import enrollment_of
 from hydra_node.protocol.jobs.head import Certification, Head
 from hydra_node.protocol.jobs.job import swarm_id
-from hydra_node.protocol.jobs.journal import parse_entry, step_file
-from hydra_node.protocol.jobs.journal_sync import UnavailableError, step_limit
+from hydra_node.protocol.jobs.journal import UnavailableError, parse_entry, step_file, step_limit
+from hydra_node.protocol.jobs.registration import enrollment_of
 from hydra_node.protocol.jobs.segments import InvalidStepError, SignedStep, check_signed
 from hydra_validator.audit import sandboxed
 from hydra_validator.audit.backlog import Backlog

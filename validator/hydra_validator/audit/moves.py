@@ -20,8 +20,8 @@ from hydra_node.p2p.errors import MalformedFrameError, PeerError
 from hydra_node.p2p.identity import PeerId
 from hydra_node.p2p.tasks import in_background
 from hydra_node.p2p.transport.frames import Message
-from hydra_node.protocol.jobs.admission import committee_peers
 from hydra_node.protocol.jobs.head import Head, head_of
+from hydra_node.protocol.jobs.registration import committee_peers
 from hydra_node.protocol.jobs.segments import SignedStep, encode_segment, store_evidence
 from hydra_validator.audit.certifier import Certifier
 from hydra_validator.audit.replayer import work_of

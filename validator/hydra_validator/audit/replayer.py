@@ -15,7 +15,7 @@ from hydra_node.chain.enums import Role
 from hydra_node.errors import HydraError
 from hydra_node.events import Notice
 from hydra_node.protocol.jobs import accusations
-from hydra_node.protocol.jobs.admission import enrollment_of
+from hydra_node.protocol.jobs.registration import enrollment_of
 from hydra_validator.audit import sandboxed
 from hydra_validator.audit.backlog import Backlog
 from hydra_validator.audit.sampling import Replay, StepWork

@@ -15,10 +15,10 @@ from hydra_node.p2p.tasks import in_background
 from hydra_node.protocol import settlements
 from hydra_node.protocol.jobs.accusation_outcome import open_accusations
 from hydra_node.protocol.jobs.accusations import Judgment
-from hydra_node.protocol.jobs.admission import committee_peers, enrollment_of
 from hydra_node.protocol.jobs.head import Certification, head_of
 from hydra_node.protocol.jobs.job import swarm_id
 from hydra_node.protocol.jobs.pace import PARALLEL_SEGMENTS
+from hydra_node.protocol.jobs.registration import committee_peers, enrollment_of
 from hydra_node.protocol.jobs.segments import (
     InvalidStepError,
     SignedStep,

@@ -20,8 +20,7 @@ from hydra_node.protocol.jobs import accusations
 from hydra_node.protocol.jobs.accusations import Judgment
 from hydra_node.protocol.jobs.head import Certification, Head
 from hydra_node.protocol.jobs.job import swarm_id
-from hydra_node.protocol.jobs.journal import Journal
-from hydra_node.protocol.jobs.journal_sync import PeerJournals, UnavailableError, protocol_of
+from hydra_node.protocol.jobs.journal import Journal, PeerJournals, UnavailableError, protocol_of
 from hydra_node.protocol.jobs.segments import InvalidEvidenceError, SignedStep, fetch_segment, segment_limit
 from hydra_node.system.sandbox.process import CallLimits, CouldNotCheckError, Sandbox
 from hydra_validator.audit import sandboxed, suitability

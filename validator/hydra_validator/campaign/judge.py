@@ -20,9 +20,9 @@ from hydra_node.ipfs.errors import ContentNotFoundError, InvalidCidError, Malfor
 from hydra_node.ipfs.ipld import dag
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.p2p.tasks import race
-from hydra_node.protocol.campaigns.access import Access, get_access
 from hydra_node.protocol.campaigns.capacity import FETCHES_PER_SECOND, Capacity, payload_limit
 from hydra_node.protocol.campaigns.documents import campaign_terms
+from hydra_node.protocol.campaigns.keys import Access, get_access
 from hydra_node.protocol.campaigns.policy import MAX_POLICY_BYTES, CampaignPolicy, InvalidPolicyError
 from hydra_node.protocol.campaigns.scores import InvalidScoresError, submission_bit
 from hydra_node.protocol.campaigns.terms import InvalidTermsError

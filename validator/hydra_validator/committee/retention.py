@@ -20,8 +20,7 @@ from hydra_node.ipfs.blockstore import tags
 from hydra_node.ipfs.ipld.cid import MAX_BLOCK_BYTES, Cid
 from hydra_node.p2p.host import Host
 from hydra_node.protocol.claims import final_result
-from hydra_node.protocol.jobs.final_checkpoint import NoModelError, pin_model
-from hydra_node.protocol.jobs.job import pin
+from hydra_node.protocol.jobs.job import NoModelError, pin, pin_model
 from hydra_node.system.filesystem import private_directory, write_private
 from hydra_validator.committee.judge import Services, UnsuitableJobError
 from hydra_validator.committee.resources import free_disk

@@ -15,9 +15,9 @@ from hydra_node.compute.engine.model import FlatModel
 from hydra_node.compute.engine.state import InvalidStateError, TrainState, max_state_bytes
 from hydra_node.compute.spec import TrainingSpec
 from hydra_node.ipfs.kubo.client import IpfsClient
-from hydra_node.protocol.jobs.admission import enrollment_of
 from hydra_node.protocol.jobs.head import head_of
 from hydra_node.protocol.jobs.job import TrainingJob, swarm_id
+from hydra_node.protocol.jobs.registration import enrollment_of
 from hydra_node.protocol.jobs.replay import Offence, replay
 from hydra_node.protocol.jobs.segments import (
     MAX_STEP_BYTES,

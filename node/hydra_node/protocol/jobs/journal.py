@@ -1,4 +1,4 @@
-"""The files from which a trainer or a validator can return to the certified head, and which it serves to the others.
+"""The files from which a trainer or a validator can return to the certified head, and how peers exchange them.
 
 A journal is a folder with three kinds of file, each written atomically:
 
@@ -7,27 +7,51 @@ A journal is a folder with three kinds of file, each written atomically:
     view-A-N     view N of attempt A, against which the votes are checked
 
 Nothing in it is trusted. A state that is rebuilt from it counts only if it has the digest that the chain names.
+
+Validators follow a job in this way, and anyone who lacks the state at the head downloads it. A server only reads its
+disk, and a client checks what it gets against signatures or the chain.
 """
 
+import asyncio
 import contextlib
+import logging
+import os
+import random
 import re
+import tempfile
 import time
-from collections.abc import Collection, Iterable, Sequence
+from collections import defaultdict
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Collection, Coroutine, Iterable, Iterator, Sequence
+from enum import Enum
 from pathlib import Path
+from typing import Annotated, Any, NoReturn, TypeVar
 
+import msgspec
 import numpy as np
 
 from hydra_node.allreduce.core import messages
+from hydra_node.allreduce.core import record as records
 from hydra_node.allreduce.core.log import Entry
-from hydra_node.allreduce.core.record import StepRecord
+from hydra_node.allreduce.core.record import StepRecord, ViewRecord
 from hydra_node.allreduce.errors import MalformedMessageError
 from hydra_node.allreduce.tensor.vectors import from_bytes
 from hydra_node.compute.data.sampler_state import InvalidPlanError
 from hydra_node.compute.engine.program import Program
-from hydra_node.compute.engine.state import InvalidStateError, TrainState
+from hydra_node.compute.engine.state import STATE_VECTORS, InvalidStateError, TrainState, max_state_bytes
+from hydra_node.compute.spec import HOME_LINK_SPEED, TrainingSpec, vector_format
+from hydra_node.errors import HydraError
 from hydra_node.ipfs.disk import atomic_write
+from hydra_node.p2p.errors import MalformedFrameError, PeerError
+from hydra_node.p2p.host import Host
+from hydra_node.p2p.identity import PeerId
+from hydra_node.p2p.tasks import cancel_all
+from hydra_node.p2p.transport.frames import Message
 from hydra_node.protocol.jobs.head import Head
-from hydra_node.protocol.jobs.segments import InvalidStepError
+from hydra_node.protocol.jobs.pace import max_segment_steps
+from hydra_node.protocol.jobs.segments import MAX_STEP_BYTES, InvalidStepError
+
+# The files from which a trainer or a validator can return to the certified head, and which it serves to the others.
+
 
 FILE_NAME = re.compile(r"(state|step|view-[0-9]{1,10})-[0-9]{1,10}")
 
@@ -181,3 +205,350 @@ class Journal:
     def _delete(self, names: Iterable[str]) -> None:
         for name in list(names):
             (self.folder / name).unlink(missing_ok=True)
+
+
+# Trainers and validators read each other's journals: a status, and ranges of files.
+
+
+RANGE_BYTES = 1 << 20
+POLL_SECONDS = 0.5
+OFFLINE_POLL_SECONDS = 2.0
+TIMEOUT_SECONDS = 15.0  # of a request, in addition to its transfer
+LINK_SHARE = 32  # a transfer may get only this part of the slowest uplink, if a whole committee reads from it
+MIN_WASTED_SECONDS = 0.5  # by any failure
+MAX_PARALLEL = 4  # fetches of one thing
+PARALLEL_STEP_BYTES = 256 << 20  # allow more fetches of a small step
+MAX_VIEWS = 4096  # of one attempt
+MAX_NEW_VIEWS = 256  # between two steps
+MAX_VIEW_BYTES = 80 << 10
+CHECKPOINT_STEPS = 16  # at least, between a validator's checkpoints, so that one outlives its download
+MAX_CHECKPOINT_LAG = 8  # in such intervals
+
+T = TypeVar("T")
+_log = logging.getLogger(__name__)
+_Count = Annotated[int, msgspec.Meta(ge=0, lt=2**48)]
+
+
+class UnavailableError(HydraError):
+    """A peer did not deliver a file of its journal."""
+
+
+class Activity(Enum):
+    """What a peer does for the job."""
+
+    TRAINING = "training"
+    """It is a member of a swarm that has a quorum, or is about to found one."""
+    WAITING = "waiting"
+    """It would take part in a new attempt."""
+    SERVING = "serving"
+    """It only serves its journal: a validator, or a trainer that has paused or is exiting."""
+
+
+class JournalStatus(msgspec.Struct, frozen=True):
+    """A peer's claim about itself: its journal holds the first `steps` steps, the latest from `attempt`."""
+
+    activity: Activity = Activity.SERVING
+    attempt: _Count = 0
+    steps: _Count = 0
+    states: Annotated[tuple[_Count, ...], msgspec.Meta(max_length=8)] = ()
+
+
+class _Request(msgspec.Struct, frozen=True):
+    """Asks for a range of a file, or for the status if `name` is empty."""
+
+    name: str = ""
+    offset: _Count = 0
+
+
+def protocol_of(swarm: bytes) -> str:
+    """Return the name of a job's journal protocol, given `swarm_id` for its attempt 0."""
+    return f"journal/1/{swarm.hex()}"
+
+
+def step_limit(spec: TrainingSpec) -> int:
+    """Return the most bytes that the file of a step may have."""
+    return MAX_STEP_BYTES + vector_format(spec).width
+
+
+def checkpoint_interval(spec: TrainingSpec) -> int:
+    """Return the fewest steps between two checkpoints of a validator."""
+    return max(CHECKPOINT_STEPS, max_segment_steps(spec))
+
+
+@contextlib.contextmanager
+def serve_journal(
+    host: Host, protocol: str, journal: Journal, status: Callable[[], JournalStatus], admits: Callable[[PeerId], bool]
+) -> Iterator[None]:
+    """Answer the peers that `admits` accepts while the context is active. The journal fills in the `states`."""
+
+    async def respond(peer: PeerId, message: Message) -> Message:
+        try:
+            request = msgspec.msgpack.decode(message.body, type=_Request)
+        except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
+            raise MalformedFrameError(f"malformed journal request: {error}") from error
+        if not admits(peer):
+            raise MalformedFrameError("this journal is served only to the job's trainers and committee")
+        if not request.name:
+            current = msgspec.structs.replace(status(), states=tuple(journal.states()[-8:]))
+            return Message(msgspec.msgpack.encode(current))
+        size, data = await asyncio.to_thread(_read_range, journal.folder, request)
+        await host.exchange.uploads.acquire(peer, len(data))
+        return Message(msgspec.msgpack.encode(size), data)
+
+    unregister = host.node.handle(protocol, respond)
+    try:
+        yield
+    finally:
+        unregister()
+
+
+def _read_range(folder: Path, request: _Request) -> tuple[int, bytes]:
+    """Return a file's size and the requested range; a size of 0 if there is no such file."""
+    if not FILE_NAME.fullmatch(request.name):
+        return 0, b""
+    try:
+        with (folder / request.name).open("rb") as file:
+            file.seek(request.offset)
+            return os.fstat(file.fileno()).st_size, file.read(RANGE_BYTES)
+    except FileNotFoundError:
+        return 0, b""
+
+
+class PeerJournals:
+    """The journals of a job's other peers.
+
+    No deadline can tell a slow link from a peer that stalls on purpose. So a fetch that takes long is not abandoned;
+    another peer is asked as well. The next one is always the peer on which the least time has been spent, which spreads
+    the load by speed. Time that a peer has wasted counts many times over.
+
+    Attributes:
+        statuses: The latest status of each peer that is online.
+    """
+
+    def __init__(self, host: Host, protocol: str, spec: TrainingSpec) -> None:
+        self.statuses: dict[str, JournalStatus] = {}
+        self._node = host.node
+        self._protocol = protocol
+        self._spec = spec
+        self._spent: defaultdict[str, float] = defaultdict(float)
+        self._peer_count = 1
+
+    async def watch(self, peers: Callable[[], Collection[str]]) -> NoReturn:
+        """Keep `statuses` current for `peers`, until canceled."""
+        polls: dict[str, asyncio.Task[None]] = {}
+        async with asyncio.TaskGroup() as group:
+            while True:
+                wanted = set(peers()) - {self._node.peer_id}
+                self.statuses = {peer: status for peer, status in self.statuses.items() if peer in wanted}
+                self._peer_count = max(self._peer_count, len(wanted))
+                for peer in wanted:
+                    if peer not in polls or polls[peer].done():
+                        polls[peer] = group.create_task(self.poll(peer))
+                await asyncio.sleep(max(POLL_SECONDS, len(wanted) / 50))
+        raise AssertionError("only cancellation ends the loop")
+
+    async def poll(self, peer: str) -> None:
+        """Update one peer's status. For a peer that is offline, this returns only after a pause."""
+        try:
+            response = await self._ask(peer, _Request(), TIMEOUT_SECONDS)
+            self.statuses[peer] = msgspec.msgpack.decode(response.body, type=JournalStatus)
+        except (UnavailableError, msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+            self.statuses.pop(peer, None)
+            await asyncio.sleep(OFFLINE_POLL_SECONDS)
+
+    async def offers(
+        self,
+        has_it: Callable[[JournalStatus], bool],
+        fetch: Callable[[str], Coroutine[Any, Any, T]],
+        patience: float,
+        is_wanted: Callable[[], bool] = lambda: True,
+        parallel: int = MAX_PARALLEL,
+    ) -> AsyncGenerator[T, None]:
+        """Yield what peers deliver, until the caller accepts one by closing this generator, or all have been asked.
+
+        Args:
+            has_it: Selects the peers that claim to have it.
+            fetch: Gets it from one peer. It may raise UnavailableError or InvalidStepError.
+            patience: The seconds after which to ask as many further peers as are being waited for.
+            is_wanted: Polled while waiting. The generator ends once it is false.
+            parallel: The most fetches at a time. Beyond that, each new one replaces the oldest.
+        """
+        running: dict[asyncio.Task[T], tuple[str, float]] = {}  # each fetch's peer and start, the oldest first
+        asked: set[str] = set()
+        ask_at = 0.0
+        try:
+            while is_wanted():
+                now = time.monotonic()
+                # Doubling keeps many peers that stall from costing much more time than one.
+                further = max(1, min(len(running), parallel - len(running)))
+                is_due = not running or now >= ask_at
+                for peer in self._rank(has_it, asked)[:further] if is_due else ():
+                    if len(running) == parallel:
+                        await self._drop(running, next(iter(running)))
+                    asked.add(peer)
+                    running[asyncio.create_task(fetch(peer))] = peer, now
+                    ask_at = now + patience
+                if not running:
+                    return
+                done, _ = await asyncio.wait(running, timeout=POLL_SECONDS, return_when=asyncio.FIRST_COMPLETED)
+                for task in done:
+                    peer, started = running.pop(task)
+                    try:
+                        yield task.result()
+                    except (UnavailableError, InvalidStepError) as error:
+                        _log.debug("%s did not deliver: %s", peer, error)
+                    except Exception:  # noqa: BLE001  whatever one stranger sends, the others must still be asked
+                        _log.exception("could not use what %s delivered", peer)
+                    self._blame(peer, started)  # the caller would have closed this generator otherwise
+        finally:
+            for task in list(running):
+                await self._drop(running, task)
+
+    def step_offers(
+        self,
+        has_it: Callable[[JournalStatus], bool],
+        fetch: Callable[[str], Coroutine[Any, Any, T]],
+        is_wanted: Callable[[], bool] = lambda: True,
+    ) -> AsyncGenerator[T, None]:
+        """Like `offers`, for one step. A peer that only claims to have it costs about the time of two transfers."""
+        patience = 2 * step_limit(self._spec) / HOME_LINK_SPEED
+        parallel = max(MAX_PARALLEL, PARALLEL_STEP_BYTES // step_limit(self._spec))
+        return self.offers(has_it, fetch, patience, is_wanted, parallel)
+
+    def _rank(self, has_it: Callable[[JournalStatus], bool], asked: Collection[str]) -> list[str]:
+        candidates = [peer for peer, status in self.statuses.items() if peer not in asked and has_it(status)]
+        random.shuffle(candidates)
+        return sorted(candidates, key=self._spent.__getitem__)
+
+    async def _drop(self, running: dict[asyncio.Task[T], tuple[str, float]], task: asyncio.Task[T]) -> None:
+        self._blame(*running.pop(task))
+        await cancel_all([task])
+
+    def _blame(self, peer: str, started: float) -> None:
+        """Charge so much for wasted time that all peers together can waste only a part of it."""
+        wasted = max(MIN_WASTED_SECONDS, time.monotonic() - started)
+        self._spent[peer] += 2 * wasted * self._peer_count
+
+    async def read_step(
+        self, peer: str, attempt: int, step: int, known_views: int, certified: bytes = b""
+    ) -> tuple[list[Entry], Entry]:
+        """Return the views after the first `known_views`, and the step that follows them. Both remain to be checked.
+
+        Args:
+            peer: Whom to ask.
+            attempt: The attempt to which they belong.
+            step: The step's number.
+            known_views: How many views the caller has.
+            certified: The digest of the step's record, if the chain names it. Any number of views may then precede it.
+
+        Raises:
+            UnavailableError: The peer did not deliver.
+            InvalidStepError: It delivered something else.
+        """
+        data = await self.read(peer, step_file(step), step_limit(self._spec))
+        entry = await asyncio.to_thread(parse_entry, data)
+        if certified and records.digest(entry.record) != certified:
+            raise InvalidStepError(f"step {step} is not the certified one")
+        last_view = MAX_VIEWS if certified else min(MAX_VIEWS, known_views + MAX_NEW_VIEWS)
+        if entry.record.view > last_view:
+            raise InvalidStepError(f"too many views precede step {step}")
+        numbers = range(known_views + 1, entry.record.view + 1)
+        return [await self._read_view(peer, attempt, number) for number in numbers], entry
+
+    async def _read_view(self, peer: str, attempt: int, number: int) -> Entry:
+        view = parse_entry(await self.read(peer, view_file(attempt, number), MAX_VIEW_BYTES))
+        if not isinstance(view.record, ViewRecord) or view.result:
+            raise InvalidStepError(f"view {number} is no view")
+        return view
+
+    async def read(self, peer: str, name: str, limit: int) -> memoryview:
+        """Return a file of at most `limit` bytes. Raises UnavailableError."""
+        data = bytearray()
+        async for part in self._ranges(peer, name, limit):
+            data += part
+        return memoryview(data)
+
+    async def download_state(
+        self, program: Program, step: int, digest: bytes, journal: Journal, threads: int = 1
+    ) -> TrainState | None:
+        """Fetch the state with `digest` after `step` steps, and save it in `journal`. None if no peer delivers it."""
+
+        async def rebuild(_peer: str, copy: Journal) -> TrainState | None:
+            return await asyncio.to_thread(copy.rebuild, program, step, digest, threads)
+
+        state = await self.download_journal(step, journal, rebuild, is_wanted=lambda: True)
+        if state is not None:
+            await asyncio.to_thread(journal.add_state, state)
+        return state
+
+    async def download_journal(
+        self,
+        step: int,
+        journal: Journal,
+        use: Callable[[str, Journal], Coroutine[Any, Any, T]],
+        is_wanted: Callable[[], bool],
+    ) -> T | None:
+        """Copy the files that lead to the state after `step` steps from one peer after another, next to `journal`.
+
+        Returns:
+            The first true result of `use` for a peer and its temporary copy; None if there is none while `is_wanted`.
+        """
+
+        def has_it(status: JournalStatus) -> bool:
+            is_near = step - _checkpoint_before(status, step) <= MAX_CHECKPOINT_LAG * checkpoint_interval(self._spec)
+            return step in status.states or (status.steps >= step and is_near)
+
+        async def fetch(peer: str) -> T:
+            status = self.statuses.get(peer, JournalStatus())
+            if not has_it(status):
+                raise UnavailableError(f"{peer} no longer has step {step}")
+            base = _checkpoint_before(status, step)
+            with tempfile.TemporaryDirectory(dir=journal.folder.parent, prefix="download-") as folder:
+                copy = Journal(Path(folder))
+                if base:
+                    await self._copy(peer, state_file(base), max_state_bytes(self._spec), copy)
+                for each in range(base, step):
+                    await self._copy(peer, step_file(each), step_limit(self._spec), copy)
+                return await use(peer, copy)
+
+        journal.folder.mkdir(parents=True, exist_ok=True)
+        patience = TIMEOUT_SECONDS + 4 * STATE_VECTORS * self._spec.parameters / self._spec.min_link_speed
+        async with contextlib.aclosing(self.offers(has_it, fetch, patience, is_wanted)) as offers:
+            async for result in offers:
+                if result:
+                    return result
+        return None
+
+    async def _copy(self, peer: str, name: str, limit: int, journal: Journal) -> None:
+        with (journal.folder / name).open("wb") as file:
+            async for part in self._ranges(peer, name, limit):
+                await asyncio.to_thread(file.write, part)
+
+    async def _ranges(self, peer: str, name: str, limit: int) -> AsyncIterator[memoryview]:
+        timeout = TIMEOUT_SECONDS + LINK_SHARE * min(limit, RANGE_BYTES) / self._spec.min_link_speed
+        offset = 0
+        size = 1
+        while offset < size:
+            started = time.monotonic()
+            try:
+                response = await self._ask(peer, _Request(name, offset), timeout)
+                size = msgspec.msgpack.decode(response.body, type=int)
+            except (msgspec.DecodeError, RecursionError) as error:
+                raise UnavailableError(f"{peer} sent a malformed response: {error}") from error
+            finally:
+                self._spent[peer] += time.monotonic() - started
+            if not offset < size <= limit or len(response.payload) != min(RANGE_BYTES, size - offset):
+                raise UnavailableError(f"{peer} does not have {name}")
+            yield memoryview(response.payload)
+            offset += len(response.payload)
+
+    async def _ask(self, peer: str, request: _Request, timeout: float) -> Message:
+        body = msgspec.msgpack.encode(request)
+        try:
+            return await self._node.request(PeerId(peer), self._protocol, body, timeout=timeout)
+        except PeerError as error:
+            raise UnavailableError(f"{peer} did not respond: {error.what}") from error
+
+
+def _checkpoint_before(status: JournalStatus, step: int) -> int:
+    return max((each for each in status.states if each <= step), default=0)

@@ -19,8 +19,7 @@ from hydra_node.p2p.address import PeerAddress, is_unicast_ip
 from hydra_node.p2p.identity import Identity
 from hydra_node.p2p.node.peer import PeerNode
 from hydra_node.p2p.tasks import TaskOwner
-from hydra_node.protocol.jobs.admission import bound_peers
-from hydra_node.protocol.jobs.registration import bind_peer
+from hydra_node.protocol.jobs.registration import bind_peer, bound_peers
 
 log = logging.getLogger(__name__)
 

@@ -24,12 +24,10 @@ from hydra_node.compute.engine.state import InvalidStateError, TrainState
 from hydra_node.ipfs.disk import atomic_write
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.p2p.host import Host
-from hydra_node.protocol.jobs.admission import committee_peers, enrollment_of
-from hydra_node.protocol.jobs.final_checkpoint import checkpoint_limit
 from hydra_node.protocol.jobs.head import Certification, Head, head_of
-from hydra_node.protocol.jobs.job import TrainingJob, load, swarm_id
-from hydra_node.protocol.jobs.journal import Journal
-from hydra_node.protocol.jobs.journal_sync import PeerJournals, protocol_of
+from hydra_node.protocol.jobs.job import TrainingJob, checkpoint_limit, load, swarm_id
+from hydra_node.protocol.jobs.journal import Journal, PeerJournals, protocol_of
+from hydra_node.protocol.jobs.registration import committee_peers, enrollment_of
 from hydra_node.protocol.jobs.replay import Offence, replay, sampler_after
 from hydra_node.protocol.jobs.segments import (
     InvalidEvidenceError,

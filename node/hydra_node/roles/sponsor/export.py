@@ -27,9 +27,15 @@ from hydra_node.errors import UnsupportedModelError
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.protocol import settlements
-from hydra_node.protocol.jobs.final_checkpoint import audit_warnings, checkpoint_limit, pin_model
 from hydra_node.protocol.jobs.head import Certification, head_of
-from hydra_node.protocol.jobs.job import load_spec, open_program, open_samples
+from hydra_node.protocol.jobs.job import (
+    audit_warnings,
+    checkpoint_limit,
+    load_spec,
+    open_program,
+    open_samples,
+    pin_model,
+)
 from hydra_node.roles.sponsor.evaluations import Metrics
 from hydra_node.roles.sponsor.recipe import (
     RECIPE_FILE,

@@ -12,9 +12,8 @@ from hydra_node.chain.rpc.clock import chain_time
 from hydra_node.chain.rpc.errors import RpcError, RpcUnavailableError
 from hydra_node.events import Event, Listener, Notice, Topic
 from hydra_node.p2p.tasks import race
-from hydra_node.protocol.jobs.admission import Enrollment, committee_peers, enrollment_of
 from hydra_node.protocol.jobs.head import Head, head_of
-from hydra_node.protocol.jobs.registration import seconds_left
+from hydra_node.protocol.jobs.registration import Enrollment, committee_peers, enrollment_of, seconds_left
 
 POLL_SECONDS = 1.0
 RETRY_SECONDS = 20.0  # after a job or its result has failed to load

@@ -33,8 +33,7 @@ from hydra_node.p2p.tasks import in_background, race
 from hydra_node.protocol.jobs import pace
 from hydra_node.protocol.jobs.head import LEAD_SEGMENTS, Head
 from hydra_node.protocol.jobs.job import swarm_id
-from hydra_node.protocol.jobs.journal import Journal
-from hydra_node.protocol.jobs.journal_sync import Activity, JournalStatus, PeerJournals, protocol_of, serve_journal
+from hydra_node.protocol.jobs.journal import Activity, Journal, JournalStatus, PeerJournals, protocol_of, serve_journal
 from hydra_node.roles.trainer.monitor import JobMonitor
 from hydra_node.roles.trainer.options import TrainerOptions
 from hydra_node.roles.trainer.selection import ChosenJob

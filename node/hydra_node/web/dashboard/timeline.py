@@ -14,8 +14,8 @@ from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.protocol.campaigns.documents import FETCH_TIMEOUT
 from hydra_node.protocol.curves import StepMetrics
 from hydra_node.protocol.jobs.accusation_outcome import AccusationOutcome, outcome_of
-from hydra_node.protocol.jobs.admission import enrollment
 from hydra_node.protocol.jobs.head import Certification, head_of
+from hydra_node.protocol.jobs.registration import enrollment
 from hydra_node.protocol.jobs.segments import fetch_segment
 from hydra_node.web.dashboard.view import ChainView
 

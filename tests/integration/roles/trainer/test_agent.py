@@ -14,9 +14,8 @@ from hydra_node.compute.engine.baseline import train_single
 from hydra_node.compute.engine.evaluate import read_checkpoint
 from hydra_node.ipfs.blockstore import tags
 from hydra_node.ipfs.ipld.cid import Cid
-from hydra_node.protocol.jobs.final_checkpoint import final_checkpoint
 from hydra_node.protocol.jobs.head import LEAD_SEGMENTS
-from hydra_node.protocol.jobs.job import load
+from hydra_node.protocol.jobs.job import final_checkpoint, load
 from hydra_node.protocol.jobs.registration import has_joined, unallocated_stake
 from tests.support.chain.committee import form_committee, make_move, skip_time
 from tests.support.chain.history import wait_for_event

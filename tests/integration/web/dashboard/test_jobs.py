@@ -11,7 +11,7 @@ from unittest.mock import AsyncMock, MagicMock
 import aiohttp
 import pytest
 
-from hydra_node.protocol.jobs.final_checkpoint import NoModelError
+from hydra_node.protocol.jobs.job import NoModelError
 from hydra_node.roles.sponsor import export
 from hydra_node.web.dashboard.exports import Exporter
 from hydra_node.web.dashboard.server import Dashboard

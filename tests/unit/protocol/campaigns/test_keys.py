@@ -26,8 +26,8 @@ from hydra_node.chain.wallet.signatures import recover_signer
 from hydra_node.datasets.sealing import Keys
 from hydra_node.ipfs.ipld.cid import Cid, Multicodec
 from hydra_node.protocol.campaigns import keys
-from hydra_node.protocol.campaigns.access import Access, get_access, is_revoked
 from hydra_node.protocol.campaigns.keyring import KEYS_FOLDER, KeyRecord, KeyRing
+from hydra_node.protocol.campaigns.keys import Access, get_access, is_revoked
 from tests.support.events import FakeHistory, make_event
 
 PAYLOAD = Cid.of(Multicodec.RAW, b"payload")

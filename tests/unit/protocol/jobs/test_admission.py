@@ -6,7 +6,7 @@ from hydra_node.chain.bindings.events import PeerBound, Restarted, TrainerBanned
 from hydra_node.chain.bindings.structs import Attempt
 from hydra_node.chain.events.base import Event
 from hydra_node.p2p.identity import Identity
-from hydra_node.protocol.jobs.admission import Enrollment, enrollment, sign_binding, verify_binding
+from hydra_node.protocol.jobs.registration import Enrollment, enrollment, sign_binding, verify_binding
 from tests.support.events import make_event
 
 CHAIN, REGISTRY = 1337, "0x" + "aB" * 20

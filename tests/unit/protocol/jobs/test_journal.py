@@ -17,9 +17,16 @@ from hydra_node.allreduce.tensor.vectors import raw
 from hydra_node.compute.engine.program import Program
 from hydra_node.compute.engine.state import TrainState
 from hydra_node.p2p.host import Host
-from hydra_node.protocol.jobs import journal_sync
-from hydra_node.protocol.jobs.journal import Journal, state_file, step_file
-from hydra_node.protocol.jobs.journal_sync import JournalStatus, PeerJournals, UnavailableError, serve_journal
+from hydra_node.protocol.jobs.journal import (
+    MAX_PARALLEL,
+    Journal,
+    JournalStatus,
+    PeerJournals,
+    UnavailableError,
+    serve_journal,
+    state_file,
+    step_file,
+)
 from hydra_node.protocol.jobs.segments import InvalidStepError
 from tests.support.allreduce.records import bare_record
 from tests.support.training.programs import digits_program
@@ -106,7 +113,9 @@ async def network(folder: Path, program: Program, *journals: Journal) -> AsyncIt
 async def test_a_state_is_downloaded_despite_peers_that_lie(
     tmp_path: Path, program: Program, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(journal_sync, "RANGE_BYTES", 10_000)  # so that each file takes several requests
+    monkeypatch.setattr(
+        "hydra_node.protocol.jobs.journal.RANGE_BYTES", 10_000
+    )  # so that each file takes several requests
     honest, rival, empty, own = (Journal(tmp_path / name / "journal") for name in ("honest", "rival", "empty", "own"))
     digests = await asyncio.to_thread(fill, honest, program, 8)
     await asyncio.to_thread(fill, rival, program, 8, 1)
@@ -130,9 +139,9 @@ async def test_only_journal_files_of_bounded_size_are_read(tmp_path: Path, progr
 async def test_sources_that_stall_or_lie_delay_a_slow_honest_one_but_never_replace_it(
     program: Program, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(journal_sync, "POLL_SECONDS", 0.001)
+    monkeypatch.setattr("hydra_node.protocol.jobs.journal.POLL_SECONDS", 0.001)
     sources = PeerJournals(MagicMock(), PROTOCOL, program.spec)
-    stallers = [f"staller-{number}" for number in range(2 * journal_sync.MAX_PARALLEL)]
+    stallers = [f"staller-{number}" for number in range(2 * MAX_PARALLEL)]
     sources.statuses = dict.fromkeys(stallers, JournalStatus())
     asked, lied = [], asyncio.Event()
 

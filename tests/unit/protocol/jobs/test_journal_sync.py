@@ -7,8 +7,8 @@ from unittest.mock import MagicMock
 
 import pytest
 
-from hydra_node.protocol.jobs import journal_sync
-from hydra_node.protocol.jobs.journal_sync import JournalStatus, PeerJournals
+from hydra_node.protocol.jobs import journal
+from hydra_node.protocol.jobs.journal import JournalStatus, PeerJournals
 from tests.support.training.digits import digits_spec
 
 
@@ -25,8 +25,8 @@ async def test_a_hundred_stalling_peers_delay_a_step_by_seconds(monkeypatch: pyt
             await asyncio.Event().wait()
         return peer
 
-    monkeypatch.setattr(journal_sync, "time", SimpleNamespace(monotonic=lambda: now))
-    monkeypatch.setattr(journal_sync, "POLL_SECONDS", 0.001)
+    monkeypatch.setattr(journal, "time", SimpleNamespace(monotonic=lambda: now))
+    monkeypatch.setattr(journal, "POLL_SECONDS", 0.001)
     sources = PeerJournals(MagicMock(), "protocol", digits_spec())
     sources.statuses = dict.fromkeys(["honest", *map(str, range(100))], JournalStatus(steps=1))
     sources._spent["honest"] = 1.0  # it has delivered before, so it is asked last

@@ -8,7 +8,7 @@ from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.enums import Role
 from hydra_node.chain.events.base import Event
 from hydra_node.p2p.identity import Identity
-from hydra_node.protocol.jobs.admission import sign_binding
+from hydra_node.protocol.jobs.registration import sign_binding
 from hydra_node.protocol.jobs.rendezvous import announced_peers
 from tests.support.events import FakeHistory, make_event
 

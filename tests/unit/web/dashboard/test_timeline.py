@@ -6,7 +6,7 @@ from typing import Any
 from hydra_node.chain.bindings.events import PeerBound, TrainerJoined
 from hydra_node.chain.events.base import Event
 from hydra_node.p2p.identity import Identity
-from hydra_node.protocol.jobs.admission import sign_binding
+from hydra_node.protocol.jobs.registration import sign_binding
 from hydra_node.web.dashboard.timeline import SegmentSummary, spans_of, timeline
 from tests.support.events import make_event
 from tests.unit.web.dashboard.test_pages import ADA, BOB, REGISTRY, snapshot
