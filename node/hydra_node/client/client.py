@@ -259,8 +259,7 @@ class Client:
         from hydra_node.client import training
         from hydra_node.compute.engine.workload import WorkerOptions
         from hydra_node.compute.exact.self_test import choose_device
-        from hydra_node.roles.trainer.availability import Availability, TimeRange
-        from hydra_node.roles.trainer.options import TrainerOptions
+        from hydra_node.roles.trainer.options import Availability, TimeRange, TrainerOptions
 
         require_type("job", job, int | None)
         if threads < 1 or not 0 < cpu_limit <= 1:

@@ -30,8 +30,7 @@ from hydra_node.protocol.campaigns.policy import CampaignPolicy
 from hydra_node.protocol.campaigns.reading import to_items
 from hydra_node.protocol.campaigns.scores import submission_bit
 from hydra_node.protocol.claims import final_result
-from hydra_node.roles.contributor.commitment import PreparedSubmission, prepare_items
-from hydra_node.roles.contributor.submit import Submitter, forget_submission
+from hydra_node.roles.contributor.submit import PreparedSubmission, Submitter, forget_submission, prepare_items
 
 
 @dataclass(frozen=True)

@@ -19,8 +19,8 @@ from hydra_node.errors import InvalidOptionError
 from hydra_node.events import Event, Joined, Listener, Step, TrainerStarted
 from hydra_node.protocol.campaigns.terms import usual_stake
 from hydra_node.protocol.jobs.registration import require_open
+from hydra_node.roles.trainer.agent import train
 from hydra_node.roles.trainer.options import TrainerOptions
-from hydra_node.roles.trainer.scheduler import train
 
 PROGRESS_SECONDS = 5.0
 

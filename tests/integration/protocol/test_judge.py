@@ -24,7 +24,7 @@ from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.p2p.host import Host
 from hydra_node.protocol.claims import reward_tree, settle_bonds
 from hydra_node.protocol.scoring_models.catalog import VARIABLE, in_folder, require_trusted
-from hydra_node.roles.contributor.commitment import commit_authorization, commitment_of
+from hydra_node.roles.contributor.submit import commit_authorization, commitment_of
 from hydra_node.roles.sponsor.funding import Sponsor
 from hydra_validator.campaign.judge import CampaignJudge
 from hydra_validator.committee.judge import Inputs, Opinion, ProposedResult, Services, UnsuitableJobError

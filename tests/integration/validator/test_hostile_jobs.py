@@ -19,7 +19,7 @@ from hydra_node.datasets.items import Item, pack
 from hydra_node.errors import UnsupportedModelError
 from hydra_node.p2p.host import Host
 from hydra_node.protocol.scoring_models.catalog import VARIABLE, in_folder, require_trusted
-from hydra_node.roles.contributor.commitment import prepare_items
+from hydra_node.roles.contributor.submit import prepare_items
 from hydra_node.roles.sponsor.funding import Sponsor
 from hydra_node.system.sandbox.process import CouldNotCheckError
 from hydra_validator.campaign.judge import CampaignJudge

@@ -22,8 +22,7 @@ from hydra_node.p2p.host import Host
 from hydra_node.protocol.jobs import pace
 from hydra_node.roles.trainer import agent
 from hydra_node.roles.trainer.agent import Trainer
-from hydra_node.roles.trainer.availability import Availability
-from hydra_node.roles.trainer.options import TrainerOptions
+from hydra_node.roles.trainer.options import Availability, TrainerOptions
 from hydra_node.roles.trainer.selection import JobFinder
 
 

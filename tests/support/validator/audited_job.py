@@ -32,9 +32,8 @@ from hydra_node.protocol.jobs import accusations, pace, registration
 from hydra_node.protocol.jobs.head import Head, head_of
 from hydra_node.protocol.jobs.job import TrainingJob, load
 from hydra_node.protocol.jobs.segments import SignedStep
+from hydra_node.roles.trainer.agent import BannedError, train
 from hydra_node.roles.trainer.options import TrainerOptions
-from hydra_node.roles.trainer.pay import BannedError
-from hydra_node.roles.trainer.scheduler import train
 from hydra_validator.committee.agent import JobAgent
 from hydra_validator.committee.judge import Services
 from hydra_validator.validator import Validator

@@ -16,8 +16,7 @@ from hydra_node.ipfs.ipld.unixfs import cid_of
 from hydra_node.p2p.host import Host
 from hydra_node.protocol.campaigns.policy import CampaignPolicy
 from hydra_node.protocol.campaigns.reading import read_items
-from hydra_node.roles.contributor.commitment import PreparedSubmission, RevealArgs, commitment_of
-from hydra_node.roles.contributor.submit import Submitter
+from hydra_node.roles.contributor.submit import PreparedSubmission, RevealArgs, Submitter, commitment_of
 from hydra_node.roles.sponsor.funding import Sponsor
 from tests.support.submissions import prepare
 from tests.support.validator.digits_campaign import SCHEMA

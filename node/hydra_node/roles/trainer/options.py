@@ -1,18 +1,68 @@
 """What the owner of a machine tells its trainer."""
 
+import datetime
 from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Protocol
+from typing import Protocol, Self
+
+import psutil
 
 from hydra_node.chain.amounts import Currency
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.enums import Role
 from hydra_node.compute.engine.workload import RemoteGradient, TrainingWorkload, WorkerOptions
 from hydra_node.compute.spec import TrainingSpec
+from hydra_node.errors import HydraError
 from hydra_node.protocol.jobs.job import TrainingJob
-from hydra_node.roles.trainer.availability import Availability
+
+# Time-of-day and battery restrictions on when a machine trains.
+
+
+@dataclass(frozen=True, slots=True)
+class TimeRange:
+    """A daily interval [start, stop) in local time, which may span midnight."""
+
+    start: datetime.time
+    stop: datetime.time
+
+    @classmethod
+    def parse(cls, text: str) -> Self:
+        """Parse HH:MM-HH:MM, such as 22:00-07:30, or raise HydraError."""
+        try:
+            start, stop = (datetime.datetime.strptime(part.strip(), "%H:%M").time() for part in text.split("-"))
+        except ValueError:
+            raise HydraError(f"invalid hours {text!r}", expected="HH:MM-HH:MM such as 22:00-07:30") from None
+        return cls(start, stop)
+
+    def __contains__(self, now: datetime.time) -> bool:
+        if self.start <= self.stop:
+            return self.start <= now < self.stop
+        return now >= self.start or now < self.stop
+
+
+@dataclass(frozen=True, slots=True)
+class Availability:
+    """When a machine may train. The default is at any time, but never on battery power."""
+
+    hours: TimeRange | None = None
+    on_battery: bool = False
+
+    def pause_reason(self, now: datetime.time, *, plugged: bool) -> str:
+        """Return why training must pause, or an empty string if it may run."""
+        if self.hours is not None and now not in self.hours:
+            return f"the local time is not between {self.hours.start:%H:%M} and {self.hours.stop:%H:%M}"
+        return "" if plugged or self.on_battery else "running on battery power"
+
+    def current_pause_reason(self) -> str:
+        # psutil lacks this function on some platforms, and returns None on machines without a battery.
+        battery = psutil.sensors_battery() if hasattr(psutil, "sensors_battery") else None
+        plugged = battery is None or battery.power_plugged is not False
+        return self.pause_reason(datetime.datetime.now().time(), plugged=plugged)
+
+
+# What the owner of a machine tells its trainer.
 
 
 class RemoteWorkers(Protocol):

@@ -42,7 +42,7 @@ from hydra_node.protocol.campaigns.keyring import KEYS_FOLDER, KeyRecord, KeyRin
 from hydra_node.protocol.campaigns.policy import CampaignPolicy
 from hydra_node.protocol.campaigns.scores import Scores
 from hydra_node.protocol.claims import final_result
-from hydra_node.roles.contributor.commitment import (
+from hydra_node.roles.contributor.submit import (
     Opening,
     commit_authorization,
     new_opening,

@@ -19,8 +19,8 @@ from hydra_node.errors import InvalidOptionError
 from hydra_node.events import GatewayStarted, Listener
 from hydra_node.p2p.host import Host, parse_listen
 from hydra_node.p2p.tasks import race
+from hydra_node.roles.trainer.agent import train
 from hydra_node.roles.trainer.options import TrainerOptions
-from hydra_node.roles.trainer.scheduler import train
 from hydra_node.web.gateway.budget import Cost
 from hydra_node.web.gateway.compute import ComputeOptions, ComputeService
 from hydra_node.web.gateway.data import DataApi

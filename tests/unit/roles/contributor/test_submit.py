@@ -13,8 +13,7 @@ from hydra_node.datasets import items
 from hydra_node.ipfs.ipld.unixfs import cid_of
 from hydra_node.protocol.campaigns.keyring import KEYS_FOLDER, KeyRing
 from hydra_node.roles.contributor import submit
-from hydra_node.roles.contributor.commitment import PreparedSubmission, commitment_of
-from hydra_node.roles.contributor.submit import Submitter
+from hydra_node.roles.contributor.submit import PreparedSubmission, Submitter, commitment_of
 
 
 async def test_forgotten_data_counts_as_a_new_submission(tmp_path: Path) -> None:

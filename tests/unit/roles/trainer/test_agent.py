@@ -12,11 +12,10 @@ import pytest
 from hydra_node.chain.bindings.structs import TrainingTerms
 from hydra_node.chain.rpc.errors import WrongChainError
 from hydra_node.p2p.tasks import in_background
-from hydra_node.roles.trainer import scheduler
-from hydra_node.roles.trainer.agent import Trainer
+from hydra_node.roles.trainer import agent
+from hydra_node.roles.trainer.agent import BannedError, Trainer
 from hydra_node.roles.trainer.monitor import JobMonitor
 from hydra_node.roles.trainer.options import TrainerOptions
-from hydra_node.roles.trainer.pay import BannedError
 from hydra_node.roles.trainer.selection import ChosenJob, JobFinder
 from hydra_node.roles.trainer.session import TrainingSession
 from tests.support.training.digits import digits_spec
@@ -44,7 +43,7 @@ def make_trainer(
     state = SimpleNamespace(has_work=True, ended_at=ended_at)
     monkeypatch.setattr("hydra_node.roles.trainer.agent.lifecycle.job_state", lambda *_: state)
     monkeypatch.setattr("hydra_node.roles.trainer.monitor.POLL_SECONDS", 0.001)
-    monkeypatch.setattr("hydra_node.roles.trainer.pay.JobEarnings.follow_rounds", forever)
+    monkeypatch.setattr("hydra_node.roles.trainer.agent.JobEarnings.follow_rounds", forever)
     monkeypatch.setattr(TrainingSession, "_build_swarm", build_swarm)
     monkeypatch.setattr(TrainingSession, "fetch_checkpoint", AsyncMock())
     monkeypatch.setattr(JobMonitor, "_poll", AsyncMock())
@@ -92,7 +91,7 @@ async def interrupt(
 ) -> dict[str, str]:
     """Cancel a trainer while it works on job 7, and return its messages by event."""
     monkeypatch.setattr(TrainingSession, "hand_over", AsyncMock(return_value=is_certified))
-    monkeypatch.setattr("hydra_node.roles.trainer.availability.Availability.current_pause_reason", lambda _: "")
+    monkeypatch.setattr("hydra_node.roles.trainer.options.Availability.current_pause_reason", lambda _: "")
     events = asyncio.Queue[tuple[str, str]]()
     async with in_background(make_trainer(monkeypatch, options, events, ended_at).run()) as (running,):
         await events.get()
@@ -131,8 +130,8 @@ async def test_a_second_interruption_skips_the_handover_with_a_warning(
 
     monkeypatch.setattr(TrainingSession, "hand_over", hand_over)
     monkeypatch.setattr(JobFinder, "next_job", AsyncMock())
-    monkeypatch.setattr(scheduler, "Trainer", lambda *_: make_trainer(monkeypatch, options, events))
-    async with in_background(scheduler.train(MagicMock(), MagicMock(), options, MagicMock())) as (running,):
+    monkeypatch.setattr(agent, "Trainer", lambda *_: make_trainer(monkeypatch, options, events))
+    async with in_background(agent.train(MagicMock(), MagicMock(), options, MagicMock())) as (running,):
         await events.get()
     assert running.cancelled()
     assert [events.get_nowait()[0] for _ in range(events.qsize())] == ["left", "handover_failed", "interrupted"]
@@ -144,8 +143,8 @@ async def test_a_follower_outlasts_a_failed_search_but_takes_no_job_after_a_ban(
     trainer = MagicMock(idle=asyncio.Event(), run=AsyncMock(side_effect=BannedError("banned")))
     monkeypatch.setattr("hydra_node.roles.trainer.selection.POLL_SECONDS", 0)
     monkeypatch.setattr(JobFinder, "_first_suitable", AsyncMock(side_effect=[WrongChainError("no"), "job", "job"]))
-    monkeypatch.setattr(scheduler, "Trainer", lambda *_: trainer)
+    monkeypatch.setattr(agent, "Trainer", lambda *_: trainer)
     options = TrainerOptions(tmp_path, follow=True, availability=MagicMock(current_pause_reason=str))
     with pytest.raises(BannedError):
-        await scheduler.train(MagicMock(), MagicMock(), options, MagicMock())
+        await agent.train(MagicMock(), MagicMock(), options, MagicMock())
     assert trainer.run.await_count == 1

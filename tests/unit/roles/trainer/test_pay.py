@@ -9,7 +9,7 @@ from hydra_node.chain.amounts import HYDRA_TOKEN
 from hydra_node.chain.bindings.events import Certified, ResultProposed, RoundOpened
 from hydra_node.chain.bindings.structs import Certificate, Result
 from hydra_node.protocol import settlements
-from hydra_node.roles.trainer import pay
+from hydra_node.roles.trainer import agent
 from hydra_node.roles.trainer.monitor import JobMonitor
 from tests.support.events import FakeHistory, make_event
 
@@ -38,9 +38,9 @@ async def test_an_adverse_result_is_reported_with_the_command_to_appeal(
     client.training.terms().rate_per_sample = RATE
     document = settlements.SettlementDocument([{"account": ME, "cumulative": paid}], steps=steps)
     monkeypatch.setattr(settlements, "read", lambda *_: document)
-    monkeypatch.setattr(pay, "certified_samples", lambda *_: Counter(me=SAMPLES))
+    monkeypatch.setattr(agent, "certified_samples", lambda *_: Counter(me=SAMPLES))
     warnings: list[str] = []
-    earnings = pay.JobEarnings(
+    earnings = agent.JobEarnings(
         MagicMock(peer_id="me"), JobMonitor(client, 7, lambda event: warnings.append(event.message))
     )
 

@@ -12,7 +12,7 @@ from hydra_node.compute.engine.metrics import Metrics
 from hydra_node.compute.engine.model import FlatModel
 from hydra_node.compute.engine.profiler import InsufficientMemoryError
 from hydra_node.errors import HydraError
-from hydra_node.roles.trainer.availability import Availability, TimeRange
+from hydra_node.roles.trainer.options import Availability, TimeRange
 from tests.support.training.digits import digits_samples
 from tests.support.training.programs import digits_program
 
