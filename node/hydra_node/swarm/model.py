@@ -7,21 +7,73 @@ BatchNorm's statistics, change in the forward pass: each member sends its change
 import contextlib
 import math
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from typing import Any, Self
+from typing import Any, NamedTuple, Self
 
 import numpy as np
 import torch
 from blake3 import blake3
 from torch import Tensor, nn
 
+from hydra_node.allreduce.tensor.codec import BLOCK
 from hydra_node.compute.engine.state import InvalidStateError
 from hydra_node.compute.optim.optimizers import Vector
-from hydra_node.swarm import state_dict
+from hydra_node.swarm import update
+from hydra_node.swarm.dry_run import GradientGuard, Modules, checksum
 from hydra_node.swarm.errors import SetupMismatchError, UnsupportedLoopError
 from hydra_node.swarm.job import SwarmJob
-from hydra_node.swarm.layout import Layout, Parts
-from hydra_node.swarm.observers import GradientGuard, Modules, checksum
 from hydra_node.swarm.update import UpdateRule
+
+# The vector of one all-reduce: the gradient, and everything else that members must agree on after the step.
+
+
+_MIN_SPACED_LIMIT = 2**24
+
+
+class Parts(NamedTuple):
+    """Views of one vector. Each is a sum over micro-batches, divided by the number of samples."""
+
+    gradient: Vector  # times its weight; with local steps, the change of the parameters, negated
+    weight: Vector  # (1,) the denominator of the loss
+    share: Vector  # (1,) the samples
+    learning_rate: Vector  # (1,) the sum of the learning rates, by which members notice different schedules
+    overflow: Vector  # (1,) positive if a scaled gradient was not finite
+    has_gradient: Vector  # for each parameter, positive if it had a gradient
+    trainable: Vector  # for each parameter, positive if it required one
+    frozen: Vector  # for each parameter, positive if it did not
+    metrics: Vector  # each metric times its weight
+    metric_weights: Vector
+    buffers: Vector  # their change
+
+
+class Layout:
+    """The positions of the `Parts`, given the number of `elements`, `parameters`, `metrics` and elements of `buffers`.
+
+    With a `lossy` codec, each value outside the gradient has a quantization block to itself. It then keeps its sign and
+    is accurate to 2%, whatever the size of its neighbors.
+    """
+
+    def __init__(self, elements: int, parameters: int, metrics: int, buffers: int, *, lossy: bool) -> None:
+        self._elements = elements
+        self._stride = BLOCK if lossy else 1
+        self._ends = np.cumsum([1, 1, 1, 1, parameters, parameters, parameters, metrics, metrics, buffers])
+        self._start = math.ceil(elements / self._stride) * self._stride
+        self.size = self._start + int(self._ends[-1]) * self._stride
+        if lossy and buffers * BLOCK > max(elements, _MIN_SPACED_LIMIT):
+            raise UnsupportedLoopError(
+                f"the model's buffers have {buffers:,} elements, too many for a lossy codec",
+                remedy='use codec="fp32", or register constant buffers with persistent=False',
+            )
+
+    def zeros(self) -> Vector:
+        return np.zeros(self.size, np.float32)
+
+    def split(self, vector: Vector) -> Parts:
+        """Return views of a vector of `size` elements."""
+        return Parts(vector[: self._elements], *np.split(vector[self._start :: self._stride], self._ends[:-1]))
+
+
+# The replicated state of a user's loop: its parameters, buffers, optimizers and schedulers.
+
 
 MONITOR = "monitor"
 """The metric that ReduceLROnPlateau receives."""
@@ -208,11 +260,11 @@ class LoopModel:
 
     def dump(self) -> memoryview:
         """Return a copy of `state`."""
-        return state_dict.dumps(self.state())
+        return update.dump_state(self.state())
 
     def load(self, data: bytes | memoryview) -> None:
         """Load the output of `dump`. Raises InvalidStateError."""
-        self.load_state(state_dict.loads(data))
+        self.load_state(update.load_state(data))
 
     def digest(self) -> bytes:
         """Return the BLAKE3 digest of the parameters and buffers."""
@@ -233,8 +285,8 @@ class LoopModel:
         moments = [each.state_dict()["state"] for each in self.rule.optimizers]
         extra = [each.state_dict() for each in self.rule.extra_state]
         facts = {
-            "optimizer state": blake3(state_dict.dumps([moments, self.rule.scaler.state_dict()])).hexdigest(),
-            "values of the extra_state": blake3(state_dict.dumps(extra)).hexdigest(),
+            "optimizer state": blake3(update.dump_state([moments, self.rule.scaler.state_dict()])).hexdigest(),
+            "values of the extra_state": blake3(update.dump_state(extra)).hexdigest(),
             "settings of the parameter groups": self._expected_settings,
         }
         if self.job.is_lossy:
@@ -321,5 +373,5 @@ def _paired(tensors: Sequence[Tensor], section: Vector) -> Iterator[tuple[Tensor
 def _digest(tensors: Iterable[Tensor]) -> bytes:
     hasher = blake3()
     for each in tensors:
-        hasher.update(state_dict.tensor_bytes(each).data)
+        hasher.update(update.tensor_bytes(each).data)
     return hasher.digest()

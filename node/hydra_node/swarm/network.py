@@ -6,23 +6,77 @@ import hashlib
 import logging
 import shutil
 import threading
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from concurrent.futures import Future
 from pathlib import Path
 
+import numpy as np
+from blake3 import blake3
+
 from hydra_node.allreduce.options import Options
 from hydra_node.allreduce.runtime.driver import Collective
+from hydra_node.errors import HydraError
+from hydra_node.ipfs.disk import atomic_write
 from hydra_node.p2p import tasks
 from hydra_node.p2p.address import PeerAddress
 from hydra_node.p2p.host import bootstrap_hosts, default_listen_address, lock_directory, parse_listen
 from hydra_node.p2p.identity import Identity
 from hydra_node.p2p.node.peer import PeerNode
-from hydra_node.swarm.checkpoint import LocalCheckpoint
+from hydra_node.p2p.transport.frames import Buffer
 from hydra_node.swarm.job import SwarmJob
 from hydra_node.swarm.setup import Setup, SetupCheck
 from hydra_node.swarm.workload import LoopWorkload
 
 log = logging.getLogger(__name__)
+
+
+# On-disk checkpoint of the full training state, for resuming after all members stop at once.
+
+
+_DIGEST = 32
+
+
+class LocalCheckpoint:
+    """An atomically replaced file with the all-reduce's resumable state, followed by its BLAKE3 digest."""
+
+    def __init__(self, file: Path) -> None:
+        self._file = file
+
+    def read(self) -> Buffer | None:
+        """Return the saved state as a writable buffer, or None if it is missing or corrupt."""
+        try:
+            data = np.fromfile(self._file, np.uint8)
+        except FileNotFoundError:
+            return None
+        content = data[:-_DIGEST].data
+        if blake3(content).digest() != data[-_DIGEST:].tobytes():
+            log.warning("checkpoint %s is corrupt; restarting without local state", self._file)
+            return None
+        return content
+
+    async def save(self, collective: Collective) -> int:
+        """Save the latest state and return its size in bytes. Failures are only logged, so that training continues."""
+        size = 0
+        try:
+            payload = await collective.checkpoint()
+            if payload is not None:
+                size = sum(map(len, payload))
+                await asyncio.to_thread(self._write, payload)
+        except (HydraError, OSError) as error:
+            log.warning("failed to save the local checkpoint: %s", error)
+        return size
+
+    def _write(self, payload: Iterable[Buffer]) -> None:
+        hasher = blake3()
+        with atomic_write(self._file) as file:
+            for part in payload:
+                hasher.update(part)
+                file.write(part)
+            file.write(hasher.digest())
+
+
+# The background thread of a `Swarm`, which runs its peer, the all-reduce and the checkpoints.
+
 
 LEAVE_TIMEOUT_SECONDS = 5.0
 START_TIMEOUT_SECONDS = 60.0

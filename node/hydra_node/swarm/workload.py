@@ -27,7 +27,7 @@ from hydra_node.compute.data.sampler_state import InvalidPlanError, RetryRange, 
 from hydra_node.compute.engine.shares import Planner
 from hydra_node.compute.engine.state import InvalidStateError
 from hydra_node.compute.optim.optimizers import Vector
-from hydra_node.swarm import state_dict
+from hydra_node.swarm import update
 from hydra_node.swarm.errors import TrainingInterruptedError
 from hydra_node.swarm.model import LoopModel
 from hydra_node.swarm.ranks import Command, Ranks
@@ -194,10 +194,10 @@ class LoopWorkload:
         if not self._consistent:
             raise TrainingInterruptedError(f"cannot copy the training state: step {self.step} was interrupted")
         progress = self.step, self.digest.hex(), msgspec.to_builtins(self.sampler_state)
-        return self.step, state_dict.dumps([*progress, self._partial, self._model.state()])
+        return self.step, update.dump_state([*progress, self._partial, self._model.state()])
 
     def _restore(self, step: int, state: memoryview) -> bytes:
-        saved_step, digest, sampler_state, partial, model_state = state_dict.loads(state)
+        saved_step, digest, sampler_state, partial, model_state = update.load_state(state)
         if saved_step != step:
             raise InvalidStateError(f"received a state for step {saved_step}", expected=f"step {step}")
         self._consistent = False

@@ -21,9 +21,9 @@ from hydra_node.allreduce.runtime.driver import Collective
 from hydra_node.compute.data.sampler import Sampler
 from hydra_node.compute.engine.shares import Planner
 from hydra_node.swarm import network
-from hydra_node.swarm.checkpoint import LocalCheckpoint
 from hydra_node.swarm.data import BatchSource
 from hydra_node.swarm.errors import CallOrderError, SetupMismatchError, UnsupportedLoopError
+from hydra_node.swarm.network import LocalCheckpoint
 from hydra_node.swarm.workload import LocalBatch
 from tests.support.training import loops
 from tests.support.training.loops import BATCH, IMAGES, JOB, LABELS, STEPS, Loop, distance, make_model, train_together

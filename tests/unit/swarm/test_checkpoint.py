@@ -3,7 +3,7 @@
 from pathlib import Path
 from typing import Any
 
-from hydra_node.swarm.checkpoint import LocalCheckpoint
+from hydra_node.swarm.network import LocalCheckpoint
 
 
 class Collective:

@@ -12,9 +12,9 @@ from torch.optim import lr_scheduler as schedulers
 
 from hydra_node.compute.engine.serialization import save
 from hydra_node.compute.engine.state import InvalidStateError
-from hydra_node.swarm import state_dict
-from hydra_node.swarm.accumulator import Accumulator
+from hydra_node.swarm import update
 from hydra_node.swarm.errors import UnsupportedLoopError
+from hydra_node.swarm.member import Accumulator
 from hydra_node.swarm.model import MONITOR, LoopModel
 from hydra_node.swarm.update import UpdateRule
 from tests.support.allreduce.mean import weighted_mean
@@ -122,4 +122,4 @@ def test_what_cannot_be_replicated_is_refused(make_optimizer: Any, cause: str) -
 def test_a_state_cannot_multiply_one_tensor() -> None:
     tree = json.dumps({"list": [{"tensor": ["0", "uint8", [-1]]}] * 2})
     with pytest.raises(InvalidStateError):
-        state_dict.loads(save({"0": np.ones(8, np.uint8)}, {"tree": tree}))
+        update.load_state(save({"0": np.ones(8, np.uint8)}, {"tree": tree}))
