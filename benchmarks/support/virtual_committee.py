@@ -14,9 +14,8 @@ from enum import Enum
 from hydra_node.chain.bindings.structs import Attempt, Certificate
 from hydra_node.protocol.jobs import estimate, pace
 from hydra_node.protocol.jobs.head import Certification, Head, Restart
-from hydra_validator.audit.backlog import Backlog
+from hydra_validator.audit.backlog import Backlog, Replay, Sampling, StepWork
 from hydra_validator.audit.certifier import Certifier, Checked, Trainers
-from hydra_validator.audit.sampling import Replay, Sampling, StepWork
 from hydra_validator.audit.timing import Timing
 
 TICKETS, QUORUM = 18, 12

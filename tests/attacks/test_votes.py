@@ -27,7 +27,7 @@ from hydra_node.protocol.jobs.head import head_of
 from hydra_node.protocol.jobs.registration import stake_up_to
 from hydra_node.protocol.jobs.replay import Offence
 from hydra_validator.audit.judge import TrainingJudge
-from hydra_validator.audit.reports import Finding, Holdings
+from hydra_validator.audit.settlement import Finding, Holdings
 from hydra_validator.committee.judge import Inputs, ProposedResult
 from tests.attacks.accounts import close_accounts
 from tests.support.validator.audited_job import RATE, STAKE, AuditedJob, Seat, audited_job

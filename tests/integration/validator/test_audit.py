@@ -22,7 +22,7 @@ from hydra_node.protocol.jobs.job import final_checkpoint
 from hydra_node.protocol.jobs.journal import CHECKPOINT_STEPS, Journal, step_file
 from hydra_node.protocol.jobs.segments import encode_segment
 from hydra_validator.audit.judge import TrainingJudge
-from hydra_validator.audit.reports import Holdings
+from hydra_validator.audit.settlement import Holdings
 from hydra_validator.committee.judge import Opinion, ProposedResult, Services, UnsuitableJobError
 from hydra_validator.committee.votes import ABSTENTION, proposal_of
 from hydra_validator.watch import Watch

@@ -8,10 +8,9 @@ from hydra_node.allreduce.core.policy import Roster
 from hydra_node.allreduce.errors import CollectiveError
 from hydra_node.chain.bindings.structs import Attempt, Certificate
 from hydra_node.protocol.jobs.head import Head
-from hydra_validator.audit.backlog import Backlog
+from hydra_validator.audit.backlog import Backlog, Sampling
 from hydra_validator.audit.certifier import Certifier, Checked, Trainers
 from hydra_validator.audit.replayer import work_of
-from hydra_validator.audit.sampling import Sampling
 from tests.simulators.jobs.arithmetic import VERIFIER, State, is_signed_for, replay, step_record
 from tests.simulators.jobs.chain import Accusation, Move, swarm_id
 from tests.simulators.jobs.world import POLL_SECONDS, Claim, Journal, Node, StoredStep, World

@@ -5,9 +5,8 @@ from typing import Any
 
 from hydra_node.chain.bindings.structs import TrainingTerms
 from hydra_node.protocol.jobs.pace import Clock
-from hydra_validator.audit.backlog import Backlog
+from hydra_validator.audit.backlog import Backlog, Sampling
 from hydra_validator.audit.certifier import Certifier
-from hydra_validator.audit.sampling import Sampling
 from hydra_validator.audit.timing import Timing
 from tests.support.training.digits import digits_spec
 

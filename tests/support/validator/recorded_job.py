@@ -24,8 +24,8 @@ from hydra_node.protocol.jobs.job import TrainingJob, swarm_id
 from hydra_node.protocol.jobs.registration import sign_binding
 from hydra_node.protocol.jobs.segments import SignedStep, encode_segment
 from hydra_validator.audit import settlement
-from hydra_validator.audit.reports import Holdings, Reports
 from hydra_validator.audit.rounds import TrainingRound
+from hydra_validator.audit.settlement import Holdings, Reports
 from hydra_validator.audit.workbench import Workbench
 from hydra_validator.committee.judge import Inputs
 from hydra_validator.committee.workers import Workers

@@ -11,8 +11,7 @@ from typing import NamedTuple
 from hydra_node.allreduce.options import MAX_FIRST_VIEW
 from hydra_node.chain.bindings.structs import Attempt
 from hydra_node.protocol.jobs.head import Head, Restart
-from hydra_validator.audit.backlog import Backlog
-from hydra_validator.audit.sampling import StepWork
+from hydra_validator.audit.backlog import Backlog, StepWork
 from hydra_validator.audit.timing import MAX_STALL_DOUBLINGS, Timing
 
 RECOVERY_SECONDS = 8.0

@@ -23,12 +23,11 @@ from hydra_node.protocol import settlements
 from hydra_node.protocol.jobs import pace, registration
 from hydra_node.protocol.jobs.estimate import audit_seconds, validator_disk_bytes
 from hydra_node.protocol.jobs.head import head_of
-from hydra_validator.audit import sandboxed, settlement, suitability
+from hydra_validator.audit import sandboxed, settlement, workbench
+from hydra_validator.audit.backlog import Sampling
 from hydra_validator.audit.member import CommitteeMember
-from hydra_validator.audit.reports import Reports
 from hydra_validator.audit.rounds import STATE_SHARE, TrainingRound
-from hydra_validator.audit.sampling import Sampling
-from hydra_validator.audit.settlement import RoundInputs
+from hydra_validator.audit.settlement import Reports, RoundInputs
 from hydra_validator.audit.timing import Timing
 from hydra_validator.audit.workbench import Workbench, accusation_tag, journal_of
 from hydra_validator.committee.judge import Inputs, Judge, Opinion, ProposedResult, Services
@@ -69,7 +68,7 @@ class TrainingJudge(Judge):
         bench = await self._load()
         if job_state(self._client.history, self.job_id).started_at:
             return 0.0  # a juror needs the model only for accusations
-        self._samples_per_s = await suitability.assess(self.services, bench.setting, bench.terms, self._loading)
+        self._samples_per_s = await workbench.assess(self.services, bench.setting, bench.terms, self._loading)
         # The stored blocks count, since a manifest can understate its size.
         inputs = [Cid.parse(cid) for cid in (bench.spec.dataset, bench.spec.program)]
         sizes = await asyncio.to_thread(self.services.host.store.present_sizes, inputs)
@@ -205,7 +204,7 @@ class TrainingJudge(Judge):
 
     async def _load(self) -> Workbench:
         def load() -> Workbench:
-            spec = suitability.checked_spec(self.services, self.job_id)
+            spec = workbench.checked_spec(self.services, self.job_id)
             terms = self._client.training.terms(self.job_id)
             window = job_state(self._client.history, self.job_id).window
             return Workbench(self.services, self.job_id, spec, terms, window)

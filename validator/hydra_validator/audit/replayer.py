@@ -17,8 +17,7 @@ from hydra_node.events import Notice
 from hydra_node.protocol.jobs import accusations
 from hydra_node.protocol.jobs.registration import enrollment_of
 from hydra_validator.audit import sandboxed
-from hydra_validator.audit.backlog import Backlog
-from hydra_validator.audit.sampling import Replay, StepWork
+from hydra_validator.audit.backlog import Backlog, Replay, StepWork
 from hydra_validator.audit.sandboxed import Refuted
 from hydra_validator.audit.workbench import Workbench
 from hydra_validator.events import Convicted, Replayed, Topic

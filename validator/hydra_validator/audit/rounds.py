@@ -26,8 +26,7 @@ from hydra_node.protocol.jobs.segments import (
 )
 from hydra_node.system.sandbox.process import CouldNotCheckError
 from hydra_validator.audit import sandboxed
-from hydra_validator.audit.reports import Finding, Holdings, Reports
-from hydra_validator.audit.settlement import PaidSegment, RoundInputs
+from hydra_validator.audit.settlement import Finding, Holdings, PaidSegment, Reports, RoundInputs
 from hydra_validator.audit.workbench import Workbench
 from hydra_validator.events import Topic
 

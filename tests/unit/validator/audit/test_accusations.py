@@ -18,7 +18,7 @@ from hydra_node.protocol.jobs import accusations
 from hydra_node.protocol.jobs.accusations import Judgment
 from hydra_node.protocol.jobs.replay import Offence
 from hydra_node.protocol.jobs.segments import InvalidStepError, SignedStep, check_signed
-from hydra_validator.audit.reports import Holdings
+from hydra_validator.audit.settlement import Holdings
 from tests.support.validator.recorded_job import JOB_ID, RecordedJob
 from tests.support.validator.scripted_swarm import ANN, BEN, EVE, MEMBERS, negated, wallet_of
 

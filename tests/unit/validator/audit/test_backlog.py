@@ -1,7 +1,6 @@
 """The order of a member's replays, and what it certifies while they are unfinished."""
 
-from hydra_validator.audit.backlog import Backlog
-from hydra_validator.audit.sampling import Replay, StepWork
+from hydra_validator.audit.backlog import Backlog, Replay, StepWork
 from tests.support.validator.members import BATCH, backlog_of, timing_of
 
 STAKE = 16 * BATCH  # a quarter of the penalty pays for three steps

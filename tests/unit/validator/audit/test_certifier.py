@@ -8,6 +8,7 @@ import pytest
 
 from hydra_node.chain.bindings.structs import Attempt, Certificate
 from hydra_node.protocol.jobs.head import Certification, Head, Restart
+from hydra_validator.audit.backlog import StepWork
 from hydra_validator.audit.certifier import (
     GATHER_SECONDS,
     RECOVERY_SECONDS,
@@ -16,7 +17,6 @@ from hydra_validator.audit.certifier import (
     Trainers,
     choose_roster,
 )
-from hydra_validator.audit.sampling import StepWork
 from tests.support.validator.members import BATCH, CLOCK, certifier_of
 
 SEGMENT, STALL = 10, CLOCK.min_stall_seconds

@@ -15,8 +15,8 @@ from hydra_node.protocol.jobs.head import head_of
 from hydra_node.protocol.jobs.journal import Activity, JournalStatus
 from hydra_node.system.sandbox.process import CouldNotCheckError
 from hydra_validator.audit import member
+from hydra_validator.audit.backlog import Sampling
 from hydra_validator.audit.member import CommitteeMember
-from hydra_validator.audit.sampling import Sampling
 from hydra_validator.committee.workers import Workers
 from tests.support.sandbox import crash_in, forget_job
 from tests.support.validator.members import timing_of

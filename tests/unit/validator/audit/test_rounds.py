@@ -23,7 +23,7 @@ from hydra_node.protocol.jobs.accusations import Judgment
 from hydra_node.protocol.jobs.replay import Offence
 from hydra_node.protocol.jobs.segments import MAX_STEP_BYTES, encode_segment
 from hydra_node.system.sandbox.process import CouldNotCheckError
-from hydra_validator.audit.reports import Finding, Holdings
+from hydra_validator.audit.settlement import Finding, Holdings
 from hydra_validator.committee.judge import MAX_REPORT_BYTES
 from hydra_validator.committee.workers import PriorityLock
 from tests.support.sandbox import crash_in

@@ -4,7 +4,7 @@ from collections import Counter
 
 import pytest
 
-from hydra_validator.audit.sampling import Replay, Sampling, StepWork
+from hydra_validator.audit.backlog import Replay, Sampling, StepWork
 from tests.support.validator.members import STEPS, timing_of
 
 SAMPLES = {"large": 80, "small": 20, "idle": 0}
