@@ -16,7 +16,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Self
 
-from examples.demo import facts
+from examples.demo import brownie, facts
 from examples.demo.supervision import Listener, Supervisor
 from hydra_node.allreduce.core.record import StepRecord
 from hydra_node.chain.amounts import HYDRA_TOKEN
@@ -27,7 +27,7 @@ from hydra_node.chain.enums import Kind, Role
 from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.tx.sender import Sender
 from hydra_node.chain.wallet.keystore import Kdf, Wallet, WalletStore
-from hydra_node.devnet import brownie, chains, network_file
+from hydra_node.devnet import chains, network_file
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.p2p.host import read_api_address
 from hydra_node.system.filesystem import private_directory, write_private
