@@ -25,6 +25,7 @@ import psutil
 
 from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.rpc.errors import RpcUnavailableError
+from hydra_node.chain.wallet.password import PASSWORD_VARIABLE
 from hydra_node.errors import HydraError
 from hydra_node.system import supervisor
 from hydra_node.system.filesystem import private_directory
@@ -141,7 +142,9 @@ def launch(spec: ChainSpec, log: Path) -> LocalChain:
         private_directory(spec.data)
     url = invocation.rpc_url
     port = urlsplit(url).port or 0
-    child = supervisor.start("the chain", invocation.arguments, log, environment=os.environ | invocation.environment)
+    environment = os.environ | invocation.environment
+    environment.pop(PASSWORD_VARIABLE, None)  # a script still has it, and the chain is other people's code
+    child = supervisor.start("the chain", invocation.arguments, log, environment=environment)
     try:
         child.wait_until_ready(lambda: _listens(child.process.pid, port) and probe_chain_id(url), START_SECONDS)
     except supervisor.ProcessFailedError as error:

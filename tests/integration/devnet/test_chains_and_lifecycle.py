@@ -178,6 +178,12 @@ def test_devnet_resumes_its_chain_after_a_restart(kind: str, tmp_path: Path) -> 
         devnet.down()
 
 
+def test_a_chain_does_not_inherit_the_wallets_password(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("HYDRA_PASSWORD", "correct horse")
+    with started("embedded", tmp_path) as chain:
+        assert chain.child is not None and "HYDRA_PASSWORD" not in psutil.Process(chain.child.process.pid).environ()
+
+
 def test_devnet_does_not_replace_a_lost_chain_unasked(tmp_path: Path) -> None:
     devnet = Devnet(tmp_path)
     try:
