@@ -79,6 +79,7 @@ class Topic(StrEnum):
     MODEL_NOT_PINNED = auto()
     NO_VALIDATORS = auto()
     READS_PADDING = auto()
+    ROUNDED_WEIGHTS = auto()
     SENSITIVE_TO_ROUNDING = auto()
     SHORT_DURATION = auto()
     SHORT_WINDOW = auto()

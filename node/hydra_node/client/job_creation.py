@@ -44,7 +44,7 @@ from hydra_node.protocol.jobs.pricing import MAX_FEE_PERCENT
 from hydra_node.protocol.jobs.registration import closing_seconds
 from hydra_node.roles.sponsor.funding import Sponsor
 from hydra_node.roles.sponsor.links import Links
-from hydra_node.roles.sponsor.options import AUDIT_RATE, check_overrides
+from hydra_node.roles.sponsor.options import AUDIT_RATE, TrainingOptions, check_overrides
 from hydra_node.roles.sponsor.recipe import SmallModel
 from hydra_node.system import extras
 from hydra_node.system.allocator import release_freed_memory
@@ -192,7 +192,8 @@ class JobCreation:
             self.provisional.add(str(draft.dataset))
             checks: list[GradientCheck] = []
             report(Busy("waiting for the trace of the model and its comparison with PyTorch"))
-            spec = await asyncio.to_thread(planner.store, host.ipfs, draft, request.training, checks.append)
+            options = await asyncio.to_thread(self._options_within_ceiling)
+            spec = await asyncio.to_thread(planner.store, host.ipfs, draft, options, checks.append)
             self.provisional.add(spec.program)
             del draft  # its weights are about to be loaded again, as a trainer would load them
             release_freed_memory()
@@ -202,6 +203,12 @@ class JobCreation:
         release_freed_memory()
         price = await asyncio.to_thread(self._quote, plan.spec, plan.samples_per_s, plan.input_bytes)
         return self._review(plan._replace(spec=price.spec), price, checks[0], report), price
+
+    def _options_within_ceiling(self) -> TrainingOptions:
+        """Return the request's options, for a machine no larger than the smallest that a validator may have."""
+        options = self.request.training
+        validator_memory = self.session.signer.escrow.limits().max_memory_bytes / 1e9 or math.inf
+        return replace(options, memory=min(options.memory, validator_memory))
 
     async def _draft(self, host: Host, report: Listener) -> Draft:
         from hydra_node.roles.sponsor import custom, planner
@@ -283,6 +290,12 @@ class JobCreation:
         report(event)
         for warning in check.warnings():
             report(warning)
+        if plan.has_rounded_weights:
+            text = (
+                "warning: to fit the memory, the frozen weights are rounded to 8 bits, in the exported model too. That "
+                "costs a little precision; a larger --memory or a smaller --max-length may avoid it"
+            )
+            report(Notice(text, Topic.ROUNDED_WEIGHTS))
         if not plan.spec.provenance.model and "input" in plan.examples.tensors:
             warn_of_pixel_scale(report, plan.examples.tensors["input"])
         if not count_auditors(client):
@@ -345,7 +358,7 @@ def _describe_checking(price: Quote) -> str:
 
 def _describe(plan: JobPlan, price: Quote, check: GradientCheck, links: Links, currency: Currency) -> dict[str, str]:
     """Return the lines of a plan by their labels."""
-    from hydra_node.compute.engine.profiler import state_bytes  # imports the kernels
+    from hydra_node.compute.engine.profiler import RUNTIME_BYTES, state_bytes  # imports the kernels
 
     spec = plan.spec
     needs = price.needs
@@ -373,7 +386,7 @@ def _describe(plan: JobPlan, price: Quote, check: GradientCheck, links: Links, c
         f"core here ({plan.samples_per_s:,.1f} samples/s)",
         "traffic": f"{decimal(needs.download_bytes)} to download, then {decimal(needs.upload_bytes)} sent per trainer",
         "disk": f"about {decimal(needs.disk_bytes)} per trainer, freed after the settlement",
-        "memory": f"{decimal(state_bytes(spec) + plan.working_bytes)} per trainer, plus Python and its libraries",
+        "memory": f"about {decimal(RUNTIME_BYTES + state_bytes(spec) + plan.working_bytes)} per trainer",
         "cost": f"{currency.format(price.trainer_pay, 'up')} for trainers "
         f"({currency.format(price.terms.rate_per_sample, 'exact')} per sample) and "
         f"{currency.format(offer.validator_fee, 'up')} for audits; the rest is refunded. "

@@ -10,6 +10,7 @@ from torch import nn
 
 from hydra_node.compute.exact import execution, self_test, tracing
 from hydra_node.compute.exact.graph import Array, Graph
+from hydra_node.compute.exact.weights import Frozen
 from hydra_node.compute.fidelity.batch_norm import check_frozen_statistics
 from hydra_node.compute.fidelity.comparison import WeightedBatch, comparing
 from hydra_node.compute.fidelity.hooks import refuse_gradient_hooks
@@ -48,7 +49,7 @@ class ExactTrainer:
         loss: tracing.Loss,
         *,
         parameters: Array,
-        frozen: dict[str, Array],
+        frozen: dict[str, Frozen],
         executor: execution.Executor,
         optimizer: Optimizer,
         seed: int,

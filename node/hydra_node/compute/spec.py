@@ -98,6 +98,7 @@ class TrainingSpec(Document, frozen=True, kw_only=True):
         program: CID of the folder with the job's graphs and initial weights.
         parameters: Number of trainable parameters.
         frozen: Number of elements in the program's other tensors.
+        frozen_bytes: Their size on disk and in memory.
         first_gradient: The sponsor's digest of the gradient of the first micro-batch. A machine that computes another
             one declines the job.
         provenance: Origin of the weights and the data.
@@ -127,6 +128,7 @@ class TrainingSpec(Document, frozen=True, kw_only=True):
     program: Annotated[str, Meta(min_length=1, max_length=128)]
     parameters: Annotated[int, Meta(ge=1, lt=1 << 48)]
     frozen: Annotated[int, Meta(ge=0, lt=1 << 48)] = 0
+    frozen_bytes: Annotated[int, Meta(ge=0, lt=1 << 50)] = 0
     first_gradient: Annotated[str, Meta(pattern=r"^[0-9a-f]{64}\Z")]
     provenance: Provenance = Provenance()
     optimizer: OptimizerSpec

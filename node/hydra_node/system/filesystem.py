@@ -73,3 +73,11 @@ def link_exclusively(source: Path, target: Path) -> None:
         if target.exists():
             raise FileExistsError(target) from None
         source.replace(target)
+
+
+def folder_on_disk() -> str | None:
+    """Return the `dir` for large temporary files, or None for Python's own choice. Many systems keep /tmp in memory."""
+    folder = "/var/tmp"  # noqa: S108  # `tempfile` creates files there that nobody else can open
+    if "TMPDIR" in os.environ or not os.access(folder, os.W_OK):
+        return None
+    return folder

@@ -10,6 +10,7 @@ from harness.browser_engine import browser_engine
 from hydra_node.compute.exact.execution import REFERENCE, executor
 from hydra_node.compute.exact.fused import executor as fused
 from hydra_node.compute.exact.graph import Operator
+from hydra_node.compute.exact.weights import widen
 from tests.support.browser import require_browser
 from tests.support.exact.random_graphs import random_graph
 from tests.support.seeds import SEED
@@ -33,7 +34,7 @@ RUN_IN_BROWSER = """async (text) => {
 
 def digests(seed, device, threads=1):
     graph, changing, frozen = random_graph(seed)
-    outputs = executor(frozen, device, threads).run(graph, changing)
+    outputs = executor(frozen, device, threads, cache_weights=seed % 2 == 0).run(graph, changing)
     return {name: blake3(output.tobytes()).hexdigest() for name, output in outputs.items()}
 
 
@@ -56,6 +57,7 @@ def test_the_browser_agrees(expected):
     with browser_engine(require_browser()) as engine:
         for seed in SEEDS:
             graph, changing, frozen = random_graph(seed)
+            frozen = {name: widen(weight) for name, weight in frozen.items()}
             vector = {
                 "name": f"random_graph({seed})",
                 "graph": json.loads(graph.to_bytes()),

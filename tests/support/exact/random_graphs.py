@@ -7,6 +7,7 @@ import numpy as np
 
 from hydra_node.compute.exact import constants
 from hydra_node.compute.exact.graph import ELEMENTWISE, MAX_RANK, DType, Graph, Node, Operator, View, contiguous_strides
+from hydra_node.compute.exact.weights import CompactWeight, Encoding, encode
 
 LENGTHS = sorted({2**power + offset for power in range(1, 13) for offset in (-1, 0, 1)})
 EDGES = {
@@ -17,7 +18,7 @@ EDGES = {
 
 
 def random_graph(seed):
-    """Return a graph, its changing inputs and its frozen ones."""
+    """Return a graph, its changing inputs and its frozen ones, of which some are stored in 16 or 8 bits."""
     return _Generator(seed).generate()
 
 
@@ -38,7 +39,16 @@ class _Generator:
         outputs = [_in_order(index, node.shape) for index, node in enumerate(self.nodes) if index not in read]
         outputs += [self.operand(dtype, self.shape(3)) for dtype in DType]
         graph = Graph.checked(self.nodes, {f"output {place}": view for place, view in enumerate(outputs)})
-        return graph, self.changing, self.frozen
+        return graph, self.changing, {name: self.stored(array) for name, array in self.frozen.items()}
+
+    def stored(self, array):
+        encoding = self.random.choice(list(Encoding))
+        if array.dtype != np.float32 or encoding is Encoding.FLOAT32:
+            return array
+        if encoding is not Encoding.INT8:
+            return encode(array, encoding)  # which rounds, and that does not matter here
+        codes = self.numbers.integers(-128, 128, array.shape, np.int8)
+        return CompactWeight(encoding, codes, self.values(DType.FLOAT, encoding.scale_count(array.size)))
 
     def chain(self, _dtype):
         shape = self.shape(self.random.choice([0, 1, 2, 3, MAX_RANK]))

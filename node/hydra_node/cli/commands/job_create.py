@@ -25,7 +25,7 @@ from hydra_node.cli.console.output import InteractiveOutput
 from hydra_node.client.quote import DEVNET_REWARD, PaymentOptions
 from hydra_node.client.requests import JobRequest
 from hydra_node.errors import InvalidOptionError
-from hydra_node.roles.sponsor.options import TrainingOptions
+from hydra_node.roles.sponsor.options import DEFAULT_MEMORY, TrainingOptions
 from hydra_node.roles.sponsor.recipe import MAX_LORA_RANK, Task
 
 _COMMON_OPTIONS = ("model", "data", "title", "reward", "label", "epochs", "batch", "lr", "lora", "file", "dry_run")
@@ -82,6 +82,7 @@ def create(
     micro_batch: Annotated[int | None, typer.Option(help="Samples computed at once.", min=1, max=1024)] = None,
     lr: Annotated[float | None, typer.Option(help="Peak learning rate.", min=1e-12, max=10)] = None,
     max_length: Annotated[int | None, typer.Option(help="Maximum tokens per sample.", min=4)] = None,
+    memory: Annotated[float, typer.Option(help="GB of the smallest machine to fit.", min=0.1)] = DEFAULT_MEMORY,
     image_size: Annotated[int | None, typer.Option(help="Image side in pixels.", min=8, max=4096)] = None,
     validation_split: Annotated[float | None, typer.Option(help="Fraction to hold out.", min=0, max=0.9)] = None,
     seed: Annotated[int, typer.Option(help="Random seed.", min=0, max=2**32)] = 1,

@@ -87,7 +87,8 @@ class FlatModel:
             HydraError: The weights do not match the graphs.
         """
         device = self_test.choose_device(device)
-        executor = execution.executor(program.read_frozen(), device, threads)
+        cache_weights = program.manifest.cache_weights
+        executor = execution.executor(program.read_frozen(), device, threads, cache_weights=cache_weights)
         return cls(program, program.read_parameters(), executor, device, threads)
 
     def vector(self) -> Vector:

@@ -3,6 +3,7 @@
 import math
 import time
 import timeit
+from collections.abc import Mapping, Sequence
 from functools import partial
 
 import numpy as np
@@ -13,6 +14,8 @@ from hydra_node.compute.data.samples import SampleSource
 from hydra_node.compute.engine.model import FlatModel
 from hydra_node.compute.engine.program import Program
 from hydra_node.compute.exact.execution import memory_bytes
+from hydra_node.compute.exact.graph import Graph
+from hydra_node.compute.exact.weights import Encoding
 from hydra_node.compute.optim.optimizers import build_inner
 from hydra_node.compute.spec import MuonSpec, TrainingSpec, total_parameter_count
 from hydra_node.errors import HydraError
@@ -23,6 +26,8 @@ TYPICAL_TRAINERS = 4
 # and 2 for temporaries that the allocator retains
 VECTORS = 12
 LOCAL_VECTORS = 4  # that local steps add: the initial weights, their change and the inner optimizer's state
+NODE_BYTES = 1000  # of a parsed graph, with what planning it leaves behind
+RUNTIME_BYTES = 150_000_000  # of Python, NumPy and the compiled kernels
 
 
 class InsufficientMemoryError(HydraError):
@@ -33,20 +38,36 @@ def state_bytes(spec: TrainingSpec, vectors: int = VECTORS) -> int:
     """Return the memory of the weights, a gradient and `vectors` more copies; by default, those of a trainer."""
     if spec.local:
         vectors += LOCAL_VECTORS
-    return 4 * (total_parameter_count(spec) + (1 + vectors) * spec.parameters)
+    return spec.frozen_bytes + vector_bytes(spec.parameters, vectors)
+
+
+def vector_bytes(parameters: int, vectors: int = VECTORS) -> int:
+    """Return the memory of the trainable weights, a gradient and `vectors` more copies."""
+    return 4 * (2 + vectors) * parameters
+
+
+def batch_bytes(samples: int, sample_bytes: int) -> int:
+    """Return the memory of a batch. Collating copies the samples out of their rows."""
+    return 2 * samples * sample_bytes
+
+
+def executor_bytes(graphs: Sequence[Graph], encodings: Mapping[str, Encoding], cache_weights: bool) -> int:
+    """Return the memory of parsed graphs and of the executor that runs them, given each frozen input's encoding."""
+    parsed = NODE_BYTES * sum(len(graph.nodes) for graph in graphs)
+    return parsed + memory_bytes(graphs, encodings.keys(), encodings, cache_weights=cache_weights)
 
 
 def working_bytes(program: Program) -> int:
     """Return the memory that loading and training a program take in addition to `state_bytes`, without running it."""
     spec = program.spec
-    # Reading copies the tensors out of their file, and collating copies the samples out of their rows.
+    # Reading copies the tensors out of their file.
     loading = 2 * program.largest_shard_bytes()
     # One trainer may be assigned a whole batch.
     batch = math.ceil(spec.global_batch / spec.inner_steps) + program.manifest.micro_batch
-    training = 2 * batch * program.manifest.sample_bytes
+    training = batch_bytes(batch, program.manifest.sample_bytes)
 
     graphs = [graph for pair in program.graphs.values() for graph in pair]
-    training += memory_bytes(graphs, program.frozen_types.keys())
+    training += executor_bytes(graphs, program.manifest.encodings, program.manifest.cache_weights)
     if isinstance(spec.optimizer, MuonSpec):
         training += max((matrix.working_bytes for matrix in program.hidden_matrices()), default=0)
     return max(loading, training)

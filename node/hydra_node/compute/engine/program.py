@@ -5,7 +5,6 @@ A program is a folder of data that the sponsor traced (see docs/reference/traini
 """
 
 import bisect
-import math
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -16,6 +15,7 @@ from msgspec import ValidationError
 
 from hydra_node.compute.data.feeds import Feed, collate
 from hydra_node.compute.data.samples import Samples
+from hydra_node.compute.engine import frozen as frozen_files
 from hydra_node.compute.engine import serialization
 from hydra_node.compute.engine.manifest import (
     FROZEN_PREFIX,
@@ -27,6 +27,7 @@ from hydra_node.compute.engine.manifest import (
 )
 from hydra_node.compute.exact.execution_trace import TRACE_SIZE, with_trace
 from hydra_node.compute.exact.graph import Array, DType, Graph, InvalidGraphError, TensorType
+from hydra_node.compute.exact.weights import Encoding, Frozen
 from hydra_node.compute.optim.muon import Matrix
 from hydra_node.compute.optim.optimizers import Vector, unflatten
 from hydra_node.compute.spec import MuonSpec, TrainingSpec
@@ -35,7 +36,7 @@ from hydra_node.errors import HydraError
 
 MAX_MANIFEST_BYTES = 8 << 20
 MAX_GRAPH_BYTES = 128 << 20  # of all graphs together
-MAX_OPERATIONS = 1 << 43  # of one micro-batch or optimizer step, which cannot be interrupted
+MAX_OPERATIONS = 1 << 45  # of one micro-batch or optimizer step, which cannot be interrupted
 SHARD_BYTES = 128 << 20  # reading a file of weights briefly takes twice its size
 SCORES = ("loss", "correct", "targets")
 _REMEDY = "choose another job, or create this one again"
@@ -83,10 +84,11 @@ class MicroBatch(NamedTuple):
 
 
 class Counts(NamedTuple):
-    """The values of a spec's `parameters` and `frozen`."""
+    """The fields of a spec that state the size of its program."""
 
     parameters: int
     frozen: int
+    frozen_bytes: int
 
 
 @dataclass(frozen=True, slots=True)
@@ -97,14 +99,12 @@ class Program:
         spec: The job's spec.
         manifest: The contents of `program.json`.
         graphs: The graphs of each bucket.
-        frozen_types: The dtype and shape of each frozen tensor that a graph reads.
         files: All files of the folder, by name.
     """
 
     spec: TrainingSpec
     manifest: ProgramManifest
     graphs: Mapping[int, Graphs]
-    frozen_types: Mapping[str, TensorType]
     files: Mapping[str, ProgramFile]
 
     def shapes(self) -> dict[str, tuple[int, ...]]:
@@ -139,23 +139,20 @@ class Program:
     def read_parameters(self) -> Vector:
         """Read the initial trainable weights into a new flat vector. Raises HydraError."""
         vector = np.empty(self.spec.parameters, np.float32)
-        views = self.unflatten(vector, "state/")
-        types = {name: TensorType(DType.FLOAT, view.shape) for name, view in views.items()}
-        for name, tensor in self._read_tensors(TRAINABLE_PREFIX, types):
-            views[name][...] = tensor
+        missing = self.unflatten(vector, "state/")
+        for shard in self._shards(TRAINABLE_PREFIX):
+            tensors = _load_tensors(shard)
+            for name in sorted(missing.keys() & tensors.keys()):
+                _copy_parameter(name, tensors[name], missing.pop(name))
+            tensors.clear()  # or two files would be in memory at once
+        if missing:
+            raise HydraError(f"the program's weights lack {min(missing)!r}", remedy=_REMEDY)
         return vector
 
-    def read_frozen(self) -> dict[str, Array]:
-        """Read the frozen tensors that the graphs use, by their input names. Raises HydraError."""
-        return dict(self._read_tensors(FROZEN_PREFIX, self.frozen_types))
-
-    def read_weights(self) -> dict[str, Array]:
-        """Read every tensor of the folder by its input name, including those that no graph uses. For export."""
-        weights: dict[str, Array] = {}
-        for prefix in (TRAINABLE_PREFIX, FROZEN_PREFIX):
-            for shard in self._shards(prefix):
-                weights.update(_load_tensors(shard))
-        return weights
+    def read_frozen(self) -> dict[str, Frozen]:
+        """Return the frozen tensors by their input names, mapped from a temporary file. See `frozen.map_stream`."""
+        contents = (shard.read_bytes() for shard in self._shards(FROZEN_PREFIX))
+        return frozen_files.map_stream(self.manifest.frozen, contents)
 
     def collate(self, columns: Sequence[Column], rows: Sequence[Row]) -> Samples:
         """Convert rows of the job's dataset to a batch. Raises InvalidSamplesError unless they match the manifest."""
@@ -196,22 +193,6 @@ class Program:
             inputs[f"batch/{feed.name}"] = np.ascontiguousarray(tensor)
         return bucket, inputs
 
-    def _read_tensors(self, prefix: str, types: Mapping[str, TensorType]) -> Iterator[tuple[str, Array]]:
-        """Yield the tensors named in `types` from the files that start with `prefix`, one file at a time."""
-        missing = set(types)
-        for shard in self._shards(prefix):
-            tensors = _load_tensors(shard)
-            for name in sorted(missing & tensors.keys()):
-                tensor = tensors[name]
-                if (tensor.dtype.name, tensor.shape) != types[name]:
-                    found = f"{tensor.dtype}{list(tensor.shape)}"
-                    raise HydraError(f"the program's tensor {name!r} is {found}", expected=str(types[name]))
-                missing.remove(name)
-                yield name, tensor
-            tensors.clear()  # or two files would be in memory at once
-        if missing:
-            raise HydraError(f"the program's weights lack {min(missing)!r}", remedy=_REMEDY)
-
     def _shards(self, *prefixes: str) -> list[ProgramFile]:
         return [self.files[name] for name in sorted(self.files) if name.startswith(prefixes)]
 
@@ -235,17 +216,15 @@ def load_program(spec: TrainingSpec, files: Iterable[ProgramFile]) -> Program:
     if size != spec.parameters:
         raise HydraError(f"the program trains {size:,} parameters", expected=f"{spec.parameters:,}")
 
+    _check_frozen(spec, manifest, by_name)
+
     graphs = _read_graphs(manifest, by_name)
-    frozen_types: dict[str, TensorType] = {}
     for bucket, pair in graphs.items():
         _check_outputs(manifest, pair)
-        supplied = _supplied_types(manifest, bucket)
+        input_types = _input_types(manifest, bucket)
         for graph in pair:
-            _check_inputs(graph, supplied, frozen_types)
-    frozen = sum(math.prod(shape) for _, shape in frozen_types.values())
-    if frozen > spec.frozen:
-        raise HydraError(f"the program reads {frozen:,} frozen values", expected=f"at most {spec.frozen:,}")
-    program = Program(spec, manifest, graphs, frozen_types, by_name)
+            _check_inputs(graph, input_types)
+    program = Program(spec, manifest, graphs, by_name)
     if isinstance(spec.optimizer, MuonSpec):
         _check_operations("a step of Muon", sum(matrix.operations for matrix in program.hidden_matrices()))
     return program
@@ -258,7 +237,9 @@ def write_program(
     micro_batch: int,
     graphs: Mapping[int, Graphs],
     trainable: Mapping[str, Array],
-    frozen: Mapping[str, Array],
+    frozen: Mapping[str, Frozen],
+    encodings: Mapping[str, Encoding] | None = None,
+    cache_weights: bool = True,
     hidden: Collection[str] = (),
     targets_per_sample: float = 1.0,
 ) -> Counts:
@@ -271,6 +252,8 @@ def write_program(
         graphs: The graphs by the length of their sequences, or under the single key 0 if there are no sequences.
         trainable: Float32 initial weights by input name ("state/<name>"), in the order of the flat vector.
         frozen: The other weights and the graphs' constants, by input name.
+        encodings: How to store those that should take fewer than 32 bits; see `weights.encode`.
+        cache_weights: As in the manifest.
         hidden: The keys of `trainable` whose updates Muon orthogonalizes.
         targets_per_sample: The constant that divides each sample's loss.
 
@@ -284,29 +267,36 @@ def write_program(
         {"name": name.removeprefix("state/"), "shape": tensor.shape, "hidden": name in hidden}
         for name, tensor in trainable.items()
     ]
+    entries = frozen_files.describe(frozen, encodings or {})
     fields = {"parameters": parameters, "feeds": feeds, "micro_batch": micro_batch, "buckets": sorted(graphs)}
+    fields |= {"frozen": entries, "cache_weights": cache_weights, "targets_per_sample": targets_per_sample}
     try:
-        manifest = ProgramManifest.from_dict(fields | {"targets_per_sample": targets_per_sample})
+        manifest = ProgramManifest.from_dict(fields)
     except ValidationError as error:
         raise HydraError(f"invalid {MANIFEST_FILE}: {error}") from None
     (folder / MANIFEST_FILE).write_bytes(manifest.to_json())
     for bucket, pair in graphs.items():
         (folder / gradient_file(bucket)).write_bytes(with_trace(pair.gradient).to_bytes())
         (folder / evaluation_file(bucket)).write_bytes(pair.evaluation.to_bytes())
-    return Counts(_write_tensors(folder, TRAINABLE_PREFIX, trainable), _write_tensors(folder, FROZEN_PREFIX, frozen))
+    _write_trainable(folder, trainable)
+    frozen_files.write(folder, entries, frozen)
+    return Counts(
+        parameters=sum(tensor.size for tensor in trainable.values()),
+        frozen=sum(entry.size for entry in entries),
+        frozen_bytes=frozen_files.stream_bytes(entries),
+    )
 
 
-def _write_tensors(folder: Path, prefix: str, tensors: Mapping[str, Array]) -> int:
-    """Write the tensors into files of about SHARD_BYTES, and return the number of their elements."""
+def _write_trainable(folder: Path, tensors: Mapping[str, Array]) -> None:
+    """Write the tensors into files of about SHARD_BYTES."""
     shards: dict[int, dict[str, Array]] = {}
     offset = 0
     for name in sorted(tensors):
         shards.setdefault(offset // SHARD_BYTES, {})[name] = tensors[name]
         offset += tensors[name].nbytes
     for number, shard in enumerate(shards.values()):
-        with (folder / f"{prefix}{number:05}.safetensors").open("wb") as file:
+        with (folder / f"{TRAINABLE_PREFIX}{number:05}.safetensors").open("wb") as file:
             file.writelines(serialization.buffers(shard, {}))
-    return sum(tensor.size for tensor in tensors.values())
 
 
 def _size(file: ProgramFile) -> int:
@@ -330,6 +320,28 @@ def _load_tensors(shard: ProgramFile) -> dict[str, Array]:
     except serialization.InvalidTensorsError as error:
         raise HydraError(f"the program's weights are malformed: {error}", remedy=_REMEDY) from error
     return tensors
+
+
+def _copy_parameter(name: str, tensor: Array, target: Vector) -> None:
+    if (tensor.dtype, tensor.shape) != (target.dtype, target.shape):
+        found = f"{tensor.dtype}{list(tensor.shape)}"
+        raise HydraError(f"the program's tensor {name!r} is {found}", expected=f"float32{list(target.shape)}")
+    target[...] = tensor
+
+
+def _check_frozen(spec: TrainingSpec, manifest: ProgramManifest, files: Mapping[str, ProgramFile]) -> None:
+    """Machines decide from the spec whether a job fits, before they download anything else."""
+    values = sum(tensor.size for tensor in manifest.frozen)
+    if values > spec.frozen:
+        raise HydraError(f"the program has {values:,} frozen values", expected=f"at most {spec.frozen:,}")
+    described = frozen_files.stream_bytes(manifest.frozen)
+    stored = sum(_size(file) for name, file in files.items() if name.startswith(FROZEN_PREFIX))
+    if not described == stored <= spec.frozen_bytes:
+        raise HydraError(
+            f"the program's frozen tensors take {described:,} bytes, and their files {stored:,}",
+            expected=f"equal sizes of at most {spec.frozen_bytes:,}",
+            remedy=_REMEDY,
+        )
 
 
 def _read_graphs(manifest: ProgramManifest, files: Mapping[str, ProgramFile]) -> dict[int, Graphs]:
@@ -363,27 +375,26 @@ def _check_operations(what: str, operations: int) -> None:
         )
 
 
-def _supplied_types(manifest: ProgramManifest, bucket: int) -> dict[str, TensorType]:
-    """Return the inputs that a trainer passes to a bucket's graphs. Any other input is a frozen tensor."""
+def _input_types(manifest: ProgramManifest, bucket: int) -> dict[str, TensorType]:
+    """Return the inputs that a bucket's graphs may read."""
     rows = manifest.micro_batch
     types: dict[str, TensorType] = {"weight": TensorType(DType.FLOAT, (rows,)), "key": TensorType(DType.INT, (rows,))}
     for feed in manifest.feeds:
         types[f"batch/{feed.name}"] = TensorType(DType(feed.dtype), (rows, *feed.sample_shape(bucket)))
     for parameter in manifest.parameters:
         types[f"state/{parameter.name}"] = TensorType(DType.FLOAT, parameter.shape)
+    for tensor in manifest.frozen:
+        if tensor.name in types:  # executors would have to agree on which of the two a graph reads
+            raise HydraError(f"the program's input {tensor.name!r} is also a frozen tensor", remedy=_REMEDY)
+        types[tensor.name] = tensor.type
     return types
 
 
-def _check_inputs(graph: Graph, supplied: Mapping[str, TensorType], frozen_types: dict[str, TensorType]) -> None:
-    """Check the types of a graph's inputs, and add its frozen ones to `frozen_types`."""
+def _check_inputs(graph: Graph, input_types: Mapping[str, TensorType]) -> None:
     for name, found in graph.inputs.items():
-        if name in supplied:
-            expected = supplied[name]
-        elif name.startswith("batch/"):
-            raise HydraError(f"a graph reads {name!r}, but the program has no such feed", remedy=_REMEDY)
-        else:
-            expected = frozen_types.setdefault(name, found)
-        _check_type(f"the input {name!r}", found, expected)
+        if name not in input_types:
+            raise HydraError(f"a graph reads {name!r}, but the program has no such feed or tensor", remedy=_REMEDY)
+        _check_type(f"the input {name!r}", found, input_types[name])
 
 
 def _check_outputs(manifest: ProgramManifest, graphs: Graphs) -> None:

@@ -6,7 +6,8 @@ from collections.abc import Collection, Iterable, Mapping
 
 import numpy as np
 
-from hydra_node.compute.exact.graph import Array, Graph, check_arrays
+from hydra_node.compute.exact.graph import Array, DType, Graph, TensorType
+from hydra_node.compute.exact.weights import CompactWeight, Encoding, Frozen
 from hydra_node.errors import HydraError
 
 REFERENCE = "reference"
@@ -16,7 +17,7 @@ REFERENCE = "reference"
 class Executor(abc.ABC):
     """Runs the graphs of one model. It is not thread-safe. Create it with `executor`."""
 
-    def __init__(self, frozen: Mapping[str, Array]) -> None:
+    def __init__(self, frozen: Mapping[str, Frozen]) -> None:
         self._frozen = frozen
 
     def accumulate(self, graph: Graph, inputs: Mapping[str, Array], totals: Mapping[str, Array]) -> None:
@@ -31,9 +32,9 @@ class Executor(abc.ABC):
             HydraError: An array is missing or read-only, or has the wrong type or shape.
             HydraError: A library has changed how this thread rounds.
         """
-        arrays = {**inputs, **self._frozen}
-        check_arrays(graph.inputs, arrays)
-        check_arrays(graph.output_types, totals)
+        arrays: dict[str, Frozen] = {**inputs, **self._frozen}
+        _check_arrays(graph.inputs, arrays)
+        _check_arrays(graph.output_types, totals)
         for name in graph.outputs:
             if not totals[name].flags.writeable:
                 raise HydraError(f"the array for {name!r} is read-only")
@@ -51,34 +52,67 @@ class Executor(abc.ABC):
         return totals
 
     @abc.abstractmethod
-    def _accumulate(self, graph: Graph, arrays: Mapping[str, Array], totals: Mapping[str, Array]) -> None:
+    def _accumulate(self, graph: Graph, arrays: Mapping[str, Frozen], totals: Mapping[str, Array]) -> None:
         """Do the work of `accumulate` on checked arrays, which include the frozen ones."""
 
 
-def executor(frozen: Mapping[str, Array], device: str = "cpu", threads: int = 1) -> Executor:
+def _check_arrays(types: Mapping[str, TensorType], arrays: Mapping[str, Frozen]) -> None:
+    """Raise HydraError unless `arrays` has a matching, C-contiguous array for each of `types`."""
+    for name, expected in types.items():
+        array = arrays.get(name)
+        if isinstance(array, CompactWeight):
+            dtype = DType.FLOAT.value
+        elif not isinstance(array, np.ndarray):
+            raise HydraError(f"there is no array for {name!r}", expected=str(expected))
+        elif not (array.flags.c_contiguous and array.flags.aligned):
+            raise HydraError(f"{name!r} is not contiguous and aligned", remedy="pass a copy of it")
+        else:
+            dtype = str(array.dtype)
+        if (dtype, array.shape) != expected:
+            raise HydraError(f"{name!r} is {dtype}{list(array.shape)}", expected=str(expected))
+
+
+def executor(
+    frozen: Mapping[str, Frozen], device: str = "cpu", threads: int = 1, *, cache_weights: bool = True
+) -> Executor:
     """Create an executor.
 
     Args:
-        frozen: The inputs that never change, which the executor may keep in another form.
+        frozen: The inputs that never change.
         device: "cpu" for the fused kernels. A torch GPU, or `REFERENCE`, for the reference implementation.
         threads: The number of threads that the fused kernels use.
+        cache_weights: Whether to keep the frozen operands of products in quantized form, which takes about 4 bytes
+            for each element. Otherwise they are quantized for each product, which takes longer.
     """
     # Each implementation needs one of Numba and torch, and importing either takes a second.
     if device == "cpu":
         from hydra_node.compute.exact.fused.executor import FusedExecutor
 
-        return FusedExecutor(frozen, threads)
+        return FusedExecutor(frozen, threads, cache_weights)
     from hydra_node.compute.exact.reference import ReferenceExecutor
 
     return ReferenceExecutor(frozen, "cpu" if device == REFERENCE else device)
 
 
-def memory_bytes(graphs: Iterable[Graph], frozen_names: Collection[str]) -> int:
-    """Count, without running anything, what a CPU executor allocates for `graphs` besides inputs and totals."""
+def memory_bytes(
+    graphs: Iterable[Graph],
+    frozen_names: Collection[str],
+    encodings: Mapping[str, Encoding] | None = None,
+    *,
+    cache_weights: bool = True,
+) -> int:
+    """Count, without running anything, what a CPU executor allocates for `graphs` besides inputs and totals.
+
+    Args:
+        graphs: The graphs that one executor runs.
+        frozen_names: The names of its frozen inputs.
+        encodings: How they are stored. The default is 32 bits.
+        cache_weights: As for `executor`.
+    """
     from hydra_node.compute.exact.fused import planner
 
-    plans = [planner.plan(graph, frozen_names) for graph in graphs]
-    packed_weights = {slot for plan in plans for slot in plan.slots if isinstance(slot, planner.PackedWeight)}
+    plans = [planner.plan(graph, frozen_names, encodings, cache_weights=cache_weights) for graph in graphs]
+    derived = {slot for plan in plans for slot in plan.slots if isinstance(slot, planner.DerivedWeight)}
     arena = max((plan.arena_bytes for plan in plans), default=0)
     code = sum(plan.code.nbytes for plan in plans)
-    return arena + code + sum(planner.packed_bytes(weight.view) for weight in packed_weights)
+    return arena + code + sum(weight.nbytes for weight in derived)

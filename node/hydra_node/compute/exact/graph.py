@@ -12,7 +12,6 @@ from dataclasses import dataclass
 from typing import Any, NamedTuple, Self
 
 import msgspec
-import numpy as np
 from numpy.typing import NDArray
 
 from hydra_node.errors import HydraError
@@ -234,22 +233,6 @@ class Graph:
         """The work of one run in multiply-adds, with memory traffic converted to the same unit."""
         written = sum(_VIEW_COST + 2 * _ELEMENT_COST * view.size for view in self.outputs.values())
         return written + sum(_count_operations(node) for node in self.nodes)
-
-
-def check_arrays(types: Mapping[str, TensorType], arrays: Mapping[str, Array]) -> None:
-    """Check that `arrays` has a matching, C-contiguous array for each of `types`.
-
-    Raises:
-        HydraError: One is missing or differs.
-    """
-    for name, expected in types.items():
-        array = arrays.get(name)
-        if not isinstance(array, np.ndarray):
-            raise HydraError(f"there is no array for {name!r}", expected=str(expected))
-        if array.dtype != expected.dtype.value or array.shape != expected.shape:
-            raise HydraError(f"{name!r} is {array.dtype}{list(array.shape)}", expected=str(expected))
-        if not (array.flags.c_contiguous and array.flags.aligned):
-            raise HydraError(f"{name!r} is not contiguous and aligned", remedy="pass a copy of it")
 
 
 def contiguous_strides(shape: Shape) -> tuple[int, ...]:

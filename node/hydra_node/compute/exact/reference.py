@@ -18,6 +18,7 @@ from torch import Tensor
 from hydra_node.compute.exact import constants as c
 from hydra_node.compute.exact.execution import Executor
 from hydra_node.compute.exact.graph import Array, DType, Graph, Node, Operator, View
+from hydra_node.compute.exact.weights import CompactWeight, Frozen, widen
 
 _DTYPES = {DType.FLOAT: torch.float32, DType.INT: torch.int32}
 _SLICE = 32  # BLOCK * LEVELS * (LEVELS + 1) / _SLICE stays below 2^24, the limit of float32's integers
@@ -201,30 +202,32 @@ _FUNCTIONS: dict[Operator, Callable[..., Tensor]] = {
 class ReferenceExecutor(Executor):
     """Runs a graph node by node on a torch device."""
 
-    def __init__(self, frozen: Mapping[str, Array], device: str) -> None:
+    def __init__(self, frozen: Mapping[str, Frozen], device: str) -> None:
         super().__init__(frozen)
         self._device = torch.device(device)
         self._resident: dict[str, Tensor] = {}
 
-    def _accumulate(self, graph: Graph, arrays: Mapping[str, Array], totals: Mapping[str, Array]) -> None:
+    def _accumulate(self, graph: Graph, arrays: Mapping[str, Frozen], totals: Mapping[str, Array]) -> None:
         last_reader = {view.node: index for index, node in enumerate(graph.nodes) for view in node.operands}
         last_reader |= {view.node: len(graph.nodes) for view in graph.outputs.values()}
         results: dict[int, Tensor] = {}
 
         def read(view: View) -> Tensor:
-            elements = results[view.node]
+            source = graph.nodes[view.node]
+            if source.operator is Operator.INPUT:
+                elements = self._upload(source.name, arrays[source.name])
+            else:
+                elements = results[view.node]
             return elements.as_strided(view.shape, view.strides, int(elements.storage_offset()) + view.offset)
 
         with torch.no_grad(), torch.autocast(self._device.type, enabled=False):
             for index, node in enumerate(graph.nodes):
-                if node.operator is Operator.INPUT:
-                    results[index] = self._upload(node.name, arrays[node.name])
-                else:
+                if node.operator is not Operator.INPUT:
                     operands = [read(view) for view in node.operands]
                     results[index] = self._compute(node, operands).contiguous()
                 for source in {index, *(view.node for view in node.operands)}:
                     if last_reader.get(source, index) == index:
-                        del results[source]
+                        results.pop(source, None)
             for name, view in graph.outputs.items():
                 total = torch.from_numpy(totals[name])
                 total.add_(read(view).cpu())
@@ -242,7 +245,9 @@ class ReferenceExecutor(Executor):
                 return scatter_add(operands[0], operands[1], node.shape[0])
         return _FUNCTIONS[node.operator](*operands)
 
-    def _upload(self, name: str, array: Array) -> Tensor:
+    def _upload(self, name: str, array: Frozen) -> Tensor:
+        if isinstance(array, CompactWeight):  # for each reader anew, because all weights may not fit as float32
+            return torch.from_numpy(widen(array)).to(self._device)
         if name in self._resident:
             return self._resident[name]
         tensor = torch.from_numpy(np.require(array, requirements="W")).to(self._device)

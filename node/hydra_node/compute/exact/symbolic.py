@@ -14,17 +14,21 @@ import torch
 from torch import Tensor
 from torch._decomp import decomposition_table
 from torch._ops import OpOverload
+from torch.nn import functional
 from torch.utils._mode_utils import no_dispatch
 from torch.utils._python_dispatch import TorchDispatchMode
 
 from hydra_node.compute.exact import execution
+from hydra_node.compute.exact.attention import chunked_attention
 from hydra_node.compute.exact.builder import Builder, UnsupportedOperatorError, Value, ValueKind
 from hydra_node.compute.exact.graph import Array, contiguous_strides
 from hydra_node.compute.exact.lowering import FACTORIES, OPERATORS, VIEWS
 from hydra_node.compute.exact.lowering.indexing import write_rows
 from hydra_node.compute.exact.lowering.randomness import KeyedRandom
+from hydra_node.compute.exact.weights import CompactWeight, Encoding, Frozen
 
 _DTYPES = {ValueKind.BOOL: torch.bool, ValueKind.INT: torch.int64, ValueKind.FLOAT: torch.float32}
+_HALF_ENCODINGS = {torch.bfloat16: Encoding.BFLOAT16, torch.float16: Encoding.FLOAT16}
 _LAYOUT: Final = ("C", "ALIGNED")  # weights that are mapped from a file may not be aligned
 _IGNORED_OPTIONS = ("dtype", "layout", "device", "pin_memory", "memory_format", "non_blocking", "generator")
 _RESHAPES = {Tensor.reshape, Tensor.reshape_as, Tensor.flatten, torch.reshape, torch.flatten}
@@ -59,6 +63,16 @@ def to_array(tensor: Tensor) -> Array:
         if not np.array_equal(integers, tensor.numpy()):
             raise UnsupportedOperatorError("a tensor holds an integer beyond 32 bits, which exact arithmetic lacks")
         return integers
+
+
+def to_frozen(tensor: Tensor) -> Frozen:
+    """Like `to_array`, but a matrix of 16-bit floats stays in 16 bits, and shares its memory if it is contiguous."""
+    if tensor.dtype not in _HALF_ENCODINGS or tensor.dim() < 2:
+        return to_array(tensor)
+    encoding = _HALF_ENCODINGS[tensor.dtype]
+    with no_dispatch():
+        bits = tensor.detach().cpu().view(torch.int16).numpy()
+    return CompactWeight.of_halves(encoding, np.require(bits, requirements=_LAYOUT).view(encoding.code_type))
 
 
 class _Cell:
@@ -134,6 +148,8 @@ class Symbolic(Tensor):
     ) -> Any:
         """Copy where torch would. It takes every traced tensor for contiguous, so it would share their elements."""
         with torch._C.DisableTorchFunctionSubclass():
+            if func is functional.scaled_dot_product_attention:
+                return chunked_attention(_known_content, *args, **(kwargs or {}))
             result = func(*args, **(kwargs or {}))
             if (func in _RESHAPES or func in _COMPACTIONS) and args and isinstance(args[0], Symbolic):
                 before, after = args[0].cell.layout.view, result.cell.layout.view
@@ -269,8 +285,8 @@ class Recorder(TorchDispatchMode):
         if name in self._operators:
             result = self._lower(name, args, kwargs)
         else:
-            functional = getattr(getattr(torch.ops.aten, name, None), func._overloadname, func)
-            result = self._decompose(functional, args, kwargs)
+            out_of_place = getattr(getattr(torch.ops.aten, name, None), func._overloadname, func)
+            result = self._decompose(out_of_place, args, kwargs)
         cell = self._cell(target)
         cell.write(self.value(result).to(cell.read().kind))
         return target
@@ -293,14 +309,32 @@ class Recorder(TorchDispatchMode):
 
     def _evaluate(self, value: Value) -> float:
         """Compute a number that Python asks for, which must not depend on the inputs."""
-        graph = self._builder.finish({"result": value})
-        if not graph.inputs.keys() <= self._builder.constants.keys():
+        content = _compute_if_known(value)
+        if content is None:
             raise _UnknownValueError(
                 "the model branches on, or reads into Python, a value that depends on the data or the weights",
                 remedy="compute both outcomes and choose with torch.where",
             )
-        number: float = execution.executor(self._builder.constants).run(graph, {})["result"].item()
+        number: float = content.item()
         return bool(number) if value.kind is ValueKind.BOOL else number
+
+
+def _compute_if_known(value: Value) -> Array | None:
+    """Return the elements of a value, or None if they depend on the data or the weights."""
+    graph = value.builder.finish({"result": value})
+    if not graph.inputs.keys() <= value.builder.constants.keys():
+        return None
+    return execution.executor(value.builder.constants).run(graph, {})["result"]
+
+
+def _known_content(tensor: Tensor) -> Array | None:
+    """Like `_compute_if_known`, for a traced tensor. A real one may be a weight, which can be replaced."""
+    if not isinstance(tensor, Symbolic):
+        return None
+    value = tensor.cell.read()
+    # An axis that is only broadcast, such as that of the heads, would multiply the work.
+    stored_shape = [length if stride else 1 for length, stride in zip(value.shape, value.view.strides, strict=True)]
+    return _compute_if_known(value.strided(stored_shape, value.view.strides))
 
 
 class _UnknownValueError(UnsupportedOperatorError):

@@ -20,7 +20,8 @@ from hydra_node.compute.exact.graph import Array, Graph
 from hydra_node.compute.exact.lowering.randomness import KeyedRandom
 from hydra_node.compute.exact.preservation import preserved
 from hydra_node.compute.exact.seeding import LOCK
-from hydra_node.compute.exact.symbolic import Recorder, to_array
+from hydra_node.compute.exact.symbolic import Recorder, to_array, to_frozen
+from hydra_node.compute.exact.weights import Frozen
 from hydra_node.errors import UnsupportedModelError
 
 __all__ = [
@@ -55,11 +56,11 @@ class Traced(NamedTuple):
     constants: dict[str, Array]
 
 
-def state(module: nn.Module) -> tuple[dict[str, Array], dict[str, Array]]:
-    """Return a module's trainable and frozen tensors under their input names. Float32 ones share its memory."""
+def state(module: nn.Module) -> tuple[dict[str, Array], dict[str, Frozen]]:
+    """Return a module's trainable and frozen tensors under their input names. Most share its memory."""
     tensors = state_tensors(module)
     trainable = {name: to_array(tensor) for name, tensor in tensors.items() if tensor.requires_grad}
-    frozen = {name: to_array(tensor) for name, tensor in tensors.items() if not tensor.requires_grad}
+    frozen = {name: to_frozen(tensor) for name, tensor in tensors.items() if not tensor.requires_grad}
     return trainable, frozen
 
 

@@ -24,6 +24,7 @@ from hydra_node.compute.exact import tracing
 from hydra_node.compute.exact.graph import Array, Graph
 from hydra_node.compute.exact.preservation import preserved
 from hydra_node.compute.exact.symbolic import to_array, traced_dtype
+from hydra_node.compute.exact.weights import Frozen
 from hydra_node.compute.fidelity import eager
 from hydra_node.compute.fidelity.unrounded import UnroundedExecutor
 from hydra_node.errors import UnsupportedModelError
@@ -104,7 +105,7 @@ class Comparison:
         graphs: Sequence[Graph],
         batches: Sequence[WeightedBatch],
         trainable: Mapping[str, Array],
-        frozen: Mapping[str, Array],
+        frozen: Mapping[str, Frozen],
     ) -> None:
         """Require that graphs compute the same function as torch.
 

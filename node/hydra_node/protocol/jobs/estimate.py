@@ -73,10 +73,10 @@ def trainer_disk_bytes(spec: TrainingSpec, input_bytes: int) -> int:
     """Return a trainer's peak disk use, which does not depend on the number of steps.
 
     It keeps a certified checkpoint, a newer one, and the results since the first: up to two certified segments and two
-    uncertified ones.
+    uncertified ones. The frozen weights are also copied to the file from which they are mapped.
     """
     results = 4 * max_segment_steps(spec)
-    return input_bytes + 2 * checkpoint_bytes(spec) + results * vector_format(spec).width
+    return input_bytes + spec.frozen_bytes + 2 * checkpoint_bytes(spec) + results * vector_format(spec).width
 
 
 def validator_disk_bytes(spec: TrainingSpec, input_bytes: int) -> int:
@@ -86,7 +86,8 @@ def validator_disk_bytes(spec: TrainingSpec, input_bytes: int) -> int:
     steps_between_checkpoints = max(16, 2 * max_segment_steps(spec))
     results = 2 * steps_between_checkpoints + uncertified_steps
     records = _record_bytes(spec, _LARGE_SWARM)
-    return input_bytes + states * checkpoint_bytes(spec) + results * vector_format(spec).width + records
+    inputs = input_bytes + spec.frozen_bytes  # with the file from which the weights are mapped
+    return inputs + states * checkpoint_bytes(spec) + results * vector_format(spec).width + records
 
 
 def backlog_steps(spec: TrainingSpec) -> int:

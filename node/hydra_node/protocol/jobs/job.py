@@ -14,7 +14,7 @@ from hydra_node.chain.contracts import lifecycle
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.enums import Kind
 from hydra_node.compute.data.samples import LazySamples, SampleSource
-from hydra_node.compute.spec import MAX_SPEC_BYTES, TrainingSpec, parse_published, total_parameter_count
+from hydra_node.compute.spec import MAX_SPEC_BYTES, TrainingSpec, parse_published
 from hydra_node.errors import HydraError
 from hydra_node.ipfs.blockstore import tags
 from hydra_node.ipfs.ipld import dag
@@ -112,7 +112,7 @@ def publish_inputs(client: ChainClient, ipfs: IpfsClient, job_id: int) -> None:
 def program_files(ipfs: IpfsClient, spec: TrainingSpec) -> list[StoredFile]:
     """List the folder of a job's program. Raises HydraError if it is larger than the model warrants."""
     entries = ipfs.ls(Cid.parse(spec.program))
-    limit = 4 * total_parameter_count(spec) + PROGRAM_EXTRA_BYTES
+    limit = 4 * spec.parameters + spec.frozen_bytes + PROGRAM_EXTRA_BYTES
     flat = all(entry.kind is not UnixfsKind.DIRECTORY for entry in entries)
     if not (flat and 0 < len(entries) <= MAX_PROGRAM_FILES and sum(entry.size for entry in entries) <= limit):
         raise HydraError(f"invalid program {spec.program}", expected=f"a folder of files with at most {limit:,} bytes")

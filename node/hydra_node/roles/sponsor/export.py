@@ -19,6 +19,7 @@ from hydra_node.compute.data.samples import SampleSource
 from hydra_node.compute.engine import profiler, serialization
 from hydra_node.compute.engine.evaluate import evaluate_model, read_checkpoint
 from hydra_node.compute.engine.program import Program
+from hydra_node.compute.exact.weights import widen
 from hydra_node.compute.optim.optimizers import Vector
 from hydra_node.compute.spec import TrainingSpec, describe_model, job_title
 from hydra_node.datasets import columns, sharded
@@ -116,7 +117,7 @@ def read_recipe(program: Program) -> Recipe:
     """Return how to rebuild a program's model. Without a recipe, it is a module of which only the tensors are known."""
     if RECIPE_FILE in program.files:
         return decode_recipe(program.files[RECIPE_FILE].read_bytes())
-    frozen = (name.removeprefix("state/") for name in program.frozen_types if name.startswith("state/"))
+    frozen = (name.removeprefix("state/") for name in program.manifest.encodings if name.startswith("state/"))
     return ModuleRecipe((*program.shapes(), *frozen))
 
 
@@ -165,7 +166,8 @@ def _rebuild(recipe: TransformersRecipe, files: dict[str, bytes], tensors: str, 
 
 
 def _save_tensors(program: Program, parameters: Vector, recipe: Recipe, path: Path) -> None:
-    weights = program.read_weights() | program.unflatten(parameters, "state/")
+    weights = {name: widen(weight) for name, weight in program.read_frozen().items()}
+    weights |= program.unflatten(parameters, "state/")
     tensors = {name.removeprefix("state/"): each for name, each in weights.items() if name.startswith("state/")}
     metadata = {}
     if isinstance(recipe, NetworkRecipe):

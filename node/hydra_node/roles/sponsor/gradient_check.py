@@ -17,8 +17,9 @@ from hydra_node.compute.data.samples import Samples, SampleSource
 from hydra_node.compute.engine import profiler
 from hydra_node.compute.engine.model import FlatModel
 from hydra_node.compute.engine.program import MicroBatch, Program
-from hydra_node.compute.exact import execution, self_test, tracing
+from hydra_node.compute.exact import tracing
 from hydra_node.compute.exact.graph import Array
+from hydra_node.compute.exact.weights import Frozen
 from hydra_node.compute.fidelity.batch_norm import check_frozen_statistics
 from hydra_node.compute.fidelity.comparison import Comparison, Results, WeightedBatch, comparing
 from hydra_node.errors import UnsupportedModelError
@@ -88,15 +89,14 @@ def check_gradient(drafted: Draft, program: Program, train: SampleSource) -> Gra
     graphs = [program.graphs[batch.bucket].gradient for batch in micro_batches]
     parts = [_as_part(program, batch, batch.bucket) for batch in micro_batches]
 
-    frozen = _read_frozen(program, drafted)
-    exact, learns = _exact_gradient(program, frozen, samples, train)
+    exact, learns = _exact_gradient(program, samples, train)
     release_freed_memory()
     trainable = program.unflatten(program.read_parameters(), "state/")
     with comparing(drafted.module, drafted.loss, graphs) as comparison:
         distance = comparison.distance(exact, parts)
         if isinstance(drafted.recipe, ModuleRecipe):
             _look_for_rare_faults(comparison, drafted, program, train)
-        comparison.check_graphs(graphs, parts, trainable, frozen)
+        comparison.check_graphs(graphs, parts, trainable, _frozen_of_module(program, drafted))
         reads_padding = _check_splitting(comparison, drafted, program, samples)
     if not learns:  # last, because the comparison may know the cause
         raise InvalidRequestError(
@@ -156,20 +156,15 @@ def _operations(program: Program, samples: int, bucket: int) -> float:
     return program.graphs[bucket].gradient.operations * samples / program.manifest.micro_batch
 
 
-def _read_frozen(program: Program, drafted: Draft) -> dict[str, Array]:
-    """Read the program's frozen tensors, but keep no second copy of those that the module holds."""
-    frozen = program.read_frozen()
-    _, held = tracing.state(drafted.module)
-    return frozen | {name: held[name] for name in held.keys() & frozen if np.array_equal(held[name], frozen[name])}
+def _frozen_of_module(program: Program, drafted: Draft) -> dict[str, Frozen]:
+    """Return the program's constants, with the module's own weights in place of those that may have been rounded."""
+    _, weights = tracing.state(drafted.module)
+    return program.read_frozen() | weights
 
 
-def _exact_gradient(
-    program: Program, frozen: Mapping[str, Array], samples: Samples, train: SampleSource
-) -> tuple[Results, bool]:
+def _exact_gradient(program: Program, samples: Samples, train: SampleSource) -> tuple[Results, bool]:
     """Return the gradient as a trainer computes it, and whether it or that of further samples is other than zero."""
-    device = self_test.choose_device("cpu")
-    threads = torch.get_num_threads()
-    model = FlatModel(program, program.read_parameters(), execution.executor(frozen, device, threads), device, threads)
+    model = FlatModel.of(program, threads=torch.get_num_threads())
     gradient = model.gradient(samples)
     if not math.isfinite(gradient.loss) or not np.isfinite(gradient.vector).all():
         raise InvalidRequestError(

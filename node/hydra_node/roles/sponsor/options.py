@@ -15,6 +15,7 @@ from hydra_node.roles.sponsor.recipe import Task
 TRAFFIC_TARGET = 8e9
 """Bytes of gradients per trainer above which the default batch size grows, to take fewer steps."""
 AUDIT_RATE = 0.05  # unless the sponsor chooses one
+DEFAULT_MEMORY = 8.0  # GB, as in most laptops
 MIN_STEPS = 50
 MAX_DEFAULT_EPOCHS = 20
 MAX_DEFAULT_BATCH = 512
@@ -45,6 +46,7 @@ class TrainingOptions:
         micro_batch: Samples that a trainer computes at once.
         lr: The peak learning rate of AdamW.
         max_length: The most tokens in a sample.
+        memory: The memory of the smallest machine that should fit the job, in GB.
         image_size: The side of an image, in pixels.
         validation_split: The fraction of the data to hold out. Default: a tenth, up to a limit.
         min_trainers: Trainers that are required to start.
@@ -61,6 +63,7 @@ class TrainingOptions:
     micro_batch: int | None = None
     lr: float | None = None
     max_length: int | None = None
+    memory: float = DEFAULT_MEMORY
     image_size: int | None = None
     validation_split: float | None = None
     min_trainers: int = 2
@@ -68,7 +71,7 @@ class TrainingOptions:
     browsers: bool = False
 
     def __post_init__(self) -> None:
-        for name in ("epochs", "steps", "batch", "micro_batch", "lr", "min_trainers"):
+        for name in ("epochs", "steps", "batch", "micro_batch", "lr", "memory", "min_trainers"):
             value = getattr(self, name)
             if value is not None and not 0 < value < math.inf:
                 raise InvalidRequestError(f"{name} is {value}", expected="a positive number")

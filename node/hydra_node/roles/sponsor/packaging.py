@@ -5,6 +5,7 @@ import random
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from pathlib import Path
+from typing import NamedTuple
 
 import torch
 from torch import Tensor, nn
@@ -13,8 +14,11 @@ from hydra_node.compute.data.feeds import Feed
 from hydra_node.compute.engine.manifest import NO_SEQUENCES
 from hydra_node.compute.engine.program import SCORES, Counts, Graphs, write_program
 from hydra_node.compute.exact import tracing
+from hydra_node.compute.exact.graph import Array
 from hydra_node.compute.exact.preservation import preserved
+from hydra_node.compute.exact.weights import Frozen
 from hydra_node.errors import UnsupportedModelError
+from hydra_node.roles.sponsor.memory_plan import Budget, MemoryPlan, MemoryPlanner
 
 MAX_BUCKETS = 6  # each costs two traces, and every trainer downloads and validates their graphs
 BUCKET_STEP = 8
@@ -30,6 +34,37 @@ SIMULATED_SAMPLES = 4096
 MIN_HALVING_SAVING = 0.1
 
 
+class TracedProgram(NamedTuple):
+    """A program that has not been written yet. The fields are the arguments of `write_program`."""
+
+    feeds: Sequence[Feed]
+    micro_batch: int
+    graphs: Mapping[int, Graphs]
+    trainable: Mapping[str, Array]
+    frozen: Mapping[str, Frozen]
+    hidden: Sequence[str]
+
+    def fastest_plan(self, budget: Budget) -> MemoryPlan:
+        """Return the fastest plan that fits a budget. Raises InvalidRequestError if there is none."""
+        parameters = sum(tensor.size for tensor in self.trainable.values())
+        return MemoryPlanner(self.graphs, self.frozen).fastest(parameters, budget)
+
+    def write(self, folder: Path, plan: MemoryPlan, targets_per_sample: float = 1.0) -> Counts:
+        """Write the program into an existing folder, and return the sizes that the job's spec must state."""
+        return write_program(
+            folder,
+            feeds=self.feeds,
+            micro_batch=self.micro_batch,
+            graphs=plan.graphs,
+            trainable=self.trainable,
+            frozen=self.frozen,
+            encodings=plan.encodings,
+            cache_weights=plan.cache_weights,
+            hidden=self.hidden,
+            targets_per_sample=targets_per_sample,
+        )
+
+
 def package(
     folder: Path,
     module: nn.Module,
@@ -38,23 +73,28 @@ def package(
     *,
     micro_batch: int,
     buckets: Sequence[int] = (NO_SEQUENCES,),
-    targets_per_sample: float = 1.0,
 ) -> Counts:
-    """Trace a module's gradient and evaluation for each bucket, and write them with its weights.
+    """Write the fastest program of a module into an existing folder, whatever its memory. See `trace`."""
+    traced = trace(module, loss, feeds, micro_batch=micro_batch, buckets=buckets)
+    return traced.write(folder, traced.fastest_plan(Budget()))
 
-    The gradient is traced in the module's current mode, and the evaluation in eval mode.
+
+def trace(
+    module: nn.Module,
+    loss: tracing.Loss,
+    feeds: Sequence[Feed],
+    *,
+    micro_batch: int,
+    buckets: Sequence[int] = (NO_SEQUENCES,),
+) -> TracedProgram:
+    """Trace a module's gradient, in its current mode, and its evaluation, in eval mode, for each bucket.
 
     Args:
-        folder: An existing folder, which receives the program.
         module: The model with its initial weights. Parameters that do not require grad stay frozen.
         loss: Receives the module and a mapping from each feed's name to an int64 or float32 tensor.
         feeds: The dataset columns that `loss` reads.
         micro_batch: The batch size of every graph.
         buckets: The lengths to which sequences are padded; see `choose_buckets`.
-        targets_per_sample: The constant that divides each sample's loss.
-
-    Returns:
-        The numbers of trainable and frozen values, for the job's spec.
 
     Raises:
         UnsupportedOperatorError: The model uses an operator that exact arithmetic lacks, or branches on a value.
@@ -79,16 +119,7 @@ def package(
             evaluation = tracing.trace_forward(module, scores, batch)
         graphs[bucket] = Graphs(gradient.graph, evaluation.graph)
         frozen |= gradient.constants | evaluation.constants
-    return write_program(
-        folder,
-        feeds=feeds,
-        micro_batch=micro_batch,
-        graphs=graphs,
-        trainable=trainable,
-        frozen=frozen,
-        hidden=_hidden_weights(module),
-        targets_per_sample=targets_per_sample,
-    )
+    return TracedProgram(feeds, micro_batch, graphs, trainable, frozen, _hidden_weights(module))
 
 
 def choose_buckets(lengths: Counter[int]) -> tuple[int, ...]:

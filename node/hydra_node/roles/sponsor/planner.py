@@ -1,7 +1,8 @@
 """From a model and data to the spec of a job, in three stages: `draft`, `store` and `finalize`. All of them block."""
 
+import bisect
 import tempfile
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Callable, Mapping
 from dataclasses import replace
 from importlib.metadata import version
@@ -12,8 +13,10 @@ import msgspec
 
 from hydra_node.compute.data.samples import Samples, SampleSource
 from hydra_node.compute.engine import profiler
+from hydra_node.compute.engine.manifest import sample_bytes
 from hydra_node.compute.engine.model import FlatModel, first_gradient
 from hydra_node.compute.engine.program import Counts, load_program
+from hydra_node.compute.exact.weights import Encoding
 from hydra_node.compute.spec import UNKNOWN_DIGEST, TrainingSpec, make
 from hydra_node.datasets import sharded
 from hydra_node.ipfs.ipld.cid import Cid
@@ -23,8 +26,10 @@ from hydra_node.roles.sponsor import networks, packaging
 from hydra_node.roles.sponsor.draft import Draft, count_trainable
 from hydra_node.roles.sponsor.gradient_check import GradientCheck, check_gradient
 from hydra_node.roles.sponsor.links import Links
+from hydra_node.roles.sponsor.memory_plan import Budget
 from hydra_node.roles.sponsor.options import Note, TrainingOptions, apply_overrides
 from hydra_node.roles.sponsor.recipe import RECIPE_FILE, SmallModel
+from hydra_node.system.filesystem import folder_on_disk
 
 BROWSER_STEP_SECONDS = 2.0  # shorter steps are dominated by the round trip to a phone
 
@@ -41,6 +46,7 @@ class JobPlan(NamedTuple):
         samples_per_s: Throughput of one core of this machine.
         input_bytes: Size of the program and the dataset.
         working_bytes: Memory that computing a gradient takes, beyond the weights and the optimizer's state.
+        has_rounded_weights: Whether frozen weights had to be rounded to 8 bits to fit the memory.
     """
 
     spec: TrainingSpec
@@ -51,6 +57,7 @@ class JobPlan(NamedTuple):
     samples_per_s: float
     input_bytes: int
     working_bytes: int
+    has_rounded_weights: bool
 
 
 def draft(ipfs: IpfsClient, model: str, dataset: Cid, options: TrainingOptions, note: Note) -> Draft:
@@ -94,25 +101,21 @@ def store(
     Raises:
         UnsupportedOperatorError: The model uses an operator that exact arithmetic lacks, or branches on a value.
         UnsupportedModelError: The program would not train the model as torch does. It has not been stored.
-        InvalidRequestError: The gradient is zero or not finite.
+        InvalidRequestError: The job does not fit `options.memory`, or its gradient is zero or not finite.
         InvalidSpecError: An option is outside the limits of a spec.
     """
     share = drafted.schedule["global_batch"] / options.min_trainers
     micro_batch = options.micro_batch or _micro_batch(drafted, share)
-    with tempfile.TemporaryDirectory(prefix="hydra-") as name:
+    lengths = packaging.micro_batch_lengths(drafted.lengths, share, micro_batch)
+    buckets = packaging.choose_buckets(lengths)
+    traced = packaging.trace(drafted.module, drafted.loss, drafted.feeds, micro_batch=micro_batch, buckets=buckets)
+    plan = traced.fastest_plan(_budget(drafted, options, traced, lengths))
+    with tempfile.TemporaryDirectory(prefix="hydra-", dir=folder_on_disk()) as name:
         folder = Path(name)
         for file_name, content in drafted.files.items():
             (folder / file_name).write_bytes(content)
         (folder / RECIPE_FILE).write_bytes(msgspec.json.encode(drafted.recipe))
-        counts = packaging.package(
-            folder,
-            drafted.module,
-            drafted.loss,
-            drafted.feeds,
-            micro_batch=micro_batch,
-            buckets=packaging.choose_buckets(packaging.micro_batch_lengths(drafted.lengths, share, micro_batch)),
-            targets_per_sample=drafted.targets_per_sample,
-        )
+        counts = traced.write(folder, plan, drafted.targets_per_sample)
         spec = _first_spec(drafted, counts)
         program = load_program(spec, folder.iterdir())
         train, _ = open_samples(ipfs, program).split(spec)
@@ -120,15 +123,24 @@ def store(
         return spec.replace(program=str(ipfs.add(folder)))
 
 
+def _budget(drafted: Draft, options: TrainingOptions, traced: packaging.TracedProgram, lengths: Counter[int]) -> Budget:
+    buckets = sorted(traced.graphs)
+    frequencies = dict.fromkeys(buckets, 0)
+    for length, count in lengths.items():
+        frequencies[buckets[bisect.bisect_left(buckets, length)]] += count
+    samples = drafted.schedule["global_batch"] + traced.micro_batch
+    batch_bytes = profiler.batch_bytes(samples, sample_bytes(drafted.feeds, buckets[-1]))
+    return Budget(options.memory * 1e9, batch_bytes, frequencies if lengths else {})
+
+
 def _first_spec(drafted: Draft, counts: Counts) -> TrainingSpec:
     software = ", ".join(f"{package} {version(package)}" for package in ("hydra-node", "torch", "transformers"))
     return make(
         dataset=str(drafted.dataset),
         program=str(drafted.dataset),  # any CID will do until the program is stored
-        parameters=counts.parameters,
-        frozen=counts.frozen,
         first_gradient=UNKNOWN_DIGEST,
         provenance={**drafted.provenance, "description": _describe(drafted), "software": software},
+        **counts._asdict(),
         **drafted.schedule,
     )
 
@@ -191,6 +203,7 @@ def finalize(
         samples_per_s=speed,
         input_bytes=input_bytes(ipfs, spec),
         working_bytes=profiler.working_bytes(model.program),
+        has_rounded_weights=Encoding.INT8 in program.manifest.encodings.values(),
     )
 
 

@@ -12,6 +12,7 @@ import msgspec
 from hydra_node.compute.engine.program import Program
 from hydra_node.compute.exact import self_test
 from hydra_node.compute.exact.graph import Graph, Operator
+from hydra_node.compute.exact.weights import widen
 from hydra_node.errors import UnsupportedModelError
 
 MAX_MEMORY_BYTES = 3 << 30  # about the most that the page uses on any device
@@ -92,7 +93,8 @@ def prepare_download(program: Program) -> Download:
         return add(memoryview(gzip.compress(document, compresslevel=6, mtime=0)))
 
     frozen = {}
-    for name, tensor in program.read_frozen().items():
+    for name, weight in program.read_frozen().items():
+        tensor = widen(weight)  # the page's interpreter reads only 32 bits
         frozen[name] = _Tensor(tensor.dtype.name, add(tensor.reshape(-1).data.cast("B")))
     contents = _Contents(
         parameters=[(parameter.name, parameter.size) for parameter in program.manifest.parameters],

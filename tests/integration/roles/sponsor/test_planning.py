@@ -412,7 +412,7 @@ def test_a_model_learns_from_categories_that_contributors_added(ipfs, tmp_path):
 def test_job_too_large_for_the_machine_is_refused_from_its_spec(draft, tmp_path):
     spec = draft("bert", TEXTS, lora=2)
     with pytest.raises(profiler.InsufficientMemoryError):
-        profiler.check_memory(spec.replace(frozen=10**13), None)
+        profiler.check_memory(spec.replace(frozen_bytes=10**13), None)
     with pytest.raises(HydraError, match=r"GB free|MB of the disk"):
         disk.require_room(BlockStore(tmp_path), estimate.trainer_disk_bytes(spec, 10**18))
 

@@ -144,19 +144,45 @@ def test_rejects_a_manifest_that_does_not_match_the_graphs(change: Callable[[Any
         reload({"program.json": json.dumps(manifest).encode()})
 
 
-def test_rejects_more_frozen_values_than_the_spec_declares() -> None:
-    with pytest.raises(HydraError, match="frozen values"):
-        reload({}, frozen=119)
+@pytest.mark.parametrize("declared", [{"frozen": 119}, {"frozen_bytes": 479}])
+def test_rejects_more_frozen_weights_than_the_spec_declares(declared: dict[str, int]) -> None:
+    with pytest.raises(HydraError, match="at most"):
+        reload({}, **declared)
 
 
-@pytest.mark.parametrize("tensor", [None, np.zeros((20, 6), np.float16), np.zeros((6, 20), np.float32)])
-def test_rejects_weights_that_do_not_match_the_graphs(tensor: np.ndarray | None) -> None:
-    name = "frozen-00000.safetensors"
+@pytest.mark.parametrize("change", [{"frozen-00000.bin": None}, {"frozen-00000.bin": bytes(511)}, {"frozen-1": b"0"}])
+def test_rejects_frozen_files_of_another_size(change: dict[str, bytes | None]) -> None:
+    with pytest.raises(HydraError, match="frozen tensors take 512 bytes"):
+        reload(change, frozen_bytes=1000)
+
+
+@pytest.mark.parametrize(
+    ("change", "message"),
+    [
+        ({"shape": [6, 20]}, r"state/0\.weight"),
+        ({"dtype": "int32"}, r"state/0\.weight"),
+        ({"name": "other"}, r"state/0\.weight"),
+        ({"name": "state/1.bias"}, "also a frozen tensor"),
+        ({"name": "key"}, "also a frozen tensor"),
+        ({"dtype": "int32", "encoding": "int8"}, "cannot be stored"),
+        ({"encoding": "int8"}, "frozen tensors take"),
+    ],
+)
+def test_rejects_frozen_tensors_that_do_not_match_the_graphs(change: dict[str, Any], message: str) -> None:
+    manifest = json.loads(text_program().files["program.json"].read_bytes())
+    manifest["frozen"][0].update(change)
+    with pytest.raises(HydraError, match=message):
+        reload({"program.json": json.dumps(manifest).encode()})
+
+
+@pytest.mark.parametrize("tensor", [None, np.zeros((2, 6), np.float16), np.zeros((6, 2), np.float32)])
+def test_rejects_initial_weights_that_do_not_match_the_graphs(tensor: np.ndarray | None) -> None:
+    name = "trainable-00000.safetensors"
     tensors, _ = serialization.load(text_program().files[name].read_bytes())
-    del tensors["state/0.weight"]
+    del tensors["state/1.weight"]
     if tensor is not None:
-        tensors["state/0.weight"] = tensor
-    with pytest.raises(HydraError, match=r"state/0\.weight"):
+        tensors["state/1.weight"] = tensor
+    with pytest.raises(HydraError, match=r"state/1\.weight"):
         FlatModel.of(reload({name: bytes(serialization.save(tensors, {}))}))
 
 
@@ -195,7 +221,7 @@ def peak_bytes(work: Callable[[], object]) -> int:
 def padded_shards() -> dict[str, bytes]:
     """Return files of weights that hold large tensors which no graph reads."""
     shard = bytes(serialization.save({"unread": np.zeros(1 << 22, np.float32)}, {}))
-    return {f"{kind}-{number}.safetensors": shard for kind in ("frozen", "trainable") for number in (7, 8)}
+    return {f"trainable-{number}.safetensors": shard for number in (7, 8)}
 
 
 @pytest.mark.parametrize(

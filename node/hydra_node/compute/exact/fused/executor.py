@@ -7,46 +7,59 @@ import numpy as np
 
 from hydra_node.compute.exact.execution import Executor
 from hydra_node.compute.exact.fused import machine, planner
-from hydra_node.compute.exact.fused.instructions import REGISTERS, SCRATCH_BYTES, VECTOR_BYTES
-from hydra_node.compute.exact.fused.planner import Input, PackedWeight, Place, Total
+from hydra_node.compute.exact.fused.instructions import ENCODINGS, REGISTERS, SCRATCH_BYTES, VECTOR_BYTES
+from hydra_node.compute.exact.fused.planner import DerivedWeight, Input, PackedWeight, Place, Scales, Slot, Total
 from hydra_node.compute.exact.graph import Array, Graph
+from hydra_node.compute.exact.weights import CompactWeight, Frozen, compact_encodings, encoding_of, widen
 
 OPERATIONS_PER_THREAD = 1 << 25  # about a millisecond, below which starting a thread does not pay
 
 
 class FusedExecutor(Executor):
-    """Runs graphs in compiled code. It keeps the largest arena that it has needed, and the quantized weights."""
+    """Runs graphs in compiled code. It keeps the largest arena that it has needed, and the derived weights."""
 
-    def __init__(self, frozen: Mapping[str, Array], threads: int) -> None:
+    def __init__(self, frozen: Mapping[str, Frozen], threads: int, cache_weights: bool) -> None:
         super().__init__(frozen)
         self._threads = threads
+        self._cache_weights = cache_weights
         self._arena = _allocate(0)
-        self._packed: dict[PackedWeight, Array] = {}
+        self._derived: dict[DerivedWeight, Array] = {}
 
-    def _accumulate(self, graph: Graph, arrays: Mapping[str, Array], totals: Mapping[str, Array]) -> None:
-        plan = planner.plan(graph, self._frozen)
+    def _accumulate(self, graph: Graph, arrays: Mapping[str, Frozen], totals: Mapping[str, Array]) -> None:
+        plan = planner.plan(graph, self._frozen, compact_encodings(self._frozen), cache_weights=self._cache_weights)
         if len(self._arena) < plan.arena_bytes:
             self._arena = _allocate(0)  # frees the old one first
             self._arena = _allocate(plan.arena_bytes)
-        buffers = [self._arena, plan.literals]
-        for slot in plan.slots:
-            match slot:
-                case Input():
-                    buffers.append(arrays[slot.name])
-                case Total():
-                    buffers.append(totals[slot.name])
-                case PackedWeight():
-                    buffers.append(self._pack(slot))
+        buffers = [self._arena, plan.literals, *(self._buffer(slot, arrays, totals) for slot in plan.slots)]
         threads = min(self._threads, 1 + graph.operations // OPERATIONS_PER_THREAD)
         _run(plan.code, plan.instructions, buffers, threads)
 
-    def _pack(self, weight: PackedWeight) -> Array:
-        if weight not in self._packed:
-            packed = _allocate(planner.packed_bytes(weight.view))
-            code = planner.pack_instruction(weight.view, Place(0, 4 * weight.view.offset), Place(1, 0))
-            _run(np.array(code, np.int64), 1, [self._frozen[weight.name], packed], threads=1)
-            self._packed[weight] = packed
-        return self._packed[weight]
+    def _buffer(self, slot: Slot, arrays: Mapping[str, Frozen], totals: Mapping[str, Array]) -> Array:
+        match slot:
+            case Input():
+                return _codes_and_scales(arrays[slot.name])[0]
+            case Scales():
+                return _codes_and_scales(arrays[slot.name])[1]
+            case Total():
+                return totals[slot.name]
+        if slot not in self._derived:
+            weight = self._frozen[slot.name]
+            self._derived[slot] = _pack(slot, weight) if isinstance(slot, PackedWeight) else widen(weight)
+        return self._derived[slot]
+
+
+def _codes_and_scales(weight: Frozen) -> tuple[Array, Array]:
+    if isinstance(weight, CompactWeight):
+        return weight.codes, weight.scales
+    return weight, weight  # it has no scales, so nothing reads the second
+
+
+def _pack(slot: PackedWeight, weight: Frozen) -> Array:
+    packed = _allocate(slot.nbytes)
+    storage = (ENCODINGS.index(encoding_of(weight)), 1)
+    code = planner.pack_instruction(slot.view, Place(0, 4 * slot.view.offset), Place(2, 0), storage)
+    _run(np.array(code, np.int64), 1, [*_codes_and_scales(weight), packed], threads=1)
+    return packed
 
 
 def _allocate(size: int) -> Array:

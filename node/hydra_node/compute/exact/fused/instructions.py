@@ -3,12 +3,16 @@
 A plan is an array of int64 words. Each instruction is `[length, kind, units, grain, *arguments]`. Its work consists of
 independent units, of which a thread claims `grain` at a time. A place in memory takes two words: a slot, which is an
 index into the addresses of one run, and an offset in bytes. Strides count elements.
+
+PACK and GATHER can also read a compact weight. Their place then has the slot of its codes, and the offset that the
+element would have in float32. Two further words, its `storage`, are an index into ENCODINGS and the slot of its scales.
 """
 
 import enum
 
 from hydra_node.compute.exact.constants import BLOCK
 from hydra_node.compute.exact.graph import ELEMENTWISE, DType, Operator
+from hydra_node.compute.exact.weights import Encoding
 
 HEADER = 4
 LANES = 16
@@ -39,15 +43,15 @@ class Instruction(enum.IntEnum):
     MAP = 0
     """`size, *steps`. A unit runs all steps on one chunk."""
     PACK = 1
-    """`matrix, place`. A unit quantizes one block of one panel."""
+    """`matrix, place, storage`. A unit quantizes one block of one panel."""
     MATMUL = 2
-    """`left place, right place, result place, rows, columns, depth, band`. A unit multiplies two panels."""
+    """`left place, right place, result place, rows, columns, depth, band, row stride`. A unit multiplies two panels."""
     REDUCE = 3
     """`matrix, place, opcode, panels`. A unit reduces that many panels."""
     GATHER = 4
-    """`rows place, 2 strides, index place, stride, result place, count, length, width`. A unit copies one row."""
+    """`rows place, 2 strides, index place, stride, result place, count, length, width, storage`. A unit is one row."""
     SCATTER_ADD = 5
-    """The arguments of GATHER, then `is_float, share`. A unit computes `share` rows of the result."""
+    """Those of GATHER, with `is_float, share` in place of the storage. A unit computes `share` result rows."""
 
 
 class MapStep(enum.IntEnum):
@@ -68,3 +72,8 @@ OPERATIONS: list[tuple[Operator, DType]] = [
 """The operator and the type of its last operand, for each opcode."""
 CANONICALIZE = len(OPERATIONS)
 """The opcode that gives every NaN the same bits."""
+
+ENCODINGS = list(Encoding)
+"""The encoding for each value of the first word of a `storage`."""
+PLAIN = ENCODINGS.index(Encoding.FLOAT32)
+"""That word for elements of 32 bits, of either type."""

@@ -13,17 +13,21 @@ import numpy as np
 from hydra_node.compute.exact import constants as c
 from hydra_node.compute.exact.fused.instructions import (
     CANONICALIZE,
+    ENCODINGS,
     LANES,
     OPERATIONS,
     PACKED_BLOCK_BYTES,
+    PLAIN,
     VECTOR_BYTES,
 )
 from hydra_node.compute.exact.fused.simd import (
+    BYTES,
     DOUBLES,
     FLOATS,
     FOUR_INTS,
     INTS,
     LONGS,
+    SHORTS,
     Operand,
     Register,
     Variable,
@@ -34,10 +38,13 @@ from hydra_node.compute.exact.fused.simd import (
     switch,
 )
 from hydra_node.compute.exact.graph import ELEMENTWISE, DType, Operator
+from hydra_node.compute.exact.weights import SCALE_BLOCK, Encoding
 
 _TYPES = {DType.FLOAT: FLOATS, DType.INT: INTS}
 _INFINITY_BITS = 0x7F800000
 _ROUNDER = 1.5 * (1 << 23)  # adding it rounds a small float to an integer, which the low bits of the sum then hold
+_COMPACT = [index for index in range(len(ENCODINGS)) if index != PLAIN]
+_SCALE_SHIFT = int(math.log2(SCALE_BLOCK))
 _TILE_ROWS = 4  # their sums fill half of the registers of AVX2
 
 
@@ -183,6 +190,58 @@ def fill_vectors(target: Register, source: Register, count: Register) -> None:
     repeated = source.load_repeated(INTS)
     with loop(count) as index:
         (target + index * VECTOR_BYTES).store(repeated)
+
+
+def _from_float16(codes: Register) -> Register:
+    """Convert with integer operations, because not every processor has an instruction for it."""
+    magnitude = codes & 0x7FFF
+    # In float32's positions, the exponent is 112 too small. The multiplication also normalizes a subnormal number.
+    finite = ((magnitude << 13).convert("bitcast", FLOATS) * 2.0**112).convert("bitcast", INTS)
+    bits = (magnitude >= 0x7C00).select((magnitude << 13) | _INFINITY_BITS, finite)
+    return (bits | ((codes & 0x8000) << 16)).convert("bitcast", FLOATS)
+
+
+def _widen(encoding: Encoding, codes: Register, scales: Register, first: Register, lanes: int) -> Register:
+    """Return the elements of a compact weight from `first` on. With one lane, nothing after that element is read."""
+    is_int8 = encoding is Encoding.INT8
+    vector, extension = (BYTES, "sext") if is_int8 else (SHORTS, "zext")
+    address = codes + first * encoding.code_type.itemsize
+    if lanes == LANES:
+        numbers = address.load(vector).convert(extension, INTS)
+    else:
+        numbers = address.load(vector.element).convert(extension, INTS.element).broadcast()
+    if encoding is Encoding.BFLOAT16:
+        return (numbers << 16).convert("bitcast", FLOATS)
+    if encoding is Encoding.FLOAT16:
+        return _from_float16(numbers)
+    # The lanes may reach into the next block, which has another scale.
+    first_scale = (scales + (first >> _SCALE_SHIFT) * 4).load_repeated(FLOATS)
+    last_scale = (scales + ((first + (lanes - 1)) >> _SCALE_SHIFT) * 4).load_repeated(FLOATS)
+    positions = (first & (SCALE_BLOCK - 1)).broadcast() + first.constant(list(range(LANES)), INTS)
+    return numbers.convert("sitofp", FLOATS) * (positions < SCALE_BLOCK).select(first_scale, last_scale)
+
+
+@kernel
+def widen_vectors(
+    target: Register,
+    encoding: Register,
+    codes: Register,
+    scales: Register,
+    first: Register,
+    step: Register,
+    count: Register,
+) -> None:
+    """Write `count` vectors of a compact weight as float32. They start at the element `first`, and lie `step` apart."""
+    for case in switch(encoding, _COMPACT):
+        with loop(count) as index:
+            (target + index * VECTOR_BYTES).store(_widen(ENCODINGS[case], codes, scales, first + index * step, LANES))
+
+
+@kernel
+def widen_element(target: Register, encoding: Register, codes: Register, scales: Register, element: Register) -> None:
+    """Write one element of a compact weight as float32."""
+    for case in switch(encoding, _COMPACT):
+        target.store(_widen(ENCODINGS[case], codes, scales, element, lanes=1).first_lane())
 
 
 @kernel

@@ -21,6 +21,7 @@ from hydra_node.compute.exact.fused.instructions import (
     LANES,
     NOWHERE,
     PACKED_BLOCK_BYTES,
+    PLAIN,
     REGISTER_BYTES,
     VECTOR_BYTES,
     Instruction,
@@ -139,14 +140,37 @@ def _map(words: Words, slots: Words, unit: int, scratch: int, registers: Words) 
 
 
 @_compiled
-def _stage(stage: int, matrix: Words, slots: Words, batch: int, panel: int, block: int) -> int:
+def _widen(target: int, encoding: int, codes: int, scales: int, first: int, stride: int, count: int) -> None:
+    """Like `_copy`, from a compact weight to a contiguous buffer."""
+    done = 0
+    if stride == 1:
+        kernels.widen_vectors(target, encoding, codes, scales, first, LANES, count // LANES)
+        done = count // LANES * LANES
+    for index in range(done, count):
+        kernels.widen_element(target + 4 * index, encoding, codes, scales, first + index * stride)
+
+
+@_compiled
+def _stage(stage: int, matrix: Words, slots: Words, batch: int, panel: int, block: int, encoding: int) -> int:
     """Copy a block of a panel into a stage, and return the number of its columns."""
     rows = min(LANES, matrix[3] - panel * LANES)
     columns = min(BLOCK, matrix[4] - block * BLOCK)
     batch_stride, row_stride, stride = matrix[5], matrix[6], matrix[7]
-    source = _place(matrix, 0, slots) + 4 * (batch * batch_stride + panel * LANES * row_stride + block * BLOCK * stride)
+    first = matrix[1] // 4 + batch * batch_stride + panel * LANES * row_stride + block * BLOCK * stride
+    source = slots[matrix[0]] + 4 * first
+    is_column_major = row_stride == 1 and rows == LANES
+    if encoding != PLAIN:
+        codes, scales = slots[matrix[0]], slots[matrix[11]]
+        if is_column_major:
+            kernels.widen_vectors(stage, encoding, codes, scales, first, stride, columns)
+            return int(columns)
+        # Widen the rows into the scratch space after the stage, and go on as if they had been float32.
+        source = stage + 2 * BLOCK * VECTOR_BYTES
+        for row in range(rows):
+            _widen(source + 4 * row * BLOCK, encoding, codes, scales, first + row * row_stride, stride, columns)
+        row_stride, stride = BLOCK, 1
     done = 0
-    if row_stride == 1 and rows == LANES:
+    if is_column_major:
         kernels.copy_vectors(stage, source, 4 * stride, columns)
         done = columns
     elif stride == 1:
@@ -174,7 +198,7 @@ def _pack(words: Words, slots: Words, unit: int, scratch: int) -> None:
         block, panel = divmod(rest, panels)
     else:
         panel, block = divmod(rest, blocks)
-    columns = _stage(scratch, words, slots, batch, panel, block)
+    columns = _stage(scratch, words, slots, batch, panel, block, words[10])
     for lane in range(LANES):
         ints_at(scratch)[columns * LANES + lane] = 0  # completes the last pair of an odd number of columns
     packed = _place(words, 8, slots) + (batch * panels + panel) * _panel_bytes(depth) + block * PACKED_BLOCK_BYTES
@@ -183,7 +207,7 @@ def _pack(words: Words, slots: Words, unit: int, scratch: int) -> None:
 
 @_compiled
 def _matmul(words: Words, slots: Words, unit: int, scratch: int) -> None:
-    rows, columns, depth, band = words[6], words[7], words[8], words[9]
+    rows, columns, depth, band, row_stride = words[6], words[7], words[8], words[9], words[10]
     left_panels, right_panels = _count(rows, LANES), _count(columns, LANES)
     batch, rest = divmod(unit, left_panels * right_panels)
     # A band of left panels stays in the second-level cache while all right panels pass by.
@@ -195,9 +219,9 @@ def _matmul(words: Words, slots: Words, unit: int, scratch: int) -> None:
     height = min(LANES, rows - left_panel * LANES)
     width = min(LANES, columns - right_panel * LANES)
     kernels.multiply_panels(scratch, left, right, height, _count(depth, 2))
-    corner = _place(words, 4, slots) + 4 * ((batch * rows + left_panel * LANES) * columns + right_panel * LANES)
+    corner = _place(words, 4, slots) + 4 * ((batch * rows + left_panel * LANES) * row_stride + right_panel * LANES)
     for row in range(height):
-        target, source = corner + 4 * row * columns, scratch + row * VECTOR_BYTES
+        target, source = corner + 4 * row * row_stride, scratch + row * VECTOR_BYTES
         if width == LANES:
             kernels.copy_vectors(target, source, 0, 1)
         else:
@@ -215,7 +239,7 @@ def _reduce(words: Words, slots: Words, unit: int, scratch: int) -> None:
     for block in range(_count(depth, BLOCK)):
         for index in range(count):
             total = totals + 2 * index * VECTOR_BYTES
-            columns = _stage(scratch, words, slots, batch, first + index, block)
+            columns = _stage(scratch, words, slots, batch, first + index, block, PLAIN)
             kernels.fold(opcode, total + min(block, 1) * VECTOR_BYTES, scratch, columns)
             if block:
                 kernels.fold(opcode, total, total, 2)
@@ -230,11 +254,14 @@ def _gather(words: Words, slots: Words, unit: int, scratch: int) -> None:
     row_stride, stride, index_stride, length, width = words[2], words[3], words[6], words[10], words[11]
     row = ints_at(_place(words, 4, slots))[unit * index_stride]
     target = _place(words, 7, slots) + 4 * unit * width
-    if 0 <= row < length:
-        _copy(target, 1, _place(words, 0, slots) + 4 * row * row_stride, stride, width)
-    else:
+    encoding = words[12]
+    if not 0 <= row < length:
         ints_at(scratch)[0] = 0
         _copy(target, 1, scratch, 0, width)
+    elif encoding == PLAIN:
+        _copy(target, 1, _place(words, 0, slots) + 4 * row * row_stride, stride, width)
+    else:
+        _widen(target, encoding, slots[words[0]], slots[words[13]], words[1] // 4 + row * row_stride, stride, width)
 
 
 @_compiled
@@ -278,7 +305,8 @@ def _work(kind: int, words: Words, slots: Words, unit: int, scratch: int, regist
 def _entry_point() -> Callable[[Words, Words, Words, int, Words], None]:
     # Numba renews its cache when this file or a captured value changes, but not when the kernels do.
     folder = Path(__file__).parent
-    sources = [*sorted(folder.glob("*.py")), folder.parent / "constants.py", folder.parent / "graph.py"]
+    definitions = [folder.parent / name for name in ("constants.py", "graph.py", "weights.py")]
+    sources = [*sorted(folder.glob("*.py")), *definitions]
     version = blake3(b"".join(source.read_bytes() for source in sources)).hexdigest()
 
     def run(code: Words, slots: Words, counters: Words, scratch: int, registers: Words) -> None:

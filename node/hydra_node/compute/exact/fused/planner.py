@@ -3,12 +3,15 @@
 Three things make the result faster than running node by node. Chains of elementwise nodes become one instruction, whose
 intermediate results never leave the cache. An operand of several matrix products is quantized once, and a frozen weight
 once for all runs. And all other results share one arena, so that a run allocates nothing.
+
+Where memory is short, frozen weights are not kept in quantized form. Each product then quantizes its weight again, a
+strip of rows at a time, straight from the 16 or 8 bits in which it is stored.
 """
 
 import math
 import weakref
 from collections import Counter, defaultdict
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
 from typing import NamedTuple
 
@@ -20,11 +23,14 @@ from hydra_node.compute.exact.fused import instructions
 from hydra_node.compute.exact.fused.arena import Arena
 from hydra_node.compute.exact.fused.instructions import ARENA, CHUNK, LANES, LITERALS, NOWHERE, Instruction, MapStep
 from hydra_node.compute.exact.graph import ELEMENTWISE, Array, DType, Graph, Node, Operator, View, contiguous_strides
+from hydra_node.compute.exact.weights import Encoding
 
 _OPCODES = {operation: opcode for opcode, operation in enumerate(instructions.OPERATIONS)}
 _ELEMENTS_PER_CLAIM = 1 << 14  # some microseconds of work, against which claiming it costs little
 _PRODUCTS_PER_ELEMENT = 32
 _BAND_BYTES = 1 << 18
+_STRIP_BYTES = 1 << 22  # stays in the last-level cache between its quantization and its product
+_MIN_STRIP_PANELS = 16  # a narrower strip of a transposed weight would use only part of each cache line
 _COLUMN_PANELS = 8  # reduced together when their rows are adjacent in memory
 _MAX_SCATTER_SHARES = 8
 
@@ -36,27 +42,52 @@ class Place(NamedTuple):
     offset: int
 
 
-class Input(NamedTuple):
-    """The slot of an array that the graph reads."""
+@dataclass(frozen=True)
+class Input:
+    """The slot of an array that the graph reads, or of the codes of a compact weight."""
 
     name: str
 
 
-class Total(NamedTuple):
+@dataclass(frozen=True)
+class Scales:
+    """The slot of the scales of a compact weight."""
+
+    name: str
+
+
+@dataclass(frozen=True)
+class Total:
     """The slot of the array to which an output is added."""
 
     name: str
     dtype: DType
 
 
-class PackedWeight(NamedTuple):
+@dataclass(frozen=True)
+class PackedWeight:
     """The slot of a frozen input in quantized form. The node of `view` is 0, so that graphs can share it."""
 
     name: str
     view: View
 
+    @property
+    def nbytes(self) -> int:
+        """The size of the slot."""
+        return packed_bytes(self.view)
 
-Slot = Input | Total | PackedWeight
+
+@dataclass(frozen=True)
+class WidenedWeight:
+    """The slot of a compact weight as float32, for the rare one that is read by more than products and lookups."""
+
+    name: str
+    nbytes: int
+
+
+DerivedWeight = PackedWeight | WidenedWeight
+"""A slot that an executor fills once, and keeps for all runs."""
+Slot = Input | Scales | Total | DerivedWeight
 
 
 @dataclass(frozen=True)
@@ -78,16 +109,31 @@ class ExecutionPlan:
     arena_bytes: int
 
 
-_plans: weakref.WeakKeyDictionary[Graph, dict[frozenset[str], ExecutionPlan]] = weakref.WeakKeyDictionary()
+class _Weights(NamedTuple):
+    """All that a plan depends on besides its graph: the encoding of each frozen input, and whether they are cached."""
+
+    encodings: frozenset[tuple[str, Encoding]]
+    are_cached: bool
 
 
-def plan(graph: Graph, frozen_names: Collection[str]) -> ExecutionPlan:
-    """Return the plan of a graph whose inputs `frozen_names` never change. It is cached while the graph exists."""
-    frozen = frozenset(name for name in graph.inputs if name in frozen_names)
+_plans: weakref.WeakKeyDictionary[Graph, dict[_Weights, ExecutionPlan]] = weakref.WeakKeyDictionary()
+
+
+def plan(
+    graph: Graph,
+    frozen_names: Collection[str],
+    encodings: Mapping[str, Encoding] | None = None,
+    *,
+    cache_weights: bool = True,
+) -> ExecutionPlan:
+    """Return the plan of a graph, which is cached while the graph exists. See `execution.memory_bytes`."""
+    encodings = encodings or {}
+    frozen = {name: encodings.get(name, Encoding.FLOAT32) for name in graph.inputs if name in frozen_names}
+    key = _Weights(frozenset(frozen.items()), cache_weights)
     known = _plans.setdefault(graph, {})
-    if frozen not in known:
-        known[frozen] = _Planner(graph, frozen).plan()
-    return known[frozen]
+    if key not in known:
+        known[key] = _Planner(graph, frozen, cache_weights).plan()
+    return known[key]
 
 
 def packed_bytes(matrix: View) -> int:
@@ -96,11 +142,13 @@ def packed_bytes(matrix: View) -> int:
     return batch * _count(rows, LANES) * instructions.VECTOR_BYTES * (_count(depth, BLOCK) + _count(depth, 2))
 
 
-def pack_instruction(matrix: View, source: Place, target: Place) -> list[int]:
+def pack_instruction(
+    matrix: View, source: Place, target: Place, storage: Sequence[int] = (instructions.PLAIN, NOWHERE)
+) -> list[int]:
     """Return the instruction that quantizes a matrix whose first element is at `source`."""
     batch, rows, depth = matrix.shape
     units = batch * _count(rows, LANES) * _count(depth, BLOCK)
-    arguments = [*source, *matrix.shape, *matrix.strides, *target]
+    arguments = [*source, *matrix.shape, *matrix.strides, *target, *storage]
     return _instruction(Instruction.PACK, units, LANES * min(depth, BLOCK), arguments)
 
 
@@ -147,13 +195,37 @@ def _fuse(graph: Graph) -> dict[int, list[int]]:
     return dict(sorted(groups.items()))
 
 
+def read_as_float32(graph: Graph) -> set[int]:
+    """Return the nodes that are read by anything but a product or a lookup, which alone can read compact weights."""
+    nodes = {view.node for view in graph.outputs.values()}
+    for node in graph.nodes:
+        if node.operator not in (Operator.MATMUL, Operator.GATHER):
+            nodes.update(view.node for view in node.operands)
+    return nodes
+
+
+def _strips(matrix: View) -> list[tuple[int, View]]:
+    """Cut a matrix (batch, rows, depth) into strips of whole panels, and return each with its first row."""
+    batch, rows, depth = matrix.shape
+    panel_bytes = packed_bytes(replace(matrix, shape=(batch, LANES, depth)))
+    height = LANES * max(_MIN_STRIP_PANELS, _STRIP_BYTES // panel_bytes)
+    strips = []
+    for first in range(0, rows, height):
+        shape = (batch, min(height, rows - first), depth)
+        strips.append((first, replace(matrix, shape=shape, offset=matrix.offset + first * matrix.strides[1])))
+    return strips
+
+
 class _Planner:
     """Emits the instructions of one graph in order, and frees each result after its last reader."""
 
-    def __init__(self, graph: Graph, frozen: frozenset[str]) -> None:
+    def __init__(self, graph: Graph, frozen: Mapping[str, Encoding], cache_weights: bool) -> None:
         self._graph = graph
         self._nodes = graph.nodes
         self._frozen = frozen
+        self._cache_weights = cache_weights
+        self._read_as_float32: set[int] = set()
+        self._storages: dict[int, list[int]] = {}  # by node, for the compact weights that are read as they are
         self._code: list[int] = []
         self._instructions = 0
         self._literals: list[int] = []
@@ -164,6 +236,7 @@ class _Planner:
         self._reads = Counter[int | View]()
 
     def plan(self) -> ExecutionPlan:
+        self._read_as_float32 = read_as_float32(self._graph)
         outputs = defaultdict(list)
         for name, view in self._graph.outputs.items():
             outputs[view.node].append(name)
@@ -199,6 +272,22 @@ class _Planner:
         slot, offset = self._places[view.node]
         return Place(slot, offset + 4 * view.offset)
 
+    def _input(self, index: int) -> Place:
+        node = self._nodes[index]
+        encoding = self._frozen.get(node.name, Encoding.FLOAT32)
+        if encoding is not Encoding.FLOAT32:
+            if index in self._read_as_float32:
+                return self._slot(WidenedWeight(node.name, 4 * node.size))
+            self._storages[index] = [instructions.ENCODINGS.index(encoding), self._slot(Scales(node.name)).slot]
+        return self._slot(Input(node.name))
+
+    def _storage(self, view: View) -> list[int]:
+        return self._storages.get(view.node, [instructions.PLAIN, NOWHERE])
+
+    def _is_frozen(self, view: View) -> bool:
+        source = self._nodes[view.node]
+        return source.operator is Operator.INPUT and source.name in self._frozen
+
     def _emit(self, instruction: Sequence[int]) -> None:
         self._code += instruction
         self._instructions += 1
@@ -210,7 +299,7 @@ class _Planner:
         node = self._nodes[index]
         match node.operator:
             case Operator.INPUT:
-                self._places[index] = self._slot(Input(node.name))
+                self._places[index] = self._input(index)
             case Operator.CONSTANT:
                 self._places[index] = Place(LITERALS, 4 * len(self._literals))
                 self._literals.append(node.value)
@@ -281,26 +370,44 @@ class _Planner:
 
     def _packed(self, matrix: View) -> Place:
         if matrix not in self._places:
-            source = self._nodes[matrix.node]
-            if source.operator is Operator.INPUT and source.name in self._frozen:
-                self._places[matrix] = self._slot(PackedWeight(source.name, replace(matrix, node=0)))
+            if self._cache_weights and self._is_frozen(matrix):
+                weight = PackedWeight(self._nodes[matrix.node].name, replace(matrix, node=0))
+                self._places[matrix] = self._slot(weight)
             else:
-                self._emit(pack_instruction(matrix, self._start(matrix), self._allocate(matrix, packed_bytes(matrix))))
+                self._emit_pack(matrix, self._allocate(matrix, packed_bytes(matrix)))
             self._release(matrix.node)
         return self._places[matrix]
+
+    def _emit_pack(self, matrix: View, target: Place) -> None:
+        self._emit(pack_instruction(matrix, self._start(matrix), target, self._storage(matrix)))
 
     def _emit_matmul(self, index: int) -> None:
         node = self._nodes[index]
         left, right = node.operands
-        batch, rows, columns = node.shape
-        depth = left.shape[2]
-        places = [*self._packed(left), *self._packed(right), *self._allocate(index, 4 * node.size)]
+        packed_left = self._packed(left)
+        if self._cache_weights or not self._is_frozen(right):
+            packed_right = self._packed(right)
+            self._emit_product(node, packed_left, packed_right, self._allocate(index, 4 * node.size), node.shape[2])
+        else:
+            result = self._allocate(index, 4 * node.size)
+            for first, strip in _strips(right):
+                packed_strip = Place(ARENA, self._arena.allocate(packed_bytes(strip)))
+                self._emit_pack(strip, packed_strip)
+                first_column = Place(ARENA, result.offset + 4 * first)
+                self._emit_product(node, packed_left, packed_strip, first_column, strip.shape[1])
+                self._arena.free(packed_strip.offset)
+        self._release(left)
+        self._release(right)
+
+    def _emit_product(self, node: Node, left: Place, right: Place, result: Place, columns: int) -> None:
+        """Emit `columns` adjacent columns of a product, from packed operands."""
+        batch, rows, row_stride = node.shape
+        depth = node.operands[0].shape[2]
         band = max(2, _BAND_BYTES // (2 * LANES * depth))
         units = batch * _count(rows, LANES) * _count(columns, LANES)
         elements = LANES * LANES * _count(depth, _PRODUCTS_PER_ELEMENT)
-        self._emit(_instruction(Instruction.MATMUL, units, _count(elements, 4), [*places, rows, columns, depth, band]))
-        self._release(left)
-        self._release(right)
+        arguments = [*left, *right, *result, rows, columns, depth, band, row_stride]
+        self._emit(_instruction(Instruction.MATMUL, units, _count(elements, 4), arguments))
 
     def _emit_reduction(self, node: Node, result: Place) -> None:
         (matrix,) = node.operands
@@ -317,7 +424,8 @@ class _Planner:
         count, width = index.size, rows.shape[1]
         arguments = [*self._start(rows), *rows.strides, *self._start(index), *index.strides, *result, count]
         if node.operator is Operator.GATHER:
-            self._emit(_instruction(Instruction.GATHER, count, width + LANES, [*arguments, rows.shape[0], width]))
+            arguments += [rows.shape[0], width, *self._storage(rows)]
+            self._emit(_instruction(Instruction.GATHER, count, width + LANES, arguments))
             return
         # Each unit scans the whole index, which only pays off for wide rows.
         length = node.shape[0]

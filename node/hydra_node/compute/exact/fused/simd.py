@@ -27,6 +27,8 @@ FLOATS = ir.VectorType(ir.FloatType(), LANES)
 DOUBLES = ir.VectorType(ir.DoubleType(), LANES)
 INTS = ir.VectorType(_INT32, LANES)
 LONGS = ir.VectorType(_INT64, LANES)
+SHORTS = ir.VectorType(ir.IntType(16), LANES)
+BYTES = ir.VectorType(ir.IntType(8), LANES)
 FOUR_INTS = ir.VectorType(_INT32, 4)
 
 # x86 has an instruction for `dot_pairs`: its feature, its name in LLVM, and its lanes.
@@ -143,7 +145,7 @@ class Register:
     def load(self, of: Any) -> Register:
         """Read from this address."""
         pointer = self.builder.inttoptr(self.value, of.as_pointer())
-        return Register(self.builder, self.builder.load(pointer, align=4, typ=of))
+        return Register(self.builder, self.builder.load(pointer, align=1, typ=of))
 
     def store(self, content: Register) -> None:
         """Write to this address."""
@@ -158,6 +160,10 @@ class Register:
     def load_repeated(self, of: Any) -> Register:
         """Read one element from this address into every lane."""
         return self.load(_INT32).broadcast().convert("bitcast", of)
+
+    def first_lane(self) -> Register:
+        """Return the first element of this vector."""
+        return self._emit("extract_element", self.value, _INT32(0))
 
     def _call(self, name: str, result: Any, *operands: Any) -> Register:
         signature = ir.FunctionType(result, [operand.type for operand in operands])

@@ -19,6 +19,7 @@ from hydra_node.roles.sponsor.splitting import fingerprint
 from hydra_node.roles.sponsor.tasks.base import Batch
 from hydra_node.roles.sponsor.tasks.chat import PLAIN_CHAT_TEMPLATE, PROBE, Conversation, MaskedTokens, response_indices
 from hydra_node.roles.sponsor.tasks.text import TextPreprocessor, text_inputs, token_label_feed
+from hydra_node.roles.sponsor.tasks.vocabulary import next_token_loss
 
 
 class LanguageModeling(TextPreprocessor):
@@ -79,9 +80,8 @@ class LanguageModeling(TextPreprocessor):
     @staticmethod
     def loss(model: Any, batch: Batch) -> dict[str, Tensor]:
         """Return each sample's loss of predicting `label[i + 1]` from `input[: i + 1]`, summed over its targets."""
-        logits = model(**text_inputs(model, batch), use_cache=False).logits
         next_tokens = functional.pad(batch["label"][:, 1:], (0, 1), value=IGNORE_INDEX)
-        return token_loss(logits, next_tokens)
+        return next_token_loss(model, text_inputs(model, batch)["input_ids"], next_tokens)
 
     def _stop_at_end_of_turn(self) -> None:
         """Make generation stop at the token that ends a response. In base models, that is often not the EOS token."""

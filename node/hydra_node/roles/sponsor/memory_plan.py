@@ -1,0 +1,168 @@
+"""Choose the fastest way to run a program within the memory of the smallest machine that should train it.
+
+Three things save memory, each at a price:
+
+1. Not caching the quantized form of frozen weights costs time in every micro-batch.
+2. Recomputing activations costs up to one more forward pass, in those buckets that need it.
+3. Storing frozen weights in 8 bits costs precision, so it comes last. The other two change no bit of a result.
+"""
+
+import math
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass, field
+from typing import NamedTuple
+
+from hydra_node.chain.contracts.ceilings import MEMORY_SHARE, USABLE_SHARE
+from hydra_node.compute.engine import frozen as frozen_files
+from hydra_node.compute.engine.profiler import LOCAL_VECTORS, VECTORS, executor_bytes, vector_bytes
+from hydra_node.compute.engine.program import Graphs
+from hydra_node.compute.exact.fused import planner
+from hydra_node.compute.exact.graph import Graph, Operator
+from hydra_node.compute.exact.recomputation import with_recomputation
+from hydra_node.compute.exact.weights import CompactWeight, Encoding, Frozen, lossless_encoding
+from hydra_node.roles.sponsor.options import InvalidRequestError
+
+MIN_COMPACT_SIZE = 1 << 12  # smaller matrices would save next to nothing
+QUANTIZING_OPERATIONS = 32  # multiply-adds that take as long as quantizing one weight
+JOB_SHARE = MEMORY_SHARE * USABLE_SHARE
+"""Of a machine's nominal memory, what a job may use. It is the share from which a deployment's ceiling follows."""
+
+
+@dataclass(frozen=True)
+class Budget:
+    """What a program has to fit in.
+
+    Attributes:
+        machine_bytes: The nominal memory of the smallest machine, of which a job may use JOB_SHARE.
+        batch_bytes: What the samples of one step take of that.
+        frequencies: How often each bucket is used, in any unit. Default: equally often.
+    """
+
+    machine_bytes: float = math.inf
+    batch_bytes: int = 0
+    frequencies: Mapping[int, float] = field(default_factory=dict)
+
+
+class MemoryPlan(NamedTuple):
+    """One way to store and run a program.
+
+    Attributes:
+        graphs: The graphs of each bucket.
+        recomputed: The buckets whose gradient graphs recompute their activations.
+        encodings: How each frozen tensor is stored.
+        cache_weights: As in the manifest.
+        nbytes: The memory of the frozen tensors, the graphs and their executor.
+    """
+
+    graphs: Mapping[int, Graphs]
+    recomputed: frozenset[int]
+    encodings: Mapping[str, Encoding]
+    cache_weights: bool
+    nbytes: int
+
+
+class MemoryPlanner:
+    """Compares the ways to run a program, without touching any activation.
+
+    Args:
+        graphs: The traced graphs of each bucket.
+        frozen: The frozen weights and the graphs' constants, by input name.
+    """
+
+    def __init__(self, graphs: Mapping[int, Graphs], frozen: Mapping[str, Frozen]) -> None:
+        self._graphs = graphs
+        self._frozen = frozen
+        self._recomputing: dict[int, Graphs] = {}
+
+    def fastest(self, parameters: int, budget: Budget) -> MemoryPlan:
+        """Return the fastest of the most precise plans that fit, for a model with that many trainable `parameters`.
+
+        Raises:
+            InvalidRequestError: No plan fits.
+        """
+        fixed_bytes = vector_bytes(parameters) + budget.batch_bytes
+        available = JOB_SHARE * budget.machine_bytes - fixed_bytes
+        # Whether the job takes local steps is decided later. Leave room for them, but never at the cost of precision.
+        comfortable = available - (vector_bytes(parameters, VECTORS + LOCAL_VECTORS) - vector_bytes(parameters))
+        for lossless in (True, False):
+            encodings = self._encodings(lossless)
+            fitting = list(self._fitting(encodings, comfortable))
+            if fitting:
+                return min(fitting, key=lambda plan: self._operations(plan, budget.frequencies))
+            smallest = self._smallest(encodings)
+            if smallest.nbytes <= available:
+                return smallest
+        needed = math.ceil((fixed_bytes + smallest.nbytes) / JOB_SHARE / 1e9)
+        raise InvalidRequestError(
+            f"the job does not fit a machine with {budget.machine_bytes / 1e9:g} GB of memory",
+            expected=f"{needed} GB, of which it would use {(fixed_bytes + smallest.nbytes) / 1e9:.1f}",
+            remedy=f"pass --memory {needed}, which excludes smaller machines; or use --lora, a smaller --max-length "
+            "or --micro-batch, or a smaller model",
+        )
+
+    def smallest(self, *, lossless: bool) -> MemoryPlan:
+        """Return the plan that takes the least memory, either without changing a weight or with weights of 8 bits."""
+        return self._smallest(self._encodings(lossless))
+
+    def _smallest(self, encodings: Mapping[str, Encoding]) -> MemoryPlan:
+        *_, last = self._plans(encodings, cache_weights=False)
+        return last
+
+    def _encodings(self, lossless: bool) -> dict[str, Encoding]:
+        encodings = dict.fromkeys(self._frozen, Encoding.FLOAT32)
+        # An executor would keep a float32 copy of a weight that anything but products and lookups read.
+        widened = set()
+        for graph in (graph for pair in self._graphs.values() for graph in pair):
+            widened |= {graph.nodes[index].name for index in planner.read_as_float32(graph)}
+        for name, weight in self._frozen.items():
+            is_float = isinstance(weight, CompactWeight) or weight.dtype.kind == "f"
+            is_matrix = is_float and len(weight.shape) >= 2 and weight.size >= MIN_COMPACT_SIZE
+            if is_matrix and name.startswith("state/") and name not in widened:
+                encodings[name] = lossless_encoding(weight) if lossless else Encoding.INT8
+        return encodings
+
+    def _fitting(self, encodings: Mapping[str, Encoding], available: float) -> Iterator[MemoryPlan]:
+        """Yield the plans that fit with the least recomputation, with and without cached weights."""
+        for cache_weights in (True, False):
+            plan = next((each for each in self._plans(encodings, cache_weights) if each.nbytes <= available), None)
+            if plan is not None:
+                yield plan
+                if not plan.recomputed:
+                    return  # nothing that follows is faster
+
+    def _plans(self, encodings: Mapping[str, Encoding], cache_weights: bool) -> Iterator[MemoryPlan]:
+        """Yield ever smaller plans, in which ever more buckets recompute, from the one that takes the most memory."""
+
+        def memory(graphs: Mapping[int, Graphs]) -> int:
+            return executor_bytes([graph for pair in graphs.values() for graph in pair], encodings, cache_weights)
+
+        stored_bytes = frozen_files.stream_bytes(frozen_files.describe(self._frozen, encodings))
+        plan = MemoryPlan(self._graphs, frozenset(), encodings, cache_weights, stored_bytes + memory(self._graphs))
+        yield plan
+        graphs = dict(self._graphs)
+        recomputed: frozenset[int] = frozenset()
+        for bucket in sorted(graphs, key=lambda bucket: -memory({bucket: self._graphs[bucket]})):
+            graphs = graphs | {bucket: self._with_recomputation(bucket)}
+            recomputed |= {bucket}
+            nbytes = stored_bytes + memory(graphs)
+            if nbytes < plan.nbytes:
+                plan = MemoryPlan(graphs, recomputed, encodings, cache_weights, nbytes)
+                yield plan
+
+    def _with_recomputation(self, bucket: int) -> Graphs:
+        if bucket not in self._recomputing:
+            pair = self._graphs[bucket]
+            self._recomputing[bucket] = pair._replace(gradient=with_recomputation(pair.gradient))
+        return self._recomputing[bucket]
+
+    def _operations(self, plan: MemoryPlan, frequencies: Mapping[int, float]) -> float:
+        total = 0.0
+        for bucket, pair in plan.graphs.items():
+            quantizing = 0 if plan.cache_weights else QUANTIZING_OPERATIONS * self._multiplied_weights(pair.gradient)
+            total += frequencies.get(bucket, 1) * (pair.gradient.operations + quantizing)
+        return total
+
+    def _multiplied_weights(self, graph: Graph) -> int:
+        """Return the frozen elements that the products of a graph read, counting each product anew."""
+        operands = [view for node in graph.nodes if node.operator is Operator.MATMUL for view in node.operands]
+        return sum(view.size for view in operands if graph.nodes[view.node].name in self._frozen)

@@ -1,0 +1,112 @@
+"""Weights in 16 or 8 bits give the bits of the float32 that they stand for, without being held as float32."""
+
+import tracemalloc
+
+import numpy as np
+import pytest
+import torch
+
+from hydra_node.compute.exact.builder import Builder, ValueKind, gather, matmul
+from hydra_node.compute.exact.execution import REFERENCE, executor, memory_bytes
+from hydra_node.compute.exact.fused import planner
+from hydra_node.compute.exact.weights import CompactWeight, Encoding, encode, lossless_encoding, widen
+from hydra_node.errors import HydraError
+
+COMPACT = [Encoding.BFLOAT16, Encoding.FLOAT16, Encoding.INT8]
+
+
+def normal(*shape):
+    return np.random.default_rng(shape).standard_normal(shape, np.float32)
+
+
+@pytest.mark.parametrize(("encoding", "dtype"), [(Encoding.BFLOAT16, torch.bfloat16), (Encoding.FLOAT16, torch.half)])
+@pytest.mark.parametrize("width", [16, 1], ids=["vectors", "single elements"])
+def test_every_code_of_16_bits_means_what_it_means_in_torch(encoding, dtype, width):
+    codes = np.arange(1 << 16, dtype=np.uint16).reshape(-1, width)
+    expected = torch.from_numpy(codes.view(np.int16)).view(dtype).float().numpy()
+    builder = Builder()
+    table = builder.input("table", ValueKind.FLOAT, codes.shape)
+    graph = builder.finish({"result": gather(table, builder.range(len(codes)))})
+    weight = CompactWeight.of_halves(encoding, codes.view(encoding.code_type))
+    np.testing.assert_array_equal(widen(weight), expected)
+    np.testing.assert_array_equal(executor({"table": weight}).run(graph, {})["result"], expected)
+
+
+@pytest.mark.parametrize("encoding", COMPACT)
+@pytest.mark.parametrize("cache_weights", [True, False])
+@pytest.mark.parametrize("shape", [(64, 128), (37, 75), (300, 259)])
+def test_products_and_lookups_do_not_depend_on_the_storage(encoding, cache_weights, shape, monkeypatch):
+    monkeypatch.setattr(planner, "_STRIP_BYTES", 1)
+    rows, columns = shape
+    builder = Builder()
+    weight = builder.input("weight", ValueKind.FLOAT, (1, rows, columns))
+    forward = matmul(builder.input("values", ValueKind.FLOAT, (1, 5, columns)), weight)
+    outputs = {
+        "backward": matmul(forward, weight.move(1, 2)),
+        "left": matmul(weight.narrow(1, 3, 17, step=2).narrow(2, 1, 30, step=2), weight.narrow(2, 7, 30)),
+        "rows": gather(weight.reshape(shape), builder.range(rows + 2) - 1),
+        "columns": gather(weight.reshape(shape).move(0, 1), builder.range(9)),
+        "other": builder.input("other", ValueKind.FLOAT, shape) * 2,
+    }
+    graph = builder.finish(outputs)
+    frozen = {name: encode(normal(*graph.inputs[name].shape), encoding) for name in ("weight", "other")}
+    inputs = {"values": normal(1, 5, columns)}
+    expected = executor({name: widen(each) for name, each in frozen.items()}, REFERENCE).run(graph, inputs)
+    for device in ("cpu", REFERENCE):
+        for name, output in executor(frozen, device, cache_weights=cache_weights).run(graph, inputs).items():
+            assert output.tobytes() == expected[name].tobytes(), (device, name)
+
+
+def test_a_large_weight_is_never_held_in_another_form():
+    builder = Builder()
+    weight = builder.input("weight", ValueKind.FLOAT, (1, 8192, 2048))
+    graph = builder.finish(
+        {"result": matmul(matmul(builder.constant(1.0).expand((1, 1, 2048)), weight), weight.move(1, 2))}
+    )
+    frozen = {"weight": CompactWeight.of_halves(Encoding.BFLOAT16, np.zeros((1, 8192, 2048), np.uint16))}
+    counted = memory_bytes([graph], frozen, {"weight": Encoding.BFLOAT16}, cache_weights=False)
+    assert counted < frozen["weight"].nbytes / 6
+
+    executor(frozen, cache_weights=False).run(graph, {})  # loads the kernels
+    tracemalloc.start()
+    executor(frozen, cache_weights=False).run(graph, {})
+    _, peak = tracemalloc.get_traced_memory()
+    tracemalloc.stop()
+    assert peak < counted + (1 << 20)
+
+
+def test_16_bits_are_chosen_only_if_they_lose_nothing():
+    values = torch.from_numpy(normal(1100, 1000))
+    for dtype, encoding in ((torch.bfloat16, Encoding.BFLOAT16), (torch.half, Encoding.FLOAT16)):
+        published = values.to(dtype).float().numpy()
+        assert lossless_encoding(published) is encoding
+        assert widen(encode(published, encoding)).tobytes() == published.tobytes()
+        published[-1, -1] = 0.1
+        assert lossless_encoding(published) is Encoding.FLOAT32
+
+
+def test_8_bits_round_each_block_by_its_own_scale():
+    values = normal(1031, 1021)
+    values[0, :64] = 0
+    values[0, 64] = 1e6
+    restored = widen(encode(values, Encoding.INT8))
+    assert not restored[0, :64].any()
+    assert np.abs(restored - values).ravel()[128:].max() < np.abs(values.ravel()[128:]).max() / 253
+
+
+def test_8_bits_refuse_what_they_cannot_hold():
+    with pytest.raises(HydraError, match="infinite or NaN"):
+        encode(np.array([[1, np.inf]], np.float32), Encoding.INT8)
+
+
+@pytest.mark.parametrize(
+    ("codes", "scales"),
+    [
+        (np.zeros(65, np.int8), np.zeros(1, np.float32)),
+        (np.zeros(64, np.uint16), np.zeros(1, np.float32)),
+        (np.zeros(128, np.int8)[::2], np.zeros(1, np.float32)),
+    ],
+)
+def test_arrays_that_the_kernels_would_misread_are_refused(codes, scales):
+    with pytest.raises(HydraError, match="do not match"):
+        CompactWeight(Encoding.INT8, codes, scales)

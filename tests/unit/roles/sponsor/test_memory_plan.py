@@ -1,0 +1,127 @@
+"""A job gets the fastest plan that fits the sponsor's machine, and gives up precision only when nothing else helps."""
+
+import functools
+import itertools
+
+import numpy as np
+import pytest
+import torch
+import transformers
+
+from harness.browser_jobs import random_samples
+from hydra_node.compute.data.feeds import Feed
+from hydra_node.compute.engine import frozen, profiler
+from hydra_node.compute.engine.model import FlatModel
+from hydra_node.compute.engine.program import load_program
+from hydra_node.compute.exact.seeding import seeded
+from hydra_node.compute.exact.weights import Encoding
+from hydra_node.roles.sponsor import base_model, packaging
+from hydra_node.roles.sponsor.draft import token_loss
+from hydra_node.roles.sponsor.memory_plan import JOB_SHARE, Budget
+from hydra_node.roles.sponsor.options import InvalidRequestError
+from hydra_node.roles.sponsor.recipe import Task, TransformersRecipe
+from hydra_node.roles.sponsor.tasks import vocabulary
+from hydra_node.roles.sponsor.tasks.generation import LanguageModeling
+from hydra_node.roles.sponsor.tasks.text import PADDING, token_label_feed
+from tests.support.exact.comparison import distance
+from tests.support.training.digits import digits_spec
+
+VOCABULARY = 8000
+FEEDS = [
+    Feed(name="input", dtype="int32", minimum=0, maximum=VOCABULARY - 1, padding=PADDING),
+    token_label_feed(VOCABULARY),
+]
+
+
+def language_model(kind="llama", rank=1, **settings):
+    """Return a model whose weights were published in bfloat16."""
+    sizes = {"hidden_size": 64, "num_hidden_layers": 4, "num_attention_heads": 2, "vocab_size": VOCABULARY}
+    with seeded(0):
+        model = transformers.AutoModelForCausalLM.from_config(
+            transformers.AutoConfig.for_model(kind, **sizes, **settings)
+        )
+        return base_model.select_trainable(model.bfloat16().float(), TransformersRecipe(Task.CAUSAL_LM, rank)).eval()
+
+
+@functools.cache
+def traced(rank=1, buckets=(8, 64)):
+    module = language_model(rank=rank, intermediate_size=2048)
+    return packaging.trace(module, LanguageModeling.loss, FEEDS, micro_batch=2, buckets=buckets)
+
+
+def written(folder, plan):
+    folder.mkdir()
+    return load_program(digits_spec(**traced().write(folder, plan)._asdict()), folder.iterdir())
+
+
+def test_smaller_machines_get_slower_plans_and_lose_precision_last(tmp_path):
+    plans = []
+    machine_bytes = 1e9
+    with pytest.raises(InvalidRequestError, match="pass --memory 1"):
+        while True:
+            plan = traced().fastest_plan(Budget(machine_bytes))
+            program = written(tmp_path / str(len(plans)), plan)
+            needed = profiler.state_bytes(program.spec) + profiler.executor_bytes(
+                [graph for pair in program.graphs.values() for graph in pair], plan.encodings, plan.cache_weights
+            )
+            assert needed <= 1.01 * JOB_SHARE * machine_bytes  # the execution trace adds a few nodes
+            plans.append((plan, program))
+            machine_bytes = 0.98 * needed / JOB_SHARE
+
+    (fastest, program), *_ = plans
+    assert fastest.cache_weights
+    assert not fastest.recomputed
+    assert Encoding.BFLOAT16 in fastest.encodings.values()
+    is_rounded = [Encoding.INT8 in plan.encodings.values() for plan, _ in plans]
+    assert is_rounded == sorted(is_rounded)
+    assert is_rounded[-1]
+    last_lossless, _ = plans[is_rounded.index(True) - 1]
+    assert not last_lossless.cache_weights
+    assert last_lossless.recomputed == {64}, "the short bucket needs no recomputation"
+
+    samples = random_samples(program, 4, np.random.default_rng(0))
+    expected = FlatModel.of(program).gradient(samples)
+    for (_, program), rounded in zip(plans, is_rounded, strict=True):
+        found = FlatModel.of(program).gradient(samples)
+        if rounded:
+            assert 0 < distance(found.vector, expected.vector) < 0.05
+        else:
+            assert (found.vector.tobytes(), found.trace.tobytes()) == (
+                expected.vector.tobytes(),
+                expected.trace.tobytes(),
+            )
+
+
+def test_jobs_on_one_base_model_store_the_same_weights(tmp_path, monkeypatch):
+    monkeypatch.setattr(frozen, "FILE_BYTES", 1 << 20)
+    contents = []
+    for program in (traced(), traced(rank=2, buckets=(16,))):
+        folder = tmp_path / str(len(contents))
+        folder.mkdir()
+        program.write(folder, program.fastest_plan(Budget()))
+        contents.append([path.read_bytes() for path in sorted(folder.glob("frozen-*"))])
+    assert len(contents[0]) > 3
+    assert contents[0][:-1] == contents[1][:-1]
+
+
+@pytest.mark.parametrize(
+    ("kind", "settings"),
+    [
+        ("llama", {"intermediate_size": 32}),
+        ("gemma2", {"intermediate_size": 32, "head_dim": 8, "num_key_value_heads": 2, "final_logit_softcapping": 0.1}),
+        ("opt", {"ffn_dim": 32, "word_embed_proj_dim": 32}),
+        ("gpt2", {}),
+    ],
+)
+def test_the_loss_in_chunks_is_the_models_own(kind, settings, monkeypatch):
+    monkeypatch.setattr(vocabulary, "CHUNK_TOKENS", 8)
+    monkeypatch.setattr(vocabulary, "MAX_WHOLE_LOGITS", 0)
+    model = language_model(kind, **settings)
+    tokens = torch.randint(VOCABULARY, (3, 7), generator=torch.Generator().manual_seed(0))
+    logits = model(input_ids=tokens).logits
+    targets = tokens.roll(1).where(tokens % 3 > 0, logits.argmax(2)).where(tokens % 4 > 0, -100)
+    heights = []
+    model.get_output_embeddings().register_forward_hook(lambda _layer, _inputs, output: heights.append(output.shape[1]))
+    for _ in range(2):
+        torch.testing.assert_close(vocabulary.next_token_loss(model, tokens, targets), token_loss(logits, targets))
+    assert heights == list(itertools.chain([8, 8, 5], [8, 8, 5]))
