@@ -34,6 +34,7 @@ if TYPE_CHECKING:
     from hydra_node import events as events
     from hydra_node.client.account import Balance as Balance
     from hydra_node.client.account import Transaction as Transaction
+    from hydra_node.client.background import NodeStatus as NodeStatus
     from hydra_node.client.campaigns import Campaign as Campaign
     from hydra_node.client.campaigns import CampaignStatus as CampaignStatus
     from hydra_node.client.client import Client as Client
@@ -80,6 +81,7 @@ _MODULES = {
     "Job": "client.jobs",
     "JobRequest": "client.requests",
     "JobStatus": "client.jobs",
+    "NodeStatus": "client.background",
     "Operation": "client.operation",
     "PaymentOptions": "client.quote",
     "ReadOptions": "datasets.readers",

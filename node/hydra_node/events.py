@@ -542,6 +542,12 @@ class NetworkJoined(Event, frozen=True):
     gas_wei: int
 
 
+class NodeStarted(Event, frozen=True):
+    """The wallet's node runs in the background, as the process `pid`."""
+
+    pid: int
+
+
 class DashboardStarted(Event, frozen=True, tag="dashboard"):
     """The dashboard is served at `url`, which contains an access token unless there is a password."""
 

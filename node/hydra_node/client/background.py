@@ -1,20 +1,110 @@
-"""Start a node that outlives the command that needs it."""
+"""Start, inspect and stop a node that outlives the command that needs it."""
 
 import os
-from dataclasses import replace
+from dataclasses import dataclass, replace
+from functools import partial
 from pathlib import Path
 
+from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.wallet.password import PASSWORD_VARIABLE
 from hydra_node.client.config import current
 from hydra_node.client.node import Node
+from hydra_node.client.operation import Operation
 from hydra_node.client.registry import ProcessRecord, Rank, processes, request_stop
+from hydra_node.client.session import Session
 from hydra_node.errors import HydraError
-from hydra_node.events import InBackground, Listener
+from hydra_node.events import InBackground, Listener, NodeStarted
 from hydra_node.system import supervisor
 from hydra_node.system.processes import python_command
 
 LOG_FILE = "node.log"
 START_SECONDS = 60.0
+STOP_SECONDS = 300.0  # a trainer first hands its work over
+
+
+@dataclass(frozen=True, kw_only=True)
+class NodeStatus:
+    """The state of a wallet's node.
+
+    Attributes:
+        pid: The process that serves peers at `address`, if one does. It signs if it is `unlocked`.
+        processes: All processes that share the node.
+        duties: What the wallet has yet to finish. If the chain cannot tell, `duties_unknown` says why.
+    """
+
+    running: bool
+    background_log: Path
+    pid: int | None
+    address: str | None
+    unlocked: bool | None
+    processes: list[int]
+    used_bytes: int
+    quota_bytes: int | None
+    duties: list[str] | None
+    duties_unknown: str | None
+
+
+def status(node: Node) -> NodeStatus:
+    from hydra_node.client.duties import DutyList
+    from hydra_node.protocol.jobs.disk import usage
+
+    live = processes(node.folder).values()
+    owner = next((each for each in live if each.address), None)
+    store = node.block_store()
+    duties = failure = None
+    try:
+        pending = DutyList(node.folder, node.session.reader, node.session.address).pending()
+        duties = [f"{duty.role} of job {duty.job}" for duty in pending]
+    except HydraError as error:
+        failure = error.what
+    return NodeStatus(
+        running=owner is not None,
+        background_log=node.folder / LOG_FILE,
+        pid=owner.pid if owner else None,
+        address=owner.address if owner else None,
+        unlocked=owner.unlocked if owner else None,
+        processes=sorted(each.pid for each in live),
+        used_bytes=usage(store),
+        quota_bytes=store.quota,
+        duties=duties,
+        duties_unknown=failure,
+    )
+
+
+def serve(session: Session, relay_limit: float, *, locked: bool, until_idle: bool) -> Operation[None]:
+    """Run the wallet's node in this process."""
+    from hydra_node.p2p.node.peer import PeerOptions
+
+    # A node that runs until it is idle must notice that a devnet has stopped.
+    client = _connect(session, locked=locked, until_idle=until_idle, daemon=not until_idle)
+    work = partial(Node(session).serve, client, PeerOptions(relay_limit=relay_limit * 1e6), until_idle=until_idle)
+    return session.start(work, daemon=client)
+
+
+def serve_detached(session: Session, relay_limit: float, *, locked: bool, until_idle: bool) -> int:
+    """Run the wallet's node in a process of its own, in place of one that a command has left, and return its ID."""
+    # A wrong password or endpoint is reported here, not in the background node's log.
+    _connect(session, locked=locked, until_idle=until_idle, daemon=False)
+    node = Node(session)
+    stop(node.folder, START_SECONDS, only_on_demand=True)
+    record = running(node.folder)
+    if record:
+        text = f"the node already runs as process {record.pid}, with its own options; see: {node.status_command}"
+    else:
+        arguments = [f"--relay-limit={relay_limit}"]
+        if until_idle:
+            arguments.append("--until-idle")
+        record = start(node, arguments, unlock=not locked)
+        text = f"the node runs as process {record.pid}; see: {node.status_command}"
+    session.report(NodeStarted(text, record.pid))
+    return record.pid
+
+
+def _connect(session: Session, *, locked: bool, until_idle: bool, daemon: bool) -> ChainClient | None:
+    """Return the node's connection to the chain, or None for a mere bootstrap peer."""
+    if locked and not until_idle and not session.has_network:
+        return None
+    return session.connect(signing=not locked, daemon=daemon)
 
 
 def running(folder: Path) -> ProcessRecord | None:

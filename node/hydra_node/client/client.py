@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Literal
 
 from hydra_node.chain.enums import Kind
 from hydra_node.chain.wallet.password import Password
-from hydra_node.client import account, listing
+from hydra_node.client import account, background, listing
 from hydra_node.client.account import Amount, Balance, Transaction, parse_role
 from hydra_node.client.arguments import require_type
 from hydra_node.client.config import Config
@@ -130,6 +130,26 @@ class Client:
         from hydra_node.client import networks
 
         return networks.join(self.session, link, rpc, replace=replace)
+
+    # The wallet's node
+
+    def start_node(self, *, locked: bool = False, until_idle: bool = False, relay_limit: float = 2.0) -> int:
+        """Run the wallet's node in a process that outlives this one, and return the ID of that process.
+
+        Args:
+            locked: Whether to sign nothing, so that the node neither reveals data nor claims.
+            until_idle: Whether to exit when the wallet has no duty left.
+            relay_limit: The most that the node relays for peers, in MB/s.
+        """
+        return background.serve_detached(self.session, relay_limit, locked=locked, until_idle=until_idle)
+
+    def stop_node(self) -> int:
+        """Stop the node and all work that shares it, as Ctrl-C would, and return how many were asked to stop."""
+        return background.stop(Node(self.session).folder, background.STOP_SECONDS)
+
+    def node_status(self) -> background.NodeStatus:
+        """Return whether the node runs, its disk use and its unfinished duties. This needs no password."""
+        return background.status(Node(self.session))
 
     # The wallet
 
